@@ -31,6 +31,8 @@ IMPORTS = re.compile(r"(?<=<!-- imports -->\n).*?(?=<!-- end -->)", re.DOTALL)
 COMMON = ("json", "quiet", "verbose", "help")
 SHARED = 4
 """An option that at least this many commands have is described once."""
+USUAL_ARGUMENTS = ("The job spec. ", "A job name", "Job names")
+"""How the help of those arguments begins that the top of the page explains."""
 TOPICS = {
     "Nodes and seed": "num_workers num_servers seed",
     "Length of the run": "steps epochs rounds stop_at patience",
@@ -120,7 +122,8 @@ def verbs_page() -> str:
     head = """# Commands
 
 Run a command as `kuiper COMMAND` or `python manager.py COMMAND`. JOB is a run id, a job name (its latest run) or a
-study name (all its jobs).
+study name (all its jobs). `status`, `logs`, `stop` and `collect` also accept a spec file, which finds a job that
+another machine has submitted.
 
 Every command accepts `--json` for [JSON output](record.md#json-output), `-q` for minimal output, `-v` for tracebacks
 and `-h` for help. See also the [exit codes](reliability.md#exit-codes)."""
@@ -137,15 +140,25 @@ def options(command: Any) -> list[tuple[str, str]]:
     """Return the name and description of a command's arguments and options, except those of all commands."""
     parameters = [one for one in command.params if one.name not in (*COMMON, "as_json")]
     records = [one.get_help_record(typer.Context(command)) for one in parameters]
-    return [(f"`{name}`", description) for name, description in filter(None, records)]
+    return [(f"`{_without_type(name)}`", description) for name, description in filter(None, records)]
+
+
+def _without_type(name: str) -> str:
+    """Turn `JOB <str>` into `JOB`, and `JOB <list[str]>` into `JOB...`."""
+    if name.startswith("-"):
+        return name
+    name, _, kind = name.partition(" <")
+    return f"{name.removesuffix('...')}..." if kind.startswith("list") else name
 
 
 def verb(name: str, command: Any, shared: Sequence[tuple[str, str]]) -> str:
-    """Return the section of one verb. Its `shared` options are only named."""
-    parts, rows = [f"### {name}", cleandoc(command.help or "")], options(command)
-    if own := [row for row in rows if row not in shared]:
+    """Return the section of one verb. Its `shared` options and usual arguments are only named."""
+    rows = options(command)
+    arguments = [row[0].strip("`") for row in rows if not row[0].startswith("`-")]
+    parts = [f"### {name}", *[f"`{name} {' '.join(arguments)}`"] * bool(arguments), cleandoc(command.help or "")]
+    if own := [row for row in rows if row not in shared and not row[1].startswith(USUAL_ARGUMENTS)]:
         parts.append(table(["Argument or option", "Description"], own))
-    if names := [f"`{re.split('[ ,]', row[0].strip('`'))[0]}`" for row in rows if row in shared]:
+    if names := [f"`{re.split('[ ,]', row[0].strip('`'))[0]}`" for row in rows if row in shared and "`-" in row[0]]:
         parts.append(f"[Shared options](#shared-options): {', '.join(names)}")
     return "\n\n".join(parts)
 

@@ -105,7 +105,9 @@ SLURM: dict[str, Key] = {
     "qos": Key("text", "quality of service", pattern=WORD, shape="a word"),
     "constraint": Key("text", "features that nodes must have", pattern=WORD, shape="a word"),
     "time": Key(
-        "seconds", "time limit: 4h, 48:00:00 or 2-00:00:00; a job with checkpoints is requeued and continues", low=120
+        "seconds",
+        "time limit: 4h, 48:00:00 or 2-00:00:00; `recover` or `checkpoint_interval` requeues the job",
+        low=120,
     ),
     "cpus": Key(
         "int",
