@@ -41,7 +41,7 @@ def test_the_agent_prunes_one_trial_and_the_next_is_the_run_of_its_job(tmp_path:
     words = [sys.executable, "-m", "wandb", "agent", "--count", "2", "ann/p/s"]
     agent = subprocess.Popen(words, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True)
     try:
-        wait_for(lambda: "ann/p/one" in server.runs)
+        wait_for(lambda: list(tmp_path.glob("logs/demo/*/ps/wandb.json")))  # A stopped job does not wait for `wandb.init`.
         first = only(manager("status", "demo", "--json"))
         server.pruned.add("one")
         output = agent.communicate(timeout=120)[0]
