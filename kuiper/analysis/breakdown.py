@@ -22,6 +22,7 @@ from kuiper.analysis.style import GREY, INK, SIZES, Size, Width, line_style
 from kuiper.analysis.tables import Entry, Table, combinations, table, target_of
 from kuiper.analysis.tuning import choose
 from kuiper.errors import UsageError
+from kuiper.results.notes import TUNING_SEEDS
 from kuiper.spec.study import without_attack
 
 if TYPE_CHECKING:
@@ -69,6 +70,8 @@ class Breakdown:
             table(runs, ",".join(rows), x, metric, target=target if metric in COSTS else None, **options)
             for metric in metrics or [None]
         ]
+        for entry in (entry for made in self.tables for entry in made.cells.values()) if self.panels else ():
+            entry.best, entry.p_value = False, None  # A column holds the rows of all panels.
         self.is_share = x == ATTACKERS and worst_over != "num_workers"
         self.x_label = "share of attackers" if self.is_share else self.names.words(x)
 
@@ -103,7 +106,10 @@ class Breakdown:
     @property
     def caption(self) -> str:
         """The title and the details, and how values were tuned."""
-        return " ".join([f"{self.title}.", self.details, *selection_notes(self.runs)[:1]])
+        notes = selection_notes(self.runs)
+        return " ".join(
+            [f"{self.title}.", self.details, *notes[:1], *(each for each in notes if each.code == TUNING_SEEDS)]
+        )
 
     def lines(self, made: Table) -> dict[str, dict[str, list[tuple[float, Entry]]]]:
         """Return the positions and entries of each line, by the title of its panel and by its name."""

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Iterable, Mapping
+from collections.abc import Iterable, Mapping, Sequence
 from typing import Any
 
 from kuiper import registry
@@ -16,25 +16,48 @@ def with_choices(names: DisplayNames, cells: Iterable[tuple[Mapping[str, str], M
 
     The label of a choice holds for it with any parameters. These follow the label where the choice occurs with several.
     """
-    choices = {
-        (axis, value): choice
-        for cell, conf in cells
-        for axis, value in cell.items()
-        if isinstance(choice := _single(conf.get(axis)), Mapping) and "_name_" in choice
-    }
+    uses: dict[tuple[str, str], list[Mapping[str, Any]]] = {}
+    for cell, conf in cells:
+        for axis, value in cell.items():
+            if isinstance(choice := _single(conf.get(axis)), Mapping) and "_name_" in choice:
+                uses.setdefault((axis, value), []).append(choice)
+    choices = {key: each[-1] for key, each in uses.items()}
     counts = Counter((axis, choice["_name_"]) for (axis, _), choice in choices.items())
     labels, spelled = {}, {}
     for (axis, value), choice in choices.items():
-        name, dotted = choice["_name_"], value.replace(" ", ".")
-        if not dotted.startswith(f"{name}.") or names.value(axis, value) != value:
+        name, dotted = choice["_name_"], value.replace(" ", ".").removeprefix("_target_.")
+        if value == name or not f"{dotted}.".startswith(f"{name}.") or names.value(axis, value) != value:
             continue
-        rest, label = dotted.removeprefix(f"{name}."), names.value(axis, name)
-        text = f"{label} ({', '.join(_parameters(f'{rest}.', _candidates(axis, choice)) or [rest])})"
+        rest, label = dotted[len(name) + 1 :], names.value(axis, name)
+        parameters = _parameters(rest and f"{rest}.", _candidates(axis, choice))
+        if parameters is None and choice.get("_inline_"):  # Nested arguments, such as argparse's, can be many.
+            others = [each for key, each in uses.items() if key[0] == axis and each[0]["_name_"] == name]
+            parameters = _differing(uses[axis, value], others) or (None if others[1:] else [])
+        text = label if parameters == [] else f"{label} ({', '.join(parameters or [rest])})"
         if label == name:
             spelled[axis, value] = text
         else:
             labels[f"{axis}={value}"] = text if counts[axis, name] > 1 else label
     return DisplayNames({**names.labels, **labels}, spelled)
+
+
+def _differing(own: Sequence[Mapping[str, Any]], every: Sequence[Sequence[Mapping[str, Any]]]) -> list[str]:
+    """Return `name = value` for the nested arguments that tell one value of an axis from the others."""
+
+    def fixed(choices: Sequence[Mapping[str, Any]]) -> dict[str, str]:
+        first, *others = map(_arguments, choices)
+        return {key: text for key, text in first.items() if all(other.get(key) == text for other in others)}
+
+    rivals = list(map(fixed, every))
+    found = {key: text for key, text in fixed(own).items() if any(rival.get(key) != text for rival in rivals)}
+    return [f"{key.rpartition('.')[2]} = {text}" for key, text in found.items()]
+
+
+def _arguments(value: Mapping[str, Any], prefix: str = "") -> dict[str, str]:
+    found = {}
+    for key, each in value.items():
+        found |= _arguments(each, f"{prefix}{key}.") if isinstance(each, Mapping) else {f"{prefix}{key}": show(each)}
+    return found
 
 
 def _single(value: Any) -> Any:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import copy
 from collections import Counter
-from collections.abc import Mapping, Sequence
+from collections.abc import Collection, Mapping, Sequence
 from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import Any
@@ -12,7 +12,7 @@ from typing import Any
 import numpy as np
 from scipy.special import stdtrit
 
-from kuiper._base.score import Score
+from kuiper._base.score import CLIENT_MEANS, Score
 from kuiper.analysis.cells import cells, without_seed
 from kuiper.analysis.groups import by_configuration, distinctions
 from kuiper.analysis.labels import labels
@@ -184,6 +184,13 @@ def runs_of(curves: Sequence[Curve]) -> list[Run]:
     return [run for curve in curves for run in (*curve.runs, *curve.left_out)]
 
 
+def one_score_remedy(scores: Collection[Score]) -> str:
+    """Return the remedy for runs with these different primary metrics."""
+    if mean := next((score.name for score in scores if score.name in CLIENT_MEANS), None):
+        return f"to score all methods on the clients' own samples, write `primary_metric: {mean}` in job_conf"
+    return ONE_TASK
+
+
 def shared_score(curves: Sequence[Curve]) -> Score:
     """Return the leading score of all curves.
 
@@ -194,7 +201,7 @@ def shared_score(curves: Sequence[Curve]) -> Score:
     if other is not None:
         raise UsageError(
             f"{first.label} has {first.score.label} and {other.label} {other.score.label}, which do not compare",
-            ONE_TASK,
+            one_score_remedy([first.score, other.score]),
         )
     return first.score
 

@@ -95,6 +95,7 @@ class Entry:
     marks: dict[int | None, list[str]] = field(default_factory=dict)
     worst: str = ""
     untried: int = 0
+    _has_other_worst: bool = False  # The worst run of some seed has another value than `worst`.
 
     @property
     def met(self) -> tuple[str, ...]:
@@ -244,6 +245,7 @@ def _entry(seeds: Mapping[Any, Mapping[str | None, Outcome]], score: Score, is_c
 
     worst_of = tuple(along for along in every if along is not None)
     worst = max(worst_of, key=harm, default="") if result.values or {DIVERGED, UNREACHED} & {*result.lacking} else ""
+    counts["_has_other_worst"] = bool(worst) and any(seeds[seed][worst] != each for seed, each in result.values.items())
     return Entry(mean, half, dict(result.values), worst_of=worst_of, worst=worst, **counts)
 
 

@@ -16,7 +16,7 @@ from kuiper._base.score.names import TRAINING_LOSS
 from kuiper.analysis.cells import CONDITIONS, SEED, cells, without_seed
 from kuiper.analysis.choice_names import with_choices
 from kuiper.analysis.clocks import time_marks
-from kuiper.analysis.curves import ONE_TASK
+from kuiper.analysis.curves import one_score_remedy
 from kuiper.analysis.groups import by_configuration, distinctions, length_axes
 from kuiper.analysis.history import earlier_runs
 from kuiper.analysis.inputs import input_axes
@@ -29,7 +29,7 @@ from kuiper.errors import RecordError, UsageError
 from kuiper.record.metrics import read_metrics
 from kuiper.results.caveats import OLD_COPY, CaveatWarning, counted_labels
 from kuiper.results.display_names import DisplayNames
-from kuiper.results.notes import NUMBERS, WARNING, Note, as_note
+from kuiper.results.notes import NUMBERS, TUNING_SEEDS, WARNING, Note, as_note
 
 if TYPE_CHECKING:
     import pandas
@@ -127,7 +127,7 @@ class Runs(Sequence[Run]):
         found = {run.score: run for run in self if run.evaluations}
         if len(found) > 1:
             names = " and ".join(f"{score.label} ({run.label})" for score, run in found.items())
-            raise UsageError(f"the runs have different leading scores: {names}", ONE_TASK)
+            raise UsageError(f"the runs have different leading scores: {names}", one_score_remedy(found))
         return next(iter(found), self[0].score)
 
     @property
@@ -400,7 +400,9 @@ def _search_notes(search: SearchState, names: DisplayNames) -> list[str]:
     end = f". {_SAME_SEEDS}"
     if plan.tune_on and set(search.record.axes.get(SEED, ())) - set(seeds):
         parts, end = [({SEED: seed}, f"seed {seed}") for seed in seeds], "."
-        doubts.insert(0, MethodsNote.of("tuning", parts, "Used both for tuning and for the reported results: ", "."))
+        doubts.insert(
+            0, MethodsNote.of(TUNING_SEEDS, parts, "Used both for tuning and for the reported results: ", ".")
+        )
     return [MethodsNote.of("tuning", chosen or [({}, "nothing")], f"{how}: ", end), *doubts, *general]
 
 

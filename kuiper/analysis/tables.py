@@ -399,6 +399,7 @@ def as_grid(made: Table) -> Grid:
 
 def _marked(made: Table, entry: Entry) -> str:
     worst = f"{SECOND_LINE}under {made._names.setting(made._worst_axis, entry.worst)}" if entry.worst else ""
+    worst += " and others" if entry._has_other_worst else ""
     return made.entry_text(entry) + (LIKE_BEST if entry.like_best else "") + worst
 
 

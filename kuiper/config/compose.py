@@ -172,15 +172,17 @@ def _merged(choice: Choice, keys: dict[str, Key], defaults: dict[str, Any]) -> d
     merged = dict(choice.parameters)
     for name in choice.parameters:
         outer, _, inner = str(name).partition(".")
+        index, _, below = inner.partition(".")
         if inner and outer in keys and keys[outer].kind == "mapping" and isinstance(merged.get(outer), dict | None):
             mapping, value = merged.get(outer, defaults.get(outer)), merged.pop(name)
             if name in choice.nulls and pretrained.refuses_null(defaults, name):
                 merged[outer] = mapping and {key: item for key, item in mapping.items() if key != inner}
             else:
                 merged[outer] = _updated(mapping or {}, inner, value)
-        elif inner.isdecimal() and isinstance(items := merged.get(outer, defaults.get(outer)), list):
-            if int(inner) < len(items):
-                merged[outer] = [*items[: int(inner)], merged.pop(name), *items[int(inner) + 1 :]]
+        elif index.isdecimal() and isinstance(items := merged.get(outer, defaults.get(outer)), list):
+            if (at := int(index)) < len(items) and (not below or isinstance(items[at], dict)):
+                item = _updated(items[at], below, merged.pop(name)) if below else merged.pop(name)
+                merged[outer] = [*items[:at], item, *items[at + 1 :]]
         elif name in choice.nulls and not (name in keys and keys[name].null):
             del merged[name]
     return merged

@@ -18,6 +18,7 @@ from kuiper.config import inline, sizes, targets
 from kuiper.config.bounds import attack_share, metrics
 from kuiper.config.bounds.own_server import READING_MODELS
 from kuiper.config.bounds.peer_rounds import round_key
+from kuiper.config.bounds.personal import scores_held_out
 from kuiper.registry import Conf
 from kuiper.results.settings import Setting, Settings
 
@@ -60,6 +61,7 @@ def settings(config: Conf, facts: Facts | None = None) -> Settings:
         _order(conf),
         _weighting(conf, facts),
         _task(conf),
+        _primary_metric(conf),
         _engine(conf),
         _timing({**config, "conf": conf}),
     ]
@@ -159,6 +161,17 @@ def _task(conf: Conf) -> Setting | None:
     value = conf["task"]["_name_"]
     default = default_task(conf, None, value)
     return default if default.value == value else Setting("task", value)
+
+
+def _primary_metric(conf: Conf) -> Setting | None:
+    """Return the primary metric of a job whose clients have their own test sets, and whose spec names none."""
+    key, algorithm = "primary_metric", conf["algorithm"]
+    if conf.get(key) or not conf["partition"].get("_by_client_"):
+        return None
+    if not scores_held_out(conf):
+        return Setting(key, "the score of the global model")
+    cause = "algorithm" if algorithm.get("_personal_") else "fine_tune_steps" if conf.get("fine_tune_steps") else ""
+    return Setting(key, "nodes_mean", "each client's own model is scored", cause)
 
 
 def _engine(conf: Conf) -> Setting:

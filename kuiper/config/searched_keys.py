@@ -85,7 +85,14 @@ def _is_set_by_choice(spec: Spec, cell: Cell, key: str) -> bool:
     group = key.partition(".")[0]
     if group == key or not isinstance(choice := cell.settings.get(group), dict):
         return False
+    if inline.is_inline(choice) and _has_nested(choice, key.partition(".")[2]):
+        return True
     return laid({group: choice}, {key: None}, spec.path.parent / "groups").get(group) != choice
+
+
+def _has_nested(value: object, key: str) -> bool:
+    first, _, rest = key.partition(".")
+    return isinstance(value, dict) and (key in value or (bool(rest) and _has_nested(value.get(first), rest)))
 
 
 def _has_equal_jobs(spec: Spec, simulate: bool) -> bool:

@@ -20,11 +20,12 @@ UNUSED, UNADAPTED, UNDEFENDED = "settings unused", "attack not adapted", "statis
 BYPASSED, MISJUDGED = "evaluate bypassed", "cohorts estimated"
 WORK_ESTIMATED = "work estimated"
 ATTRIBUTES_LOST = "attributes lost"
+CLIENTS_DROPPED = "largest clients dropped"
 OLD_COPY = "old copy"
 LABELS = (
     OLD_COPY,
     *(MISSED, PARTLY_MISSED, NO_EFFECT, UNCHECKED, WRONG, POSSIBLY_WRONG, UNCHANGED),
-    *(UNUSED, UNADAPTED, UNDEFENDED, BYPASSED, MISJUDGED, WORK_ESTIMATED, ATTRIBUTES_LOST),
+    *(UNUSED, UNADAPTED, UNDEFENDED, BYPASSED, MISJUDGED, WORK_ESTIMATED, ATTRIBUTES_LOST, CLIENTS_DROPPED),
 )
 
 Caveats = dict[str, str]

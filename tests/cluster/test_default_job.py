@@ -191,7 +191,7 @@ def test_a_dead_servers_host_ends_the_wait_and_leaves_the_last_known_score(lab: 
     end, command = f"ends at step {copy.rounds[-1]}", f"stop {job['run_id']} --give-up {server.address}"
     for name, code in (("wait", 100), ("status", 104), ("plot", 0)):
         done = run(name, "job", code=code)
-        assert all(text in done.stdout + done.stderr for text in ("training is over", end, command, f"{copy.values[-1]:.2f}")), done
+        assert all(text in done.stdout + done.stderr for text in ("the workers have failed", end, command, f"{copy.values[-1]:.2f}")), done
     assert command in run("submit", "job.yml", code=5).stderr
     run(*command.split())
     with pytest.warns(CaveatWarning, match=end):

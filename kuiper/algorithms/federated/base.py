@@ -34,6 +34,7 @@ from kuiper.link.channel import ATTACHED
 from kuiper.optim import SGD, Optimizer, SplitOptimizer, State
 from kuiper.optim.in_place import is_elementwise
 from kuiper.record.privacy import EPSILON_COVERS
+from kuiper.results.caveats import CLIENTS_DROPPED
 from kuiper.selection import Selector
 from kuiper.topology import Exchange
 
@@ -259,7 +260,7 @@ class FederatedMethod(Clients):
         if self._keeps_own_state and (lost := np.flatnonzero(server.link.losses(self.job.nodes))).size:
             raise JobFailed(
                 f"a lost process held the `state` of {len(lost)} clients, from client {lost[0]} on",
-                "continue from a checkpoint with `kuiper resume JOB`; `checkpoint_interval` writes them",
+                "continue from a checkpoint with `kuiper resume JOB`",
             )
         note_misjudged(self.job, self.update.passes, self.update.collected)
         server.state |= _participation(server.state, server.answers)
@@ -347,10 +348,10 @@ class FederatedMethod(Clients):
         attached = {"attached": own.first_bytes} if own and own.first_bytes else {}
         self.expected[clients] = link.expected_seconds(self.model, clients, **attached)
         self.selector.register(clients, samples, self.expected[clients])
-        self._warn_of_largest_clients(clients)
+        self._note_largest_clients(clients)
 
-    def _warn_of_largest_clients(self, clients: np.ndarray) -> None:
-        """Warn if the clients that are too slow ever to count are exactly those with the most local steps."""
+    def _note_largest_clients(self, clients: np.ndarray) -> None:
+        """Add a caveat if the clients that are too slow ever to count are exactly those with the most local steps."""
         spare = min(self.asked, len(clients)) - self.wanted
         if spare <= 0:
             return
@@ -358,13 +359,13 @@ class FederatedMethod(Clients):
         slowest, largest = (values > np.sort(values)[-spare - 1] for values in (seconds, steps))
         if largest.any() and np.array_equal(slowest, largest):
             samples = self.job.learner.samples(clients)
-            log.warning(
+            share = samples[largest].sum() / samples.sum()
+            text = (
                 "algorithm.overcommit drops the slowest clients of a round, and with local_epochs these are the "
-                "largest: %d of %d clients, with %.0f%% of the samples, are too slow to count; write `overcommit: 1`",
-                largest.sum(),
-                len(clients),
-                100 * samples[largest].sum() / samples.sum(),
+                f"largest: {largest.sum()} of {len(clients)} clients, with {share:.0%} of the samples, "
+                "are too slow to count; write `overcommit: 1`"
             )
+            self.job.recorder.set_caveats({CLIENTS_DROPPED: text})
 
     def report(self, step: int, answers: Gathered) -> None:
         """Tell the selector of a round; a straggler takes at least as long as the slowest client that counts."""

@@ -99,7 +99,7 @@ class ClientScoring:
         if lost := self._clients[link.losses(self._clients) > 0].tolist():
             raise JobFailed(
                 f"a lost process held the private tensors of {len(lost)} clients, from client {lost[0]} on",
-                "continue from a checkpoint with `kuiper resume JOB`; `checkpoint_interval` writes them",
+                "continue from a checkpoint with `kuiper resume JOB`",
             )
 
     async def evaluate(self, link: Link, step: int, theta: torch.Tensor) -> None:

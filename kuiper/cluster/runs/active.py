@@ -69,7 +69,7 @@ def with_phase(job: Job, status: JobStatus, marks: Marks) -> JobStatus:
     if not marks.is_watched and is_server_left_alone(job, status):
         host, has_failed = job.processes[0].host, any(one.cause for one in status.processes[1:])
         reason = (
-            f"training is over: all workers have ended, and {host} does not answer; "
+            f"{'the workers have failed' if has_failed else 'all workers have ended'}, and {host} does not answer; "
             f"if it is gone, `kuiper stop {job.run_id} --give-up {host}` frees the job"
         )
         return replace(status, state=State.LOST if has_failed else status.state, reason=reason)

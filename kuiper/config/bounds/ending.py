@@ -136,6 +136,8 @@ def _unrecorded(conf: Mapping[str, Any], name: str) -> str:
         return "write `scores: [nodes]` in job_conf"
     if name == "epsilon" and not mechanism(conf) and conf.get("local_dp", {}).get("_name_", "none") == "none":
         return "it needs central_dp or local_dp"
+    if name == f"{NUMBERS}loss":
+        return f"write {TRAINING_LOSS}"
     returns_numbers = conf["train_step"] or conf["local_update"] or conf["peer_update"]
     is_own = name.startswith((TRAINING, NUMBERS)) and returns_numbers
     is_own = is_own or (name.startswith(SERVER_NUMBERS) and conf["server_update"])

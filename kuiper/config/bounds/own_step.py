@@ -71,7 +71,12 @@ def local_update(conf: dict[str, Any], spec: Spec, simulate: bool, report: Repor
     needing = list(_needing_optimizer(conf, needs))
     if needing and targets.refusal(function["_target_"], spec.allow, spec.path.parent, call, here=False)[0]:
         message = f"takes no `optimizer`, through which kuiper applies {' and '.join(needing)}"
-        report("local_update", message, "add that argument and call `optimizer.step()`, or do this in the function")
+        remedy = "add that argument and call `optimizer.step()`, or do this in the function"
+        if spec.cell and "local_update" in spec.cell.settings and "schedule" in needing:
+            remedy += (
+                " and schedule only the baseline: `together: [{local_update: [null, ...], schedule: [..., null]}]`"
+            )
+        report("local_update", message, remedy)
 
 
 def _impossible(conf: Mapping[str, Any]) -> Iterator[tuple[str, str]]:

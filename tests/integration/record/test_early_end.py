@@ -237,6 +237,7 @@ PRIVATE = {**SMALL, **FAMILIES["central_dp"], "validation": 0.2}
     (OWN | {"stop_at": {"miss": 0.1}}, "{miss: {at_most: 0.1}}"),
     (OWN | {"patience": 2, "primary_metric": "miss"}, "{miss: min}"),
     (OWN | {"schedule": PLATEAU, "primary_metric": "miss"}, "{miss: min}"),
+    (PLAIN | {"stop_at": {"train_loss": {"at_most": 1}}}, "write training_loss"),
     (PLAIN | {"stop_at": 90}, "must be a mapping"),
     (PLAIN | {"stop_at": {"top_1": "90%"}}, "a finite number"),
     (PLAIN | {"stop_at": {"nodes_worst": 90}}, r"scores: \[nodes\]"),

@@ -62,6 +62,8 @@ def test_table_and_figure_equal_a_calculation_from_the_pickles(tuned: Runs) -> N
             assert [*point, *next(bars)[:, 1]] == pytest.approx([10 * count, worst.mean(), low, high])
             assert (entry.mean, entry.half_width) == pytest.approx((worst.mean(), (high - low) / 2))
             assert entry.worst == (["alie.1.5", "ipm"][scores.mean(axis=1).argmin()] if count else "") and not entry.remark
+            [row] = [row for row in tables.as_grid(made).rows if row[0][0] == name]
+            assert row[1 + [0, 1, 3].index(count)][0].endswith("and others") == (len({*scores.argmin(axis=0)}) > 1)
     assert tables.as_grid(made).rows[0][-1] == ("–", False)
     assert "under alie (z = 1.5)" in tables.text(made, "md") and ",alie.1.5," in tables.text(made, "csv")
 
@@ -70,6 +72,7 @@ def test_the_lines_of_all_attacks_begin_with_the_run_without_attackers(tuned: Ru
     panels, clean = kuiper.plot(tuned, x="num_byzantine").axes, kuiper.table(tuned).cells["median", "0"].mean
     assert [axes.get_title("left") for axes in panels] == ["alie (z = 1.5)", "ipm"]
     assert [drawn(axes, "s")[0][0].tolist() for axes in panels] == [[0, clean]] * 2
+    assert not any(entry.best or entry.like_best for entry in Breakdown(tuned, "num_byzantine").tables[0].cells.values())
 
 
 def test_a_tuned_key_as_x_shows_all_its_values_in_order(tuned: Runs) -> None:

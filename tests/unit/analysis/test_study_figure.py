@@ -44,6 +44,18 @@ def test_attacks_get_panels_also_if_a_method_ran_under_only_one(tmp_path):
     assert [len(axes.lines) for axes in kuiper.plot(runs.having(kept, [], [])).axes] == [1, 2, 1]
 
 
+def test_an_own_function_is_named_by_the_nested_arguments_that_tell_it_apart():
+    def cell(value, name="mine.f", **args):
+        choice = {"_name_": name, "_inline_": True} | ({"args": {"_target_": "argparse.Namespace", **args}} if args else {})
+        return {"local_update": value}, {"local_update": choice}
+
+    sam, plain, tuned = "mine.f.argparse.Namespace.0.1.0.5", "mine.f.argparse.Namespace.0.1.0", "mine.h.argparse.Namespace.1"
+    cells = [cell(sam, lr=0.1, rho=0.5), cell(plain, lr=0.1, rho=0), cell("_target_.mine.g", "mine.g"), cell(tuned, "mine.h", tau=3)]
+    names = with_choices(DisplayNames(), cells)
+    assert [names.value("local_update", each["local_update"]) for each, _ in cells] == [
+        "mine.f (rho = 0.5)", "mine.f (rho = 0)", "mine.g", "mine.h"]
+
+
 def test_the_parameter_of_a_pre_aggregator_is_spelled_out():
     cell = {"pre_aggregator": "bucketing.2"}, {"pre_aggregator": [{"_name_": "bucketing", "s": 2}]}
     assert with_choices(DisplayNames(), [cell]).value("pre_aggregator", "bucketing.2") == "bucketing (s = 2)"

@@ -60,6 +60,7 @@ def lines(found):
 STUDIES = {
     "BatchNorm": ({}, SERVERS, [BUFFERS]),
     "fedbn": ({"client_holdout": 0.25}, {"algorithm": ["fedavg", "fedbn"]}, [BUFFERS]),
+    "own test sets": ({"model": "mlp", "partition": "natural"}, {"algorithm": ["fedavg", "fedper"]}, ["primary_metric: nodes_mean"]),
     "no BatchNorm": ({"model": "mlp"}, SERVERS, []),
     "buffers as an axis": ({}, SERVERS | {"buffers": ["reestimate", "aggregate"]}, []),
     "written for all": ({"buffers": "reestimate"}, SERVERS, []),

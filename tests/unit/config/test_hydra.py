@@ -269,6 +269,9 @@ def test_an_index_sets_one_item_of_a_parameter():
     assert conf(path, "model.hidden.1=9")["model"]["hidden"] == [3, 9]
     assert conf("base.yml", "model.hidden.0=9")["model"]["hidden"] == [9]
     assert "has no item 2" in problems(path, "model.hidden.2=9")[0].remedy
+    rotation = "{_target_: torchvision.transforms.RandomRotation, degrees: 10}"
+    found = conf("base.yml", f"dataset={{digits: {{augment: [{rotation}, random_flip]}}}}", "dataset.augment.0.degrees=30")
+    assert found["dataset"]["augment"] == [{"_target_": "torchvision.transforms.RandomRotation", "degrees": 30}, "random_flip"]
 
 
 LIGHT, ADAM_FILE = ("torch.optim.SGD", 0.25), ("adam", 0.0003)

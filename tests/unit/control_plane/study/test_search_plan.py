@@ -17,6 +17,7 @@ CLIP, FIXED, WORST = "centered_clipping", {"centered_clipping": {"tau": 7}}, {"v
 OWN = """
 def clip(rows, f, tau): ...
 def plain(rows, f): ...
+def nested(rows, f, args): ...
 def client(model, batches, mu=0): ...
 class Clip:
     def __init__(self, tau=1): ...
@@ -54,6 +55,14 @@ def test_a_searched_key_reaches_the_rows_that_have_it_and_leave_it_open(rows, ta
     jobs = [(job.cell.settings["aggregator"], config["conf"]["aggregator"].get("tau")) for job, config in composed(made)]
     assert [sorted(tau for each, tau in jobs if each == row) for row in rows] == taus
     assert note in "".join(made.notes) and bool(note) == bool(made.notes)
+
+
+@pytest.mark.parametrize(("written", "count"), [("tau", 1), ("beta", 0)])
+def test_a_nested_value_that_the_search_replaces_draws_a_warning(written, count):
+    rows = ["median", own("nested") | {"args": {"_target_": "argparse.Namespace", written: 7}}]
+    made = spec({"aggregator": rows}, {"aggregator.args.tau": [1, 2]})
+    assert [config["conf"]["aggregator"].get("args", {}).get("tau") for _, config in composed(made)] == [None, 1, 2]
+    assert ["warning" in note and "aggregator.args.tau" in note for note in made.notes] == [True] * count
 
 
 @pytest.mark.parametrize(("axis", "rows", "key"), [
