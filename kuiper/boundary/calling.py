@@ -46,6 +46,7 @@ class UserFunction:
 
     Attributes:
         takes: the names of the arguments that it gets.
+        placeholders: the names of `if_required` that it does not get, because they default to None or False.
         function: the function with the spec's arguments, or the instance.
         values: its `state` in `call_with_state`.
     """
@@ -80,6 +81,8 @@ class UserFunction:
         )
         self._overwritten = {name: named[name].default for name in self.takes if _is_setting(name, named[name].default)}
         self.takes |= frozenset(always)
+        left = [name for name in if_required if name in named and name not in (*self.takes, *given)]
+        self.placeholders = [name for name in left if named[name].default is None or named[name].default is False]
 
     def __call__(self, *args: Any, **offered: Any) -> Any:
         """Do `call` and `require_unchanged`."""

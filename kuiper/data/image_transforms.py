@@ -19,6 +19,7 @@ from kuiper.data.dataset import Dataset
 from kuiper.data.source import probe_indices
 from kuiper.errors import SpecError
 
+_DIGITS_WHITE = 16
 _REMEDY = (
     "give a transform from an image tensor to one of the same shape and dtype; "
     "the dataset itself resizes, converts and normalizes"
@@ -43,6 +44,8 @@ def with_transforms(
     images = data.train.take(probe_indices(len(data.train)))[0].cpu()
     pixels = images * std + mean
     is_8_bit = bool(pixels.max() > 1.5 and (pixels - pixels.round().clamp(0, 255)).abs().max() < 0.01)
+    if is_8_bit and pixels.max() < _DIGITS_WHITE + 0.5:  # torchvision takes 255 for white.
+        mean, std = mean * 255 / _DIGITS_WHITE, std * 255 / _DIGITS_WHITE
 
     def prepared(entry: Any) -> ImageTransform:
         try:

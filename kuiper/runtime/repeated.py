@@ -8,6 +8,7 @@ from contextlib import contextmanager, suppress
 from pathlib import Path
 
 from kuiper._base import user_code
+from kuiper.boundary.functions import FUNCTIONS
 from kuiper.errors import Cause, JobFailed, KuiperError, RecordError
 from kuiper.record.atomic import write_json
 from kuiper.record.metrics import read_metrics
@@ -42,12 +43,17 @@ class RepeatedErrors:
             if folder is None or not _is_repeated(error, folder):
                 raise
             message = f"the same exception at the same step as before: {type(error).__name__}: {error}"
-            raise JobFailed(message, user_code.remedy(error)).because(Cause.REPEATED) from error
+            remedy = user_code.remedy(error)
+            if isinstance(error, KuiperError):
+                message, remedy = error.message, error.remedy
+            raise JobFailed(message, remedy).because(Cause.REPEATED) from error
 
 
 def _is_repeated(error: BaseException, folder: Path) -> bool:
     """Store the type, place and step of a user's exception, and return True if they were stored already."""
     place = [f"{frame.filename}:{frame.lineno}" for frame in user_code.own_frames(error)]
+    if isinstance(error, JobFailed) and error.key in (*FUNCTIONS, "model"):  # kuiper has refused what the code did.
+        place.append(error.key)
     may_be_the_host = isinstance(error, OSError) or hardware_cause(error)
     if may_be_the_host or not (place or user_code.failed_call(error)):
         return False

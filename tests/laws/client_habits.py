@@ -133,6 +133,12 @@ class PreviousModel:
         self.previous = copy.deepcopy(model)
 
 
+class PreviousInEvalMode(PreviousModel):
+    def __call__(self, model, batches, node):
+        super().__call__(model, batches, node)
+        self.previous.eval()
+
+
 def masked_mix(model, neighbours, node):
     if node and not hasattr(model, "mask"):
         model.mask = (torch.arange(8) != node).float()
@@ -211,6 +217,11 @@ def with_targets(kind):
 
 def pinning(model, batches):
     batches.dataset[0][0].pin_memory()
+
+
+def with_defaults(model, batches, local_data=None, byzantine=False, received=None):
+    assert local_data is None
+    train(model, batches)
 
 
 def used_width(model, batches):

@@ -503,7 +503,7 @@ def crashing_update(model, batches, optimizer, state, node, step, unless):
     return update(model, batches, optimizer)
 
 
-def by_hand(model, batches):
+def by_hand(model, batches, unused_lr=None):
     """Two passes, a frozen layer, no optimizer, and no result."""
     model[0].requires_grad_(False)
     for x, y in itertools.chain(batches, batches):

@@ -32,10 +32,10 @@ def unused_optimizer(spec: Spec, conf: Mapping[str, Any]) -> list[str]:
     function = conf.get("local_update")
     is_set = any(key.partition(".")[0] == "optimizer" for key in spec.job_conf)
     names = offered_parameters(function, spec) if function and is_set and inline.is_inline(function) else None
-    if names is None or "optimizer" in names:
+    if names is None or "optimizer" in names or "${optimizer" in repr(spec.job_conf):
         return []
     return [
-        f"optimizer has no effect on training, because local_update ({conf['local_update']['_target_']}) takes no "
+        f"optimizer has no effect on the jobs with local_update {conf['local_update']['_target_']}, which takes no "
         "`optimizer`; add that argument, or set the function's own learning rate beside its `_target_`"
     ]
 
@@ -73,9 +73,7 @@ def local_update(conf: dict[str, Any], spec: Spec, simulate: bool, report: Repor
         message = f"takes no `optimizer`, through which kuiper applies {' and '.join(needing)}"
         remedy = "add that argument and call `optimizer.step()`, or do this in the function"
         if spec.cell and "local_update" in spec.cell.settings and "schedule" in needing:
-            remedy += (
-                " and schedule only the baseline: `together: [{local_update: [null, ...], schedule: [..., null]}]`"
-            )
+            remedy += " with `schedule: constant`, as in `together: [{local_update: [A, B], schedule: [S, constant]}]`"
         report("local_update", message, remedy)
 
 

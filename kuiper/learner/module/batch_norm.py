@@ -128,11 +128,12 @@ class EvalModeWatch:
 
     Attributes:
         found: their names.
+        has_layers: False if there is nothing to watch.
     """
 
     def __init__(self, layers: Mapping[str, nn.Module]) -> None:
         self.found: set[str] = set()
-        self._is_active = False
+        self._is_active, self.has_layers = False, bool(layers)
         for name, layer in layers.items():
             layer.register_forward_pre_hook(partial(self._note, name))
 

@@ -231,13 +231,15 @@ class UserStep(Step):
 
     def _first_calls(self, call: Callable[[], Tensor | None]) -> tuple[Tensor, StepFacts]:
         """Make the first calls of node 0, and return the last loss and the facts about their results."""
-        repeats = self.facts.takes & {"state", "step"} and not self.first_round_only
         with self.without_state():
             losses = []
-            for step in (1, 2) if repeats else (1,):
+            for step in (1,) if self.first_round_only else (1, 2):
                 with self.at_node(0, step):
                     losses.append(call())
                     keeps = next((f"self.{name}" for name in self.function.changed_attributes()), "")
+                may_keep_model = self._watch.has_layers and self.calls.last_changes  # to run it in eval mode later
+                if not (may_keep_model or self.facts.takes & {"state", "step"}):
+                    break
             numbers = tuple(sorted(self._kept.numbers.get(0, ())))
             returns_loss = any(each is not None for each in losses)
             work, self._keeps_unstorable = self._kept.work.get(0), not self.calls.can_copy(0)

@@ -25,6 +25,7 @@ from kuiper.learner import FlatModel
 from kuiper.learner.user_code.calls import NodeCalls
 from kuiper.learner.user_code.steps import UserStep, UserUpdate
 from kuiper.learner.user_code.work import TRAINED_SAMPLES
+from kuiper.runtime.build import inferred
 from kuiper.runtime.build.torch_objects import own_function, plain_optimizers
 from kuiper.spec.job_conf import JobConf
 from kuiper.tasks import ready_steps
@@ -60,7 +61,10 @@ def node_function(key: str, target: partial[Any], conf: Mapping[str, Any]) -> Us
     signature = ON_NODES[key]
     offered = signature.offered + (signature.with_messages if any(conf[each] for each in EXCHANGING) else ())
     remedy = "keep a node's values in the `state` of train_step or local_update"
-    return UserFunction(key, target, offered, conf["seed"], if_required=signature.optional, shared=remedy)
+    function = UserFunction(key, target, offered, conf["seed"], if_required=signature.optional, shared=remedy)
+    for name in (name for name in function.placeholders if name not in ("received", "upload")):  # They would be empty.
+        inferred.log.info("%s: `%s` keeps its default value; to get that of the node, remove the default", key, name)
+    return function
 
 
 def mixed_batch(data: Dataset, size: int) -> Batch:

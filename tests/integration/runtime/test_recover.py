@@ -99,6 +99,27 @@ def test_the_same_exception_at_the_same_step_ends_the_job(tmp_path: Path) -> Non
     assert found["worker_2"]["error_cause"] == "repeated" and {end["attempts"] for end in found.values()} == {2}
 
 
+REPLACES = """
+import copy
+
+def update(model, batches, step):
+    for parameter in model.parameters():
+        parameter.data *= 0.9
+    if step == 12:
+        layer = next(each for each in model.modules() if hasattr(each, "weight"))
+        layer.weight = copy.deepcopy(layer.weight)
+"""
+
+
+def test_the_same_refusal_of_the_users_code_ends_the_job(tmp_path: Path) -> None:
+    (tmp_path / "replaces.py").write_text(REPLACES)
+    conf = CONF | ROUNDS | {"algorithm": {"fedavg": COHORT}, "schedule": "constant", "local_update": {"_target_": "replaces.update"}}
+    done = manager("submit", str(write_spec(tmp_path, "job", conf, 1, recover=True, allow=["replaces"])), "--follow", "--json")
+    assert done.returncode == wait_over("job") == 100 and "replaced the parameter" in only(done)["reason"]
+    assert ends(only(done)["run_dir"])["worker_1"]["error_cause"] == "repeated"
+    assert Path(only(done)["run_dir"], "ps", "log").read_text().count("training begins") == 2
+
+
 def test_no_process_restarts_once_the_attempts_are_used_up(tmp_path: Path) -> None:
     """An OSError may be the host's fault, so it does not count as a repeated exception."""
     spec = spec_of(tmp_path, "d_psgd", RAISES.format(at="worker_2", error="OSError"), attempts=1)

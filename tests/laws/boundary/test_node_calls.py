@@ -177,6 +177,18 @@ def test_a_global_variable_that_cannot_be_restored_is_named(tmp_path, caplog):
     assert "client_habits.TICKETS" in warning
 
 
+def test_a_kept_copy_of_the_model_has_batch_norm_statistics_by_default(tmp_path):
+    conf = {"model": own("normalized"), "local_update": own("PreviousInEvalMode"), "checkpoint_interval": None}
+    (written := tmp_path / "written").mkdir()
+    torch.testing.assert_close(weights(run(tmp_path, conf)), weights(run(written, conf | {"buffers": "aggregate"})), rtol=0, atol=0)
+
+
+def test_an_argument_that_keeps_its_placeholder_is_announced(tmp_path, caplog):
+    with caplog.at_level("INFO", "kuiper.inferred"):
+        run(tmp_path, {"local_update": own("with_defaults", byzantine=False), "rounds": 1})
+    assert {each.args for each in caplog.records if "default value" in each.msg} == {("local_update", "local_data")}
+
+
 def test_evaluate_sees_no_batch_counts_of_other_nodes(tmp_path):
     run(tmp_path, {"model": own("normalized"), "buffers": "aggregate", "evaluate": own("tracked")})
     assert [each["tracked"] for each in events(tmp_path, "evaluation")] == [0, 0, 0]

@@ -137,7 +137,9 @@ def test_a_tensor_that_a_step_returns_is_reported_once(tmp_path, caplog):
     assert caplog.text.count("a tensor of shape [8, 4] as features, which is neither recorded nor sent") == 1
 
 
-@pytest.mark.parametrize(("function", "warns"), [("by_hand", True), ("update", False)])
+@pytest.mark.parametrize(("function", "warns"), [
+    (own("by_hand"), True), (own("update"), False), (own("by_hand", unused_lr="${optimizer.lr}"), False),
+])
 def test_an_optimizer_that_the_function_does_not_take_is_reported(function, warns, tmp_path):
-    job = load(spec(tmp_path, fedavg() | {"local_update": own(function)}), [], simulate=True)
+    job = load(spec(tmp_path, fedavg() | {"local_update": function}), [], simulate=True)
     assert bool(unused_optimizer(job, compose(job, True)["conf"])) == warns

@@ -65,6 +65,13 @@ def test_a_transform_equals_torchvisions_pipeline(name, arguments, tmp_path):
         assert_close(found, [pipeline(image) for image in raw])
 
 
+def test_the_white_of_digits_is_that_of_torchvision(tmp_path):
+    builder = Builder(configure(tmp_path, {"dataset": {"digits": {"augment": [inline("RandomInvert", p=1)]}}, "model": "softmax"}))
+    data = builder.learner(builder.adversary(), "cpu").batches.data
+    images, [invert] = data.train_x[:8], data.augment
+    torch.testing.assert_close(invert(images, 0), data.train_x.max() + data.train_x.min() - images, atol=0.01, rtol=0)
+
+
 def test_transforms_can_be_nested_or_functions_and_act_in_order(tmp_path):
     nested = inline("RandomApply", transforms=[inline("RandomVerticalFlip", p=1)], p=1)
     found, raw = batch(tmp_path, nested, inline("functional.rotate", angle=90, _partial_=True))

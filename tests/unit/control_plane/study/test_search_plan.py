@@ -57,6 +57,12 @@ def test_a_searched_key_reaches_the_rows_that_have_it_and_leave_it_open(rows, ta
     assert note in "".join(made.notes) and bool(note) == bool(made.notes)
 
 
+def test_a_client_with_its_own_optimizer_is_not_tuned_over_that_of_the_spec():
+    conf = CONF | {"algorithm": "fedavg", "rounds": 8, "steps": None}
+    made = spec({"local_update": [None, own("client")]}, RATE, conf)
+    assert [job.cell.settings.get("optimizer.lr") for job, _ in composed(made)] == [0.1, 0.2, None]
+
+
 @pytest.mark.parametrize(("written", "count"), [("tau", 1), ("beta", 0)])
 def test_a_nested_value_that_the_search_replaces_draws_a_warning(written, count):
     rows = ["median", own("nested") | {"args": {"_target_": "argparse.Namespace", written: 7}}]
