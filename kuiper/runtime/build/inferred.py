@@ -19,6 +19,7 @@ from kuiper.algorithms.parts import JobParts
 from kuiper.config.inferred import Facts, settings
 from kuiper.data import Dataset
 from kuiper.data.silos import ClientData
+from kuiper.learner.user_code.calls import MODEL, NodeCalls
 from kuiper.results.settings import as_record
 from kuiper.tasks import Task
 
@@ -62,6 +63,15 @@ def are_unequal(sizes: np.ndarray, partition: Mapping[str, Any]) -> bool:
     """Return True if the nodes' sample counts differ by more than the remainders of an equal split."""
     pieces = max(2, partition.get("shards_per_node", 1)) if partition.get("_even_") else 1
     return bool(np.ptp(sizes) > pieces)
+
+
+def announce_unscored_attribute(conf: Mapping[str, Any], calls: NodeCalls) -> None:
+    """Say that clients are scored with the server's model, if a trial call has set an attribute of the module."""
+    algorithm, names = conf["algorithm"], [each.name for each in calls.last_changes if each.path[0] == MODEL]
+    has_own_models = algorithm.get("_personal_") or conf["fine_tune_steps"] or "kuiper." not in algorithm["_target_"]
+    if names and algorithm.get("_cohort_") and not has_own_models:
+        text = "clients are scored with the server's model, without their %s; an `evaluate` that takes `state` has it"
+        log.info(text, names[0])
 
 
 def announce_scoring(conf: Mapping[str, Any], task: Task, data: Dataset) -> None:

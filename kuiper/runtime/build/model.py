@@ -194,6 +194,8 @@ class ModelBuilder(DataBuilder):
             with self._node_calls.restoring_globals(module):
                 lead_without_loss(model, own_step.mixed_batch(data, size), size)
         inferred.announce_scoring(self.conf, self.task, data)
+        if self.scores_held_out and not (self._evaluate and "state" in self._evaluate.takes):
+            inferred.announce_unscored_attribute(self.conf, self._node_calls)
         return model
 
     def _expect_predictions(self, data: Dataset) -> None:

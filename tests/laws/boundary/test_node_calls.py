@@ -189,6 +189,13 @@ def test_an_argument_that_keeps_its_placeholder_is_announced(tmp_path, caplog):
     assert {each.args for each in caplog.records if "default value" in each.msg} == {("local_update", "local_data")}
 
 
+@pytest.mark.parametrize(("algorithm", "count"), [("fedavg", 1), ("local_only", 0)])
+def test_scores_without_the_clients_attributes_are_announced(algorithm, count, tmp_path, caplog):
+    with caplog.at_level("INFO", "kuiper.inferred"):
+        run(tmp_path, {"algorithm": {algorithm: BASE["algorithm"]["fedavg"]}, "local_update": own("width"), "client_holdout": 0.25, "rounds": 1})
+    assert len({each.message for each in caplog.records if "without their model.width" in each.message}) == count
+
+
 def test_evaluate_sees_no_batch_counts_of_other_nodes(tmp_path):
     run(tmp_path, {"model": own("normalized"), "buffers": "aggregate", "evaluate": own("tracked")})
     assert [each["tracked"] for each in events(tmp_path, "evaluation")] == [0, 0, 0]
