@@ -267,7 +267,8 @@ class _Composer:
                 if value is None and key != group and not self.is_set(group, known):
                     nulls.append(key)  # It applies to the default choice, which is not known yet.
                     continue
-                if value is None and key == group and (key not in EVERY_JOB or key == "attack" or of_lightning):
+                is_optional = key not in EVERY_JOB or key in ("attack", "schedule") or of_lightning
+                if value is None and key == group and is_optional:
                     continue  # as if it were not there: `-o aggregator=null`
                 self.choose(key, value, partial(self.spec.location, "job_conf", key), known)
                 if group == "algorithm" and (algorithm := self.chosen[group]):  # read first, for its defaults

@@ -73,7 +73,7 @@ def local_update(conf: dict[str, Any], spec: Spec, simulate: bool, report: Repor
         message = f"takes no `optimizer`, through which kuiper applies {' and '.join(needing)}"
         remedy = "add that argument and call `optimizer.step()`, or do this in the function"
         if spec.cell and "local_update" in spec.cell.settings and "schedule" in needing:
-            remedy += " with `schedule: constant`, as in `together: [{local_update: [A, B], schedule: [S, constant]}]`"
+            remedy += " and schedule only the others, as in `together: [{local_update: [A, B], schedule: [S, null]}]`"
         report("local_update", message, remedy)
 
 

@@ -20,6 +20,7 @@ def net(norm): return nn.Sequential(nn.Flatten(), nn.Linear(64, 10), nn.BatchNor
 def absent(): raise FileNotFoundError("only the hosts have these weights")
 def split(labels, nodes, rng, growth): return [list(range(20 + growth * node)) for node in range(nodes)]
 def server(model, clients): pass
+def client(model, batches): pass
 def mix(model, neighbours): pass
 def mean(updates, f): pass
 def optional(updates, f, samples=None): pass
@@ -98,6 +99,13 @@ def test_a_build_tells_whether_the_users_model_or_partition_is_affected(changes,
 def test_a_written_weighting_takes_effect_or_is_reported(aggregator, warnings, tmp_path, capsys):
     found = notes(write(tmp_path, {"aggregator": aggregator, "algorithm.weighting": "samples"}), capsys)
     assert sum("algorithm.weighting" in each for each in found) == warnings
+
+
+def test_only_the_baseline_of_a_client_with_its_own_optimizer_can_have_a_schedule(tmp_path, capsys):
+    clients = {"local_update": [None, mine("client")]}
+    assert check(write(tmp_path, {"schedule": "cosine"}, clients), as_json=True) == 3
+    assert "schedule: [S, null]" in capsys.readouterr().out
+    assert not notes(write(tmp_path, {}, clients | {"schedule": ["cosine", None]}), capsys)
 
 
 def test_a_study_names_a_written_weighting_once(tmp_path, capsys):
