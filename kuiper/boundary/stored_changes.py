@@ -3,19 +3,21 @@
 from __future__ import annotations
 
 import copy
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Container, Iterable
+from contextlib import suppress
 from typing import Any, NoReturn
 
 from torch import nn
 
+from kuiper.boundary.module_copies import describe_copy, rebuild_copy
 from kuiper.boundary.objects import Change, Objects
 from kuiper.boundary.places import Entries
 from kuiper.boundary.state import flatten
 from kuiper.errors import JobFailed
 
 MAKE_STORABLE = "create modules and optimizers in __init__, or keep their state_dict()"
-_REFERENCE, _LOST = "(reference)", "(lost)"
-"""The first items of pairs that stand for an object of the snapshot, and for a value that cannot be stored."""
+_REFERENCE, _COPY, _LOST = "(reference)", "(copy)", "(lost)"
+"""The first items of pairs that stand for an object of the snapshot, a copy of its module, and any other object."""
 
 
 class LostValueUsed(JobFailed):
@@ -42,21 +44,34 @@ class Lost:
     __call__ = __bool__ = __iter__ = __next__ = __len__ = __getitem__ = __setitem__ = __eq__ = fail
 
 
-def to_tree(changes: Iterable[Change], objects: Objects) -> tuple[list[Any], list[str]]:
-    """Return the tree of some changes, and the names of those whose values it lacks."""
+def to_tree(changes: Iterable[Change], objects: Objects, temporary: Container[str]) -> tuple[list[Any], list[str]]:
+    """Return the tree of some changes, and the names of those whose own objects a running job has to keep.
+
+    Of those, the tree holds the copies of the job's modules for a resumed run, unless their names are `temporary`.
+    """
+    seen: set[int] = set()
 
     def refer(value: Any) -> Any:
         if id(value) in objects.paths and not isinstance(value, tuple):
             return _REFERENCE, objects.paths[id(value)]
         return object() if isinstance(value, nn.Parameter) else value  # It would come back as a plain tensor.
 
+    def refer_or_copy(value: Any) -> Any:
+        stored = isinstance(value, nn.Module) and describe_copy(value, objects, seen)
+        return (_COPY, stored) if stored else refer(value)
+
+    def converted(change: Change, convert: Callable[[Any], Any]) -> Any:
+        with suppress(JobFailed, RuntimeError):  # It may be circular, or hold lazy layers.
+            flatten(entry := _mapped(convert, (change.key, change.value)), strict=True)
+            return entry
+        return None
+
     tree, lacking = [], []
     for change in changes:
-        try:
-            flatten(entry := _mapped(refer, (change.key, change.value)), strict=True)
-        except (JobFailed, RecursionError):
-            entry = change.key if isinstance(change.key, str | int) else None, (_LOST, change.name)
+        if not (entry := converted(change, refer)):
             lacking.append(change.name)
+            entry = None if change.name in temporary else converted(change, refer_or_copy)
+            entry = entry or (change.key if isinstance(change.key, str | int) else None, (_LOST, change.name))
         tree.append((change.path, *entry))
     return tree, lacking
 
@@ -68,6 +83,8 @@ def from_tree(tree: Iterable[Any], objects: Objects) -> list[Change]:
         kind = value[0] if type(value) is tuple and len(value) == 2 and isinstance(value[0], str) else ""
         if kind == _REFERENCE:
             return objects.by_path.get(value[1], Lost(Change(value[1], None, None).name))
+        if kind == _COPY:
+            return rebuild_copy(value[1], objects.by_path[value[1]["path"]])
         return Lost(value[1]) if kind == _LOST else value
 
     changes = [Change(path, _mapped(resolve, key), _mapped(resolve, value)) for path, key, value in tree]

@@ -133,6 +133,20 @@ class PreviousModel:
         self.previous = copy.deepcopy(model)
 
 
+class PreviousWithNewLayer(PreviousModel):
+    def __call__(self, model, batches, node):
+        super().__call__(model, batches, node)
+        self.previous = nn.Sequential(self.previous, nn.Tanh())
+
+
+class PreviousTwice(PreviousModel):
+    def __call__(self, model, batches, node):
+        if self.previous is not None:
+            next(self.same.parameters()).data.zero_()
+        super().__call__(model, batches, node)
+        self.same = self.previous
+
+
 class PreviousInEvalMode(PreviousModel):
     def __call__(self, model, batches, node):
         super().__call__(model, batches, node)

@@ -186,7 +186,7 @@ class NodeCalls:
             if not self.is_checkpointed and self.unsaved_file is not None:  # Trials cannot prove that it is temporary.
                 write_json(self.unsaved_file, {"name": change.name})
                 self.unsaved_file = None
-        tree, lacking = to_tree(changes, objects)
+        tree, lacking = to_tree(changes, objects, self.temporary)
         self._require_storable(lacking)
         if lacking:
             self._live[node] = changes

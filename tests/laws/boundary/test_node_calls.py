@@ -36,6 +36,8 @@ BASE = {"algorithm": {"fedavg": {"clients_per_round": 4, "overcommit": 1, "local
         "partition": own("in_order", "ways"), "model": own("Net"), "batch_size": 6, "rounds": 4, "eval_interval": 2, "checkpoint_interval": 2}
 PEERS = {"algorithm": "d_psgd", "topology": "ring", "rounds": None, "steps": 4, "peer_update": own("masked_mix")}
 HABITS = {name: {} for name in ("width", "shrinking", "in_place", "reset", "teacher", "lazy_buffer", "hook", "sized", "counted", "Usual", "OwnHead", "PreviousModel", "Configured")}
+LOST = {"PreviousWithNewLayer": "previous", "PreviousTwice": "same"}
+HABITS |= {name: {} for name in LOST}
 HABITS["decaying"] = {"args": {"lr": 1.0}}
 
 
@@ -85,10 +87,10 @@ def test_a_habit_equals_the_plain_loop_and_resumes(name, tmp_path, caplog):
     config = configure(tmp_path, {"local_update": own(name, **HABITS[name])})
     whole = weights(run_config(config, tmp_path))
     assert last_loss(tmp_path) == plain_loop(name)
-    assert ["cannot be resumed" in each and "local_update.previous" in each for each in warnings_in(caplog)] == [True] * (name == "PreviousModel")
+    assert ["cannot be resumed" in each and "local_update.previous" in each for each in warnings_in(caplog)] == [True] * (name in LOST)
     forget_last_checkpoint(tmp_path)
-    if name == "PreviousModel":
-        with pytest.raises(JobFailed, match=r"(?s)local_update.previous.*state_dict"):
+    if name in LOST:
+        with pytest.raises(JobFailed, match=rf"(?s)local_update.{LOST[name]}.*state_dict"):
             run_config(config, tmp_path, resume=True)
     else:
         torch.testing.assert_close(weights(run_config(config, tmp_path, resume=True)), whole, rtol=0, atol=0)
@@ -178,9 +180,12 @@ def test_a_global_variable_that_cannot_be_restored_is_named(tmp_path, caplog):
 
 
 def test_a_kept_copy_of_the_model_has_batch_norm_statistics_by_default(tmp_path):
-    conf = {"model": own("normalized"), "local_update": own("PreviousInEvalMode"), "checkpoint_interval": None}
+    conf = {"model": own("normalized"), "local_update": own("PreviousInEvalMode")}
     (written := tmp_path / "written").mkdir()
-    torch.testing.assert_close(weights(run(tmp_path, conf)), weights(run(written, conf | {"buffers": "aggregate"})), rtol=0, atol=0)
+    config, expected = configure(tmp_path, conf), weights(run(written, conf | {"buffers": "aggregate"}))
+    torch.testing.assert_close(weights(run_config(config, tmp_path)), expected, rtol=0, atol=0)
+    forget_last_checkpoint(tmp_path)
+    torch.testing.assert_close(weights(run_config(config, tmp_path, resume=True)), expected, rtol=0, atol=0)
 
 
 def test_an_argument_that_keeps_its_placeholder_is_announced(tmp_path, caplog):
