@@ -8,7 +8,7 @@ from dataclasses import replace
 
 from kuiper import registry
 from kuiper.config import compose, inline, targets
-from kuiper.config.bounds.own_step import unused_optimizer
+from kuiper.config.bounds.own_step import unused_keys
 from kuiper.config.signatures import Call
 from kuiper.spec.job import Spec
 from kuiper.spec.problems import InvalidSpec, Kind, Problem
@@ -59,8 +59,8 @@ def _lacking(job: Spec, keys: Sequence[str], simulate: bool) -> Iterator[str]:
     refused = {problem.key.removeprefix("job_conf.").partition(".")[0] for problem in problems}
     unused = {override.removesuffix("=null") for problem in problems for override in problem.overrides} - {"attack"}
     unused |= {"attack" for problem in problems if problem.kind is Kind.NO_ATTACKERS}
-    if conf and not problems and not conf["fine_tune_steps"] and unused_optimizer(job, conf):
-        unused.add("optimizer")
+    if conf and not problems and not conf["fine_tune_steps"]:
+        unused.update(unused_keys(job, conf))
     for key in keys if conf else ():
         group, _, parameter = key.partition(".")
         choice = conf.get(group)

@@ -275,6 +275,10 @@ class Scorer:
 PUBLISHED = {}
 
 
+def counting_mix(model, neighbours):
+    return {"neighbours": len(neighbours)}
+
+
 def peeking_mix(model, neighbours, node):
     PUBLISHED[node] = model.last.bias.detach().clone()
     model.last.bias.data += PUBLISHED.get(node + 1, 0)

@@ -116,7 +116,8 @@ class OwnMixing:
 
     def _mixed(self, block: Block, x: torch.Tensor, received: Received, own: Mapping[int, np.ndarray]) -> torch.Tensor:
         code, after = self._code, x.clone(memory_format=torch.contiguous_format)
-        indices = np.flatnonzero(np.isin(block.nodes, block.mixing.exchange.receivers)).tolist()
+        exchange = block.mixing.exchange  # Under `random_push`, a peer may only send.
+        indices = np.flatnonzero(np.isin(block.nodes, np.union1d(exchange.receivers, exchange.senders))).tolist()
 
         def tasks() -> Iterator[Task]:
             for index in indices:

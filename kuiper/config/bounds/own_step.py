@@ -27,16 +27,29 @@ def offered_parameters(function: Mapping[str, Any], spec: Spec) -> set[str] | No
     return None if names is None else names - function.keys()
 
 
-def unused_optimizer(spec: Spec, conf: Mapping[str, Any]) -> list[str]:
-    """Warn if the spec sets `optimizer`, and the `local_update` does not take it."""
-    function = conf.get("local_update")
+def unused_keys(spec: Spec, conf: Mapping[str, Any]) -> list[str]:
+    """Return those of `optimizer` and `schedule` that the spec sets for a `local_update` with its own optimizer."""
+    function, algorithm = conf.get("local_update"), conf["algorithm"]
+    names = offered_parameters(function, spec) if function and inline.is_inline(function) else None
+    if names is None or "optimizer" in names:
+        return []
     is_set = any(key.partition(".")[0] == "optimizer" for key in spec.job_conf)
-    names = offered_parameters(function, spec) if function and is_set and inline.is_inline(function) else None
-    if names is None or "optimizer" in names or "${optimizer" in repr(spec.job_conf):
+    uses_rate = "local_steps" not in algorithm or algorithm.keys() & {"outer_lr", "q"}  # in a formula of its own
+    is_unused = {
+        "optimizer": is_set and "${optimizer" not in repr(spec.job_conf),
+        "schedule": not (is_constant(conf["schedule"]) or uses_rate),
+    }
+    return [key for key in is_unused if is_unused[key]]
+
+
+def unused_optimizer(spec: Spec, conf: Mapping[str, Any]) -> list[str]:
+    """Return a warning about the `unused_keys`, which a study's baseline may need."""
+    if not (keys := unused_keys(spec, conf)):
         return []
     return [
-        f"optimizer has no effect on the jobs with local_update {conf['local_update']['_target_']}, which takes no "
-        "`optimizer`; add that argument, or set the function's own learning rate beside its `_target_`"
+        f"{' and '.join(keys)} {'have' if keys[1:] else 'has'} no effect on the jobs with local_update "
+        f"{conf['local_update']['_target_']}, which takes no `optimizer`; add that argument, or let the function set "
+        "its own learning rate"
     ]
 
 
@@ -69,12 +82,11 @@ def local_update(conf: dict[str, Any], spec: Spec, simulate: bool, report: Repor
     call = inline.call_of("local_update", function)
     call = replace(call, keywords=[*call.keywords, "optimizer"], only_keywords=True, per_call=["optimizer"])
     needing = list(_needing_optimizer(conf, needs))
+    if needing == ["schedule"] and "schedule" in unused_keys(spec, conf):
+        return
     if needing and targets.refusal(function["_target_"], spec.allow, spec.path.parent, call, here=False)[0]:
         message = f"takes no `optimizer`, through which kuiper applies {' and '.join(needing)}"
-        remedy = "add that argument and call `optimizer.step()`, or do this in the function"
-        if spec.cell and "local_update" in spec.cell.settings and "schedule" in needing:
-            remedy += " and schedule only the others, as in `together: [{local_update: [A, B], schedule: [S, null]}]`"
-        report("local_update", message, remedy)
+        report("local_update", message, "add that argument and call `optimizer.step()`, or do this in the function")
 
 
 def _impossible(conf: Mapping[str, Any]) -> Iterator[tuple[str, str]]:

@@ -201,6 +201,19 @@ def test_scores_without_the_clients_attributes_are_announced(algorithm, count, t
     assert len({each.message for each in caplog.records if "without their model.width" in each.message}) == count
 
 
+@pytest.mark.parametrize("conf", [{}, PEERS | {"peer_update": None, "algorithm": {"d_psgd": {"local_steps": 1}}}])
+def test_a_schedule_does_not_change_a_client_with_its_own_optimizer(conf, tmp_path):
+    conf = conf | {"local_update": own("sized")}
+    (scheduled := tmp_path / "scheduled").mkdir()
+    decay = {"_target_": "torch.optim.lr_scheduler.ExponentialLR", "gamma": 0.5}
+    assert last_loss(run(scheduled, conf | {"schedule": decay})) == last_loss(run(tmp_path, conf))
+
+
+def test_a_peer_that_only_sends_is_updated_without_neighbours(tmp_path):
+    run(tmp_path, PEERS | {"topology": {"random_push": {"degree": 1}}, "peer_update": own("counting_mix")})
+    assert [each["train_peer_neighbours"] for each in events(tmp_path, "step")] == [1] * 4  # four messages, four peers
+
+
 def test_evaluate_sees_no_batch_counts_of_other_nodes(tmp_path):
     run(tmp_path, {"model": own("normalized"), "buffers": "aggregate", "evaluate": own("tracked")})
     assert [each["tracked"] for each in events(tmp_path, "evaluation")] == [0, 0, 0]

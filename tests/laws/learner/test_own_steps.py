@@ -108,6 +108,7 @@ def test_a_train_step_supports_what_local_update_cannot(conf, tmp_path):
 @pytest.mark.parametrize(("conf", "says"), [
     (job("fedprox") | {"local_update": own("by_hand")}, "takes no `optimizer`, through which kuiper applies the terms of fedprox"),
     (job("fedavg") | {"local_update": own("by_hand"), "schedule": "cosine", "clip_grad_norm": 1}, "schedule and clip_grad_norm"),
+    (job("diloco") | {"local_update": own("by_hand"), "schedule": "cosine"}, "through which kuiper applies schedule"),
     (job("fedavg") | UPDATE | {"grad_accumulation": 2}, "grad_accumulation is set, and cannot be applied"),
     (job("d_psgd", momentum="mixed") | UPDATE, "algorithm.momentum is set"),
     (job("fedavg") | UPDATE | STEP, "and so is train_step"),

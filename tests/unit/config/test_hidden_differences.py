@@ -103,8 +103,8 @@ def test_a_written_weighting_takes_effect_or_is_reported(aggregator, warnings, t
 
 def test_only_the_baseline_of_a_client_with_its_own_optimizer_can_have_a_schedule(tmp_path, capsys):
     clients = {"local_update": [None, mine("client")]}
-    assert check(write(tmp_path, {"schedule": "cosine"}, clients), as_json=True) == 3
-    assert "schedule: [S, null]" in capsys.readouterr().out
+    [note] = notes(write(tmp_path, {"schedule": "cosine"}, clients), capsys)
+    assert "schedule has no effect" in note and "mine.client" in note
     assert not notes(write(tmp_path, {}, clients | {"schedule": ["cosine", None]}), capsys)
 
 
