@@ -14,9 +14,10 @@ from kuiper import random
 from kuiper.data.dataset import Dataset
 from kuiper.data.kept import derived
 from kuiper.data.source import Batch, Source, digest_of, probe_indices, shapes_in
+from kuiper.data.targets import class_of
 from kuiper.errors import SpecError
 
-_MIN_MATCHED = 20
+_MIN_MATCHED, _READ_AT_ONCE = 20, 64
 _HOLD_OUT = "leave it out, and let `client_holdout: 0.25` hold out training samples"
 
 
@@ -29,9 +30,12 @@ def with_matched_tests(data: Dataset, shards: list[np.ndarray], seed: int) -> Da
     Raises:
         SpecError: the targets are not classes, or no node has a class of the test set.
     """
-    if data.train.labels is None or data.test.labels is None:
+    labels = data.test.labels
+    if data.train.labels is not None and labels is None:  # Soft labels count as their most likely class.
+        labels = torch.cat([class_of(targets) for _, targets in data.test.batches(_READ_AT_ONCE)])
+    if data.train.labels is None or labels is None:
         raise SpecError("is matched, and the targets of this dataset are not classes", _HOLD_OUT, key="client_test")
-    train, test = data.train.labels.cpu().numpy(), data.test.labels.cpu().numpy()
+    train, test = data.train.labels.cpu().numpy(), labels.cpu().numpy()
     is_tested, ratio = np.isin(train, test), len(test) / sum(map(len, shards))
     offsets, wanted = random.uniforms(seed, "matched classes", np.arange(len(shards))), []
     for shard, offset in zip(shards, offsets, strict=True):

@@ -19,12 +19,14 @@ ALLOW = {"allow": [__name__]}
 def data(kind):
     if kind == "tensors":
         return Dataset(X[:400], Y[:400], X[400:], Y[400:], 4)
-    train = TensorDataset(X[:400], Y[:400])
-    return train, train if kind == "same" else TensorDataset(X[400:], Y[400:])
+    targets = torch.eye(4)[Y] if kind == "one-hot" else Y
+    train = TensorDataset(X[:400], targets[:400])
+    return train, train if kind == "same" else TensorDataset(X[400:], targets[400:])
 
 
 def share_of_class_zero(model, batches):
     x, y = map(torch.cat, zip(*batches))
+    y = y.argmax(1) if y.ndim == 2 else y
     assert torch.equal(x[:, 0].long() % 4, y)
     return {"zeros": (y == 0).double().mean().item(), "ids": x[:, 0].sum().item()}
 
@@ -44,7 +46,7 @@ def ids(source, indices=None):
     return source.take(np.arange(len(source)) if indices is None else indices)[0][:, 0].long().tolist()
 
 
-@pytest.mark.parametrize("changes", [{}, {"kind": "torch"}, {"algorithm": "d_psgd", "rounds": None, "steps": 1}], ids=str)
+@pytest.mark.parametrize("changes", [{}, {"kind": "torch"}, {"kind": "one-hot"}, {"algorithm": "d_psgd", "rounds": None, "steps": 1}], ids=str)
 def test_matched_clients_keep_their_samples_and_are_tested_in_their_proportions(changes, tmp_path):
     conf = job(client_test="matched", **changes)
     batches, shares = batches_of(tmp_path, conf), []
