@@ -54,7 +54,7 @@ def _differing(own: Sequence[Mapping[str, Any]], every: Sequence[Sequence[Mappin
 
 
 def _arguments(value: Mapping[str, Any], prefix: str = "") -> dict[str, str]:
-    found = {}
+    found: dict[str, str] = {}
     for key, each in value.items():
         found |= _arguments(each, f"{prefix}{key}.") if isinstance(each, Mapping) else {f"{prefix}{key}": show(each)}
     return found
