@@ -17,12 +17,11 @@ from kuiper.analysis.grid import LABEL, SCREEN_WIDTH, TALL, empty_grid
 from kuiper.analysis.headline import capitalised
 from kuiper.analysis.outcomes import COSTS
 from kuiper.analysis.panels import WHOLE, View, format_axes, line_width
-from kuiper.analysis.study import Runs, selection_notes
+from kuiper.analysis.study import Runs, caption_notes
 from kuiper.analysis.style import GREY, INK, SIZES, Size, Width, line_style
 from kuiper.analysis.tables import Entry, Table, combinations, table, target_of
 from kuiper.analysis.tuning import choose
 from kuiper.errors import UsageError
-from kuiper.results.notes import TUNING_SEEDS
 from kuiper.spec.study import without_attack
 
 if TYPE_CHECKING:
@@ -106,10 +105,7 @@ class Breakdown:
     @property
     def caption(self) -> str:
         """The title and the details, and how values were tuned."""
-        notes = selection_notes(self.runs)
-        return " ".join(
-            [f"{self.title}.", self.details, *notes[:1], *(each for each in notes if each.code == TUNING_SEEDS)]
-        )
+        return " ".join([f"{self.title}.", self.details, *caption_notes(self.runs)])
 
     def lines(self, made: Table) -> dict[str, dict[str, list[tuple[float, Entry]]]]:
         """Return the positions and entries of each line, by the title of its panel and by its name."""

@@ -29,7 +29,7 @@ from kuiper.errors import RecordError, UsageError
 from kuiper.record.metrics import read_metrics
 from kuiper.results.caveats import OLD_COPY, CaveatWarning, counted_labels
 from kuiper.results.display_names import DisplayNames
-from kuiper.results.notes import NUMBERS, TUNING_SEEDS, WARNING, Note, as_note
+from kuiper.results.notes import NUMBERS, WARNING, Note, as_note
 
 if TYPE_CHECKING:
     import pandas
@@ -288,6 +288,12 @@ def selection_notes(runs: Runs) -> tuple[Note, ...]:
     return runs._given_notes
 
 
+def caption_notes(runs: Runs) -> list[Note]:
+    """Return the first of the `selection_notes`, and the one on the seeds that were used for tuning."""
+    later = [note for note in runs._given_notes[1:] if isinstance(note, MethodsNote)]
+    return [*runs._given_notes[:1], *(note for note in later if any(SEED in cell for cell, _ in note.parts))]
+
+
 def _not_derived(notes: Sequence[str]) -> tuple[Note, ...]:
     """Drop the notes that `collect` derives again from the runs that are shown."""
     return tuple(note for note in map(as_note, notes) if not note.runs)
@@ -400,9 +406,7 @@ def _search_notes(search: SearchState, names: DisplayNames) -> list[str]:
     end = f". {_SAME_SEEDS}"
     if plan.tune_on and set(search.record.axes.get(SEED, ())) - set(seeds):
         parts, end = [({SEED: seed}, f"seed {seed}") for seed in seeds], "."
-        doubts.insert(
-            0, MethodsNote.of(TUNING_SEEDS, parts, "Used both for tuning and for the reported results: ", ".")
-        )
+        doubts.insert(0, MethodsNote.of("tuning", parts, "Used both for tuning and for the reported results: ", "."))
     return [MethodsNote.of("tuning", chosen or [({}, "nothing")], f"{how}: ", end), *doubts, *general]
 
 

@@ -20,7 +20,6 @@ WARNING = "warning"
 """Also shown by `kuiper.load`, at the top of a report, and in the summary of a job or study."""
 ADVICE = "advice"
 """For the author of a paper, not its readers: a comment in LaTeX tables, and only at the top of a report."""
-TUNING_SEEDS = "tuning seeds"
 
 
 class Kind(NamedTuple):
@@ -55,7 +54,6 @@ KINDS = dict.fromkeys(LABELS, Kind(level=WARNING)) | {
     "earlier runs": Kind(level=ADVICE),
     "identical": Kind({SCORE}, ADVICE),
     "tuning": Kind(),
-    TUNING_SEEDS: Kind(),
     "tuned on test set": Kind(level=WARNING),
     "weak attack": Kind(level=WARNING),
     "tuning range": Kind(level=ADVICE),

@@ -6,6 +6,7 @@ from pathlib import Path
 import pytest
 
 import kuiper
+from kuiper.analysis.breakdown import Breakdown
 from kuiper.cluster.runs import ledger
 from tests.support.jobs import manager, write_spec
 
@@ -32,6 +33,7 @@ def test_only_the_winner_runs_beyond_tune_on(tmp_path: Path, strategy: dict) -> 
     runs = kuiper.load("s")
     assert [run.config["conf"]["aggregator"].get("tau") for run in runs] == [None] * 2 + [5] * 4 and not runs.gaps
     assert "results: seed 2" in " ".join(runs.notes) and "the lowest validation loss" in " ".join(runs.notes)
+    assert "results: seed 2" in Breakdown(runs, "num_byzantine").caption
     assert "for tuning" not in " ".join(runs.where({"seed": 1}).notes)
     assert "7 of 10 runs are reused" in finish(tmp_path, CONF, study)
 
