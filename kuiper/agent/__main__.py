@@ -13,17 +13,28 @@ UNKNOWN = 2
 
 def main(words: list[str]) -> int:
     """Run the command that the first word names, and return its exit code."""
-    protocol = importlib.import_module("remote.protocol")
+    protocol = _import("protocol")
     if not words or words[0] not in protocol.COMMANDS:
         sys.stderr.write("commands: %s\n" % ", ".join(protocol.COMMANDS))
         return UNKNOWN
     module, _, function = protocol.COMMANDS[words[0]].partition(":")
     try:
-        code: int = getattr(importlib.import_module("remote." + module), function)(words[1:])
+        code: int = getattr(_import(module), function)(words[1:])
         return code
     except OSError as error:
         sys.stderr.write("%s\n" % error)
         return int(error.code if isinstance(error, protocol.StartError) else protocol.FAILED)
+
+
+def _import(name: str) -> types.ModuleType:
+    """Import a module of the agent, even if Python has cached a part of its bytecode while the disk was full."""
+    try:
+        return importlib.import_module("remote." + name)
+    except EOFError:
+        import shutil
+
+        shutil.rmtree(os.path.join(sys.modules["remote"].__path__[0], "__pycache__"), ignore_errors=True)
+        return importlib.import_module("remote." + name)
 
 
 def install_command(words: list[str]) -> int:
