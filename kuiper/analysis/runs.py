@@ -287,6 +287,8 @@ def recorded_names(job_folder: Path) -> DisplayNames | None:
 
 def _load_file(path: Path, measure: str | None) -> Run:
     """Load a training_perf alone, this version's or one of Oort's or FedScale's, whose clocks are virtual."""
+    if path.suffix in (".yml", ".yaml"):
+        raise RecordError(f"{path} is a spec, and holds no results", "give its `job_name` instead")
     perf = load_perf(path)
     score, evaluations = _evaluations(path, perf)
     if not evaluations:

@@ -40,6 +40,7 @@ class StepFacts:
         can_fine_tune: False if it does not train on as few batches as fine-tuning has.
         keeps: an attribute that a node needs in its next call, such as "self.calls", or "".
         keeps_for_statistics: True if that attribute affects only buffers, such as BatchNorm statistics.
+        unresumable: why a resumed job would fail, with the remedy; "" if it would not.
         work: of the last trial call; None if the job does not measure work.
     """
 
@@ -53,6 +54,7 @@ class StepFacts:
     keeps: str = ""
     work: Work | None = None
     keeps_for_statistics: bool = False
+    unresumable: str = ""
 
     @property
     def gives_update(self) -> bool:

@@ -112,9 +112,10 @@ def _views(jobs: Sequence[Job], seen: Sequence[JobStatus]) -> Group:
 
     from kuiper.display import cells
     from kuiper.display.devices import DeviceWarnings
+    from kuiper.display.resuming import resume_lines
 
     below = [Text(line, "yellow") for line in DeviceWarnings().new(jobs, seen)]
-    below += [Text(line) for line in _watcher_lines(jobs)]
+    below += [Text(line) for line in (*resume_lines(jobs, seen), *_watcher_lines(jobs))]
     return cells.view(jobs, seen, console(), below) if cells.is_study(jobs) else Group(*map(_view, jobs, seen), *below)
 
 

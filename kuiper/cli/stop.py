@@ -29,6 +29,7 @@ def stop(
     from kuiper.cluster.runs.stop import stop_all, sweep_cancelled
     from kuiper.cluster.runs.watch import observe_unfinished
     from kuiper.display.cells import headline, is_study
+    from kuiper.display.resuming import resume_lines
 
     named = []
     for name in dict.fromkeys([job] if isinstance(job, str) else job):
@@ -59,10 +60,12 @@ def stop(
         states = [status_of[one.run_dir] for one in stopped]
         if stopped and is_study(stopped):
             print(f"{headline(stopped, states)}; all their processes have exited{except_on}")
-            continue
-        for one, status in zip(stopped, states, strict=True):
-            state = f"{status.state} and awaits recovery" if status.awaits_recovery else status.state
-            print(f"{one.job_name} {one.run_id} is {state}; all its processes have exited{except_on}")
+        else:
+            for one, status in zip(stopped, states, strict=True):
+                state = f"{status.state} and awaits recovery" if status.awaits_recovery else status.state
+                print(f"{one.job_name} {one.run_id} is {state}; all its processes have exited{except_on}")
+        for line in resume_lines(stopped, states):
+            print(line)
 
 
 def _give_up(jobs: list[Job], host: str) -> list[Job]:

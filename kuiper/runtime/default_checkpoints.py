@@ -53,6 +53,7 @@ class DefaultCheckpoints(Timer):
         can_stop: True while a checkpoint on SIGTERM is possible and not complete.
         is_stopping: True once `stop` was called.
         is_obsolete: True once the job has succeeded with all its nodes, so that its checkpoints can be deleted.
+        obstacle: why no checkpoint of this job could be resumed; none is written then.
     """
 
     is_optional = True
@@ -60,6 +61,7 @@ class DefaultCheckpoints(Timer):
     def __init__(self, every: float, folder: Path, oldest: Callable[[], int | None]) -> None:
         self._every, self._folder, self._oldest = every, folder, oldest
         self.can_stop = self.is_stopping = self.is_obsolete = False
+        self.obstacle = ""
         self._mesh: Mesh | None = None
         self._rank, self._lead, self._writers = 0, 0.0, {0}
         self._steps = [0]
@@ -125,7 +127,9 @@ class DefaultCheckpoints(Timer):
 
     def admits(self, step: int, size: int, copied: int) -> bool:
         free, limit = shutil.disk_usage(self._folder).free, memory_limit() or math.inf
-        if size > _DISK_SHARE * free:
+        if self.obstacle:
+            self.skip(self.obstacle)
+        elif size > _DISK_SHARE * free:
             self.skip(f"it needs {size / 1e6:,.1f} MB, and {self._folder} has only {free / 1e6:,.1f} MB free")
         elif copied > _MEMORY_SHARE * max(0, limit - 1024 * resource.getrusage(resource.RUSAGE_SELF).ru_maxrss):
             self.skip(f"it needs another {copied / 1e6:,.1f} MB of memory")

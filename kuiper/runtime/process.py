@@ -218,6 +218,8 @@ class Process:
         with recording_inputs(self.config, self.rank, self.folder):
             adversary = self._adversary = builder.adversary()
             learner = build_learner(builder, adversary, self.device, self._trains, self.data)
+        if self._default:
+            self._default.obstacle = learner.model.step.facts.unresumable
         self.recorder.reading_advice = builder.reading_advice
         self.recorder.set_primary_metric(builder.leading)
         if self.rank == 0:

@@ -41,6 +41,13 @@ def submit_rest(
         for job, changed in lost[:1]:
             more = f" and {len(lost) - 1} more jobs start" if lost[1:] else " starts"
             progress(f"note: {job.job_name}{more} from the beginning, since {changed} changed after {job.run_id}")
+        if own := [one.interrupted for one in found if one.interrupted and one.may_lack_state and not one.obstacles]:
+            resumes = ", ".join(f"`kuiper resume {job.run_id}`" for job in own)
+            progress(
+                "note: interrupted runs start from the beginning, since your code may keep state outside their "
+                f"checkpoints; to continue them instead, run `kuiper stop {spec.job_name}`, {resumes}, "
+                "and submit again when they have ended"
+            )
         cells = {job.job_name.partition("/")[2]: job for job in continued}
         older = {one.spec.job_name for one in found if one.superseded}
         reused = {**reused, **{cell: str(job.run_dir) for cell, job in cells.items() if job.job_name in older}}

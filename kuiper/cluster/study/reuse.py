@@ -81,6 +81,7 @@ class Finding:
         interrupted: a run of this job that has ended early and has a checkpoint: the newest one that can be continued,
             or else the job's newest run.
         obstacles: the settings and files that have changed since, so that it cannot be continued.
+        may_lack_state: the run's own code may keep state outside its checkpoints, so only `resume` continues it.
     """
 
     spec: Spec
@@ -97,17 +98,20 @@ class Finding:
     wrong: bool = False
     interrupted: Job | None = None
     obstacles: list[str] = field(default_factory=list)
+    may_lack_state: bool = False
 
     @property
     def resumable(self) -> Job | None:
         """The interrupted run, if continuing it gives the result of a new one."""
-        return None if self.obstacles else self.interrupted
+        return None if self.obstacles or self.may_lack_state else self.interrupted
 
     @property
     def because(self) -> str:
         """Keys, files or versions that have changed, the first three of them."""
         if self.resumable:
             return "the earlier run was interrupted; it continues from its checkpoint"
+        if self.interrupted and not self.obstacles:
+            return "the earlier run was interrupted; with your own code, only `resume` continues it"
         if self.degraded:
             return "the earlier run is degraded"
         if self.wrong:
@@ -211,19 +215,21 @@ def search(
         return bool(job.series) and job.job_name not in busy and job.spec_hash == spec_hash(*jobs[due[job.job_name]])
 
     over = [job for job, status in seen[::-1] if job.job_name in due and _is_interrupted(status) and may_continue(job)]
-    over = [job for job in over if not job.found and _has_whole_checkpoints(config_of(job)["job"])]
+    over = [job for job in over if not job.found]
     for job, status in zip(over, watch.observe(over, detailed=True), strict=True):
         index, is_older = due[job.job_name], newest[job.job_name] is not job
         if status.processes[0].checkpoint and not is_paused(status.early_end) and not found[index].resumable:
-            changed = obstacles(*jobs[index], job, status)
-            if not (changed and is_older):
-                found[index] = replace(found[index], interrupted=job, obstacles=changed, superseded=is_older)
+            changed, may_lack = obstacles(*jobs[index], job, status), _may_lack_state(config_of(job)["job"])
+            if not ((changed or may_lack) and is_older):
+                found[index] = replace(
+                    found[index], interrupted=job, obstacles=changed, superseded=is_older, may_lack_state=may_lack
+                )
     return found
 
 
-def _has_whole_checkpoints(about: Mapping[str, Any]) -> bool:
-    """Return False if a job has only default checkpoints, and its own code may keep state outside them."""
-    return not (about.get("default_checkpoints") and about["allow"])
+def _may_lack_state(about: Mapping[str, Any]) -> bool:
+    """Return True if a job has only default checkpoints, and its own code may keep state outside them."""
+    return bool(about.get("default_checkpoints") and about["allow"])
 
 
 def _other_settings(job: Job, spec: Spec, config: Mapping[str, Any]) -> list[str]:

@@ -182,7 +182,8 @@ class UserStep(Step):
                 except LostValueUsed:
                     report = warn_once if self.calls.wants_checkpoints else announce_once
                     text = f"this job cannot be resumed, because no checkpoint can hold {first_few(names)}"
-                    report(self._module, f"{text}; {MAKE_STORABLE}")
+                    self.facts = replace(self.facts, unresumable=f"{text}; {MAKE_STORABLE}")
+                    report(self._module, self.facts.unresumable)
 
     def _with_needed_attribute(self, call: Callable[[], Tensor | None]) -> StepFacts:
         """Return the facts, with any attribute through which a node's first call changes its second one.

@@ -138,11 +138,13 @@ def test_stop_does_not_wait_for_a_long_step_and_resume_says_what_it_can_do(tmp_p
     gate = gate_at(spec, 7)
     run_dir = Path(only(manager("submit", str(spec), "--simulate", "--json"))["run_dir"])
 
-    def stop_after(step: int) -> None:
+    def stop_after(step: int) -> str:
         wait_for(lambda: (run_dir / "ps" / "metrics.jsonl").exists() and len(events(run_dir, "step")) >= step)
-        assert manager("stop", "job").returncode == 0
+        stopped = manager("stop", "job")
+        assert stopped.returncode == 0
+        return stopped.stdout
 
-    stop_after(7)
+    assert "reached step 7 without a checkpoint" in stop_after(7)
     assert (run_dir / "ps" / "model.json").exists() and not (run_dir / "ps" / "checkpoint").exists()
     gate.unlink()
     (run_dir / "ps" / "checkpoint").touch()  # Its folder cannot be made.
@@ -158,10 +160,12 @@ def test_a_study_continues_by_itself_only_without_own_code(has_own_code: bool, t
     spec = write_spec(tmp_path, "job", JOBS["momentum"] | own | {"steps": 1_000_000}, 0, mode="simulate", study={"grid": {"seed": [1]}})
     first = only(manager("submit", str(spec), "--json"))
     wait_for(lambda: only(manager("status", "job", "--json"))["processes"][0]["step"])
-    assert manager("stop", "job").returncode == 0
+    stopped = manager("stop", "job")
     [step] = kept(Path(first["run_dir"]))
-    second = only(manager("submit", str(spec), "--json"))
-    assert manager("stop", "job").returncode == 0
+    assert f"resume {first['run_id']}` continues it from step {step}" in stopped.stdout
+    assert ("only `resume`" in manager("plan", str(spec), "--json").stdout) == has_own_code
+    assert (f"resume {first['run_id']}" in manager("submit", str(spec)).stderr) == has_own_code
+    second = only(manager("stop", "job", "--json"))
     assert (second["run_id"] != first["run_id"]) == has_own_code
     if has_own_code:
         fork = only(manager("fork", first["run_id"], "-o", f"steps={step + 2}", "--follow", "--json"))

@@ -96,6 +96,14 @@ def test_a_habit_equals_the_plain_loop_and_resumes(name, tmp_path, caplog):
         torch.testing.assert_close(weights(run_config(config, tmp_path, resume=True)), whole, rtol=0, atol=0)
 
 
+@pytest.mark.parametrize("name", ["PreviousModel", "PreviousWithNewLayer"])
+def test_default_checkpoints_that_could_not_be_resumed_are_skipped(name, tmp_path):
+    config = configure(tmp_path, {"local_update": own(name), "checkpoint_interval": None})
+    config["job"]["default_checkpoints"] = 0.001
+    skipped = run_config(config, tmp_path) / "ps" / "skipped_checkpoint.json"
+    assert (skipped.exists() and "local_update.previous" in skipped.read_text()) == (name in LOST)
+
+
 @pytest.mark.parametrize("name", ["train", "width", "Usual"])
 def test_peers_train_mix_and_are_scored_with_their_own_attributes(name, tmp_path):
     config = configure(tmp_path, PEERS | ({"optimizer": {"sgd": {"lr": 0.3}}} if name == "train" else {"local_update": own(name)}))
