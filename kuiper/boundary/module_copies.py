@@ -5,22 +5,25 @@ from __future__ import annotations
 import copy
 from typing import Any
 
+import torch
 from torch import Tensor, nn
 
 from kuiper.boundary.attributes import fingerprint
 from kuiper.boundary.objects import Objects
 
-_STORED = ("training", "_parameters", "_buffers", "_modules")
+_STORED = ("training", "_parameters", "_buffers", "_modules", "_flat_weights", "_flat_weight_refs")
+"""The attributes that `rebuild_copy` restores. Recurrent layers refer to their parameters in the last two."""
 
 
 def describe_copy(module: nn.Module, objects: Objects, seen: set[int]) -> dict[str, Any] | None:
     """Return what `rebuild_copy` needs; None unless a module of the snapshot differs only in its values and modes.
 
     Args:
-        seen: the ids of the layers and tensors that are stored already, since a rebuilt copy would not share them.
+        seen: the ids of layers and tensors, and the `memory_of` tensors, that are stored elsewhere. A rebuilt copy
+            would not share them.
     """
     tensors = _tensors(module)
-    parts = {id(each) for each in (*module.modules(), *tensors.values())}
+    parts = {id(each) for each in (*module.modules(), *tensors.values())} | set(map(memory_of, tensors.values()))
     if parts & seen or parts & objects.paths.keys():
         return None
     seen |= parts
@@ -45,6 +48,11 @@ def rebuild_copy(stored: dict[str, Any], original: nn.Module) -> nn.Module:
         tensor.detach().copy_(values)
         tensor.requires_grad_(requires_grad).grad = gradient
     return module
+
+
+def memory_of(tensor: Tensor) -> int:
+    """Return a number that a tensor has in common with its views, such as the entry of a `state_dict()`."""
+    return (tensor.layout == torch.strided and tensor.untyped_storage().data_ptr()) or id(tensor)
 
 
 def _tensors(module: nn.Module) -> dict[str, Tensor]:

@@ -3,13 +3,13 @@
 from __future__ import annotations
 
 import copy
-from collections.abc import Callable, Container, Iterable
+from collections.abc import Callable, Container, Iterable, Sequence
 from contextlib import suppress
 from typing import Any, NoReturn
 
-from torch import nn
+from torch import Tensor, nn
 
-from kuiper.boundary.module_copies import describe_copy, rebuild_copy
+from kuiper.boundary.module_copies import describe_copy, memory_of, rebuild_copy
 from kuiper.boundary.objects import Change, Objects
 from kuiper.boundary.places import Entries
 from kuiper.boundary.state import flatten
@@ -44,7 +44,7 @@ class Lost:
     __call__ = __bool__ = __iter__ = __next__ = __len__ = __getitem__ = __setitem__ = __eq__ = fail
 
 
-def to_tree(changes: Iterable[Change], objects: Objects, temporary: Container[str]) -> tuple[list[Any], list[str]]:
+def to_tree(changes: Sequence[Change], objects: Objects, temporary: Container[str]) -> tuple[list[Any], list[str]]:
     """Return the tree of some changes, and the names of those whose own objects a running job has to keep.
 
     Of those, the tree holds the copies of the job's modules for a resumed run, unless their names are `temporary`.
@@ -56,7 +56,14 @@ def to_tree(changes: Iterable[Change], objects: Objects, temporary: Container[st
             return _REFERENCE, objects.paths[id(value)]
         return object() if isinstance(value, nn.Parameter) else value  # It would come back as a plain tensor.
 
+    def note_memory(value: Any) -> Any:
+        if isinstance(value, Tensor):
+            seen.add(memory_of(value))
+        return value
+
     def refer_or_copy(value: Any) -> Any:
+        for change in changes if isinstance(value, nn.Module) and not seen else ():
+            _mapped(note_memory, change.value)
         stored = isinstance(value, nn.Module) and describe_copy(value, objects, seen)
         return (_COPY, stored) if stored else refer(value)
 

@@ -147,6 +147,23 @@ class PreviousTwice(PreviousModel):
         self.same = self.previous
 
 
+class PreviousWithView(PreviousModel):
+    def __call__(self, model, batches, node):
+        if self.previous is not None:
+            self.view["last.bias"].zero_()
+        super().__call__(model, batches, node)
+        self.view = self.previous.state_dict()
+
+
+class Recurrent(nn.Module):
+    def __init__(self):
+        super().__init__()
+        self.lstm, self.last = nn.LSTM(2, 4, batch_first=True), nn.Linear(4, 3)
+
+    def forward(self, x):
+        return self.last(self.lstm(x.view(-1, 2, 2))[0][:, -1])
+
+
 class PreviousInEvalMode(PreviousModel):
     def __call__(self, model, batches, node):
         super().__call__(model, batches, node)
