@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from collections.abc import Iterator, Mapping
 from dataclasses import replace
 from typing import Any
@@ -36,7 +37,7 @@ def unused_keys(spec: Spec, conf: Mapping[str, Any]) -> list[str]:
     is_set = any(key.partition(".")[0] == "optimizer" for key in spec.job_conf)
     uses_rate = "local_steps" not in algorithm or algorithm.keys() & {"outer_lr", "q"}  # in a formula of its own
     is_unused = {
-        "optimizer": is_set and "${optimizer" not in repr(spec.job_conf),
+        "optimizer": is_set and not re.search(r"\$\{[^}]*\boptimizer\b", repr(spec.job_conf)),
         "schedule": not (is_constant(conf["schedule"]) or uses_rate),
     }
     return [key for key in is_unused if is_unused[key]]

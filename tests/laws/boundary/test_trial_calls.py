@@ -139,6 +139,7 @@ def test_a_tensor_that_a_step_returns_is_reported_once(tmp_path, caplog):
 
 @pytest.mark.parametrize(("function", "warns"), [
     (own("by_hand"), True), (own("update"), False), (own("by_hand", unused_lr="${optimizer.lr}"), False),
+    (own("by_hand", unused_lr="${..optimizer.lr}"), False),
 ])
 def test_an_optimizer_that_the_function_does_not_take_is_reported(function, warns, tmp_path):
     job = load(spec(tmp_path, fedavg() | {"local_update": function}), [], simulate=True)
