@@ -11,13 +11,13 @@ from torch import Tensor
 from torch.utils._pytree import tree_leaves, tree_map
 
 from kuiper import random
+from kuiper.data.class_labels import labels_of_test_set
 from kuiper.data.dataset import Dataset
 from kuiper.data.kept import derived
 from kuiper.data.source import Batch, Source, digest_of, probe_indices, shapes_in
-from kuiper.data.targets import class_of
 from kuiper.errors import SpecError
 
-_MIN_MATCHED, _READ_AT_ONCE = 20, 64
+_MIN_MATCHED = 20
 _HOLD_OUT = "leave it out, and let `client_holdout: 0.25` hold out training samples"
 
 
@@ -30,9 +30,7 @@ def with_matched_tests(data: Dataset, shards: list[np.ndarray], seed: int) -> Da
     Raises:
         SpecError: the targets are not classes, or no node has a class of the test set.
     """
-    labels = data.test.labels
-    if data.train.labels is not None and labels is None:  # Soft labels count as their most likely class.
-        labels = torch.cat([class_of(targets) for _, targets in data.test.batches(_READ_AT_ONCE)])
+    labels = labels_of_test_set(data)
     if data.train.labels is None or labels is None:
         raise SpecError("is matched, and the targets of this dataset are not classes", _HOLD_OUT, key="client_test")
     train, test = data.train.labels.cpu().numpy(), labels.cpu().numpy()
@@ -63,11 +61,12 @@ def pooled(data: Dataset, by_client: bool) -> Dataset:
     """
     if obstacle := _obstacle(data, by_client):
         raise SpecError(f"is pooled, and {obstacle}", _HOLD_OUT, key="client_test")
-    x = _cat(data.train_x, data.test_x) if data.in_memory else _Joined(data.train, data.test)
+    y = _cat(data.train_y, data.test_y if data.in_memory else labels_of_test_set(data))
+    x = _cat(data.train_x, data.test_x) if data.in_memory else _Joined(data.train, data.test, y)
     return replace(
         data,
         train_x=x,
-        train_y=_cat(data.train_y, data.test_y),
+        train_y=y,
         train_clients=_cat(data.train_clients, data.test_clients),
         train_names=None if data.train_names is None else np.append(data.train_names, [""] * len(data.test)),
         test_clients=None,
@@ -106,9 +105,8 @@ def _cat(first: Tensor | None, second: Tensor | None) -> Any:
 class _Joined(Source):
     """The samples of one source, followed by those of another. Each keeps its own transforms."""
 
-    def __init__(self, first: Source, second: Source) -> None:
-        self.first, self.second = first, second
-        self.labels = _cat(first.labels, second.labels)
+    def __init__(self, first: Source, second: Source, labels: Tensor | None) -> None:
+        self.first, self.second, self.labels = first, second, labels
         self.independent = first.independent and second.independent
         self.threaded = first.threaded and second.threaded
 

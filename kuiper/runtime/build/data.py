@@ -12,18 +12,19 @@ from typing import Any
 
 import numpy as np
 import torch
+from torch import Tensor
 
 from kuiper import random, registry
 from kuiper.attacks.adversary import Adversary
 from kuiper.attacks.triggers import white
-from kuiper.boundary.calling import UserFunction
+from kuiper.boundary.calling import UserFunction, is_users
 from kuiper.boundary.seeding import seed_globals, undoing_reseeds
 from kuiper.compat.keys import as_stored, fixed_pool, with_defaults
 from kuiper.config.bounds.client_data import NO_TEST_SET
 from kuiper.config.instantiate import call, factory
 from kuiper.config.targets import mentioned
 from kuiper.data import Dataset, hold_out
-from kuiper.data.class_labels import LEARNS_CLASSES, with_class_labels
+from kuiper.data.class_labels import LEARNS_CLASSES, apparent_classes, with_class_labels
 from kuiper.data.client_holdout import split_shards
 from kuiper.data.client_test import pooled, tested_on_held_out, with_matched_tests
 from kuiper.data.clients import with_client_map
@@ -41,6 +42,7 @@ from kuiper.files.messages import for_key
 from kuiper.learner import Batches
 from kuiper.models.pretrained.model import PRETRAINED
 from kuiper.models.pretrained.preprocessor import Preprocessor
+from kuiper.runtime.build import inferred
 from kuiper.runtime.build.own_parts import checked_shards
 from kuiper.runtime.build.reading import announce_reading, reading_advice
 from kuiper.spec.job_conf import VALUES, JobConf
@@ -173,7 +175,7 @@ class DataBuilder:
         if isinstance(data, ClientData):
             return np.split(np.arange(len(data.train)), data.silos.bounds[1:-1])
         partition = self.conf["partition"]
-        by = data.train_clients if partition.get("_by_client_") else data.labels
+        by = data.train_clients if partition.get("_by_client_") else self._classes_to_split(data)
         if by is None:
             raise SpecError(
                 f"{partition['_name_']} gives each node the samples of one client, and the samples of "
@@ -182,9 +184,8 @@ class DataBuilder:
                 key="partition",
             )
         rng = random.numpy_generator(self.seed, "partition")
-        function = UserFunction(
-            "partition", self.seeded_factory("partition"), seed=self.seed
-        )  # seeded with the dataset
+        # The global generators were seeded with the dataset.
+        function = UserFunction("partition", self.seeded_factory("partition"), seed=self.seed)
 
         def split(nodes: int) -> list[np.ndarray]:
             if data._train_holders is not None:  # Each time that a sample is listed counts as a sample.
@@ -202,6 +203,23 @@ class DataBuilder:
         owner_n = np.empty(self.n, np.int64)
         owner_n[honest], owner_n[byzantine] = np.arange(len(honest)), np.arange(len(byzantine)) % len(honest)
         return [parts[owner] for owner in owner_n]
+
+    def _classes_to_split(self, data: Dataset) -> Tensor:
+        """Return the classes that the partition gets, also if the task, such as `custom`, has not made any."""
+        partition = self.conf["partition"]
+        needs_classes = partition.get("_targets_") == "classes"
+        if data.train.labels is not None or not (needs_classes or is_users(partition)):
+            return data.labels
+        if (labels := apparent_classes(data)) is not None:
+            inferred.log.info("partition: the targets are taken as %d classes", int(labels.max()) + 1)
+            return labels
+        if needs_classes:
+            log.warning(
+                "partition: %s goes by classes, and the targets are not classes, so all samples count as one class; "
+                "choose iid, zipf or client_map",
+                partition["_name_"],
+            )
+        return data.labels
 
     @cached_property
     def preprocessor(self) -> Preprocessor | None:

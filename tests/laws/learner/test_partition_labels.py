@@ -1,0 +1,52 @@
+"""A partition splits the same classes alike, however the targets encode them and whichever task reads them."""
+
+import numpy as np
+import pytest
+import torch
+from torch.utils.data import TensorDataset
+
+from kuiper.runtime.build import Builder
+from tests.laws.own_jobs import configure
+
+X, Y = torch.arange(600.0)[:, None].repeat(1, 2), torch.arange(600) % 2
+TARGETS = {"integers": Y, "floats": Y.float(), "column": Y.float()[:, None], "signs": 2.0 * Y - 1, "one-hot": torch.eye(2)[Y], "real": X[:, 0] / 7}
+STEP = {"train_step": {"_target_": f"{__name__}.step"}}
+POOLED = {"client_test": "pooled", "client_holdout": 0.25}
+
+
+def data(kind):
+    return TensorDataset(X[:400], TARGETS[kind][:400]), TensorDataset(X[400:], TARGETS[kind][400:])
+
+
+def step(model, batch):
+    return model(batch[0]).square().mean()
+
+
+def by_label(labels, nodes, rng):
+    return np.array_split(np.argsort(labels, kind="stable"), nodes)
+
+
+def shards(folder, kind, conf):
+    folder.mkdir()
+    base = {"algorithm": "fedavg", "num_workers": 10, "steps": None, "rounds": 1, "model": "mlp", "partition": {"dirichlet": {"alpha": 0.1, "sizes": "equal"}}}
+    builder = Builder(configure(folder, base | {"dataset": {"_target_": f"{__name__}.data", "kind": kind}} | conf, allow=[__name__]))
+    return [each.tolist() for each in builder.shards(builder.dataset())]
+
+
+@pytest.mark.parametrize(("kind", "conf"), [
+    *((kind, STEP) for kind in ("floats", "column", "signs", "one-hot")),
+    ("floats", STEP | POOLED),
+    ("floats", STEP | {"partition": {"_target_": f"{__name__}.by_label"}}),
+    ("floats", POOLED | {"task": "binary"}),
+    ("one-hot", POOLED),
+], ids=lambda each: each if isinstance(each, str) else "+".join(each))
+def test_the_encoding_of_classes_does_not_change_the_split(kind, conf, tmp_path, caplog):
+    found = shards(tmp_path / "other", kind, conf)
+    assert found == shards(tmp_path / "integers", "integers", conf)
+    assert np.mean([np.bincount(Y[each]).max() / len(each) for each in found]) > 0.75
+    assert not [each for each in caplog.records if each.levelname == "WARNING"]
+
+
+def test_a_split_by_classes_warns_if_there_are_none(tmp_path, caplog):
+    shards(tmp_path / "real", "real", STEP)
+    assert "dirichlet goes by classes" in caplog.text
