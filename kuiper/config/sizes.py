@@ -236,17 +236,3 @@ def loss(conf: Conf, spec: Spec, simulate: bool, report: Report) -> None:
             f"is {conf['loss']}, and {conf['model']['_name_']} puts out logits, for {', '.join(suits)}",
             f"write `loss: {suits[0]}`" + (", which is the same for logits" if conf["loss"] == "nll" else ""),
         )
-
-
-CHECKS = (
-    ({"dataset", "validation"}, validation),
-    ({"dataset", "validation", "partition", "num_workers"}, nodes),
-    ({"dataset", "model", "task"}, inputs),
-    ({"dataset", "model"}, images),
-    ({"dataset", "validation", "partition", "num_workers", "model", "batch_size"}, batch_norm),
-    ({"model", "engine", "grad_accumulation"}, engine),
-    ({"task", "dataset", "partition", "attack"}, task),
-    ({"task", "loss"}, task_loss),
-    ({"task", "model", "loss"}, loss),
-)
-"""Keys that a check needs, and the check."""

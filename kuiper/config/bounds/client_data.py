@@ -54,10 +54,3 @@ def warnings(conf: Mapping[str, Any]) -> list[str]:
         f"allow_different_data: each process partitions its own dataset among all {conf['num_workers']} nodes, and "
         "trains only on the shards of the nodes that it hosts; use `client_dataset` to train on all of a client's data"
     ]
-
-
-_CENTRAL = {"validation", "byzantine_data", "partition_among", "buffers", "partition", "allow_different_data", "scores"}
-CHECKS = (
-    ({"client_dataset", "client_test", *_CENTRAL}, central_data),
-    ({"client_dataset", "aggregator", "pre_aggregator"}, root_data),
-)

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from typing import Any
 
+from kuiper.boundary.functions import EXCHANGING, STEPS
 from kuiper.config import sizes
 from kuiper.config.bounds import (
     attackers,
@@ -34,6 +35,11 @@ from kuiper.spec.problems import Report
 from kuiper.spec.schema import LENGTHS
 
 COUNTS = {"num_workers", "num_byzantine", "f"}
+SPLIT = {"partition", "partition_among", "byzantine_data", "validation"}
+CLIENT_SETS = {"client_holdout", "client_test"}
+FINE_TUNING = {"fine_tune_steps", "fine_tune_lr"}
+WATCHING = {"stop_at", "patience", "schedule"}
+METRICS = {"task", "metrics", "primary_metric", "scores"}
 
 
 def cross_check(conf: dict[str, Any], good: set[str], spec: Spec, simulate: bool, report: Report) -> None:
@@ -81,16 +87,42 @@ def cross_check(conf: dict[str, Any], good: set[str], spec: Spec, simulate: bool
         ({"scores", "task"}, run.scores),
         ({"optimizer"}, run.partners),
         ({"model", "dataset"}, check_pretrained),
-        *poisoning.CHECKS,
-        *sizes.CHECKS,
-        *memory.CHECKS,
-        *personal.CHECKS,
-        *client_data.CHECKS,
-        *own_step.CHECKS,
-        *own_server.CHECKS,
-        *peer_rounds.CHECKS,
-        *metrics.CHECKS,
-        *ending.CHECKS,
+        ({"attack", "num_byzantine"}, poisoning.trigger),
+        ({"attack", "algorithm", "steps", "rounds"}, poisoning.window),
+        (
+            {"attack", "algorithm", "optimizer", "clip_grad_norm", "num_workers", "num_byzantine", "byzantine_timing"},
+            poisoning.effects,
+        ),
+        ({"dataset", "validation"}, sizes.validation),
+        ({"dataset", "validation", "partition", "num_workers"}, sizes.nodes),
+        ({"dataset", "model", "task"}, sizes.inputs),
+        ({"dataset", "model"}, sizes.images),
+        ({"dataset", "validation", "partition", "num_workers", "model", "batch_size"}, sizes.batch_norm),
+        ({"model", "engine", "grad_accumulation"}, sizes.engine),
+        ({"task", "dataset", "partition", "attack"}, sizes.task),
+        ({"task", "loss"}, sizes.task_loss),
+        ({"task", "model", "loss"}, sizes.loss),
+        ({"model", "dataset", "algorithm", "num_workers"}, memory.model),
+        ({"dataset", "batch_size"}, memory.data),
+        ({"algorithm", "aggregator", "pre_aggregator", *COUNTS, "quorum", "attack"}, memory.pairs),
+        (CLIENT_SETS, personal.client_test),
+        ({"algorithm", "partition", *CLIENT_SETS, *FINE_TUNING, "allow_different_data"}, personal.held_out),
+        ({"algorithm", "buffers", "scores", "save_model", "eval_at_time", "eval_at_bytes"}, personal.own_models),
+        (
+            {"client_dataset", "client_test", "buffers", "scores", "allow_different_data", *SPLIT},
+            client_data.central_data,
+        ),
+        ({"client_dataset", "aggregator", "pre_aggregator"}, client_data.root_data),
+        ({"algorithm", "local_update", "server_update", "server_message"}, own_step.subclass),
+        ({*STEPS, "engine", "loss"}, own_step.either),
+        ({"local_update", "algorithm", "attack", "optimizer", "schedule", "grad_accumulation"}, own_step.local_update),
+        ({*EXCHANGING, *own_server.ARGUMENTS, "algorithm", "attack", "scores"}, own_server.check),
+        ({"algorithm", "schedule", "peer_update"}, peer_rounds.check),
+        ({"metrics"}, metrics.entries),
+        ({"primary_metric", "metrics", "evaluate", "task"}, metrics.primary),
+        ({"predictions"}, metrics.predictions),
+        ({"task", "loss"}, metrics.binary_loss),
+        ({*WATCHING, *METRICS, "algorithm", "dataset", "partition", "validation", "num_byzantine"}, ending.check),
     ):
         if needed <= good:
             check(conf, spec, simulate, report)

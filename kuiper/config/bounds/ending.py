@@ -160,7 +160,3 @@ def private_reason(conf: Mapping[str, Any], name: str) -> str:
     else:
         of_clients = conf["partition"].get("_by_client_")
     return "the samples that it is computed on belong to clients, and its scores have no noise" if of_clients else ""
-
-
-_NEEDED = "stop_at patience schedule algorithm dataset partition validation task metrics num_byzantine scores"
-CHECKS = (({*_NEEDED.split(), "primary_metric"}, check),)

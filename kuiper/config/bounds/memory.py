@@ -114,10 +114,3 @@ def _gigabytes(floats: int) -> str:
 def _excess(count: int, noun: str, limit: int) -> str:
     count = min(count, 10**30)  # Python refuses to print very long integers
     return f"at least {count:,} {noun}, which need {_gigabytes(count)}; the limit is {limit:,} {noun}"
-
-
-CHECKS = (
-    ({"model", "dataset", "algorithm", "num_workers"}, model),
-    ({"dataset", "batch_size"}, data),
-    ({"algorithm", "aggregator", "pre_aggregator", "num_workers", "num_byzantine", "f", "quorum", "attack"}, pairs),
-)

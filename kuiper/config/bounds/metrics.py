@@ -129,11 +129,3 @@ def binary_loss(conf: dict[str, Any], spec: Spec, simulate: bool, report: Report
 def _torch_loss(loss: Any) -> str:
     target = str(loss["_target_"]) if inline.is_inline(loss) else ""
     return target.rpartition(".")[2] if target.startswith("torch.") else ""
-
-
-CHECKS = (
-    ({"metrics"}, entries),
-    ({"primary_metric", "metrics", "evaluate", "task"}, primary),
-    ({"predictions"}, predictions),
-    ({"task", "loss"}, binary_loss),
-)

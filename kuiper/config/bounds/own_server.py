@@ -122,6 +122,3 @@ def check(conf: dict[str, Any], spec: Spec, simulate: bool, report: Report) -> N
         takes = {key: set(ARGUMENTS[key]) & (named.get(key) or set()) for key in ARGUMENTS}
         for key, message, remedy in refusals(conf, takes):
             report(key, message, remedy, *([f"{key}=null"] if _unsupported(conf["algorithm"]) else []))
-
-
-CHECKS = (({*READING_MODELS, *ARGUMENTS, "algorithm", "attack", "scores"}, check),)

@@ -123,10 +123,3 @@ def subclass(conf: dict[str, Any], spec: Spec, simulate: bool, report: Report) -
         needs = step_needs.needs_of(targets.lineage(target, spec.path.parent))
         if needs.is_certain and (fault := step_needs.unmet(needs, conf)):
             report(*fault)
-
-
-CHECKS = (
-    ({"algorithm", "local_update", "server_update", "server_message"}, subclass),
-    ({*STEPS, "engine", "loss"}, either),
-    ({"local_update", "algorithm", "attack", "optimizer", "schedule", "grad_accumulation"}, local_update),
-)

@@ -69,6 +69,3 @@ def sets_parameter(written: Mapping[str, Any], name: str, parameter: str) -> boo
         for key, value in written.items()
         if key.startswith(("algorithm", name, parameter))
     )
-
-
-CHECKS = (({"algorithm", "schedule", "peer_update"}, check),)

@@ -82,11 +82,3 @@ def own_models(conf: dict[str, Any], spec: Spec, simulate: bool, report: Report)
         refused["scores"] = "has client_models and a score by class"
     for key, said in refused.items():
         report(key, f"{said}, and the server of {name} does not have the clients' models", "leave it out")
-
-
-_SETS = ("client_holdout", "client_test")
-CHECKS = (
-    ({*_SETS}, client_test),
-    ({"algorithm", "partition", *_SETS, "fine_tune_steps", "fine_tune_lr", "allow_different_data"}, held_out),
-    ({"algorithm", "buffers", "scores", "save_model", *_BUDGETS}, own_models),
-)

@@ -136,12 +136,3 @@ def _is_backdoor(attack: dict[str, Any]) -> bool:
 
 
 _REFUSALS = {"training": _training, "selection": _selection, "updates": _updates}
-CHECKS = (
-    ({"attack", "num_byzantine"}, trigger),
-    ({"attack", "algorithm", "steps", "rounds"}, window),
-    (
-        {"attack", "algorithm", "optimizer", "clip_grad_norm", "num_workers", "num_byzantine", "byzantine_timing"},
-        effects,
-    ),
-)
-"""Keys that a check needs, and the check."""
