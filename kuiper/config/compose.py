@@ -160,10 +160,6 @@ def runs_here(spec: Spec, simulate: bool) -> bool:
     return not spec.setup_commands and (simulate or any(entry.python is None for entry in entries))
 
 
-def _constant(value: str, *ignored: Any) -> str:
-    return value
-
-
 def _merged(choice: Choice, keys: dict[str, Key], defaults: dict[str, Any]) -> dict[str, Any]:
     """Return the parameters of a choice, without the nulls that mean "absent".
 
@@ -350,7 +346,7 @@ class _Composer:
                 self.report(group, message, f"keep one: `{group}: ...` beside the algorithm")
             elif not self.is_option(group):  # an option overrides the file
                 self.chosen[group] = None
-                self.choose(group, value, partial(_constant, location), known)
+                self.choose(group, value, lambda *_, at=location: at, known)
 
     def choose(self, key: str, value: Any, location_of: Callable[..., str], known: Catalogue) -> None:
         """Add one setting to the choice of its group."""
@@ -426,17 +422,17 @@ class _Composer:
         self.check_values(conf)
         for group in sorted(set(keys) & self.good):
             self.check_group(group, conf[group], keys[group], known)
-        context = (known, self.spec.allow, self.spec.path.parent, self.report)
+        resolver = nested.Resolver(known, self.spec, self.report)
         if "pre_aggregator" in self.good:
             resolved = [
-                nested.resolve("pre_aggregator", f"pre_aggregator.{index}", word, *context)
+                resolver.resolve("pre_aggregator", f"pre_aggregator.{index}", word)
                 for index, word in enumerate(conf["pre_aggregator"])
             ]
             conf["pre_aggregator"] = resolved
             if None in resolved:
                 self.good.discard("pre_aggregator")
         if "server_attack" in self.good and conf["server_attack"] is not None:
-            conf["server_attack"] = nested.resolve("attack", "server_attack", conf["server_attack"], *context)
+            conf["server_attack"] = resolver.resolve("attack", "server_attack", conf["server_attack"])
             if conf["server_attack"] is None:
                 self.good.discard("server_attack")
         if "topology" in self.good and not read_edges(conf["topology"], self.spec.path.parent, self.report):
@@ -510,8 +506,7 @@ class _Composer:
             elif message:
                 key = f"job_conf.{group}._target_" if is_inline else f"{group}.{name}._target_"
                 self.problems.append(Problem(file, key, message, remedy))
-        context = (known, self.spec.allow, self.spec.path.parent, self.report)
-        if len(self.problems) > before or not nested.rules(conf, group, *context):
+        if len(self.problems) > before or not nested.Resolver(known, self.spec, self.report).rules(conf, group):
             self.good.discard(group)
         kept = {key: conf[key] for key in CARRIED if key in conf} | {key: conf[key] for key in keys}
         conf.clear()
