@@ -272,13 +272,11 @@ def _inner(key: str, name: str, value: Any, conf: Mapping[str, Any]) -> str:
     }
     if name not in known.get(key, conf):
         return f"names {name!r}, which is no parameter"
-    if key == "_most_":
-        fits = isinstance(value, dict) and set(value) <= {"n", "f", "plus"}
-        return "" if fits else f"is {schema.shown({name: value})}"
     pair = isinstance(value, list) and len(value) == 2
     end = Key("float", null=True)
     valid = {
         "_needs_": not schema.check(Key("int", low=0), value)[1],
+        "_most_": isinstance(value, dict) and set(value) <= {"n", "f", "plus"},
         "_samples_": isinstance(value, int),
         "_image_": isinstance(value, list if name == "channels" else int),
         "_copies_": not schema.check(Key("float", low=0), value)[1],

@@ -16,6 +16,12 @@ Conf = Mapping[str, Any]
 ANY_SHAPE = "choose model mlp or softmax, which take any shape"
 
 
+def declared(group: str, choice: Conf, key: str) -> Any:
+    """Return metadata of a built-in choice that resolved configurations leave out; None for the user's own choice."""
+    known = registry.table(group).get(choice.get("_name_", ""), {})
+    return known.get(key) if known.get("_target_") == choice.get("_target_") else None
+
+
 def samples(dataset: Conf) -> int | None:
     """Training samples of a resolved dataset; None where only loading it tells."""
     terms = dataset.get("_samples_")

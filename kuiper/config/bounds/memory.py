@@ -10,7 +10,7 @@ from itertools import pairwise
 
 from kuiper import registry
 from kuiper.config.bounds.rows import arrival
-from kuiper.config.sizes import Conf, Report, shape
+from kuiper.config.sizes import Conf, Report, declared, shape
 from kuiper.spec.job import Spec
 
 MAX_PARAMETERS = 2_000_000_000
@@ -27,7 +27,7 @@ def parameters(conf: Conf) -> int:
     model, dataset = conf["model"], conf["dataset"]
     features, classes = _features(dataset), _classes(dataset)
     tokens = classes if dataset.get("_classes_") == "tokens" else 1
-    match _built_in("model", model):
+    match declared("model", model, "_name_"):
         case "mlp" | "thesis_mnist" | "softmax":
             widths = [features, *model.get("hidden", ()), classes]
             return sum((inputs + 1) * outputs for inputs, outputs in pairwise(widths))
@@ -59,7 +59,7 @@ def data(conf: Conf, spec: Spec, simulate: bool, report: Report) -> None:
     """Check the size of a synthetic dataset and of a batch."""
     dataset, size = conf["dataset"], conf["batch_size"]
     features = _features(dataset)
-    if _built_in("dataset", dataset).startswith("synthetic"):
+    if (declared("dataset", dataset, "_name_") or "").startswith("synthetic"):
         targets = dataset.get("outputs") or dataset.get("tags") or 1
         generator = _classes(dataset) * dataset.get("tokens", features)
         values = (dataset["samples"] + dataset["test_samples"]) * (features + targets) + generator
@@ -89,12 +89,6 @@ def pairs(conf: Conf, spec: Spec, simulate: bool, report: Report) -> None:
             f"{_gigabytes(inputs**2)}; the limit is {MAX_COMPARED:,} inputs",
             "use fewer nodes, or a coordinate-wise aggregator such as median",
         )
-
-
-def _built_in(group: str, choice: Conf) -> str:
-    """Return the name of a built-in choice; "" for one of the user's own."""
-    known = registry.table(group).get(choice["_name_"], {})
-    return choice["_name_"] if known.get("_target_") == choice["_target_"] else ""
 
 
 def _features(dataset: Conf) -> int:

@@ -69,10 +69,9 @@ def refusals(conf: Conf, takes: Takes) -> Iterator[tuple[str, str, str]]:
         yield "server_update", "is set, and it would see single updates, which central_dp must hide", "leave out one"
     if "upload" in takes["local_update"]:
         yield from _against_uploads(conf)
-    if "received" in {*takes["local_update"], *takes["train_step"]} and "root" in _aggregator(conf).get(
-        "_context_", ()
-    ):
-        message = f"is {_aggregator(conf)['_name_']}, and the server gets no `received` to train on root data with"
+    rule = conf.get("aggregator") or {}
+    if "received" in {*takes["local_update"], *takes["train_step"]} and "root" in rule.get("_context_", ()):
+        message = f"is {rule['_name_']}, and the server gets no `received` to train on root data with"
         yield "aggregator", message, "choose another aggregator"
     on_own_data = "nodes" in conf["scores"] or scores_held_out(conf, reads) or conf["client_dataset"]
     if (names := sorted(reads - {"received"})) and not (on_own_data or has_peers(algorithm)):
@@ -106,10 +105,6 @@ def _against_uploads(conf: Conf) -> Iterator[tuple[str, str, str]]:
     if registry.acts_on(attack := conf["attack"]) == "batches":
         message = f"is {attack['_name_']} with knowledge own, which cannot be computed for the `upload` of local_update"
         yield "attack", message, "leave out attack.knowledge, or choose another attack"
-
-
-def _aggregator(conf: Conf) -> Conf:
-    return conf.get("aggregator") or {}
 
 
 def check(conf: dict[str, Any], spec: Spec, simulate: bool, report: Report) -> None:

@@ -11,8 +11,8 @@ from kuiper import registry
 from kuiper._base.roles import OBSERVER, SERVER, WORKER
 from kuiper.config.bounds import privacy
 from kuiper.config.bounds.rows import arrival
-from kuiper.config.memory.sizes import FLOAT, declared
-from kuiper.config.sizes import Conf
+from kuiper.config.memory.sizes import FLOAT
+from kuiper.config.sizes import Conf, declared
 
 if TYPE_CHECKING:
     from kuiper.topology import Exchange

@@ -56,7 +56,8 @@ def peaks(config: Mapping[str, Any], sizes: Sizes, gpu_hosts: Collection[str] = 
         on_gpu = device.startswith("cuda") or (device == "auto" and process["host"] in gpu_hosts)
         copies = list(counter.of(role, process["nodes"], on_gpu))
         if pool:
-            copies.append(_shared_with_pool(counter))
+            block = min(counter.inputs, 8) if counter.sums else 0
+            copies.append(Copies(2 + block, "memory shared with the pool", "pool", "leave it out"))
         trains, evaluates = counter.simulated or role == WORKER, role != WORKER
         kernels = KERNELS * counter.uses_kernels(trains, evaluates)
         parts = _parts(copies, sizes, on_gpu, kernels, trains, evaluates, conf["dataset"].get("storage") == "memory")
@@ -68,11 +69,6 @@ def peaks(config: Mapping[str, Any], sizes: Sizes, gpu_hosts: Collection[str] = 
         parts = _parts(copies, sizes, False, 0, trains=True, evaluates=False)
         found.append(Peak(f"pool_{index}", found[0].host, "cpu", False, copies[0].number, list(parts)))
     return found
-
-
-def _shared_with_pool(counter: CopyCounter) -> Copies:
-    block = min(counter.inputs, 8) if counter.sums else 0
-    return Copies(2 + block, "memory shared with the pool", "pool", "leave it out")
 
 
 def _messages(sizes: Sizes, uploads: int, on_gpu: bool) -> Iterator[Part]:

@@ -5,10 +5,8 @@ from __future__ import annotations
 import math
 from dataclasses import dataclass
 from itertools import pairwise
-from typing import Any
 
-from kuiper import registry
-from kuiper.config.sizes import Conf, samples, shape
+from kuiper.config.sizes import Conf, declared, samples, shape
 
 FLOAT = 4
 LIBRARIES = 280_000_000
@@ -47,12 +45,6 @@ class Sizes:
     messages: int = 0
     upload: int = 0
     server_state: int = 0
-
-
-def declared(group: str, choice: Conf, key: str) -> Any:
-    """Return metadata of a built-in choice that resolved configurations leave out; None for the user's own choice."""
-    known = registry.table(group).get(choice.get("_name_", ""), {})
-    return known.get(key) if known.get("_target_") == choice.get("_target_") else None
 
 
 def sizes_of(conf: Conf) -> Sizes:
@@ -100,7 +92,7 @@ def _per_sample(model: Conf, sides: tuple[int, ...], classes: int) -> tuple[int,
         parameters = size["plus"] + size.get("pixels", 0) * pixels + size["classes"] * classes
         return max(1, parameters), size["training"] * pixels, size["evaluation"] * pixels
     length, pixels = sides[0], math.prod(sides[1:])
-    match model["_name_"] if declared("model", model, "_target_") else "":
+    match declared("model", model, "_name_"):
         case "mlp" | "thesis_mnist" | "softmax":
             widths = [math.prod(sides), *model.get("hidden", ()), classes]
             parameters = sum((inputs + 1) * outputs for inputs, outputs in pairwise(widths))
