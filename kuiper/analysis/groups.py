@@ -17,6 +17,7 @@ from kuiper.compat.keys import with_defaults
 from kuiper.identity.configuration import configuration_key, placement
 from kuiper.results.blank_statistics import POSSIBLY_WRONG, WRONG
 from kuiper.results.notes import Note, first_few
+from kuiper.results.settings import hidden_differences
 from kuiper.spec.job_conf import LENGTHS
 
 
@@ -138,7 +139,19 @@ def compression_notes(runs: Iterable[Run]) -> list[Note]:
     return [Note("free compression", text, free)]
 
 
-def batch_norm_notes(runs: Sequence[Run]) -> list[Note]:
+def difference_notes(runs: Sequence[Run]) -> list[Note]:
+    """Return a note for each hidden difference. Runs before 0.8.0 record at most whether they re-estimated."""
+    found = hidden_differences([(run.config, run.inferred) for run in runs])
+    notes = []
+    for each in found:
+        code = "unweighted" if each.is_inherent else "hidden difference"
+        text = each.text.replace("`", "")  # Tables and figures show notes as plain text.
+        notes.append(Note(code, text, (runs[index].folder for index in each.jobs)))
+    is_known = all(run.inferred for run in runs) or any(each.key == "buffers" for each in found)
+    return notes if is_known else notes + _batch_norm_notes(runs)
+
+
+def _batch_norm_notes(runs: Sequence[Run]) -> list[Note]:
     """Return a sentence if methods are compared with different `buffers`, whose default depends on the method."""
 
     def method(run: Run) -> str:

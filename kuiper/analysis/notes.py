@@ -6,16 +6,15 @@ from collections.abc import Callable, Iterable, Mapping, Sequence, Set
 
 from kuiper.analysis.attack_shares import share_notes
 from kuiper.analysis.clocks import TIMES, disturbance_notes, one_pass_notes
-from kuiper.analysis.differences import difference_notes
 from kuiper.analysis.environments import environment_notes, fallback_notes
-from kuiper.analysis.groups import caveat_notes, code_notes, compression_notes, fork_notes
+from kuiper.analysis.groups import caveat_notes, code_notes, compression_notes, difference_notes, fork_notes
 from kuiper.analysis.history import earlier_notes, edit_notes
-from kuiper.analysis.identical import identical_notes
 from kuiper.analysis.inputs import input_notes
 from kuiper.analysis.measures import SECONDS
 from kuiper.analysis.mismatches import mismatch_notes
 from kuiper.analysis.privacy import privacy_notes
 from kuiper.analysis.runs import Run
+from kuiper.results.identical import identical_results
 from kuiper.results.notes import BYTES, SCORE, TIME, Note
 
 Cell = Mapping[str, str]
@@ -52,7 +51,14 @@ def collect(runs: Sequence[Run], shown: Set[str], cells: Sequence[Cell] = (), gi
         given: notes on how the runs were selected.
     """
     found = [note for find in FINDERS for note in find(runs)] if runs else []
-    return [note for note in (*found, *given, *identical_notes(runs, cells)) if note.affects & shown]
+    return [note for note in (*found, *given, *_identical_notes(runs, cells)) if note.affects & shown]
+
+
+def _identical_notes(runs: Sequence[Run], cells: Sequence[Cell]) -> list[Note]:
+    """Return one sentence if configurations that differ in one setting have identical results."""
+    evaluations = [run._last_evaluation if run.state == "SUCCEEDED" else None for run in runs]
+    texts = identical_results(zip(cells, evaluations, strict=False))
+    return [Note("identical", text, (run.folder for run in runs)) for text in texts]
 
 
 def quantities(*names: str) -> set[str]:
