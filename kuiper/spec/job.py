@@ -313,13 +313,8 @@ class Spec:
 
     def address(self, host: str, **known: str) -> Address:
         """Return the address of a host of this spec; `known` overrides parts of it."""
-        entries = [entry for entry in (*self.ps_ip, *self.worker_ips) if entry.host == host]
-        said = {
-            name: value
-            for name in ("port", "python")
-            for value in [next((getattr(entry, name) for entry in entries if getattr(entry, name)), None)]
-            if value
-        }
+        ports = (entry.port for entry in (*self.ps_ip, *self.worker_ips) if entry.host == host and entry.port)
+        said: dict[str, Any] = {"port": next(ports, None), "python": self.python_of(host) or Address.python}
         key = self.auth.get("ssh_private_key")
         login = {"user": self.auth.get("ssh_user") or None, "key": expanded(key) if key else None}
         return Address(host, **{**login, **said, "launcher": self.here.launcher, **known})
