@@ -7,7 +7,7 @@ from collections.abc import Iterable, Mapping, Sequence
 from typing import Any
 
 from kuiper import registry
-from kuiper.analysis.labels import show
+from kuiper.analysis.labels import dotted_keys, show
 from kuiper.results.display_names import DisplayNames
 
 
@@ -45,19 +45,12 @@ def _differing(own: Sequence[Mapping[str, Any]], every: Sequence[Sequence[Mappin
     """Return `name = value` for the nested arguments that tell one value of an axis from the others."""
 
     def fixed(choices: Sequence[Mapping[str, Any]]) -> dict[str, str]:
-        first, *others = map(_arguments, choices)
+        first, *others = ({key: show(each) for key, each in dotted_keys(choice).items()} for choice in choices)
         return {key: text for key, text in first.items() if all(other.get(key) == text for other in others)}
 
     rivals = list(map(fixed, every))
     found = {key: text for key, text in fixed(own).items() if any(rival.get(key) != text for rival in rivals)}
     return [f"{key.rpartition('.')[2]} = {text}" for key, text in found.items()]
-
-
-def _arguments(value: Mapping[str, Any], prefix: str = "") -> dict[str, str]:
-    found: dict[str, str] = {}
-    for key, each in value.items():
-        found |= _arguments(each, f"{prefix}{key}.") if isinstance(each, Mapping) else {f"{prefix}{key}": show(each)}
-    return found
 
 
 def _single(value: Any) -> Any:

@@ -71,6 +71,14 @@ def show(value: Any) -> str:
     return f"{value:g}" if isinstance(value, float) else str(value)
 
 
+def dotted_keys(value: Mapping[str, Any], prefix: str = "") -> dict[str, Any]:
+    """Return nested mappings as one mapping with dotted keys."""
+    found: dict[str, Any] = {}
+    for key, each in value.items():
+        found |= dotted_keys(each, f"{prefix}{key}.") if isinstance(each, Mapping) else {f"{prefix}{key}": each}
+    return found
+
+
 def label_on(axis: Collection[str], value: object) -> str:
     """Return a value as the labels of an axis spell it: 1.0 may be "1" there, and 0.001 "1e-3"."""
     for text in (str(value), show(value)):

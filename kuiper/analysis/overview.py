@@ -8,6 +8,7 @@ from pathlib import Path
 from typing import Any
 
 from kuiper._base.score import Score
+from kuiper.analysis.labels import dotted_keys
 from kuiper.cluster.runs.states import JobStatus
 from kuiper.cluster.runs.watch import incomplete_copy
 from kuiper.compat.formats import read_json
@@ -43,7 +44,7 @@ def overview(folder: Path, job: Mapping[str, Any], config: Mapping[str, Any], st
     perf = folder / config["processes"][0]["name"] / "training_perf"
     return {
         **job, "run_dir": str(folder), "result": _result(perf, status, forked_at(config)), "config": settings(config),
-        "environment": environment and _dotted(environment), "code": read_json(folder / "code.json") or None,
+        "environment": environment and dotted_keys(environment), "code": read_json(folder / "code.json") or None,
     }  # fmt: skip
 
 
@@ -82,13 +83,6 @@ def settings(config: Mapping[str, Any]) -> dict[str, Any]:
     job = {f"job.{key}": value for key, value in config["job"].items() if key != "first_paths"}
     processes = {f"processes.{one['name']}": f"{one['host']} {one['device']}" for one in config["processes"]}
     return {**conf, **job, **processes}
-
-
-def _dotted(value: Mapping[str, Any], prefix: str = "") -> dict[str, Any]:
-    found: dict[str, Any] = {}
-    for key, each in value.items():
-        found |= _dotted(each, f"{prefix}{key}.") if isinstance(each, Mapping) else {f"{prefix}{key}": each}
-    return found
 
 
 def _result(perf: Path, status: JobStatus, inherited: int) -> dict[str, Any]:
