@@ -6,7 +6,7 @@ import csv
 import io
 import re
 import textwrap
-from collections.abc import Mapping, Sequence
+from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass
 from itertools import groupby, zip_longest
 from typing import Any
@@ -83,6 +83,11 @@ class Grid:
     notes: Sequence[str] = ()
     keys: int = 1
     above: Sequence[str] = ()
+
+    @classmethod
+    def plain(cls, header: Sequence[str], rows: Iterable[Iterable[str]], caption: str, keys: int = 1) -> Grid:
+        """Return a table without bold entries."""
+        return cls(header, [[(text, False) for text in row] for row in rows], caption, keys=keys)
 
     @property
     def flat_header(self) -> list[str]:

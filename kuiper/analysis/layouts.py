@@ -14,7 +14,7 @@ from kuiper.analysis.curves import Curve
 from kuiper.analysis.headline import headline
 from kuiper.analysis.panels import MARGIN, WHOLE, View, draw_panel, named
 from kuiper.analysis.runs import X
-from kuiper.analysis.style import GREY, INK, SCREEN, Size, line_style
+from kuiper.analysis.style import GREY, INK, SCREEN, line_style
 
 if TYPE_CHECKING:
     from matplotlib.axes import Axes
@@ -37,7 +37,9 @@ def for_screen(curves: Sequence[Curve], shown: Sequence[X], opaque: bool, view: 
     view = view.of(curves, shown)
     figure = Figure(figsize=(10, 4), facecolor="white")
     FigureCanvasAgg(figure)  # Without a canvas, each text that is measured keeps a bitmap of the whole figure.
-    panels = _panels(figure, curves, shown, SCREEN, opaque, view)
+    panels = figure.subplots(1, len(shown), sharey=True, squeeze=False)[0]
+    for axes, x in zip(panels, shown, strict=True):
+        draw_panel(axes, curves, x, SCREEN, opaque, view=view)
     title, subtitle = headline(curves, view=view)
     head = [
         figure.text(0, 0, title, fontsize=13.5, fontweight="bold", va="top"),
@@ -91,15 +93,6 @@ def spread(wanted: Sequence[float], gap: float, low: float, high: float) -> list
     for rank, index in enumerate(order):
         positions[index] = min(max(flat[rank], low), ceiling) + rank * gap
     return positions
-
-
-def _panels(
-    figure: Figure, curves: Sequence[Curve], shown: Sequence[X], size: Size, opaque: bool, view: View
-) -> list[Axes]:
-    panels = figure.subplots(1, len(shown), sharey=True, squeeze=False)[0]
-    for axes, one in zip(panels, shown, strict=True):
-        draw_panel(axes, curves, one, size, opaque, view=view)
-    return list(panels)
 
 
 def _end(curve: Curve, band: str | None) -> str:

@@ -42,10 +42,10 @@ def participation_grid(runs: Runs) -> Grid | None:
             " / ".join(f"{value:g}" for value in np.percentile(counts, (0, 50, 100))),
             *(f"{100 * count / max(1, late.sum() + counts.sum()):.3g} %" for count in late),
         ]
-        rows.append([*((value, False) for value in key), *((text, False) for text in cells)])
+        rows.append([*key, *cells])
     header = [*axes, "rounds", "clients that took part", "updates a client", "fewest / median / most", *MISSING]
     caption = "Updates that counted, of each client over the whole run: means over the seeds; fewest to most over all."
-    return Grid(header, rows, caption, keys=len(axes))
+    return Grid.plain(header, rows, caption, keys=len(axes))
 
 
 def _participation(run: Run) -> tuple[int, np.ndarray, list[int]] | None:
@@ -64,28 +64,18 @@ def _participation(run: Run) -> tuple[int, np.ndarray, list[int]] | None:
 
 def spread_grid(runs: Runs) -> Grid | None:
     """Return the scores of single nodes at the end; None where no evaluation has them."""
-    known = dict.fromkeys(name for run in runs if run.evaluations for name in run.evaluations[-1])
+    lasts = [run.evaluations[-1] for run in runs if run.evaluations]
+    known = dict.fromkeys(name for last in lasts for name in last)
     names = [name for name in known if name in SPREAD or (name.startswith(NODES) and name != COUNT)]
-    names = [name for name in names if all(_is_number(run, name) for run in runs if run.evaluations)]
+    names = [name for name in names if all(isinstance(last.get(name), int | float) for last in lasts)]
     if not names:
         return None
     axes = differing(runs)
     scores = [score_named(name, runs.score) for name in dict.fromkeys((runs.score.name, *names))]
     found = [entries(runs, lambda cell: tuple(cell.get(axis, "") for axis in axes), score) for score in scores]
-    rows = []
-    for key in found[0]:
-        texts = [one[key].mean_text(score) for score, one in zip(scores, found, strict=True)]
-        rows.append([*((value, False) for value in key), *((text, False) for text in texts)])
-    return Grid(
-        [*axes, *(score.label for score in scores)],
-        rows,
-        "The last evaluation, node by node: means over the seeds.",
-        keys=len(axes),
-    )
-
-
-def _is_number(run: Run, name: str) -> bool:
-    return isinstance(run.evaluations[-1].get(name), int | float)
+    rows = [[*key, *(one[key].mean_text(score) for score, one in zip(scores, found, strict=True))] for key in found[0]]
+    caption = "The last evaluation, node by node: means over the seeds."
+    return Grid.plain([*axes, *(score.label for score in scores)], rows, caption, keys=len(axes))
 
 
 def differing(runs: Runs) -> Sequence[str]:

@@ -5,7 +5,6 @@ from __future__ import annotations
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass, replace
 from functools import partial
-from typing import TYPE_CHECKING
 
 import numpy as np
 
@@ -22,15 +21,11 @@ from kuiper.analysis.report.document import Grid, Picture
 from kuiper.analysis.report.layout import Layout, sentence
 from kuiper.analysis.runs import Run, X
 from kuiper.analysis.study import Runs, notes_on
-from kuiper.analysis.style import Width
 from kuiper.analysis.tables import combinations
 from kuiper.analysis.units import duration, number, size
 from kuiper.results.caveats import counted_labels
 from kuiper.results.notes import ADVICE, BYTES, SCORE, TIME, Note
 from kuiper.results.seeds import LOST
-
-if TYPE_CHECKING:
-    from matplotlib.figure import Figure
 
 MOST_POINTS = 50  # of a line; more do not show in a panel, and make the page heavy
 MOST_LINES = 14  # of a panel; more cannot be told apart
@@ -64,9 +59,8 @@ def curve_parts(runs: Runs, layout: Layout) -> list[Picture | str]:
         for kind, count, most in (("lines", len(names), MOST_LINES), ("panels", len(facets), MOST_PANELS)):
             if count > most:
                 parts.append(f"{before}{count} {kind} are too many for a figure: it has the first {most}.")
-        if not facets:
-            continue
-        parts += _pictures(f"curves-{index}", before, facets[:MOST_PANELS], names[:MOST_LINES], layout)
+        if facets:
+            parts += _pictures(f"curves-{index}", before, facets[:MOST_PANELS], names[:MOST_LINES], layout)
     return parts
 
 
@@ -83,7 +77,7 @@ def _pictures(
         if recorded and not any(all(repeats([*facet.curves.values()], x, shown) for facet in facets) for shown in axes):
             axes.append(x)
     axes = axes or [X.ROUND]  # a run has only its first evaluation
-    most = max((len(curve.runs) for curve in curves), default=0)
+    most = max(len(curve.runs) for curve in curves)
     seeds = f"mean of {most} seeds{BANDS[default_band(curves)]}" if most > 1 else "one seed"
     if any(len(curve.runs) != most for curve in curves):
         seeds += ", of some lines fewer"
@@ -98,18 +92,18 @@ def _pictures(
     if early := sum(run._ended_early for run in runs):
         marks += f" Runs that ended early: {early}; a mean ends with its shortest run."
     notes = [note for note in collect(runs, {TIME, BYTES}) if SCORE not in note.affects]  # The tables have the others.
-    measured = capitalised(curves[0].measured) if curves else ""
+    measured = capitalised(curves[0].measured)
     if len(facets) == 1:
         against = ", ".join(_spent(x, runs) for x in axes)
         panels = [facets[0].panel(x, names, "") for x in axes]
         caption = f"{before}{measured} against {against}: {seeds}.{marks}{_about_axes(runs, notes, axes)}"
-        yield Picture(name, caption, partial(_draw, panels, names))
+        yield Picture(name, caption, partial(grid, panels, names=names))
         return
-    for x in axes if facets else ():
+    for x in axes:
         each = " and ".join(map(every[0].display_names.words, axis_names(layout.columns)))
         panels = [facet.panel(x, names, facet.title) for facet in facets]
         caption = f"{before}{measured} against {_spent(x, runs)}, a panel for each {each}: {seeds}.{marks}"
-        drawing = partial(_draw, [panel for panel in panels if panel.curves], names)
+        drawing = partial(grid, [panel for panel in panels if panel.curves], names=names)
         yield Picture(f"{name}-{X.TIME if x in TIMES else x}", caption + _about_axes(runs, notes, [x]), drawing)
 
 
@@ -122,10 +116,6 @@ def _about_axes(runs: Sequence[Run], notes: Sequence[Note], axes: Sequence[X]) -
 def _spent(x: X, runs: Sequence[Run]) -> str:
     """Return the name of a horizontal axis in a sentence."""
     return {X.ROUND: f"{runs[0].unit}s", X.TIME: "the clock", X.TRAIN: "training time", X.BYTES: "the data moved"}[x]
-
-
-def _draw(panels: Sequence[Panel], names: Sequence[str], width: Width) -> Figure:
-    return grid(panels, width, names=names)
 
 
 def _facets(runs: Runs, layout: Layout) -> list[_Facet]:

@@ -25,11 +25,7 @@ def gap_grid(runs: Runs) -> Grid | None:
     """Return the cells without a result, with the first error of each; None where every cell has one."""
     axes = [axis for axis, values in runs.axes.items() if len(values) > 1]
     rows = [
-        [
-            *((gap.get(axis, ""), False) for axis in axes),
-            (UNTUNED if isinstance(gap, Untuned) else "not run", False),
-            ("", False),
-        ]
+        [*(gap.get(axis, "") for axis in axes), UNTUNED if isinstance(gap, Untuned) else "not run", ""]
         for gap in runs.gaps
     ]
     for run in runs:
@@ -43,15 +39,14 @@ def gap_grid(runs: Runs) -> Grid | None:
         elif not reason and run.degraded:
             lost = degraded_text(run.degraded, run.unit).removeprefix("degraded: ")
             reason = f"{lost} (the process {run.degraded[0]['reason']})"
-        cell = runs.cell(run)
-        rows.append([*((cell.get(axis, ""), False) for axis in axes), (state, False), (reason, False)])
+        rows.append([*(runs.axis(run, axis) for axis in axes), state, reason])
     if not rows:
         return None
     degraded = ", are degraded" if any(run.degraded for run in runs) else ""
     stopped = ", were stopped" if any(run.state == "STOPPED" for run in runs) else ""
     total = len(runs) + len(runs.gaps)
     caption = f"{len(rows)} of {total} runs failed, diverged{stopped}{degraded} or are missing."
-    return Grid([*axes, "state", "first error"], rows, caption, keys=len(axes))
+    return Grid.plain([*axes, "state", "first error"], rows, caption, keys=len(axes))
 
 
 def first_error(run: Run) -> str:
@@ -76,14 +71,15 @@ def environment_grid(runs: Runs) -> tuple[Grid | None, list[str]]:
     if not found:
         return None, []
     header = ["runs", "code", "commit", "project commit", "machine", "device", "Python", "torch", "NumPy", "Kuiper"]
-    rows = [[(str(count), False), *((text, False) for text in key)] for key, count in found.items()]
+    rows = [[str(count), *key] for key, count in found.items()]
     differing = [
         name for index, name in enumerate(header[1:])
         if name not in ("commit", "project commit", "machine") and len({key[index] for key in found}) > 1
         and (name != "code" or _used_other_code(runs))
     ]  # fmt: skip
     warnings = [f"The runs had different environments ({', '.join(differing)}): see the end."] if differing else []
-    return Grid(header, rows, "Environments of the runs. Code is the digest of the files that they ran."), warnings
+    caption = "Environments of the runs. Code is the digest of the files that they ran."
+    return Grid.plain(header, rows, caption), warnings
 
 
 def _used_other_code(runs: Runs) -> bool:
@@ -140,11 +136,8 @@ def runs_grid(runs: Runs) -> Grid:
     rows = []
     for run in runs:
         score = run.score.text(run.values[-1]) if run.values else "–"
-        job, cell = run.config["job"], runs.cell(run)
+        name = str(run.config["job"].get("run_id") or run.config["job"]["job_name"])
         marks = (run.state or "–").lower(), "degraded" * bool(run.degraded), early_end_text(run.early_end, run.unit)
-        rows.append([
-            (str(job.get("run_id") or job["job_name"]), False),
-            *((cell.get(axis, ""), False) for axis in axes),
-            (", ".join(filter(None, [*marks, *run.caveats])), False), (score, False),
-        ])  # fmt: skip
-    return Grid(["run", *axes, "state", runs.score.label], rows, f"All runs: {len(runs)}.")
+        state = ", ".join(filter(None, [*marks, *run.caveats]))
+        rows.append([name, *(runs.axis(run, axis) for axis in axes), state, score])
+    return Grid.plain(["run", *axes, "state", runs.score.label], rows, f"All runs: {len(runs)}.")

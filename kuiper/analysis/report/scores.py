@@ -76,14 +76,10 @@ def choice_grid(runs: Runs, choices: Sequence[Choice]) -> Grid:
     rows = []
     for choice in choices:
         best = choice.chosen if choice.decided else "none"
-        tried = [(_tried(choice, value), value == best) for value in values]
-        rows.append(
-            [
-                *((choice.method[axis], False) for axis in differing),
-                (names.value(first.over, best), best != "none"),
-                *tried,
-            ]
-        )
+        method = [(choice.method[axis], False) for axis in differing]
+        texts = {value: entry.mean_text(choice.by) for value, entry in choice.tried.items()}
+        tried = [(texts.get(value, "–"), value == best) for value in values]
+        rows.append([*method, (names.value(first.over, best), best != "none"), *tried])
     worst = f", the worst over {names.words(first.worst_over)}" if first.worst_over else ""
     by = " or ".join(dict.fromkeys(criterion(choice.by, choice.for_attacker) for choice in choices))
     counts = sorted({entry.count for choice in choices for entry in choice.tried.values()})
@@ -93,13 +89,6 @@ def choice_grid(runs: Runs, choices: Sequence[Choice]) -> Grid:
     )
     header = [*differing, "chosen", *(names.value(first.over, value) for value in values)]
     return renamed(Grid(header, rows, caption, keys=len(differing)), names, differing)
-
-
-def _tried(choice: Choice, value: str) -> str:
-    entry = choice.tried.get(value)
-    if entry is None:
-        return "–"
-    return entry.mean_text(choice.by)
 
 
 def _wants_map(made: Table) -> bool:
