@@ -29,10 +29,17 @@ def digest(name: str, content: bytes | Path) -> str:
         return hashlib.file_digest(file, "sha256").hexdigest()[:20]
 
 
+def listed_files(project: Path) -> dict[str, str]:
+    """Return the digests in a project's manifest by name; {} if it has no valid one."""
+    digests = (read_json(project / FILE) or {}).get("files")
+    if not isinstance(digests, dict) or any(name.startswith("/") or ".." in name.split("/") for name in digests):
+        return {}  # Anyone may have written the manifest, so it must not lead to other files.
+    return digests
+
+
 def edited_files(project: Path, run_dir: Path) -> list[str]:
     """Return the files that have changed since the artifact was written. Of its other runs, only missing ones count."""
-    files: dict[str, str] | None = (read_json(project / FILE) or {}).get("files")
-    if files is None:
+    if not (files := listed_files(project)):
         return []
     runs = {PurePosixPath(name).parent for name in files if name.endswith("/job.json")}
     others = runs - {PurePosixPath(run_dir.relative_to(project))}

@@ -78,8 +78,6 @@ def _artifact_of(run_dir: Path) -> Path | None:
 
 def _check_artifact(project: Path) -> tuple[set[str], list[str]]:
     """Return the files of a manifest, and those that differ. Weights are large, and no table depends on them."""
-    digests = (read_json(project / artifact_manifest.FILE) or {}).get("files")
-    if not isinstance(digests, dict) or any(name.startswith("/") or ".." in name.split("/") for name in digests):
-        return set(), []  # Anyone may have written the manifest, so it must not lead to other files.
+    digests = artifact_manifest.listed_files(project)
     names = [name for name in digests if "/checkpoint/" not in name and not name.endswith(".safetensors")]
     return set(digests), artifact_manifest.differing(project, names, digests)

@@ -226,7 +226,7 @@ def test_a_new_run_in_an_edited_artifact_has_no_note_and_a_pickle_of_it_has() ->
 def test_an_invalid_manifest_is_not_followed(files: Any) -> None:
     run("a")
     Path(artifact_manifest.FILE).write_text(json.dumps({"files": files}))
-    assert codes("a") == []
+    assert codes("a") == artifact_manifest.edited_files(Path.cwd(), Path.cwd() / "logs" / "a" / "a-1") == []
 
 
 def test_json_keeps_the_released_text_of_a_caution(monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture) -> None:
