@@ -119,10 +119,15 @@ class DataBuilder:
         resident = self.conf["dataset"].get("storage") == "memory"
         if data.in_memory and (resident or data.train_x.nbytes + data.test_x.nbytes <= SMALL_BYTES):
             data = data.to(device)
-        if adversary.acts_on == "labels" and not data.in_memory and kind_of(data.targets) not in ("classes", "tokens"):
+        takes_any_targets = data.in_memory and is_users(self.conf["attack"])
+        if (
+            adversary.acts_on == "labels"
+            and not takes_any_targets
+            and kind_of(data.targets) not in ("classes", "tokens")
+        ):
             raise SpecError(
                 f"{self.conf['attack']['_name_']} changes class labels, and the targets are not classes",
-                "choose an attack on gradients, such as sign_flip",
+                "use integer labels, which a table has with `task: classification`, or an attack such as sign_flip",
                 key="attack",
             )
         learns_classes = self.conf.get("task", {}).get("_target_") in LEARNS_CLASSES

@@ -5,6 +5,7 @@ import pytest
 import torch
 from torch.utils.data import TensorDataset
 
+from kuiper.errors import SpecError
 from kuiper.runtime.build import Builder
 from tests.laws.own_jobs import configure
 
@@ -50,3 +51,11 @@ def test_the_encoding_of_classes_does_not_change_the_split(kind, conf, tmp_path,
 def test_a_split_by_classes_warns_if_there_are_none(tmp_path, caplog):
     shards(tmp_path / "real", "real", STEP)
     assert "dirichlet goes by classes" in caplog.text
+
+
+def test_label_flip_refuses_a_table_whose_labels_are_read_as_floats(tmp_path):
+    (table := tmp_path / "rows.csv").write_text("x,label\n" + "".join(f"{row},{row % 2}\n" for row in range(100)))
+    conf = STEP | {"dataset": {"table": {"train": str(table), "test": str(table), "label": "label"}}, "model": "mlp", "attack": "label_flip", "num_workers": 4, "num_byzantine": 1}
+    builder = Builder(configure(tmp_path, conf, allow=[__name__]))
+    with pytest.raises(SpecError, match=r"(?s)label_flip.*task: classification"):
+        builder.learner(builder.adversary(), "cpu")
