@@ -132,7 +132,8 @@ def _check(builder: Builder, batches: Batches) -> _Verdict:
     with builder._node_calls.restoring_globals() as changed:
         verdict = _compare(builder, batches)
     if verdict.unchecked and changed:
-        return verdict._replace(unchecked=f"{verdict.unchecked} (your code changes {', '.join(changed[:3])})")
+        cause = f"your code changes {', '.join(changed[:3])}, which no checkpoint holds"
+        return verdict._replace(unchecked=f"{verdict.unchecked} ({cause})")
     return verdict
 
 
