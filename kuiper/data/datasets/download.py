@@ -4,11 +4,12 @@ from __future__ import annotations
 
 import logging
 import os
+import tempfile
 from http.client import HTTPException
 from pathlib import Path
 
 from kuiper.data.datasets import shakespeare
-from kuiper.data.readers.files import fetch
+from kuiper.errors import SpecError
 from kuiper.models._torchvision import import_torchvision
 
 log = logging.getLogger(__name__)
@@ -74,6 +75,22 @@ def download_dataset(name: str, root: Path, mirror: str | None = None) -> Path:
     def complete() -> bool:
         return all((root / part / file).is_file() for file in files)
 
-    if not complete():
-        fetch(root, part, complete, get)
+    if complete():
+        return root / part
+    try:  # The folder is renamed once it is whole, so processes that start together never read half a file.
+        root.mkdir(parents=True, exist_ok=True)
+        with tempfile.TemporaryDirectory(prefix=".fetch-", dir=root) as partial:
+            get(partial)
+            (root / part).parent.mkdir(exist_ok=True)
+            try:
+                os.rename(Path(partial) / part, root / part)
+            except OSError:
+                if not complete():  # else another process was first
+                    raise
+    except (OSError, RuntimeError) as error:
+        raise SpecError(
+            f"{part} could not be fetched into {root}: {error}",
+            f"check the network and the permissions of that folder, or copy {part} there by hand",
+            key="dataset.download",
+        ) from error
     return root / part
