@@ -155,13 +155,23 @@ def _dataset(
     storage: str,
     preprocess: Preprocess | None,
 ) -> Dataset:
-    if published is TEN and not download and not _complete(folder, TEN) and (folder / _JPEG).is_file():
+    files = [folder / published.folder / name for name, _ in published.train + published.test]
+    is_missing = not all(file.is_file() for file in files)
+    if published is TEN and not download and is_missing and (folder / _JPEG).is_file():
         entry = parsed(
             [folder / _JPEG], (folder / _JPEG, ImageDecoder(32)), storage, partial(_read_jpeg, folder / _JPEG)
         )
+    elif is_missing and not download:
+        also = f" or {_JPEG}" if published is TEN else ""
+        raise SpecError(
+            f"{published.name} is not in {folder} (looked for {published.folder}{also})",
+            "point dataset.root (or the environment variable KUIPER_DATA) at the folder that holds "
+            f"{published.folder}, or set dataset.download=true to fetch 170 MB into it once",
+            key="dataset.root",
+        )
     else:
-        _require(published, folder, download)
-        files = [folder / published.folder / name for name, _ in published.train + published.test]
+        if is_missing:
+            download_dataset(published.name, folder)
         entry = parsed(files, (folder, published.name), storage, partial(_read, published, folder))
     convert = partial(preprocessed, preprocess) if preprocess else normalize or Normalize(*published.scale)
     train, test = (
@@ -169,20 +179,6 @@ def _dataset(
         for part in ("train", "test")
     )
     return assemble(train, test, storage, classes, augment=augment, _preprocessing=scaling_of(convert))
-
-
-def _require(published: Published, folder: Path, download: bool) -> None:
-    """Fetch the published files if they are missing and that is allowed."""
-    if not _complete(folder, published):
-        if not download:
-            also = f" or {_JPEG}" if published is TEN else ""
-            raise SpecError(
-                f"{published.name} is not in {folder} (looked for {published.folder}{also})",
-                "point dataset.root (or the environment variable KUIPER_DATA) at the folder that holds "
-                f"{published.folder}, or set dataset.download=true to fetch 170 MB into it once",
-                key="dataset.root",
-            )
-        download_dataset(published.name, folder)
 
 
 def _read(published: Published, folder: Path, entry: Entry) -> None:
@@ -211,10 +207,6 @@ def _unpickled(path: Path, checksum: str) -> Any:
     if hashlib.md5(content, usedforsecurity=False).hexdigest() != checksum:
         raise ValueError(f"{path.name} is corrupted: it has not the published checksum")
     return pickle.loads(content, encoding="latin1")
-
-
-def _complete(folder: Path, published: Published) -> bool:
-    return all((folder / published.folder / name).is_file() for name, _ in published.train + published.test)
 
 
 def _read_jpeg(path: Path, entry: Entry) -> None:

@@ -98,7 +98,7 @@ def _load(
     """`name`: torchvision's, of the class and of the folder."""
     if given := Normalize.parse(normalize, 1):
         mean, deviation = given.mean[0], given.std[0]
-    if not _complete(folder, name):
+    if not all(file.is_file() for train in (True, False) for file in _files(folder, name, train)):
         if not download:
             raise SpecError(
                 f"{name} is not in {folder} (looked for {name}/raw/train-images-idx3-ubyte and its three companions)",
@@ -120,18 +120,15 @@ def _load(
     )
 
 
-def _complete(folder: Path, name: str) -> bool:
-    stems = (f"{part}-{kind}-ubyte" for part in ("train", "t10k") for kind in ("images-idx3", "labels-idx1"))
-    raw = folder / name / "raw"
-    return all((raw / stem).is_file() for stem in stems)  # unpacked: torchvision reads no others
+def _files(folder: Path, name: str, train: bool) -> list[Path]:
+    part = "train" if train else "t10k"
+    return [folder / name / "raw" / f"{part}-{kind}-ubyte" for kind in ("images-idx3", "labels-idx1")]
 
 
 @kept
 def _read(folder: Path, name: str, train: bool, mean: float, deviation: float) -> tuple[Tensor, Tensor]:
-    part = "train" if train else "t10k"
-    files = (folder / name / "raw" / f"{part}-{kind}-ubyte" for kind in ("images-idx3", "labels-idx1"))
     try:
-        images, labels = map(_unsigned_bytes, files)
+        images, labels = map(_unsigned_bytes, _files(folder, name, train))
     except (OSError, ValueError) as error:
         raise SpecError(
             f"the {name} files in {folder} cannot be read: {error}",
