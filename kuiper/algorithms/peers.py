@@ -21,7 +21,6 @@ from kuiper._base.roles import OBSERVER, WORKER
 from kuiper._base.score import REJECTED
 from kuiper.algorithms.attachments import attached, opened
 from kuiper.algorithms.base import Algorithm
-from kuiper.algorithms.rejection import mean_rejection
 from kuiper.algorithms.reports import ATTACKED, MOVED, report_columns, traffic_of
 from kuiper.boundary.messages import EMPTY, MAX_BYTES, check, pack, unpack
 from kuiper.errors import JobFailed
@@ -132,7 +131,7 @@ class PeerAlgorithm(Algorithm):
             if self.records:
                 values = traffic_of(reports) | self.about(step) | self._honest_numbers(reports)
                 values |= self._honest_numbers(reports, sorted(late))
-                values |= mean_rejection(columns, self.honest(reports.nodes))
+                values |= self._honest_numbers(reports, REJECTED)
                 trained = float(columns["trained"].max())
                 self.record_step(step, clock, trained_seconds=trained, loss=self.honest_loss(reports), **values)
                 bad = reports.nodes[self.honest(reports.nodes) & (columns["finite"] == 0)]

@@ -41,9 +41,3 @@ def rejected_percentages(lost: np.ndarray, honest: np.ndarray) -> dict[str, floa
     """Return the mean percentage by which attackers and honest nodes were rejected, from a fraction (n,) of each."""
     groups = zip(REJECTED, (~honest, honest), strict=True)
     return {name: 100 * float(lost[group].mean()) for name, group in groups if group.any()}
-
-
-def mean_rejection(columns: dict[str, np.ndarray], honest: np.ndarray) -> dict[str, float]:
-    """Average the percentages that several receivers report over the honest ones that have a value."""
-    found = {name: columns[name][honest] for name in REJECTED if name in columns}
-    return {name: float(np.nanmean(values)) for name, values in found.items() if not np.isnan(values).all()}

@@ -22,7 +22,6 @@ from kuiper.algorithms.byzantine.answers import Answers
 from kuiper.algorithms.byzantine.lag import reached
 from kuiper.algorithms.checkpointing import RULE
 from kuiper.algorithms.parts import JobParts
-from kuiper.algorithms.rejection import mean_rejection
 from kuiper.algorithms.reports import ATTACKED, MOVED, report_columns, traffic_of
 from kuiper.algorithms.synchronous.momentum import RootWorker
 from kuiper.errors import SpecError
@@ -274,7 +273,7 @@ class ReplicatedServers(Algorithm):
         losses = dict(zip(map(str, reports.nodes[honest]), columns["loss"][honest].tolist(), strict=True))
         loss = float(np.mean(list(losses.values()))) if losses else None
         each: dict[str, Any] = {"servers": losses} if len(self.job.servers) > 1 else {}
-        each |= self._honest_numbers(reports) | mean_rejection(columns, honest)
+        each |= self._honest_numbers(reports) | self._honest_numbers(reports, REJECTED)
         deviations = np.where(honest, columns["deviation"], np.nan)
         if not np.isnan(deviations).all():
             worst = int(np.nanargmax(deviations))
