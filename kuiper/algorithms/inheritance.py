@@ -93,7 +93,7 @@ class Inheritance:
         record = {**values["record"], **history}
         if self.is_fork and "ending" in record:  # a fork goes on where a result has ended its parent
             record["ending"] |= {"stopped": 0, "why": {}, "best": None, "stale": 0}
-            record["ending"] |= {"schedule": None} if self._differs("schedule*") else {}
+            record["ending"] |= {"schedule": None} if self.changes("schedule*") else {}
         return record
 
     def set_model(self, theta: torch.Tensor) -> None:
@@ -124,7 +124,7 @@ class Inheritance:
     def times(self, role: str, nodes: np.ndarray, count: int) -> np.ndarray:
         """Return the times of a block's link, which has `count` of them, or one time for all."""
         latest = max(max(values["times"]) for values, _ in self._parts["serve"])
-        if self._differs("num_*", "algorithm", "clock"):
+        if self.changes("num_*", "algorithm", "clock"):
             return np.array([latest])
         of_node: dict[int, float] = {}
         for values, _ in self._parts[role]:
@@ -182,17 +182,14 @@ class Inheritance:
         owner = _owner(name, optimizer)
         if owner == "algorithm":
             return not self._invalid("topology*")
-        return name == "theta" or not self._differs(owner, "num_workers", "num_servers")
+        return name == "theta" or not self.changes(owner, "num_workers", "num_servers")
 
     def _invalid(self, *patterns: str) -> bool:
-        return self._differs(*patterns, "algorithm", "num_workers", "num_servers")
+        return bool(self.changes(*patterns, "algorithm", "num_workers", "num_servers"))
 
     def changes(self, *patterns: str) -> list[str]:
         """Return the settings that differ in this run and match one of the patterns."""
         return [key for pattern in patterns for key in matching(self._changed, pattern)]
-
-    def _differs(self, *patterns: str) -> bool:
-        return bool(self.changes(*patterns))
 
 
 def _settings_of(prefix: str) -> tuple[str, ...]:
