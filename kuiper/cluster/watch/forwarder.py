@@ -130,6 +130,6 @@ class Forwarder:
     def _warn(self, reason: str, folders: Iterable[Path] = ()) -> None:
         """Warn, and keep the reason for `status` in these folders until their runs are opened again."""
         for folder in folders:
-            with suppress(OSError):
+            with suppress(KuiperError):  # The disk may be full.
                 write_json(folder / STATE, {**(read_json(folder / STATE) or {}), "unsent": reason})
         self._tell(f"warning: cannot forward metrics to wandb: {reason.rstrip('.')}; a later `kuiper wait` sends them")

@@ -19,6 +19,7 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Any, Protocol
 
+from kuiper.errors import RecordError
 from kuiper.record.atomic import write_json
 from kuiper.record.trackers.points import PointReader
 
@@ -78,7 +79,7 @@ class Trackers:
             self._save_off()
 
     def _save_off(self) -> None:
-        with suppress(OSError):  # A full disk may be why the tracker failed.
+        with suppress(RecordError):  # A full disk may be why the tracker failed.
             write_json(self._off_file, self._off)
 
     def start(self) -> None:

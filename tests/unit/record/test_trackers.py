@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import logging
 import subprocess
 import sys
 import threading
@@ -176,6 +177,12 @@ def test_one_that_fails_is_a_warning_and_then_silence(
     assert says in warning
     assert bad.told == told
     assert len(read_metrics(tmp_path / "metrics.jsonl")) == 5
+
+
+def test_a_failure_that_cannot_be_recorded_is_only_a_warning(tmp_path, caplog):
+    (tmp_path / "trackers.json").mkdir()
+    trackers.Trackers(["absent"], tmp_path, CONFIG, logging.getLogger("kuiper"))
+    assert "tracker absent is off" in caplog.text
 
 
 def test_a_record_that_is_removed_for_a_restart_is_read_again_when_it_returns(tmp_path):
