@@ -39,7 +39,7 @@ def loaded_late(run_dirs):
 def generated(root, choice):
     """Return the first generated job that has this choice and an attack, on the wall clock."""
     fitting = (ids for ids in stored() if choice in ids and LEFT_OUT.isdisjoint(ids) and is_accepted(ids, root))
-    jobs = (job_of(ids).changed(clock="wall") for ids in fitting)
+    jobs = (job.changed(clock="wall", **({"deadline": 60} if job.has("deadline") else {})) for job in map(job_of, fitting))
     return next(job for job in jobs if job.conf.get("num_byzantine") and not refusal(job, root))
 
 
