@@ -28,10 +28,12 @@ CELLS = [(kind, way) for kind in KINDS for way in WAYS if kind in WITH_MODEL or 
 STOPS = {
     "state": {"evaluate": "client_holdout", "server_message": "change `state` in `server_update`", "selector": "subclass of kuiper.selection.Selector",
               "compressor": "'state' that nothing gives", "partition": "'state' that nothing gives"},
-    "attributes": {**dict.fromkeys(("evaluate", "server_message", "selector"), "self.calls.*only in __init__"),
+    "attributes": {**dict.fromkeys(("server_message", "selector"), "self.calls.*only in __init__"),
                    "compressor": "self.calls.*error_feedback"},
 }
 """The remedies of the cells that stop, for the ways that keep something in `state` and on `self`."""
+UNDONE = ("evaluate", "attributes")
+"""The cell whose changes are undone with a warning, so that its last score is that of a new object, as in the plain loop."""
 ROUNDS, LR = 4, 0.3
 
 
@@ -115,7 +117,8 @@ def test_a_simulation_and_its_resume_equal_the_plain_loop_or_stop(kind, way, tmp
             run_config(compose(load(path, simulate=True), True, "run"), tmp_path)
         return
     run_config(config := compose(load(path, simulate=True), True, "run"), tmp_path)
-    assert not [each.getMessage() for each in caplog.records if each.levelname == "WARNING"]
+    warnings = [each.getMessage() for each in caplog.records if each.levelname == "WARNING"]
+    assert ["self.calls" in each for each in warnings] == ([True] if (kind, way) == UNDONE else []), warnings
     assert_like_plain_loop(tmp_path, kind, way)
     whole = weights(tmp_path)
     forget_last_checkpoint(tmp_path)
