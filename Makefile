@@ -3,7 +3,7 @@
 #                   replace a wrong one; TORCH=cu126, cpu or default overrides that (see scripts/install_torch.py)
 # make lint         format, style and types
 # make docs         build the manual into site/; any warning is an error
-# make test         the quick unit, property and integration tests, and a few rows of slow tables; needs only Python and make
+# make test         a fixed set of quick unit, property and integration tests; needs only Python and make
 # make test-all     every test target below in full, for a release
 # make test-slow    the tests and rows that `make test` leaves out
 # make test-combinations  only the generated jobs, in which every choice and every pair of features occurs
@@ -15,8 +15,9 @@
 # make test-cluster jobs and faults on SSH servers of this machine; needs openssh-server, and root and iproute2 to cut links
 # make test-pretrained  pretrained models and Hugging Face datasets; installs their extras, downloads 50 MB, needs sshd
 # make test-slurm   jobs on a Slurm cluster of this machine; needs munge, slurmctld, slurmd, slurm-client and root
+# make choose-quick choose the tests of `make test` again, at a release
 #
-# ROTATE=1 restricts a target to the part that CI runs. SELECTION=WORD chooses that part, and the rows of `make test`.
+# ROTATE=1 restricts a target to the part that CI runs. SELECTION=WORD chooses that part.
 
 PYTHON ?= python3
 BIN := .venv/bin
@@ -24,19 +25,29 @@ PACKAGE := setup.cfg setup.py pyproject.toml constraints.txt
 # Options for pip install, such as --no-compile.
 INSTALL_OPTIONS ?=
 PIP_INSTALL := pip install -q --disable-pip-version-check $(INSTALL_OPTIONS)
-# Tests run in so many processes at once: some wait while others compute.
-WORKERS ?= 3
+# pip would spend most of its time compiling modules that are never imported. Python compiles the others on first use.
+quickstart test: INSTALL_OPTIONS += --no-compile
+unexport PYTHONDONTWRITEBYTECODE
+# Tests run in so many processes at once: some wait while others compute. Those of `make test` hardly wait.
+WORKERS ?= $(if $(filter test,$@),2,3)
 CLUSTER_WORKERS ?= 4
-# The default depends on the committed package and tests, so a rebase or an edit of the docs repeats the same tests.
-SELECTION ?= $(or $(shell (git ls-tree HEAD kuiper tests | git hash-object --stdin | cut -c1-8) 2>/dev/null),0)
+# The budget of each target, in the CPU seconds of tests/times.txt. Except for `test`, it applies only with ROTATE=1.
+BUDGET_test := 90
+BUDGET_test-slow := 1000
+BUDGET_test-cluster := 260
+BUDGET_test-slurm := 130
+BUDGET_test-docs := 220
+BUDGET_test-pretrained := 50
+# The default is the day of the last commit, so a fix on the same day gets the same turn of the rotation.
+SELECTION ?= $(or $(shell git log -1 --format=%as 2>/dev/null),0)
 ROTATE ?=
-ROTATION = --selection $(SELECTION) $(if $(ROTATE),--rotate)
-PARALLEL = $(BIN)/python -m pytest --dist worksteal $(ROTATION)
+PARALLEL = $(BIN)/python -m pytest --dist worksteal
+ROTATING = $(PARALLEL) $(if $(ROTATE),--budget $(BUDGET_$@) --selection $(SELECTION))
 # Select the tests with the marker $(1), in whichever folder they are, without importing all other test files.
 marked = -m $(1) $(sort $(shell grep -rlw --include='test_*.py' 'mark.$(1)' tests))
 
 .PHONY: install quickstart lint docs test test-all test-browser test-minimum test-docs test-slow test-combinations \
-  test-long test-newest test-cluster test-slurm test-pretrained selection clean
+  test-long test-newest test-cluster test-slurm test-pretrained selection choose-quick clean
 
 install: .venv/installed
 
@@ -62,7 +73,6 @@ WRONG_TORCH := $(shell test ! -x $(BIN)/python || TORCH='$(TORCH)' $(BIN)/python
 	$(call environment,.venv,$(INSTALL_OPTIONS))
 	@rm -f .venv/installed .venv/runtime
 	$(BIN)/$(PIP_INSTALL) -c constraints.txt -e '.$(EXTRAS)'
-	$(BIN)/python -m kuiper.compile_ahead
 	@touch $@
 
 # Running needs no extras. A full installation is used if there is one.
@@ -90,7 +100,7 @@ test: install
 	$(PARALLEL) -n $(WORKERS) --rows quick
 
 test-slow: install
-	$(PARALLEL) -n $(WORKERS) --rows slow -rsfE --durations=10
+	$(ROTATING) -n $(WORKERS) --rows slow -rsfE --durations=10
 
 test-combinations: install
 	$(PARALLEL) -n 2 tests/combinations
@@ -98,12 +108,15 @@ test-combinations: install
 test-all test-long:
 	$(MAKE) -k -j1 ROTATE= test test-slow test-docs test-browser test-slurm test-cluster test-minimum test-pretrained test-newest
 
+choose-quick: install
+	$(BIN)/python -m pytest --collect-only -q --choose-quick $(BUDGET_test)
+
 selection:
 	@echo $(SELECTION)
 
 # The README takes half of the time, and more processes would only delay it.
 test-docs: install
-	$(PARALLEL) -n 2 $(call marked,docs)
+	$(ROTATING) -n 2 $(call marked,docs)
 
 test-browser: install
 	$(BIN)/python -m pytest $(call marked,browser) -rs
@@ -149,20 +162,20 @@ test-newest:
 	$(call install_newest,$(MINIMUM_EXTRAS),pytest pytest-timeout pytest-xdist hypothesis psutil)
 	.venv-newest/bin/$(PIP_INSTALL) --no-deps .venv-newest/kuiper-*.whl
 	@echo "not as in constraints.txt:" $$(.venv-newest/bin/pip list --format=freeze | grep -vixFf constraints.txt)
-	cd .venv-newest/copy && '$(NEWEST)/bin/python' -m pytest -n $(WORKERS) --dist worksteal $(ROTATION) $(NEWEST_TESTS)
+	cd .venv-newest/copy && '$(NEWEST)/bin/python' -m pytest -n $(WORKERS) --dist worksteal $(NEWEST_TESTS)
 
 .venv/pretrained: .venv/installed
 	$(BIN)/$(PIP_INSTALL) -c constraints.txt -e '.[pretrained,datasets]'
 	@touch $@
 
 test-pretrained: .venv/pretrained
-	$(PARALLEL) -n 2 tests/pretrained -rs
+	$(ROTATING) -n 2 tests/pretrained -rs
 
 test-cluster: install
-	$(PARALLEL) -n $(CLUSTER_WORKERS) -m 'not slurm' tests/cluster -rsfE --durations=10
+	$(ROTATING) -n $(CLUSTER_WORKERS) -m 'not slurm' tests/cluster -rsfE --durations=10
 
 test-slurm: install
-	$(PARALLEL) -n $(CLUSTER_WORKERS) $(call marked,slurm) -rsfE --durations=10
+	$(ROTATING) -n $(CLUSTER_WORKERS) $(call marked,slurm) -rsfE --durations=10
 
 clean:
 	rm -rf .venv .venv-minimum .venv-newest site build *.egg-info .pytest_cache .hypothesis

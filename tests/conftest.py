@@ -14,7 +14,7 @@ from pathlib import Path
 import pytest
 
 pytest.register_assert_rewrite("tests.support")
-pytest_plugins = ["tests.support.rotation_plugin"]
+pytest_plugins = ["tests.support.rotation_plugin", "tests.support.timing_plugin"]
 
 REPOSITORY = Path(__file__).resolve().parents[1]
 os.environ.pop("PYTHONDONTWRITEBYTECODE", None)  # or each of the hundreds of processes compiles all that it imports
@@ -28,6 +28,22 @@ NO_GPUS = REPOSITORY / "tests" / "support" / "no_gpus"
 os.environ |= {"CUDA_VISIBLE_DEVICES": "", "HIP_VISIBLE_DEVICES": "-1", "KUIPER_TEST_DEVICE_ROOT": str(NO_GPUS)}
 if shutil.which("nvidia-smi"):
     os.environ["PATH"] = f"{NO_GPUS}{os.pathsep}{os.environ['PATH']}"
+
+
+@pytest.hookimpl(optionalhook=True)
+def pytest_configure_node(node) -> None:
+    """Give all workers one warmed process to fork from, unless each has to count the CPU time of its own processes."""
+    from tests.support import forking
+
+    if not node.config.option.record_times:
+        node.workerinput["fork_server"] = forking.share()
+
+
+def pytest_configure(config: pytest.Config) -> None:
+    from tests.support import forking
+
+    if shared := getattr(config, "workerinput", {}).get("fork_server"):
+        forking.borrow(shared)
 
 
 @pytest.hookimpl(wrapper=True)

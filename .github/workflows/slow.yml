@@ -20,6 +20,7 @@ jobs:
         target: [test-slow, test-docs, test-cluster]
     env:
       TORCH: cpu
+      KUIPER_DATA: /tmp/kuiper-data
     steps:
       - uses: actions/checkout@v5
         with:
@@ -33,4 +34,9 @@ jobs:
         run: |
           sudo apt-get update -qq
           sudo apt-get install -y -qq --no-install-recommends openssh-server openssh-client
+      - name: Download MNIST
+        if: matrix.target == 'test-slow'
+        run: |
+          make install
+          .venv/bin/python manager.py download mnist
       - run: make ${{ matrix.target }}

@@ -184,6 +184,7 @@ def warn_if_hidden(dotted: str, folder: Path) -> None:
         warn(shown, f"is not used, because {used} has the same name; rename one, or uninstall that")
 
 
+@cache
 def _edits_path(module: ast.Module) -> bool:
     """Return True if a module may add folders to `sys.path`. What it can then import is only known when it runs."""
     attributes = (ast.unparse(node) for node in ast.walk(module) if isinstance(node, ast.Attribute))

@@ -28,7 +28,19 @@ def warm() -> None:
         for name, value in AS_THE_AGENT.items():
             patch.setenv(name, value)
         CONTEXT.set_forkserver_preload(PRELOADED)
-        forkserver.ensure_running()
+        forkserver._forkserver.ensure_running()
+
+
+def share() -> dict[str, Any]:
+    """Start that process, and return what another test process needs to `borrow` it."""
+    warm()
+    server = vars(forkserver._forkserver)
+    return {name: server.get(name) for name in ("_forkserver_address", "_forkserver_authkey")}
+
+
+def borrow(shared: dict[str, Any]) -> None:
+    """Fork from the server of another process, which keeps it alive. multiprocessing has no public way to do this."""
+    vars(forkserver._forkserver).update(shared, _forkserver_alive_fd=os.open(os.devnull, os.O_WRONLY), ensure_running=lambda: None)
 
 
 def begin(function: Callable[..., object], *arguments: Any, daemon: bool = False) -> BaseProcess:

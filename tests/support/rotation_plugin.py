@@ -1,73 +1,99 @@
-"""The pytest options that apply rotation.py and record the times of tests."""
+"""The pytest options that apply rotation.py."""
 
 from __future__ import annotations
 
-from collections import defaultdict
-from collections.abc import Generator
+import functools
 
 import pytest
 
 from tests.support import rotation
-from tests.support.recent_tests import recent_tests
-from tests.support.rotation import Rotation, function_of, long_first, read_times
+from tests.support.changes import Changes, recent_changes
+from tests.support.rotation import QUICK, TIMES, Budget, file_of, first_rows, function_of, grouped, read_table
 
-NOTICED_SECONDS = 10.0
-"""A test that is not listed as slow is named at the end of a run if it takes longer."""
+LONG_SECONDS = 15.0
+"""Rows that take longer are started first, so that no run ends with one busy worker."""
+SAMPLE_SECONDS, SAMPLE_ROWS = 1.5, 6
 
 
 def pytest_addoption(parser: pytest.Parser) -> None:
-    group = parser.getgroup("rotation", "choosing among the slow tests of tests/times.txt")
-    group.addoption("--rows", choices=("quick", "slow"), help="run only the rows of `make test`, or only the others")
-    group.addoption("--rotate", action="store_true", help="run only the rows that CI runs")
-    group.addoption("--selection", default="0", help="any word; it decides which rows --rows and --rotate take")
-    group.addoption("--record-times", action="store_true", help="write the times of this run to tests/times.txt")
+    group = parser.getgroup("rotation", "choosing tests by the times in tests/times.txt")
+    group.addoption("--rows", choices=("quick", "slow", "sample"), help="run the rows of `make test`, the others, or a few of each test")
+    group.addoption("--budget", type=float, metavar="SECONDS", help="run the rows that CI would choose for so much recorded time")
+    group.addoption("--selection", default="0", help="any word; it decides whose turn it is under --budget")
+    group.addoption("--choose-quick", type=float, metavar="SECONDS", help="fill tests/quick.txt with so much recorded time")
 
 
-def pytest_configure(config: pytest.Config) -> None:
-    if not hasattr(config, "workerinput"):
-        config.pluginmanager.register(Stopwatch(config))
+@functools.cache
+def _quick() -> dict[str, float]:
+    return read_table(QUICK)
+
+
+@functools.cache
+def _quick_files() -> set[str]:
+    return set(map(file_of, _quick()))
+
+
+def pytest_ignore_collect(collection_path, config: pytest.Config) -> bool | None:
+    """Do not import the files in which `make test` runs nothing."""
+    if config.option.rows == "quick" and collection_path.match("test_*.py"):
+        return str(collection_path.relative_to(config.rootpath)) not in _quick_files() or None
+    return None
+
+
+@pytest.hookimpl(tryfirst=True)
+def pytest_pycollect_makeitem(collector: pytest.Collector, name: str) -> list | None:
+    """Do not create the rows of the tests that `make test` leaves out."""
+    is_left_out = name.startswith("test_") and collector.config.option.rows == "quick" and f"{collector.nodeid}::{name}" not in _quick()
+    return [] if is_left_out else None
 
 
 @pytest.hookimpl(wrapper=True)
-def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item]) -> Generator[None, None, None]:
-    """Choose rows before `-k` and `-m` narrow the tables, so that they do not change the choice. Order them afterwards."""
-    times, tests = read_times(), defaultdict(list)
-    for item in items:
-        tests[function_of(item.nodeid)].append(item.nodeid)
-    recent = recent_tests(config.rootpath) if config.option.rotate else ()
-    chosen, kept = Rotation(times, config.option.selection, recent), set()
-    for test, rows in tests.items():
-        wanted = chosen.in_ci(test, rows) if config.option.rotate else set(rows)
-        if config.option.rows:
-            quick = chosen.quick(test, rows)
-            wanted = quick if config.option.rows == "quick" else wanted - quick
-        kept |= wanted
-    config.hook.pytest_deselected(items=[item for item in items if item.nodeid not in kept])
-    items[:] = [item for item in items if item.nodeid in kept]
+def pytest_make_collect_report(collector: pytest.Collector):
+    """Let the second worker import the files in reverse order, so that each of two compiles only half of them."""
+    report = yield
+    is_second = getattr(collector.config, "workerinput", {}).get("workerid") == "gw1"
+    if is_second and collector.config.option.rows == "quick" and isinstance(collector, pytest.Session | pytest.Directory):
+        report.result.reverse()
+    return report
+
+
+@pytest.hookimpl(wrapper=True)
+def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item]):
+    def marked(name: str) -> set[str]:
+        return {item.nodeid for item in items if item.get_closest_marker(name)}
+
+    option, times = config.option, read_table(TIMES)
+    if option.rows == "quick":
+        items.sort(key=lambda item: item.path)
+    required = marked("quick")
+    quick = first_rows({item.nodeid for item in items} - required, _quick())  # before `-k` narrows the tables
+    quick |= {row for row in required if function_of(row) in _quick()}
     yield
+    rows, changes = {item.nodeid for item in items}, Changes(set(), {})
+    if option.choose_quick:
+        rows = _write_quick(Budget(option.choose_quick, times), rows - marked("full_run"), required)
+    if option.rows == "sample":
+        fitting = {test: SAMPLE_SECONDS // times[test] if test in times else SAMPLE_ROWS for test in grouped(rows)}
+        rows = first_rows(rows, {test: max(1, min(count, SAMPLE_ROWS)) for test, count in fitting.items()})
+    elif option.rows:
+        rows = rows & quick if option.rows == "quick" else rows - quick
+    if option.budget:
+        budget, changes = Budget(option.budget, times), recent_changes(config.rootpath)
+        budget.require(sorted(rows & (required | marked("in_ci"))))
+        rotation.choose_for_ci(budget, rows - marked("full_run"), option.selection, changes)
+        rows = budget.rows
+
+    def is_urgent(item: pytest.Item) -> bool:
+        test = function_of(item.nodeid)
+        return test in changes.tests or times.get(test, 0) > LONG_SECONDS
+
+    config.hook.pytest_deselected(items=[item for item in items if item.nodeid not in rows])
     workers = getattr(config, "workerinput", {}).get("workercount", 1)
-    items[:] = long_first(items, lambda item: times.get(function_of(item.nodeid), 0) > rotation.LONG_SECONDS, workers)
+    items[:] = rotation.urgent_first([item for item in items if item.nodeid in rows], is_urgent, workers)
 
 
-class Stopwatch:
-    """Adds up the setup, call and teardown of each row that passes."""
-
-    def __init__(self, config: pytest.Config) -> None:
-        self._option = config.option
-        self._seconds: dict[str, float] = defaultdict(float)
-        self._incomplete: set[str] = set()
-
-    def pytest_runtest_logreport(self, report: pytest.TestReport) -> None:
-        self._seconds[report.nodeid] += report.duration
-        if not report.passed:
-            self._incomplete.add(report.nodeid)
-
-    def pytest_terminal_summary(self, terminalreporter: pytest.TerminalReporter) -> None:
-        measured = defaultdict(list)
-        for row in self._seconds.keys() - self._incomplete:
-            measured[function_of(row)].append(self._seconds[row])
-        if self._option.record_times:
-            rotation.record_times(measured)
-        for test in sorted(measured.keys() - read_times()):
-            if (seconds := sum(measured[test])) > NOTICED_SECONDS:
-                terminalreporter.write_line(f"{seconds:.0f} s, and not in the rotation: run `pytest --record-times {test}`")
+def _write_quick(budget: Budget, rows: set[str], required: set[str]) -> set[str]:
+    budget.require(sorted(required))
+    rotation.choose_quick(budget, rows - required)
+    rotation.write_table(QUICK, {test: len(set(own) - required) for test, own in grouped(budget.rows).items()})
+    return budget.rows

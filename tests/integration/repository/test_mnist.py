@@ -8,7 +8,7 @@ import pytest
 
 from tests.support.jobs import ROOT, follow
 
-pytestmark = pytest.mark.timeout(1200)
+pytestmark = [pytest.mark.full_run, pytest.mark.timeout(1200)]
 
 
 @pytest.fixture

@@ -22,15 +22,16 @@ from kuiper.spec.schema import InvalidSpec
 
 ROOT = Path(__file__).parents[3]
 PAGES = [*ROOT.glob("*.md"), *ROOT.glob("docs/*.md"), *ROOT.glob("examples/*.md"), *ROOT.glob("evals/**/*.md")]
-GENERATED = generate.pages()
 BLOCK = re.compile(r"^```(\w+)\n(.*?)^```$", re.DOTALL | re.MULTILINE)
 
 
-@pytest.mark.parametrize("page", GENERATED)
-def test_generated_pages_are_current(page: str) -> None:
-    assert (ROOT / "docs" / page).read_text() == GENERATED[page], "run `python -m docs.generate`"
+@pytest.mark.full_run
+def test_generated_pages_are_current() -> None:
+    for page, text in generate.pages().items():
+        assert (ROOT / "docs" / page).read_text() == text, f"{page}: run `python -m docs.generate`"
 
 
+@pytest.mark.full_run
 @pytest.mark.docs
 def test_the_table_of_features_is_what_check_accepts() -> None:
     assert (ROOT / "docs" / "features.md").read_text() == generate.features_page(), "run `python -m docs.generate`"

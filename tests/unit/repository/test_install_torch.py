@@ -116,8 +116,6 @@ def test_a_failure_leaves_the_environment_as_it_is(clone, driver, choice, messag
 
 @pytest.mark.skipif(shutil.which("make") is None, reason="needs make")
 def test_make_replaces_a_wrong_build_with_its_libraries_and_remembers_a_choice(clone) -> None:
-    (clone.packages / "kuiper").mkdir()
-    (clone.packages / "kuiper/compile_ahead.py").touch()  # in place of kuiper, the rule installs only torch's libraries
     for tool in ("make", "rm", "touch", "true"):
         (clone.folder / "bin" / tool).symlink_to(shutil.which(tool))
 
