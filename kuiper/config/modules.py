@@ -64,9 +64,11 @@ def on_own_path(file: Path) -> bool:
     own = [entry for entry in os.environ.get("PYTHONPATH", "").split(os.pathsep) if entry]
     own += [] if sys.flags.safe_path else sys.path[:1]
     tops = {os.path.realpath(entry) for entry in own}
+    parents = [str(parent) for parent in Path(os.path.realpath(file)).parents]
+    if tops.isdisjoint(parents):
+        return False
     entries = tops | {os.path.realpath(entry) for entry in sys.path}
-    holds = [parent for parent in Path(os.path.realpath(file)).parents if str(parent) in entries]
-    return bool(holds) and str(holds[0]) in tops  # the innermost: site-packages may lie below a folder of these
+    return next(each for each in parents if each in entries) in tops  # site-packages may lie below one of these
 
 
 def _look(folders: list[Path], name: str) -> tuple[Path | None, list[Path]]:
