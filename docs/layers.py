@@ -68,7 +68,7 @@ TABLE = {
         "optim record.atomic record.checkpoint record.plain results tasks",
     ),
     "record": Layer("Metrics, checkpoints and trackers", "agent files results"),
-    "aggregation": Layer("Aggregators", "registry"),
+    "aggregation": Layer("Aggregators", "agent.files registry"),
     "attacks": Layer("Attacks", "aggregation data models._shapes registry"),
     "compression": Layer("Message compression", "aggregation.kernels"),
     "data": Layer(
@@ -96,7 +96,7 @@ EXCEPTIONS = {
         "results",
     ),
     "config.instantiate": Layer("Builds objects from targets", "config.targets models._torchvision registry"),
-    "compile_ahead": Layer("Compiles kernels at installation", "aggregation attacks cluster.prepare.code compression"),
+    "compile_ahead": Layer("Compiles kernels ahead of their use", "aggregation attacks compression"),
     "compat.retired": Layer("Serves old names", "algorithms cluster.prepare.code identity link topology"),
 }
 """Single files that bring torch, and have rules of their own."""

@@ -7,10 +7,6 @@ networks are compiled for each number of rows, half a second each: those for oth
 from __future__ import annotations
 
 import compileall
-import os
-import subprocess
-import sys
-import tempfile
 from pathlib import Path
 
 import numpy as np
@@ -21,7 +17,6 @@ from kuiper.aggregation.kernels import encoding
 from kuiper.aggregation.kernels.differences import add_differences
 from kuiper.aggregation.sums import partial_sum
 from kuiper.attacks import optimal_alie
-from kuiper.cluster.prepare.code import PACKAGE, pack
 from kuiper.compression import QSGD, RandomK, SignNorm, TopK
 
 N, F, D = 10, 1, 1 << 16
@@ -47,17 +42,9 @@ def compile_kernels() -> None:
 
 
 def main() -> None:
-    """Compile for this installation and, in parallel, for jobs, whose snapshots have a kernel cache of their own."""
-    compileall.compile_dir(PACKAGE, quiet=2)  # an editable installation has none, and Python may be told to write none
-    snapshot = pack()
-    with tempfile.TemporaryDirectory(prefix="kuiper-") as folder:
-        code = Path(folder, snapshot.digest)
-        snapshot.install_here(code)
-        command = [sys.executable, "-P", "-c", "from kuiper.compile_ahead import compile_kernels; compile_kernels()"]
-        with subprocess.Popen(command, env={**os.environ, "PYTHONPATH": str(code)}) as in_snapshot:
-            compile_kernels()
-    if in_snapshot.returncode:
-        sys.exit("the kernels could not be compiled for jobs; see the error above")
+    """Compile for this installation and its jobs."""
+    compileall.compile_dir(Path(__file__).parent, quiet=2)  # an editable installation has no bytecode
+    compile_kernels()
 
 
 if __name__ == "__main__":

@@ -27,7 +27,6 @@ from .protocol import CopyListing
 from .survey import in_full
 
 JOURNAL, PARTIAL = OURS + "copy", OURS + "partial"
-KERNELS = os.path.join("kuiper", "aggregation", "kernels")
 DIGESTS = ".digests.json"
 """The entry of a snapshot's archive with the digest of each file, including those that the archive leaves out."""
 MANIFEST = "files.json"
@@ -150,11 +149,11 @@ def main(words: list[str]) -> int:
 
 
 def unpack_command(words: list[str]) -> int:
-    """Run `unpack ARCHIVE FOLDER VERSION`, which also removes the archive. VERSION is that of `share_kernels`.
+    """Run `unpack ARCHIVE FOLDER`, which also removes the archive.
 
     Prints the names of the files that neither the archive nor another snapshot has. FOLDER is made if there are none.
     """
-    archive, folder, version = words
+    archive, folder = words
     try:
         made = tempfile.mkdtemp(prefix=".", dir=os.path.dirname(folder))
         try:
@@ -166,7 +165,6 @@ def unpack_command(words: list[str]) -> int:
                 missing = link_unchanged(made, json.load(file))
             if not missing:
                 os.unlink(os.path.join(made, DIGESTS))
-                share_kernels(made, version)
                 put_in_place(made, folder)
                 refresh(folder)
             sys.stdout.write(json.dumps({"missing": missing}) + "\n")
@@ -238,7 +236,7 @@ def _link(source: str, path: str, digest: str) -> bool:
             if not hashlib.sha256(file.read()).hexdigest().startswith(digest):
                 return False
         _link_or_copy(source, path)
-        if source.endswith(".py") and not os.path.dirname(source).endswith(KERNELS):
+        if source.endswith(".py"):
             compiled = f"__pycache__/{os.path.basename(source)[:-3]}.{sys.implementation.cache_tag}.pyc"
             if os.path.exists(os.path.join(os.path.dirname(source), compiled)):
                 _link_or_copy(*(os.path.join(os.path.dirname(each), compiled) for each in (source, path)))
@@ -255,18 +253,6 @@ def _link_or_copy(source: str, path: str) -> None:
         os.link(source, path)
     except OSError:  # Some file systems have no hard links.
         shutil.copy2(source, path)
-
-
-def share_kernels(folder: str, version: str) -> None:
-    """Link a snapshot's Numba cache to a folder that all snapshots with the same version of the kernels share.
-
-    Numba's index covers the file of a kernel but not the files that it includes, so `version` covers all of them.
-    """
-    cache = os.environ.get("XDG_CACHE_HOME") or os.path.join(os.path.expanduser("~"), ".cache")
-    shared = os.path.join(cache, "kuiper", "kernels", version)
-    with contextlib.suppress(OSError):  # without a writable home folder, each snapshot compiles for itself
-        os.makedirs(shared, exist_ok=True)
-        os.symlink(shared, os.path.join(folder, KERNELS, "__pycache__"))
 
 
 def put_in_place(made: str, folder: str) -> None:

@@ -371,6 +371,8 @@ def main() -> None:
         terminal = os.fdopen(int(sys.argv[-1].removeprefix("progress=")), "w")
         logging.getLogger("kuiper.data.progress").addHandler(logging.StreamHandler(terminal))
     config = json.load(sys.stdin)
+    if config["job"]["allow"]:  # Leave no files beside the user's modules.
+        sys.dont_write_bytecode = True
     if not (STEPS in sys.argv[1:] and _takes_gpu(config)):
         os.environ[MASK] = ""  # Set here, because `setup_commands` may export it.
     with redirect_stdout(sys.stderr):  # output of the user's own modules must not mix with the report

@@ -7,8 +7,7 @@ import subprocess
 from contextlib import suppress
 from pathlib import Path
 
-from kuiper.agent import copies
-from kuiper.cluster.prepare.code import _copy_bytecode, pack
+from kuiper.cluster.prepare.code import _copy_bytecode
 from tests.support.jobs import ROOT
 
 
@@ -22,7 +21,6 @@ def copy_repository(folder: Path, below: str = "") -> Path:
     names = [name for name in listed if name and (ROOT / name).is_file()]
     for parent in {(folder / name).parent for name in names}:
         parent.mkdir(parents=True, exist_ok=True)
-    copies.share_kernels(str(folder), pack().kernels)
     for name in names:
         path = folder / name
         shutil.copy2(ROOT / name, path)

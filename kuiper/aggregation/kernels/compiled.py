@@ -10,8 +10,8 @@ process. Dimension letters: n rows, d parameters, m vectors, p points, q chunks.
 from __future__ import annotations
 
 import numpy as np
-from numba import njit
 
+from kuiper.aggregation.kernels.cache import njit
 from kuiper.aggregation.kernels.emit import fetch
 from kuiper.aggregation.kernels.memory import zeros
 from kuiper.aggregation.kernels.multiply import PANEL, TILE, panel

@@ -3,8 +3,8 @@
 from __future__ import annotations
 
 import numpy as np
-from numba import njit
 
+from kuiper.aggregation.kernels.cache import njit
 from kuiper.aggregation.kernels.openmp import OPTIONS
 
 BLOCK = 4096

@@ -6,11 +6,11 @@ Their codes and values do not depend on the processor: sums are added in a fixed
 from __future__ import annotations
 
 import numpy as np
-from numba import njit
 
+from kuiper.aggregation.kernels.cache import njit
 from kuiper.aggregation.kernels.stream import lowest_bit, reached
 
-_OPTIONS = {"nogil": True, "cache": True, "error_model": "numpy"}
+_OPTIONS = {"nogil": True, "error_model": "numpy"}
 _LANES = 64
 _WIDE = 64
 """Values that `reached` looks at."""

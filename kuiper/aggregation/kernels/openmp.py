@@ -16,7 +16,7 @@ from numba import types
 from numba.core import cgutils, compiler
 from numba.extending import intrinsic
 
-OPTIONS = {"nogil": True, "cache": True, "error_model": "numpy", "no_cfunc_wrapper": True, "_nrt": False}
+OPTIONS = {"nogil": True, "error_model": "numpy", "no_cfunc_wrapper": True, "_nrt": False}
 """How kernels are compiled. Without `_nrt` references are not counted, which is less to compile, and nothing can be
 allocated."""
 INNER = {**OPTIONS, "no_cpython_wrapper": True}

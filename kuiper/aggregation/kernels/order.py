@@ -10,8 +10,9 @@ from functools import lru_cache
 from typing import Any
 
 import numpy as np
-from numba import cfunc, njit, types
+from numba import types
 
+from kuiper.aggregation.kernels.cache import cfunc, njit
 from kuiper.aggregation.kernels.emit import LANES, MEAMED, MEDIAN, PHOCAS, apply, statistic
 from kuiper.aggregation.kernels.memory import zeros
 from kuiper.aggregation.kernels.openmp import ALLOCATES, INNER, OPTIONS, share
@@ -29,11 +30,11 @@ def in_registers(dtype: np.dtype, n: int, f: int, what: int, low: int, high: int
     """
     bits = 8 * dtype.itemsize
 
-    @cfunc(types.float64(*[types.int64] * 5), cache=True, error_model="numpy", _nrt=False)
     def run(rows, stride, chosen, out, columns):
         return statistic(rows, stride, chosen, out, columns, bits, n, f, what, low, high)
 
-    return run
+    run.__qualname__ += f"_{bits}_{n}_{f}_{what}_{low}_{high}"  # Symbols that other processes compiled must differ.
+    return cfunc(run, types.float64(*[types.int64] * 5), error_model="numpy", _nrt=False)
 
 
 @njit(**OPTIONS)

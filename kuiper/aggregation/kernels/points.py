@@ -11,8 +11,8 @@ from __future__ import annotations
 import math
 
 import numpy as np
-from numba import njit
 
+from kuiper.aggregation.kernels.cache import njit
 from kuiper.aggregation.kernels.memory import zeros
 from kuiper.aggregation.kernels.openmp import INNER, OPTIONS
 

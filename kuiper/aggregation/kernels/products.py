@@ -13,10 +13,11 @@ from typing import Any
 
 import numpy as np
 from llvmlite import ir
-from numba import njit, types
+from numba import types
 from numba.core import cgutils
 from numba.extending import intrinsic
 
+from kuiper.aggregation.kernels.cache import njit
 from kuiper.aggregation.kernels.emit import LANES, apply, prefetch
 from kuiper.aggregation.kernels.memory import zeros
 from kuiper.aggregation.kernels.openmp import ALLOCATES, OPTIONS, share

@@ -5,12 +5,12 @@ from __future__ import annotations
 import math
 
 import numpy as np
-from numba import njit
 
+from kuiper.aggregation.kernels.cache import njit
 from kuiper.aggregation.kernels.memory import zeros
 
 
-@njit(nogil=True, cache=True, error_model="numpy")
+@njit(nogil=True, error_model="numpy")
 def diameters(squared, sets):
     """Return the largest of the squared distances (n, n) within each of the sets (s, k), (s,)."""
     found, farthest = zeros((len(sets),), np.float64), zeros((len(sets), len(squared)), np.float64)
@@ -25,7 +25,7 @@ def diameters(squared, sets):
     return found
 
 
-@njit(nogil=True, cache=True, error_model="numpy")
+@njit(nogil=True, error_model="numpy")
 def covered(apart, degree, most, left):
     """Return True if dropping at most `most` vertices leaves no edge.
 
@@ -57,7 +57,7 @@ def covered(apart, degree, most, left):
     return covered(apart, degree, most - 1, left)
 
 
-@njit(nogil=True, cache=True, error_model="numpy")
+@njit(nogil=True, error_model="numpy")
 def drop(apart, degree, vertex):
     """Remove a vertex from `degree`."""
     degree[vertex] = -1
@@ -66,7 +66,7 @@ def drop(apart, degree, vertex):
             degree[i] -= 1
 
 
-@njit(nogil=True, cache=True, error_model="numpy")
+@njit(nogil=True, error_model="numpy")
 def narrow(gram, most, chosen, seen, limit, lower):
     """The next set of points whose scatter has no eigenvalue of `most` or more: (found, branches taken).
 

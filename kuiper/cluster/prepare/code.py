@@ -85,12 +85,6 @@ class Snapshot:
         return digest_of(self.contents)
 
     @cached_property
-    def kernels(self) -> str:
-        """Digest of the files that Numba compiles, and of all that they include."""
-        below = f"{copies.KERNELS}/"
-        return digest_of({name: data for name, data in self.contents.items() if name.startswith(below)})
-
-    @cached_property
     def _files(self) -> dict[str, bytes]:
         """Files of the snapshot with its manifest."""
         return {**self.contents, MANIFEST: json.dumps(list(self.contents)).encode()}
@@ -160,7 +154,7 @@ class Snapshot:
         # Hosts and submits may share this folder, so every archive has a name of its own.
         archive = folder.with_name(f".{folder.name}.{os.uname().nodename}-{os.getpid()}-{secrets.token_hex(4)}.tar.gz")
         host.put(data, archive)
-        words = [host.python, "-I", *carried(["unpack", str(archive), str(folder), self.kernels])]
+        words = [host.python, "-I", *carried(["unpack", str(archive), str(folder)])]
         done = host.run(words, UNPACK_TIMEOUT)
         if done.code:
             raise HostError(
@@ -199,7 +193,6 @@ class Snapshot:
         folder.chmod(0o755)
         for parent in {(folder / name).parent for name in self.contents}:
             parent.mkdir(parents=True, exist_ok=True)
-        copies.share_kernels(str(folder), self.kernels)
         for name in copies.link_unchanged(str(folder), self._digests):
             path, data = folder / name, self._files[name]
             path.write_bytes(data)
@@ -221,7 +214,7 @@ def _copy_bytecode(source: Path, path: Path, data: bytes) -> None:
     if location.is_relative_to(path.parent) and not location.exists():  # else Python keeps it elsewhere
         location.parent.mkdir(exist_ok=True)
         dated = code[:8] + _four_bytes(int(path.stat().st_mtime)) + code[12:]
-        files.write_bytes(str(location), dated, sync=False)  # kernels' are shared
+        files.write_bytes(str(location), dated, sync=False)
 
 
 def _four_bytes(number: int) -> bytes:

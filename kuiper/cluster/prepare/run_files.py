@@ -232,6 +232,7 @@ def agent_order(
         # Large tensors in huge pages: a killed process closes its sockets only once its memory is freed, and
         # that takes 100 ms a GB in small ones.
         "THP_MEM_ALLOC_ENABLE": "1",
+        "PYTHONDONTWRITEBYTECODE": "",  # or every process would compile the snapshot again
         **KEEP_MEMORY,
     }  # fmt: skip
     if process.device == "cpu":  # other processes choose among the visible GPUs themselves

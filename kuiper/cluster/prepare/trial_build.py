@@ -156,4 +156,4 @@ def _environment() -> dict[str, str]:
     """Return this process's environment with the package on PYTHONPATH."""
     given = os.environ.get("PYTHONPATH")
     paths = [str(PACKAGE.parent), *map(os.path.abspath, given.split(os.pathsep) if given else ())]
-    return {**os.environ, "PYTHONPATH": os.pathsep.join(paths), "PYTHONDONTWRITEBYTECODE": "1"}
+    return {**os.environ, "PYTHONPATH": os.pathsep.join(paths)}

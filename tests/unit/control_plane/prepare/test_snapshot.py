@@ -87,15 +87,12 @@ def test_what_a_crash_left_is_made_again(tmp_path: Path) -> None:
 
 
 def test_what_is_compiled_is_shared_between_snapshots(tmp_path: Path) -> None:
-    """Kernels by all that have the same ones; bytecode as far as it belongs to the files."""
+    """Bytecode is shared only as far as it belongs to the files."""
     old = pack()
     new = replace(old, contents={**old.contents, "kuiper/run.py": b"print('another')\n"})
-    other = replace(old, contents={**old.contents, "kuiper/aggregation/kernels/stream.py": b""})
-    folders = [tmp_path / one.digest for one in (old, new, other)]
-    for one, folder in zip((old, new, other), folders, strict=True):
+    folders = [tmp_path / one.digest for one in (old, new)]
+    for one, folder in zip((old, new), folders, strict=True):
         one.install_here(folder)
-    first, second, third = (folder / "kuiper/aggregation/kernels/__pycache__" for folder in folders)
-    assert first.resolve() == second.resolve() != third.resolve() and first.resolve().is_relative_to(tmp_path / "cache")
     said = subprocess.run([sys.executable, "-m", "kuiper.run"], cwd=folders[1], capture_output=True, text=True,
                           env={"PYTHONPATH": str(folders[1]), "PYTHONSAFEPATH": "1"})
     assert said.stdout == "another\n", said.stderr
