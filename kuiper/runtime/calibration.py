@@ -22,9 +22,9 @@ _MIN_CALLS, _MIN_SECONDS = 3, 0.1
 _NODE = np.arange(1)
 
 
-def forward_ms(learner: Learner, nodes: np.ndarray) -> float:
+def forward_ms(learner: Learner, nodes: np.ndarray, repeat_slow: bool = True) -> float:
     """Return the milliseconds per sample of a forward pass, as device profiles count: a third of a training step."""
-    seconds = _fastest(lambda step: learner.rehearse(learner.model.theta, nodes, step))
+    seconds = _fastest(lambda step: learner.rehearse(learner.model.theta, nodes, step), repeat_slow)
     return 1000 * seconds / (3 * len(nodes) * learner.trial_batches * learner.batch_size)
 
 
@@ -96,10 +96,10 @@ def _discard(offset: int, values: Tensor) -> None:
     pass
 
 
-def _fastest(call: Callable[[int], object]) -> float:
+def _fastest(call: Callable[[int], object], repeat_slow: bool = True) -> float:
     """Return the CPU seconds per thread of the fastest of some calls, since others may use the machine too."""
     calls: list[float] = []
-    while len(calls) < _MIN_CALLS or sum(calls) < _MIN_SECONDS:
+    while (repeat_slow and len(calls) < _MIN_CALLS) or sum(calls) < _MIN_SECONDS:
         before = time.process_time()
         call(1 + len(calls))
         calls.append(time.process_time() - before)

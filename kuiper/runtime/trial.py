@@ -6,6 +6,7 @@ once: a gradient, a score, the rule and the attack on rows of noise.
 
 from __future__ import annotations
 
+import gc
 import json
 import logging
 import math
@@ -36,6 +37,8 @@ from kuiper.data.targets import UNITS, kind_of
 from kuiper.errors import KuiperError, SpecError
 from kuiper.identity.gpus import MASK
 from kuiper.learner import FlatModel, Learner
+from kuiper.learner.evaluation.batch_pass import batch_size
+from kuiper.learner.evaluation.evaluate import evaluate
 from kuiper.learner.module.tensors import batch_norm_layers
 from kuiper.record import Recorder
 from kuiper.record.checkpoints import CheckpointManager
@@ -50,6 +53,8 @@ from kuiper.runtime.trial_memory import MemoryMeter
 from kuiper.runtime.trial_run import extrapolate, first_round
 
 SCORED = 1000  # test samples
+FEW, PROBED = 4, 128  # test samples from which the memory of a large model's evaluation is extrapolated
+LARGE = 64 << 20  # bytes that stand out from the allocator's noise
 BATCHED = 16  # nodes that a batched engine is timed with
 ONLY_MODEL, STEPS, COSTS, ONLY_SHARDS = "model", "steps", "costs", "shards"
 VALUES = 1 << 22  # of noise for a rule or an attack
@@ -82,7 +87,7 @@ def trial(
     inferred.log.addHandler(announced := _Kept(logging.INFO))
     try:
         with capturing_wandb(config), tempfile.TemporaryDirectory(prefix="kuiper-trial-") as folder:
-            tried = _Trial(config, Path(folder))
+            tried = _Trial(config, Path(folder), costs)
             tried.has_data = steps or tried.builder._keep_to_this_machine()
             whole = tried.count_steps if steps and _takes_gpu(config) else tried.run
             (tried.run_model if only_model else tried.run_shards if only_shards else whole)()
@@ -117,9 +122,9 @@ class _Kept(logging.Handler):
 
 
 class _Trial:
-    def __init__(self, config: Mapping[str, Any], folder: Path) -> None:
+    def __init__(self, config: Mapping[str, Any], folder: Path, costs: bool = False) -> None:
         self.config, self.conf, self.folder = config, config["conf"], folder
-        self.builder = Builder(config)
+        self.builder, self.costs = Builder(config), costs
         self.problems: list[Problem] = []
         self.built: dict[str, Any] = {}
         self.has_data = True
@@ -171,7 +176,7 @@ class _Trial:
             "unit": UNITS[kind_of(data.targets)],
             "smallest_shard": int(learner.batches.sizes.min()),
             "labels": None if builder.values.client_dataset else label_counts(learner.batches),
-            "ms_per_sample": self.attempt("model", lambda: forward_ms(learner, nodes)),
+            "ms_per_sample": self.attempt("model", lambda: forward_ms(learner, nodes, self.costs or len(nodes) > 1)),
         }
         self.built["sizes"] |= builder.message_sizes
         is_simulated_here = self.config["job"]["mode"] == "simulate" and builder.loads_test_set
@@ -299,12 +304,37 @@ class _Trial:
         first = data.test.subset(np.arange(min(len(data.test), learner.model.eval_batch_size or count)))
         if not self.builder.values.client_dataset:
             learner.data = Dataset.from_sources(data.train, first, data.classes)
+        if learner.model.reestimated:  # More batches would only refine a score that is discarded.
+            learner.trusted = learner.trusted[:1]
         theta = learner.model.theta.clone()
-        with self.meter.peak("evaluation"), ExitStack() as stack:
+        with ExitStack() as stack:
             if learner.data.test is first and len(first) < len(data.test):  # It may lack classes of the whole set.
                 stack.callback(undefined.log.setLevel, undefined.log.level)
                 undefined.log.setLevel(logging.ERROR)
-            learner.evaluate(theta)
+                if self.score_few(learner, theta):
+                    return
+            with self.meter.peak("evaluation"):
+                learner.evaluate(theta)
+
+    def score_few(self, learner: Learner, theta: torch.Tensor) -> bool:
+        """Evaluate a large model on a part of a batch, and extrapolate its memory. Return False if all is needed."""
+        model, data, peaks = learner.model, learner.data, self.meter.peaks
+        whole = min(len(data.test), batch_size(model, data))
+        depends_on_samples = self.config["job"]["allow"] or self.conf.get("metrics") or not data.test.independent
+        if depends_on_samples or whole < 2 * PROBED or peaks.get("training", 0) < LARGE:
+            return False
+        data.test.take(np.arange(len(data.test)))  # A sample may be unreadable.
+
+        def peak(count: int) -> int:
+            part = Dataset.from_sources(data.train, data.test.subset(np.arange(count)), data.classes)
+            trusted = [batch[:FEW] for batch in learner.trusted]
+            with self.meter.peak("evaluation"):
+                evaluate(model, theta, part, trusted, learner.by_class, learner.batches.poisoning)
+            return peaks["evaluation"]
+
+        low, high = peak(FEW), peak(PROBED)
+        peaks["evaluation"] = low + (high - low) * (whole - FEW) // (PROBED - FEW)
+        return high - low >= LARGE
 
     def rule(self, learner: Learner, adversary: Any) -> None:
         """Let the algorithm warm up, which aggregates zeros, and check that the rule returns a vector."""
@@ -366,6 +396,7 @@ def tensor_kinds(model: FlatModel, private: list[str]) -> dict[str, dict[str, in
 
 
 def main() -> None:
+    gc.freeze()  # Each measurement of memory collects garbage, and need not scan the libraries.
     out = os.fdopen(os.dup(1), "w")
     if sys.argv[-1].startswith("progress="):
         terminal = os.fdopen(int(sys.argv[-1].removeprefix("progress=")), "w")
