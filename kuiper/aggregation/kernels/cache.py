@@ -84,7 +84,8 @@ class _Cache(caching.NullCache):
 
     def save_overload(self, signature: Any, result: Any) -> None:
         with self._locks, suppress(OSError):  # the disk may be full
-            if _source_digest() == _FOLDER.name:  # otherwise the source was edited while this process ran
+            was_edited = _source_digest() != _FOLDER.name
+            if not (was_edited or result.library.has_dynamic_globals):  # these are addresses in this process
                 write_bytes(str(self._path(signature, result.target_context)), serialize.dumps(result._reduce()))
 
     def _path(self, signature: Any, context: Any) -> Path:

@@ -105,7 +105,9 @@ def _mix(chunk, start, stop, rows, weights, out, bad):
             result, total = out[v, column : column + width], sums[v]
             for k in range(width):
                 result[k] = total[k]
-    bad[chunk] = check.sum()
+    bad[chunk] = 0
+    for k in range(len(check)):  # loading a kernel with `sum` would import SciPy
+        bad[chunk] += check[k]
 
 
 @njit(**OPTIONS)

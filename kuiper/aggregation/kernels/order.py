@@ -97,7 +97,9 @@ def _in_cache(chunk, start, stop, rows, chosen, out, bad, steps, what, f, low, h
             _nearest(block, width, kept, centre, shift)
         for k in range(width):
             out[column + k] = centre[k]
-    bad[chunk] = check.sum()
+    bad[chunk] = 0
+    for k in range(len(check)):  # loading a kernel with `sum` would import SciPy
+        bad[chunk] += check[k]
 
 
 @njit(inline="always", **OPTIONS)

@@ -11,7 +11,7 @@ from tests.support.jobs import ROOT
 
 
 def test_the_first_job_after_it_compiles_no_kernel(tmp_path: Path) -> None:
-    env = {**os.environ, "XDG_CACHE_HOME": str(tmp_path / "cache"), "XDG_STATE_HOME": str(tmp_path / "state")}
+    env = {**os.environ, "NUMBA_CACHE_DIR": str(tmp_path / "cache"), "XDG_STATE_HOME": str(tmp_path / "state")}
 
     def kernels_after(*words: str) -> dict[Path, int]:
         subprocess.run([sys.executable, *words], cwd=ROOT, env=env, check=True)

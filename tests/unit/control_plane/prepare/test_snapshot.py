@@ -31,11 +31,6 @@ WAYS: dict[str, Bring] = {
 }
 
 
-@pytest.fixture(autouse=True)
-def own_cache(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setenv("XDG_CACHE_HOME", str(tmp_path / "cache"))
-
-
 @pytest.mark.parametrize("bring", WAYS.values(), ids=WAYS.keys())
 def test_many_at_once(bring: Bring, tmp_path: Path) -> None:
     """As hosts that share a folder do, or submits of one moment. What is there already is as good."""
