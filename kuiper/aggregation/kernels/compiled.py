@@ -10,8 +10,8 @@ process. Dimension letters: n rows, d parameters, m vectors, p points, q chunks.
 from __future__ import annotations
 
 import numpy as np
-from numba import njit
 
+from kuiper.aggregation.kernels.cache import njit
 from kuiper.aggregation.kernels.emit import fetch
 from kuiper.aggregation.kernels.memory import zeros
 from kuiper.aggregation.kernels.multiply import PANEL, TILE, panel
@@ -105,7 +105,9 @@ def _mix(chunk, start, stop, rows, weights, out, bad):
             result, total = out[v, column : column + width], sums[v]
             for k in range(width):
                 result[k] = total[k]
-    bad[chunk] = check.sum()
+    bad[chunk] = 0
+    for k in range(len(check)):  # loading a kernel with `sum` would import SciPy
+        bad[chunk] += check[k]
 
 
 @njit(**OPTIONS)
