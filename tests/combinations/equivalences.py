@@ -24,7 +24,7 @@ from kuiper.results.settings import hidden_differences
 from tests.combinations import plain
 from tests.combinations.features import DESTRUCTIVE, LARGE
 from tests.combinations.jobs import Job, loaded, mine, refusal, with_own
-from tests.combinations.running import STOPS, Outcome, as_processes, simulate
+from tests.combinations.running import STOPS, Outcome, as_processes, outcome_of
 
 TOLERANCE = 2e-4
 """Of a number or a tensor, relative to its size or to 1."""
@@ -188,7 +188,7 @@ INTENDED = [
 
 def breaches(job: Job, root: Path, placement: str = "") -> Iterator[str]:
     """Run a job with each of its three sets of changes, or only with one of `PLACEMENTS`, and describe what differs."""
-    first = simulate(job, root)
+    first = outcome_of(job, root)
     yield from _faults_of_one_run(job, root, first)
     comparison = _Comparison(job, root, first)
     for names in [[placement]] if placement else [] if job.has(*LARGE) else _sets_of_changes(job):
@@ -271,7 +271,7 @@ class _Comparison:
     def _run(self, job: Job, applied: list[str]) -> Outcome:
         if applied[0] in PLACEMENTS:
             return as_processes(job, self.root, 2)
-        return simulate(job, self.root, tuple(name for name in applied if name in STOPS))
+        return outcome_of(job, self.root, tuple(name for name in applied if name in STOPS))
 
     def _beyond_rounding(self, found: dict[Any, float]) -> dict[Any, float]:
         """Selecting and quantizing can turn a rounding error into a large one. Nudged runs show where they do."""
@@ -279,7 +279,7 @@ class _Comparison:
         for nudge in range(1, NUDGES + 1):
             if found:
                 if len(self._noise) < nudge:
-                    self._noise.append(_distances(self.first, simulate(self.job, self.root, nudge=nudge)))
+                    self._noise.append(_distances(self.first, outcome_of(self.job, self.root, nudge=nudge)))
                 noise = self._noise[nudge - 1]
                 found = {key: each for key, each in found.items() if each > NOISE * noise.get(key, 0)}
         return found

@@ -7,6 +7,7 @@ import math
 import tempfile
 from contextlib import suppress
 from dataclasses import dataclass
+from functools import partial
 from pathlib import Path
 from typing import Any
 from unittest import mock
@@ -18,7 +19,7 @@ from safetensors.torch import load_file, save_file
 from kuiper.cluster.restart.fork import parent_record
 from kuiper.cluster.runs.run_state import RunState
 from kuiper.compat.keys import fixed_pool
-from kuiper.config.compose import compose, dump
+from kuiper.config.compose import compose
 from kuiper.errors import JobFailed
 from kuiper.record.metrics import read_metrics
 from kuiper.record.perf import load_perf
@@ -30,6 +31,7 @@ from kuiper.runtime.cores import Cores
 from kuiper.runtime.process import Process
 from tests.combinations.jobs import Job, loaded
 from tests.support import forked
+from tests.support.simulating import simulate, ungrouped
 
 MEASURED = {*PHASES, "phases", "cpu", "wall", "time"}
 """The values of a record that are measured in real time."""
@@ -51,8 +53,8 @@ class _Stopped(Exception):
     pass
 
 
-def simulate(job: Job, root: Path, continued: tuple[str, ...] = (), nudge: int = 0) -> Outcome:
-    """Simulate a job in this process.
+def outcome_of(job: Job, root: Path, continued: tuple[str, ...] = (), nudge: int = 0) -> Outcome:
+    """Simulate a generated job in a temporary folder, and read its outcome.
 
     Args:
         continued: of `STOPS`. The run is stopped as by SIGTERM, and continued in each of these ways in turn.
@@ -106,9 +108,13 @@ def _with_initial_weights(job: Job, root: Path, folder: Path) -> Job:
 
 
 def _run(config: dict[str, Any], run_dir: Path, resume: bool, stop: int | None, nudge: int) -> None:
-    (run_dir / "ps").mkdir(parents=True, exist_ok=True)
-    (run_dir / "config.yaml").write_text(dump(config))
-    process = Process(config, run_dir, 0, resume=resume, pool=Cores(config["conf"]["threads"]) if fixed_pool(config["conf"]) else None)
+    pool = Cores(config["conf"]["threads"]) if fixed_pool(config["conf"]) else None
+    with ungrouped(), mock.patch.object(timed_checkpoints, "WRITING_SHARE", math.inf):
+        simulate(run_dir, config=config, resume=resume, pool=pool, prepare=partial(_disturb, stop=stop, nudge=nudge))
+
+
+def _disturb(process: Process, stop: int | None, nudge: int) -> None:
+    """Make a process stop at a step, and change the last bits of its initial weights."""
     record, build = process.recorder.step, process.builder.module
 
     def leave():
@@ -124,17 +130,12 @@ def _run(config: dict[str, Any], run_dir: Path, resume: bool, stop: int | None, 
     @torch.no_grad()
     def nudged(*arguments):
         module, generator = build(*arguments), torch.Generator().manual_seed(nudge)
-        size = 1e-3 if config["conf"]["precision"] == "bfloat16" else 1e-6  # 1e-6 is lost in the cast to bfloat16
+        size = 1e-3 if process.config["conf"]["precision"] == "bfloat16" else 1e-6  # 1e-6 is lost in the cast to bfloat16
         for parameter in module.parameters():
             parameter *= 1 + size * torch.randn(parameter.shape, generator=generator)
         return module
 
     process.recorder.step, process.builder.module = step, nudged if nudge else build
-    try:
-        with process.recorder, mock.patch.object(timed_checkpoints, "WRITING_SHARE", math.inf):
-            process.run()
-    except BaseExceptionGroup as group:
-        raise group.exceptions[0] from None
 
 
 def _events(run_dir: Path) -> list[dict[str, Any]]:

@@ -11,7 +11,7 @@ from tests.combinations import features
 from tests.combinations.covering import Covering, stored
 from tests.combinations.features import DESTRUCTIVE, LARGE, NOT_RUN, PARAMETERS, VALUES_OF, choices, declared
 from tests.combinations.jobs import AT_BUILD, job_of
-from tests.combinations.running import simulate
+from tests.combinations.running import outcome_of
 
 
 def test_every_key_has_a_value_or_a_reason():
@@ -57,7 +57,7 @@ def assert_covered(covering, root):
         assert reason and pair <= set(map(covering.feature.get, ids))
         if reason in AT_BUILD:
             with pytest.raises(SpecError):
-                simulate(job_of(ids), root)
+                outcome_of(job_of(ids), root)
 
 
 def test_every_choice_occurs_and_every_pair_of_features_occurs_or_is_refused(covering, root):

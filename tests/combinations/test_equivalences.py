@@ -9,7 +9,7 @@ from kuiper import registry
 from tests.combinations.covering import Covering, is_accepted, stored
 from tests.combinations.equivalences import breaches, can_place
 from tests.combinations.jobs import job_of
-from tests.combinations.running import simulate
+from tests.combinations.running import outcome_of
 
 SEEDS, JOBS_PER_SEED = 40, 4
 """Jobs beyond the covering set. Covering every pair of single choices would take thousands."""
@@ -54,5 +54,5 @@ def test_every_algorithm_that_takes_the_median_survives_an_attack_that_is_not_fi
     accepted = [ids for ids in jobs if is_accepted(ids, root)]
     assert len(accepted) > 5
     for ids in accepted:
-        weights = simulate(job_of(ids), root).of("model")
+        weights = outcome_of(job_of(ids), root).of("model")
         assert weights and all(each.isfinite().all() for each in weights.values()), ids

@@ -13,9 +13,9 @@ from kuiper.boundary.seeding import seed_globals
 from kuiper.config.compose import compose
 from kuiper.config.load import load
 from kuiper.runtime.build import Builder
-from kuiper.runtime.process import Process
 from tests.laws import own_steps as mine
 from tests.support.jobs import write_spec
+from tests.support.simulating import simulate
 
 
 def own(name, **parameters):
@@ -38,13 +38,8 @@ def configure(folder, conf, **keys):
 
 def run(folder, conf, **keys):
     """Simulate a job, and return its run directory."""
-    config = configure(folder, conf, **keys)
-    run_dir = Path(config["job"]["spec_folder"])
-    (run_dir / "ps").mkdir()
-    process = Process(config, run_dir, 0)
-    with process.recorder:
-        process.run()
-    return run_dir
+    path = spec(folder, conf, **keys)
+    return simulate(path.parent, spec=path)
 
 
 def weights(run_dir):

@@ -1,9 +1,8 @@
-"""Small datasets on disk, and jobs that are built or simulated in the test's own process."""
+"""Small datasets on disk, and the specs and builders of jobs that read them."""
 
 from __future__ import annotations
 
 import json
-import tempfile
 from pathlib import Path
 from typing import Any
 
@@ -14,7 +13,6 @@ from PIL import Image
 from kuiper.config.compose import compose
 from kuiper.config.load import load
 from kuiper.runtime.build import Builder
-from kuiper.runtime.process import Process
 
 WORDS = ["red", "green", "blue", "one", "two", "three", "four", "five", "a"]
 CLASSES = ["blue", "green", "red"]
@@ -53,13 +51,3 @@ def write_spec(folder: Path, allow: Any = (), **job_conf: Any) -> Path:
 
 def builder(folder: Path, *overrides: str, **job_conf: Any) -> Builder:
     return Builder(compose(load(write_spec(folder, **job_conf), list(overrides)), simulate=True))
-
-
-def simulate(folder: Path, resume: Path | None = None, **job_conf: Any) -> Path:
-    """Run a job to its end, and return its run directory."""
-    run_dir = resume or Path(tempfile.mkdtemp(dir=folder))
-    (run_dir / "ps").mkdir(exist_ok=True)
-    process = Process(builder(folder, **job_conf).config, run_dir, 0, resume=resume is not None)
-    with process.recorder:
-        process.run()
-    return run_dir

@@ -15,8 +15,9 @@ from torch.nn.functional import cross_entropy
 
 from kuiper.attacks.triggers import word_trigger
 from kuiper.errors import SpecError
-from tests.pretrained.jobs import CLASSES, ROWS, builder, image_folder, simulate, text_table
+from tests.pretrained.jobs import CLASSES, ROWS, builder, image_folder, text_table, write_spec
 from tests.support.jobs import events
+from tests.support.simulating import simulate
 
 HEAD = ["RED", "BLUE", "GREEN"]
 TEXTS, LABELS = [row["text"] for row in ROWS], [row["label"] for row in ROWS]
@@ -63,7 +64,7 @@ def test_a_job_starts_at_the_loss_of_the_checkpoint(hf, models, tmp_path, monkey
         (tmp_path / "own_padded_texts.py").write_text(OWN_DATA)
         monkeypatch.syspath_prepend(tmp_path)
         dataset = {"_target_": "own_padded_texts.texts", "rows": TEXTS, "labels": [HEAD.index(one.upper()) for one in LABELS]}
-    run_dir = simulate(tmp_path, model={"pretrained": model}, dataset=dataset, steps=1, allow=["own_padded_texts"])
+    run_dir = simulate(spec=write_spec(tmp_path, model={"pretrained": model}, dataset=dataset, steps=1, allow=["own_padded_texts"]))
     assert events(run_dir, "evaluation")[0]["loss"] == loss_alone(hf, model["name"])
     assert "keeps its head" not in caplog.text
     saved = hf.AutoTokenizer.from_pretrained(run_dir / "ps" / "pretrained")
@@ -109,7 +110,7 @@ def test_a_word_trigger_keeps_padding_on_the_left(hf, models, tmp_path) -> None:
 def test_xlnet_is_no_causal_model(hf, models, tmp_path) -> None:
     model = {"pretrained": classifier(hf, models, tmp_path, "xlnet")}
     with pytest.raises(SpecError, match="not a language model that kuiper can train"):
-        simulate(tmp_path, model=model, dataset=text_table(tmp_path), task="language")
+        simulate(spec=write_spec(tmp_path, model=model, dataset=text_table(tmp_path), task="language"))
 
 
 def spelling(hf: Any, folder: Path, letters: list[str], template: str | None = None) -> dict[str, Any]:

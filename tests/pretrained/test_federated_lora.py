@@ -6,9 +6,10 @@ import pytest
 import torch
 from safetensors.torch import load_file
 
-from tests.pretrained.jobs import builder, simulate, text_table
+from tests.pretrained.jobs import builder, text_table, write_spec
 from tests.support.jobs import events
 from tests.support.pretrained import LABELS, TEXTS, model
+from tests.support.simulating import simulate
 
 CLIENTS, ROUNDS, LOCAL_STEPS, LR = 4, 3, 2, 0.1
 FEDAVG = {"algorithm": {"fedavg": {"clients_per_round": CLIENTS, "overcommit": 1.0, "local_steps": LOCAL_STEPS}},
@@ -24,7 +25,7 @@ class Plain:
         targets = ["query", "word_embeddings"]
         self.job = {"model": model(base, lora={"r": 2, "alpha": 4, "targets": targets, "method": method}), **algorithm,
                     "dataset": text_table(folder), "num_workers": CLIENTS, "batch_size": len(TEXTS) // CLIENTS}
-        self.start = load_file(simulate(folder, **self.job, optimizer={"sgd": {"lr": 0.0}}) / "ps/model.safetensors")
+        self.start = load_file(simulate(spec=write_spec(folder, **self.job, optimizer={"sgd": {"lr": 0.0}})) / "ps/model.safetensors")
         config = peft.LoraConfig(task_type="SEQ_CLS", r=2, lora_alpha=4, target_modules=targets, modules_to_save=["pooler.dense"])
         self.module = peft.get_peft_model(hf.AutoModelForSequenceClassification.from_pretrained(base, num_labels=3), config)
         self.trained = {name: each for name, each in self.module.named_parameters()
@@ -53,7 +54,7 @@ def test_the_server_averages_the_trained_factors(hf, peft, models, tmp_path, met
     expected = plain.start
     for _ in range(ROUNDS):
         expected = mean([plain.descended(expected, client, LOCAL_STEPS) for client in range(CLIENTS)])
-    run_dir = simulate(tmp_path, **plain.job)
+    run_dir = simulate(spec=write_spec(tmp_path, **plain.job))
     found = load_file(run_dir / "ps/model.safetensors")
     torch.testing.assert_close(found, expected, atol=1e-5, rtol=0)
     assert {name for name in found if not torch.equal(found[name], plain.start[name])} == set(plain.trained)
@@ -70,7 +71,7 @@ def test_peers_mix_the_trained_factors(hf, peft, models, tmp_path, method):
         mixed = [mean([peers[(peer + shift) % CLIENTS] for shift in (-1, 0, 1)]) for peer in range(CLIENTS)]
         peers = [{name: own[name] + after[name] - before[name] for name in own}
                  for own, after, before in zip(mixed, stepped, peers, strict=True)]
-    found = load_file(simulate(tmp_path, **plain.job) / "ps/model.safetensors")
+    found = load_file(simulate(spec=write_spec(tmp_path, **plain.job)) / "ps/model.safetensors")
     torch.testing.assert_close(found, mean(peers), atol=1e-5, rtol=0)
 
 
@@ -78,8 +79,8 @@ def test_attacks_and_noise_never_reach_frozen_factors(hf, peft, models, tmp_path
     plain = Plain(hf, peft, models / "bert", tmp_path, "ffa", FEDAVG)
     job = plain.job | {"attack": "gaussian", "num_byzantine": 1, "aggregator": "median", "local_dp": "gaussian",
                        "checkpoint_interval": 2}
-    run_dir = simulate(tmp_path, **job)
+    run_dir = simulate(spec=write_spec(tmp_path, **job))
     found = {name: each.clone() for name, each in load_file(run_dir / "ps/model.safetensors").items()}
     assert {name for name in found if not torch.equal(found[name], plain.start[name])} == set(plain.trained)
-    resumed = load_file(simulate(tmp_path, resume=run_dir, **job) / "ps/model.safetensors")
+    resumed = load_file(simulate(run_dir, spec=write_spec(tmp_path, **job), resume=True) / "ps/model.safetensors")
     torch.testing.assert_close(resumed, found, atol=0, rtol=0)

@@ -21,9 +21,10 @@ from kuiper.models.pretrained.model import pretrained
 from kuiper.models.pretrained.tuning import add_lora, freeze_in_bfloat16
 from kuiper.runtime.trial import trial
 from kuiper.spec.schema import InvalidSpec
-from tests.pretrained.jobs import builder, image_folder, simulate, text_table
+from tests.pretrained.jobs import builder, image_folder, text_table, write_spec
 from tests.support.jobs import events
 from tests.support.pretrained import LABELS, TEXTS, model
+from tests.support.simulating import simulate
 
 HALF = {"frozen_dtype": "bfloat16"}
 
@@ -50,7 +51,7 @@ def test_frozen_matrices_are_rounded_and_all_other_tensors_are_exact(models) -> 
 def test_training_follows_that_in_float32(models, tmp_path, name, options, job) -> None:
     image_folder(tmp_path)
     job = job | {"dataset": {"image_folder": {"root": str(tmp_path)}} if name in ("vit", "timm") else text_table(tmp_path)}
-    full, half = (simulate(tmp_path, model=model(models / name, **options, **more), **job) for more in ({}, HALF))
+    full, half = (simulate(spec=write_spec(tmp_path, model=model(models / name, **options, **more), **job)) for more in ({}, HALF))
     assert losses(half) == pytest.approx(losses(full), rel=0.03) and losses(half) != losses(full)
     digests = {json.loads((each / "data.json").read_text())["frozen"] for each in (full, half)}
     assert len(digests) == 2
@@ -59,13 +60,13 @@ def test_training_follows_that_in_float32(models, tmp_path, name, options, job) 
 @pytest.mark.parametrize("options", [{"lora": {}}, {"freeze": ["bert.embeddings", "*.attention"]}])
 def test_the_saved_model_has_the_trained_values_and_the_recorded_loss(hf, peft, models, tmp_path, options) -> None:
     job = {"model": model(models / "bert", **options, **HALF), "dataset": text_table(tmp_path), "eval_batch_size": 24}
-    run_dir = simulate(tmp_path, **job)
+    run_dir = simulate(spec=write_spec(tmp_path, **job))
     folder, saved = run_dir / "ps/pretrained", load_file(run_dir / "ps/model.safetensors")
     batch = hf.AutoTokenizer.from_pretrained(folder)(TEXTS, padding=True, return_tensors="pt")
     loaded, recorded = load(run_dir), losses(run_dir)[-1]
     torch.testing.assert_close({name: loaded.state_dict()[name] for name in saved}, saved, rtol=0, atol=0)
     assert cross_entropy(loaded(**batch).logits, LABELS).item() == pytest.approx(recorded, rel=1e-5)
-    assert events(simulate(tmp_path, init_from=str(run_dir), **job), "evaluation")[0]["loss"] == recorded
+    assert events(simulate(spec=write_spec(tmp_path, init_from=str(run_dir), **job)), "evaluation")[0]["loss"] == recorded
 
     if "lora" in options:
         config = hf.AutoConfig.from_pretrained(folder / "base_config.json")

@@ -17,9 +17,10 @@ from torch.nn.functional import cross_entropy
 
 from kuiper.analysis.saved_model import load
 from kuiper.errors import RecordError, SpecError
-from tests.pretrained.jobs import CLASSES, ROWS, WORDS, builder, image_folder, simulate, text_table
+from tests.pretrained.jobs import CLASSES, ROWS, WORDS, builder, image_folder, text_table, write_spec
 from tests.support.jobs import events
 from tests.support.pretrained import LABELS, PAIRS, TEXTS, model
+from tests.support.simulating import simulate
 
 LORA = {"lora": {"r": 2, "alpha": 4}}
 
@@ -45,7 +46,7 @@ def recorded_loss(run_dir: Path) -> Any:
     ("bert", {"lora": {"targets": ["dense", "word_embeddings"]}}), ("gpt2", {}), ("gpt2", LORA),
 ])
 def test_a_text_classifier_scores_the_same_without_kuiper(hf, peft, models, tmp_path, name, options) -> None:
-    run_dir = simulate(tmp_path, model=model(models / name, **options), dataset=text_table(tmp_path, text_pair="other"))
+    run_dir = simulate(spec=write_spec(tmp_path, model=model(models / name, **options), dataset=text_table(tmp_path, text_pair="other")))
     tokenizer = hf.AutoTokenizer.from_pretrained(run_dir / "ps" / "pretrained")
     for trained in (exported(hf, peft, hf.AutoModelForSequenceClassification, run_dir), load(run_dir)):
         alone = [trained(**tokenizer(*pair, return_tensors="pt")).logits for pair in zip(TEXTS, PAIRS, strict=True)]
@@ -56,13 +57,13 @@ def test_a_text_classifier_scores_the_same_without_kuiper(hf, peft, models, tmp_
 @pytest.mark.parametrize("name, options", [("bert", LORA), ("bert", {"freeze": ["backbone"]}), ("gpt2", {})])
 def test_mean_pooling_scores_the_same_without_kuiper(hf, peft, models, tmp_path, name, options) -> None:
     job = {"model": model(models / name, pooling="mean", **options), "dataset": text_table(tmp_path)}
-    run_dir = simulate(tmp_path, **job)
+    run_dir = simulate(spec=write_spec(tmp_path, **job))
     tokenizer = hf.AutoTokenizer.from_pretrained(run_dir / "ps/pretrained")
     backbone, head = exported(hf, peft, hf.AutoModel, run_dir), load_file(run_dir / "ps/pretrained/classifier.safetensors")
     means = torch.cat([backbone(**tokenizer(text, return_tensors="pt")).last_hidden_state.mean(1) for text in TEXTS])
     for logits in (means @ head["weight"].T + head["bias"], load(run_dir)(**tokenizer(TEXTS, padding=True, return_tensors="pt"))):
         assert cross_entropy(logits, LABELS).item() == recorded_loss(run_dir)
-    assert events(simulate(tmp_path, init_from=str(run_dir), **job), "evaluation")[0]["loss"] == recorded_loss(run_dir)
+    assert events(simulate(spec=write_spec(tmp_path, init_from=str(run_dir), **job)), "evaluation")[0]["loss"] == recorded_loss(run_dir)
 
 
 @pytest.mark.parametrize("name, options", [
@@ -72,7 +73,7 @@ def test_mean_pooling_scores_the_same_without_kuiper(hf, peft, models, tmp_path,
 def test_an_image_classifier_scores_the_same_without_kuiper(hf, peft, models, tmp_path, name, options) -> None:
     images, labels = image_folder(tmp_path), torch.arange(12) // 4
     dataset = {"image_folder": {"root": str(tmp_path)}}
-    run_dir = simulate(tmp_path, model=model(models / name, **options), dataset=dataset)
+    run_dir = simulate(spec=write_spec(tmp_path, model=model(models / name, **options), dataset=dataset))
     pixels = hf.AutoImageProcessor.from_pretrained(models / name)(images, return_tensors="pt")["pixel_values"]
     for trained in (exported(hf, peft, hf.AutoModelForImageClassification, run_dir), load(run_dir)):
         assert cross_entropy(trained(pixels).logits, labels).item() == recorded_loss(run_dir)
@@ -88,7 +89,7 @@ def test_an_image_classifier_scores_the_same_without_kuiper(hf, peft, models, tm
 
 @pytest.mark.parametrize("options", [{}, LORA, {"freeze": ["lm_head"]}])
 def test_a_causal_model_has_the_loss_of_transformers(hf, peft, models, tmp_path, options) -> None:
-    run_dir = simulate(tmp_path, model=model(models / "gpt2", **options), dataset=text_table(tmp_path), task="language")
+    run_dir = simulate(spec=write_spec(tmp_path, model=model(models / "gpt2", **options), dataset=text_table(tmp_path), task="language"))
     ended = [f"{text} <end>" for text in TEXTS]
     batch = hf.AutoTokenizer.from_pretrained(run_dir / "ps" / "pretrained")(ended, padding=True, return_tensors="pt")
     labels = batch.input_ids.masked_fill(batch.attention_mask == 0, -100)
@@ -142,14 +143,14 @@ def test_a_masked_model_gets_its_own_special_tokens(hf, peft, models, tmp_path, 
     assert hidden.sum() / 1800 == pytest.approx(0.5, abs=0.04)
     assert (inputs["input_ids"][hidden] == tokenizer.mask_token_id).float().mean() == pytest.approx(0.8, abs=0.04)
     assert not torch.equal(data.train.take(rows, key=1)[1], data.train.take(rows, key=2)[1])
-    run_dir = simulate(tmp_path, eval_batch_size=50, **job)
+    run_dir = simulate(spec=write_spec(tmp_path, eval_batch_size=50, **job))
     for trained in (exported(hf, peft, hf.AutoModelForMaskedLM, run_dir), load(run_dir)):
         assert trained(**inputs, labels=labels).loss.item() == recorded_loss(run_dir)
 
 
 def test_lora_follows_a_peft_loop_and_only_the_adapter_travels(hf, peft, models, tmp_path) -> None:
     job = {"model": model(models / "bert", **LORA), "dataset": text_table(tmp_path), "num_workers": 1, "batch_size": 24}
-    start = simulate(tmp_path, **job, optimizer={"sgd": {"lr": 0.0}})
+    start = simulate(spec=write_spec(tmp_path, **job, optimizer={"sgd": {"lr": 0.0}}))
     base = hf.AutoModelForSequenceClassification.from_pretrained(models / "bert", num_labels=3)
     plain = peft.get_peft_model(base, peft.LoraConfig(task_type="SEQ_CLS", r=2, lora_alpha=4, modules_to_save=["pooler.dense"]))
     peft.set_peft_model_state_dict(plain, load_file(start / "ps/pretrained/adapter_model.safetensors"))
@@ -160,8 +161,8 @@ def test_lora_follows_a_peft_loop_and_only_the_adapter_travels(hf, peft, models,
         optimizer.zero_grad()
         plain(**batch, labels=LABELS).loss.backward()
         optimizer.step()
-    half = simulate(tmp_path, **job, steps=5)
-    run_dir = simulate(tmp_path, **job, steps=5, init_from=str(half))
+    half = simulate(spec=write_spec(tmp_path, **job, steps=5))
+    run_dir = simulate(spec=write_spec(tmp_path, **job, steps=5, init_from=str(half)))
     torch.testing.assert_close(load_file(run_dir / "ps/model.safetensors"), trainable, atol=1e-5, rtol=0)
     values = sum(one.numel() for one in trainable.values())
     assert 4 * values <= events(run_dir, "step")[-1]["bytes_in"] <= 4 * values + 200
@@ -176,13 +177,13 @@ def test_lora_follows_a_peft_loop_and_only_the_adapter_travels(hf, peft, models,
 def test_every_family_saves_the_adapter_that_it_scored_and_resumes(hf, models, tmp_path, job) -> None:
     job = job | {"model": model(models / "bert", lora={"dropout": 0.2}), "dataset": text_table(tmp_path),
                  "num_workers": 3, "checkpoint_interval": 2}
-    run_dir = simulate(tmp_path, **job)
+    run_dir = simulate(spec=write_spec(tmp_path, **job))
     batch = hf.AutoTokenizer.from_pretrained(models / "bert")(TEXTS, padding=True, return_tensors="pt")
     scores = json.loads((run_dir / "ps/model.json").read_text())["scores"]
     assert load(run_dir)(**batch, labels=LABELS).loss.item() == pytest.approx(scores["loss"], rel=1e-5)
     adapter = run_dir / "ps/pretrained/adapter_model.safetensors"
     whole = adapter.read_bytes()
-    simulate(tmp_path, resume=run_dir, **job)
+    simulate(run_dir, spec=write_spec(tmp_path, **job), resume=True)
     assert adapter.read_bytes() == whole
 
 
@@ -206,7 +207,7 @@ def test_a_users_dataset_gets_the_preprocessing(models, tmp_path, monkeypatch, n
     own, built_in = {"_target_": "own_raw_data.texts", "rows": TEXTS, "labels": LABELS.tolist()}, text_table(tmp_path)
     if name == "vit":
         own, built_in = {"_target_": "own_raw_data.images", "root": str(tmp_path)}, {"image_folder": {"root": str(tmp_path)}}
-    first, second = (simulate(tmp_path, model=model(models / name), dataset=each, allow=["own_raw_data"])
+    first, second = (simulate(spec=write_spec(tmp_path, model=model(models / name), dataset=each, allow=["own_raw_data"]))
                      for each in (own, built_in))
     assert events(first, "evaluation")[-1]["loss"] == recorded_loss(second)
 
@@ -223,7 +224,7 @@ def test_hosts_with_their_own_texts_agree_on_the_form_of_samples(models, tmp_pat
 def test_regression_has_one_output(hf, peft, models, tmp_path) -> None:
     dataset = text_table(tmp_path)
     Path(dataset["table"]["train"]).write_text("\n".join(json.dumps({"text": t, "label": len(t) / 10}) for t in TEXTS))
-    run_dir = simulate(tmp_path, model=model(models / "bert", **LORA), dataset=dataset, task="regression")
+    run_dir = simulate(spec=write_spec(tmp_path, model=model(models / "bert", **LORA), dataset=dataset, task="regression"))
     batch = hf.AutoTokenizer.from_pretrained(models / "bert")(TEXTS, padding=True, return_tensors="pt")
     trained = exported(hf, peft, hf.AutoModelForSequenceClassification, run_dir)
     assert trained(**batch, labels=torch.tensor([len(t) / 10 for t in TEXTS])).loss.item() == recorded_loss(run_dir)
@@ -243,19 +244,19 @@ def test_regression_has_one_output(hf, peft, models, tmp_path) -> None:
 ])
 def test_what_does_not_fit_the_model_is_refused(models, tmp_path, name, options, table, task, message) -> None:
     with pytest.raises(SpecError, match=message):
-        simulate(tmp_path, model=model(models / name, **options), dataset=text_table(tmp_path, **table),
-                 task=task or "classification")
+        simulate(spec=write_spec(tmp_path, model=model(models / name, **options), dataset=text_table(tmp_path, **table),
+                                 task=task or "classification"))
 
 
 def test_a_folder_without_a_tokenizer_is_refused(models, tmp_path) -> None:
     shutil.copytree(models / "bert", tmp_path / "bare", ignore=shutil.ignore_patterns("tokenizer*", "vocab*"))
     with pytest.raises(SpecError, match="[Tt]okenizer"):
-        simulate(tmp_path, model=model(tmp_path / "bare"), dataset=text_table(tmp_path))
+        simulate(spec=write_spec(tmp_path, model=model(tmp_path / "bare"), dataset=text_table(tmp_path)))
 
 
 def test_a_whole_model_loads_without_its_base_and_damage_is_named(models, tmp_path) -> None:
     base = shutil.copytree(models / "bert", tmp_path / "base")
-    whole, adapter = (simulate(tmp_path, model=model(base, **one), dataset=text_table(tmp_path)) for one in ({}, LORA))
+    whole, adapter = (simulate(spec=write_spec(tmp_path, model=model(base, **one), dataset=text_table(tmp_path))) for one in ({}, LORA))
     (adapter / "ps/pretrained/adapter_model.safetensors").write_bytes(b"half")
     with pytest.raises(RecordError, match="pretrained cannot be used"):
         load(adapter)
@@ -273,9 +274,9 @@ def test_code_that_comes_with_a_model_runs_only_when_trusted(hf, models, tmp_pat
     own = {"model_type": "own", "auto_map": {"AutoConfig": "own.Config", "AutoModelForSequenceClassification": "own.Model"}}
     (folder / "config.json").write_text(json.dumps(json.loads((folder / "config.json").read_text()) | own))
     with pytest.raises(SpecError, match="set `trust_remote_code: true`"):
-        simulate(tmp_path, model=model(folder), dataset=text_table(tmp_path))
+        simulate(spec=write_spec(tmp_path, model=model(folder), dataset=text_table(tmp_path)))
     assert not ran.exists()
-    run_dir = simulate(tmp_path, model=model(folder, trust_remote_code=True), dataset=text_table(tmp_path))
+    run_dir = simulate(spec=write_spec(tmp_path, model=model(folder, trust_remote_code=True), dataset=text_table(tmp_path)))
     assert ran.exists()
     with pytest.raises(SpecError, match="transformers_modules"):
         load(run_dir)

@@ -14,8 +14,9 @@ from torch.utils.data import DataLoader, default_collate
 from kuiper import random
 from kuiper.boundary.seeding import seed_globals
 from kuiper.runtime.trial import trial
-from tests.pretrained.jobs import builder, simulate
+from tests.pretrained.jobs import builder, write_spec
 from tests.support.jobs import events
+from tests.support.simulating import simulate
 
 STEPS = 6
 SGD = {"_target_": "torch.optim.SGD", "lr": 0.05}
@@ -34,7 +35,7 @@ def own(name, **arguments):
 def run(folder, data, **conf):
     """Simulate one worker. Return its run directory, and the batches that it drew from `data`."""
     conf |= {"allow": ["real_models"], "num_workers": 1, "steps": STEPS, "buffers": "aggregate"}
-    run_dir, built = simulate(folder, **conf), builder(folder, **conf)
+    run_dir, built = simulate(spec=write_spec(folder, **conf)), builder(folder, **conf)
     indices = built.learner(built.adversary(), "cpu").batches.indices(np.array([0]), 1, STEPS).reshape(STEPS, -1)
     return run_dir, [data.get("collate_fn", default_collate)([data["train"][index] for index in row]) for row in indices]
 

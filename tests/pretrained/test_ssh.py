@@ -11,8 +11,9 @@ from evals.gpu import run
 from kuiper.analysis.saved_model import load
 from tests.cluster.conftest import cluster, lab, trust  # noqa: F401 (fixtures)
 from tests.cluster.jobs import few, spec
-from tests.pretrained.jobs import JOB, simulate, text_table
+from tests.pretrained.jobs import JOB, text_table, write_spec
 from tests.support.jobs import follow, manager
+from tests.support.simulating import simulate
 
 
 def test_an_adapter_comes_back_from_another_host(lab, models: Path, tmp_path: Path) -> None:  # noqa: F811
@@ -22,7 +23,7 @@ def test_an_adapter_comes_back_from_another_host(lab, models: Path, tmp_path: Pa
     assert manager("collect", "remote").returncode == 0
     remote, simulated = (
         {name: value for name, value in each.state_dict().items() if "original_module" not in name}  # the unused head
-        for each in (kuiper.load(run_dir).model(), load(simulate(tmp_path, **job))))
+        for each in (kuiper.load(run_dir).model(), load(simulate(spec=write_spec(tmp_path, **job)))))
     torch.testing.assert_close(remote, simulated)
     assert all(value.any() for name, value in remote.items() if "lora_B" in name)
 

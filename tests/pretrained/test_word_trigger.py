@@ -5,8 +5,9 @@ import pytest
 import torch
 
 from kuiper.attacks.triggers import word_trigger
-from tests.pretrained.jobs import ROWS, builder, simulate, text_table
+from tests.pretrained.jobs import ROWS, builder, text_table, write_spec
 from tests.support.jobs import events
+from tests.support.simulating import simulate
 
 
 @pytest.mark.parametrize(("name", "length", "pair"), [("bert", 12, None), ("bert", 7, None), ("gpt2", 12, None),
@@ -28,6 +29,6 @@ def test_adapters_learn_a_word_trigger(models, peft, tmp_path):
     job = {"dataset": text_table(tmp_path), "model": model, "optimizer": {"adam": {"lr": 0.03}}, "steps": 60,
            "batch_size": 8, "num_byzantine": 1}
     clean, attacked = (
-        events(simulate(tmp_path, **job, attack={"backdoor": {"words": "a", "fraction": fraction}}), "evaluation")[-1]
+        events(simulate(spec=write_spec(tmp_path, **job, attack={"backdoor": {"words": "a", "fraction": fraction}})), "evaluation")[-1]
         for fraction in (0, 0.5))
     assert attacked["top_1"] > 90 and attacked["attack_success_rate"] > 90 and clean["attack_success_rate"] < 50

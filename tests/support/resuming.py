@@ -6,11 +6,9 @@ import signal
 from pathlib import Path
 from typing import Any
 
-from kuiper.config.compose import compose
-from kuiper.config.load import load
-from kuiper.runtime.process import Process
 from tests.support import forked
 from tests.support.jobs import events, own_choice, write_spec
+from tests.support.simulating import simulate, ungrouped
 
 # A schedule beside the spec. At the step that a file names, once, it kills whatever runs of the job, itself last.
 # If the file `die_after` names a checkpoint, it first waits until every process has written that.
@@ -45,24 +43,10 @@ class Killed(BaseException):
     """Stands in for SIGKILL where a test runs the process itself."""
 
 
-def simulate(spec: Path, run_dir: Path, resume: bool = False) -> Path:
-    """Run, or go on with, the simulation of a spec in this process."""
-    config = compose(load(spec, simulate=True), True, "run")
-    (run_dir / "ps").mkdir(parents=True, exist_ok=True)
-    Process(config, run_dir, 0, resume=resume).run()
-    return run_dir
-
-
 def run_config(config: dict[str, Any], run_dir: Path, resume: bool = False) -> Path:
     """Simulate a composed job in this process. An error of one of its roles is raised as it is."""
-    (run_dir / "ps").mkdir(parents=True, exist_ok=True)
-    process = Process(config, run_dir, 0, resume=resume)
-    try:
-        with process.recorder:
-            process.run()
-    except BaseExceptionGroup as group:
-        raise group.exceptions[0] from None
-    return run_dir
+    with ungrouped():
+        return simulate(run_dir, config=config, resume=resume)
 
 
 def forget_last_checkpoint(run_dir: Path) -> None:

@@ -25,7 +25,7 @@ from kuiper.runtime.build import Builder
 from tests.reference import defences
 from tests.reference.simulation import BASE, N, Simulation, lr
 from tests.support.jobs import write_spec
-from tests.support.resuming import simulate
+from tests.support.simulating import simulate
 
 ROOT_SAMPLES, LOCAL_STEPS, MU, BETA = 30, 2, 0.5, 0.6
 SPECS = {
@@ -172,7 +172,7 @@ def test_a_users_aggregator_declares_its_context(tmp_path: Path, monkeypatch: py
         "CALLS = []\n\ndef noting(rows, f, *, nodes, model, scale, root):\n"
         "    CALLS.append((nodes.tolist(), model.clone(), scale, root))\n    return root\n")
     monkeypatch.syspath_prepend(tmp_path)
-    simulate(write_spec(tmp_path, "job", BASE | FEDAVG | {"aggregator": "noting"}, 0, allow=["noting_rule"]), tmp_path / "run")
+    simulate(tmp_path / "run", spec=write_spec(tmp_path, "job", BASE | FEDAVG | {"aggregator": "noting"}, 0, allow=["noting_rule"]))
     from noting_rule import CALLS
 
     (nodes, model, scale, root), (later_nodes, later_model, *_) = CALLS[-2:]

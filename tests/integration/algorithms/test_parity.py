@@ -13,10 +13,11 @@ import pytest
 from kuiper import registry
 from kuiper.algorithms.base import Algorithm
 from tests.support import forked
-from tests.support.continuing import result, simulate
+from tests.support.continuing import result
 from tests.support.families import COMMON, FAMILIES
 from tests.support.jobs import events, follow, trajectory, write_spec
 from tests.support.resuming import Killed
+from tests.support.simulating import simulate
 
 QUORUM = FAMILIES["parameter_server"] | {"algorithm": "parameter_server", "aggregator": "median", "quorum": "n-f", "worker_momentum": "storm"}
 """On the wall clock, its result depends on who answers first."""

@@ -18,8 +18,8 @@ from kuiper.errors import SpecError
 from kuiper.runtime.build import Builder
 from tests.support import forked
 from tests.support.jobs import events, manager, write_spec
-from tests.support.private_state import simulate
 from tests.support.resuming import forget_last_checkpoint
+from tests.support.simulating import simulate
 
 FEDPER = '''\
 from kuiper.algorithms.federated import FedAvg
@@ -101,7 +101,7 @@ def results(run: Path, *of_steps: str) -> list[Any]:
 ])
 def test_training_and_scores_equal_a_plain_loop(variant: str, options: dict, conf: dict, tmp_path: Path) -> None:
     path = spec(tmp_path, variant, options, **conf)
-    run, builder = simulate(path), Builder(compose(load(path, simulate=True), True))
+    run, builder = simulate(spec=path), Builder(compose(load(path, simulate=True), True))
     learner = builder.learner(builder.adversary(), "cpu")
     data, shards = learner.data, builder.shards(learner.data)
     private = options["head"].split() if "head" in options else HEAD
@@ -149,9 +149,9 @@ def test_training_and_scores_equal_a_plain_loop(variant: str, options: dict, con
 
 
 def test_heads_are_not_sent_and_scoring_is_free(tmp_path: Path) -> None:
-    often, seldom = (simulate(spec(tmp_path / str(n), eval_interval=n, devices="lognormal")) for n in (1, 5))
+    often, seldom = (simulate(spec=spec(tmp_path / str(n), eval_interval=n, devices="lognormal")) for n in (1, 5))
     assert results(often, "clock", "bytes_in", "bytes_out")[1:] == results(seldom, "clock", "bytes_in", "bytes_out")[1:]
-    fedavg = simulate(spec(tmp_path / "all shared", "Named", {"head": " "}))
+    fedavg = simulate(spec=spec(tmp_path / "all shared", "Named", {"head": " "}))
     for name in ("bytes_in", "bytes_out"):  # 3 clients, a head of 6 x 3 + 3 values, 4 bytes each
         assert events(fedavg, "step")[1][name] - events(often, "step")[1][name] == 3 * 21 * 4
 
@@ -200,4 +200,4 @@ def test_check_lists_the_private_tensors(tmp_path: Path) -> None:
 ])
 def test_unsupported_jobs_are_refused(variant: str, options: dict, conf: dict, message: str, tmp_path: Path) -> None:
     with pytest.raises(SpecError, match=message):
-        simulate(spec(tmp_path, variant, options, **conf))
+        simulate(spec=spec(tmp_path, variant, options, **conf))

@@ -25,7 +25,8 @@ from kuiper.runtime.trial import trial
 from tests.integration import hospitals
 from tests.support.faults import at_step, kill, wait_for
 from tests.support.jobs import events, follow, manager, only, trajectory, wait_over, write_spec
-from tests.support.resuming import Killed, simulate
+from tests.support.resuming import Killed
+from tests.support.simulating import simulate
 
 
 def own(name: str, **arguments: Any) -> dict[str, Any]:
@@ -63,7 +64,7 @@ def built(folder: Path, conf: dict[str, Any]) -> Any:
 
 def test_fedavg_equals_a_plain_loop(tmp_path: Path) -> None:
     conf = {**FEDAVG, "model": own("linear"), "client_dataset": own("whole"), "batch_size": 12, "scores": ["confusion"]}
-    run_dir = simulate(spec_of(tmp_path, conf), tmp_path / "run")
+    run_dir = simulate(tmp_path / "run", spec=spec_of(tmp_path, conf))
     clients = [hospitals.whole(client) for client in range(4)]
     model, total = hospitals.linear(), sum(len(train) for train, _ in clients)
     for _ in range(4):  # one step on all of a client's samples, averaged by their number
@@ -86,7 +87,7 @@ def test_it_trains_as_natural_clients_do(family: str, tmp_path: Path) -> None:
     pooled = {**conf, "client_dataset": None, "dataset": own("natural", central=central), "partition": "natural",
               "buffers": "aggregate"}
     ours, theirs = (
-        simulate(spec_of(tmp_path, each, name=name), tmp_path / name) for name, each in (("a", conf), ("b", pooled))
+        simulate(tmp_path / name, spec=spec_of(tmp_path, each, name=name)) for name, each in (("a", conf), ("b", pooled))
     )
     assert trajectory(ours)["losses"] == trajectory(theirs)["losses"]
     same = ["digest", "top_1", "loss"] if central else ["digest", "nodes_mean", "nodes_worst", "nodes_weighted_mean"]
@@ -101,7 +102,7 @@ def test_it_trains_as_natural_clients_do(family: str, tmp_path: Path) -> None:
 def test_processes_equal_the_simulation_and_read_only_their_own(family: str, more: Any, tmp_path: Path) -> None:
     log = tmp_path / "calls"
     conf = {**FAMILIES[family], **more}
-    simulated = simulate(spec_of(tmp_path, FAMILIES[family], name="simulated"), tmp_path / "simulated")
+    simulated = simulate(tmp_path / "simulated", spec=spec_of(tmp_path, FAMILIES[family], name="simulated"))
     conf["client_dataset"] = own("load", log=str(log))
     if "dataset" in conf:
         conf["dataset"] = own("test_set", log=str(log))
@@ -117,7 +118,7 @@ def test_processes_equal_the_simulation_and_read_only_their_own(family: str, mor
 
 
 def test_a_train_step_gets_whole_batches_and_label_counts_in_every_process(tmp_path: Path) -> None:
-    simulated = simulate(spec_of(tmp_path, OWN_STEP, name="simulated"), tmp_path / "simulated")
+    simulated = simulate(tmp_path / "simulated", spec=spec_of(tmp_path, OWN_STEP, name="simulated"))
     assert trajectory(follow(spec_of(tmp_path, OWN_STEP, 2))["run_dir"]) == trajectory(simulated)
 
 
@@ -133,7 +134,7 @@ def test_the_example_equals_a_plain_loop(tmp_path: Path, monkeypatch: Any) -> No
     folder = Path(__file__).parents[3] / "examples" / "silos"
     monkeypatch.syspath_prepend(folder)
     silos = importlib.import_module("silos")
-    run_dir = simulate(folder / "silos.yml", tmp_path / "run")
+    run_dir = simulate(tmp_path / "run", spec=folder / "silos.yml")
     builder = Builder(compose(load(folder / "silos.yml", simulate=True), True))
     learner, conf = builder.learner(builder.adversary(), "cpu"), builder.conf
     model, batches, steps = copy.deepcopy(learner.model.module), learner.batches, conf["algorithm"]["local_steps"]
@@ -162,7 +163,7 @@ def test_the_example_equals_a_plain_loop(tmp_path: Path, monkeypatch: Any) -> No
 def test_a_resumed_run_equals_an_uninterrupted_one(family: str, tmp_path: Path, monkeypatch: Any) -> None:
     conf = {**FAMILIES[family], "checkpoint_interval": 2}
     spec, lr_scale = spec_of(tmp_path, conf), Algorithm.lr_scale
-    whole = simulate(spec, tmp_path / "whole")
+    whole = simulate(tmp_path / "whole", spec=spec)
 
     def dying(self: Algorithm, step: int) -> float:
         if step == 4:
@@ -171,11 +172,11 @@ def test_a_resumed_run_equals_an_uninterrupted_one(family: str, tmp_path: Path, 
 
     with monkeypatch.context() as patch, pytest.raises(BaseExceptionGroup):
         patch.setattr(Algorithm, "lr_scale", dying)
-        simulate(spec, tmp_path / "killed")
+        simulate(tmp_path / "killed", spec=spec)
     changed = spec_of(tmp_path, {**conf, "client_dataset": own("load", version=1)}, name="changed")
     with pytest.raises(DifferentData, match="the data of client 0 is not what this run began with"):
-        simulate(changed, tmp_path / "killed", resume=True)
-    assert trajectory(simulate(spec, tmp_path / "killed", resume=True)) == trajectory(whole)
+        simulate(tmp_path / "killed", spec=changed, resume=True)
+    assert trajectory(simulate(tmp_path / "killed", spec=spec, resume=True)) == trajectory(whole)
 
 
 def with_files(folder: Path, versions: dict[str, dict[int, int]], **keys: Any) -> Path:
@@ -213,7 +214,7 @@ def test_a_restarted_process_reports_again(tmp_path: Path) -> None:
     run_dir = after_losing_worker_2(spec)
     conf = {**load(spec).job_conf, "client_dataset": own("load")}
     assert events(run_dir, "joined")
-    assert trajectory(run_dir) == trajectory(simulate(spec_of(tmp_path, conf, name="whole"), tmp_path / "whole"))
+    assert trajectory(run_dir) == trajectory(simulate(tmp_path / "whole", spec=spec_of(tmp_path, conf, name="whole")))
 
 
 def test_a_missing_file_fails_the_job_and_names_the_client(tmp_path: Path) -> None:

@@ -15,8 +15,9 @@ import kuiper
 from kuiper.analysis.saved_model import load, load_preprocessing
 from kuiper.errors import NewerFormat, RecordError, SpecError
 from tests.pretrained.frames import expected_inputs, random_frames
-from tests.pretrained.jobs import JOB, ROWS, builder, image_folder, simulate, text_table
+from tests.pretrained.jobs import JOB, ROWS, builder, image_folder, text_table, write_spec
 from tests.support.jobs import events
+from tests.support.simulating import simulate
 
 FAST = {"optimizer": {"adam": {"lr": 0.2}}, "steps": 30}
 
@@ -35,7 +36,7 @@ def saved(run_dir: Path) -> dict[str, Any]:
 @pytest.mark.parametrize("seed", [1, 2, 3, 4, 6, 7])
 def test_raw_rows_and_a_continued_job_get_the_inputs_of_the_first_training_set(tmp_path, seed) -> None:
     train, test, options = random_frames(seed)
-    run_dir = simulate(tmp_path, model="softmax", dataset=files(tmp_path, train, test, **options))
+    run_dir = simulate(spec=write_spec(tmp_path, model="softmax", dataset=files(tmp_path, train, test, **options)))
     expected, prepare = expected_inputs(train, test, options), load_preprocessing(run_dir)
     raw = test.drop(columns="label")
     raw.to_csv(tmp_path / "raw.csv")
@@ -50,7 +51,7 @@ def test_raw_rows_and_a_continued_job_get_the_inputs_of_the_first_training_set(t
 
 def test_a_submitted_job_continues_a_text_model_on_other_texts(tmp_path, monkeypatch) -> None:
     monkeypatch.setenv("XDG_STATE_HOME", str(tmp_path / "state"))
-    first = simulate(tmp_path, model="bag_of_words", dataset=text_table(tmp_path), **FAST)
+    first = simulate(spec=write_spec(tmp_path, model="bag_of_words", dataset=text_table(tmp_path), **FAST))
     rows = pd.DataFrame(ROWS)
     other = rows[rows["label"] != "blue"].assign(text=lambda frame: frame["text"] + " new words")
     conf = JOB | {"model": "bag_of_words", "init_from": str(first), "steps": 1,
@@ -65,7 +66,7 @@ def test_a_submitted_job_continues_a_text_model_on_other_texts(tmp_path, monkeyp
 def test_continuing_on_the_same_table_is_bitwise_identical_and_conflicts_are_refused(tmp_path, caplog) -> None:
     rows = pd.DataFrame({"age": np.arange(30, 70) / 7, "x": np.arange(40) % 3, "label": ["young"] * 20 + ["old"] * 20})
     job = {"model": "softmax", "dataset": files(tmp_path, rows, rows)}
-    run_dir = simulate(tmp_path, **job, **FAST)
+    run_dir = simulate(spec=write_spec(tmp_path, **job, **FAST))
     assert saved(run_dir)["features"] == ["age", "x"]
     np.testing.assert_allclose([saved(run_dir)[key] for key in ("mean", "std")],
                                [rows[["age", "x"]].mean(), rows[["age", "x"]].std(ddof=0)])
@@ -97,7 +98,7 @@ def test_arrays_keep_their_scaling(tmp_path) -> None:
     x, y = np.random.default_rng(0).normal(5, 3, (20, 2)), np.arange(20) % 2
     np.savez(tmp_path / "a.npz", x_train=x, y_train=y, x_test=x, y_test=y)
     np.savez(tmp_path / "b.npz", x_train=x + 1, y_train=y, x_test=x, y_test=y)
-    run_dir = simulate(tmp_path, model="softmax", dataset={"npz": {"path": str(tmp_path / "a.npz")}})
+    run_dir = simulate(spec=write_spec(tmp_path, model="softmax", dataset={"npz": {"path": str(tmp_path / "a.npz")}}))
     data = builder(tmp_path, model="softmax", dataset={"npz": {"path": str(tmp_path / "b.npz")}}, init_from=str(run_dir)).dataset()
     np.testing.assert_allclose(data.test_x, (x - x.mean(0)) / x.std(0), atol=1e-6)
 
@@ -105,7 +106,7 @@ def test_arrays_keep_their_scaling(tmp_path) -> None:
 def test_images_keep_their_scaling(tmp_path) -> None:
     image_folder(tmp_path)
     job = {"model": "softmax", "dataset": {"image_folder": {"root": str(tmp_path), "size": 4}}}
-    run_dir, before = simulate(tmp_path, **job), builder(tmp_path, **job).dataset().test_x
+    run_dir, before = simulate(spec=write_spec(tmp_path, **job)), builder(tmp_path, **job).dataset().test_x
     pixels = 255 * builder(tmp_path, "dataset.normalize={mean: 0, std: 1}", **job).dataset().train_x
     np.testing.assert_allclose(saved(run_dir)["mean"], pixels.mean((0, 2, 3)), rtol=1e-5)
     next(tmp_path.glob("train/red/*")).unlink()
@@ -120,6 +121,6 @@ def test_user_texts_keep_their_vocabulary(tmp_path, monkeypatch, storage) -> Non
         (tmp_path / name / "user").write_text(text)
     first, second = ({"model": "bigram", "dataset": {"user_texts": {
         "root": str(tmp_path / name), "predict": "next", "length": 4, "storage": storage}}} for name in "ab")
-    run_dir = simulate(tmp_path, **first)
+    run_dir = simulate(spec=write_spec(tmp_path, **first))
     own, continued = (builder(tmp_path, **second, init_from=one).dataset() for one in (None, str(run_dir)))
     assert [data.test.take(np.arange(1))[0].tolist() for data in (own, continued)] == [[[4, 5, 3, 6]], [[3, 4, 5, 1]]]

@@ -14,7 +14,8 @@ from tests.support import forked
 from tests.support.families import FAMILIES as EVERY_ALGORITHM
 from tests.support.jobs import events, manager, trajectory
 from tests.support.own_pytorch import of_torch, own, spec
-from tests.support.resuming import forget_last_checkpoint, simulate
+from tests.support.resuming import forget_last_checkpoint
+from tests.support.simulating import simulate
 
 COMMON = {"model": own("Everything"), "num_workers": 4, "clip_grad_norm": 1.0, "checkpoint_interval": 6,
           "optimizer": of_torch("optim.RAdam", lr=0.01, weight_decay=0.1),
@@ -35,11 +36,11 @@ def own_import_path(monkeypatch):
 @pytest.mark.parametrize("family", FAMILIES)
 def test_a_simulation_equals_processes_and_its_own_resumption(family, tmp_path):
     path = spec(tmp_path, 2, **COMMON | FAMILIES[family])
-    expected = trajectory(simulate(path, tmp_path / "simulated"))
+    expected = trajectory(simulate(tmp_path / "simulated", spec=path))
     assert len({digest for *_, digest in expected["evaluations"]}) == 3
     assert trajectory(forked.follow(path)) == expected
     forget_last_checkpoint(tmp_path / "simulated")
-    assert trajectory(simulate(path, tmp_path / "simulated", resume=True)) == expected
+    assert trajectory(simulate(tmp_path / "simulated", spec=path, resume=True)) == expected
     assert events(tmp_path / "simulated", "resumed")[0]["step"] == 6
     random.seed_torch(1, "initial weights")
     initial, trained = plain_pytorch.Everything().state_dict(), load_file(tmp_path / "simulated/ps/model.safetensors")
@@ -50,9 +51,9 @@ def test_a_simulation_equals_processes_and_its_own_resumption(family, tmp_path):
 @pytest.mark.parametrize("family", FAMILIES)
 def test_on_an_emulated_gpu(family, tmp_path):
     path = spec(tmp_path, **COMMON | FAMILIES[family] | {"attack": "none"})
-    expected = events(simulate(path, tmp_path / "cpu"), "evaluation")[-1]["loss"]
+    expected = events(simulate(tmp_path / "cpu", spec=path), "evaluation")[-1]["loss"]
     with emulated_gpu():
-        assert events(simulate(path, tmp_path / "gpu"), "evaluation")[-1]["loss"] == pytest.approx(expected, rel=1e-4)
+        assert events(simulate(tmp_path / "gpu", spec=path), "evaluation")[-1]["loss"] == pytest.approx(expected, rel=1e-4)
 
 
 def test_processes_with_different_frozen_weights_do_not_train_together(tmp_path):
@@ -64,10 +65,10 @@ def test_a_run_does_not_resume_with_other_frozen_weights(tmp_path):
     weights = tmp_path / "weights.safetensors"
     path = spec(tmp_path, model=own("frozen_backbone"), init_from=str(weights), checkpoint_interval=6)
     save_file(plain_pytorch.ConvNet().state_dict(), weights)
-    simulate(path, tmp_path / "run")
+    simulate(tmp_path / "run", spec=path)
     save_file({name: value + 1 for name, value in load_file(weights).items()}, weights)
     with pytest.raises(DifferentData, match="frozen weights of the model have changed"):
-        simulate(path, tmp_path / "run", resume=True)
+        simulate(tmp_path / "run", spec=path, resume=True)
 
 
 def test_check_names_a_metric_that_raises(tmp_path):
@@ -92,6 +93,6 @@ def test_every_algorithm_trains_such_a_model(name, tmp_path):
         conf["attack"] = {"backdoor": conf["attack"]["backdoor"] | {"patches": [[0, 0, 2, 1], [0, 5, 2, 1]]}}
     if name == "fltrust_root":  # there are 96 samples
         conf["aggregator"] = {"fltrust_root": {"root_samples": 32}}
-    first, *_, last = events(simulate(spec(tmp_path, **conf), tmp_path / "run"), "evaluation")
+    first, *_, last = events(simulate(tmp_path / "run", spec=spec(tmp_path, **conf)), "evaluation")
     trained = "nodes_mean" if name == "local_only" else "digest"  # local_only has no shared model
     assert first[trained] != last[trained] and last["loss"] < 100

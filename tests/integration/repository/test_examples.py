@@ -22,15 +22,14 @@ from torch.nn import functional as F
 
 from kuiper import random
 from kuiper.boundary.seeding import seed_globals
-from kuiper.config.compose import compose
-from kuiper.config.load import load
 from kuiper.results.caveats import caveats_in
+from kuiper.run import read_config
 from kuiper.runtime.build import Builder
-from kuiper.runtime.process import Process
 from tests.emulated_gpu import emulated_gpu
 from tests.laws import own_servers
 from tests.support.jobs import ROOT, events
 from tests.support.pages import blocks
+from tests.support.simulating import simulate
 
 EXAMPLES = ROOT / "examples"
 NAMES = sorted({source.parent.name for source in EXAMPLES.glob("*/*.py")})
@@ -53,21 +52,11 @@ def own_imports(monkeypatch):
         sys.modules.pop(name, None)
 
 
-def simulate(spec, folder, overrides):
-    """Run a spec in this process, and return its resolved configuration."""
-    config = compose(load(spec, list(overrides), simulate=True), True, "run")
-    (folder / "ps").mkdir(parents=True)
-    process = Process(config, folder, 0)
-    with process.recorder:
-        process.run()
-    return config
-
-
 class Job:
     """A finished simulation of an example's own spec."""
 
     def __init__(self, name, folder, overrides=()):
-        builder = Builder(simulate(EXAMPLES / name / f"{name}.yml", folder, overrides))
+        builder = Builder(read_config(simulate(folder, spec=EXAMPLES / name / f"{name}.yml", overrides=overrides)))
         self.batches = builder.learner(builder.adversary(), "cpu").batches
         self.folder, self.scores = folder, events(folder, "evaluation")[-1]
         [source] = (EXAMPLES / name).glob("*.py")
@@ -549,7 +538,7 @@ def shipped(name, folder):
 @pytest.mark.parametrize("name", ["README", "method"])
 def test_the_defences_that_we_teach_cover_batch_norm(name, tmp_path):
     spec, overrides, _ = shipped(name, tmp_path)
-    simulate(spec, tmp_path / "run", [*overrides, "attack={gaussian: {scale: 3}}", "rounds=8", "eval_interval=8", "self_check=false"])
+    simulate(tmp_path / "run", spec=spec, overrides=[*overrides, "attack={gaussian: {scale: 3}}", "rounds=8", "eval_interval=8", "self_check=false"])
     assert events(tmp_path / "run", "evaluation")[-1]["top_1"] > 80 and not caveats_in(tmp_path / "run")
 
 
@@ -558,9 +547,9 @@ def test_the_emulated_gpu_gives_the_losses_of_the_cpu(name, tmp_path):
     spec, overrides, unit = shipped(name, tmp_path)
     overrides += [f"{unit}={2 if unit == 'rounds' else 10}", "self_check=false"]
     overrides += ["algorithm.local_steps=2"] * (unit == "rounds")
-    simulate(spec, tmp_path / "cpu", overrides)
+    simulate(tmp_path / "cpu", spec=spec, overrides=overrides)
     with emulated_gpu():
-        simulate(spec, tmp_path / "gpu", overrides)
+        simulate(tmp_path / "gpu", spec=spec, overrides=overrides)
     assert json.loads((tmp_path / "gpu" / "environment.json").read_text())["device"] == "cuda: emulated"
     on_cpu, on_gpu = ([step["loss"] for step in events(tmp_path / each, "step")] for each in ("cpu", "gpu"))
     assert on_gpu == pytest.approx(on_cpu, rel=1e-4) and not caveats_in(tmp_path / "gpu")

@@ -18,7 +18,8 @@ from tests.emulated_gpu import DeviceError, counted, emulated_gpu
 from tests.support import collective, forked, tasks, virtual
 from tests.support.families import FAMILIES, NORMALISED
 from tests.support.gpu_jobs import ATTACKED, SERVER, Conf, be_on_gpu, losses, spec_of
-from tests.support.resuming import forget_last_checkpoint, simulate
+from tests.support.resuming import forget_last_checkpoint
+from tests.support.simulating import simulate
 
 GOSSIP = {**ATTACKED, "algorithm": "robust_gossip", "topology": "complete"}
 FEDERATED = {"algorithm": {"fedavg": {"clients_per_round": 3, "local_steps": 2}}, "num_workers": 6, "rounds": 3,
@@ -94,11 +95,11 @@ def made_up_samples(monkeypatch: pytest.MonkeyPatch) -> None:
 @pytest.mark.parametrize("job", JOBS)
 def test_a_simulation_and_its_resumption(job: str, tmp_path: Path) -> None:
     spec = spec_of(JOBS[job], tmp_path)
-    expected = losses(simulate(spec, tmp_path / "cpu"), "cpu")
+    expected = losses(simulate(tmp_path / "cpu", spec=spec), "cpu")
     with emulated_gpu():
-        whole = losses(simulate(spec, tmp_path / "gpu"))
+        whole = losses(simulate(tmp_path / "gpu", spec=spec))
         forget_last_checkpoint(tmp_path / "gpu")
-        resumed = losses(simulate(spec, tmp_path / "gpu", resume=True))
+        resumed = losses(simulate(tmp_path / "gpu", spec=spec, resume=True))
     assert whole == pytest.approx(expected, rel=1e-5)
     assert resumed == whole
 

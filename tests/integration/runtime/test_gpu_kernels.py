@@ -29,7 +29,7 @@ from tests.emulated_gpu import counted, emulated_gpu
 from tests.laws import own_jobs
 from tests.support.gpu_jobs import SERVER, losses, spec_of
 from tests.support.learners import DATA, HONEST
-from tests.support.resuming import simulate
+from tests.support.simulating import simulate
 
 NODE = np.arange(1)
 FEDAVG = {"algorithm": {"fedavg": {"clients_per_round": 2, "overcommit": 1.0, "local_steps": 2}}, "num_workers": 2}
@@ -41,9 +41,9 @@ def test_a_large_model_trains_as_on_the_cpu(conf: dict[str, Any], tmp_path: Path
     """Its gradients are handed over inside hooks, and most of its tensors begin at odd offsets."""
     monkeypatch.setattr(pieces, "_ON_GPU", 1)  # several pieces, as beyond 2^25 parameters
     spec = spec_of(conf | LARGE, tmp_path)
-    expected = losses(simulate(spec, tmp_path / "cpu"), "cpu")
+    expected = losses(simulate(tmp_path / "cpu", spec=spec), "cpu")
     with emulated_gpu():
-        assert losses(simulate(spec, tmp_path / "gpu")) == pytest.approx(expected, rel=1e-4)
+        assert losses(simulate(tmp_path / "gpu", spec=spec)) == pytest.approx(expected, rel=1e-4)
     assert pieces.is_large(sum(each.numel() for each in load_file(tmp_path / "gpu/ps/model.safetensors").values()))
 
 
@@ -220,7 +220,7 @@ def restored_settings(monkeypatch: pytest.MonkeyPatch) -> Iterator[None]:
 ])
 def test_the_spec_sets_tf32_and_cudnn(conf: dict[str, Any], enabled: str, tmp_path: Path, restored_settings: None) -> None:
     with emulated_gpu():
-        run_dir = simulate(spec_of(SERVER | conf, tmp_path), tmp_path / "run")
+        run_dir = simulate(tmp_path / "run", spec=spec_of(SERVER | conf, tmp_path))
     found = json.loads((run_dir / "environment.json").read_text())["gpu"]
     assert {name for name, value in found.items() if value is True} == {"cudnn_enabled", "matmul_bf16_reduction", *enabled.split()}
     assert found["variables"]["CUBLAS_WORKSPACE_CONFIG"] == (":4096:8" if conf.get("deterministic") else None)

@@ -24,7 +24,7 @@ from kuiper.runtime.checks import gpu_start
 from tests.emulated_gpu import emulated_gpu
 from tests.support.gpu_jobs import ATTACKED, SERVER, losses, spec_of
 from tests.support.jobs import events
-from tests.support.resuming import simulate
+from tests.support.simulating import simulate
 
 
 def start(conf: dict[str, Any], folder: Path, parameters: int = 100) -> dict[str, Any]:
@@ -49,7 +49,7 @@ def test_settings_are_recorded_as_the_users_code_leaves_them(tmp_path: Path, mon
     assert [start(SERVER, tmp_path)[name] for name in names] == [False, True, True, False, False]  # torch's defaults
     monkeypatch.setattr(Builder, "module", tuned)
     with emulated_gpu():
-        run_dir = simulate(spec_of(SERVER, tmp_path), tmp_path / "run")
+        run_dir = simulate(tmp_path / "run", spec=spec_of(SERVER, tmp_path))
     found = json.loads((run_dir / "environment.json").read_text())
     assert [found["gpu"][name] for name in names] == [False, False, False, True, False] and found["python"]
 
@@ -57,7 +57,7 @@ def test_settings_are_recorded_as_the_users_code_leaves_them(tmp_path: Path, mon
 def test_a_wrong_aggregator_stops_the_job_before_its_first_step(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(batched, "_of_sorted", lambda values, *_: values[0])
     with emulated_gpu(), pytest.raises(JobFailed, match=r"self-check: aggregator median differs on the GPU \(cuda: emulated"):
-        simulate(spec_of(ATTACKED, tmp_path), tmp_path / "run")
+        simulate(tmp_path / "run", spec=spec_of(ATTACKED, tmp_path))
     assert not events(tmp_path / "run", "step")
 
 
@@ -104,9 +104,9 @@ def test_the_check_leaves_the_global_generators_alone(tmp_path: Path, monkeypatc
 def test_the_check_does_not_change_the_run(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     conf = ATTACKED | {"aggregator": "centered_clipping", "pre_aggregator": "bucketing", "compressor": "qsgd"}
     with emulated_gpu():
-        checked = losses(simulate(spec_of(conf, tmp_path), tmp_path / "checked"))
+        checked = losses(simulate(tmp_path / "checked", spec=spec_of(conf, tmp_path)))
         monkeypatch.setattr(gpu_start, "_compare", lambda *_: None)
-        assert losses(simulate(spec_of(conf, tmp_path), tmp_path / "unchecked")) == checked
+        assert losses(simulate(tmp_path / "unchecked", spec=spec_of(conf, tmp_path))) == checked
 
 
 class Recurrent(nn.Module):

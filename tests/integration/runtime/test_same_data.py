@@ -21,7 +21,8 @@ from kuiper.runtime.process import Process
 from tests.integration.meshes import Raw, start
 from tests.support.faults import at_step, kill, status, wait_for
 from tests.support.jobs import events, follow, manager, only, wait_over, write_spec
-from tests.support.resuming import Killed, simulate
+from tests.support.resuming import Killed
+from tests.support.simulating import simulate
 
 CONF = {"model": "softmax", "num_workers": 2, "steps": 4, "eval_interval": 2, "batch_size": 8}
 COLLECTIVE = {"algorithm": "parameter_server", "transport": "collective"}
@@ -151,13 +152,13 @@ def test_resume_refuses_data_that_changed(
 
     with monkeypatch.context() as patch, pytest.raises(Killed):
         patch.setattr(Process, "simulate", dying)
-        simulate(spec, run_dir)
+        simulate(run_dir, spec=spec)
     before = json.loads((run_dir / "data.json").read_text())
     assert before["dataset"] == "npz" and before["source"] == {"path": str(file)}
     lines = events(run_dir, "step")
     write(file, **change)
     with pytest.raises(DifferentData) as refused:
-        simulate(spec, run_dir, resume=True)
+        simulate(run_dir, spec=spec, resume=True)
     now = digests(npz(1, str(file), standardise=False))
     [part] = change
     for said in (str(file), before["held"]["ps"][part][:12], now[part][:12]):
@@ -165,7 +166,7 @@ def test_resume_refuses_data_that_changed(
     assert "bring back" in refused.value.remedy and events(run_dir, "step") == lines
     assert json.loads((run_dir / "data.json").read_text()) == before
     write(file, other_way=True)
-    assert events(simulate(spec, run_dir, resume=True), "end")
+    assert events(simulate(run_dir, spec=spec, resume=True), "end")
 
 
 def test_one_that_lies_about_its_data_costs_only_itself(mesh: Any, tls: Path) -> None:

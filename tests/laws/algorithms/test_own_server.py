@@ -1,6 +1,5 @@
 """The user's server step and messages, against plain loops and against jobs without them."""
 
-import copy
 from dataclasses import replace
 
 import numpy as np
@@ -8,22 +7,20 @@ import pytest
 import torch
 from safetensors.torch import load_file
 
-from kuiper import random
 from kuiper._base.score import REJECTED
-from kuiper.boundary.seeding import seed_globals
 from kuiper.config.compose import compose
 from kuiper.config.load import load
 from kuiper.config.memory.peaks import peaks, together
 from kuiper.config.memory.sizes import Sizes
 from kuiper.errors import KuiperError
 from kuiper.results.caveats import caveats_in
-from kuiper.runtime.build.builder import Builder
 from kuiper.runtime.trial import trial
 from tests.laws import own_servers as mine
-from tests.laws import own_steps
 from tests.laws.own_jobs import own, weights, without_counters
 from tests.laws.own_server_jobs import ALLOW, ALONE, BASE, METHOD, RECORDED, algorithm, fn
 from tests.support.jobs import events, trajectory, write_spec
+from tests.support.node_data import sampled_batches
+from tests.support.plain_loop import instantiate, plain_loop
 from tests.support.simulating import simulate
 
 
@@ -47,39 +44,19 @@ def message_of(error):
     return str(error)
 
 
-def plain_loop(folder, conf, shares, message, aggregate, flipped=(), server=None):
-    """Three rounds over the functions of METHOD. Only sample indices and seeds are taken from kuiper."""
-    builder = Builder(configure(folder, conf))
-    batches = builder.learner(builder.adversary(), "cpu").batches
-    samples = batches.data.train
-    random.seed_torch(1, "initial weights")
-    model = own_steps.net(conf.get("model", {}).get("norm", False))
-    models, states, state, norms = [copy.deepcopy(model) for _ in range(4)], [{} for _ in range(4)], {}, []
-    for step in (1, 2, 3):
-        clients, before = [], copy.deepcopy(without_counters(model.state_dict()))
-        for node, local in enumerate(models):
-            seed_globals(int(random.keys(1, "server_message", node, step)))
-            received, upload, sign = message(model, state, node), {}, -1 if node in flipped else 1
-            if shares:
-                local.load_state_dict(model.state_dict())
-            data = [samples.take(batches.indices(np.array([node]), number)[0]) for number in (2 * step - 1, 2 * step)]
-            seed_globals(int(random.keys(1, "dropout", node, 2 * step - 1)))
-            mine.client(local, data, torch.optim.SGD(local.parameters(), lr=0.05), received, upload, states[node])
-            upload["sums"] *= sign
-            sent = {name: each + sign * (local.state_dict()[name] - each) for name, each in before.items()} if shares else {}
-            clients.append(type("Client", (), {"id": node, "upload": upload, "weights": sent}))
-        model.load_state_dict({name: aggregate([each.weights[name] for each in clients]) for name in clients[0].weights}, strict=False)
-        seed_globals(int(random.keys(1, "server_update", 0, step)))
-        norms.append(float((server(model, clients, state) if server else mine.server(model, clients, state, aggregate))["norm"]))
-    return model, models, norms
+def reference(folder, conf, attacked=False, shares_model=True):
+    """Return the plain loop of a job. The attack is that of FLIPPED."""
+    code = conf | {"aggregator": median} if attacked else conf
+    return plain_loop(instantiate((BASE | conf)["model"]), sampled_batches(configure(folder, conf)), code, rounds=3, local_steps=2, lr=0.05,
+                      shares_model=shares_model, byzantine=conf.get("byzantine", ()), sign_flip=attacked)
 
 
-def mean(tensors):
-    return torch.stack(tensors).mean(0)
+def norms_of(plain):
+    return [float(each["norm"]) for each in plain.results]
 
 
-def median(tensors):
-    return torch.stack(tensors).quantile(0.5, 0)
+def median(updates, f):
+    return updates.quantile(0.5, 0)
 
 
 FLIPPED = {"aggregator": "median", "attack": "sign_flip", "num_byzantine": 1, "byzantine": [2]}
@@ -89,10 +66,10 @@ FLIPPED = {"aggregator": "median", "attack": "sign_flip", "num_byzantine": 1, "b
 def test_fedavg_equals_a_plain_loop(tmp_path, run, attacked):
     conf = METHOD | {"model": own("net", norm=True), "self_check": True} | (FLIPPED if attacked else {})
     run_dir = run(conf)
-    model, _, norms = plain_loop(tmp_path, conf, True, lambda model, state, _: mine.message(model, state), *((median, [2]) if attacked else (mean,)))
-    torch.testing.assert_close(weights(run_dir), without_counters(model.state_dict()))
+    plain = reference(tmp_path, conf, attacked)
+    torch.testing.assert_close(weights(run_dir), plain.server.weights())
     steps = events(run_dir, "step")
-    assert [each["server_norm"] for each in steps] == pytest.approx(norms, rel=1e-5)
+    assert [each["server_norm"] for each in steps] == pytest.approx(norms_of(plain), rel=1e-5)
     assert [each.get("train_pulled") for each in steps] == [None, 1, 1]
 
 
@@ -100,20 +77,19 @@ def test_fedavg_equals_a_plain_loop(tmp_path, run, attacked):
 def test_local_only_with_a_message_per_client_equals_a_plain_loop(tmp_path, run, attacked):
     conf = METHOD | ALONE | {"server_message": fn("message_for"), "self_check": True} | (FLIPPED if attacked else {})
     run_dir = run(conf)
-    _, models, norms = plain_loop(tmp_path, conf, False, mine.message_for, *((median, [2]) if attacked else (mean,)))
-    expected = {f"{node}/{name}": each for node, model in enumerate(models) for name, each in model.state_dict().items()}
+    plain = reference(tmp_path, conf, attacked, shares_model=False)
+    expected = {f"{node}/{name}": each for node, client in enumerate(plain.nodes) for name, each in client.weights().items()}
     torch.testing.assert_close(load_file(run_dir / "ps" / "private.safetensors"), expected)
-    assert [each["server_norm"] for each in events(run_dir, "step")] == pytest.approx(norms, rel=1e-5)
+    assert [each["server_norm"] for each in events(run_dir, "step")] == pytest.approx(norms_of(plain), rel=1e-5)
 
 
 def test_a_class_keeps_its_module_and_optimizer_over_a_resume_and_they_are_saved(tmp_path, run):
     conf = METHOD | {"server_update": fn("Head", lr=0.1), "eval_interval": 2, "self_check": True}
     run(conf, "paused", pause_at=2)
-    run_dir, server = run(conf, "paused", resume=True), mine.Head(0.1)
-    model, _, _ = plain_loop(tmp_path, conf, True, lambda model, state, _: mine.message(model, state), mean, server=server)
-    torch.testing.assert_close(weights(run_dir), model.state_dict())
+    run_dir, server = run(conf, "paused", resume=True), reference(tmp_path, conf).server
+    torch.testing.assert_close(weights(run_dir), server.weights())
     saved = load_file(run_dir / "ps" / "server.safetensors")
-    torch.testing.assert_close([saved["self/head/weight"], saved["state/means"]], [server.head.weight.data] * 2)
+    torch.testing.assert_close([saved["self/head/weight"], saved["state/means"]], [server.code["server_update"].head.weight.data] * 2)
 
 
 def test_server_update_gets_the_models_before_and_after_the_step_and_each_clients_answer(run):

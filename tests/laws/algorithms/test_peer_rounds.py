@@ -1,21 +1,15 @@
 """Rounds of peers, `peer_update`, `local_data`, personal scores, and the state of subclasses."""
 
-import copy
-import importlib
 import inspect
 import tempfile
 from pathlib import Path
-from types import SimpleNamespace
 
 import numpy as np
 import pytest
 import torch
 import yaml
 from safetensors.torch import load_file
-from torch.utils.data import TensorDataset
 
-from kuiper import random
-from kuiper.boundary.seeding import seed_globals
 from kuiper.config.bounds import peer_rounds
 from kuiper.config.compose import compose, problems
 from kuiper.config.load import load
@@ -27,7 +21,9 @@ from tests.emulated_gpu import counted, emulated_gpu
 from tests.laws import own_peers
 from tests.support import forked
 from tests.support.jobs import ROOT, events, trajectory, write_spec
-from tests.support.simulating import simulate
+from tests.support.node_data import sampled_batches
+from tests.support.plain_loop import complete, plain_loop, ring
+from tests.support.simulating import simulate, ungrouped
 
 ALLOW = ["tests.laws.own_peers", "examples.dispfl"]
 N, LOCAL, STEPS = 5, 3, 4
@@ -53,10 +49,8 @@ def merged(changes):
 
 def run(root, changes, **how):
     folder = how.pop("folder", None) or Path(tempfile.mkdtemp(dir=root))
-    try:
+    with ungrouped():
         return simulate(folder, merged(changes), allow=ALLOW, **how)
-    except BaseExceptionGroup as group:
-        raise group.exceptions[0] from None
 
 
 def spec(root, changes, processes=0):
@@ -67,48 +61,19 @@ def weights(run_dir):
     return {name: each for name, each in load_file(run_dir / "ps" / "model.safetensors").items() if each.is_floating_point()}
 
 
-def function(conf):
-    module, _, name = conf["_target_"].rpartition(".")
-    return getattr(importlib.import_module(module), name)
-
-
-def call(target, *args, **offered):
-    return target(*args, **{name: value for name, value in offered.items() if name in inspect.signature(target).parameters})
-
-
-def plain_loop(root, changes):
-    """Return the mean of the honest models, if every peer has its own objects. Only sample indices and seeds are kuiper's."""
-    builder = Builder(compose(load(spec(root, changes), simulate=True), True, "run"))
-    batches, attackers = builder.learner(builder.adversary(), "cpu").batches, changes.get("byzantine", [])
-    x, y = batches.data.train_x, batches.data.train_y
-    random.seed_torch(1, "initial weights")
-    first = own_peers.net()
-    models, states = [copy.deepcopy(first) for _ in range(N)], [{} for _ in range(N)]
-    optimizers = [torch.optim.SGD(model.parameters(), 0.05) for model in models]
-    shards = [batches.samples[batches.starts[node] :][: batches.sizes[node]] for node in range(N)]
-    sets = [TensorDataset(x[shard], y[shard]) for shard in shards]
-    for step in range(1, STEPS + 1):
-        sent = []
-        for node, model in enumerate(models):
-            indices = batches.indices(np.array([node]), (step - 1) * LOCAL + 1, LOCAL).reshape(LOCAL, -1)
-            seed_globals(int(random.keys(1, "dropout", node, (step - 1) * LOCAL + 1)))
-            offered = {"optimizer": optimizers[node], "state": states[node], "upload": {}, "local_data": sets[node], "step": step}
-            call(function(changes["local_update"]), model.train(), [(x[each], y[each]) for each in indices], **offered)
-            sign = -1 if node in attackers else 1
-            tensors = {name: sign * each.clone() for name, each in model.state_dict().items() if each.is_floating_point()}
-            sent.append((tensors, copy.deepcopy(offered["upload"])))
-        for node, model in enumerate(models):
-            ids = sorted(set(range(N)) - {node} if changes.get("topology") == "complete" else {(node - 1) % N, (node + 1) % N})
-            neighbours = [SimpleNamespace(id=each, mixing_weight=1 / (1 + len(ids)), weights=sent[each][0], upload=sent[each][1]) for each in ids]
-            seed_globals(int(random.keys(1, "peer_update", node, step)))
-            call(function(changes.get("peer_update", own("average"))), model.eval(), neighbours, state=states[node], local_data=sets[node])
-    honest = [model.state_dict() for node, model in enumerate(models) if node not in attackers]
-    return {name: sum(each[name] for each in honest) / len(honest) for name in sent[0][0]}
+def expected_weights(root, changes):
+    """Return the mean of the honest peers' weights in a plain loop."""
+    data = sampled_batches(compose(load(spec(root, changes), simulate=True), True, "run"))
+    graph, attackers = complete(N) if changes.get("topology") == "complete" else ring(N), changes.get("byzantine", [])
+    plain = plain_loop(own_peers.net, data, {"peer_update": own("average")} | changes, rounds=STEPS, local_steps=LOCAL, lr=0.05,
+                       graph=graph, byzantine=attackers, sign_flip=True)
+    honest = [peer.weights() for node, peer in enumerate(plain.nodes) if node not in attackers]
+    return {name: sum(each[name] for each in honest) / len(honest) for name in honest[0]}
 
 
 @pytest.mark.parametrize("name", METHODS)
 def test_a_published_method_equals_a_plain_loop(name, tmp_path):
-    torch.testing.assert_close(weights(run(tmp_path, METHODS[name])), plain_loop(tmp_path, METHODS[name]), rtol=0, atol=2e-5)
+    torch.testing.assert_close(weights(run(tmp_path, METHODS[name])), expected_weights(tmp_path, METHODS[name]), rtol=0, atol=2e-5)
 
 
 UPLOADS = {"local_update": own("uploading"), "peer_update": own("telling")}
@@ -331,12 +296,12 @@ def test_check_warns(algorithm, update, word, tmp_path):
 ], ids=["peer_update", "local_update", "train_step"])
 def test_assigned_statistics_stay_with_their_peer(changes, tmp_path):
     looped = changes if "local_update" in changes else {"local_update": own("assigning_update")}
-    torch.testing.assert_close(weights(run(tmp_path, changes)), plain_loop(tmp_path, looped), rtol=0, atol=2e-5)
+    torch.testing.assert_close(weights(run(tmp_path, changes)), expected_weights(tmp_path, looped), rtol=0, atol=2e-5)
 
 
 def test_a_neighbours_weights_are_a_state_dict(tmp_path):
     changes = {"local_update": own("sgd")}
-    torch.testing.assert_close(weights(run(tmp_path, changes | {"peer_update": own("mean_of_state_dicts")})), plain_loop(tmp_path, changes), rtol=0, atol=2e-5)
+    torch.testing.assert_close(weights(run(tmp_path, changes | {"peer_update": own("mean_of_state_dicts")})), expected_weights(tmp_path, changes), rtol=0, atol=2e-5)
 
 
 def test_a_neighbours_weights_load_without_the_tensors_that_are_not_sent(tmp_path):

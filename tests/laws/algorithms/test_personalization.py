@@ -15,7 +15,7 @@ from torch.nn.functional import cross_entropy
 
 from kuiper.algorithms.federated.ditto import PERSONAL, Ditto
 from kuiper.analysis.runs import load_runs
-from kuiper.config.compose import compose, dump, problems
+from kuiper.config.compose import compose, problems
 from kuiper.config.load import load
 from kuiper.data.client_holdout import split_shards
 from kuiper.errors import SpecError
@@ -25,9 +25,9 @@ from kuiper.runtime.build import Builder
 from kuiper.runtime.trial import trial
 from tests.support import forked
 from tests.support.jobs import events, write_spec
-from tests.support.private_state import simulate
 from tests.support.quadratics import ALL, Quadratics
 from tests.support.resuming import forget_last_checkpoint
+from tests.support.simulating import simulate
 
 N, ROUNDS, STEPS, LR = 12, 4, 2, 0.1
 ROUND = {"clients_per_round": 5, "overcommit": 1.0, "local_steps": STEPS}
@@ -101,7 +101,7 @@ class Plain:
 ])
 def test_models_and_scores_equal_a_plain_loop(name: str, options: dict, conf: dict, kept: tuple[str, ...], tmp_path: Path) -> None:
     path = spec(tmp_path, name, options, **conf)
-    run, plain = simulate(path), Plain(path)
+    run, plain = simulate(spec=path), Plain(path)
     floats = {key: each.clone() for key, each in plain.initial.state_dict().items() if each.is_floating_point()}
     shared = {key: each for key, each in floats.items() if not key.startswith(kept)}
     models, personal = ([copy.deepcopy(plain.initial) for _ in range(N)] for _ in range(2))
@@ -132,7 +132,7 @@ def test_models_and_scores_equal_a_plain_loop(name: str, options: dict, conf: di
 def test_validation_scores_are_of_each_clients_model_on_its_own_classes(name: str, conf: dict, tmp_path: Path) -> None:
     """The server's model cannot rank settings: `local_only` never trains it, and fine-tuning does not change it."""
     path = spec(tmp_path, name, validation=0.1, **conf)
-    run, plain = simulate(path), Plain(path)
+    run, plain = simulate(spec=path), Plain(path)
     saved, x, y, expected = private(run), plain.data.validation_x, plain.data.validation_y, []
     for k in range(N):
         model = copy.deepcopy(plain.initial)
@@ -151,7 +151,7 @@ def test_peers_that_train_alone_are_scored_on_the_same_samples(tmp_path: Path) -
     """With BatchNorm statistics from each peer's own training samples, also at a budget between two evaluations."""
     conf = {**CONF, "algorithm": "no_comm", "rounds": None, "steps": 5, "eval_interval": 5, "model": NORMALISED["model"]}
     path = write_spec(tmp_path, "job", conf | {"devices": {"uniform": {"ms_per_sample": 1}}, "eval_at_time": [0.06]}, 0)
-    run, plain = simulate(path), Plain(path)
+    run, plain = simulate(spec=path), Plain(path)
     assert [step for [step] in scores(run, "step")] == [0, 3, 5]
     for step, *found in scores(run, "step", *NODES)[1:]:
         models = [copy.deepcopy(plain.initial) for _ in range(N)]
@@ -165,7 +165,7 @@ def test_peers_that_train_alone_are_scored_on_the_same_samples(tmp_path: Path) -
 def test_methods_reduce_to_fedavg_and_to_training_alone(tmp_path: Path) -> None:
     def run(name: str, options: dict | None = None, **conf: Any) -> Path:
         dropout = {"mlp": {"hidden": [6], "dropout": 0.2}}
-        return simulate(spec(tmp_path / f"{name} {len(conf)}", name, options, model=dropout, **conf))
+        return simulate(spec=spec(tmp_path / f"{name} {len(conf)}", name, options, model=dropout, **conf))
 
     everything, fedavg = ("digest", "loss", *NODES), run("fedavg")
     assert scores(run("fedper", {"private_layers": 0}), *everything) == scores(fedavg, *everything)
@@ -229,18 +229,18 @@ def test_scores_from_training_samples_are_refused_or_announced(tmp_path: Path) -
         table = {"train": str(tmp_path / "train.csv"), "test": str(tmp_path / test), "label": "label", "client": "client"}
         return spec(tmp_path / f"{name} {test}", name, dataset={"table": table}, partition="natural", client_holdout=0, **conf)
 
-    assert scores(simulate(natural("own.csv", "fedper")), "nodes_set", "nodes_scored")[-1] == ["test", 6]
+    assert scores(simulate(spec=natural("own.csv", "fedper")), "nodes_set", "nodes_scored")[-1] == ["test", 6]
     [problem] = trial(config_of(natural("nobody.csv", "ditto")))["problems"]
     assert (problem["key"], "no test samples" in problem["message"]) == ("client_holdout", True)
     path = natural("nobody.csv", "fedavg", scores=["nodes"])
     assert any("samples that they train on" in line for line in trial(config_of(path))["warnings"])
-    (simulate(path) / "config.yaml").write_text(dump(config_of(path)))
+    simulate(path.parent / "run", spec=path)
     assert load_runs([path.parent / "run"], measure="nodes_mean")[0].measured.endswith("(training samples)")
 
 
 def test_the_mean_over_clients_is_the_primary_metric(tmp_path: Path) -> None:
     path = spec(tmp_path, "fedper", scored_clients=7)
-    (simulate(path) / "config.yaml").write_text(dump(config_of(path)))
+    simulate(path.parent / "run", spec=path)
     [run] = load_runs([tmp_path / "run"])
     assert [[value, 7, "held_out"] for value in run.values] == scores(tmp_path / "run", "nodes_mean", "nodes_scored", "nodes_set")
     assert (run.score.label, run.score.unit) == ("client accuracy", "%")
@@ -262,16 +262,16 @@ def forget_after_round_2(run: Path) -> None:
 
 @pytest.mark.parametrize("name", ["fedper", "ditto", "scaffold"])
 def test_spilling_and_resuming_change_no_result(name: str, tmp_path: Path) -> None:
-    expected = outcome(simulate(spec(tmp_path / "memory", name, **COMBINED)))
+    expected = outcome(simulate(spec=spec(tmp_path / "memory", name, **COMBINED)))
     path = spec(tmp_path / "disk", name, client_state_memory=600, checkpoint_interval=2, **COMBINED)
-    run = simulate(path)
+    run = simulate(spec=path)
     assert outcome(run) == expected
     values, tensors = checkpoint.load(run / "ps/checkpoint/2.checkpoint")
     trained = sorted({client for line in events(run, "step")[:2] for client in line["clients"]})
     assert values["work"]["trained"] == trained and len(trained) < N
     assert {len(each) for key, each in tensors.items() if key.startswith("work.")} == {len(trained)}
     forget_after_round_2(run)
-    assert outcome(simulate(path, resume=True)) == expected
+    assert outcome(simulate(run, spec=path, resume=True)) == expected
 
 
 @pytest.mark.parametrize(("name", "conf"), [("ditto", COMBINED), ("fedbn", COMBINED | NORMALISED), ("local_only", {"rounds": 5})])
@@ -287,7 +287,7 @@ def test_processes_that_spill_and_resume_equal_the_simulation(name: str, conf: d
 def test_a_checkpoint_with_a_row_for_every_client_resumes(tmp_path: Path) -> None:
     """Earlier releases wrote these. Clients that have not trained are left out of the next checkpoint."""
     path = spec(tmp_path, "scaffold", rounds=5, checkpoint_interval=2, compressor={"top_k": {"ratio": 0.3}})
-    run = simulate(path)
+    run = simulate(spec=path)
     expected, later = outcome(run), checkpoint.load(run / "ps/checkpoint/4.checkpoint")[0]["work"]["trained"]
     values, tensors = checkpoint.load(run / "ps/checkpoint/2.checkpoint")
     trained = torch.tensor(values["work"].pop("trained"))
@@ -295,7 +295,7 @@ def test_a_checkpoint_with_a_row_for_every_client_resumes(tmp_path: Path) -> Non
         tensors[name] = torch.zeros(N, tensors[name].shape[1]).index_copy(0, trained, tensors[name])
     checkpoint.save(run / "ps/checkpoint/2.checkpoint", values, tensors)
     forget_after_round_2(run)
-    assert outcome(simulate(path, resume=True)) == expected
+    assert outcome(simulate(run, spec=path, resume=True)) == expected
     assert checkpoint.load(run / "ps/checkpoint/4.checkpoint")[0]["work"]["trained"] == later and len(later) < N
 
 

@@ -25,6 +25,7 @@ from kuiper.selection.forced import Forced
 from tests.pretrained import jobs
 from tests.support import families
 from tests.support.jobs import events
+from tests.support.simulating import simulate
 
 LR, BATCH, TARGET = 0.1, 8, 3
 PATCHES = [[0, 0, 2, 1], [5, 6, 1, 2]]
@@ -110,7 +111,7 @@ EVERYTHING = {"distributed": True, "start": 2, "end": 4, "every": 2, "boost": 3.
 ])
 def test_a_job_follows_a_plain_loop(tmp_path, family, parameters, engine):
     conf = FAMILIES[family] | {"attack": attack(**parameters), "engine": engine}
-    plain, run = Plain(learner_of(tmp_path, **conf), **parameters), jobs.simulate(tmp_path, **conf)
+    plain, run = Plain(learner_of(tmp_path, **conf), **parameters), simulate(spec=jobs.write_spec(tmp_path, **conf))
     honest = plain.models(family)
     saved = load_file(run / "ps" / "model.safetensors")
     trained = parameters_to_vector(saved[name] for name, _ in plain.model.named_parameters())
@@ -123,7 +124,7 @@ def test_a_job_follows_a_plain_loop(tmp_path, family, parameters, engine):
 def test_a_run_without_poison_trains_as_one_without_an_attack(tmp_path, family):
     nobody = {"num_byzantine": 0, "byzantine": None}
     for nodes in ({}, nobody):
-        plain, measured = (events(jobs.simulate(tmp_path, **FAMILIES[family], **nodes, attack=each), "evaluation")[-1]
+        plain, measured = (events(simulate(spec=jobs.write_spec(tmp_path, **FAMILIES[family], **nodes, attack=each)), "evaluation")[-1]
                            for each in ("none", attack(fraction=0)))
         assert measured["digest"] == plain["digest"] and measured.keys() - plain.keys() == {"attack_success_rate"}
 
@@ -160,7 +161,7 @@ def test_the_success_rate_of_a_constant_model(tmp_path, answer, rate):
 
 def test_forced_attackers_take_turns_in_the_window_and_are_sampled_outside_it(tmp_path):
     conf = ROUNDS | {"num_workers": 12, "num_byzantine": 3, "byzantine": [1, 2, 7], "rounds": 7}
-    forced, sampled = ([step["clients"] for step in events(jobs.simulate(tmp_path, **conf, attack=each), "step")]
+    forced, sampled = ([step["clients"] for step in events(simulate(spec=jobs.write_spec(tmp_path, **conf, attack=each)), "step")]
                        for each in (attack(forced=2, start=2, end=6, every=2), attack()))
     assert [sorted({1, 2, 7} & set(clients)) for clients in forced[1::2]] == [[1, 2], [1, 7], [2, 7]]
     assert forced[::2] == sampled[::2] and set(map(len, forced)) == {4}
@@ -172,7 +173,7 @@ def test_an_offline_attacker_leaves_its_place_to_the_next():
 
 
 def test_the_score_reaches_records_dashboards_status_tables_and_reports(tmp_path):
-    runs = [jobs.simulate(tmp_path, attack=attack(fraction=fraction)) for fraction in (0, 1)]
+    runs = [simulate(spec=jobs.write_spec(tmp_path, attack=attack(fraction=fraction))) for fraction in (0, 1)]
     for run, fraction in zip(runs, (0, 1)):
         (run / "config.yaml").write_text(json.dumps(jobs.builder(tmp_path, attack=attack(fraction=fraction)).config))
     last = events(runs[1], "evaluation")[-1]
@@ -192,7 +193,7 @@ ALGORITHMS = {registry.split(conf["algorithm"])[0]: conf for conf in reversed(fa
 @pytest.mark.parametrize("name", ALGORITHMS)
 def test_every_algorithm_trains_its_attackers_on_the_trigger(tmp_path, monkeypatch, name):
     monkeypatch.setattr(jobs, "JOB", families.COMMON | ALGORITHMS[name] | {"num_byzantine": 1})
-    clean, poisoned = (events(jobs.simulate(tmp_path, attack=attack(fraction=fraction)), "evaluation")[-1] for fraction in (0, 1))
+    clean, poisoned = (events(simulate(spec=jobs.write_spec(tmp_path, attack=attack(fraction=fraction))), "evaluation")[-1] for fraction in (0, 1))
     assert "attack_success_rate" in poisoned
     assert (poisoned["digest"] == clean["digest"]) == (name in ("no_comm", "local_only"))
 

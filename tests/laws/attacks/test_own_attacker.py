@@ -1,12 +1,11 @@
 """Attacks that take `model` and `step`, training that takes `byzantine`, and the user's backdoor trigger."""
 
-import copy
 from functools import partial
 
 import pytest
 import torch
 from torch.nn import functional as F
-from torch.nn.utils import parameters_to_vector, vector_to_parameters
+from torch.nn.utils import parameters_to_vector
 
 import kuiper
 from kuiper.attacks.triggers import own_trigger
@@ -16,6 +15,8 @@ from tests.support import attackers as own
 from tests.support.families import COMMON, FAMILIES
 from tests.support.forked import follow
 from tests.support.jobs import events, trajectory, write_spec
+from tests.support.node_data import full_batches
+from tests.support.plain_loop import plain_loop
 from tests.support.simulating import simulate
 
 
@@ -51,51 +52,50 @@ def last_scores(folder, conf):
     return events(simulate(folder, CONF | conf, allow=ALLOW), "evaluation")[-1]
 
 
-def plain_loop(attack, scale=1, aggregate=lambda rows: rows.mean(0)):
-    """Return the test loss and the attack success rate after three rounds in which node 0 attacks."""
-    model = own.net()
-    for step in (1, 2, 3):
-        start, rows = parameters_to_vector(model.parameters()).detach(), []
-        for node, (x, y) in enumerate(zip(own.X[:-200].split(own.BATCH), own.Y[:-200].split(own.BATCH), strict=True)):
-            local, poisons = copy.deepcopy(model), attack == "backdoor" and node == 0
-            batch = (own.blend(x.clone()), torch.full_like(y, 2)) if poisons else (x, y)
-            own.projected(local, [batch], torch.optim.SGD(local.parameters(), own.LR), poisons)
-            rows.append((parameters_to_vector(local.parameters()).detach() - start) / scale)
-        if attack in ATTACKS:
-            rows[0] = own.forged(rows[0] if attack == "rows" else torch.stack(rows[1:]).mean(0), start, step)
-        elif attack == "ascent":
-            rows[0] = -rows[0]
-        vector_to_parameters(start + scale * aggregate(torch.stack(rows)), model.parameters())
+def expected_scores(attack, scale=1, **code):
+    """Return the test loss and the attack success rate after three rounds of a plain loop in which node 0 attacks."""
+    x, y = own.X[:-200].clone(), own.Y[:-200].clone()
+    shards = own.in_order(y, own.NODES, None)
+    if attack == "backdoor":
+        x[shards[0]], y[shards[0]] = own.blend(x[shards[0]]), 2
+        code["local_update"] = own.projected
+    else:
+        code["attack"] = {
+            "gather": lambda honest, model, step: scale * own.forged(honest.mean(0) / scale, model, step),
+            "rows": lambda rows, model, step: scale * own.forged(rows / scale, model, step),
+            "ascent": lambda rows: -rows,
+        }[attack]
+    server = plain_loop(own.net, full_batches(x, y, shards), code, rounds=3, lr=own.LR, byzantine=[0]).server
     x, y = own.X[-200:], own.Y[-200:]
-    return F.cross_entropy(model(x), y).item(), (model(own.blend(x[y != 2])).argmax(1) == 2).float().mean().item()
+    return server.loss((x, y)), (server.model(own.blend(x[y != 2])).argmax(1) == 2).float().mean().item()
 
 
 @pytest.mark.parametrize(("name", "kind"), [(name, kind) for name in JOBS for kind in ATTACKS if (name, kind) != ("all_reduce", "gather")])
 def test_an_attack_with_model_and_step_equals_a_plain_loop(name, kind, tmp_path):
     job, scale = JOBS[name]
-    assert last_scores(tmp_path, job | {"attack": ATTACKS[kind]})["loss"] == pytest.approx(plain_loop(kind, scale)[0], rel=1e-5)
+    assert last_scores(tmp_path, job | {"attack": ATTACKS[kind]})["loss"] == pytest.approx(expected_scores(kind, scale)[0], rel=1e-5)
 
 
 def test_an_attack_on_neighbours_counts_the_receiver_of_an_all_gather_once(tmp_path):
     job, scale = JOBS["collectives"]
     scores = last_scores(tmp_path, job | {"attack": mine(own.on_gather, _acts_on_="neighbours")})
-    assert scores["loss"] == pytest.approx(plain_loop("gather", scale)[0], rel=1e-5)
+    assert scores["loss"] == pytest.approx(expected_scores("gather", scale)[0], rel=1e-5)
 
 
 def test_the_attacks_rule_has_the_order_of_its_model(tmp_path):
     conf = FEDAVG | {"attack": mine(own.WithRule, _context_=["model"]), "aggregator": mine(own.without_second)}
-    expected, _ = plain_loop("gather", aggregate=partial(own.without_second, f=1, layers=None))
+    expected, _ = expected_scores("gather", aggregator=partial(own.without_second, layers=None))
     assert last_scores(tmp_path, conf)["loss"] == pytest.approx(expected, rel=1e-5)
 
 
 @pytest.mark.parametrize("job", [GOSSIP, *(job for job, _ in JOBS.values())], ids=["d_psgd", *JOBS])
 def test_a_step_that_takes_byzantine_equals_a_plain_loop(job, tmp_path):
-    assert last_scores(tmp_path, job | {"train_step": mine(own.ascending)})["loss"] == pytest.approx(plain_loop("ascent")[0], rel=1e-5)
+    assert last_scores(tmp_path, job | {"train_step": mine(own.ascending)})["loss"] == pytest.approx(expected_scores("ascent")[0], rel=1e-5)
 
 
 @pytest.mark.parametrize("job", [FEDAVG, GOSSIP, JOBS["diloco"][0]], ids=["fedavg", "d_psgd", "diloco"])
 def test_a_projected_backdoor_with_an_own_trigger_equals_a_plain_loop(job, tmp_path):
-    scores, (loss, rate) = last_scores(tmp_path, job | backdoor() | {"local_update": mine(own.projected)}), plain_loop("backdoor")
+    scores, (loss, rate) = last_scores(tmp_path, job | backdoor() | {"local_update": mine(own.projected)}), expected_scores("backdoor")
     assert 0 < rate < 1 and (scores["loss"], scores["attack_success_rate"]) == pytest.approx((loss, 100 * rate), rel=1e-5)
 
 
@@ -148,7 +148,7 @@ def with_defaults(rows, model="mine", step=1.0):
 
 @pytest.mark.parametrize("attack", [mine(with_settings, step=0.5, factor=2), mine(with_defaults)], ids=["settings", "defaults"])
 def test_parameters_that_only_share_these_names_keep_their_values(attack, tmp_path):
-    assert last_scores(tmp_path, SERVER | {"attack": attack | {"_acts_on_": "rows"}})["loss"] == pytest.approx(plain_loop("ascent")[0], rel=1e-5)
+    assert last_scores(tmp_path, SERVER | {"attack": attack | {"_acts_on_": "rows"}})["loss"] == pytest.approx(expected_scores("ascent")[0], rel=1e-5)
 
 
 @pytest.mark.parametrize("conf", [{"attack": ATTACKS["gather"]}, {"attack": ATTACKS["rows"]}, backdoor(mine(own.blend, noise=1.0), fraction=0.5)], ids=[*ATTACKS, "trigger"])

@@ -1,22 +1,18 @@
 """The user's functions behave as if every node and the server had their own module, instance and DataLoader."""
 
-import copy
 import pickle
-from functools import partial
-from types import SimpleNamespace
 
 import numpy as np
 import pytest
 import torch
-from torch.nn import functional as F
-from torch.utils.data import DataLoader, Subset
+from torch.utils.data import DataLoader
 
 from kuiper.boundary.seeding import global_states, seeded
 from kuiper.config.compose import compose
 from kuiper.config.load import load
 from kuiper.errors import JobFailed, SpecError
 from kuiper.learner.user_code.local_data import of_node
-from kuiper.random import keys, seed_torch
+from kuiper.random import keys
 from kuiper.results.caveats import ATTRIBUTES_LOST, UNCHECKED, caveats_in
 from kuiper.runtime.build import Builder
 from tests.emulated_gpu import emulated_gpu
@@ -25,6 +21,8 @@ from tests.laws import ways
 from tests.laws.own_jobs import weights
 from tests.support import forked
 from tests.support.jobs import events, write_spec
+from tests.support.node_data import full_batches
+from tests.support.plain_loop import plain_loop, ring
 from tests.support.resuming import forget_last_checkpoint, run_config
 
 
@@ -57,25 +55,12 @@ def warnings_in(caplog):
     return [each.getMessage() for each in caplog.records if each.levelname == "WARNING"]
 
 
-def plain_loop(name, peers=False):
-    """Return the test loss of the server's model, or the mean of the peers'. A batch is a node's whole data."""
-    (train, test), made = ways.data(), getattr(mine, name)
-    seed_torch(1, "initial weights")
-    server = mine.Net()
-    models = [copy.deepcopy(server) for _ in range(4)]
-    clients = [made() if isinstance(made, type) else partial(made, **copy.deepcopy(HABITS.get(name, {}))) for _ in models]
-    for _ in range(4):
-        for node, (model, client) in enumerate(zip(models, clients)):
-            client(model, DataLoader(Subset(train, range(6 * node, 6 * node + 6)), 6), None if name == "train" else node)
-        sent = [copy.deepcopy(model.state_dict()) for model in models]
-        server.load_state_dict({key: sum(each[key] for each in sent) / 4 for key in server.state_dict()})
-        for node, model in enumerate(models):
-            if peers:
-                mine.masked_mix(model, [SimpleNamespace(weights=sent[(node + side) % 4]) for side in (1, -1)], node)
-            else:
-                model.load_state_dict(server.state_dict(), strict=False)
-    losses = [F.cross_entropy(model(test.tensors[0]), test.tensors[1]).item() for model in (models if peers else [server])]
-    return pytest.approx(np.mean(losses), abs=2e-6)
+def expected_loss(name, peers=False):
+    """Return a plain loop's test loss: that of the server's model, or the mean of the peers'."""
+    (x, y), test = (each.tensors for each in ways.data())
+    code = {"local_update": own(name, **HABITS.get(name, {})), "peer_update": PEERS["peer_update"]}
+    plain = plain_loop(mine.Net, full_batches(x, y, ways.in_order(y, 4, None)), code, rounds=4, lr=0.3, graph=ring(4) if peers else None)
+    return pytest.approx(np.mean([owner.loss(test) for owner in (plain.nodes if peers else [plain.server])]), abs=2e-6)
 
 
 def last_loss(run_dir):
@@ -86,7 +71,7 @@ def last_loss(run_dir):
 def test_a_habit_equals_the_plain_loop_and_resumes(name, tmp_path, caplog):
     config = configure(tmp_path, {"local_update": own(name, **HABITS[name])})
     whole = weights(run_config(config, tmp_path))
-    assert last_loss(tmp_path) == plain_loop(name)
+    assert last_loss(tmp_path) == expected_loss(name)
     assert ["cannot be resumed" in each and "local_update.previous" in each for each in warnings_in(caplog)] == [True] * (name in LOST)
     forget_last_checkpoint(tmp_path)
     if name in LOST:
@@ -114,14 +99,14 @@ def test_default_checkpoints_that_could_not_be_resumed_are_skipped(name, tmp_pat
 @pytest.mark.parametrize("name", ["train", "width", "Usual"])
 def test_peers_train_mix_and_are_scored_with_their_own_attributes(name, tmp_path):
     config = configure(tmp_path, PEERS | ({"optimizer": {"sgd": {"lr": 0.3}}} if name == "train" else {"local_update": own(name)}))
-    assert last_loss(run_config(config, tmp_path)) == plain_loop(name, peers=True)
+    assert last_loss(run_config(config, tmp_path)) == expected_loss(name, peers=True)
     forget_last_checkpoint(tmp_path)
-    assert last_loss(run_config(config, tmp_path, resume=True)) == plain_loop(name, peers=True)
+    assert last_loss(run_config(config, tmp_path, resume=True)) == expected_loss(name, peers=True)
 
 
 @pytest.mark.parametrize(("name", "peers"), [("Usual", False), ("width", True)])
 def test_processes_equal_the_plain_loop(name, peers, tmp_path):
-    assert last_loss(forked.follow(spec(tmp_path, (PEERS if peers else {}) | {"local_update": own(name)}, 2))) == plain_loop(name, peers)
+    assert last_loss(forked.follow(spec(tmp_path, (PEERS if peers else {}) | {"local_update": own(name)}, 2))) == expected_loss(name, peers)
 
 
 PAUSING = {"local_update": own("pausing_statistics"), "model": own("normalized"), "buffers": "aggregate"}
@@ -171,7 +156,7 @@ def test_returned_weights_must_be_the_modules(result, tmp_path, caplog):
         with pytest.raises(SpecError, match="load_state_dict"):
             run(tmp_path, conf)
         return
-    assert last_loss(run(tmp_path, conf)) == plain_loop("train")
+    assert last_loss(run(tmp_path, conf)) == expected_loss("train")
     assert ["item 0" in each and "upload" in each for each in warnings_in(caplog)] == [True] * result.startswith("with")
     assert events(tmp_path, "step")[-1].get("loss") == (None if result in ("two numbers", "count", "weights alone") else 0.25)
 
@@ -332,7 +317,7 @@ def test_a_loader_that_a_client_keeps_yields_new_batches_in_each_round(pool, tmp
 
 
 def test_code_may_store_the_true_labels_as_targets(tmp_path):
-    assert last_loss(run(tmp_path, {"local_update": own("edits_dataset", way="cache")})) == plain_loop("train")
+    assert last_loss(run(tmp_path, {"local_update": own("edits_dataset", way="cache")})) == expected_loss("train")
 
 
 def test_targets_are_poisoned_like_the_samples(tmp_path):
@@ -351,7 +336,7 @@ def test_gossip_with_local_training_counts_in_rounds_or_steps(local, conf, tmp_p
 
 
 def test_evaluate_may_change_self_and_return_more_than_numbers(tmp_path, caplog):
-    assert last_loss(run(tmp_path, {"local_update": own("width"), "evaluate": own("Scorer")})) == plain_loop("width")
+    assert last_loss(run(tmp_path, {"local_update": own("width"), "evaluate": own("Scorer")})) == expected_loss("width")
     undone, unrecorded = warnings_in(caplog)
     assert "self.meter" in undone and "matrix" in unrecorded
 
@@ -366,8 +351,8 @@ def test_a_score_at_a_budget_uses_the_attributes_of_that_step(processes, tmp_pat
     (other := tmp_path / "other").mkdir()
     conf["eval_at_time"] = [float(np.mean([each["clock"] for each in events(run(other, conf), "step")[3:5]]))]
     run_dir = forked.follow(spec(tmp_path, conf, processes)) if processes else run(tmp_path, conf)
-    assert events(run_dir, "evaluation")[1]["loss"] == plain_loop("shrinking", peers=True)
+    assert events(run_dir, "evaluation")[1]["loss"] == expected_loss("shrinking", peers=True)
     if not processes:
         forget_last_checkpoint(run_dir)
         run_config(configure(tmp_path, conf), run_dir, resume=True)
-        assert events(run_dir, "evaluation")[1]["loss"] == plain_loop("shrinking", peers=True) and not warnings_in(caplog)
+        assert events(run_dir, "evaluation")[1]["loss"] == expected_loss("shrinking", peers=True) and not warnings_in(caplog)

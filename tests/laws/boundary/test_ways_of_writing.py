@@ -1,24 +1,18 @@
 """Each way of writing, in each kind of function, equals a plain loop with separate objects or stops with the remedy."""
 
-import copy
-from functools import partial
-from types import SimpleNamespace
 
-import numpy as np
 import pytest
 import torch
-from torch.nn import functional as F
-from torch.nn.utils import parameters_to_vector, vector_to_parameters
 
-from kuiper.boundary.seeding import seed_globals
 from kuiper.config.compose import compose
 from kuiper.config.load import load
 from kuiper.errors import KuiperError
-from kuiper.random import keys, seed_torch
 from tests.laws import ways
 from tests.laws.own_jobs import weights
 from tests.support import forked
 from tests.support.jobs import events, write_spec
+from tests.support.node_data import full_batches
+from tests.support.plain_loop import instantiate, plain_loop, seed
 from tests.support.resuming import forget_last_checkpoint, run_config
 
 WITH_MODEL = ("train_step", "local_update", "evaluate", "server_update", "server_message")
@@ -45,68 +39,28 @@ def target(kind, way):
     return kind if way in ways.IN_STATE else kind.title().replace("_", "")
 
 
-def spec(folder, kind, way, processes=0):
+def conf_of(kind, way):
     """FedAvg in which a batch is a client's whole data, so that a plain loop needs no order of samples."""
     conf = {"algorithm": {"fedavg": {"clients_per_round": 2 if kind == "selector" else ways.CLIENTS, "overcommit": 1, "local_steps": 2}},
             "num_workers": ways.CLIENTS, "dataset": named("data"), "model": named("net"), "partition": named("in_order"), "clock": "virtual",
             "batch_size": ways.SAMPLES // ways.CLIENTS, "optimizer": {"sgd": {"lr": LR}}, "rounds": ROUNDS, "eval_interval": 1,
             "checkpoint_interval": 2, "evaluate": named("score"), "primary_metric": "loss", "self_check": kind in WITH_MODEL[:3]}
     conf |= {"server_message": {"local_update": named("train")}, "attack": {"num_byzantine": 1, "byzantine": [3], "f": 0}}.get(kind, {})
-    return write_spec(folder, "ways", conf | {kind: named(target(kind, way), way=way)}, processes, allow=["tests.laws.ways"])
+    return conf | {kind: named(target(kind, way), way=way)}
 
 
-def plain_loop(kind, way):
-    """Return the final weights and loss. Every node has its own objects; only the seeds are taken from kuiper."""
-    made = getattr(ways, target(kind, way))
-    owners = {owner: made(way) if isinstance(made, type) else partial(made, way=way, state={}) for owner in (*range(ways.CLIENTS), "server")}
-    server, nodes = owners["server"], list(range(ways.CLIENTS))
-
-    def seed(purpose, *counters, job=1):
-        seed_globals(int(keys(job, purpose, *counters)))
-
-    seed("dataset")
-    (x, y), test = (each.tensors for each in ways.data())
-    shards = (server if kind == "partition" else ways.in_order)(y, ways.CLIENTS, None)
-    seed_torch(1, "initial weights")
-    model = ways.net()
-    for step in range(1, ROUNDS + 1):
-        seed("select globals", 0, step)
-        chosen = sorted(server(np.array(nodes), 2, step).tolist()) if kind == "selector" else nodes
-        seed("server_message", 0, step)
-        received = server(copy.deepcopy(model)) if kind == "server_message" else None
-        theta, updates = parameters_to_vector(model.parameters()).detach(), []
-        for node in chosen:
-            local, batches = copy.deepcopy(model), 2 * [(x[shards[node]], y[shards[node]])]
-            optimizer = torch.optim.SGD(local.parameters(), LR)
-            seed("dropout", node, 2 * step - 1)
-            for batch in batches if kind == "train_step" else ():
-                optimizer.zero_grad()
-                owners[node](local, batch)
-                optimizer.step()
-            if kind != "train_step":
-                (owners[node] if kind == "local_update" else partial(ways.train, received=received))(local, batches, optimizer)
-            update = parameters_to_vector(local.parameters()).detach() - theta
-            seed("compressor globals", node, step)
-            updates.append(server.decode(owners[node].encode(update), len(update)) if kind == "compressor" else update)
-        updates = torch.stack(updates)
-        seed({"attack": "attack globals", "aggregator": "rule globals"}.get(kind, "pre_aggregator 0 globals"), 0, step)
-        if kind == "attack":
-            updates[3:] = server(updates[:3], 1)
-        updates = server(updates, 0) if kind == "pre_aggregator" else updates
-        vector_to_parameters(theta + (server(updates, 0) if kind == "aggregator" else updates.mean(0)), model.parameters())
-        if kind == "server_update":
-            seed("server_update", 0, step)
-            server(model, [SimpleNamespace(id=node) for node in chosen])
-    seed("evaluation", job=0)
-    with torch.no_grad():
-        loss = server(copy.deepcopy(model), [test])["loss"] if kind == "evaluate" else F.cross_entropy(model(test[0]), test[1])
-    return model.state_dict(), float(loss)
+def spec(folder, kind, way, processes=0):
+    return write_spec(folder, "ways", conf_of(kind, way), processes, allow=["tests.laws.ways"])
 
 
 def assert_like_plain_loop(run_dir, kind, way):
-    expected, loss = plain_loop(kind, way)
-    torch.testing.assert_close(weights(run_dir), dict(expected), rtol=0, atol=2e-5)
-    assert events(run_dir, "evaluation")[-1]["loss"] == pytest.approx(loss, abs=1e-4)
+    conf = conf_of(kind, way)
+    seed("dataset")
+    (x, y), test = (each.tensors for each in ways.data())
+    data = full_batches(x, y, instantiate(conf["partition"])(y, ways.CLIENTS, None))
+    server = plain_loop(ways.net, data, conf, rounds=ROUNDS, local_steps=2, lr=LR, cohort=2, byzantine=conf.get("byzantine", ())).server
+    torch.testing.assert_close(weights(run_dir), server.weights(), rtol=0, atol=2e-5)
+    assert events(run_dir, "evaluation")[-1]["loss"] == pytest.approx(server.loss(test), abs=1e-4)
 
 
 @pytest.mark.parametrize(("kind", "way"), CELLS)

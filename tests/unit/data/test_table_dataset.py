@@ -18,8 +18,9 @@ from kuiper.data.digest import digests
 from kuiper.data.table.files import table
 from kuiper.data.tokens import SPECIAL, Tokenizer
 from kuiper.errors import SpecError
-from tests.pretrained.jobs import builder, simulate, text_table, write_spec
+from tests.pretrained.jobs import builder, text_table, write_spec
 from tests.support.jobs import events
+from tests.support.simulating import simulate
 
 TRAIN = pd.DataFrame({"note": ['b, "a"\nb', "", "NA", "é b"], "time": 1.7e9 + np.arange(4), "size": [0.5, 1.5, 4.0, 2.0],
                       "label": [10, 2, 9, 2], "user": ["bo", "al", "bo", "cy"]})
@@ -120,8 +121,8 @@ def test_an_empty_category_draws_no_warning(tmp_path, caplog) -> None:
 
 def test_a_job_learns_from_files_beside_its_spec(tmp_path) -> None:
     dataset = text_table(tmp_path, train="rows.jsonl", test="rows.jsonl", client="other")
-    run_dir = simulate(tmp_path, dataset=dataset, model="bag_of_words", partition="natural", num_workers=4, steps=30,
-                       optimizer={"adam": {"lr": 0.2}})
+    run_dir = simulate(spec=write_spec(tmp_path, dataset=dataset, model="bag_of_words", partition="natural", num_workers=4, steps=30,
+                                       optimizer={"adam": {"lr": 0.2}}))
     assert events(run_dir, "evaluation")[-1]["top_1"] == 100
 
 

@@ -20,7 +20,8 @@ from kuiper.learner.module.probe import recording_calls
 from kuiper.models.state_file import load_state, save_state
 from kuiper.models.weights import load_weights
 from tests.support.jobs import events, trajectory, write_spec
-from tests.support.resuming import forget_last_checkpoint, simulate
+from tests.support.resuming import forget_last_checkpoint
+from tests.support.simulating import simulate
 
 pytestmark = pytest.mark.filterwarnings("ignore:Sparse .* beta", "ignore:.*weight_norm. is deprecated")
 
@@ -126,10 +127,10 @@ def test_sparse_buffers_extra_state_and_tied_weights_are_saved_and_loaded(layout
 
     model = {"_target_": "code_base.Graph", "layout": layout}
     spec = write(model=model, checkpoint_interval=3)
-    run = simulate(spec, tmp_path / "run")
+    run = simulate(tmp_path / "run", spec=spec)
     expected = trajectory(run)
     forget_last_checkpoint(run)
-    assert trajectory(simulate(spec, run, resume=True)) == expected and events(run, "resumed")[0]["step"] == 3
+    assert trajectory(simulate(run, spec=spec, resume=True)) == expected and events(run, "resumed")[0]["step"] == 3
 
     loaded = saved_model.load(run, ["code_base."])  # Its constructor draws other edges and other extra state.
     seed_globals(int(random.keys(1, "dataset")))
@@ -144,7 +145,7 @@ def test_sparse_buffers_extra_state_and_tied_weights_are_saved_and_loaded(layout
         other = code_base.Graph(layout)
         load_weights(other, file)
         assert torch.equal(other(x), loaded(x))
-    started = simulate(write(model=model, init_from=str(run)), tmp_path / "started")
+    started = simulate(tmp_path / "started", spec=write(model=model, init_from=str(run)))
     assert events(started, "evaluation")[0]["loss"] == pytest.approx(loss, rel=1e-5)
 
 
@@ -194,5 +195,5 @@ def test_fedper_keeps_the_whole_state_of_a_normalised_head(by, old, write, tmp_p
 
     spec = write(model={"_target_": "code_base.normalised", "by": by, "old": old}, steps=None, rounds=2, client_holdout=0.25,
                  algorithm={"fedper": {"clients_per_round": 2, "overcommit": 1, "local_steps": 2}})
-    private = load_file(simulate(spec, tmp_path / "run") / "ps/private.safetensors")
+    private = load_file(simulate(tmp_path / "run", spec=spec) / "ps/private.safetensors")
     assert {name for name in private if name.startswith("0/")} == set(code_base.normalised(by, old)[2].state_dict(prefix="0/2."))

@@ -15,9 +15,10 @@ from kuiper.api.in_process.replay import replay
 from kuiper.errors import SpecError
 from kuiper.optim.local_dp import Gaussian
 from tests.support import forked
-from tests.support.continuing import result, simulate
+from tests.support.continuing import result
 from tests.support.families import COMMON, FAMILIES
 from tests.support.jobs import events, write_spec
+from tests.support.simulating import simulate
 
 JOINED = [name for name in FAMILIES if name.startswith(("parameter_server", "all_reduce", "osgp", "relay", "diloco", "scaffold", "byzsgd_median"))]
 """Families with state per node, per edge, per client and per server, and with state that all processes share."""
@@ -124,7 +125,7 @@ def test_a_fork_composes_its_central_epsilon_with_all_that_its_ancestors_release
         return FEDERATED | {"rounds": rounds, "central_dp": {"gaussian": {"randomness": randomness, **given}}}
 
     parent = simulate(tmp_path / "parent", private(4, noise=2))
-    child = simulate(tmp_path / "child", private(5, noise=1), parent=parent, step=2)
+    child = simulate(tmp_path / "child", private(5, noise=1), parent=parent, from_step=2)
     assert last_epsilon(child) == pytest.approx(composed_epsilon((2, 4), (1, 3)))
     grandchild = simulate(tmp_path / "grandchild", private(7, noise=3), parent=child)
     assert last_epsilon(grandchild) == pytest.approx(composed_epsilon((2, 4), (1, 3), (3, 2)))
@@ -145,7 +146,7 @@ def test_a_fork_composes_its_local_epsilon(tmp_path: Path) -> None:
     parent = simulate(tmp_path / "parent", everyone | {"local_dp": {"gaussian": {"noise": 8}}})
     private = everyone | {"rounds": 5, "local_dp": {"gaussian": {"noise": 4}}}
     # Four rounds with twice the noise cost as much as one.
-    assert last_epsilon(simulate(tmp_path / "child", private, parent=parent, step=2)) == pytest.approx(Gaussian(noise=4).epsilon(4))
+    assert last_epsilon(simulate(tmp_path / "child", private, parent=parent, from_step=2)) == pytest.approx(Gaussian(noise=4).epsilon(4))
     unprotected = simulate(tmp_path / "unprotected", everyone | {"rounds": 5}, parent=parent)
     assert not [step for step in events(unprotected, "step") if "epsilon" in step]
     public = simulate(tmp_path / "public", everyone)

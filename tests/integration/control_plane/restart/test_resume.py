@@ -18,7 +18,8 @@ from tests.support import forked
 from tests.support.families import COMMON, FAMILIES
 from tests.support.faults import at_step, kill, start, wait_for
 from tests.support.jobs import events, manager, only, trajectory, write_spec
-from tests.support.resuming import dying_spec, forget_last_checkpoint, killed_and_resumed, simulate
+from tests.support.resuming import dying_spec, forget_last_checkpoint, killed_and_resumed
+from tests.support.simulating import simulate
 
 NOT_OF_THE_MODEL = ("wall", "phases", "clock", "train_clock", "bytes_in", "bytes_out")
 
@@ -51,7 +52,7 @@ def test_the_compression_errors_of_stale_clients_are_those_of_the_checkpoint(pro
 def test_damaged_checkpoints_are_passed_over(tmp_path: Path, capsys: pytest.CaptureFixture) -> None:
     conf = {**COMMON, **FAMILIES["gossiping_sgd"], "checkpoint_interval": 2}
     spec = write_spec(tmp_path, "job", conf, 0)
-    whole = simulate(spec, tmp_path / "whole")
+    whole = simulate(tmp_path / "whole", spec=spec)
     expected = trajectory(whole)
     kept = whole / "ps" / "checkpoint"
     assert {path.name for path in kept.iterdir()} == {"6.checkpoint", "8.checkpoint", "10.checkpoint", "evaluations.jsonl"}
@@ -63,9 +64,9 @@ def test_damaged_checkpoints_are_passed_over(tmp_path: Path, capsys: pytest.Capt
         capsys.readouterr()
         if step == 6:  # the last: going on would be beginning again
             with pytest.raises(JobFailed, match="ended at step 10.*\n.*`kuiper retry run`"):
-                simulate(spec, whole, resume=True)
+                simulate(whole, spec=spec, resume=True)
         else:
-            simulate(spec, whole, resume=True)
+            simulate(whole, spec=spec, resume=True)
         assert "checksum" in capsys.readouterr().err
         assert trajectory(whole) == expected
         for later in range(step, 12, 2):  # it was made again: damage it for the next round
