@@ -3,19 +3,22 @@
     mkdir RELEASE && git archive COMMIT | tar -x -C RELEASE
     python -m tests.compat.make_runs RELEASE VERSION
 
-0.1.0 is commit 8274e95, 0.2.0 is 391aecc, 0.3.0 is 25b73ab2, 0.4.0 is 3109a566, 0.5.0 is 7c185d81, 0.6.0 is 99d3f59d
-and 0.7.0 is 6949d91d.
+0.1.0 is commit 8274e95, 0.2.0 is 391aecc, 0.3.0 is 25b73ab2, 0.4.0 is 3109a566, 0.5.0 is 7c185d81, 0.6.0 is 99d3f59d,
+0.7.0 is 6949d91d and 0.8.0 is a37b4a05.
 0.2.0 needs tokenizers 1.0.0: install it with `pip install --target FOLDER`, and give FOLDER as a third argument.
-0.4.0 needs Optuna, and all releases from 0.4.0 on need sshd. No other job may run meanwhile, or `clean` reports it.
+0.4.0 needs Optuna, and all releases from 0.4.0 on need sshd. 0.8.0 needs dp-accounting.
+`clean` must not see other jobs, so on a shared machine use a shell from `unshare -pf --mount-proc`.
 
 Two files are written to releases/VERSION. home.tar.xz is a user's home folder with specs, runs and the code that the
 runs name. expected.json has the key paths of each `--json` answer and the evaluations of each run, for stopped runs
 after the release itself has resumed them. Paths and the names of this machine are replaced by placeholders.
-From 0.7.0 on, artifact.zip is the artifact of the study `published`.
+From 0.7.0 on, artifact.zip is the artifact of the study `published`. From 0.8.0 on, it also holds the study `defence`,
+and the folder `former_host` has the files that described the run `moved` on its first host.
 """
 
 from __future__ import annotations
 
+import csv
 import io
 import json
 import os
@@ -158,6 +161,70 @@ def mix(model, neighbours, state):
     for name, parameter in model.named_parameters():
         parameter.data += sum(each.mixing_weight * (each.weights[name] - parameter.data) for each in neighbours) / state["rounds"]
 ''',
+    "specs/own_objects.py": '''"""Nodes that keep values on `self`, on the model and in an argument, and a client that moves a partly frozen model."""
+import copy
+import numpy as np
+import torch
+from torch import nn
+from torch.nn.functional import cross_entropy, mse_loss
+from own_training import update
+
+class Client:
+    def __init__(self):
+        self.calls, self.counts, self.previous = 0, np.ones(3, np.float32), None
+
+    def __call__(self, model, batches, optimizer):
+        self.calls += 1
+        for x, y in batches:
+            self.counts += np.bincount(y.numpy(), minlength=3)
+            loss = cross_entropy(model(x) + torch.from_numpy(np.log(self.counts)), y) / self.calls
+            if self.previous is not None:
+                loss = loss + mse_loss(model(x), self.previous(x).detach())
+            optimizer.zero_grad()
+            loss.backward()
+            optimizer.step()
+        self.previous = copy.deepcopy(model).eval()
+
+class Peer:
+    def __init__(self, args):
+        self.args, self.rng, self.head = args, np.random.default_rng(0), nn.Linear(3, 3)
+        self.head_optimizer = torch.optim.Adam(self.head.parameters(), 0.1)
+
+    def __call__(self, model, batches, optimizer):
+        self.args["weight"] *= 0.9
+        model.scale = getattr(model, "scale", 1.0) + self.rng.random()
+        self.model, self.optimizer = model, optimizer
+        for x, y in batches:
+            self.optimizer.zero_grad()
+            self.head_optimizer.zero_grad()
+            (self.args["weight"] * cross_entropy(self.head(self.model(x)) / model.scale, y)).backward()
+            self.optimizer.step()
+            self.head_optimizer.step()
+
+def partly_frozen():
+    return nn.Sequential(nn.Linear(4, 8).requires_grad_(False), nn.ReLU(), nn.Linear(8, 3))
+
+def to_device(model, batches, optimizer, device):
+    model.to(device)
+    update(model, batches, optimizer)
+''',
+    "specs/stopping.py": '''"""A constant schedule that waits for `stop` during the fourth step, so that the default checkpoint is of that step."""
+import os, pathlib, signal, time
+from pausing import pausing
+
+received = []
+
+def stopping(step, steps):
+    if step == 3 and "PAUSED" in os.environ and not received:
+        handler = signal.signal(signal.SIGTERM, lambda number, frame: received.append(number))
+        pathlib.Path(os.environ["PAUSED"]).touch()
+        while not received:
+            time.sleep(0.05)
+        signal.signal(signal.SIGTERM, handler)
+        signal.raise_signal(signal.SIGTERM)
+    return pausing(step, steps)
+''',
+    "specs/groups/schedule/stopping.yaml": "_target_: stopping.stopping\n",
     **{f"tables/{part}_towns.csv": "age,town,owns\n" + "".join(
         f"{20 + n * 7 % 50 if n % 9 else 'NA'},{WORDS[n % 3]},{'yes' if n * 7 % 50 + n % 3 * 10 > 36 else 'no'}\n" for n in rows)
        for part, rows in [("train", range(80)), ("test", range(80, 110))]},
@@ -212,6 +279,16 @@ JOBS: dict[str, dict[str, Any]] = {
     "peer_update": {**STOPPED, "steps": 8, "algorithm": {"d_psgd": {"local_steps": 2}}, "topology": "ring",
                     "local_update": {"_target_": "own_training.update"}, "peer_update": {"_target_": "own_rounds.mix"}},
     "published": {**BATCH_NORM, "seed": [1, 2], "devices": "lognormal", "local_update": {"_target_": "own_rounds.two_passes"}},
+    "client_attributes": {**STOPPED, **FEDERATED, "model": {"_target_": "plain.network", "width": 8}, "buffers": "aggregate",
+                          "local_update": {"_target_": "own_objects.Client"}},
+    "peer_attributes": {**STOPPED, "steps": 8, "algorithm": {"d_psgd": {"local_steps": 2}}, "topology": "ring",
+                        "local_update": {"_target_": "own_objects.Peer", "args": {"weight": 2.0}}},
+    "frozen_to_device": {**STOPPED, "rounds": 8, "algorithm": {"fedavg": {"clients_per_round": 3, "local_steps": 2, "overcommit": 1, "weighting": "uniform"}},
+                         "model": {"_target_": "own_objects.partly_frozen"}, "central_dp": {"gaussian": {"noise": 0.3}},
+                         "task": "classification", "local_update": {"_target_": "own_objects.to_device", "device": "cpu"}},
+    "default_checkpoints": {**BASE, **FEDERATED, "schedule": "stopping", "devices": "lognormal",
+                            "local_update": {"_target_": "own_objects.Client"}},
+    "defence": {**BASE, "steps": 4, "validation": 0.2, "aggregator": "median", "primary_metric": "loss"},
 }
 PROJECT = {
     "carried": {**STOPPED, "steps": 8, "dataset": {"table": {"root": "tables", "train": "train.csv", "test": "test.csv", "label": "owns"}}},
@@ -221,13 +298,19 @@ PROJECT = {
 FORK = "fork parent -o job_name=fork -o steps=8 -o optimizer.lr=0.2 -o schedule=pausing"
 SEARCH = {"space": {"optimizer.lr": {"log": [0.001, 0.1]}}, "trials": 3, "halving": {"factor": 2}, "by": "validation_loss"}
 RACE = {"grid": {"seed": [1, 2]}, "search": {"space": SEARCH["space"], "trials": 3, "race": True, "by": "validation_loss"}}
-FINISHED = ("finished", "study", "batchnorm", "categorical", "parent", "race", "reused", "published")
+DEFENCE = {
+    "grid": {"num_byzantine": [0, 1, 2], "attack": ["sign_flip", "ipm"]},
+    "search": {"space": SEARCH["space"], "trials": 2, "by": "validation_loss", "worst_over": "attack", "tune_on": {"num_byzantine": [1]}},
+}
+"""Its cells without attackers are merged, and those with two are beyond the median's bound."""
+OWN_OBJECTS = ("client_attributes", "peer_attributes", "frozen_to_device", "default_checkpoints")
+FINISHED = ("finished", "study", "batchnorm", "categorical", "parent", "race", "reused", "published", "defence")
 """The names of the runs that are stored after their end begin with these. All others have a checkpoint of step 4."""
 SINCE = {"tokenizer": "0.2.0", "table": "0.3.0", "personalised": "0.3.0", "pytorch": "0.3.0", **dict.fromkeys([
     "train_step", "local_update", "batchnorm_train_step", "batchnorm_local_update", "categorical", "parent", "fork",
     "search", "moved"], "0.4.0"), **dict.fromkeys(["uploads", "race", "reused", "recover"], "0.5.0"),
     **dict.fromkeys(["nested_uploads", "server_class", "gossip_period"], "0.6.0"),
-    **dict.fromkeys(["peer_update", "published"], "0.7.0")}
+    **dict.fromkeys(["peer_update", "published"], "0.7.0"), **dict.fromkeys([*OWN_OBJECTS, "defence"], "0.8.0")}
 """The first release that can run a job."""
 PROCESSES = {"ps_ip": "localhost", "worker_ips": ["localhost:1"]}
 
@@ -248,7 +331,7 @@ def main(release: Path, version: str, home: Path, libraries: list[str]) -> None:
         return json.JSONDecoder().raw_decode(done.stdout)[0]
 
     def hold(name: str, command: str, folder: Path = home) -> Any:
-        """Run a command that starts a job, and stop the job after its fifth step."""
+        """Run a command that starts a job, and stop the job where its schedule holds it."""
         paused = home / f"{name}.paused"
         answer = kuiper(command, folder, PAUSED=str(paused))
         until(paused.exists, lambda: kuiper(f"status {name}", folder))
@@ -271,6 +354,10 @@ def main(release: Path, version: str, home: Path, libraries: list[str]) -> None:
                 "ps_ip": [there], "worker_ips": [dict(there)], "exp_path": "~/kuiper", "auth": {"ssh_private_key": str(lab.key)},
                 "setup_commands": [f"test ! -e {lab.folder} || export PAUSED={home}/moved.paused"]})
             hold("moved", "submit specs/moved.yml")
+            for path in Path(host.home).glob("kuiper/runs/moved/*/description.json"):
+                (kept := home / "former_host" / path.parent.name).mkdir(parents=True)
+                shutil.copy(path, kept)
+                shutil.copy(path.with_name("config.yaml"), kept)
             hold("moved", "resume moved -o ps_ip=localhost -o worker_ips=[localhost:1]")
         finally:
             lab.down()
@@ -309,6 +396,12 @@ def main(release: Path, version: str, home: Path, libraries: list[str]) -> None:
             spec["allow"] += ["nested"]
         if name in ("peer_update", "published"):
             spec["allow"] += ["own_rounds"]
+        if name in OWN_OBJECTS:
+            spec["allow"] += ["own_objects", "stopping"]
+        if name == "default_checkpoints":  # It needs time for its checkpoint.
+            del spec["limits"]
+        if name == "defence":
+            spec["study"] = DEFENCE
         if name == "race":
             spec["study"] = RACE
         if name == "recover":
@@ -333,20 +426,22 @@ def main(release: Path, version: str, home: Path, libraries: list[str]) -> None:
     if "parent" in jobs:
         answers["fork"] = hold("fork", FORK)
         stopped.append("fork")
-    folders = ["specs", "logs", *(["checkout"] if version == "0.1.0" else ["texts", "tables"])]
+    folders = ["specs", "logs", *(["checkout"] if version == "0.1.0" else ["texts", "tables", "former_host"])]
     if "nested_uploads" in jobs:
         rename_project()
         folders.append("project")
     pack(home, folders, RELEASES / version / "home.tar.xz", hosts)
     answers |= {command: kuiper(command) for command in QUERIES[version]}
     if "published" in jobs:
-        shutil.copy(home / "paper.zip", RELEASES / version / "artifact.zip")
+        shutil.copy(home / ("both.zip" if "defence" in jobs else "paper.zip"), RELEASES / version / "artifact.zip")
     for name in stopped:
         answers["resume"] = kuiper(f"resume {name}")
         kuiper(f"wait {name}")
     if "search" in jobs:
         answers["wait search"] = kuiper("wait search")
     expected = {"evaluations": evaluations(home)}
+    if "defence" in jobs:
+        expected["defence"] = list(csv.DictReader((home / "defence.csv").read_text().splitlines()))
     if "project" in folders:
         kuiper("resume carried", home / "project")
         kuiper("wait carried", home / "project")
@@ -359,8 +454,8 @@ def main(release: Path, version: str, home: Path, libraries: list[str]) -> None:
 
 def evaluations(project: Path) -> dict[str, dict[str, list[float]]]:
     records = [pickle.loads(path.read_bytes()) for path in sorted(project.glob("logs/**/training_perf"))]
-    return {perf["job_name"]: {key: [entry[key] for entry in perf["perf"].values()] for key in ("round", "clock", "loss", "top_1: ")}
-            for perf in records}
+    keys = ("round", "clock", "loss", "top_1: ", "bytes_in", "bytes_out")
+    return {perf["job_name"]: {key: [entry.get(key) for entry in perf["perf"].values()] for key in keys} for perf in records}
 
 
 def until(done: Callable[[], bool], describe: Callable[[], Any]) -> None:

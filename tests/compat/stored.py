@@ -13,7 +13,7 @@ from pathlib import Path
 from typing import Any
 
 RELEASES = Path(__file__).parent / "releases"
-VERSIONS = ["0.1.0", "0.2.0", "0.3.0", "0.4.0", "0.5.0", "0.6.0", "0.7.0"]
+VERSIONS = ["0.1.0", "0.2.0", "0.3.0", "0.4.0", "0.5.0", "0.6.0", "0.7.0", "0.8.0"]
 HOME, PYTHON = "/PLACEHOLDER/home", "/PLACEHOLDER/python"
 FORMER_HOST = "former-host.invalid"
 """The host that the moved run has left. `clean` would try to reach it, so tests only use `clean --dry-run`."""
@@ -44,6 +44,11 @@ QUERIES["0.7.0"] = [
     *QUERIES["0.6.0"], "check specs/peer_update.yml --build", "show peer_update", "collect published --artifact paper.zip",
     "run published --from-step 0 --until-step 2",
 ]
+QUERIES["0.8.0"] = [
+    *QUERIES["0.7.0"], "check specs/frozen_to_device.yml --build", "status specs/default_checkpoints.yml", "stop default_checkpoints",
+    "check specs/defence.yml", "status defence", "report defence --format csv -o defence.csv", "report study --at last:2 --format csv -o last.csv",
+    "plot defence --x num_byzantine --worst-over attack -o defence.svg", "collect published defence --artifact both.zip",
+]
 
 
 def unpack(version: str, home: Path) -> None:
@@ -71,7 +76,7 @@ def unpack(version: str, home: Path) -> None:
 
 @cache
 def _files_of(version: str) -> dict[str, bytes]:
-    with tarfile.open(RELEASES / version / "home.tar.xz", "r|xz") as tar:
+    with tarfile.open(RELEASES / version / "home.tar.xz", "r:xz") as tar:  # Stream mode is several times slower.
         return {entry.name: tar.extractfile(entry).read() for entry in tar}
 
 

@@ -65,12 +65,13 @@ def train(config: dict[str, Any], run_dir: Path) -> list[float]:
     return [entry["loss"] for entry in load_perf(run_dir / "ps" / "training_perf")["perf"].values()]
 
 
-def test_the_reserved_names_are_those_of_the_release() -> None:
-    groups = {name.split()[1].partition("/")[0] for name in released("0.3.0", "choice")}
-    sections = {name.removeprefix("key spec.") for name in released("0.3.0", "key") if name.startswith("key spec.")}
+@pytest.mark.parametrize("version", ["0.3.0"])
+def test_the_reserved_names_are_those_of_the_release(version: str) -> None:
+    groups = {name.split()[1].partition("/")[0] for name in released(version, "choice")}
+    sections = {name.removeprefix("key spec.") for name in released(version, "key") if name.startswith("key spec.")}
     assert VALUES | groups == RESERVED_KEYS
     assert sections - {"environment", "requirements", "data"} == RESERVED_SECTIONS
-    inner = {name.removeprefix("key ") for name in released("0.3.0", "key")
+    inner = {name.removeprefix("key ") for name in released(version, "key")
              if name.startswith(("key auth.", "key environment.", "key limits.", "key on_failure."))}
     assert sections | inner == RELEASED_SETTINGS
     assert {"metrics", "evaluate"} <= set(ADDED)

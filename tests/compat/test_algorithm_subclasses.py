@@ -18,6 +18,8 @@ from kuiper.selection import Random
 from tests.compat.stored import RELEASES
 from tests.support.stage import LR, Stage
 
+pytestmark = [pytest.mark.parametrize("version", ["0.2.0"]), pytest.mark.usefixtures("version")]
+
 
 class Median(FedProx):
     def mean_update(self, step, updates, weights):

@@ -1,10 +1,13 @@
 """A subclass of the abstract Link of 0.2.0 still inherits working defaults."""
 
 import numpy as np
+import pytest
 
 from kuiper.devices.profiles import uniform
 from kuiper.link import Link
 from kuiper.link.clock import VirtualClock
+
+pytestmark = [pytest.mark.parametrize("version", ["0.2.0"]), pytest.mark.usefixtures("version")]
 
 
 class OwnLink(Link):

@@ -29,7 +29,7 @@ TODAY = kuiper.__version__
 def test_runs_and_studies_are_found_by_name_with_their_results(version: str, command: Any) -> None:
     released = expected(version)["evaluations"]
     states = {job["job_name"]: job["state"] for job in command("list --all")}
-    never_run = [name for name in states.keys() - released if name.startswith("race/")]
+    never_run = [name for name in states.keys() - released if name.startswith(("race/", "defence/"))]
     assert all(states.pop(name) == "STOPPED" for name in never_run)
     assert states == {name: "SUCCEEDED" if name.startswith(FINISHED) else "STOPPED" for name in released}
     for name, state in states.items():
@@ -82,10 +82,11 @@ def ran_code_of(run_dir: Path) -> str:
 
 
 @pytest.mark.parametrize(("version", "code", "name"), [
-    ("0.1.0", "0.1.0", "gossip"), ("0.1.0", TODAY, "gossip"), ("0.2.0", "0.2.0", "gossip"),
+    ("0.1.0", "0.1.0", "gossip"), pytest.param("0.1.0", TODAY, "gossip", id="0.1.0-today-gossip"), ("0.2.0", "0.2.0", "gossip"),
     ("0.2.0", "0.2.0", "tokenizer"), ("0.3.0", "0.3.0", "gossip"), ("0.3.0", "0.3.0", "personalised"),
     ("0.4.0", "0.4.0", "moved"), ("0.4.0", "0.4.0", "fork"), ("0.5.0", "0.5.0", "recover"), ("0.5.0", "0.5.0", "uploads"),
     ("0.6.0", "0.6.0", "recover"), ("0.6.0", "0.6.0", "server_class"), ("0.7.0", "0.7.0", "peer_update"),
+    ("0.8.0", "0.8.0", "default_checkpoints"),
 ])
 def test_resume_reaches_the_released_result(version: str, code: str, name: str, home: Path, command: Any) -> None:
     if code != version:
@@ -99,8 +100,8 @@ def test_resume_reaches_the_released_result(version: str, code: str, name: str, 
 
 
 @pytest.mark.parametrize(("version", "code"), [
-    ("0.1.0", "0.1.0"), ("0.1.0", TODAY), ("0.2.0", "0.2.0"), ("0.3.0", "0.3.0"), ("0.4.0", "0.4.0"),
-    ("0.5.0", "0.5.0"), ("0.6.0", "0.6.0"), ("0.7.0", "0.7.0")])
+    ("0.1.0", "0.1.0"), pytest.param("0.1.0", TODAY, id="0.1.0-today"), ("0.2.0", "0.2.0"), ("0.3.0", "0.3.0"), ("0.4.0", "0.4.0"),
+    ("0.5.0", "0.5.0"), ("0.6.0", "0.6.0"), ("0.7.0", "0.7.0"), ("0.8.0", "0.8.0")])
 def test_retry_of_a_study_repeats_the_released_result(version: str, code: str, home: Path, command: Any) -> None:
     if code != version:
         shutil.rmtree(home / "checkout")
