@@ -131,8 +131,6 @@ MINIMUM_TESTS := tests/integration/repository/test_libraries.py \
 	$(@D)/bin/$(PIP_INSTALL) --no-compile -c $(@D)/constraints.txt -e '.[$(MINIMUM_EXTRAS)]' pytest pytest-timeout hypothesis
 	@touch $@
 
-# Another version of Numba would replace the kernels that .venv has compiled.
-test-minimum: export NUMBA_CACHE_DIR := $(CURDIR)/.venv-minimum/kernels
 test-minimum: .venv-minimum/installed
 	.venv-minimum/bin/python -m pytest --disable-warnings $(MINIMUM_TESTS)
 
@@ -149,7 +147,6 @@ define install_newest
 endef
 
 # The tests run in a copy without the package's source, so that they can only import the wheel.
-test-newest: export NUMBA_CACHE_DIR := $(NEWEST)/kernels
 test-newest:
 	rm -rf .venv-newest
 	$(call environment,.venv-newest,--no-compile)

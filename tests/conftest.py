@@ -23,6 +23,8 @@ signal.signal(signal.SIGINT, signal.default_int_handler)  # ignored, with all th
 os.environ |= {"OMP_WAIT_POLICY": "passive", "GOMP_SPINCOUNT": "0"}  # as in jobs: threads of torch that wait do not spin
 if platform.machine() in ("x86_64", "AMD64"):  # as in jobs: with AVX-512, a simulation in this process would have other bits
     os.environ.setdefault("ATEN_CPU_CAPABILITY", "avx2")
+# Tests that change the home folder would otherwise compile the kernels again.
+os.environ.setdefault("NUMBA_CACHE_DIR", os.environ.get("XDG_CACHE_HOME") or str(Path.home() / ".cache"))
 # Real GPUs are hidden from torch and from kuiper. With one visible, autograd starts threads, and this process cannot fork.
 NO_GPUS = REPOSITORY / "tests" / "support" / "no_gpus"
 os.environ |= {"CUDA_VISIBLE_DEVICES": "", "HIP_VISIBLE_DEVICES": "-1", "KUIPER_TEST_DEVICE_ROOT": str(NO_GPUS)}
