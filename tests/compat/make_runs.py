@@ -38,7 +38,7 @@ from typing import Any
 import yaml
 
 from tests.cluster.lab import Lab
-from tests.compat.stored import FORMER_HOST, HOME, PYTHON, QUERIES, RELEASES, VERSIONS, key_paths
+from tests.compat.stored import FORMER_HOST, HOME, PYTHON, QUERIES, RELEASES, VERSIONS, key_paths, unpack
 
 WORDS = ["the", "cat", "sat", "on", "a", "mat", "and", "dog", "ran", "home"]
 FILES = {
@@ -449,7 +449,19 @@ def main(release: Path, version: str, home: Path, libraries: list[str]) -> None:
     answers["retry"] = kuiper("retry finished")
     kuiper("wait finished")
     expected["json"] = {name: " | ".join(sorted(key_paths(one))) for name, one in answers.items()}
+    if "frozen_to_device" in jobs:  # A private fork skips the noise that its parent has used, so it differs from a resume.
+        expected["forks"] = {"frozen_to_device": fork_stored_run(release, version, "frozen_to_device")}
     (RELEASES / version / "expected.json").write_text(json.dumps(expected, indent=1) + "\n")
+
+
+def fork_stored_run(release: Path, version: str, name: str) -> dict[str, list[float]]:
+    """Fork a run of the archive with the release's code, and return the fork's evaluations."""
+    with tempfile.TemporaryDirectory(ignore_cleanup_errors=True) as home:
+        unpack(version, Path(home))
+        env = {"PATH": os.environ["PATH"], "HOME": home, "PYTHONPATH": str(release.resolve())}
+        for command in (f"fork {name} -o job_name=child", "wait child"):
+            subprocess.run([sys.executable, "-m", "kuiper.cli", *command.split()], cwd=home, env=env, check=True)
+        return evaluations(Path(home))["child"]
 
 
 def evaluations(project: Path) -> dict[str, dict[str, list[float]]]:

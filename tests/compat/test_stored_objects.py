@@ -28,7 +28,8 @@ def test_a_fork_has_the_released_scores_bytes_and_times(version: str, name: str,
     command(f"fork {name} --from-step 4 -o job_name=child")
     command("wait child")
     [run_dir] = (home / "logs/child").iterdir()
-    entries, released = load_perf(run_dir / "ps/training_perf")["perf"].values(), expected(version)["evaluations"][name]
+    entries = load_perf(run_dir / "ps/training_perf")["perf"].values()
+    released = (expected(version)["evaluations"] | expected(version)["forks"])[name]
     for key in ("round", "bytes_in", "bytes_out"):
         assert [entry[key] for entry in entries] == released[key], key
     for key in ("loss", "top_1: ", "clock"):
