@@ -153,3 +153,10 @@ def test_a_malformed_trace_names_file_and_entry(
     assert not (tmp_path / "ran").exists()
     with pytest.raises(SpecError, match=r"nowhere cannot be read: No such file"):
         read(3, 0, path=str(tmp_path / "nowhere"))
+
+
+def test_a_node_stays_online_across_the_end_of_its_period(tmp_path: Path) -> None:
+    path = tmp_path / "trace.csv"
+    path.write_text("client,active,inactive,finish_time\n0,0,20,100\n0,70,100,100\n")
+    made = trace(1, 0, path=str(path))
+    assert [made.leaves(np.arange(1), time)[0] for time in (10, 80, 110, 180)] == pytest.approx([20, 120, 120, 220])

@@ -23,3 +23,8 @@ def test_the_digest_changes_with_the_syntax_tree(old: str, new: str) -> None:
 @pytest.mark.parametrize("source", [b'"""open', b"\xff\xfe", b"# coding: none\n"])
 def test_a_broken_module_has_no_digest(source: bytes) -> None:
     assert statements_digest(source) is None
+
+
+def test_moving_a_statement_out_of_a_loop_changes_the_digest() -> None:
+    loop = b"for batch in batches:\n    backward(batch)\n"
+    assert statements_digest(loop + b"    step()\n") != statements_digest(loop + b"step()\n")

@@ -148,3 +148,12 @@ def test_for_the_attacker_divergence_wins_and_a_crash_does_not(scores, winner):
     runs = [{seed: [(index, seed, at) for at in range(len(some))] for seed, some in enumerate(seeds)} for index, seeds in enumerate(scores)]
     assert halve(runs, [], 1, outcome, True, True).chosen == halve(runs, [1], 2, outcome, True, True).chosen == winner
     assert race([{seed: dict(enumerate(some)) for seed, some in seeds.items()} for seeds in runs], outcome, True, None, True).chosen == winner
+
+
+def test_several_values_of_tune_on_are_averaged():
+    """The first candidate has the better worst score, and the second has the better mean."""
+    grid = {"num_byzantine": [1, 2]}
+    [method] = planned_methods(spec(grid, RATE, tune_on=grid).study).values()
+    scores = dict(zip([*method.cells[0], *method.cells[1]], [50.0, 50.0, 90.0, 40.0], strict=True))
+    standing = halve(list(method.tuning.values()), [], 1, lambda run, rung: scores[run], lower_is_better=False)
+    assert standing.chosen == 1

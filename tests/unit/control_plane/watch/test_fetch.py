@@ -198,3 +198,13 @@ def test_a_run_directory_that_the_host_shares_is_left_alone(tmp_path: Path) -> N
     before = {path: (path.stat().st_ino, path.stat().st_size) for path in job.run_dir.glob("ps/**/*")}
     Watcher([job], checkpoints=True).refresh()
     assert {path: (path.stat().st_ino, path.stat().st_size) for path in job.run_dir.glob("ps/**/*")} == before
+
+
+def test_a_copy_that_lacks_the_checkpoint_of_one_process_is_completed(tmp_path: Path) -> None:
+    job = job_on(tmp_path, ["a", "b"])
+    record(job, lines(range(1, 11)))
+    for rank in (0, 1):
+        checkpoints(job, rank, 10)
+    shutil.copytree(job.at(job.processes[0]).folder / "checkpoint", job.run_dir / "ps" / "checkpoint")  # an interrupted fetch
+    Watcher([job], checkpoints=True).refresh()
+    assert copies(job) == ["ps/10", "ps/evaluations", "worker_1/10"]
