@@ -53,6 +53,7 @@ class WandbServer(ThreadingHTTPServer):
         elsewhere: what was asked of it as a proxy, for other hosts. It passes nothing on.
         command, trials: of a sweep; an idle agent gets the parameters of the next trial.
         pruned: ids of the trials that agents are told to stop.
+        is_cancelled: True tells agents to exit.
     """
 
     def __init__(self) -> None:
@@ -65,6 +66,7 @@ class WandbServer(ThreadingHTTPServer):
         self.command: list[str] = []
         self.trials: dict[str, dict[str, Any]] = {}
         self.pruned: set[str] = set()
+        self.is_cancelled = False
 
     def environment(self) -> dict[str, str]:
         """Variables that keep a client from contacting anything but this server."""
@@ -119,6 +121,8 @@ class WandbServer(ThreadingHTTPServer):
         return {}
 
     def commands(self, running: dict[str, bool]) -> list[dict[str, Any]]:
+        if self.is_cancelled:
+            return [{"type": "exit"}]
         if running or not self.trials:
             return [{"type": "stop", "run_id": run_id} for run_id in self.pruned.intersection(running)]
         values = self.trials.pop(run_id := next(iter(self.trials)))

@@ -16,7 +16,7 @@ from typing import Any
 from .cards import Reading, claims, user_name
 from .files import answer, has, read, remove
 from .processes import marked_runs
-from .protocol import Survey, SurveyOrder
+from .protocol import DESCRIPTION, Survey, SurveyOrder
 
 IMPORT_SECONDS, SMI_SECONDS = 60, 15
 SURVEY = "survey-"
@@ -55,6 +55,7 @@ def survey_command(words: list[str]) -> int:
     facts = probe(*words[1:])
     facts["missing"] = list(filter(_is_missing, order["modules"]))
     facts["live"] = _live_runs(os.path.join(facts["base"], "runs", order["job"]))
+    facts["submitters"] = {run: _submitter(facts["base"], run) for run in (*facts["runs"], *facts["live"])}
     facts["environments"] = _environments(os.path.join(facts["base"], order["code"])) if order["code"] else {}
     reading = Reading(ask_smi) if smi() else None
     facts.update({"cards": reading.cards(claims()) if reading else [], "smi_fails": bool(reading and reading.failed)})
@@ -69,6 +70,14 @@ def _live_runs(folder: str) -> dict[str, list[int]]:
     paths = [path for run in ("*", "*=*/*") for path in glob.glob(os.path.join(glob.escape(folder), run))]
     run_ids = {os.path.basename(path).partition("+")[0] for path in paths}  # a moved run is in RUN_ID+1
     return {run_id: pids for run_id, pids in marked_runs().items() if run_id in run_ids} if run_ids else {}
+
+
+def _submitter(base: str, run_id: str) -> str:
+    """Return the machine and folder from which a run was submitted; "" if this host has no description of it."""
+    for job in ("*", "*/*=*"):
+        for path in glob.glob(os.path.join(glob.escape(base), "runs", job, glob.escape(run_id) + "*", DESCRIPTION)):
+            return "".join(filter(str.isprintable, str((read(path) or {}).get("submitter", ""))))
+    return ""
 
 
 def probe(python: str, folder: str, depth: str, *files: str) -> Survey:

@@ -183,10 +183,12 @@ def submit(spec: Spec, simulate: bool = False) -> Submitted:
     from kuiper.cluster.study.search.submit import submit_search
     from kuiper.cluster.submit import submit as submit_jobs
     from kuiper.cluster.watch.background import start_watcher
+    from kuiper.cluster.watch.trial_guard import await_cancelled, guarded
 
-    whole = _read(spec, simulate)
+    whole, trial = _read(spec, simulate), Trial.current()
     simulate = whole.mode == "simulate"
-    with cancelled_by_signals():
+    await_cancelled(whole, trial)
+    with guarded(whole, trial), cancelled_by_signals():
         if whole.study is None:
             jobs = submit_jobs(whole, simulate, _warn)
         elif whole.study.search:

@@ -20,6 +20,7 @@ from kuiper.cluster.runs.project import Project
 from kuiper.cluster.runs.states import State
 from kuiper.cluster.runs.stop import stop_all
 from kuiper.cluster.runs.watch import observe
+from kuiper.cluster.watch.trial_guard import guarded
 from kuiper.display.output import note
 from kuiper.errors import KuiperError
 from kuiper.record.trackers.seed_mean import SeedMean
@@ -46,7 +47,7 @@ def with_free_name(spec: Spec, trial: Trial) -> Spec:
 def as_trial(spec: Spec, jobs: Sequence[Job], trial: Trial) -> Iterator[None]:
     """Act for a trial while a `with` block watches its jobs."""
     jobs = find(spec.job_name, Project.of_spec(spec)) if spec.study else jobs  # with the reused ones
-    with ExitStack() as stack:
+    with guarded(spec, trial, jobs), ExitStack() as stack:
         if threading.current_thread() is threading.main_thread():
             for number in (signal.SIGTERM, signal.SIGINT):  # pruning, and the Stop button of the trial's run
                 stack.callback(signal.signal, number, signal.signal(number, _end_trial) or signal.SIG_DFL)
@@ -92,13 +93,13 @@ def _obstacle(spec: Spec, jobs: Sequence[Job], trial: Trial) -> str:
 def _in_thread(report: Callable[[threading.Event], None]) -> Iterator[None]:
     """Run a function beside a block, tell it when the block has ended, and wait for it."""
 
-    def guarded() -> None:
+    def report_safely() -> None:
         try:
             report(ended)
         except Exception as error:  # of any kind that wandb raises
             note(f"{_NO_SCORE}{type(error).__name__}: {error}")
 
-    ended, thread = threading.Event(), threading.Thread(target=guarded, daemon=True)
+    ended, thread = threading.Event(), threading.Thread(target=report_safely, daemon=True)
     thread.start()
     try:
         yield

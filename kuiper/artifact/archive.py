@@ -96,8 +96,9 @@ def write_artifact(named: Mapping[str, Sequence[Job]], path: Path, checkpoints: 
 
 def _records(key: str, jobs: Sequence[Job], aliases: Aliases) -> list[RunRecords]:
     statuses = observe(jobs)
-    if active := [job.job_name for job in jobs if job.final is None]:
-        raise ConflictError(f"{active[0]} has not ended", f"run `kuiper wait {key}` or `kuiper stop {key}` first")
+    if active := next((job for job in jobs if job.final is None), None):
+        commands = f"`kuiper wait {key}`" + ("" if active.found else f" or `kuiper stop {key}`")
+        raise ConflictError(f"{active.job_name}{active.from_submitter} has not ended", f"run {commands} first")
     if search := state_of(key, jobs, statuses):
         search.results()
     return [RunRecords(job, status, ledger.config_of(job), aliases) for job, status in zip(jobs, statuses, strict=True)]

@@ -390,6 +390,8 @@ def _checksum(value: Tensor | np.ndarray) -> tuple[Any, ...]:
     if isinstance(value, Tensor) and value.layout is not torch.strided:
         entries = value.detach().to_sparse_coo()
         return _checksum(entries._indices()), _checksum(entries._values())
+    if isinstance(value, Tensor) and not (value.is_cpu or value.is_meta):
+        value = value.detach().cpu()
     if (array := _bits(value)).nbytes <= _SMALL_BYTES:
         return array.shape, zlib.crc32(array.tobytes())
     raw = array.ravel("K").view(np.uint8)

@@ -45,5 +45,7 @@ def list_jobs(limit: int = LIMIT, every: bool = False, as_json: bool = False, qu
 
             score = ", ".join(filter(None, [score, marks_text(status, unit_of(job))]))
         project = [Text(short(job.project.folder))] if job.run_dir in elsewhere else []
-        table.add_row(job.job_name, job.run_id, state, age(job.created), mode(job), score, *project)
+        table.add_row(
+            job.job_name, job.run_id, state, age(job.created) + job.from_submitter, mode(job), score, *project
+        )
     console().print(table)

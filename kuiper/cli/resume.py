@@ -42,6 +42,7 @@ def resume(
     from kuiper.cluster.runs.start import cancelled_by_signals
     from kuiper.cluster.runs.watch import observe
     from kuiper.cluster.study.balance import Balancer
+    from kuiper.cluster.study.rest import return_to_study
     from kuiper.cluster.study.search.drive import resume_search
     from kuiper.cluster.study.search.state import record_of
     from kuiper.cluster.watch.background import needs_new_watcher
@@ -69,6 +70,8 @@ def resume(
             resumed = resume_search(job, display, changes != UNCHANGED)
         else:
             resumed = resume_job(found, display, changes)
+            if found[0].series and found[0].run_id == job:
+                return_to_study(found[0], display)
     if resumed and not quiet and (edited := edited_files(resumed[0])):
         note(
             f"warning: {edited[0]} has changed since {job} was submitted, and the run keeps its earlier settings; "

@@ -81,6 +81,7 @@ def submit(
     from kuiper.cluster.runs.studies import save_labels
     from kuiper.cluster.study.search.submit import submit_search
     from kuiper.cluster.submit import submit as submit_jobs
+    from kuiper.cluster.watch.trial_guard import await_cancelled, guarded
     from kuiper.config.artifact_manifest import refuse_unneeded
     from kuiper.config.load import load
     from kuiper.display.devices import DeviceWarnings
@@ -108,13 +109,14 @@ def submit(
         from kuiper.api.sweep import as_trial, with_free_name
 
         spec, follow = with_free_name(spec, trial), True
+        await_cancelled(spec, trial)
     reused: dict[str, str] = {}
     found: list[Finding] = []
     searches = spec.study and spec.study.search and not smoke
     if (needed or accept_code or spec.study) and not searches:
         spec, reused, found = _left(spec, accept_code, as_json, quiet, trial)
     devices = DeviceWarnings()
-    with cancelled_by_signals(), progress(hidden=quiet or as_json, brief=follow) as display:
+    with guarded(spec, trial), cancelled_by_signals(), progress(hidden=quiet or as_json, brief=follow) as display:
 
         def shown(line: str, host: str = "") -> None:
             if not as_json:  # with --json the line is not shown
@@ -130,8 +132,6 @@ def submit(
                 jobs = submit_rest(spec, found, reused, shown)
             else:
                 jobs = submit_jobs(spec, spec.mode == "simulate", shown, reused)
-                if not (found or spec.study or quiet or as_json):
-                    _mention_checkpoint(jobs[0])
         except KeyboardInterrupt:
             note("the submit was cancelled")
             raise
@@ -148,23 +148,6 @@ def submit(
         except typer.Exit as end:
             code = end.exit_code
     raise typer.Exit(0 if code == State.STOPPED.exit_code else code)  # The agent gives up after a few failures.
-
-
-def _mention_checkpoint(job: Job) -> None:
-    """Say so if a new run repeats an interrupted one that keeps checkpoints."""
-    from kuiper import registry
-    from kuiper.cluster.runs.ledger import config_of, of_names
-    from kuiper.cluster.runs.watch import has_failed, observe
-
-    for last in [one for one in of_names([job.job_name], job.project) if one.run_id != job.run_id][-1:]:
-        if not (last.final and last.spec_hash == job.spec_hash and registry.keeps_checkpoints(config_of(job))):
-            continue
-        [status] = observe([last])
-        if status.evaluation and status.state.exit_code and not has_failed(last, status):
-            note(
-                f"{job.job_name} starts from the beginning. To continue the interrupted run instead, "
-                f"run `kuiper stop {job.run_id}`, then `kuiper resume {last.run_id}`"
-            )
 
 
 def _show_reused_search(name: str, jobs: Sequence[Job]) -> None:

@@ -3,20 +3,20 @@
 from __future__ import annotations
 
 from collections.abc import Mapping
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Any
 
 from kuiper.cluster.credentials import secret_values
 from kuiper.cluster.launchers.choice import remember
 from kuiper.cluster.prepare.attempt import job_files
 from kuiper.cluster.prepare.code import Lease, snapshot_of
-from kuiper.cluster.prepare.compose import composed
+from kuiper.cluster.prepare.compose import composed, spec_hash
 from kuiper.cluster.prepare.hosts import prepare
 from kuiper.cluster.prepare.memory import Capacity, check_memory, known_capacities
 from kuiper.cluster.prepare.preflight import check_ports, oversubscription
 from kuiper.cluster.prepare.run_dirs import draft_jobs, new_run_ids, refuse_duplicates, run_directories
 from kuiper.cluster.prepare.run_files import queue_files, write_files
 from kuiper.cluster.progress import Progress, silent
-from kuiper.cluster.runs import ledger, studies
+from kuiper.cluster.runs import ledger, studies, watch
 from kuiper.cluster.runs.ledger import Job
 from kuiper.cluster.runs.project import Project
 from kuiper.cluster.runs.start import end_defunct, rollback_on_failure, start_all
@@ -79,6 +79,8 @@ def submit(
     end_defunct(ledger.of_names([spec.job_name], project), progress)
     refuse_duplicates([spec.job_name], skipped, project)
     check_ports(configs[0], len(configs))
+    if not spec.study and progress is not silent:
+        _mention_checkpoint(spec, configs[0], progress)
 
     with Lease() as lease:
         # 3. Prepare the hosts: survey them, check the network, build environments, and copy the data and the code.
@@ -107,3 +109,20 @@ def submit(
         with rollback_on_failure(jobs, progress):
             start_all(jobs, configs, progress)
     return jobs
+
+
+def _mention_checkpoint(spec: Spec, config: Mapping[str, Any], progress: Progress) -> None:
+    """Say so if a single job is about to repeat an interrupted run that has a checkpoint."""
+    same = [job for job in ledger.of_names([spec.job_name], Project.of_spec(spec)) if not job.smoke]
+    wanted = spec_hash(spec, config)
+    last = next((job for job in reversed(same) if job.spec_hash == wanted), None)
+    if last is None or (last.final or {}).get("state") == State.SUCCEEDED:
+        return
+    [status] = watch.observe([last], detailed=True)
+    if status.processes[0].checkpoint and status.diverged is None:
+        step = min(one.checkpoint for one in status.processes if one.checkpoint)
+        progress(
+            f"note: {spec.job_name} starts from the beginning, although {last.run_id} has a checkpoint of "
+            f"{ledger.unit_of(last)} {step}; to continue that run instead, run `kuiper stop {spec.job_name}`, "
+            f"then `kuiper resume {last.run_id}`"
+        )

@@ -15,7 +15,7 @@ from kuiper.cluster.runs.active import is_server_left_alone
 from kuiper.cluster.runs.ledger import Job, study_of, unit_of
 from kuiper.display.called import as_called
 from kuiper.display.devices import DeviceWarnings
-from kuiper.display.output import COLOURS, LINE_INTERVAL, marks_text, number, score_text, span
+from kuiper.display.output import COLOURS, LINE_INTERVAL, dated_score_text, marks_text, number, score_text, span
 from kuiper.errors import KuiperError
 from kuiper.results.early_end import is_held, is_paused
 
@@ -58,8 +58,8 @@ def headline(jobs: Sequence[Job], statuses: Sequence[JobStatus]) -> str:
         said += f" ({early} ended early)"
     for label, count in Counter(label for status in statuses for label in status.caveats).items():
         said += f" ({label} in {count})"
-    left = _seconds_left(statuses)
-    return f"{study_of(jobs)}: {len(jobs)} jobs: {said}" + (f"; about {span(left)} left" if left else "")
+    name, left = study_of(jobs) + jobs[0].from_submitter, _seconds_left(statuses)
+    return f"{name}: {len(jobs)} jobs: {said}" + (f"; about {span(left)} left" if left else "")
 
 
 def _counted_as(status: JobStatus) -> str:
@@ -85,7 +85,8 @@ def told(jobs: Sequence[Job], statuses: Sequence[JobStatus]) -> Iterator[str]:
             details = "; ".join(
                 filter(None, [score and f"last known {score}", marks_text(status, unit_of(job)), status.reason])
             )
-            yield as_called(" ".join(filter(None, [job.job_name, job.run_id, status.state, details])))
+            run = job.run_id + job.from_submitter
+            yield as_called(" ".join(filter(None, [job.job_name, run, status.state, details])))
 
 
 def _seconds_left(statuses: Sequence[JobStatus]) -> float | None:
@@ -152,7 +153,7 @@ def _table(shown: Sequence[tuple[Job, JobStatus]], unit: str, narrow: bool) -> T
         table.add_row(
             job.job_name.partition("/")[2] or job.job_name, *([] if narrow else [job.run_id]),
             Text(status.state.value, COLOURS.get(status.state.value, "")), number(step, "{}"),
-            score_text(status.evaluation or {}), shorten(told, REASON_WIDTH, placeholder=" ...") if narrow else told,
+            dated_score_text(status, unit), shorten(told, REASON_WIDTH, placeholder=" ...") if narrow else told,
         )  # fmt: skip
     return table
 
@@ -168,7 +169,7 @@ def _remedy(jobs: Sequence[Job], statuses: Sequence[JobStatus]) -> str:
                 return as_called(f"the search has ended, with {paused} pruned: see `kuiper report {study_of(jobs)}`")
         return as_called(f"`kuiper wait {study_of(jobs)}` drives the search and shows its result")
     gaps = sum(status.state.value != "SUCCEEDED" for status in statuses)
-    if not gaps or not all(status.state.final for status in statuses):
+    if jobs[0].found or not gaps or not all(status.state.final for status in statuses):
         return ""
     return as_called(f"`kuiper resume {study_of(jobs)}` runs the {gaps} that have not succeeded")
 

@@ -3,12 +3,13 @@
 from __future__ import annotations
 
 import contextlib
+import threading
 import time
 from collections.abc import Iterator
 from typing import TYPE_CHECKING
 
 from kuiper.cluster.progress import Progress, silent
-from kuiper.display.output import console, note
+from kuiper.display.output import LINE_INTERVAL, console, note
 
 if TYPE_CHECKING:
     from rich.console import Console, ConsoleOptions, RenderResult
@@ -22,15 +23,16 @@ KEPT_FREE = 3
 def progress(hidden: bool, brief: bool = False) -> Iterator[Progress]:
     """Give a function that shows progress: on a terminal in place, elsewhere line by line, hidden not at all.
 
-    `brief` is for a run that is followed: the start-up steps of hosts do not stay in the output.
+    `brief` is for a run that is followed: the start-up steps of hosts do not stay in the output. A pipe gets the
+    latest of them every `LINE_INTERVAL`.
     """
     if hidden:
         yield silent
         return
     display = console(stderr=True)
     if not display.is_terminal:
-        lines = Lines()
-        yield lambda line, host="": None if brief and host else lines(line, host)
+        with _occasional(Lines()) if brief else contextlib.nullcontext(Lines()) as lines:
+            yield lines
         return
     from rich.live import Live
 
@@ -38,6 +40,30 @@ def progress(hidden: bool, brief: bool = False) -> Iterator[Progress]:
     with Live(hosts, console=display, refresh_per_second=8, transient=brief) as live:
         hosts.live = live
         yield hosts
+
+
+@contextlib.contextmanager
+def _occasional(show: Progress) -> Iterator[Progress]:
+    """Hold back the steps of hosts, and show the latest one now and then, even if it is still the same."""
+    latest: list[str] = []
+    ended = threading.Event()
+
+    def hold(line: str, host: str = "") -> None:
+        if host:
+            latest[:] = line, host
+        else:
+            show(line)
+
+    def repeat() -> None:
+        while not ended.wait(LINE_INTERVAL):
+            if latest:
+                show(*latest)
+
+    threading.Thread(target=repeat, daemon=True).start()
+    try:
+        yield hold
+    finally:
+        ended.set()
 
 
 class Clock:

@@ -17,7 +17,7 @@ from kuiper.display.cells import FAILED, headline
 from kuiper.display.dashboards import tracker_lines
 from kuiper.display.identical import identical_lines
 from kuiper.display.log_warnings import study_lines
-from kuiper.display.output import evaluation_text, marks_text, score_text, short
+from kuiper.display.output import dated_score_text, evaluation_text, marks_text, short
 from kuiper.display.search import search_lines
 from kuiper.errors import KuiperError
 from kuiper.results.attack_shares import share_lines
@@ -72,7 +72,7 @@ def study_summary(jobs: Sequence[Job], statuses: Sequence[JobStatus]) -> Iterato
         yield from _metric_range(statuses)
         listed = [(job, status) for job, status in listed if status.state.exit_code or marks_text(status)]
     for job, status in listed[:JOBS_LISTED]:
-        result = [score_text(status.evaluation or {}), marks_text(status, unit_of(job))]
+        result = [dated_score_text(status, unit_of(job)), marks_text(status, unit_of(job))]
         reason = as_called(status.reason.partition("\n")[0])
         yield "  " + "  ".join(filter(None, [job.job_name, status.state, *result, reason]))
     if len(listed) > JOBS_LISTED:

@@ -5,7 +5,7 @@ from __future__ import annotations
 import os
 import pickle
 import sys
-from collections.abc import Collection, Sequence
+from collections.abc import Collection, Mapping, Sequence
 from typing import Any
 
 import torch
@@ -60,6 +60,16 @@ class TaskContext:
         self.inherited: Sequence[Any] = [each for each in (*parts, *early) if each is not None]
 
     def watch(self) -> Watch:
+        model, batches, watch = self._model, self._learner.batches, self.watch_objects({}, ())
+        watch.mark("the set of imported modules", lambda: len(sys.modules))
+        watch.mark("the configuration of logging", logging_settings)
+        for each in (model, batches, self._optimizer):  # A subclass of an algorithm may assign these.
+            names = [name for name in getattr(each, "__dict__", ()) if not name.startswith("_") and name != "seeds"]
+            watch.mark("a setting of the job", lambda each=each, names=names: [vars(each)[name] for name in names])  # type: ignore[misc]
+        return watch
+
+    def watch_objects(self, more_roots: Mapping[str, Any], managed: Collection[Any]) -> Watch:
+        """Watch the user's objects and the settings that their results depend on. See `Watch` for the arguments."""
         model, batches, step = self._model, self._learner.batches, self._model.step
         roots = {"model": model.module, **step.user_objects(), "a metric or loss": model.task}
         roots["peer_update"] = self._peer_code and self._peer_code.function
@@ -67,6 +77,7 @@ class TaskContext:
             roots["attack"] = [self._adversary.attack, batches.poisoning]
         roots |= {name: each for name, each in list(sys.modules.items()) if name not in self._earlier}
         roots["a logger"] = configured_loggers()
+        roots |= {f"the job's {name}": each for name, each in more_roots.items()}
         frozen = [each for each in model.frozen.values() if isinstance(each, nn.Parameter)]
         parameters = list(model.module.parameters())
         loaded: list[Any] = [*model.trainable.values(), *model.statistics.values()]
@@ -81,20 +92,15 @@ class TaskContext:
         watch = Watch(
             roots,
             self._learner.data,
-            [model, step, model.messages, model.node_calls, self._adversary, self._builder, *loaded, *frozen],
+            [model, step, model.messages, model.node_calls, self._adversary, self._builder, *loaded, *frozen, *managed],
             ignored,
             self._allow,
         )
         watch.sample("a frozen parameter", frozen)
         watch.mark("a hook of a parameter", lambda: [len(_hooks(each)) for each in parameters])
         watch.sample("the partition", [batches.samples, batches.sizes, batches.starts])
-        watch.mark("the set of imported modules", lambda: len(sys.modules))
         watch.mark("a setting of PyTorch or of the process", _process_settings)
-        watch.mark("the configuration of logging", logging_settings)
         watch.mark("wandb.config", _wandb_config)
-        for each in (model, batches, self._optimizer):  # A subclass of an algorithm may assign these.
-            names = [name for name in getattr(each, "__dict__", ()) if not name.startswith("_") and name != "seeds"]
-            watch.mark("a setting of the job", lambda each=each, names=names: [vars(each)[name] for name in names])  # type: ignore[misc]
         return watch
 
     def pack(self, task: Task) -> tuple[Any, ...]:

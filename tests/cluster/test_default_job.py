@@ -178,6 +178,35 @@ def test_the_run_of_another_project_needs_its_id(lab: Lab, tmp_path: Path) -> No
         manager("stop", "job")
 
 
+def test_a_colleagues_run_is_named_blocks_nothing_and_needs_its_id(lab: Lab, tmp_path: Path) -> None:
+    spec = portable_spec(few(lab, 2), LONG, exp_path="~/colleagues", setup_commands=[jobs.idle(tmp_path)])
+    theirs, submitter = jobs.submit(spec)["run_id"], f"from {os.uname().nodename}:{Path.cwd()}"
+    try:
+        with machine("laptop", spec):  # The same user knows the run, but another spec has only its name.
+            assert status(spec.name)["run_id"] == theirs
+            Path("other.yml").write_text(spec.read_text().replace("batch_size: 8", "batch_size: 4"))
+            for _ in range(2):
+                assert theirs in run("stop", "other.yml", code=2).stderr
+        with machine("colleague", spec, home=str(tmp_path / "colleague")):
+            for key in (spec.name, "job"):
+                refused = run("stop", key, code=2).stderr
+                assert submitter in refused and theirs in refused
+            assert submitter in run("status", spec.name).stdout and submitter in run("list").stdout
+            said = run("submit", spec.name, "-o", "schedule=constant", "-o", "allow=[]").stderr
+            assert submitter in said and " stop " not in said and "kill" not in said
+            for key in ("job", spec.name):
+                assert only(run("stop", key, "--json"))["run_id"] != theirs
+            assert status(theirs)["state"] == "RUNNING"
+            assert submitter in run("stop", theirs).stdout
+            stopper = f"@{os.uname().nodename}:{Path.cwd()}"
+        assert stopper in run("status", "job").stdout and stopper in run("wait", "job", code=103).stdout
+        newer = jobs.submit(spec)["run_id"]
+        with machine("colleague", home=str(tmp_path / "colleague")):
+            assert only(run("stop", spec.name, "--json"))["run_id"] not in (theirs, newer)
+    finally:
+        manager("stop", "job")
+
+
 def test_a_dead_servers_host_ends_the_wait_and_leaves_the_last_known_score(lab: Lab) -> None:
     lab, server = few(lab, 2), lab.hosts[0]
     job = jobs.submit(portable_spec(lab, LONG | {"eval_interval": 2}))

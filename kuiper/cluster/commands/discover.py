@@ -23,7 +23,7 @@ from kuiper.cluster.launchers.choice import LAUNCHERS, remember
 from kuiper.cluster.paths import RunPaths, found_folder
 from kuiper.cluster.prepare.survey import ask, first_survey
 from kuiper.cluster.runs import ledger
-from kuiper.cluster.runs.description import Description, parse
+from kuiper.cluster.runs.description import Description, parse, user_here
 from kuiper.cluster.runs.ledger import Found, HostRun, Job
 from kuiper.cluster.runs.project import Project
 from kuiper.config.artifact_manifest import require_consent
@@ -114,18 +114,25 @@ def _search(spec: Spec) -> tuple[list[Description], list[KuiperError]]:
         return ask(connect(address), ["runs", f"{address.base}/runs/{spec.job_name}"], "list its runs")
 
     answers, project = try_each(described, names), Project.of_spec(spec)
-    known = ledger.of_names([spec.job_name], project)
+    known = ledger.of_names([spec.job_name], project, with_found=True)
     own = {job.run_id for job in known if not job.found}
     runs = _latest((spec.job_name, answer) for answer in answers if isinstance(answer, dict))
     runs = [run for run in runs if run.run_id not in own]
     same = [run for run in runs if run.spec == sorted(spec.document.digests.values()) and not own]
-    submitter = next((job.found["submitter"] for job in known if job.found), None) or _only_submitter(same)
+    chosen = next((job.found for job in reversed(known) if job.found and not own), None)
+    submitter = chosen["submitter"] if chosen else _only_submitter(same)
+    # Another file with the same job_name does not become the spec of the runs that are known.
+    file = chosen["spec"] if chosen and all(run.submitter != submitter for run in same) else str(spec.path)
+    known_ids = {job.run_id for job in known}
     others = []
     for run in runs:
         if (server := run.processes[FIRST]) not in addresses:
             warn(spec.path.name, f"{_listed([run])} has its server on {server}, which is no SSH host of this spec")
             continue
-        _record(run, addresses, project.log_path if run.submitter == submitter else _log_path(run), spec)
+        if run.submitter == submitter or run.run_id in known_ids:
+            _record(run, addresses, project.log_path, spec, file)
+        else:
+            _record(run, addresses, _log_path(run), spec, str(spec.path))
         others += [] if run.submitter == submitter else [run]
     return others, [answer for answer in answers if isinstance(answer, KuiperError)]
 
@@ -158,10 +165,13 @@ def _log_path(run: Description) -> Path:
     return found_folder() / hashlib.sha256(run.submitter.encode()).hexdigest()[:8]
 
 
-def _record(run: Description, addresses: Mapping[str, Address], log_path: Path, spec: Spec | None) -> Job:
+def _record(
+    run: Description, addresses: Mapping[str, Address], log_path: Path, spec: Spec | None, file: str = ""
+) -> Job:
     """Create or update the record of a run. `addresses` are those of the hosts that may be contacted."""
     placed = {name: addresses[host] for name, host in run.processes.items() if host in addresses}
     others = sorted(set(run.processes.values()).difference(addresses))
+    is_of_other_user = bool(spec) and run.user not in ("", user_here())  # On a host, all users have one home folder.
     job = Job(
         run_dir=RunPaths.of(log_path, run.job_name, run.run_id).folder,
         job_name=run.job_name,
@@ -169,7 +179,7 @@ def _record(run: Description, addresses: Mapping[str, Address], log_path: Path, 
         series=run.job_name.rpartition("/")[0],
         processes=[PlacedProcess(name, address.host, rank) for rank, (name, address) in enumerate(placed.items())],
         host_runs=[HostRun(one, f"{one.base}/runs/{run.folder}") for one in dict.fromkeys(placed.values())],
-        found=Found(submitter=run.submitter, spec=str(spec.path) if spec else "", other_hosts=others),
+        found=Found(submitter=run.submitter, spec=file, other_hosts=others, is_of_other_user=is_of_other_user),
         **run.fields,
     )
     with records_locked():

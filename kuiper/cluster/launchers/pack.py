@@ -54,7 +54,7 @@ class Packed(Slurm):
                 if host.get(pack / SCRIPT) != script:
                     raise ConflictError(
                         f"the allocations of {pack.parent.name} were requested with other options of launcher.slurm",
-                        f"wait for its jobs, or stop them: `kuiper stop {pack.parent.name}`",
+                        f"wait, or choose another job_name; `kuiper stop {pack.parent.name}` stops your own jobs",
                     )
                 tickets = [name for name in tickets if name.partition("@")[0] in runs]
             self._remove(host, pack, tickets)  # without an allocation, their runs have been reported as ended

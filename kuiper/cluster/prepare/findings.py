@@ -30,6 +30,7 @@ from kuiper.cluster.prepare.survey import (
 )
 from kuiper.cluster.prepare.torch_builds import CUDA_BUILDS, cuda_builds, dropped_in
 from kuiper.cluster.runs import ledger
+from kuiper.cluster.runs.description import submitter_of
 from kuiper.errors import ConflictError, HostError, KuiperError
 from kuiper.identity.gpus import MASK
 from kuiper.spec.hostnames import is_loopback, not_reached
@@ -39,6 +40,7 @@ if TYPE_CHECKING:
 
 MIN_PYTHON = (3, 11)
 AMPLE_SPACE = 1 << 30
+SHARED_HOST = "your job shares this host with that run, and may be slower"
 SKEW, MAX_SKEW = 2.0, 86400.0
 """Clock differences in seconds: one to warn about, and one that invalidates a run's certificates."""
 MUST_AGREE = {
@@ -102,17 +104,24 @@ def host_findings(spec: Spec, name: str, facts: Facts) -> Iterator[Finding]:
     yield _disk(spec, name, facts)
     live = facts.get("live", {})
     orphans = sorted(live.keys() - {job.run_id for job in ledger.of_names([spec.job_name])}) if live else []
+    submitters = facts.get("submitters", {})
     for run_id in orphans:
-        detail = f"{spec.job_name} {run_id} is still running, but has no run directory on this machine"
-        pids = " ".join(map(str, live[run_id]))
-        remedy = f"to end it, run `kuiper stop {spec.path.name}`, or `kill {pids}` on that host"
-        yield finding("orphans", "warning", detail, remedy)
-    if others := [run_id for run_id in facts["runs"] if run_id not in orphans]:
-        remedy = "if they are no longer needed, run `kuiper stop RUN_ID` where they were submitted"
-        known = {job.run_id: job for run_id in others for job in ledger.jobs(run_id)}
-        owners = {run_id: f" (job {job.job_name} of {job.project.folder})" for run_id, job in known.items()}
-        named = ", ".join(run_id + owners.get(run_id, " (not submitted from this machine)") for run_id in others)
-        yield finding("runs", "warning", f"processes of {named} are alive", remedy)
+        running = f"{spec.job_name} {run_id} is still running"
+        if submitters.get(run_id) == submitter_of(spec.path):
+            pids = " ".join(map(str, live[run_id]))
+            remedy = f"to end it, run `kuiper stop {spec.path.name}`, or `kill {pids}` on that host"
+            yield finding("orphans", "warning", f"{running}, but has no run directory on this machine", remedy)
+        else:
+            detail = f"{running}, submitted from {submitters.get(run_id) or 'another machine or folder'}"
+            yield finding("orphans", "warning", detail, SHARED_HOST)
+    for run_id in (run_id for run_id in facts["runs"] if run_id not in orphans):
+        if job := next((job for job in ledger.jobs(run_id) if not job.found), None):
+            owner = f"job {job.job_name} of {job.project.folder}"
+            remedy = f"if they are no longer needed, run `kuiper stop {run_id}`"
+        else:
+            submitter, remedy = submitters.get(run_id), SHARED_HOST
+            owner = f"submitted from {submitter}" if submitter else "not submitted from this machine"
+        yield finding("runs", "warning", f"processes of {run_id} ({owner}) are alive", remedy)
     if abs(facts["skew"]) > SKEW + facts["asked"]:
         verdict = "wrong" if abs(facts["skew"]) > MAX_SKEW else "warning"
         remedy = "logs of several hosts are merged by time: set the clocks with NTP"

@@ -254,8 +254,7 @@ def _begins_again(status: JobStatus, of_study: bool, config: Mapping[str, Any]) 
     server, every = status.processes[0], config["job"].get("default_checkpoints")
     if every and any(one.skipped_checkpoint and one.checkpoint is None for one in status.processes):
         return of_study
-    is_young = every and (server.started is None or server.last_active - server.started < 2 * every)
-    may_repeat = config["job"].get("recover") or ((of_study or is_young) and server.step is not None)
+    may_repeat = config["job"].get("recover") or ((of_study or every) and server.step is not None)
     return server.checkpoint is None and bool(may_repeat)
 
 

@@ -68,10 +68,9 @@ def with_phase(job: Job, status: JobStatus, marks: Marks) -> JobStatus:
         return replace(status, state=State.LOST, reason=defect if marks.is_watched else f"{defect}; {remedy}")
     if not marks.is_watched and is_server_left_alone(job, status):
         host, has_failed = job.processes[0].host, any(one.cause for one in status.processes[1:])
-        reason = (
-            f"{'the workers have failed' if has_failed else 'all workers have ended'}, and {host} does not answer; "
-            f"if it is gone, `kuiper stop {job.run_id} --give-up {host}` frees the job"
-        )
+        reason = f"{'the workers have failed' if has_failed else 'all workers have ended'}, and {host} does not answer"
+        if not job.found:
+            reason += f"; if it is gone, `kuiper stop {job.run_id} --give-up {host}` frees the job"
         return replace(status, state=State.LOST if has_failed else status.state, reason=reason)
     return replace(status, reason=_scheduled_reason(job, status, marks))
 

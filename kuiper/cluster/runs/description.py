@@ -25,10 +25,21 @@ _FIELDS = {"mode": str, "created": float, "grace": float, "position": int, "smok
 """The attributes of `Job` that are taken over, with their types."""
 
 
+def submitter_of(spec: str | os.PathLike[str]) -> str:
+    """Return this machine and the folder of a spec, as messages name a submitter."""
+    return f"{os.uname().nodename}:{os.path.dirname(spec)}"
+
+
+def user_here() -> str:
+    """Return the home folder on this machine. It tells apart people who share an account on the hosts."""
+    return os.path.expanduser("~")
+
+
 def describe(job: Job, setup: Mapping[str, Any]) -> bytes:
     """Return the description of a job's next attempt, given the content of its setup.json."""
     about = {
-        "submitter": f"{os.uname().nodename}:{os.path.dirname(setup.get('path', job.paths.log_path))}",
+        "submitter": submitter_of(setup.get("path", job.paths.log_path)),
+        "user": user_here(),
         "spec": sorted(setup.get("files", {}).values()),
         "staged": time.time(),
         "launcher": job.host_runs[0].address.launcher,
@@ -43,6 +54,7 @@ class Description:
 
     Attributes:
         folder: its directory, relative to the host's folder of runs.
+        user: `user_here` of its submitter; "" for a run of release 0.8.0.
         spec: the digests of the settings in the files of its spec.
         staged: unix seconds on the submitter. The newest description of a run that has moved is the valid one.
         processes: the host of each process by its name, in the order of ranks.
@@ -54,6 +66,7 @@ class Description:
     run_id: str
     folder: str
     submitter: str
+    user: str
     spec: list[str]
     staged: float
     launcher: str
@@ -75,6 +88,7 @@ def parse(name: str, path: str, entry: Any) -> Description | None:
             run_id=found[2],
             folder=f"{name}/{path}",
             submitter=_printable(about["submitter"]),
+            user=str(about.get("user", "")),
             spec=list(about["spec"]),
             staged=float(about["staged"]),
             launcher=str(about["launcher"]),

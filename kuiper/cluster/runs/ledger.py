@@ -14,7 +14,7 @@ from collections.abc import Iterable, Iterator, Sequence
 from contextlib import contextmanager
 from dataclasses import asdict, dataclass, field, replace
 from pathlib import Path
-from typing import Any, TypedDict
+from typing import Any, NotRequired, TypedDict
 
 from kuiper.agent import processes
 from kuiper.agent.protocol import Identity
@@ -76,6 +76,7 @@ class Found(TypedDict):
     submitter: str  # its machine and project folder, for messages
     spec: str  # the path of the spec that named the hosts; "" if it was found on this machine
     other_hosts: list[str]  # those that are not contacted from here; the record omits their processes
+    is_of_other_user: NotRequired[bool]
 
 
 @dataclass
@@ -176,6 +177,11 @@ class Job:
     @property
     def project(self) -> Project:
         return Project.of_run(self.paths)
+
+    @property
+    def from_submitter(self) -> str:
+        """For messages: " from MACHINE:FOLDER" if it was submitted elsewhere, else ""."""
+        return f" from {self.found['submitter']}" if self.found else ""
 
     def owns(self, host_run: HostRun) -> bool:
         """Return False for a folder on another host that may belong to another copy of the project."""
@@ -313,12 +319,17 @@ def jobs(name: str = "*", project: Project | None = None) -> list[Job]:
     return sorted(_within(project, named), key=lambda job: (job.created, job.run_id))
 
 
-def of_names(names: Iterable[str], project: Project | None = None) -> list[Job]:
-    """List the jobs whose own name or study has one of these names, of one project or of all."""
+def of_names(names: Iterable[str], project: Project | None = None, with_found: bool = False) -> list[Job]:
+    """List the jobs whose own name or study has one of these names, of one project or of all.
+
+    Args:
+        with_found: include the runs that were submitted elsewhere.
+    """
     wanted = set(names)
     tops = [log_path / name for log_path in log_paths(project) for name in {name.partition("/")[0] for name in wanted}]
     found = [load(path.parent) for top in tops for run in ("*", "*=*/*") for path in top.glob(f"{run}/job.json")]
     named = [job for job in found if job is not None and wanted & {job.job_name, job.series}]
+    named = [job for job in named if with_found or not job.found]
     return sorted(_within(project, named), key=lambda job: (job.created, job.position))
 
 
@@ -392,6 +403,8 @@ def find(key: str, project: Project | None = None, destructive: bool = False) ->
 def _find(key: str, project: Project | None, destructive: bool) -> tuple[list[Job], list[str]]:
     """Return the jobs of `find`, and the cells that have no run."""
     named = jobs(key, project) if _is_name(key) else []
+    with_own = {job.paths.log_path for job in named if not job.found}  # There, a found run needs its id.
+    named = [job for job in named if not (job.found and job.paths.log_path in with_own)]
     found = named if project else [job for job in named if job.run_id == key or is_here(job.paths)]
     folders = [project.log_path] if project else log_paths()
     near = [folder for folder in folders if project or not named or folder.is_relative_to(Path.cwd())]
@@ -448,7 +461,13 @@ def _distance(log_path: Path) -> tuple[int, int]:
 
 
 def _runs_of(study: studies.StudyRecord, folder: Path, own: Sequence[Job]) -> tuple[list[Job], list[str]]:
-    """Return the run that the last submit chose for each cell, or a later one; and the cells whose run is gone."""
+    """Return the runs of a study, and the cells whose run is gone."""
+    found = runs_by_cell(study, folder, own)
+    return [job for job in found.values() if job], [cell for cell, job in found.items() if job is None]
+
+
+def runs_by_cell(study: studies.StudyRecord, folder: Path, own: Sequence[Job]) -> dict[str, Job | None]:
+    """Return the run that the last submit chose for each cell, or a later one of its `own` runs."""
     submitted, last = studies.submitted(folder), {job.job_name: job for job in own}
 
     def run_of(cell: str) -> Job | None:
@@ -459,8 +478,7 @@ def _runs_of(study: studies.StudyRecord, folder: Path, own: Sequence[Job]) -> tu
             return load(Path(study.reused[cell]))
         return newest if newest and study.runs.get(cell, newest.run_id) == newest.run_id else None
 
-    found = {cell: run_of(cell) for cell in study.cells}
-    return [job for job in found.values() if job], [cell for cell, job in found.items() if job is None]
+    return {cell: run_of(cell) for cell in study.cells}
 
 
 def _tell_origin(name: str, candidates: list[Job], destructive: bool) -> None:

@@ -2,20 +2,26 @@
 
 from __future__ import annotations
 
+import time
 from collections.abc import Mapping, Sequence
+from dataclasses import replace
 from typing import TYPE_CHECKING
 
-from kuiper.cluster.files import read_json, write_json
+from kuiper.agent import inputs
+from kuiper.cluster.files import names_locked, read_json, write_json
 from kuiper.cluster.paths import absolute
 from kuiper.cluster.prepare.code import Lease, snapshot_of
 from kuiper.cluster.prepare.hosts import PreparedHost
 from kuiper.cluster.prepare.run_dirs import record_study
+from kuiper.cluster.prepare.used_code import UsedCode
 from kuiper.cluster.progress import Progress, silent
 from kuiper.cluster.restart.changes import Changes
 from kuiper.cluster.restart.earlier_run import code_folders, read_orders
 from kuiper.cluster.restart.resume import resume
-from kuiper.cluster.runs import studies
+from kuiper.cluster.runs import ledger, studies
 from kuiper.cluster.runs.ledger import Job
+from kuiper.cluster.runs.states import State
+from kuiper.cluster.runs.watch import observe
 from kuiper.cluster.study.reuse import SHOWN, Finding
 from kuiper.cluster.submit import submit
 from kuiper.errors import SpecError
@@ -41,12 +47,12 @@ def submit_rest(
         for job, changed in lost[:1]:
             more = f" and {len(lost) - 1} more jobs start" if lost[1:] else " starts"
             progress(f"note: {job.job_name}{more} from the beginning, since {changed} changed after {job.run_id}")
-        if own := [one.interrupted for one in found if one.interrupted and one.may_lack_state and not one.obstacles]:
-            resumes = ", ".join(f"`kuiper resume {job.run_id}`" for job in own)
+        if own := {one.interrupted.run_id: one.doubt for one in found if one.interrupted and one.doubt and spec.study}:
+            resumes = ", ".join(f"`kuiper resume {run_id}`" for run_id in own)
             progress(
                 "note: interrupted runs start from the beginning, since your code may keep state outside their "
-                f"checkpoints; to continue them instead, run `kuiper stop {spec.job_name}`, {resumes}, "
-                "and submit again when they have ended"
+                f"checkpoints: {next(iter(own.values()))}; to continue them instead, run "
+                f"`kuiper stop {spec.job_name}`, {resumes}, and submit again when they have ended"
             )
         cells = {job.job_name.partition("/")[2]: job for job in continued}
         older = {one.spec.job_name for one in found if one.superseded}
@@ -65,6 +71,36 @@ def submit_rest(
                     write_json(job.paths.setup, setup)
             jobs += resume(continued, progress, Changes(launcher=spec.launcher))
     return jobs
+
+
+def return_to_study(job: Job, progress: Progress) -> None:
+    """Let a run that was resumed by its id stand for its cell again, in place of an unfinished repetition of it."""
+    folder, cell = job.paths.log_path / job.series, job.job_name.partition("/")[2]
+    with names_locked({job.lock}):
+        if not (study := studies.load(folder)) or study.search or job.smoke:
+            return
+        own = [one for one in ledger.of_names([job.series], job.project) if not one.smoke]
+        current = ledger.runs_by_cell(study, folder, own)
+        if (other := current.get(cell)) is None or other.run_id == job.run_id:
+            return
+        is_same = other.spec_hash == job.spec_hash and _code_and_inputs_agree(job, other)
+        if not is_same or observe([other])[0].state is State.SUCCEEDED:
+            why = "has succeeded" if is_same else "has other settings, code or data"
+            progress(f"note: {job.series} keeps showing {other.run_id} for {cell}, which {why}")
+            return
+        # The time of the record changes, so it must name the runs that `retry` has started since the submit.
+        retried = {name: run.run_id for name, run in current.items() if run and run.created > studies.submitted(folder)}
+        reused = {name: path for name, path in study.reused.items() if name not in retried} | {cell: str(job.run_dir)}
+        runs = {name: run_id for name, run_id in (study.runs | retried).items() if name != cell}
+        replace(study, reused=reused, runs=runs, submitted=time.time()).save(folder)
+
+
+def _code_and_inputs_agree(*jobs: Job) -> bool:
+    """Compare the code of two runs, and the input files that both have recorded."""
+    code = [UsedCode(job.run_dir).versions() for job in jobs]
+    records = [read_json(job.paths.process(job.processes[0].name).folder / inputs.RECORD) or {} for job in jobs]
+    data = [{key: found["digest"] for key, found in record.items()} for record in records]
+    return all(first[name] == second[name] for first, second in (code, data) for name in first.keys() & second.keys())
 
 
 def _restorable(spec: Spec, jobs: Sequence[Job], lease: Lease, progress: Progress) -> list[Job]:

@@ -15,7 +15,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
 from kuiper.agent.inputs import MISSING, RECORD, SECONDS, UNKNOWN, fingerprint, sources
-from kuiper.agent.protocol import Fingerprint
+from kuiper.agent.protocol import RESUME_CHECK, Fingerprint
 from kuiper.cluster.files import read_json
 from kuiper.cluster.hosts.connect import connect
 from kuiper.cluster.hosts.parallel import in_parallel
@@ -81,7 +81,7 @@ class Finding:
         interrupted: a run of this job that has ended early and has a checkpoint: the newest one that can be continued,
             or else the job's newest run.
         obstacles: the settings and files that have changed since, so that it cannot be continued.
-        may_lack_state: the run's own code may keep state outside its checkpoints, so only `resume` continues it.
+        doubt: why the run's own code may keep state outside its checkpoints, so that only `resume` continues it.
     """
 
     spec: Spec
@@ -98,12 +98,12 @@ class Finding:
     wrong: bool = False
     interrupted: Job | None = None
     obstacles: list[str] = field(default_factory=list)
-    may_lack_state: bool = False
+    doubt: str = ""
 
     @property
     def resumable(self) -> Job | None:
         """The interrupted run, if continuing it gives the result of a new one."""
-        return None if self.obstacles or self.may_lack_state else self.interrupted
+        return None if self.obstacles or self.doubt else self.interrupted
 
     @property
     def because(self) -> str:
@@ -111,7 +111,7 @@ class Finding:
         if self.resumable:
             return "the earlier run was interrupted; it continues from its checkpoint"
         if self.interrupted and not self.obstacles:
-            return "the earlier run was interrupted; with your own code, only `resume` continues it"
+            return f"the earlier run was interrupted; only `resume` continues it, because {self.doubt}"
         if self.degraded:
             return "the earlier run is degraded"
         if self.wrong:
@@ -136,7 +136,7 @@ def search(
         partial: for a study with a search, also find the runs that it can continue or has pruned (`Need.PAUSED`).
     """
     project = Project.of_spec(jobs[0][0])
-    everything = [job for job in ledger.jobs(project=project) if job.smoke == jobs[0][0].smoke_test]
+    everything = [job for job in ledger.jobs(project=project) if job.smoke == jobs[0][0].smoke_test and not job.found]
     seen = list(zip(everything, watch.observe(everything), strict=True))
     succeeded = [job for job, status in seen if status.state is State.SUCCEEDED]
     degraded = {job.run_id for job, status in seen if status.degraded}
@@ -215,21 +215,30 @@ def search(
         return bool(job.series) and job.job_name not in busy and job.spec_hash == spec_hash(*jobs[due[job.job_name]])
 
     over = [job for job, status in seen[::-1] if job.job_name in due and _is_interrupted(status) and may_continue(job)]
-    over = [job for job in over if not job.found]
     for job, status in zip(over, watch.observe(over, detailed=True), strict=True):
         index, is_older = due[job.job_name], newest[job.job_name] is not job
         if status.processes[0].checkpoint and not is_paused(status.early_end) and not found[index].resumable:
-            changed, may_lack = obstacles(*jobs[index], job, status), _may_lack_state(config_of(job)["job"])
-            if not ((changed or may_lack) and is_older):
+            changed = obstacles(*jobs[index], job, status)
+            doubt = "" if changed else _doubt(job)
+            if not (is_older and (changed or (doubt and found[index].doubt))):
                 found[index] = replace(
-                    found[index], interrupted=job, obstacles=changed, superseded=is_older, may_lack_state=may_lack
+                    found[index], interrupted=job, obstacles=changed, superseded=is_older, doubt=doubt
                 )
     return found
 
 
-def _may_lack_state(about: Mapping[str, Any]) -> bool:
-    """Return True if a job has only default checkpoints, and its own code may keep state outside them."""
-    return bool(about.get("default_checkpoints") and about["allow"])
+def _doubt(job: Job) -> str:
+    """Return why a run's own code may keep state outside its default checkpoints; "" if all processes rule that out."""
+
+    def of_process(process: PlacedProcess) -> str:
+        try:
+            return str(json.loads(job.host(process).get(job.at(process).folder / RESUME_CHECK))["doubt"])
+        except (HostError, ValueError, KeyError, TypeError):
+            return f"{process.name} has not checked your code"
+
+    about = config_of(job)["job"]
+    is_checked = about.get("default_checkpoints") and about["allow"]
+    return next(filter(None, in_parallel(of_process, job.processes)), "") if is_checked else ""
 
 
 def _other_settings(job: Job, spec: Spec, config: Mapping[str, Any]) -> list[str]:

@@ -24,7 +24,7 @@ from kuiper.learner.pool.output import Output, file_handlers
 
 _PR_SET_PDEATHSIG = 1
 _WRITES, _CONNECTS, _STARTS = "writes a file", "uses the network", "starts a process"
-_EFFECTS = {
+EFFECTS = {
     **dict.fromkeys(("os.mkdir", "os.remove", "os.rename", "os.rmdir", "os.link", "os.symlink"), _WRITES),
     **dict.fromkeys(("os.truncate", "sqlite3.connect"), _WRITES),
     **dict.fromkeys(("socket.connect", "socket.sendto"), _CONNECTS),
@@ -118,8 +118,8 @@ class Isolation:
             return lambda *args, **kwargs: self._refuse(f"{_culprit()} {effect}")
 
         def audit(event: str, arguments: tuple[Any, ...]) -> None:
-            if event in _EFFECTS and not (event == "os.truncate" and arguments[0] in self._streams):
-                refusing(_EFFECTS[event])()
+            if event in EFFECTS and not (event == "os.truncate" and arguments[0] in self._streams):
+                refusing(EFFECTS[event])()
             if event == "open" and arguments[2] & os.O_ACCMODE != os.O_RDONLY and arguments[0] != os.devnull:
                 refusing(_WRITES)()
             if event == "open" and os.path.abspath(str(arguments[0])) in logs:

@@ -48,6 +48,7 @@ class NodeCalls:
         last_changes: what the last call that was stored has left.
         temporary: names of the attributes that trial calls have set without reading their earlier values.
         is_checkpointed: False if the job's checkpoints leave out `states`.
+        unsaved: the name of an attribute that a call has changed and no checkpoint holds, or "".
         unsaved_file: gets the name of an attribute that a resumed run would lack.
         among_peers: True if only a peer itself can score its model with its `state`.
     """
@@ -67,6 +68,7 @@ class NodeCalls:
         self.temporary: frozenset[str] = frozenset()
         self.is_checkpointed, self.among_peers = True, False
         self.wants_checkpoints = wants_checkpoints
+        self.unsaved = ""
         self.unsaved_file: Path | None = None
         self._live: dict[int, list[Change]] = {}
         self._objects: Objects | None = None
@@ -190,6 +192,8 @@ class NodeCalls:
         self._require_storable(lacking)
         if lacking:
             self._live[node] = changes
+        if lacking or not self.is_checkpointed:
+            self.unsaved = lacking[0] if lacking else changes[0].name
         return tree, lacking
 
     def _check_addition(self, change: Change) -> None:

@@ -54,6 +54,25 @@ def test_the_agent_prunes_one_trial_and_the_next_is_the_run_of_its_job(tmp_path:
     assert {word.rpartition("/")[2] for word in output.split() if "/p/runs/" in word} == {"one", "two"}
 
 
+def test_a_cancelled_sweep_stops_its_jobs_and_frees_their_name(tmp_path: Path, server: WandbServer, monkeypatch: pytest.MonkeyPatch) -> None:
+    log_in(server)
+    spec = write_spec(tmp_path, "demo", LONG | SMALL | {"seed": [1, 2], "schedule": "paced"}, 0, mode="simulate")
+    server.command = [sys.executable, str(ROOT / "manager.py"), "submit", str(spec), "${args_no_hyphens}"]
+    server.trials = {"one": {"optimizer.lr": 0.01}}
+    agent = subprocess.Popen([sys.executable, "-m", "wandb", "agent", "ann/p/s"])
+    try:
+        wait_for(lambda: "ann/p/one" in server.runs, 120)
+        first = [job["run_id"] for job in json.loads(manager("status", "demo", "--json").stdout)]
+        server.is_cancelled = True
+        agent.wait(120)
+    finally:
+        agent.kill()
+    start_trial("two", monkeypatch)
+    second = only(manager("submit", str(spec), "-o", "steps=2", "-o", "seed=1", "--json"))
+    assert (second["job_name"], second["state"]) == ("demo", "SUCCEEDED")
+    assert [only(manager("status", run_id, "--json"))["state"] for run_id in first] == ["STOPPED"] * 2
+
+
 def test_a_trial_gets_the_mean_over_its_seeds_also_if_they_are_reused(
         tmp_path: Path, server: WandbServer, monkeypatch: pytest.MonkeyPatch) -> None:
     log_in(server)

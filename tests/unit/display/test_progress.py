@@ -8,7 +8,9 @@ import re
 import pytest
 from rich.console import Console
 
+from kuiper.display import progress
 from kuiper.display.progress import Hosts, Lines
+from tests.support.faults import wait_for
 
 
 def shown(hosts: Hosts, height: int) -> list[str]:
@@ -34,6 +36,17 @@ def test_where_hosts_do_not_fit_the_last_to_speak_are_shown() -> None:
         hosts("reached", f"h{number:02}")
     lines = shown(hosts, 13)
     assert len(lines) == 11 and "h20" in lines[0] and lines[-1] == "30 hosts, of which 10 are shown"
+
+
+def test_a_followed_submit_repeats_a_long_step_in_a_pipe(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("sys.stderr", pipe := io.StringIO())
+    with progress.progress(hidden=False, brief=True) as say:
+        say("reached", "a")
+    assert not pipe.getvalue()
+    monkeypatch.setattr(progress, "LINE_INTERVAL", 0.01)
+    with progress.progress(hidden=False, brief=True) as say:
+        say("installing torch", "a")
+        wait_for(lambda: pipe.getvalue().count("a: installing torch") > 1)
 
 
 def test_lines_where_there_is_no_terminal(capsys: pytest.CaptureFixture[str]) -> None:

@@ -1,0 +1,194 @@
+"""Verify that the user's code keeps no state outside the checkpoints, so that a study may continue from them.
+
+A resumed process builds the user's objects anew. That is correct if training has left them as they were built, and has
+left nothing on disk. Each process keeps its verdict in a file, which it updates before a checkpoint can depend on it.
+"""
+
+from __future__ import annotations
+
+import json
+import mmap
+import os
+import stat
+import sys
+import time
+import traceback
+from collections.abc import Callable, Collection, Iterator, Mapping
+from contextlib import ExitStack, contextmanager, suppress
+from dataclasses import replace
+from functools import partial
+from pathlib import Path
+from typing import Any
+
+from kuiper._base.user_code import is_own
+from kuiper.agent.protocol import RESUME_CHECK
+from kuiper.algorithms.parts import JobParts
+from kuiper.boundary.seeding import global_states
+from kuiper.boundary.watch import LIBRARIES, Watch
+from kuiper.learner.pool.isolation import EFFECTS
+from kuiper.learner.task_context import TaskContext
+from kuiper.runtime.build import Builder
+
+_CHECKED_KEYS = frozenset({
+    "model", "dataset", "client_dataset", "partition", "loss", "train_step", "local_update", "server_update",
+    "peer_update", "evaluate", "metrics", "schedule", "aggregator", "attack",
+})  # fmt: skip
+"""The user's code under any other key may get its objects only during training, where the check cannot reach them."""
+_NATIVE_WRITERS = {
+    "torch.serialization": "_open_zipfile_writer",
+    "safetensors.torch": "serialize_file",
+    "safetensors.numpy": "serialize_file",
+}
+"""These functions write files without an audit event."""
+_NATIVE_STORES = "h5py", "lmdb", "netCDF4", "tables"
+_FREE_SECONDS, _TIME_SHARE = 2.0, 0.02
+"""The check gives up once it has taken this much CPU time, plus this share of the process's age."""
+
+
+class ResumeCheck:
+    """The check of one process. It does nothing unless a study runs the user's code with default checkpoints."""
+
+    def __init__(self, config: Mapping[str, Any], folder: Path) -> None:
+        about = config["job"]
+        self._is_on = bool(about.get("series") and about.get("default_checkpoints") and about["allow"])
+        self._conf, self._allow, self._path = config["conf"], about["allow"], folder / RESUME_CHECK
+        self._packages = {name.partition(".")[0] for name in self._allow} - LIBRARIES
+        self._began, self._spent = time.time(), 0.0
+        self._watch: Watch | None = None
+        self._doubt = mmap.mmap(-1, 400)  # The forked workers of a pool share it.
+
+    def with_checked_schedule(self, job: JobParts) -> JobParts:
+        """Return the job with a schedule that reports random draws. Unlike other functions, it is not seeded."""
+        schedule = job.schedule
+
+        def checked(step: int, steps: int) -> float:
+            before, factor = global_states(), schedule(step, steps)
+            if global_states() != before:
+                self._note("the schedule draws random numbers")
+            return factor
+
+        return replace(job, schedule=checked) if self._is_on and _has_own_target(self._conf["schedule"]) else job
+
+    @contextmanager
+    def watching(self, builder: Builder, job: JobParts, earlier_modules: Collection[str]) -> Iterator[None]:
+        """Watch the user's objects and files while a block trains. See `TaskContext` for `earlier_modules`."""
+        with ExitStack() as stack:
+            if self._is_on:
+                self._job, self._modules = job, set(sys.modules)
+                self._generators, self._seeds = global_states(), job.learner.model.seeds
+                self._watch = self._snapshot(builder, earlier_modules)
+                stack.callback(setattr, self, "_watch", None)
+                sys.addaudithook(self._audit)
+                for module, name in _NATIVE_WRITERS.items():
+                    if writer := getattr(sys.modules.get(module), name, None):
+                        stack.callback(setattr, sys.modules[module], name, writer)
+                        setattr(sys.modules[module], name, partial(self._write_natively, writer))
+            yield
+
+    def _snapshot(self, builder: Builder, earlier_modules: Collection[str]) -> Watch:
+        job = self._job
+        for key, value in self._conf.items():
+            if key not in _CHECKED_KEYS and _has_own_target(value):
+                self._note(f"kuiper cannot check your {key}")
+        if builder.values.loader_workers and not job.learner.data.in_memory:
+            self._note("kuiper cannot check the dataset in its loader_workers")
+        managed: list[Any] = [self, job.recorder, job.checkpoints, job.saved]
+        if self._conf["optimizer"]["_target_"].startswith("torch.optim."):
+            managed.append(job.optimizer)
+        roots = {"attack": job.learner.batches.adversary.attack, **vars(job)}
+        context = TaskContext(job.learner, job.optimizer, self._allow, earlier_modules, builder, job.peer_code)
+        watch = context.watch_objects(roots, managed)
+        self._note(watch.obstacle)
+        return watch
+
+    def start(self) -> None:
+        """Begin to train. After a checkpoint, the verdict of the earlier attempts still applies."""
+        if self._watch and not self._job.checkpoints.step:
+            self._write("")
+
+    def on_phase(self, name: str, is_over: bool) -> None:
+        """Check before each checkpoint. A worker that writes none checks in every step, before and after its reply."""
+        if self._watch is None:
+            return
+        if self._job.checkpoints.roles:
+            is_due = name == "checkpoint" and not is_over
+        else:
+            is_due = name in ("compute", "communicate", "evaluate") and is_over
+        if is_due:
+            began = time.thread_time()
+            try:
+                doubt = next(filter(None, self._doubts(self._watch)), "")
+            except Exception as error:  # The user's classes decide which. The check must not end the job.
+                doubt = f"your objects cannot be inspected ({type(error).__name__})"
+            self._spent += time.thread_time() - began
+            if doubt:
+                self._watch = None
+                self._write(doubt)
+
+    def _doubts(self, watch: Watch) -> Iterator[str]:
+        model = self._job.learner.model
+        yield self._doubt[:].rstrip(b"\0").decode(errors="ignore")
+        if name := model.node_calls.unsaved or watch.changed():
+            yield f"{name} changes during training"
+        if model.seeds == self._seeds or not model.seeds_all:
+            first = int(model.seeds != self._seeds)  # The first generator is torch's.
+            if global_states()[first:] != self._generators[first:]:
+                yield "your code draws random numbers that depend on earlier steps"
+        if len(sys.modules) != len(self._modules):
+            for name in set(sys.modules) - self._modules:
+                self._modules.add(name)
+                if self._is_users(getattr(sys.modules[name], "__dict__", {})):
+                    yield f"{name} is imported during training"
+        yield from (f"kuiper cannot see what {name} writes" for name in _NATIVE_STORES if name in sys.modules)
+        if self._spent > _FREE_SECONDS + _TIME_SHARE * (time.time() - self._began):
+            yield "checking your objects would slow the job down"
+
+    def _audit(self, event: str, arguments: tuple[Any, ...]) -> None:
+        """Note any write, since only a later step or the resumed process may read that file."""
+        if self._watch is None:
+            return
+        if event in EFFECTS:
+            self._note_call(EFFECTS[event])
+        elif event == "open" and arguments[0] != os.devnull:
+            if arguments[2] & os.O_ACCMODE != os.O_RDONLY:
+                self._note_call("writes a file")
+            with suppress(OSError, ValueError):
+                found = os.stat(arguments[0])
+                if stat.S_ISREG(found.st_mode) and found.st_mtime > self._began:
+                    self._note_call("reads a file that was written during the run")
+
+    def _write_natively(self, writer: Callable[..., Any], *args: Any, **kwargs: Any) -> Any:
+        self._note_call("writes a file")
+        return writer(*args, **kwargs)
+
+    def _note_call(self, effect: str) -> None:
+        """Note an effect if the user's code causes it, and not kuiper or the import of a library."""
+        for frame, line in traceback.walk_stack(sys._getframe()):
+            module = str(frame.f_globals.get("__name__"))
+            if module != __name__ and module.startswith(("kuiper.", "importlib._bootstrap")):
+                return
+            if self._is_users(frame.f_globals):
+                return self._note(f"{Path(frame.f_code.co_filename).name}:{line} {effect}")
+
+    def _is_users(self, variables: Mapping[str, Any]) -> bool:
+        package, file = str(variables.get("__name__")).partition(".")[0], variables.get("__file__")
+        return package in self._packages or (isinstance(file, str) and is_own(Path(file)))
+
+    def _note(self, doubt: str) -> None:
+        if not self._doubt[0]:
+            text = doubt.encode(errors="replace")[: len(self._doubt)]
+            self._doubt[: len(text)] = text
+
+    def _write(self, doubt: str) -> None:
+        with suppress(OSError):  # In place, so that a full disk leaves an empty file and not the earlier verdict.
+            self._path.write_text(json.dumps({"doubt": doubt}))
+
+
+def _has_own_target(conf: Any) -> bool:
+    """Return True if a part of a configuration names code other than that of kuiper or a known library."""
+    if isinstance(conf, list):
+        return any(map(_has_own_target, conf))
+    if not isinstance(conf, Mapping):
+        return False
+    package = str(conf.get("_target_", "kuiper")).partition(".")[0]
+    return package not in LIBRARIES or _has_own_target(list(conf.values()))
