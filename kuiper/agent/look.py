@@ -94,6 +94,7 @@ def _facts_of(folder: str, first_alive: Callable[[str], tuple[int, str] | None])
         facts["queue"] = waiting["reason"]
     if has(os.path.dirname(folder), STOPPED_ELSEWHERE):
         facts["stopped_elsewhere"] = True
+        facts["stopped_by"] = (read(os.path.dirname(folder), STOPPED_ELSEWHERE) or {}).get("by", "")
     if not (proc_alive or agent_alive or (ended and ended["code"] == 0)):
         facts["skipped_checkpoint"] = (read(folder, SKIPPED) or {}).get("reason", "")
         with suppress(OSError):

@@ -94,6 +94,7 @@ CANNOT_START = 127  # in exit.json: the process could not be started
 # Files in the folder of a process.
 FINISHED = "finished"  # written by a process of a job with `retry` once its record is complete
 WAITING = "waiting.json"  # written by the queue: why the process waits for a GPU
+RESUME_CHECK = "resume_check.json"  # {"doubt": why the user's code may keep state outside its checkpoints, or ""}
 INTERRUPTIONS = "interruptions.json"  # of rank 0: why Slurm has ended each start that is followed by another
 NO_GPU = "waiting for a GPU"  # the beginning of that reason
 SKIPPED = "skipped_checkpoint.json"  # why the process has not written its last default checkpoint
@@ -242,6 +243,7 @@ class _OptionalFacts(TypedDict, total=False):
     queue: str  # why its job waits
     lost: str  # why it will never write exit.json
     interruptions: dict[str, str]  # the cause, by job id and number of the start
+    stopped_by: str
     stopped_elsewhere: bool
     skipped_checkpoint: str  # why
     disk_full: bool  # of a process that is not alive and has not succeeded
@@ -334,6 +336,7 @@ class Survey(TypedDict, total=False):
     gpus: int | None  # None if only torch can tell
     gpu_mask: str | None
     runs: list[str]  # thorough: ids of live runs
+    submitters: dict[str, str]  # machine and folder by run id, of `runs` and `live`
     capability: str  # thorough: of the CPU
     architectures: list[str]  # thorough: those that torch has GPU kernels for, such as sm_80
     slow: bool  # thorough: the import has not ended in time, so the answer is that of a quick survey

@@ -36,7 +36,8 @@ def stop(
         newest = locate(name, destructive=True)
         name = study_of(newest) or newest[0].job_name if is_spec_file(name) else name
         ids = {one.run_id for one in newest}
-        earlier = [one for one in of_names([name], project_of(newest)) if one.run_id not in ids]
+        of_name = of_names([name], project_of(newest), with_found=bool(newest[0].found))
+        earlier = [one for one in of_name if one.run_id not in ids]
         tried = {one.run_id for one in earlier if one.paths.stopped.exists()}
         named.append(runs_to_stop(newest, observe_unfinished(earlier), tried))
     found = list({one.run_dir: one for same in named for one in same}.values())
@@ -63,7 +64,8 @@ def stop(
         else:
             for one, status in zip(stopped, states, strict=True):
                 state = f"{status.state} and awaits recovery" if status.awaits_recovery else status.state
-                print(f"{one.job_name} {one.run_id} is {state}; all its processes have exited{except_on}")
+                exited = f"all its processes have exited{except_on}"
+                print(f"{one.job_name} {one.run_id}{one.from_submitter} is {state}; {exited}")
         for line in resume_lines(stopped, states):
             print(line)
 

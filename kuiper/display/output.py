@@ -119,6 +119,7 @@ def status_json(job: Job, status: JobStatus) -> dict[str, Any]:
     internal = (
         "began",
         "blamed",
+        "stopped_by",
         "last_active",
         "has_stepped",
         "_cause",
@@ -178,6 +179,13 @@ def score_text(evaluation: Mapping[str, Any], before: str = "") -> str:
     value = evaluation.get(score.name)
     leading = "" if value is None else f"{before}{score.label} {score.text(value)}"
     return ", ".join(filter(None, [leading, _attack_text(evaluation)]))
+
+
+def dated_score_text(status: JobStatus, unit: str) -> str:
+    """Return a job's score, with its step unless it is the final one: "accuracy 91.25% at round 40"."""
+    evaluation = status.evaluation or {}
+    score = score_text(evaluation)
+    return f"{score} at {unit} {evaluation.get('step')}" if score and status.state.exit_code else score
 
 
 def _attack_text(evaluation: Mapping[str, Any]) -> str:

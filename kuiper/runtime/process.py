@@ -58,6 +58,7 @@ from kuiper.runtime.peer_events import PeerEvents
 from kuiper.runtime.pool import advise_on_gpus, pooled
 from kuiper.runtime.pulse import Pulse
 from kuiper.runtime.repeated import RepeatedErrors
+from kuiper.runtime.resume_check import ResumeCheck
 from kuiper.runtime.rollback import Rollback
 from kuiper.runtime.run_data import RunData
 from kuiper.runtime.silos import Coordinator, Member
@@ -116,7 +117,7 @@ class Process:
             self.folder if recover else None, is_new and bool(recover or registry.restarts(config))
         )
         self.pool, self._earlier_modules = pool, set(sys.modules)
-        self.queued = queued
+        self.queued, self._resume_check = queued, ResumeCheck(config, self.folder)
         announce(self.folder, "importing your modules, loading data and building the model")
         self.device = device_of(self.plan, rank)
         found = environment(running(), config["job"].get("git")) | {"device": name_of(self.device)}
@@ -173,6 +174,7 @@ class Process:
 
     def _on_phase(self, name: str, is_over: bool) -> None:
         self._pulse.phase(name, is_over)
+        self._resume_check.on_phase(name, is_over)
         if self._activity and self.placement.roles[self.rank] == WORKER:
             self._activity.phase(name, is_over)
 
@@ -226,6 +228,7 @@ class Process:
             write_label_counts(builder, learner, self.folder)
         saved = self._saved = builder.model_writer(learner.data, self.folder, learner.model.module)
         job = builder.job(adversary, learner, self.recorder, self.checkpoints, saved)
+        job = self._resume_check.with_checked_schedule(job)
         if self._start.parent:
             self._start.parent.set_model(job.theta)
         if self.device != "cpu":
@@ -248,7 +251,11 @@ class Process:
         gc.freeze()  # the garbage collector need not scan these objects again
         role = self.simulate if self.config["job"]["mode"] == "simulate" else self.deploy
         try:
-            with pausing_for_kernels(self.recorder.train_clock), pooled(builder, job, self.pool, self._earlier_modules):
+            with (
+                pausing_for_kernels(self.recorder.train_clock),
+                self._resume_check.watching(builder, job, self._earlier_modules),
+                pooled(builder, job, self.pool, self._earlier_modules),
+            ):
                 asyncio.run(role(builder, job, adversary))
         finally:
             self._pulse.stop()  # trackers may take long to close
@@ -320,6 +327,7 @@ class Process:
             end()
 
     def _start_clocks(self) -> None:
+        self._resume_check.start()
         logged(None)  # drops the values of checks and warm-up calls
         self._pulse.start()
         if timer := self._timer or self._default:

@@ -93,6 +93,7 @@ class ProcessStatus:
             that caused it. Not part of the JSON.
         last_active: unix seconds of its end, or else of its last heartbeat or step. Not part of the JSON.
         trackers_off: of rank 0: the reason why each tracker that failed gets no more metrics.
+        stopped_by: the user, machine and folder of a `stop` on another machine. Not part of the JSON.
         has_stepped: True if it runs and has recorded a step since it was started. Not part of the JSON.
         stopped_elsewhere: True if its run was stopped from another machine. Not part of the JSON.
         skipped_checkpoint: once it has ended, why its last default checkpoint is missing. Not part of the JSON.
@@ -133,6 +134,7 @@ class ProcessStatus:
     blamed: Sequence[Sequence[str]] = ()
     last_active: float = 0.0
     trackers_off: dict[str, str] = field(default_factory=dict)
+    stopped_by: str = ""
     has_stepped: bool = False
     stopped_elsewhere: bool = False
     skipped_checkpoint: str = ""
@@ -266,6 +268,7 @@ def process_status(name: str, host: str, facts: ProcessFacts, boot_id: str, now:
         _cause=cause,
         began=proc is not None,
         blamed=failures["blamed"] if failures and (facts.get("checkpoint") or 0) <= failures["checkpoint"] else (),
+        stopped_by="".join(filter(str.isprintable, str(facts.get("stopped_by", "")))),
         last_active=ended["ended"] if ended else max([beat or 0.0, *(event.get("time", 0.0) for event in events)]),
         stopped_elsewhere=facts.get("stopped_elsewhere", False),
         skipped_checkpoint=facts.get("skipped_checkpoint", ""),
@@ -425,6 +428,8 @@ def job_status(processes: Sequence[ProcessStatus], submitting: bool, failure: st
     state, reason = _job_state(processes, submitting, failure)
     degraded = merged(process.degraded for process in processes)
     first = processes[0]
+    if state is State.STOPPED and first.stopped_by:
+        reason = "; ".join(filter(None, [f"stopped by {first.stopped_by}", reason]))
     early_end = first.early_end if state is State.SUCCEEDED else None
     state = State.STOPPED if is_paused(early_end) else state
     caveats = joined(process.caveats for process in processes)

@@ -2,6 +2,9 @@
 
 from __future__ import annotations
 
+import json
+import os
+import shlex
 from collections.abc import Collection, Sequence
 from contextlib import suppress
 from dataclasses import replace
@@ -18,7 +21,11 @@ from kuiper.cluster.runs.watch import has_results, observe
 from kuiper.errors import HostError, KuiperError, PartlyDone, Unreachable
 from kuiper.spec.address import Address
 
-MARK = f'for run; do [ ! -d "$run" ] || touch -- "$run/{STOPPED_ELSEWHERE}" || exit; done'
+MARK = f"""for run; do
+    [ -d "$run" ] || continue
+    touch -- "$run/{STOPPED_ELSEWHERE}" || exit
+    [ -e "$run/ps/exit.json" ] || printf %s "$who" > "$run/{STOPPED_ELSEWHERE}" || true
+done"""
 UNMARK = f'for run; do rm -f -- "$run/{STOPPED_ELSEWHERE}" || exit; done'
 
 
@@ -55,7 +62,8 @@ def stop_all(jobs: Sequence[Job], grace: float | None = None, deliberate: bool =
     foreign = [job for job in jobs if deliberate and job.found and not _is_complete(job)]
 
     def stop_on(address: Address) -> None:
-        failure = _in_run_dirs(MARK, foreign, address)  # The submitter's watcher must find the mark first.
+        # The submitter's watcher must find the mark first.
+        failure = _in_run_dirs(_signed_mark() if foreign else "", foreign, address)
         launcher_of(address).stop(connect(address), folders[address], wait)
         if failure:
             raise HostError(f"{failure}, so a watcher may start the job again", "free space there")
@@ -81,6 +89,14 @@ def stop_all(jobs: Sequence[Job], grace: float | None = None, deliberate: bool =
                 "free space there, and stop it again",
             )
     return statuses
+
+
+def _signed_mark() -> str:
+    """Return the script that marks runs as stopped by this user. A run that has already ended gets no name."""
+    from kuiper.agent.cards import user_name
+
+    who = json.dumps({"by": f"{user_name(os.getuid())}@{os.uname().nodename}:{os.getcwd()}"})
+    return f"who={shlex.quote(who)}; {MARK}"
 
 
 def _in_run_dirs(script: str, jobs: Sequence[Job], address: Address) -> str:

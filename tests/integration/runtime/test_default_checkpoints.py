@@ -155,9 +155,11 @@ def test_stop_does_not_wait_for_a_long_step_and_resume_says_what_it_can_do(tmp_p
 
 
 @pytest.mark.parametrize("has_own_code", [False, True])
-def test_a_study_continues_by_itself_only_without_own_code(has_own_code: bool, tmp_path: Path) -> None:
+def test_a_study_continues_by_itself_unless_its_code_changes_a_global(has_own_code: bool, tmp_path: Path) -> None:
     own = {"schedule": "paced"} if has_own_code else {}
     spec = write_spec(tmp_path, "job", JOBS["momentum"] | own | {"steps": 1_000_000}, 0, mode="simulate", study={"grid": {"seed": [1]}})
+    if has_own_code:
+        (tmp_path / "paced.py").write_text("SEEN = []\ndef paced(step, steps):\n    SEEN.append(step)\n    return 1.0\n")
     first = only(manager("submit", str(spec), "--json"))
     wait_for(lambda: only(manager("status", "job", "--json"))["processes"][0]["step"])
     stopped = manager("stop", "job")
