@@ -17,6 +17,7 @@ from collections.abc import Container
 from typing import IO
 
 from .files import RESERVED, has, persist, read, remove, reserve
+from .grace import remove_unfinished
 from .processes import alive, boot_id, elsewhere, myself, same
 from .protocol import (
     ENDED,
@@ -167,6 +168,9 @@ def write_end(
         report = read(folder, "error.json") or {"cause": "error"}
         if "cause" in report:
             end["error_cause"], end["peers"] = report["cause"], report.get("peers", [])
+    if step := (read(folder, "model.json") or {}).get("step"):
+        end["model_step"] = step
+    remove_unfinished(folder)
     persist(os.path.join(folder, "exit.json"), end, tries, sync=attempts > 0)
     for name in WRITTEN_LAST:
         remove(folder, RESERVED % name)

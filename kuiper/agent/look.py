@@ -14,12 +14,14 @@ from .files import answer, has, last_resumed, read, recent_metrics
 from .folders import Series, is_alive, other_machine
 from .processes import alive, boot_id, marked_runs
 from .protocol import (
+    CHECKPOINT_PLAN,
     CHECKPOINTS,
     DESCRIPTION,
     INTERRUPTIONS,
     PRIVATE,
     SKIPPED,
     STOPPED_ELSEWHERE,
+    UNRESUMABLE,
     WAITING,
     Inventory,
     Order,
@@ -94,8 +96,15 @@ def _facts_of(folder: str, first_alive: Callable[[str], tuple[int, str] | None])
         facts["queue"] = waiting["reason"]
     if has(os.path.dirname(folder), STOPPED_ELSEWHERE):
         facts["stopped_elsewhere"] = True
-    if not (proc_alive or agent_alive or (ended and ended["code"] == 0)):
-        facts["skipped_checkpoint"] = (read(folder, SKIPPED) or {}).get("reason", "")
+    if ended and ended["code"] == 0:
+        return facts
+    facts["skipped_checkpoint"] = (read(folder, SKIPPED) or {}).get("reason", "")
+    facts["unresumable"] = (read(folder, UNRESUMABLE) or {}).get("reason", "")
+    facts["checkpoint_plan"] = read(folder, CHECKPOINT_PLAN) or {}
+    with suppress(OSError):
+        newest = os.path.join(folder, CHECKPOINTS, "%s.checkpoint" % facts["checkpoint"])
+        facts["checkpoint_time"] = os.path.getmtime(newest)
+    if not (proc_alive or agent_alive):
         with suppress(OSError):
             disk = os.statvfs(folder)
             facts["disk_full"] = disk.f_blocks > 0 and disk.f_bavail * disk.f_frsize < FULL_BYTES

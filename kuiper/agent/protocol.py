@@ -87,6 +87,7 @@ NOT_REACHED = 4  # start: the server does not accept a connection
 PORTS_TAKEN = 5  # start: no port of the range is free
 NAME_UNKNOWN = 6  # start: the server's host name cannot be resolved
 SETUP_FAILED = 10  # a setup command failed before a survey or a trial
+STILL_SAVING = 11  # stop: a process outlasts its default grace period, so the command has to be repeated
 FOLLOWS = 76  # a process has ended only to roll back with the others, which uses none of its restarts
 OVERDUE = 124  # trial: the command took too long
 CANNOT_START = 127  # in exit.json: the process could not be started
@@ -97,9 +98,11 @@ WAITING = "waiting.json"  # written by the queue: why the process waits for a GP
 INTERRUPTIONS = "interruptions.json"  # of rank 0: why Slurm has ended each start that is followed by another
 NO_GPU = "waiting for a GPU"  # the beginning of that reason
 SKIPPED = "skipped_checkpoint.json"  # why the process has not written its last default checkpoint
+UNRESUMABLE = "unresumable.json"  # why the user's code could not continue from any checkpoint
+CHECKPOINT_PLAN = "checkpoint_plan.json"
 CHECKPOINTS = "checkpoint"  # a folder in that of a process
 STATE_FILES = "exit.json", "stop", "error.json", "proc.json", "heartbeat", "endpoint.json", "agent.lock", FINISHED
-PRIVATE = "secrets.json", "agent.lock", "agent.json", "stop", "pulse"  # never copied to the submitter
+PRIVATE = "secrets.json", "agent.lock", "agent.json", "stop", "pulse", CHECKPOINT_PLAN  # never copied to the submitter
 
 # Files in a run directory on a host.
 DESCRIPTION = "description.json"  # for machines other than the submitter; see kuiper/cluster/runs/description.py
@@ -171,6 +174,7 @@ class Order(TypedDict, total=False):
     secrets: list[str]  # names; the values are in secrets.json, which is deleted once read
     duration: float | None
     grace: float  # seconds between SIGTERM and SIGKILL
+    default_grace: bool  # the spec does not set it; see grace.py
     retry: int  # restarts after a failure
     hang: float | None  # seconds without progress after which the process is killed
     hang_factor: float  # the limit is at least so many times the longest computation of the process so far
@@ -228,6 +232,17 @@ class Exit(_Exit, total=False):
     cause: str  # why a scheduler ended it
     error_cause: str  # a value of kuiper.errors.Cause; missing if the job's code or agent is from before 0.5.0
     peers: list[str]  # the other processes that the error concerns
+    model_step: int  # of the model that it has left
+
+
+class CheckpointPlan(TypedDict, total=False):
+    """checkpoint_plan.json: written by rank 0 of a job with checkpoints by time."""
+
+    due: float  # when the next one is due, in unix seconds
+    writers: list[int]  # the ranks that write a part of each
+    oldest: int | None  # the step of the oldest default checkpoint; they cease if nodes are lost after it
+    waits: str  # what a stop waits for
+    unsaved: str  # why a stop has given up on its checkpoint
 
 
 class Heartbeat(TypedDict, total=False):
@@ -244,6 +259,9 @@ class _OptionalFacts(TypedDict, total=False):
     interruptions: dict[str, str]  # the cause, by job id and number of the start
     stopped_elsewhere: bool
     skipped_checkpoint: str  # why
+    unresumable: str  # why
+    checkpoint_plan: CheckpointPlan
+    checkpoint_time: float  # when the newest was written
     disk_full: bool  # of a process that is not alive and has not succeeded
     resumed: str  # of rank 0 after a restart: the last `resumed` line of metrics.jsonl
 

@@ -10,8 +10,9 @@ from contextlib import suppress
 from . import timeouts
 from .files import answer, has, read, remove, say, write
 from .folders import other_machine, owner, write_end
+from .grace import is_still_saving
 from .processes import HAS_PROC, alive, in_session, marked, of_runs, send, sweep
-from .protocol import FAILED, RUN_MARKER, STATE_FILES, Identity, Survivors
+from .protocol import FAILED, RUN_MARKER, STATE_FILES, STILL_SAVING, Identity, Survivors
 from .trial import abandoned
 
 
@@ -21,11 +22,13 @@ def stop_command(words: list[str]) -> int:
     procs: dict[str, Identity | None] = {}
     for folder in folders:
         if os.path.isdir(folder) and not has(folder, "exit.json"):
-            _request_stop(folder, grace)
+            _request_stop(folder, grace, is_default=words[1].startswith("+"))
             procs[folder] = read(folder, "proc.json")
     foreign = [folder for folder in procs if other_machine(folder)]
     stopped = [folder for folder, proc in procs.items() if folder not in foreign and (proc is None or alive(proc))]
     _await_owners(list(procs), foreign, grace + timeouts.LEFTOVER_GRACE + timeouts.STOP_MARGIN)
+    if any(is_still_saving(folder) and (owner(folder) or other_machine(folder)) for folder in procs):
+        return STILL_SAVING
     names = list(map(_marker, folders))  # two hosts of a job may be one machine
     # macOS hides the markers of Apple's programs, such as the shell of setup commands
     sessions = [] if HAS_PROC else [proc["pid"] for proc in procs.values() if proc and alive(proc)]
@@ -51,11 +54,11 @@ def _marker(folder: str) -> str:
     return name + "".join(os.path.basename(run_dir).partition("+")[1:])
 
 
-def _request_stop(folder: str, grace: float) -> None:
+def _request_stop(folder: str, grace: float, is_default: bool) -> None:
     """Write the file `stop`, with the grace period that the agent should allow."""
     path = os.path.join(folder, "stop")
     try:
-        write(path, {"grace": grace}, sync=False)
+        write(path, {"grace": grace, "default_grace": is_default}, sync=False)
     except OSError as error:
         say("cannot write %s: %s" % (path, error))
         with suppress(OSError):  # the signal still reaches the agent

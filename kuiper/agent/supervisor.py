@@ -15,6 +15,7 @@ from . import timeouts
 from .budget import Budget
 from .files import first_error, has, read, remove, rotate, say, write
 from .folders import Taken, claim, markers_of, read_order, refusal, reserve_space, sign, take_resources, write_end
+from .grace import grace_of, is_still_saving, remove_unfinished
 from .hang import HangWatch
 from .processes import (
     become_subreaper,
@@ -109,6 +110,7 @@ class Supervisor:
         self.began = time.monotonic()
         self.last_beat: float | None = None
         self.kill_at: float | None = None
+        self._scheduler_kill_at = float("inf")
         self.interrupted: str | None = None
         self.pid: int | None = None
         self.attempts = 0
@@ -244,6 +246,7 @@ class Supervisor:
         self._hung = hung or self._hung
         why = hung or self._error(logged)
         sweep(self._offspring, timeouts.LEFTOVER_GRACE, reap)
+        remove_unfinished(self.folder)
         if not self.interrupted and code in TERMINATED:  # Slurm also sends SIGTERM to the process, which may end first
             self.got_sigterm = self.got_sigterm or next_signal([signal.SIGTERM], timeouts.SIGTERM_LAG) == signal.SIGTERM
             self.interrupted = self._after_sigterm() if self.got_sigterm else None
@@ -273,8 +276,8 @@ class Supervisor:
             code = reap(self.pid)  # first: a process that has already ended does not count as stopped
             if code is None and self.got_sigterm:
                 self._interrupt(self.interrupted or self._after_sigterm())
-                if self._budget and self.kill_at and REQUEUES in os.environ:
-                    self.kill_at = min(self.kill_at, time.monotonic() + timeouts.SCHEDULER_GRACE)
+                if self._budget and REQUEUES in os.environ and "grace" not in (read(self.folder, "stop") or {}):
+                    self._scheduler_kill_at = min(self._scheduler_kill_at, time.monotonic() + timeouts.SCHEDULER_GRACE)
             if code is None:
                 self._tick()
             if code is None and watch and not (hung or self.interrupted) and (hung := watch.verdict()):
@@ -336,13 +339,14 @@ class Supervisor:
         duration = self.order.get("duration")
         if duration is not None and now - self.began > duration:
             self._interrupt("duration")
-        if self.kill_at is not None and now > self.kill_at:
+        is_late = self.kill_at is not None and now > self.kill_at and not is_still_saving(self.folder)
+        if is_late or now > self._scheduler_kill_at:
             for who in self._offspring():
                 send(who, signal.SIGKILL)
 
     def _interrupt(self, reason: str) -> None:
         """Send SIGTERM to the process group, once. `_tick` sends SIGKILL after the shortest grace period so far."""
-        grace = (read(self.folder, "stop") or {}).get("grace", self.order.get("grace", 30))
+        grace, _ = grace_of(self.folder)
         self.kill_at = min(self.kill_at or float("inf"), time.monotonic() + grace)
         if not self.interrupted:
             self.interrupted = reason

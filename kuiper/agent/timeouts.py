@@ -17,8 +17,10 @@ LEFTOVER_GRACE = 2.0
 """Between SIGTERM and SIGKILL for the processes that a job leaves behind."""
 SIGTERM_LAG = 1.0
 """For the agent of a terminated process to receive a SIGTERM of its own."""
-SCHEDULER_GRACE = 15.0
-"""For a last checkpoint after Slurm's SIGTERM: half its default KillWait, so that the end is recorded."""
+SCHEDULER_GRACE = 25.0
+"""For a last checkpoint after Slurm's SIGTERM: less than its default KillWait, so that the end is recorded."""
+STALLED_WRITE = 20.0
+"""For a write to show progress, once the default grace period is over."""
 STOP_MARGIN = 8.0
 """For an agent to kill and sweep after the grace period."""
 KILL = 60.0
@@ -54,6 +56,8 @@ FETCH = 120.0
 WATCHER_HEARTBEAT = 10.0
 WATCHER_SILENCE = 180.0
 """Without a heartbeat, until another machine counts the watcher as gone."""
+COPY_INTERVAL = 300.0
+"""Between two copies of the checkpoints of a running job whose spec sets no interval for them."""
 NODE_SILENCE = 60.0
 """Without a heartbeat, until a process is lost although its scheduler's job goes on: its node may be down."""
 LEAST_PATIENCE, PATIENCE = 10.0, 600.0

@@ -29,6 +29,7 @@ from kuiper.models.state_file import load_state, restore
 from kuiper.record.metrics import read_metrics
 from kuiper.results.caveats import CaveatWarning, caveat_lines, caveats_in
 from kuiper.results.preprocessing import PREPROCESSING
+from kuiper.spec.weights import replaced_at
 
 BUILDS = "kuiper.models.", "torch.nn.", "torchvision.models."
 """Modules from which a saved model may be built."""
@@ -51,10 +52,11 @@ def load(folder: str | Path, allow: Sequence[str] = ()) -> torch.nn.Module:
     if not (folder / ABOUT).exists():
         raise RecordError(
             f"{folder} has no {ABOUT}: the run has saved no model",
-            "run it to the end with `save_model: last`; `kuiper collect JOB` brings the files from other hosts",
+            "`kuiper collect JOB` brings it from another host; a job saves one as it ends or stops, once it has been "
+            "evaluated, and a study only with `save_model: last`",
         )
     about = read_about(folder / ABOUT)
-    _refuse_outdated(folder, about.get("step"))
+    _check_age(folder, about)
     for line in caveat_lines(caveats_in(folder.absolute().parent)) if folder.name == "ps" else ():
         warnings.warn(f"{folder.parent}: {line}", CaveatWarning, stacklevel=2)
     try:
@@ -88,18 +90,23 @@ def load(folder: str | Path, allow: Sequence[str] = ()) -> torch.nn.Module:
     return built
 
 
-def _refuse_outdated(folder: Path, step: int | None) -> None:
-    """Records are fetched without the model, so they can be newer than its copy."""
+def _check_age(folder: Path, about: Mapping[str, Any]) -> None:
+    """Refuse a copy of a model that the run has replaced, and warn of a model that is older than the run's scores."""
     try:
         events = read_metrics(folder / "metrics.jsonl")
     except RecordError:  # A model is usable without its record.
         return
-    for event in events:
-        if event.get("model_step", step) != step:
+    step, unit = about.get("step"), about.get("unit", "step")
+    for newer in filter(None, [*(event.get("model_step") for event in events), replaced_at(folder)]):
+        if newer != step:
             raise RecordError(
-                f"{folder} has the model of step {step}, which the run replaced at step {event['model_step']}",
+                f"{folder} has the model of step {step}, which the run replaced at step {newer}",
                 "`kuiper collect JOB` brings the newer one from its host",
             )
+    scored = max((event["step"] for event in events if event.get("event") == "evaluation"), default=0)
+    if about.get("saved") == "last" and step and scored > step:
+        text = f"{folder} has the model of {unit} {step}, but the run's last scores are of {unit} {scored}"
+        warnings.warn(text, CaveatWarning, stacklevel=3)
 
 
 def load_preprocessing(folder: str | Path) -> Preprocessing:

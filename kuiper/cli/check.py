@@ -217,7 +217,8 @@ def summary(config: dict[str, Any], settings: Settings | None = None, shape: Seq
     rows.append(("length", f"{conf[length]:g} {length}, {every}, seed {conf['seed']}"))
     rows += [("stops at", condition) for condition in conditions(values)]
     if recover := job.get("recover"):
-        timed = f"checkpoints every {recover['every']:g} s, " if recover["every"] else ""
+        every = recover.get("automatic", recover["every"])
+        timed = f"checkpoints at most every {every:g} s, " if every else ""
         rows.append(("recovery", f"{timed}{recover['attempts']} attempts in a row"))
     clock = f"{conf['clock']} clock"
     if conf["clock"] == "virtual":

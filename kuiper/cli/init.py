@@ -42,7 +42,7 @@ log_path: logs                       # here: the record of each job, and what `c
 # secrets: [WANDB_API_KEY]           # names only; values come from your environment at submit
 """
 COMMON = """\
-limits: {{duration: 1h, grace: 30s}}   # end after an hour; 30 s from asking a process to end to killing it
+limits: {{duration: 1h}}   # end after an hour
 recover: true                        # roll back after a crash, and replace dead hosts
 job_conf:
   algorithm: parameter_server        # all_reduce, elastic_gossip, gossiping_sgd, fedavg

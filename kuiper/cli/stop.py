@@ -30,6 +30,7 @@ def stop(
     from kuiper.cluster.runs.watch import observe_unfinished
     from kuiper.display.cells import headline, is_study
     from kuiper.display.resuming import resume_lines
+    from kuiper.display.stop_progress import telling_waits
 
     named = []
     for name in dict.fromkeys([job] if isinstance(job, str) else job):
@@ -43,7 +44,8 @@ def stop(
     with names_locked({one.lock for one in found}):  # no waiting job is moved meanwhile
         if give_up is not None:
             found = _give_up(found, give_up)
-        statuses = stop_all(found, grace, deliberate=give_up is None)
+        with telling_waits([] if as_json or quiet else found):
+            statuses = stop_all(found, grace, deliberate=give_up is None)
         for one, status in zip(found, statuses, strict=True):
             sweep_cancelled(one, status)
     old = update_copies(list(zip(found, statuses, strict=True)))

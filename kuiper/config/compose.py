@@ -14,6 +14,7 @@ from typing import Any
 import yaml
 
 from kuiper import registry
+from kuiper.agent import timeouts
 from kuiper.compat import formats
 from kuiper.compat.keys import RELEASED_SETTINGS, added_values, with_defaults, without_new_defaults
 from kuiper.compat.work_rule import work_rule
@@ -40,7 +41,8 @@ from kuiper.spec.validation import default_of
 from kuiper.spec.weights import beside_spec, weights_record
 
 FORMAT = formats.VERSIONS["config.yaml"]
-CHECKPOINT_SECONDS = 300.0
+CHECKPOINT_SECONDS = 30.0
+"""The least time between checkpoints if the spec sets none."""
 
 
 def compose(spec: Spec, simulate: bool = False, run_id: str | None = None) -> dict[str, Any]:
@@ -92,8 +94,10 @@ def _has_default_checkpoints(spec: Spec, conf: dict[str, Any]) -> bool:
 def _recovery(spec: Spec, recover: Recover, conf: dict[str, Any]) -> dict[str, Any]:
     """Return `job.recover`. A part of it is off if the spec sets the option that it stands for."""
     own = spec.document.data.get("on_failure")
+    is_automatic = not (recover.every or conf["checkpoint_interval"])
     return {
-        "every": recover.every or (None if conf["checkpoint_interval"] else CHECKPOINT_SECONDS),
+        "every": timeouts.COPY_INTERVAL if is_automatic else recover.every,
+        **({"automatic": CHECKPOINT_SECONDS} if is_automatic else {}),
         "attempts": recover.attempts,
         "restarts": not isinstance(own, dict) or own.get("retry") is None,
     }

@@ -124,6 +124,7 @@ def status_json(job: Job, status: JobStatus) -> dict[str, Any]:
         "_cause",
         "stopped_elsewhere",
         "skipped_checkpoint",
+        "saving",
         "disk_full",
     )
     processes = [{key: value for key, value in asdict(one).items() if key not in internal} for one in status.processes]

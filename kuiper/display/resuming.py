@@ -1,38 +1,104 @@
-"""What `resume` would do with jobs that have ended early."""
+"""What a crash would cost a running job, and what `resume` would do with one that has ended early."""
 
 from __future__ import annotations
 
+import math
 from collections.abc import Iterator, Sequence
+from contextlib import suppress
 from typing import TYPE_CHECKING
 
-from kuiper.cluster.runs.ledger import Job, study_of, unit_of
+from kuiper.cluster.runs.ledger import Job, config_of, study_of, unit_of
 from kuiper.cluster.runs.states import State
 from kuiper.display.called import as_called
 from kuiper.display.cells import is_study
+from kuiper.display.output import span
+from kuiper.errors import KuiperError
 from kuiper.results.early_end import is_paused
 
 if TYPE_CHECKING:
-    from kuiper.cluster.runs.states import JobStatus
+    from kuiper.cluster.runs.states import JobStatus, ProcessStatus
 
 _SHOWN = 3
 
 
 def resume_lines(jobs: Sequence[Job], statuses: Sequence[JobStatus]) -> Iterator[str]:
-    """Yield how far each interrupted job had trained, and how much of that its checkpoints hold."""
-    pairs = [(job, status) for job, status in zip(jobs, statuses, strict=True) if _was_interrupted(status)]
+    """Yield how much of the work of each running or interrupted job its checkpoints hold."""
+    seen = list(zip(jobs, statuses, strict=True))
+    running = [(job, status) for job, status in seen if _trains(status)]
+    running.sort(key=lambda pair: not _obstacle(pair[1]))
+    for job, status in running[:_SHOWN]:
+        yield as_called(f"{job.job_name} has {_checkpoint_text(job, status)}")
+    pairs = [(job, status) for job, status in seen if _was_interrupted(status)]
     is_one_study = is_study(jobs) and len({job.job_name for job in jobs}) == len(jobs)  # Older runs need their ids.
     for job, status in pairs[:_SHOWN]:
-        unit, first = unit_of(job), status.processes[0]
-        reached = f"{job.job_name} reached {unit} {first.step}"
-        skipped = [one for one in status.processes if one.skipped_checkpoint and one.checkpoint is None]
-        if skipped or first.checkpoint is None:
-            yield f"{reached} without a checkpoint" + "".join(f": {one.skipped_checkpoint}" for one in skipped[:1])
-        else:
-            step = min(one.checkpoint for one in status.processes if one.checkpoint is not None)
-            name = study_of(jobs) if is_one_study else job.run_id
-            yield as_called(f"{reached}; `kuiper resume {name}` continues it from {unit} {step}")
+        yield as_called(_resume_text(job, status, (is_one_study and study_of(jobs)) or job.run_id))
     if len(pairs) > _SHOWN:
         yield f"and {len(pairs) - _SHOWN} more jobs were interrupted"
+
+
+def _checkpoint_text(job: Job, status: JobStatus) -> str:
+    unit, last, due_in = unit_of(job), _furthest_behind(status), status.processes[0].saving.due_in
+    text = f"a checkpoint of {unit} {last.checkpoint}, {span(last.saving.age)} old" if last else "no checkpoint"
+    if last and _has_ceased(status):
+        remedy = f"`kuiper stop {job.run_id}` now, then `kuiper resume {job.run_id}`"
+        return f"{text}; {_obstacle(status)}. To continue with all nodes: {remedy}"
+    if obstacle := _obstacle(status):
+        return f"{text}; the next was skipped: {obstacle}" if last else f"{text}: {obstacle}"
+    if due_in is None:
+        return "; ".join(filter(None, [text, _setting(job)]))
+    when = f"in {span(due_in)}" if due_in >= 1 else f"after this {unit}"
+    return f"{text}; the {'next' if last else 'first'} is due {when}"
+
+
+def _resume_text(job: Job, status: JobStatus, name: str) -> str:
+    unit, first, last = unit_of(job), status.processes[0], _furthest_behind(status)
+    reached, saved = first.step or 0, last.checkpoint if last else None
+    why = _obstacle(status) or first.saving.plan.get("unsaved") or _setting(job)
+    if not why and first.saving.was_killed:
+        why = "it was killed at the end of the grace period; `stop --grace` allows more time"
+    text, why = f"{job.job_name} reached {unit} {reached}", why and f": {why}"
+    if saved is None:
+        return f"{text} without a checkpoint{why}"
+    text += f"; `kuiper resume {name}` continues it from {unit} {saved}"
+    lost = f"{unit} {reached} is" if reached == saved + 1 else f"{unit}s {saved + 1} to {reached} are"
+    return f"{text}\n  {lost} not saved{why}" if reached > saved else text
+
+
+def _furthest_behind(status: JobStatus) -> ProcessStatus | None:
+    """Return the process whose newest checkpoint is that of the job; None if the job has none that can be resumed."""
+    writers = status.processes[0].saving.plan.get("writers", [0])
+    for rank, one in enumerate(status.processes):
+        needs_one = one.skipped_checkpoint or (rank in writers and one.reached and one.began)
+        if one.saving.unresumable or (one.checkpoint is None and (needs_one or rank == 0)):
+            return None
+    return min(status.processes, key=lambda one: one.checkpoint or math.inf)
+
+
+def _has_ceased(status: JobStatus) -> bool:
+    """Return True if a job has lost nodes, and keeps the default checkpoints from before that."""
+    first = status.processes[0]
+    return any(one["missing_from"] > (first.saving.plan.get("oldest") or math.inf) for one in first.degraded)
+
+
+def _obstacle(status: JobStatus) -> str:
+    if _has_ceased(status):
+        return "checkpoints have ceased since the job lost nodes"
+    return next(filter(None, (one.saving.unresumable or one.skipped_checkpoint for one in status.processes)), "")
+
+
+def _setting(job: Job) -> str:
+    """Name the setting that has replaced the checkpoints by time, if there is one."""
+    with suppress(KuiperError):
+        config = config_of(job)
+        if interval := config["conf"].get("checkpoint_interval"):
+            return f"checkpoint_interval is {interval}"
+        if not (config["job"].get("recover") or config["job"].get("default_checkpoints")):
+            return "its checkpoints are turned off"
+    return ""
+
+
+def _trains(status: JobStatus) -> bool:
+    return status.state is State.RUNNING and any(first.reached and not first.starting for first in status.processes[:1])
 
 
 def _was_interrupted(status: JobStatus) -> bool:

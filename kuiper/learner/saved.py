@@ -8,7 +8,10 @@ import os
 import shutil
 import sys
 import tempfile
+import threading
+import time
 from collections.abc import Callable, Iterable, Mapping
+from contextlib import suppress
 from functools import partial
 from pathlib import Path
 from typing import Any
@@ -21,7 +24,7 @@ from kuiper.compat import formats
 from kuiper.compat.names import moved_names
 from kuiper.errors import RecordError
 from kuiper.models.pretrained.export import Exporter
-from kuiper.models.state_file import save_state
+from kuiper.models.state_file import is_dense, save_state
 from kuiper.record.atomic import REMEDY, replacing, write_json
 from kuiper.record.plain import finite, plain
 from kuiper.results.preprocessing import PREPROCESSING
@@ -35,6 +38,8 @@ EXPORT = "pretrained"
 """Folder beside the two files that holds a pretrained model in the format of transformers or peft."""
 _EARLIER_BEST = Path("checkpoint", "best")
 """Folder that keeps the best model which the last evaluation has replaced. A longer run lacks that evaluation."""
+_BACKUP_SECONDS, _BACKUP_BYTES_PER_SECOND = 60.0, 200e3
+"""A held model is also written now and then, for a process that is killed. At 100 MB/s, that takes 0.2% of the time."""
 
 
 class ModelWriter:
@@ -77,6 +82,7 @@ class ModelWriter:
         self._preprocessing = preprocessing
         self._until_last = until_last
         self._held: Callable[[], None] | None = None
+        self._written_at, self._lock = time.monotonic(), threading.RLock()
 
     def saves(self, name: str) -> bool:
         """Tell whether a tensor of the state dict is saved."""
@@ -116,16 +122,23 @@ class ModelWriter:
             return
         about["scores"] = {name: value for name, value in scores.items() if isinstance(value, int | float)}
         of_server = {name: _storable(each) for name, each in self.server_tensors().items()}
-        write = partial(self._write, state(), of_server, about)
-        self._held = write if self.keep == "last" and not last and self._until_last == "hold" else None
-        if not self._held:
-            write()
+        tensors = state()
+        with self._lock:
+            self._held = partial(self._write, tensors, of_server, about)
+        size = sum(each.nbytes for each in tensors.values() if is_dense(each))
+        if self.keep == "best" or last or self._until_last == "write":
+            self.write_held()
+        elif time.monotonic() - self._written_at > max(_BACKUP_SECONDS, size / _BACKUP_BYTES_PER_SECOND):
+            with suppress(RecordError):
+                self.write_held()
 
     def write_held(self) -> bool:
-        """Write the model of the last evaluation, as a run is stopped. Return False if a model is lost instead."""
-        write, self._held = self._held, None
-        if write:
-            write()
+        """Write the newest model, as a run is stopped. Return False if a model is lost instead."""
+        with self._lock:
+            if self._held:
+                self._written_at = time.monotonic()
+                self._held()
+                self._held = None  # Not before: a signal handler that interrupts the write has to repeat it.
         return self.keep != "last" or bool(self._until_last or self.step)
 
     def _write(self, state: dict[str, torch.Tensor], of_server: dict[str, torch.Tensor], about: dict[str, Any]) -> None:
@@ -133,7 +146,7 @@ class ModelWriter:
         if of_server:
             _write_tensors(self._folder / SERVER_TENSORS, of_server)
         if self._exporter is not None:
-            _export(self._exporter, self._folder / EXPORT)
+            _export(self._exporter, self._folder / EXPORT, state)
         if self._preprocessing:
             write_json(self._folder / PREPROCESSING, self._preprocessing)
         self.step = about["step"]
@@ -188,12 +201,12 @@ def _copy_model(source: Path, folder: Path) -> None:
         raise RecordError(f"cannot write {folder}: {error}", REMEDY) from error
 
 
-def _export(exporter: Exporter, folder: Path) -> None:
+def _export(exporter: Exporter, folder: Path, state: Mapping[str, torch.Tensor]) -> None:
     """Write to a temporary folder first, so that no reader finds half a file."""
     try:
         folder.mkdir(exist_ok=True)
         with tempfile.TemporaryDirectory(prefix=f".{folder.name}-", dir=folder.parent) as temporary:
-            exporter.write(Path(temporary))
+            exporter.write(Path(temporary), state)
             for file in Path(temporary).iterdir():
                 if file.is_dir():  # further chat templates
                     shutil.rmtree(folder / file.name, ignore_errors=True)

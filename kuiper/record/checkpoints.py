@@ -31,7 +31,7 @@ _Tensors = Mapping[str, torch.Tensor | TensorRows]
 
 
 class Timer:
-    """Chooses the steps of checkpoints while the job runs, see `kuiper.runtime.timed_checkpoints`; here none.
+    """Chooses the steps of checkpoints while the job runs, see `kuiper.runtime.checkpoint_timer`; here none.
 
     Attributes:
         is_optional: True if the spec has not asked for these checkpoints, so that they must not affect the job.
@@ -94,15 +94,9 @@ class CheckpointManager:
         self._given: dict[str, int] = {}
         self._parts: dict[str, tuple[Mapping[str, Any], _Tensors]] = {}
         self._saved: dict[str, StoredPart] = {}
-        self._then: Callable[[], None] | None = None
-        self._wanted: int | None = None
         self.inherited: Any = None
         """The `Inheritance` that the roles begin from, in a fork without a checkpoint of its own or in a replay."""
         self._rejoined = False
-
-    def ask(self, then: Callable[[], None]) -> None:
-        """Write a checkpoint of the next step that ends, then call `then`; for one process with all roles."""
-        self._then = then
 
     def rejoin(self) -> None:
         """Write no checkpoint of the steps before this worker has returned: its fresh state is not theirs."""
@@ -120,10 +114,8 @@ class CheckpointManager:
             return None
         if self._rejoined:
             self._given.setdefault(role, step)
-        if self._then is not None and role == "serve":
-            self._wanted = step
         planned = max(self.timer.newest(step), step - step % self._interval if self._interval else 0)
-        newest = step if now or step == self._wanted else planned
+        newest = step if now else planned
         return newest if newest > self._given.get(role, self.step) else None
 
     def give(self, role: str, step: int, values: Mapping[str, Any], tensors: _Tensors) -> None:
@@ -153,8 +145,6 @@ class CheckpointManager:
             self._parts = {}
             for old in self._steps()[KEPT:]:
                 self._path(old).unlink()
-        if step == self._wanted and self._then is not None:
-            self._then()
 
     def offer(self, role: str, step: int, part: Callable[[], tuple[Mapping[str, Any], _Tensors]]) -> None:
         """Like `give`, for an optional checkpoint: drop it if it is too large, or if anything about it fails."""

@@ -5,11 +5,12 @@ from __future__ import annotations
 import asyncio
 import gc
 import json
+import math
 import os
 import socket
 import sys
 from collections.abc import Callable, Mapping
-from contextlib import ExitStack, suppress
+from contextlib import ExitStack
 from pathlib import Path
 from typing import Any, cast
 
@@ -17,13 +18,14 @@ import numpy as np
 
 from kuiper import registry
 from kuiper._base.roles import WORKER
-from kuiper.agent.protocol import PULSE
+from kuiper.agent.grace import grace_of
+from kuiper.agent.protocol import CHECKPOINT_PLAN, PULSE, UNRESUMABLE
 from kuiper.algorithms.base import Algorithm, JobParts
 from kuiper.attacks.adversary import Adversary
 from kuiper.compat.keys import with_defaults
 from kuiper.config.bounds import client_data
 from kuiper.data.silos import ClientData
-from kuiper.errors import FINAL, QuorumLost, RecordError
+from kuiper.errors import FINAL, QuorumLost
 from kuiper.identity.code_digest import imported, running
 from kuiper.identity.environment import environment
 from kuiper.learner.client_scorer import ClientScorer
@@ -45,13 +47,14 @@ from kuiper.results.wandb_run import trackers_of_job
 from kuiper.runtime.agreement import Agreement
 from kuiper.runtime.build import Builder
 from kuiper.runtime.build.inferred import announce_statistics, used_settings
+from kuiper.runtime.checkpoint_policy import CheckpointPolicy
+from kuiper.runtime.checkpoint_timer import CheckpointTimer
 from kuiper.runtime.checks.attack_watch import attack_without_effect, watch_attacks
 from kuiper.runtime.checks.bypassed_scores import bypassed_scores
 from kuiper.runtime.checks.gpu_start import start_on_gpu
 from kuiper.runtime.checks.length import length_dependence
 from kuiper.runtime.continuation import UNSAVED_FILE, Continuation
 from kuiper.runtime.cores import Cores
-from kuiper.runtime.default_checkpoints import DefaultCheckpoints
 from kuiper.runtime.joining import Joining
 from kuiper.runtime.learner_setup import build_learner, configure_torch, write_label_counts
 from kuiper.runtime.peer_events import PeerEvents
@@ -62,7 +65,7 @@ from kuiper.runtime.rollback import Rollback
 from kuiper.runtime.run_data import RunData
 from kuiper.runtime.silos import Coordinator, Member
 from kuiper.runtime.start_plan import Start, plan_start
-from kuiper.runtime.timed_checkpoints import TimedCheckpoints
+from kuiper.runtime.stopping import Stopping
 from kuiper.runtime.warm_up import pausing_for_kernels, rehearse
 from kuiper.runtime.worker_activity import WorkerActivity
 
@@ -80,9 +83,6 @@ class Process:
         pool: the cores on which a simulation may start more processes; None for no more.
         queued: the job waits in the queue of each host, and rank 0 may have to wait longer than this process.
     """
-
-    has_agent = True
-    """False in the caller's own process, which must not be sent a signal after the job has ended."""
 
     def __init__(
         self,
@@ -145,12 +145,11 @@ class Process:
         if warning:
             self.recorder.log.warning("%s", warning)
         interval, log = self.conf["checkpoint_interval"], self.recorder.log
-        self._timer = TimedCheckpoints(recover["every"], self._pulse, log.info) if recover else None
-        every = config["job"].get("default_checkpoints")
-        self._default = DefaultCheckpoints(every, self.folder, lambda: self.checkpoints.oldest()) if every else None
-        self.checkpoints: CheckpointManager = CheckpointManager(
-            self.folder / "checkpoint", interval, log.warning, self.unit, self._timer or self._default
-        )
+        self._timer = self._make_timer()
+        self._stopping = Stopping(self._timer, self.unit, self._save_model) if self._timer else None
+        self.checkpoints = CheckpointManager(self.folder / "checkpoint", interval, log.warning, self.unit, self._timer)
+        self.rollback.before_exit = self._save_model
+        (self.folder / CHECKPOINT_PLAN).unlink(missing_ok=True)
         self._pid, self._is_ending = os.getpid(), False
         self.data = RunData(config, run_dir, rank)
         self._events = PeerEvents(self.recorder, self.unit, held=start.resumes)
@@ -170,6 +169,16 @@ class Process:
         if config["job"]["mode"] != "simulate":
             self.builder.hosted = self.plan[rank]["nodes"] if self.placement.roles[rank] == WORKER else ()
             self.builder.loads_test_set = rank == 0
+
+    def _make_timer(self) -> CheckpointTimer | None:
+        job = self.config["job"]
+        recover, default = job.get("recover") or {}, job.get("default_checkpoints")
+        if not (recover or default or (job["mode"] == "simulate" and self.conf["checkpoint_interval"])):
+            return None
+        automatic = default or recover.get("automatic")
+        grace, _ = grace_of(str(self.folder))
+        policy = CheckpointPolicy(automatic or recover.get("every") or math.inf, grace, is_automatic=bool(automatic))
+        return CheckpointTimer(policy, self.folder, self._pulse, is_optional=bool(default))
 
     def _on_phase(self, name: str, is_over: bool) -> None:
         self._pulse.phase(name, is_over)
@@ -201,12 +210,21 @@ class Process:
         try:
             with self._errors.watched():
                 self._run()
-        except Exception:
-            if self._default and self._default.is_stopping:  # The signal has also reached helper processes and peers.
-                self._default.end()
-            with suppress(Exception):  # The first error is the one to report.
-                self._saved.write_held()
+        except BaseException:
+            if self._stopping:  # A signal that has also reached helper processes and peers may have caused the error.
+                self._stopping.end()
+            self._save_model()
             raise
+        finally:
+            if self._timer:
+                self._timer.close()
+
+    def _save_model(self) -> None:
+        """Write the newest model of a job that ends early."""
+        try:
+            self._saved.write_held()
+        except Exception as error:  # It must not hide why the job ends.
+            self.recorder.log.warning("the model is not saved: %s", error)
 
     def _run(self) -> None:
         builder = self.builder
@@ -218,8 +236,8 @@ class Process:
         with recording_inputs(self.config, self.rank, self.folder):
             adversary = self._adversary = builder.adversary()
             learner = build_learner(builder, adversary, self.device, self._trains, self.data)
-        if self._default:
-            self._default.obstacle = learner.model.step.facts.unresumable
+        if reason := learner.model.step.facts.unresumable:
+            write_json(self.folder / UNRESUMABLE, {"reason": reason})
         self.recorder.reading_advice = builder.reading_advice
         self.recorder.set_primary_metric(builder.leading)
         if self.rank == 0:
@@ -235,7 +253,7 @@ class Process:
         if not self.resume:
             if self._start.kind is Start.FRESH:
                 self.recorder.metrics.cut(0)  # of a run that begins again
-                if self._default:
+                if self.checkpoints.timer.is_optional:
                     self.checkpoints.remove_all()
             self.start(job)
             self._continuation.record_move(0)
@@ -266,6 +284,8 @@ class Process:
 
     def finish(self, job: JobParts) -> None:
         """Complete the record, and tell the agent that nothing is left to start this process again for."""
+        if self._timer and not self._timer.is_stopping:
+            self._timer.close()
         values: dict[str, Any] = {"model_step": job.saved.step}
         if self.rank == 0 and self.checkpoints.is_on:
             values["length_dependence"] = length_dependence(self.builder, job, self._algorithm)
@@ -273,7 +293,8 @@ class Process:
         self.recorder.set_caveats({NO_EFFECT: attack_without_effect(self.conf, self._adversary, where)})
         self.recorder.end(int(job.ending.last), **{name: value for name, value in values.items() if value})
         write_json(self.folder / "code.json", {"files": imported()})
-        if self._default and self._default.is_obsolete:
+        (self.folder / CHECKPOINT_PLAN).unlink(missing_ok=True)
+        if self._timer and self._timer.is_obsolete:
             self.checkpoints.remove_all()
         if registry.restarts(self.config):
             write_json(self.folder / "finished", {"step": int(job.ending.last)})
@@ -296,41 +317,25 @@ class Process:
         """End the process. If it can, it first writes a checkpoint, at a step on which all processes agree."""
         if os.getpid() != self._pid:  # A process that the user's code has forked inherits the signal handler.
             return leave()
+        if self._is_ending or (self._stopping and self._stopping.begin()):
+            return
+        self._is_ending = True
+        self._save_model()
+        self.recorder.close_trackers()
+        leave()
 
-        def end() -> None:
-            if self._is_ending:
-                return
-            self._is_ending = True
-            try:
-                if self.rank == 0 and not self._saved.write_held():
-                    self.recorder.log.warning("a stop saves a large or pretrained model only with `save_model: last`")
-            except RecordError as error:
-                self.recorder.log.warning("the model is not saved: %s", error.message)
-            self.recorder.close_trackers()
-            leave()
-
-        timer = self._timer if self._timer and self._timer.can_stop else None
-        if self.config["job"]["mode"] == "simulate" and (timer or self.conf["checkpoint_interval"]):
-            self.checkpoints.ask(end)
-        elif timer:
-            timer.stop()
-        elif self._default and self._default.can_stop and self.has_agent:
-            self._default.stop()
-        else:
-            end()
-
-    def _start_clocks(self) -> None:
+    def _start_clocks(self, job: JobParts) -> None:
         logged(None)  # drops the values of checks and warm-up calls
         self._pulse.start()
-        if timer := self._timer or self._default:
-            timer.start(self.checkpoints.step)
+        if self._timer:
+            self._timer.start(self.checkpoints.step, job.theta.nbytes, job.learner.model.step.facts.unresumable)
 
     async def _release_checkpoints(self, job: JobParts, mesh: Mesh | None = None) -> None:
         """After the last step, learn from rank 0 whether the default checkpoints are still needed."""
-        if self._default is None or job.ending.paused:
+        if self._timer is None or not self._timer.is_optional or job.ending.paused:
             return
         if self.rank == 0:
-            self._default.succeed()
+            self._timer.succeed()
         elif mesh and self.checkpoints.oldest():
             mesh.handler.shut()
             await asyncio.to_thread(mesh.wait_gone, 0)
@@ -344,7 +349,7 @@ class Process:
         job.checkpoints.roles = frozenset({"serve", "work"} if server.stateful else {"serve"})
         if self.resume:
             self.continue_from(job, next(iter(job.checkpoints.undamaged()), None) or self.first_step())
-        self._start_clocks()
+        self._start_clocks(job)
 
         async def serve() -> None:
             await server.serve(serving)
@@ -364,12 +369,11 @@ class Process:
         if self.rank == 0:  # the submitter must know it when the workers' hosts are gone
             write_json(self.folder / "state.json", {"stateful": bool(algorithm.stateful)})
         link, mesh = self.link(builder, job, algorithm, adversary)
-        if self._timer:
+        if self._timer and self._stopping and (isinstance(mesh, Mesh) or not self._timer.is_optional):
             self._timer.attach(mesh, self.conf, algorithm)
-        elif self._default and isinstance(mesh, Mesh):
-            self._default.attach(mesh, algorithm)
+            self._stopping.attach(mesh)
         else:  # A custom transport cannot carry the timer's messages, so it is never started.
-            self._default = None
+            self._timer = None
         if self.has_server and self.conf["clock"] == "wall" and isinstance(mesh, Mesh):  # custom transports have none
             self._activity = WorkerActivity(mesh, self.placement, self.recorder.train_clock, algorithm.trains_ahead)
         side, data = self._joining.side, cast(ClientData, job.learner.data)
@@ -403,7 +407,7 @@ class Process:
                 if job.checkpoints.step and job.ending.watched:
                     await algorithm.share_verdict(link, job.checkpoints.step)
             self.rollback.at_any_loss = self.rolls_back
-            self._start_clocks()
+            self._start_clocks(job)
             self._errors.needs_files = False
             with self._errors.watched():
                 await (algorithm.serve(link) if serves else algorithm.work(link))

@@ -11,7 +11,7 @@ import json
 import logging
 import os
 import threading
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
 from contextlib import suppress
 from pathlib import Path
 from typing import Any
@@ -42,12 +42,14 @@ class Rollback:
     Attributes:
         restarts: that this process has left; once all have agreed, the fewest that any has.
         at_any_loss: False if only the loss of rank 0 calls for a rollback.
+        before_exit: called before the process ends, which may be for the last time.
     """
 
     def __init__(self, retry: int, used: int, at_any_loss: bool, folder: Path | None = None) -> None:
         self._folder = folder
         self.restarts: float = retry - used
         self.at_any_loss = at_any_loss
+        self.before_exit: Callable[[], None] = lambda: None
         self._retry = retry
         self._possible = True
         self._ending = threading.Lock()
@@ -70,6 +72,7 @@ class Rollback:
             with suppress(OSError):
                 if self._folder:
                     files.write(str(self._folder / "error.json"), report, sync=False)
+            self.before_exit()
             os._exit(FOLLOWS if mesh.rank else os.EX_TEMPFAIL)
 
 

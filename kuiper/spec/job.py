@@ -39,7 +39,12 @@ class Limits:
     """The keys of `limits`."""
 
     duration: Seconds | None = declare("stop the run after this time", above=0, identity=False)
-    grace: Seconds = declare("time between asking a process to end and killing it", default=30.0, low=0, identity=False)
+    grace: Seconds = declare(
+        "time between asking a process to end and killing it; unless it is set, a write in progress may take longer",
+        default=30.0,
+        low=0,
+        identity=False,
+    )
 
 
 @dataclass(frozen=True)
@@ -48,7 +53,7 @@ class Recover:
 
     spares: list[Worker] = declare("hosts that replace dead or failing ones, written as in worker_ips", default=[])
     every: Seconds | None = declare(
-        "time between checkpoints, longer if they would cost over 2%; empty: 5m, unless checkpoint_interval is set",
+        "time between checkpoints, longer if they would cost over 2%; empty: automatic, or by checkpoint_interval",
         above=0,
     )
     attempts: int = declare("restarts in a row without a new checkpoint", default=5, low=1, high=1000)

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 import math
+import signal
 import tempfile
 from contextlib import suppress
 from dataclasses import dataclass
@@ -23,7 +24,7 @@ from kuiper.errors import JobFailed
 from kuiper.record.metrics import read_metrics
 from kuiper.record.perf import load_perf
 from kuiper.results.phases import PHASES
-from kuiper.runtime import timed_checkpoints
+from kuiper.runtime import checkpoint_policy, stopping
 from kuiper.runtime.build import Builder
 from kuiper.runtime.build.model import offered
 from kuiper.runtime.cores import Cores
@@ -47,7 +48,7 @@ class Outcome:
         return {name: value for (*place, name), value in self.values.items() if place == [part, step]}
 
 
-class _Stopped(Exception):
+class _Stopped(BaseException):
     pass
 
 
@@ -130,11 +131,14 @@ def _run(config: dict[str, Any], run_dir: Path, resume: bool, stop: int | None, 
         return module
 
     process.recorder.step, process.builder.module = step, nudged if nudge else build
+    handler = signal.signal(signal.SIGTERM, lambda *_: process.terminate(leave))
     try:
-        with process.recorder, mock.patch.object(timed_checkpoints, "WRITING_SHARE", math.inf):
+        with process.recorder, mock.patch.object(checkpoint_policy, "REQUESTED_SHARE", math.inf), mock.patch.object(stopping, "PATIENCE", math.inf):
             process.run()
     except BaseExceptionGroup as group:
         raise group.exceptions[0] from None
+    finally:
+        signal.signal(signal.SIGTERM, handler)
 
 
 def _events(run_dir: Path) -> list[dict[str, Any]]:

@@ -20,6 +20,7 @@ from typing import TYPE_CHECKING, Any, TextIO
 
 from kuiper.agent import files, folders, processes
 from kuiper.agent.files import first_error
+from kuiper.agent.grace import grace_of, is_still_saving
 from kuiper.api.in_process import interpreter
 from kuiper.api.in_process.post_mortem import causes
 from kuiper.cluster.prepare.code import SPEC
@@ -118,7 +119,7 @@ def _train(job: Job, spec_folder: Path, log: TextIO, quiet: bool, is_command: bo
         process.terminate(leave) if process else leave()
 
     with ExitStack() as stack:
-        stack.enter_context(_stoppable(folder, job.grace, terminate))
+        stack.enter_context(_stoppable(folder, terminate))
         files.write(str(folder / "agent.lock"), processes.myself())  # from here on, `stop` sends SIGTERM
         stack.enter_context(interpreter.borrowed(variables | folders.take_resources(str(folder), plan)["secrets"]))
         if config["processes"][0]["device"] == "cpu":
@@ -151,8 +152,6 @@ def simulation(config: Mapping[str, Any], run_dir: Path) -> Process:
     from kuiper.runtime.process import Process  # imports torch
 
     class Interruptible(Process):
-        has_agent = False
-
         async def simulate(self, *parts: Any, **named: Any) -> None:
             try:
                 await super().simulate(*parts, **named)
@@ -178,22 +177,30 @@ def module_names(record: Mapping[str, Any] | None) -> set[str]:
 
 
 @contextmanager
-def _stoppable(folder: Path, grace: float, terminate: Callable[[Callable[[], None]], None]) -> Iterator[None]:
+def _stoppable(folder: Path, terminate: Callable[[Callable[[], None]], None]) -> Iterator[None]:
     """Turn SIGTERM into `_Stopped`, after a checkpoint if one comes within the grace. Let Ctrl-C interrupt at once."""
     if threading.current_thread() is not threading.main_thread():  # no other thread can handle signals
         yield
         return
     timers: list[threading.Timer] = []
+    main, is_late = threading.get_ident(), threading.Event()
 
     def leave() -> None:
         raise _Stopped
 
+    def enforce() -> None:
+        while is_still_saving(str(folder)) and not timers[0].finished.wait(1):
+            pass
+        if not timers[0].finished.is_set():
+            is_late.set()
+            signal.pthread_kill(main, signal.SIGTERM)
+
     def on_term(*_: object) -> None:
-        if timers:
+        if is_late.is_set():
             leave()
-        seconds = (files.read(str(folder / "stop")) or {}).get("grace", grace)
-        timers.append(threading.Timer(seconds, signal.pthread_kill, (threading.get_ident(), signal.SIGTERM)))
-        timers[0].start()
+        if not timers:
+            timers.append(threading.Timer(grace_of(str(folder))[0], enforce))
+            timers[0].start()
         terminate(leave)
 
     before = {number: signal.getsignal(number) for number in (signal.SIGTERM, signal.SIGINT)}

@@ -6,12 +6,20 @@ from collections.abc import Mapping, Sequence
 from typing import Any
 
 from kuiper.agent import look, timeouts
-from kuiper.agent.protocol import Identity, ProcessFacts, Report, Survivors
+from kuiper.agent.grace import grace_word
+from kuiper.agent.protocol import STILL_SAVING, Identity, ProcessFacts, Report, Survivors
 from kuiper.cluster.hosts.host import Host, Result
 from kuiper.cluster.hosts.parallel import in_batches
 from kuiper.cluster.launchers.base import Check, Observed
 from kuiper.errors import HostError
 from kuiper.spec.hostnames import LOCAL
+
+
+def run_stop(host: Host, words: Sequence[str], timeout: float) -> Result:
+    """Run the agent's `stop`, and repeat it for as long as a process makes progress in saving its work."""
+    while (result := host.run(words, timeout)).code == STILL_SAVING:
+        pass
+    return result
 
 
 def agent_report(host: Host, folders: Sequence[str]) -> Report | str:
@@ -66,8 +74,8 @@ class Direct:
         left: list[Identity] = []
         for some in in_batches(list(folders)):
             run_ids = ",".join(dict.fromkeys(folders[folder] for folder in some))
-            words = [host.python, "-I", host.agent, "stop", run_ids, f"{grace:g}", *some]
-            result = host.run(words, grace + timeouts.STOP)
+            words = [host.python, "-I", host.agent, "stop", run_ids, grace_word(grace), *some]
+            result = run_stop(host, words, grace + timeouts.STOP)
             if result.code:
                 try:
                     survivors: Survivors = result.json()

@@ -12,12 +12,14 @@ from typing import Any
 
 from kuiper._base.roles import SERVER
 from kuiper.agent import timeouts
+from kuiper.agent.grace import grace_word
 from kuiper.agent.protocol import REQUEUES, ProcessFacts
 from kuiper.agent.slurm import ONE_GPU, SERVER_CPUS
 from kuiper.cluster.hosts.host import Host
 from kuiper.cluster.hosts.parallel import in_parallel
 from kuiper.cluster.launchers.base import Check, Request, SubmitLimit
 from kuiper.cluster.launchers.batch import ASK_TIMEOUT, SCRIPT, Batch, Entry, node_of, output_of
+from kuiper.cluster.launchers.direct import run_stop
 from kuiper.cluster.launchers.slurm_commands import (
     FIXED_LIMIT,
     ask,
@@ -112,9 +114,9 @@ class Slurm(Batch):
         def stop_on_nodes(name: str) -> None:
             own = {folder: run_id for folder, run_id in folders.items() if run_id == name}
             srun = [*clean("srun"), f"--jobid={jobs[name].number}", "--overlap", "--ntasks-per-node=1", "--input=none"]
-            words = [f"--immediate={STEP_SECONDS}", host.python, "-I", host.agent, "stop", name, f"{grace:g}", *own]
+            words = [f"--immediate={STEP_SECONDS}", host.python, "-I", host.agent, "stop", name, grace_word(grace)]
             with suppress(HostError):  # a node does not answer; others may
-                if "Unable to create step" in host.run([*srun, *words], grace + ASK_TIMEOUT).err:
+                if "Unable to create step" in run_stop(host, [*srun, *words, *own], grace + ASK_TIMEOUT).err:
                     Batch.stop_processes(self, host, own, grace, jobs)  # through files
 
         in_parallel(stop_on_nodes, jobs)

@@ -256,6 +256,7 @@ def agent_order(
         "argv": process_argv(process, job.at(process).folder.parent), "env": env, "cwd": str(prepared.code),
         "setup_commands": setup, "choose_python": not (spec.python_of(process.host) or prepared.environment),
         "duration": duration, "grace": spec.limits.grace, "join_timeout": config["conf"]["join_timeout"],
+        "default_grace": (spec.document.data.get("limits") or {}).get("grace") is None,
         "retry": spec.on_failure["retry"] if process.rank or recovers else 0, "hang": spec.on_failure["hang"],
         "final_codes": [error.exit_code for error in FINAL],
         "secrets": spec.secrets,

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 import math
+import signal
 from collections import Counter
 from collections.abc import Sequence
 from dataclasses import dataclass, field, replace
@@ -12,7 +13,7 @@ from itertools import pairwise
 from typing import Any
 
 from kuiper.agent import timeouts
-from kuiper.agent.protocol import Exit, Heartbeat, Identity, ProcessFacts
+from kuiper.agent.protocol import CheckpointPlan, Exit, Heartbeat, Identity, ProcessFacts
 from kuiper.cluster.runs import causes
 from kuiper.cluster.runs.phase import Phase
 from kuiper.errors import Cause
@@ -60,6 +61,34 @@ STALL_SECONDS, STALL_STEPS = 10.0, 5
 
 
 @dataclass(frozen=True)
+class Saving:
+    """Details of the checkpoints of a process.
+
+    Attributes:
+        age, due_in: seconds since its newest checkpoint and, on rank 0, until the next one by time.
+        unresumable: why the user's code could not continue from one.
+        was_killed: True if it was asked to end, and did not within its grace period.
+    """
+
+    plan: CheckpointPlan = field(default_factory=lambda: CheckpointPlan())
+    age: float = 0.0
+    due_in: float | None = None
+    unresumable: str = ""
+    was_killed: bool = False
+
+    @classmethod
+    def of(cls, facts: ProcessFacts, now: float) -> Saving:
+        plan, ended = facts.get("checkpoint_plan", {}), facts["exit.json"]
+        return cls(
+            plan,
+            age=max(0.0, now - facts.get("checkpoint_time", now)),
+            due_in=plan["due"] - now if "due" in plan else None,
+            unresumable=facts.get("unresumable", ""),
+            was_killed=bool(ended and ended["reason"] != "failed" and ended.get("signal") == signal.SIGKILL),
+        )
+
+
+@dataclass(frozen=True)
 class ProcessStatus:
     """Observed state of one process.
 
@@ -95,7 +124,8 @@ class ProcessStatus:
         trackers_off: of rank 0: the reason why each tracker that failed gets no more metrics.
         has_stepped: True if it runs and has recorded a step since it was started. Not part of the JSON.
         stopped_elsewhere: True if its run was stopped from another machine. Not part of the JSON.
-        skipped_checkpoint: once it has ended, why its last default checkpoint is missing. Not part of the JSON.
+        skipped_checkpoint: why its last default checkpoint is missing. Not part of the JSON.
+        saving: more about its checkpoints. Not part of the JSON.
         disk_full: True if it has ended without success, and its disk is full now. Not part of the JSON.
     """
 
@@ -137,6 +167,7 @@ class ProcessStatus:
     stopped_elsewhere: bool = False
     skipped_checkpoint: str = ""
     disk_full: bool = False
+    saving: Saving = field(default_factory=Saving)
 
     @property
     def is_unaccounted_for(self) -> bool:
@@ -269,6 +300,7 @@ def process_status(name: str, host: str, facts: ProcessFacts, boot_id: str, now:
         last_active=ended["ended"] if ended else max([beat or 0.0, *(event.get("time", 0.0) for event in events)]),
         stopped_elsewhere=facts.get("stopped_elsewhere", False),
         skipped_checkpoint=facts.get("skipped_checkpoint", ""),
+        saving=Saving.of(facts, now),
         disk_full=facts.get("disk_full", False),
         **_progress(events, since),
     )

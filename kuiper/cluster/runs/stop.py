@@ -7,6 +7,7 @@ from contextlib import suppress
 from dataclasses import replace
 
 from kuiper.agent import timeouts
+from kuiper.agent.grace import DefaultGrace
 from kuiper.agent.protocol import STOPPED_ELSEWHERE
 from kuiper.cluster.hosts.connect import connect
 from kuiper.cluster.hosts.parallel import in_batches, in_parallel, on_host, try_each
@@ -51,7 +52,7 @@ def stop_all(jobs: Sequence[Job], grace: float | None = None, deliberate: bool =
                 job.paths.stopped.touch()
         end_old_processes(jobs)
     folders = folders_by_address(reversed(jobs))
-    wait = max(job.grace for job in jobs) if grace is None else grace
+    wait = DefaultGrace(max(job.grace for job in jobs)) if grace is None else grace
     foreign = [job for job in jobs if deliberate and job.found and not _is_complete(job)]
 
     def stop_on(address: Address) -> None:

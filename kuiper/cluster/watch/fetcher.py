@@ -8,7 +8,9 @@ from collections.abc import Callable, Sequence
 from concurrent.futures import Future, ThreadPoolExecutor, wait
 from copy import copy
 
+from kuiper.agent import timeouts
 from kuiper.cluster.runs.fetch import fetch_records, is_remote, missing_results
+from kuiper.cluster.runs.ledger import Job, config_of
 from kuiper.cluster.runs.states import State
 from kuiper.cluster.runs.watch import Seen, has_results
 from kuiper.cluster.watch.fetch_checkpoints import fetch_checkpoints
@@ -42,6 +44,7 @@ class Fetcher:
         self._complete: set[tuple[str, int]] = set()  # run id and number of resumes, as in `_tries`
         self._tries: Counter[tuple[str, int]] = Counter()
         self._copied: dict[tuple[str, int], int] = {}
+        self._next_copy: dict[tuple[str, int], float] = {}
 
     def update(self, seen: Sequence[Seen]) -> bool:
         """Fetch what is due of jobs that were just observed. Return True if that included the running ones."""
@@ -98,6 +101,7 @@ class Fetcher:
                 problems[job.run_id] = f"cannot fetch a checkpoint of {job.job_name}: {outcome.message}"
             elif outcome is not None:
                 self._copied[job.run_id, job.resumes] = outcome
+                self._next_copy[job.run_id, job.resumes] = time.monotonic() + _copy_interval(job)
         self._count(seen, problems)
 
     def _count(self, seen: Sequence[Seen], problems: dict[str, str]) -> None:
@@ -116,7 +120,19 @@ class Fetcher:
             return False
         if not status.processes:  # it had ended before this observation
             return True
+        if not status.state.final and time.monotonic() < self._next_copy.get((job.run_id, job.resumes), 0.0):
+            return False
         return status.reached and (status.processes[0].checkpoint or 0) > self._copied.get((job.run_id, job.resumes), 0)
+
+
+def _copy_interval(job: Job) -> float:
+    try:
+        about = config_of(job)["job"]
+    except KuiperError:  # The run was deleted meanwhile.
+        return 0.0
+    return (
+        timeouts.COPY_INTERVAL if about.get("default_checkpoints") or "automatic" in about.get("recover", {}) else 0.0
+    )
 
 
 def _was_fetched(seen: Seen) -> bool:

@@ -11,7 +11,7 @@ from kuiper.config.bounds.peer_rounds import round_key
 from kuiper.spec.job import Spec
 from kuiper.spec.problems import Report
 from kuiper.spec.schema import LENGTHS, shown
-from kuiper.spec.weights import weights_path, weights_record
+from kuiper.spec.weights import replaced_at, weights_path, weights_record
 
 
 def length(conf: dict[str, Any], spec: Spec, simulate: bool, report: Report) -> None:
@@ -106,9 +106,14 @@ def scores(conf: dict[str, Any], spec: Spec, simulate: bool, report: Report) -> 
 def weights(conf: dict[str, Any], spec: Spec, simulate: bool, report: Report) -> None:
     """Check that the weights to start from are there."""
     given = conf["init_from"]
-    if given is None or weights_record(given):
+    if given is None:
         return
     path = weights_path(given)
+    if weights_record(given):
+        if not given.endswith(path.name) and (step := replaced_at(path.parent)):
+            remedy = "`kuiper collect JOB` brings the newer one; to start from the old one, name its file"
+            report("init_from", f"is {shown(given)}, whose model here was replaced on its host at step {step}", remedy)
+        return
     unreadable = f"and {path} cannot be read" if path.exists() else f"and there is no {path}"
     remedy = (
         "give a file, or the directory of a run that has saved its model; `kuiper collect JOB` brings it from a host"

@@ -41,24 +41,23 @@ class Exporter:
         """Tell whether a tensor of the state dict is saved; those of an adapter's base model are not."""
         return not self._adapter or in_adapter(name)
 
-    def write(self, folder: Path) -> None:
-        """Write the module with its current weights."""
-        module, preprocessor = self._module, self._preprocessor
+    def write(self, folder: Path, weights: Mapping[str, Tensor] | None = None) -> None:
+        """Write the module with `weights`, which are copies of its saved tensors; by default of its current ones."""
+        module, preprocessor, prefix = self._module, self._preprocessor, ""
+        if weights is None:  # Trained tensors are views of one vector, which safetensors would take for tied weights.
+            saved = {name: each for name, each in module.state_dict().items() if self.saves(name)}
+            weights = {name: each.cpu().clone(memory_format=torch.contiguous_format) for name, each in saved.items()}
         if isinstance(module, MeanPooled):
-            layer = {name: tensor.cpu().clone() for name, tensor in module.classifier.state_dict().items()}
+            layer = {name: weights[f"classifier.{name}"] for name in module.classifier.state_dict()}
             save_file(layer, folder / CLASSIFIER)
-            module = module.backbone
+            module, prefix = module.backbone, "backbone."
         if self._names:
             module.config.id2label = dict(enumerate(self._names))
             module.config.label2id = {name: number for number, name in enumerate(self._names)}
-        # Trained tensors are views of one vector, which safetensors would take for tied weights.
-        copies: dict[int, Tensor] = {}
+        tied: dict[int, Tensor] = {}
         state = module.state_dict(keep_vars=True)
         for name in filter(self.saves, state):
-            tensor = state[name]
-            if id(tensor) not in copies:
-                copies[id(tensor)] = tensor.detach().cpu().clone(memory_format=torch.contiguous_format)
-            state[name] = copies[id(tensor)]
+            state[name] = tied.setdefault(id(state[name]), weights[prefix + name])
         with quiet():
             if self._adapter:
                 module.save_pretrained(folder, state_dict=state, save_embedding_layers=False)

@@ -16,6 +16,7 @@ from kuiper._base.memory.pieces import is_large
 from kuiper._base.score import Score
 from kuiper._base.score.names import client_mean, task_primary
 from kuiper._base.user_code import failed_key, suggest
+from kuiper.agent.survey import memory_limit
 from kuiper.boundary.calling import UserFunction
 from kuiper.boundary.functions import EVALUATE, LOCAL_UPDATE, PEER_UPDATE, SERVER_MESSAGE, SERVER_UPDATE, TRAIN_STEP
 from kuiper.boundary.seeding import seed_globals
@@ -55,6 +56,9 @@ from kuiper.tasks.custom import Custom
 from kuiper.tasks.notices import announce_once, warn_once
 from kuiper.tasks.output_choice import OutputChoice
 from kuiper.tasks.without_trainer import defines
+
+_HELD_SHARE = 0.05
+"""A model that needs more of the memory is written at each evaluation, instead of being held for a stop."""
 
 
 class ModelBuilder(DataBuilder):
@@ -251,8 +255,11 @@ class ModelBuilder(DataBuilder):
         if module is not None and (sources := source_digests(module, conf["model"]["_target_"])):
             about["sources"] = sources
         exporter = Exporter(module, self.preprocessor, data.names) if self.preprocessor and module else None
-        is_costly = exporter or module is None or is_large(sum(each.numel() for each in module.parameters()))
-        until_last = "hold" if not is_costly else "write" if self.values.save_model else ""
+        named = module.named_parameters() if module is not None else ()
+        count = sum(each.numel() for name, each in named if exporter is None or exporter.saves(name))
+        is_requested = self.values.save_model and (exporter or is_large(count))
+        is_too_large = is_large(count) and 4 * count > _HELD_SHARE * (memory_limit() or math.inf)
+        until_last = "write" if is_requested or is_too_large else "hold"
         preprocessing = preprocessing_of(data, about["dataset"])
         return ModelWriter(folder, keep, about, self.task.leading, exporter, preprocessing, until_last)
 

@@ -14,7 +14,7 @@ from kuiper.cluster.prepare.compose import spec_hash
 from kuiper.config import compose
 from kuiper.config.load import load
 from kuiper.record.checkpoints import CheckpointManager
-from kuiper.runtime import default_checkpoints
+from kuiper.runtime import checkpoint_timer
 from tests.support import forked
 from tests.support.faults import wait_for
 from tests.support.jobs import events, gate_at, manager, only, own_choice, trajectory, write_spec
@@ -103,9 +103,9 @@ def test_a_checkpoint_that_cannot_be_written_changes_nothing(
     config["job"]["default_checkpoints"] = 0.01
     (folder := tmp_path / "run" / "ps").mkdir(parents=True)
     if obstacle == "MB free":
-        monkeypatch.setattr(default_checkpoints, "shutil", SimpleNamespace(disk_usage=lambda _: SimpleNamespace(free=50_000)))
+        monkeypatch.setattr(checkpoint_timer, "shutil", SimpleNamespace(disk_usage=lambda _: SimpleNamespace(free=50_000)))
     elif obstacle == "MB of memory":
-        monkeypatch.setattr(default_checkpoints, "memory_limit", lambda: 1)
+        monkeypatch.setattr(checkpoint_timer, "memory_limit", lambda: 1)
     else:
         (folder / "checkpoint").touch()
     run_config(config, folder.parent)
@@ -115,7 +115,7 @@ def test_a_checkpoint_that_cannot_be_written_changes_nothing(
 
 def test_state_that_cannot_be_stored_draws_a_warning_only_on_resume(caplog: pytest.LogCaptureFixture, tmp_path: Path) -> None:
     class Holder:
-        job = SimpleNamespace(checkpoints=CheckpointManager(timer=default_checkpoints.DefaultCheckpoints(1, tmp_path, lambda: None)))
+        job = SimpleNamespace(checkpoints=CheckpointManager(timer=SimpleNamespace(is_optional=True)))
 
     saving = SubclassState(algorithm := Holder())
     algorithm.draws = iter(range(3))
@@ -129,7 +129,7 @@ def test_recover_false_turns_the_default_off_and_keeps_the_identity(tmp_path: Pa
     path = write_spec(tmp_path, "job", JOBS["momentum"], 2)
     specs = [load(path, options) for options in ([], ["recover=false"], ["recover=true"], ["checkpoint_interval=5"])]
     configs = [compose.compose(spec) for spec in specs]
-    assert [config["job"].get("default_checkpoints") for config in configs] == [300, None, None, None]
+    assert [config["job"].get("default_checkpoints") for config in configs] == [30, None, None, None]
     assert spec_hash(specs[0], configs[0]) == spec_hash(specs[1], configs[1])
 
 

@@ -1,0 +1,84 @@
+"""A stop loses at most the round in progress, leaves a model, and says what it waits for and what it has lost."""
+
+import json
+from concurrent.futures import ThreadPoolExecutor
+from pathlib import Path
+
+import pytest
+import torch
+from safetensors.torch import load_file
+
+import kuiper
+from kuiper.agent.files import read
+from kuiper.errors import RecordError
+from kuiper.learner import saved
+from kuiper.results.caveats import CaveatWarning
+from tests.support.faults import wait_for
+from tests.support.jobs import manager, only, write_spec
+from tests.support.simulating import simulate
+from tests.support.slow_rounds import FAMILIES, KEYS, assert_stop_keeps_two_rounds, close_gate, succeed
+
+SMALL = FAMILIES["federated"] | {"model": "softmax"}
+
+
+@pytest.mark.parametrize("recover", [{}, {"recover": True}], ids=["default", "recover"])
+@pytest.mark.parametrize("family", FAMILIES)
+def test_a_long_round_is_saved_as_it_ends(family, recover, tmp_path):
+    servers = {"ps_ip": ["localhost:2"]} if family == "byzantine" else {}
+    assert_stop_keeps_two_rounds(write_spec(tmp_path, "job", FAMILIES[family], 2, **KEYS, **recover, **servers), FAMILIES[family])
+
+
+def in_third_round(folder, conf, processes):
+    """Return the folder of the server of a job whose rounds are within the default grace period, and unsaved."""
+    close_gate(folder)
+    spec = write_spec(folder, "job", conf, processes, allow=["slow"], **({} if processes else {"mode": "simulate"}))
+    job = only(manager("submit", str(spec), "--json"))
+    wait_for((folder / "waiting").exists)
+    return Path(job["run_dir"], "ps")
+
+
+@pytest.mark.parametrize("processes", [0, 1])
+def test_a_stop_waits_for_a_round_and_saves_a_model_that_was_never_evaluated(processes, tmp_path):
+    ps = in_third_round(tmp_path, SMALL | {"eval_interval": 100, "rounds": 10**6}, processes)
+    assert "no checkpoint; the first is due" in succeed("status", "job")
+    with ThreadPoolExecutor(1) as pool:
+        stopped = pool.submit(succeed, "stop", "job")
+        wait_for((ps / "stop").exists)
+        wait_for(lambda: read(ps / "heartbeat")["time"] > (ps / "stop").stat().st_mtime + 4)
+        (tmp_path / "gate").unlink()
+    assert "waits for its round" in stopped.result() and "from round 3" in stopped.result()
+    expected = simulate(tmp_path / "alone", SMALL | {"schedule": "constant", "rounds": 3}) / "ps" / "model.safetensors"
+    torch.testing.assert_close(load_file(ps / "model.safetensors"), load_file(expected), rtol=0, atol=0)
+
+
+def test_a_given_grace_period_that_is_too_short_is_named_and_leaves_the_model(tmp_path):
+    ps = in_third_round(tmp_path, SMALL, 1)
+    said = succeed("stop", "job", "--grace", "4")
+    assert "round 2 without a checkpoint" in said and "--grace" in said and "resume" not in said
+    assert (read(ps / "exit.json")["code"], read(ps / "exit.json")["model_step"]) == (143, 2)
+
+
+def test_a_model_that_is_older_than_the_scores_is_not_returned_silently(tmp_path):
+    conf = SMALL | {"schedule": "constant"}
+    ps = simulate(tmp_path / "run", conf, pause_at=3) / "ps"
+    for file in (simulate(tmp_path / "earlier", conf | {"rounds": 1}) / "ps").glob("model.*"):
+        file.rename(ps / file.name)
+    with pytest.warns(CaveatWarning, match="round 1.*round 3"):
+        kuiper.load(ps.parent).model()
+    run = kuiper.load(ps.parent)
+    (ps / "exit.json").write_text(json.dumps({"model_step": 3}))
+    with pytest.raises(RecordError, match=r"step 1.*step 3"):
+        run.model()
+    refused = manager("check", str(write_spec(tmp_path, "next", conf | {"init_from": str(ps.parent)}, 1)))
+    assert refused.returncode and "collect" in refused.stderr
+
+
+def test_a_held_model_is_written_now_and_then_for_a_process_that_is_killed(tmp_path, monkeypatch):
+    now, steps = 0, set()
+    monkeypatch.setattr(saved, "time", type("Clock", (), {"monotonic": lambda: now}))
+    writer = saved.ModelWriter(tmp_path, "last", until_last="hold")
+    for step in range(1, 8):
+        now += 25
+        writer.offer(step, False, {}, "the server", lambda: {"w": torch.ones(3)})
+        steps.add((read(tmp_path / "model.json") or {}).get("step"))
+    assert steps == {None, 3, 6}
