@@ -1,37 +1,48 @@
-"""The share of a run's time that the checkpoints of `recover` take, for an MLP with 25 million parameters.
+"""The share of a job's time that automatic checkpoints take.
 
-    python -m evals.speed.checkpoints [--hidden 4096]
+    python -m evals.speed.checkpoints [--minutes 15]
 
-Each job asks for a checkpoint every second, so only their cost spaces them out. It runs until it has two, and is then
-stopped. The cost of one is the time by which the steps around it exceed the median step. Writes checkpoints.md beside
-this file.
+The jobs run at the same time and are then stopped. Their steps mostly sleep, as a processor does while a GPU trains, so
+they seldom compete for a core. The cost is the `checkpoint` phase in the records: that of the server, plus that of the
+slowest worker. Writes checkpoints.md beside this file.
 """
 
 from __future__ import annotations
 
 import argparse
 import json
-import statistics
 import subprocess
 import sys
 import tempfile
 import time
-from itertools import pairwise
+from concurrent.futures import ThreadPoolExecutor
+from functools import partial
 from pathlib import Path
 from typing import Any
 
 import yaml
 
 from evals.machine import measured_with
-from kuiper.agent.look import checkpoint_steps
+from kuiper.agent.look import newest_checkpoint
 from kuiper.record.metrics import read_metrics
 
 ROOT = Path(__file__).parents[2]
-DEFAULT_SECONDS = 300
-JOBS = {
-    "simulation": ({"mode": "simulate"}, {}),
-    "2 workers with momentum": ({"ps_ip": "localhost", "worker_ips": ["localhost:2"]}, {"worker_momentum": 0.9}),
-}
+SIMULATION = {"mode": "simulate"}
+PROCESSES = {"ps_ip": "localhost", "worker_ips": ["localhost"], "recover": True}
+JOBS: list[tuple[str, dict[str, Any], dict[str, Any], int, float]] = [
+    ("simulation", SIMULATION, {}, 3300, 2),
+    ("`recover`, a worker with momentum", PROCESSES, {"worker_momentum": 0.9}, 3300, 17),
+    ("simulation", SIMULATION, {}, 8620, 90),
+]
+"""The name, top-level keys, job_conf, width of the hidden layers, and seconds that a step sleeps."""
+SCHEDULE = """
+import functools, time
+
+@functools.cache
+def sleeping(step, steps):
+    time.sleep({seconds})
+    return 1.0
+"""
 
 
 def manager(*words: str) -> str:
@@ -39,55 +50,56 @@ def manager(*words: str) -> str:
     return subprocess.run(command, cwd=ROOT, check=True, stdout=subprocess.PIPE, text=True).stdout
 
 
-def run(folder: Path, top: dict[str, Any], conf: dict[str, Any], hidden: int) -> tuple[Path, list[int], float]:
-    """Run a job. Return its directory, the steps of its first two checkpoints, and the seconds that `stop` took."""
+def submit(folder: Path, index: int) -> Path:
+    """Start one of `JOBS`, and return its run directory."""
+    _, top, conf, hidden, seconds = JOBS[index]
     conf = conf | {
-        "algorithm": "parameter_server", "num_workers": 2, "steps": 10**6, "eval_interval": 10**6, "save_model": "none",
-        "dataset": {"synthetic": {"features": 2000, "samples": 1024, "test_samples": 64}},
-        "model": {"mlp": {"hidden": [hidden, hidden]}},
+        "algorithm": "parameter_server", "num_workers": 1, "batch_size": 4, "steps": 10**6, "eval_interval": 10**6,
+        "dataset": "digits", "model": {"mlp": {"hidden": [hidden, hidden]}}, "optimizer": {"sgd": {"lr": 0.001}},
+        "schedule": {"_target_": "sleeping.sleeping"}, "save_model": "none",
     }  # fmt: skip
-    spec = {"job_name": "checkpoints", "log_path": str(folder / "logs"), "recover": {"every": "1s"}, "job_conf": conf}
-    (folder / "conf.yml").write_text(yaml.safe_dump(spec | top))
-    [job] = json.loads(manager("submit", str(folder / "conf.yml"), "--json"))
-    ps, steps = Path(job["run_dir"], "ps"), list[int]()
-    try:
-        while len(steps) < 2 or max(step_ends(ps)) <= steps[1] + 1:
-            if (ps / "exit.json").exists():
-                raise SystemExit((ps / "log").read_text())
-            time.sleep(1)
-            steps = sorted(checkpoint_steps(map(str, ps.glob("checkpoint/*"))))
-    finally:
-        began = time.monotonic()
-        manager("stop", job["run_id"])
-    return ps.parent, steps[:2], time.monotonic() - began
+    spec = {"job_name": f"checkpoints{index}", "log_path": str(folder / "logs"), "allow": ["sleeping"]}
+    (folder / "sleeping.py").write_text(SCHEDULE.format(seconds=seconds))
+    (folder / "conf.yml").write_text(yaml.safe_dump(spec | top | {"job_conf": conf}))
+    return Path(json.loads(manager("submit", str(folder / "conf.yml"), "--json"))[0]["run_dir"])
 
 
-def step_ends(process: Path) -> dict[int, float]:
-    return {each["step"]: each["time"] for each in read_metrics(process / "metrics.jsonl") if each["event"] == "step"}
+def steps_of(process: Path) -> list[dict[str, Any]]:
+    return [each for each in read_metrics(process / "metrics.jsonl") if each["event"] == "step"]
 
 
-def row(name: str, run_dir: Path, steps: list[int], stop_seconds: float) -> str:
-    ends = step_ends(run_dir / "ps")
-    median = statistics.median(later - earlier for earlier, later in pairwise(ends.values()))
-    cost = statistics.mean(ends[step + 1] - ends[step] - median for step in steps)
-    apart = ends[steps[1]] - ends[steps[0]]
-    megabytes = sum(path.stat().st_size for path in run_dir.glob(f"*/checkpoint/{steps[1]}.checkpoint")) / 1e6
-    shares = f"{cost / apart:.1%} | {cost / max(apart, DEFAULT_SECONDS):.2%}"
-    return f"| {name} | {megabytes:.0f} | {median:.2f} | {cost:.2f} | {apart:.0f} | {shares} | {stop_seconds:.1f} |"
+def measure(minutes: float, index: int) -> str:
+    """Run one of `JOBS`, and return its row of the table."""
+    with tempfile.TemporaryDirectory() as folder:
+        run_dir = submit(Path(folder), index)
+        try:
+            time.sleep(60 * minutes)
+        finally:
+            began = time.monotonic()
+            manager("stop", run_dir.name)
+        stop_seconds, steps = time.monotonic() - began, steps_of(run_dir / "ps")
+        saved = newest_checkpoint(str(run_dir / "ps")) or 0
+        megabytes = sum(path.stat().st_size for path in run_dir.glob(f"*/checkpoint/{saved}.checkpoint")) / 1e6
+        of_workers = [sum(each["checkpoint"] for each in steps_of(worker)) for worker in run_dir.glob("worker_*")]
+    # The line of a step has the checkpoint of the step before it.
+    writes = [each["checkpoint"] for each in steps if each["checkpoint"]]
+    cost, seconds = sum(writes) + max(of_workers, default=0), steps[-1]["time"] - steps[0]["time"]
+    cells = f"{megabytes:.0f} | {seconds / (len(steps) - 1):.1f} | {len(writes)} | {cost:.1f} | {cost / seconds:.2%}"
+    return f"| {JOBS[index][0]} | {cells} | {stop_seconds:.1f} | {steps[-1]['step'] - saved} |"
 
 
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
-    parser.add_argument("--hidden", type=int, default=4096, help="width of the two hidden layers")
-    hidden = parser.parse_args().hidden
+    parser.add_argument("--minutes", type=float, default=15, help="length of the jobs, at least 4")
+    minutes = parser.parse_args().minutes
     lines = [
-        "| job | MB | step, s | checkpoint, s | apart, s | share with `every: 1s` | share at 5 minutes | `stop`, s |",
+        "| job | checkpoint, MB | step, s | checkpoints | their time, s | share | `stop`, s | finished steps lost |",
         "|---|---|---|---|---|---|---|---|",
     ]
-    for name, (top, conf) in JOBS.items():
-        with tempfile.TemporaryDirectory() as folder:
-            lines.append(row(name, *run(Path(folder), top, conf, hidden)))
-    lines += ["", f"`parameter_server` with two hidden layers of {hidden}. {measured_with()}"]
+    with ThreadPoolExecutor(len(JOBS)) as pool:
+        lines += pool.map(partial(measure, minutes), range(len(JOBS)))
+    about = f"`parameter_server` with an MLP and steps that mostly sleep, stopped after {minutes:g} minutes."
+    lines += ["", f"{about} Checkpoints may take 1% of the time, or 5% with long steps. {measured_with()}"]
     Path(__file__).with_suffix(".md").write_text("\n".join([*lines, ""]))
     print("\n".join(lines))
 

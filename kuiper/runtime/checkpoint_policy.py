@@ -66,6 +66,11 @@ class CheckpointPolicy:
         return min(self._recent, default=0.0)
 
     @property
+    def latest_seconds(self) -> float:
+        """The time of the last step, or of the current one if that is already longer."""
+        return max(self._recent[-1] if self._recent else 0.0, self.in_step)
+
+    @property
     def rate(self) -> float:
         """Steps per second so far."""
         return self._count / (self._step_began - self._began) if self._count else 0.0
@@ -81,8 +86,7 @@ class CheckpointPolicy:
     @property
     def has_long_steps(self) -> bool:
         """True if a stop could not count on finishing a step like the last, or the current one."""
-        last = self._recent[-1] if self._recent else 0.0
-        return self.is_automatic and max(last, self.in_step) > _LONG_STEP * self.grace
+        return self.is_automatic and self.latest_seconds > _LONG_STEP * self.grace
 
     @property
     def due_in(self) -> float:

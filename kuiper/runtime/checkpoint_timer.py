@@ -136,7 +136,8 @@ class CheckpointTimer(Timer):
         if self._steps[-1] >= step:
             return self._steps[-1]
         if self._lead and self.is_optional:
-            return max(step, self.reached + 1) + int(_NOTICE * self.policy.rate)
+            ahead = 0 if self.policy.latest_seconds > _NOTICE else _NOTICE * self.policy.rate
+            return max(step, self.reached + 1) + int(ahead)
         return max(step, self._horizon + 1)
 
     def _announce(self, step: int) -> None:
@@ -257,7 +258,7 @@ class CheckpointTimer(Timer):
         if kind == _PASSED:
             if value >= self._steps[-1]:
                 self._missed = self._steps[-1]
-                self._announce(self._next_possible(value + 1))
+                self._announce(max(value, self.reached) + 1 + int(_NOTICE * self.policy.rate))
                 self.last_step = max(self.last_step, self._steps[-1])
             return None
         if kind == _SKIPPED:

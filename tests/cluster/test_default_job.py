@@ -19,6 +19,7 @@ import yaml
 import kuiper
 from kuiper.agent import processes
 from kuiper.cluster.hosts.connect import connect
+from kuiper.errors import RecordError
 from kuiper.results.caveats import CaveatWarning
 from kuiper.spec.address import Address
 from tests.cluster import jobs
@@ -138,6 +139,19 @@ def test_a_default_checkpoint_does_not_requeue_a_job_at_its_time_limit(slurm: Sl
     slurm.run("scancel", "--signal=USR1", "--batch", slurm.job(job["run_id"], "%i"))
     assert "resume" in run("wait", "job", code=100).stdout
     assert status("job")["processes"][0]["checkpoint"] == site.step(job)
+
+
+def test_the_model_of_an_earlier_stop_is_refused_until_the_new_one_is_collected(lab: Lab) -> None:
+    job = jobs.submit(portable_spec(few(lab, 2), LONG | {"eval_interval": 1}))
+    jobs.trains(lab.hosts[0], job, 2)
+    for command in ("stop", "collect", "resume"):
+        run(command, "job")
+    jobs.trains(lab.hosts[0], job, 2)
+    run("stop", "job")
+    with pytest.raises(RecordError, match="collect"):
+        kuiper.load("job").model()
+    run("collect", "job")
+    assert kuiper.load("job").model()
 
 
 def test_a_stop_on_the_servers_host_holds_against_the_watcher(lab: Lab) -> None:

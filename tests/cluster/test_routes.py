@@ -5,7 +5,7 @@ import pytest
 from tests.cluster.jobs import few
 from tests.support.jobs import PYTHON, manager
 from tests.support.routes import first_run, result, result_of_run, write_project
-from tests.support.slow_rounds import FAMILIES, KEYS, assert_stop_keeps_two_rounds
+from tests.support.slow_rounds import FAMILIES, KEYS, assert_stop_keeps_the_round
 
 
 def assert_result_of_run(monkeypatch, **keys):
@@ -20,7 +20,7 @@ def assert_result_of_run(monkeypatch, **keys):
 @pytest.mark.parametrize("launcher", ["ssh", pytest.param("slurm", marks=pytest.mark.slurm)])
 def test_a_stop_keeps_slow_rounds_and_a_large_model(site, tmp_path):
     conf = FAMILIES["federated"] | {"num_workers": 4}
-    assert_stop_keeps_two_rounds(site.spec(tmp_path, "job", conf, **KEYS), conf)
+    assert_stop_keeps_the_round(site.spec(tmp_path, "job", conf, **KEYS), conf)
 
 
 def test_on_three_ssh_hosts(lab, tmp_path, monkeypatch):

@@ -17,6 +17,7 @@ from torch.nn.functional import cross_entropy
 
 from kuiper.analysis.saved_model import load
 from kuiper.errors import RecordError, SpecError
+from kuiper.record import Recorder
 from tests.pretrained.jobs import CLASSES, ROWS, WORDS, builder, image_folder, simulate, text_table
 from tests.support.jobs import events
 from tests.support.pretrained import LABELS, PAIRS, TEXTS, model
@@ -51,6 +52,18 @@ def test_a_text_classifier_scores_the_same_without_kuiper(hf, peft, models, tmp_
         alone = [trained(**tokenizer(*pair, return_tensors="pt")).logits for pair in zip(TEXTS, PAIRS, strict=True)]
         assert cross_entropy(torch.cat(alone), LABELS).item() == recorded_loss(run_dir)
         assert list(trained.config.id2label.values()) == CLASSES
+
+
+@pytest.mark.parametrize("options", [{}, LORA, {"pooling": "mean"}])
+def test_a_failed_job_exports_the_model_of_its_last_evaluation(hf, peft, models, tmp_path, monkeypatch, options) -> None:
+    record = Recorder.step
+    monkeypatch.setattr(Recorder, "step", lambda self, step, **values: 1 / (step - 4) and record(self, step, **values))
+    with pytest.raises((ExceptionGroup, ZeroDivisionError)):
+        simulate(tmp_path, model=model(models / "bert", **options), dataset=text_table(tmp_path), steps=6, eval_interval=2)
+    [folder] = tmp_path.rglob("ps/pretrained")
+    batch = hf.AutoTokenizer.from_pretrained(folder)(TEXTS, padding=True, return_tensors="pt")
+    output = load(folder.parent)(**batch)
+    assert cross_entropy(getattr(output, "logits", output), LABELS).item() == recorded_loss(folder.parents[1])
 
 
 @pytest.mark.parametrize("name, options", [("bert", LORA), ("bert", {"freeze": ["backbone"]}), ("gpt2", {})])

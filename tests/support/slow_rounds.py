@@ -1,4 +1,4 @@
-"""A job with slow rounds and a model above 2^20 parameters, which is stopped in the middle of its third round."""
+"""A job with slow rounds and a model above 2^20 parameters, which is stopped in the middle of its second round."""
 
 import json
 from concurrent.futures import ThreadPoolExecutor
@@ -21,7 +21,7 @@ FAMILIES = {
     "byzantine": BASE | {"steps": 4, "algorithm": {"byzsgd": {"asynchronous": False, "variant": "median"}}, "num_servers": 2},
 }
 KEYS = {"allow": ["slow"], "limits": {"grace": 6}}
-# While the gate exists, round 2 is longer than that grace period, and round 3 does not end.
+# While the gate exists, round 1 is longer than that grace period, and round 2 does not end.
 SLOW = """
 import functools, pathlib, time
 
@@ -29,9 +29,9 @@ GATE = pathlib.Path({gate!r})
 
 @functools.cache
 def slow(step, steps):
-    if step == 1 and GATE.exists():
+    if step == 0 and GATE.exists():
         time.sleep(6.5)
-    while step == 2 and GATE.exists():
+    while step == 1 and GATE.exists():
         GATE.with_name("waiting").touch()
         time.sleep(0.05)
     return 1.0
@@ -49,7 +49,7 @@ def close_gate(folder):
     (folder / "gate").touch()
 
 
-def assert_stop_keeps_two_rounds(spec, conf, command="submit"):
+def assert_stop_keeps_the_round(spec, conf, command="submit"):
     """Start the job of a spec that has `KEYS`, stop it, check its model, and resume it."""
     folder = spec.parent
     close_gate(folder)
@@ -59,19 +59,19 @@ def assert_stop_keeps_two_rounds(spec, conf, command="submit"):
             wait_for(lambda: (folder / "waiting").exists() or (started.done() and started.result().returncode))
             assert (folder / "waiting").exists(), started.result().stderr
             unit = "round" if "rounds" in conf else "step"
-            wait_for(lambda: f"checkpoint of {unit} 2" in succeed("status", "job"))
+            wait_for(lambda: f"checkpoint of {unit} 1" in succeed("status", "job"), 30)
         finally:
             stopped = manager("stop", "job")
-    assert f"from {unit} 2" in stopped.stdout and "not saved" not in stopped.stdout
+    assert f"from {unit} 1" in stopped.stdout and "not saved" not in stopped.stdout
     succeed("collect", "job")
     run_dir = Path(json.loads(manager("status", "job", "--json").stdout)[0]["run_dir"])
-    assert json.loads((run_dir / "ps" / "model.json").read_text())["step"] == 2 and not list(run_dir.rglob(".*tmp*"))
+    assert json.loads((run_dir / "ps" / "model.json").read_text())["step"] == 1 and not list(run_dir.rglob(".*tmp*"))
     steady = conf | {"schedule": "constant"}
-    expected = load_file(simulate(folder / "short", steady | {f"{unit}s": 2}) / "ps" / "model.safetensors")
+    expected = load_file(simulate(folder / "short", steady | {f"{unit}s": 1}) / "ps" / "model.safetensors")
     assert sum(map(torch.numel, expected.values())) > 2**20
     torch.testing.assert_close(dict(kuiper.load(run_dir).model().state_dict()), expected, rtol=0, atol=0)
     (folder / "gate").unlink()
     succeed("resume", "job", "--follow")
-    assert [event["step"] for event in events(run_dir, "resumed")] == [2]
+    assert [event["step"] for event in events(run_dir, "resumed")] == [1]
     assert trajectory(run_dir)["evaluations"] == trajectory(simulate(folder / "whole", steady))["evaluations"]
     return run_dir

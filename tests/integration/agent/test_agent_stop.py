@@ -13,6 +13,10 @@ from typing import Any
 import pytest
 
 from kuiper.agent import processes
+from kuiper.agent.grace import DefaultGrace
+from kuiper.cluster.hosts.connect import connect
+from kuiper.cluster.launchers.choice import launcher_of
+from kuiper.spec.address import Address
 from tests.support.agents import RUN_ID, SLEEP, Case, sh, until
 
 
@@ -43,6 +47,18 @@ def test_a_second_stop_shortens_the_grace_period(case: Case) -> None:
     assert case.stop(grace=0).returncode == 0
     ended = case.json("exit.json")
     assert (ended["reason"], ended["signal"]) == ("stopped", signal.SIGKILL)  # only its own agent records the signal
+
+
+@pytest.mark.parametrize("given_by", ["nobody", "spec", "stop"])
+def test_a_write_that_makes_progress_outlasts_only_the_default_grace_period(given_by: str, case: Case) -> None:
+    """The write is also longer than one call of the agent's `stop` waits."""
+    (folder := case.folder / "checkpoint").mkdir()
+    script = "trap '' TERM; for i in $(seq 13); do echo >> .1.checkpoint.0.tmp; sleep 1; done; mv .1.checkpoint.0.tmp 1.checkpoint"
+    case.start(sh(script), cwd=str(folder), grace=0.1, default_grace=given_by != "spec")
+    until(lambda: os.listdir(folder))
+    here = Address("localhost")
+    launcher_of(here).stop(connect(here), {str(case.folder): RUN_ID}, 0.1 if given_by == "stop" else DefaultGrace(0.1))
+    assert os.listdir(folder) == (["1.checkpoint"] if given_by == "nobody" else [])
 
 
 def test_stop_of_one_host_of_two_on_one_machine(case: Case) -> None:

@@ -10,7 +10,7 @@ from kuiper.cluster.prepare import code, own_modules
 from kuiper.config.load import load
 from tests.support.jobs import events, manager, wait_over, write_spec
 from tests.support.routes import first_run, result, result_of_run, write_project
-from tests.support.slow_rounds import FAMILIES, KEYS, assert_stop_keeps_two_rounds
+from tests.support.slow_rounds import FAMILIES, KEYS, assert_stop_keeps_the_round
 
 SIMULATE = "submit conf.yml --simulate --follow"
 ROUTES = {
@@ -70,7 +70,7 @@ def test_research_code_has_one_result(route, cold):
 @pytest.mark.parametrize("command", ["run", "submit --simulate", "submit --simulate -o pool=2", "submit --simulate -o seed=[1] -o save_model=last", "submit"])
 def test_a_stop_keeps_slow_rounds_and_a_large_model(command, tmp_path):
     conf = FAMILIES["federated"] | {"seed": 1}
-    assert_stop_keeps_two_rounds(write_spec(tmp_path, "job", conf, 1, **KEYS), conf, command)
+    assert_stop_keeps_the_round(write_spec(tmp_path, "job", conf, 1, **KEYS), conf, command)
 
 
 def test_a_forked_job_sees_what_a_new_interpreter_sees(tmp_path, cold):

@@ -13,22 +13,33 @@ from kuiper.agent.files import read
 from kuiper.errors import RecordError
 from kuiper.learner import saved
 from kuiper.results.caveats import CaveatWarning
-from tests.support.faults import wait_for
-from tests.support.jobs import manager, only, write_spec
+from tests.support.faults import kill, wait_for
+from tests.support.jobs import events, manager, only, write_spec
 from tests.support.simulating import simulate
-from tests.support.slow_rounds import FAMILIES, KEYS, assert_stop_keeps_two_rounds, close_gate, succeed
+from tests.support.slow_rounds import FAMILIES, KEYS, assert_stop_keeps_the_round, close_gate, succeed
 
 SMALL = FAMILIES["federated"] | {"model": "softmax"}
+UNRESUMABLE = """
+import time, torch
+
+class Step:
+    scale = None
+
+    def __call__(self, model, batch):
+        time.sleep(0.01)
+        self.scale = self.scale or (1 / count for count in range(1, 10**9))
+        return next(self.scale) * torch.nn.functional.cross_entropy(model(batch[0]), batch[1])
+"""
 
 
 @pytest.mark.parametrize("recover", [{}, {"recover": True}], ids=["default", "recover"])
 @pytest.mark.parametrize("family", FAMILIES)
 def test_a_long_round_is_saved_as_it_ends(family, recover, tmp_path):
     servers = {"ps_ip": ["localhost:2"]} if family == "byzantine" else {}
-    assert_stop_keeps_two_rounds(write_spec(tmp_path, "job", FAMILIES[family], 2, **KEYS, **recover, **servers), FAMILIES[family])
+    assert_stop_keeps_the_round(write_spec(tmp_path, "job", FAMILIES[family], 2, **KEYS, **recover, **servers), FAMILIES[family])
 
 
-def in_third_round(folder, conf, processes):
+def in_second_round(folder, conf, processes):
     """Return the folder of the server of a job whose rounds are within the default grace period, and unsaved."""
     close_gate(folder)
     spec = write_spec(folder, "job", conf, processes, allow=["slow"], **({} if processes else {"mode": "simulate"}))
@@ -39,23 +50,47 @@ def in_third_round(folder, conf, processes):
 
 @pytest.mark.parametrize("processes", [0, 1])
 def test_a_stop_waits_for_a_round_and_saves_a_model_that_was_never_evaluated(processes, tmp_path):
-    ps = in_third_round(tmp_path, SMALL | {"eval_interval": 100, "rounds": 10**6}, processes)
+    ps = in_second_round(tmp_path, SMALL | {"eval_interval": 100, "rounds": 10**6}, processes)
     assert "no checkpoint; the first is due" in succeed("status", "job")
     with ThreadPoolExecutor(1) as pool:
         stopped = pool.submit(succeed, "stop", "job")
         wait_for((ps / "stop").exists)
         wait_for(lambda: read(ps / "heartbeat")["time"] > (ps / "stop").stat().st_mtime + 4)
         (tmp_path / "gate").unlink()
-    assert "waits for its round" in stopped.result() and "from round 3" in stopped.result()
-    expected = simulate(tmp_path / "alone", SMALL | {"schedule": "constant", "rounds": 3}) / "ps" / "model.safetensors"
+    assert "waits for its round" in stopped.result() and "from round 2" in stopped.result()
+    expected = simulate(tmp_path / "alone", SMALL | {"schedule": "constant", "rounds": 2}) / "ps" / "model.safetensors"
     torch.testing.assert_close(load_file(ps / "model.safetensors"), load_file(expected), rtol=0, atol=0)
 
 
 def test_a_given_grace_period_that_is_too_short_is_named_and_leaves_the_model(tmp_path):
-    ps = in_third_round(tmp_path, SMALL, 1)
+    ps = in_second_round(tmp_path, SMALL, 1)
     said = succeed("stop", "job", "--grace", "4")
-    assert "round 2 without a checkpoint" in said and "--grace" in said and "resume" not in said
-    assert (read(ps / "exit.json")["code"], read(ps / "exit.json")["model_step"]) == (143, 2)
+    assert "round 1 without a checkpoint" in said and "--grace" in said and "resume" not in said
+    assert (read(ps / "exit.json")["code"], read(ps / "exit.json")["model_step"]) == (143, 1)
+
+
+def test_status_says_that_the_checkpoints_of_a_degraded_job_have_ceased(tmp_path):
+    conf = FAMILIES["gossip"] | {"model": "softmax", "schedule": "paced", "steps": 10**6, "eval_interval": 100}
+    job = only(manager("submit", str(write_spec(tmp_path, "job", conf, 2)), "--json"))
+    wait_for(lambda: "is due" in succeed("status", "job"))
+    succeed("stop", "job")
+    succeed("resume", "job")
+    wait_for(lambda: events(job["run_dir"], "resumed") and "the next is due" in succeed("status", "job"), 60)
+    kill(job, "worker_2")
+    wait_for(lambda: "ceased" in succeed("status", "job"), 60)
+    assert f"stop {job['run_id']}" in succeed("status", "job")
+    [resumed], said = events(job["run_dir"], "resumed"), succeed("stop", "job")
+    assert f"from step {resumed['step']}" in said and f"steps {resumed['step'] + 1} to" in said and "ceased" in said
+
+
+def test_no_resume_is_offered_for_code_that_cannot_be_resumed(tmp_path):
+    Path("mine.py").write_text(UNRESUMABLE)
+    conf = SMALL | {"algorithm": {"fedavg": {"clients_per_round": 2, "overcommit": 1}}, "rounds": 10**6, "schedule": "constant",
+                    "train_step": {"_target_": "mine.Step"}}
+    job = only(manager("submit", str(write_spec(tmp_path, "job", conf, 1, allow=["mine"])), "--json"))
+    wait_for(lambda: "train_step.scale" in succeed("status", "job") and events(job["run_dir"], "step"), 60)
+    said = succeed("stop", "job")
+    assert "train_step.scale" in said and f"resume {job['run_id']}" not in said
 
 
 def test_a_model_that_is_older_than_the_scores_is_not_returned_silently(tmp_path):

@@ -19,6 +19,8 @@ from kuiper.cluster.files import WATCHER_MARKER, records_locked
 from kuiper.cluster.hosts.connect import LocalHost
 from kuiper.cluster.launchers import batch
 from kuiper.cluster.paths import state_folder
+from kuiper.cluster.runs.states import JobStatus, ProcessStatus, State
+from kuiper.cluster.watch import fetcher
 from kuiper.cluster.watch.background import watcher_of
 from kuiper.cluster.watch.background_main import SCHEDULER_PAUSE
 from tests.support.faults import wait_for
@@ -47,6 +49,20 @@ def test_a_suspended_watcher_does_not_keep_a_lock() -> None:
     wait_for(lambda: processes.suspended(holder.pid))
     with records_locked():
         assert holder.wait() == 0
+
+
+@pytest.mark.parametrize(("recover", "expected"), [({"every": 300, "automatic": 30}, [1, 4, 6]), ({"every": 100}, [1, 2, 3, 4, 5, 6])])
+def test_automatic_checkpoints_are_copied_every_five_minutes_and_at_the_end(recover, expected, tmp_path, monkeypatch) -> None:
+    job, copied, step = job_on(tmp_path, ["a"]), [], 0
+    monkeypatch.setattr(fetcher, "config_of", lambda job: {"job": {"recover": recover}})
+    monkeypatch.setattr(fetcher, "time", SimpleNamespace(monotonic=lambda: 100 * step))
+    monkeypatch.setattr(fetcher, "fetch_records", lambda seen: {})
+    monkeypatch.setattr(fetcher, "fetch_checkpoints", lambda seen: copied.append(step) or [step])
+    fetching = fetcher.Fetcher(pytest.fail, checkpoints=True)
+    for step in range(1, 7):
+        state = State.RUNNING if step < 6 else State.STOPPED
+        fetching.update([(job, JobStatus(state, "", (ProcessStatus("ps", "a", state, checkpoint=step),)))])
+    assert copied == expected
 
 
 def test_an_upgrade_does_not_reach_late_imports(tmp_path: Path) -> None:
