@@ -28,8 +28,8 @@ from kuiper.models.pretrained.model import PRETRAINED
 from kuiper.models.state_file import load_state, restore
 from kuiper.record.metrics import read_metrics
 from kuiper.results.caveats import CaveatWarning, caveat_lines, caveats_in
+from kuiper.results.model_copy import replaced_at
 from kuiper.results.preprocessing import PREPROCESSING
-from kuiper.spec.weights import replaced_at
 
 BUILDS = "kuiper.models.", "torch.nn.", "torchvision.models."
 """Modules from which a saved model may be built."""

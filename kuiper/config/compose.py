@@ -14,7 +14,6 @@ from typing import Any
 import yaml
 
 from kuiper import registry
-from kuiper.agent import timeouts
 from kuiper.compat import formats
 from kuiper.compat.keys import RELEASED_SETTINGS, added_values, with_defaults, without_new_defaults
 from kuiper.compat.work_rule import work_rule
@@ -43,6 +42,8 @@ from kuiper.spec.weights import beside_spec, weights_record
 FORMAT = formats.VERSIONS["config.yaml"]
 CHECKPOINT_SECONDS = 30.0
 """The least time between checkpoints if the spec sets none."""
+_WATCHER_SECONDS = 300.0
+"""`recover.every` of such a spec. It only sets the pace of the watcher."""
 
 
 def compose(spec: Spec, simulate: bool = False, run_id: str | None = None) -> dict[str, Any]:
@@ -96,7 +97,7 @@ def _recovery(spec: Spec, recover: Recover, conf: dict[str, Any]) -> dict[str, A
     own = spec.document.data.get("on_failure")
     is_automatic = not (recover.every or conf["checkpoint_interval"])
     return {
-        "every": timeouts.COPY_INTERVAL if is_automatic else recover.every,
+        "every": _WATCHER_SECONDS if is_automatic else recover.every,
         **({"automatic": CHECKPOINT_SECONDS} if is_automatic else {}),
         "attempts": recover.attempts,
         "restarts": not isinstance(own, dict) or own.get("retry") is None,

@@ -9,7 +9,6 @@ from functools import cache
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
-from kuiper.agent.files import read
 from kuiper.files.user_paths import expanded
 from kuiper.results.preprocessing import PREPROCESSING, preprocessing_file
 
@@ -32,13 +31,6 @@ def weights_path(given: str) -> Path:
     """Return the file in full that `init_from` names: a file, or a run directory that has a trained model."""
     path = Path(expanded(given)).absolute()
     return path / SAVED if path.is_dir() else path
-
-
-def replaced_at(folder: Path) -> int | None:
-    """Return the step of a run's newest model if the copy in a folder is older. Records are fetched without models."""
-    here = (read(str(folder), "model.json") or {}).get("step")
-    newest = (read(str(folder), "exit.json") or {}).get("model_step")
-    return newest if here and newest and newest > here else None
 
 
 def weights_record(given: Any) -> dict[str, str] | None:

@@ -49,7 +49,7 @@ def close_gate(folder):
     (folder / "gate").touch()
 
 
-def assert_stop_keeps_the_round(spec, conf, command="submit"):
+def assert_stop_keeps_the_round(spec, conf, command="submit", interrupt=None):
     """Start the job of a spec that has `KEYS`, stop it, check its model, and resume it."""
     folder = spec.parent
     close_gate(folder)
@@ -60,6 +60,9 @@ def assert_stop_keeps_the_round(spec, conf, command="submit"):
             assert (folder / "waiting").exists(), started.result().stderr
             unit = "round" if "rounds" in conf else "step"
             wait_for(lambda: f"checkpoint of {unit} 1" in succeed("status", "job"), 30)
+            if interrupt:
+                interrupt(json.loads(manager("status", "job", "--json").stdout)[0])
+                manager("wait", "job")
         finally:
             stopped = manager("stop", "job")
     assert f"from {unit} 1" in stopped.stdout and "not saved" not in stopped.stdout

@@ -8,10 +8,11 @@ from typing import Any
 from kuiper import registry
 from kuiper.config.bounds.fragments import synchronization_period
 from kuiper.config.bounds.peer_rounds import round_key
+from kuiper.results.model_copy import replaced_at
 from kuiper.spec.job import Spec
 from kuiper.spec.problems import Report
 from kuiper.spec.schema import LENGTHS, shown
-from kuiper.spec.weights import replaced_at, weights_path, weights_record
+from kuiper.spec.weights import weights_path, weights_record
 
 
 def length(conf: dict[str, Any], spec: Spec, simulate: bool, report: Report) -> None:
