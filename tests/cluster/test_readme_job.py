@@ -77,8 +77,8 @@ def test_the_readme_job_runs_unchanged_on_three_ssh_hosts(lab: Lab, tmp_path: Pa
     job = status("demo")
     assert_stopped_and_plotted(job, printed)
     assert [process["host"] for process in job["processes"]] == names
-    # The last four lines are the table: its heading, and the name and host of each process.
-    assert [line.split()[:2] for line in printed["status"].splitlines()[-4:]] == [line.split()[:2] for line in shown.splitlines()[-4:]]
+    # The last five lines are the heading of the table, the name and host of each process, and the line on checkpoints.
+    assert [line.split()[:2] for line in printed["status"].splitlines()[-5:]] == [line.split()[:2] for line in shown.splitlines()[-5:]]
 
 
 @pytest.mark.slurm
