@@ -29,9 +29,11 @@ from .protocol import (
     Report,
     Stored,
 )
+from .survey import submitter_of_run
 
 if TYPE_CHECKING:
-    from .protocol import Digests
+    from .survey import submitter_of_run
+from .protocol import Digests
 
 COLLECTED = "*", "wandb/offline-run-*/**", "tensorboard/*", "pretrained/**"
 """The files of a process that `collect` copies to the submitter. Checkpoints and uploaded wandb runs stay."""
@@ -178,8 +180,9 @@ def inventory_command(words: list[str]) -> int:
     users = _users(runs, words[0])
     for path in code:
         code[path]["users"] = sorted(users.get(path, ()))
-    node = os.uname().nodename
-    answer(Inventory(code=code, used=sorted(users), runs=_describe(_in_runs(runs)), marked=marked_runs(), node=node))
+    node, stored, marked = os.uname().nodename, _describe(_in_runs(runs)), marked_runs()
+    submitters = {run_id: submitter_of_run(words[1], run_id) for run_id in marked}
+    answer(Inventory(code=code, used=sorted(users), runs=stored, marked=marked, submitters=submitters, node=node))
     return 0
 
 

@@ -324,6 +324,7 @@ class Inventory(TypedDict):
     runs: dict[str, Stored]
     used: list[str]  # all folders of code and interpreters that runs use
     marked: dict[str, list[int]]  # pids by run id
+    submitters: dict[str, str]  # machine and folder of each of these; "" if unknown
     node: str
 
 

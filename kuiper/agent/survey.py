@@ -54,8 +54,9 @@ def survey_command(words: list[str]) -> int:
     order: SurveyOrder = json.loads(words[0])
     facts = probe(*words[1:])
     facts["missing"] = list(filter(_is_missing, order["modules"]))
-    facts["live"] = _live_runs(os.path.join(facts["base"], "runs", order["job"]))
-    facts["submitters"] = {run: _submitter(facts["base"], run) for run in (*facts["runs"], *facts["live"])}
+    runs = os.path.join(facts["base"], "runs")
+    facts["live"] = _live_runs(os.path.join(runs, order["job"]))
+    facts["submitters"] = {run: submitter_of_run(runs, run) for run in (*facts["runs"], *facts["live"])}
     facts["environments"] = _environments(os.path.join(facts["base"], order["code"])) if order["code"] else {}
     reading = Reading(ask_smi) if smi() else None
     facts.update({"cards": reading.cards(claims()) if reading else [], "smi_fails": bool(reading and reading.failed)})
@@ -72,10 +73,10 @@ def _live_runs(folder: str) -> dict[str, list[int]]:
     return {run_id: pids for run_id, pids in marked_runs().items() if run_id in run_ids} if run_ids else {}
 
 
-def _submitter(base: str, run_id: str) -> str:
+def submitter_of_run(runs: str, run_id: str) -> str:
     """Return the machine and folder from which a run was submitted; "" if this host has no description of it."""
     for job in ("*", "*/*=*"):
-        for path in glob.glob(os.path.join(glob.escape(base), "runs", job, glob.escape(run_id) + "*", DESCRIPTION)):
+        for path in glob.glob(os.path.join(glob.escape(runs), job, glob.escape(run_id) + "*", DESCRIPTION)):
             return "".join(filter(str.isprintable, str((read(path) or {}).get("submitter", ""))))
     return ""
 

@@ -92,7 +92,8 @@ def _text(found: Removable) -> Iterator[str]:
     for code in found.code:
         yield f"code       {code.folder} on {code.address.host}, {code.bytes / 1e6:.1f} MB"
     for host, runs in found.unknown_runs.items():
-        yield f"(kept: runs on {host} that are not on record here: {', '.join(runs)})"
+        named = [f"{run} from {found.submitters[run]}" if run in found.submitters else run for run in runs]
+        yield f"(kept: runs on {host} that are not on record here: {', '.join(named)})"
 
 
 def _data(found: Removable) -> dict[str, Any]:

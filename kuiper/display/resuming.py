@@ -40,6 +40,8 @@ def _checkpoint_text(job: Job, status: JobStatus) -> str:
     unit, last, due_in = unit_of(job), _furthest_behind(status), status.processes[0].saving.due_in
     text = f"a checkpoint of {unit} {last.checkpoint}, {span(last.saving.age)} old" if last else "no checkpoint"
     if last and _has_ceased(status):
+        if job.found:
+            return f"{text}; {_obstacle(status)}"
         remedy = f"`kuiper stop {job.run_id}` now, then `kuiper resume {job.run_id}`"
         return f"{text}; {_obstacle(status)}. To continue with all nodes: {remedy}"
     if obstacle := _obstacle(status):
@@ -59,7 +61,8 @@ def _resume_text(job: Job, status: JobStatus, name: str) -> str:
     text, why = f"{job.job_name} reached {unit} {reached}", why and f": {why}"
     if saved is None:
         return f"{text} without a checkpoint{why}"
-    text += f"; `kuiper resume {name}` continues it from {unit} {saved}"
+    where = f" in {job.found['submitter']}" if job.found else ""
+    text += f"; `kuiper resume {name}`{where} continues it from {unit} {saved}"
     lost = f"{unit} {reached} is" if reached == saved + 1 else f"{unit}s {saved + 1} to {reached} are"
     return f"{text}\n  {lost} not saved{why}" if reached > saved else text
 

@@ -216,6 +216,7 @@ def test_a_colleagues_run_is_named_blocks_nothing_and_needs_its_id(lab: Lab, tmp
         assert stopper in run("status", "job").stdout and stopper in run("wait", "job", code=103).stdout
         newer = jobs.submit(spec)["run_id"]
         with machine("colleague", home=str(tmp_path / "colleague")):
+            assert f"{newer} {submitter}" in run("clean", "--dry-run").stdout
             assert only(run("stop", spec.name, "--json"))["run_id"] not in (theirs, newer)
     finally:
         manager("stop", "job")

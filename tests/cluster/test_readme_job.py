@@ -59,6 +59,7 @@ def assert_stopped_and_plotted(job: dict[str, Any], printed: dict[str, str]) -> 
         assert image.format == "PNG"
 
 
+@pytest.mark.in_ci
 def test_the_readme_job_runs_unchanged_on_three_ssh_hosts(lab: Lab, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     spec, commands, shown = readme_job()
     Path("conf.yml").write_text(spec)
@@ -82,6 +83,7 @@ def test_the_readme_job_runs_unchanged_on_three_ssh_hosts(lab: Lab, tmp_path: Pa
 
 
 @pytest.mark.slurm
+@pytest.mark.in_ci
 def test_the_readme_job_runs_on_slurm_with_the_launcher_of_the_manual(slurm: SlurmLab) -> None:
     text, commands, _ = readme_job()
     spec = yaml.safe_load(text) | yaml.safe_load(blocks("docs/slurm.md")[0][1])

@@ -32,10 +32,12 @@ def test_an_end_by_slurm_keeps_them_too(options, slurm, forked_jobs, tmp_path):
     assert_stop_keeps_the_round(spec, conf, interrupt=lambda job: slurm.run("scancel", *options, slurm.job(job["run_id"], "%i")))
 
 
+@pytest.mark.in_ci
 def test_on_three_ssh_hosts(lab, tmp_path, monkeypatch):
     assert_result_of_run(monkeypatch, **few(lab).spec("research", log_path=str(tmp_path / "logs")))
 
 
 @pytest.mark.slurm
+@pytest.mark.in_ci
 def test_on_slurm(slurm, monkeypatch):
     assert_result_of_run(monkeypatch, launcher={"slurm": {"partition": "all", "workers": 2}})

@@ -23,7 +23,11 @@ from kuiper.record.labels import read_labels
 from kuiper.run import read_config
 from kuiper.runtime.process import Process
 
-pytestmark = pytest.mark.parametrize("version", ["0.2.0"])
+
+@pytest.fixture
+def version() -> str:
+    """Any stored run will do. As a parameter, the release would decide whether CI runs these tests."""
+    return "0.2.0"
 READERS = {
     "agent.json": ("logs/finished/*/ps", lambda path: read_orders(*ledger.find("finished"))),
     "checkpoint": ("logs/federated/*/ps", lambda path: CheckpointManager(path).undamaged()),

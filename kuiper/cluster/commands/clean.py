@@ -87,6 +87,7 @@ class Removable:
 
     Attributes:
         unknown_runs: run ids of live processes, by host, that are not on record here; they are left alone.
+        submitters: the machine and folder of each of these runs, where its host knows them.
         failures: hosts that could not be inspected, and why.
         other_log_paths: log_paths of other runs on record, which were not inspected.
     """
@@ -95,6 +96,7 @@ class Removable:
     code: list[UnusedCode] = field(default_factory=list)
     leftovers: list[LeftoverProcesses] = field(default_factory=list)
     unknown_runs: dict[str, list[str]] = field(default_factory=dict)
+    submitters: dict[str, str] = field(default_factory=dict)
     failures: list[str] = field(default_factory=list)
     other_log_paths: list[str] = field(default_factory=list)
 
@@ -152,6 +154,7 @@ def find_removable(older_than: float, log_path: Path | None = None) -> Removable
         whole = address.host != LOCAL or not address.base  # not only a log_path
         if whole and (unknown_runs := sorted(set(report["marked"]) - known.keys())):
             found.unknown_runs[address.host] = unknown_runs
+            found.submitters |= {run_id: name for run_id, name in report.get("submitters", {}).items() if name}
     return found
 
 

@@ -16,6 +16,10 @@ JOBS = {
     "wall": {"attack": "sign_flip", "compressor": "power_sgd", **NORMALISED, "buffers": "aggregate"},
     "virtual": {"attack": "crash", "byzantine": [3], "clock": "virtual", "devices": "lognormal"},
 }  # fmt: skip
+AFTER_THIRD_FRAGMENT = """while (proc.parents[1] / "ps/metrics.jsonl").read_text().count('"rows"') < 3:
+                threading.Event().wait(0.01)
+            """
+"""A fragment travels while its worker trains on, so a worker that died at once could take it along."""
 
 
 @pytest.mark.parametrize("clock", JOBS)
@@ -32,7 +36,7 @@ def test_processes_equal_the_simulation(clock: str, tmp_path: Path) -> None:
 
 def test_the_job_continues_without_a_lost_worker(tmp_path: Path) -> None:
     source = FAULTY.format(faults=[(7, "worker_2")], at="worker_2", logs=str(tmp_path / "logs"))
-    own_choice(tmp_path, "schedule", "faulty", source)
+    own_choice(tmp_path, "schedule", "faulty", source.replace("os.kill(", AFTER_THIRD_FRAGMENT + "os.kill("))
     conf = STREAMING | {"schedule": "faulty"}
     job = follow(write_spec(tmp_path, "job", conf, 4, on_failure={"tolerate": 1}, allow=["faulty"]))
     assert [line["rows"] for line in events(job["run_dir"], "step")] == [4, 4, 4, 3, 3]

@@ -19,6 +19,7 @@ from tests.support.jobs import events, follow, trajectory, write_spec
 from tests.support.resuming import Killed
 from tests.support.simulating import simulate
 
+ONE_PER_FAMILY = "all_reduce", "byzsgd", "d_psgd", "fedavg"
 QUORUM = FAMILIES["parameter_server"] | {"algorithm": "parameter_server", "aggregator": "median", "quorum": "n-f", "worker_momentum": "storm"}
 """On the wall clock, its result depends on who answers first."""
 
@@ -59,7 +60,7 @@ def placed(folder, conf):
     return run_dir
 
 
-@pytest.mark.parametrize("family", [*FAMILIES, "quorum"])
+@pytest.mark.parametrize("family", [pytest.param(name, marks=[pytest.mark.quick] * (name in ONE_PER_FAMILY)) for name in (*FAMILIES, "quorum")])
 def test_resuming_training_longer_and_placement_change_no_bit(family, tmp_path, monkeypatch):
     conf = COMMON | FAMILIES.get(family, QUORUM)
     simulated = conf | {"checkpoint_interval": 2, "devices": "lognormal"}

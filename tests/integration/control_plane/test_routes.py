@@ -57,6 +57,7 @@ def observe(path):
 
 
 @pytest.mark.parametrize("route", ROUTES)
+@pytest.mark.in_ci
 def test_research_code_has_one_result(route, cold):
     expected = result_of_run()
     write_project(ps_ip="localhost", worker_ips=["localhost:2"])

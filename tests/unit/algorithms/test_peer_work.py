@@ -19,6 +19,7 @@ def train_on_three_batches(model, batches, optimizer):
         optimizer.step()
 
 
+@pytest.mark.quick
 def test_a_partial_pass_is_charged_in_part(tmp_path):
     conf = {"algorithm": {"d_psgd": {"local_steps": 4}}, "topology": "ring", "num_workers": 3, "steps": 2, "batch_size": 8,
             "model": "softmax", "dataset": {"synthetic": {"samples": 96, "test_samples": 16}}, "clock": "virtual",

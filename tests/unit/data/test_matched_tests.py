@@ -1,6 +1,7 @@
 """The seed decides both random choices of `client_test: matched`."""
 
 import numpy as np
+import pytest
 import torch
 
 from kuiper.data import Dataset
@@ -15,6 +16,7 @@ def first_clients_tests(shard_size, seed):
     return sorted(with_matched_tests(DATA, shards, seed)._test_shards[0].tolist())
 
 
+@pytest.mark.quick
 def test_the_seed_chooses_the_samples():
     """The client gets exactly 10 of the 20 samples of each class."""
     assert first_clients_tests(60, seed=1) == first_clients_tests(60, seed=1) != first_clients_tests(60, seed=2)

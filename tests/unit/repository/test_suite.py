@@ -14,7 +14,17 @@ import pytest
 from tests.compat.stored import VERSIONS
 from tests.support import changes, reaper
 from tests.support.changes import Changes
-from tests.support.rotation import QUICK, TIMES, Budget, choose_for_ci, choose_quick, file_of, function_of, read_table, urgent_first
+from tests.support.rotation import (
+    QUICK,
+    TIMES,
+    Budget,
+    choose_for_ci,
+    choose_quick,
+    file_of,
+    function_of,
+    read_table,
+    urgent_first,
+)
 
 TESTS = Path(__file__).parents[2]
 IMPORT = re.compile(r"^ *(?:import [\w., ]+|from [\w.]+ import (?:\([^)]*\)|[\w, ]+))", re.M)

@@ -12,6 +12,7 @@ CONF = {"algorithm": "parameter_server", "num_workers": 2, "steps": 4, "eval_int
 
 
 @pytest.mark.parametrize("is_degraded", [True, False])
+@pytest.mark.quick
 def test_only_a_degraded_success_keeps_its_default_checkpoints(is_degraded, tmp_path, monkeypatch):
     write = MetricsLog.event
 
