@@ -23,6 +23,7 @@ from .protocol import (
     STOPPED_ELSEWHERE,
     UNRESUMABLE,
     WAITING,
+    CheckpointPlan,
     Inventory,
     Order,
     ProcessFacts,
@@ -100,7 +101,7 @@ def _facts_of(folder: str, first_alive: Callable[[str], tuple[int, str] | None])
         return facts
     facts["skipped_checkpoint"] = (read(folder, SKIPPED) or {}).get("reason", "")
     facts["unresumable"] = (read(folder, UNRESUMABLE) or {}).get("reason", "")
-    facts["checkpoint_plan"] = read(folder, CHECKPOINT_PLAN) or {}
+    facts["checkpoint_plan"] = read(folder, CHECKPOINT_PLAN) or CheckpointPlan()
     with suppress(OSError):
         newest = os.path.join(folder, CHECKPOINTS, "%s.checkpoint" % facts["checkpoint"])
         facts["checkpoint_time"] = os.path.getmtime(newest)
