@@ -63,12 +63,20 @@ def peaks(config: Mapping[str, Any], sizes: Sizes, gpu_hosts: Collection[str] = 
         parts = _parts(copies, sizes, on_gpu, kernels, trains, evaluates, conf["dataset"].get("storage") == "memory")
         number = sum(each.number for each in copies)
         messages = _messages(sizes, counter.inputs if evaluates else 1, on_gpu)
-        found.append(Peak(process["name"], process["host"], device, on_gpu, number, [*parts, *messages]))
+        held = () if found else _held_model(config, sizes)
+        found.append(Peak(process["name"], process["host"], device, on_gpu, number, [*parts, *messages, *held]))
     for index in range(1, pool + 1):
         copies = [Copies(OWN + 2 + counter.inputs / pool, "the vectors of the pool", "pool", "use a smaller pool")]
         parts = _parts(copies, sizes, False, 0, trains=True, evaluates=False)
         found.append(Peak(f"pool_{index}", found[0].host, "cpu", False, copies[0].number, list(parts)))
     return found
+
+
+def _held_model(config: Mapping[str, Any], sizes: Sizes) -> Iterator[Part]:
+    """Yield the copy that rank 0 keeps on the CPU. With `save_model`, a large model is written at once or never."""
+    if not (config["conf"].get("save_model") or config["job"].get("cell")):
+        remedy = "write `save_model: last`, which writes it at every evaluation instead"
+        yield Part(FLOAT * (sizes.parameters or 0), "the model that a stop saves", "save_model", remedy)
 
 
 def _messages(sizes: Sizes, uploads: int, on_gpu: bool) -> Iterator[Part]:

@@ -18,6 +18,7 @@ from kuiper.cluster.prepare.compose import composed
 from kuiper.cluster.prepare.memory import OVERRIDE, Capacity, check_memory, memory_report
 from kuiper.config.load import load
 from kuiper.config.memory import copies, sizes
+from kuiper.config.memory.peaks import peaks, together
 from kuiper.config.memory.sizes import sizes_of
 from kuiper.data.source import SMALL_BYTES
 from kuiper.spec.job_conf import DEFAULTS
@@ -78,6 +79,15 @@ def test_plan_states_the_peak_that_the_benchmark_measured(spec_of, conf, measure
     [process] = report["processes"]
     assert process["bytes"] == pytest.approx(measured * GB, rel=0.25)
     assert f"{process['bytes'] / GB:.2f} GB" in "\n".join(memory_lines(report))
+
+
+def test_only_rank_0_holds_a_model_for_a_stop_and_not_on_its_gpu(spec_of):
+    def sizes_with(conf):
+        [(_, config)] = composed(spec_of(conf | {"device": "auto"}, ps_ip="localhost", worker_ips=["localhost:1"]), False)
+        return [together([peak], on_gpu) for peak in peaks(config, sizes_of(config["conf"]), ["localhost"]) for on_gpu in (False, True)]
+
+    more = [held - written for held, written in zip(sizes_with({}), sizes_with({"save_model": "last"}), strict=True)]
+    assert more == pytest.approx([4 * (2000 + 4096) * 4096, 0, 0, 0], rel=0.01)
 
 
 def test_plan_does_not_guess_the_size_of_a_model_that_must_be_built(spec_of):
