@@ -374,6 +374,13 @@ class Algorithm(ABC):
         """True if the budgets keep the models of a step, as they do in a longer run."""
         return not self.evaluates(step) or self.job.ending._is_extra(step)
 
+    def _is_unscored(self, step: int) -> bool:
+        """True before the first evaluation. A job that ends there saves the model of its last checkpoint."""
+        return step < min(self.job.eval_interval, self._last_step) and self.job.saved.keep == "last"
+
+    def _saves_unscored(self, role: str, step: int) -> bool:
+        return self._is_unscored(step) and self.job.checkpoints.due(role, step) == step
+
     def observes(self, step: int) -> bool:
         """True if the recording process needs the models of a step: any step may be the last within a budget."""
         return self.evaluates(step) or bool(self.budgets)

@@ -189,7 +189,7 @@ class Checkpointer:
         parts_of: PartsOf,
         **values: Any,
     ) -> bool:
-        """Hand in the state of the role and its parts if a checkpoint is due. Return True unless it is optional."""
+        """Hand in the state of the role and its parts if a checkpoint is due. Return True if all processes must."""
         checkpoints, ending = self._recording.checkpoints, self._recording.ending
         if nodes is not None:
             self._counted[nodes] = True
@@ -211,6 +211,8 @@ class Checkpointer:
                     self._counted[counted[link.lost(counted)]] = False
                 return False
             checkpoints.give(role, due, *part())
+        if not (checkpoints.is_binding(due) or step == ending.last):
+            return False
         if nodes is not None:
             self._counted[:] = False
         return True

@@ -92,6 +92,14 @@ class PeerAlgorithm(Algorithm):
         """Return the edges of the models that are evaluated at a step."""
         return self._to_observer(self.observed(step) if self.observes(step) else _NOTHING)
 
+    def _possible_snapshots(self, step: int) -> Exchange:
+        return self._from_first if self._is_unscored(step) and not self.observes(step) else self.snapshots(step)
+
+    @cached_property
+    def _from_first(self) -> Exchange:
+        """The edge of the model that is saved before the first evaluation. Sending all models would cost too much."""
+        return self._to_observer(self.job.nodes[self.honest(self.job.nodes)][:1])
+
     def _to_observer(self, nodes: np.ndarray) -> Exchange:
         return Exchange.complete(nodes, np.array([self.job.observer]))
 
@@ -114,7 +122,8 @@ class PeerAlgorithm(Algorithm):
     async def serve(self, link: Link) -> None:
         job = self.job
         link.expect(self.report, lambda step: self.reports)
-        link.expect(self.snapshot, self.snapshots)
+        # A model that `_gather_first` does not take must not hold up the reports behind it.
+        link.expect(self.snapshot, self._possible_snapshots, first=1 if self.budgets else job.eval_interval - 1)
         nothing = torch.zeros(len(job.nodes), dtype=torch.float64)
         spent = self.begin("serve", link, {name: nothing.clone() for name in self.costs})
         self.evaluate_first(link, job.theta)
@@ -146,10 +155,23 @@ class PeerAlgorithm(Algorithm):
                     peers = self.each(models.gathered, reports) | self.about_each(step, models.gathered.nodes, spent)
                     scores = [unpack(each, torch.device("cpu")).get("scores", {}) for each in attachments]
                     self._evaluator.evaluate_models(clock, step, models.gathered.rows, peers=peers, reported=scores)
+                elif self._saves_unscored("serve", step):
+                    self._save_first(step, models.gathered)
                 if self._holds(step):
                     self.budgets.hold(models.gathered.rows, models.gathered.nodes, attachments)
                 del models
+            elif self.stateful and self._saves_unscored("serve", step):
+                await self._gather_first(link, step)
             await self._close_step("serve", link, step, spent, reports.nodes)
+
+    async def _gather_first(self, link: Link, step: int) -> None:
+        checkpoints, along = self.job.checkpoints, self._from_first
+        if checkpoints.is_binding(step) or checkpoints.timer.is_accepted(step, int(along.senders[0])):
+            self._save_first(step, (await link.gather(self.snapshot, step, along, minimum=0)).gathered)
+
+    def _save_first(self, step: int, models: Gathered) -> None:
+        if len(models.nodes):
+            self._evaluator.save_model(step, models.rows[0], {}, f"peer {models.nodes[0]}")
 
     async def _close_step(
         self, role: str, link: Link, step: int, state: State, nodes: np.ndarray | None = None
@@ -196,18 +218,22 @@ class PeerAlgorithm(Algorithm):
         await self._report(link, step, thetas, losses)
         with self.job.recorder.train_clock.paused():
             if self.observes(step):
-                await self._send_snapshots(link, step, thetas)
+                if not link.transport.in_process:
+                    await self._wait_for_observer(link, step)
+                await self._send_snapshots(link, step, thetas, self.snapshots(step))
+            elif self._is_unscored(step):
+                await self.job.checkpoints.timer.wait_for_plan(step)
+                if self._saves_unscored("work", step):
+                    await self._send_snapshots(link, step, thetas, self._from_first)
             await self._close_step("work", link, step, state)
 
-    async def _send_snapshots(self, link: Link, step: int, thetas: torch.Tensor) -> None:
-        if not link.transport.in_process:
-            await self._wait_for_observer(link, step)
-        seen = among(link.nodes, self.observed(step))
+    async def _send_snapshots(self, link: Link, step: int, thetas: torch.Tensor, along: Exchange) -> None:
+        seen = among(link.nodes, along.senders)
         if seen.any():
             shared = seen.all() and self.job.in_process  # the observer is done with them when `send` returns
             rows = thetas if shared else thetas[torch.from_numpy(np.flatnonzero(seen))]
             scores = {ATTACHED: self._own_scores(step, link.nodes[seen], rows)} if self.snapshot.attached else None
-            await link.send(self.snapshot, step, link.nodes[seen], rows, self.snapshots(step), scores)
+            await link.send(self.snapshot, step, link.nodes[seen], rows, along, scores)
 
     def _own_scores(self, step: int, nodes: np.ndarray, thetas: torch.Tensor) -> np.ndarray:
         """Return the column ATTACHED with the scores of peers (k,), or with the attributes that a later score needs."""

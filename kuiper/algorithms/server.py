@@ -107,15 +107,9 @@ class ServerAlgorithm(Algorithm):
                 with self.job.recorder.train_clock.paused():
                     await self._evaluate_step(server)
             await self._after_evaluation(link, step)
-            self._offer_unscored(server)
+            if self._saves_unscored("serve", step):
+                self._evaluator.save_model(step, server.theta, {}, "the server")
             self.keep("serve", link, step, {"theta": server.theta, **server.state}, self._changed_workers(server))
-
-    def _offer_unscored(self, server: Server) -> None:
-        """Until the first evaluation, let a job that ends early save the model of its last checkpoint."""
-        job, step = self.job, server.step
-        is_unscored = step < min(job.eval_interval, self._last_step) and job.saved.keep == "last"
-        if is_unscored and job.checkpoints.due("serve", step):
-            self._evaluator.save_model(step, server.theta, {}, "the server")
 
     @contextmanager
     def aggregating(self, server: Server, answers: Gathered) -> Iterator[Gathered]:

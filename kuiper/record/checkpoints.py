@@ -35,9 +35,10 @@ class Timer:
 
     Attributes:
         is_optional: True if the spec has not asked for these checkpoints, so that they must not affect the job.
+        is_binding: True if peers wait for its choices, so that none can miss a step.
     """
 
-    is_optional = False
+    is_optional = is_binding = False
 
     def newest(self, step: int) -> int:
         """Note that a role has finished a step, and return the last chosen step up to it; 0 for none."""
@@ -45,6 +46,10 @@ class Timer:
 
     async def wait_for_plan(self, step: int) -> None:
         """Wait until it is known whether a step has a checkpoint."""
+
+    def is_accepted(self, step: int, node: int) -> bool:
+        """On rank 0, return True if a peer is known to have learnt of a chosen step before it passed it."""
+        return True
 
     def writing(self, step: int) -> AbstractContextManager[None]:
         """Return the context in which the checkpoint of a step is written."""
@@ -117,6 +122,10 @@ class CheckpointManager:
         planned = max(self.timer.newest(step), step - step % self._interval if self._interval else 0)
         newest = step if now else planned
         return newest if newest > self._given.get(role, self.step) else None
+
+    def is_binding(self, step: int) -> bool:
+        """Return True if no process can miss the checkpoint that is due at a step."""
+        return self.timer.is_binding or bool(self._interval and step % self._interval == 0)
 
     def give(self, role: str, step: int, values: Mapping[str, Any], tensors: _Tensors) -> None:
         """Take a role's part of the checkpoint of `step`; with the last part it is written.

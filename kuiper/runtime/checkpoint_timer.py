@@ -3,7 +3,7 @@
 A single server announces a step before it sends the next request, so its workers always learn of it in time. Peers and
 other servers may run ahead of rank 0, which therefore announces a step before it ends:
 
-- Default checkpoints must not affect the job. A peer that has passed the step says so, and rank 0 chooses a later one.
+- Without `recover`, nobody waits. A peer that has passed the step says so, and rank 0 chooses a later one.
 - With `recover`, peers go only as far as the *horizon*, the step up to which all checkpoints have been announced.
   Rank 0 keeps that a few seconds ahead of them.
 """
@@ -39,7 +39,7 @@ _LEAD, _LONGEST_LEAD = 1.0, 150.0
 """Seconds from rank 0 to the horizon; up to the second number for peers that must not be held up by stragglers."""
 _DISK_SHARE, _MEMORY_SHARE = 0.1, 0.25
 """The most that one default checkpoint may take of the free space."""
-_PASSED, _WRITING, _SKIPPED, _POSTPONED, _SUCCEEDED = range(-4, -9, -1)
+_PASSED, _ACCEPTED, _WRITING, _SKIPPED, _POSTPONED, _SUCCEEDED = range(-4, -10, -1)
 """Sent in place of a step by `Mesh.send_timing`: the last by rank 0, the others to it."""
 
 
@@ -58,7 +58,10 @@ class CheckpointTimer(Timer):
         lock: guards this object and its policy.
     """
 
-    def __init__(self, policy: CheckpointPolicy, folder: Path, pulse: Pulse, is_optional: bool) -> None:
+    def __init__(
+        self, policy: CheckpointPolicy, folder: Path, pulse: Pulse, is_optional: bool, is_binding: bool = False
+    ) -> None:
+        self.is_binding = is_binding
         self.policy, self.folder, self._pulse, self.is_optional = policy, folder, pulse, is_optional
         self.is_running = self.is_stopping = self.is_obsolete = False
         self.rank = self.reached = self._first = self._horizon = 0
@@ -73,6 +76,7 @@ class CheckpointTimer(Timer):
         self._is_off = self._has_estimate = False
         self._obstacle = ""
         self._written: dict[int, int] = {}
+        self._accepted: set[tuple[int, int]] = set()
         self._published = CheckpointPlan()
 
     def attach(self, mesh: Mesh, conf: Mapping[str, Any], algorithm: Algorithm) -> None:
@@ -82,7 +86,7 @@ class CheckpointTimer(Timer):
         if SERVER not in mesh.roles or algorithm.several_quorums:
             self._lead = _LEAD
         skips_stragglers = conf.get("quorum") or conf.get("deadline") or conf["algorithm"].get("asynchronous")
-        if SERVER not in mesh.roles and skips_stragglers and conf["clock"] == "wall" and not self.is_optional:
+        if SERVER not in mesh.roles and skips_stragglers and conf["clock"] == "wall" and self.is_binding:
             if self.policy.is_automatic:  # Each checkpoint makes these peers wait for their stragglers.
                 self.policy.every = 2 * _LONGEST_LEAD
             self._lead = max(_LEAD, min(self.policy.every / 2, _LONGEST_LEAD))
@@ -128,14 +132,14 @@ class CheckpointTimer(Timer):
                     self._announce(self._next_possible(step))
             if is_stopping:
                 self.last_step = max(step, self._steps[-1])
-        if self._mesh and self._lead and not self.is_optional:
+        if self._mesh and self._lead and self.is_binding:
             self._move_horizon(self._mesh)
 
     def _next_possible(self, step: int) -> int:
         """Return the first step from this one on at which all processes can write a checkpoint."""
         if self._steps[-1] >= step:
             return self._steps[-1]
-        if self._lead and self.is_optional:
+        if self._lead and not self.is_binding:
             ahead = 0 if self.policy.latest_seconds > _NOTICE else _NOTICE * self.policy.rate
             return max(step, self.reached + 1) + int(ahead)
         return max(step, self._horizon + 1)
@@ -157,11 +161,15 @@ class CheckpointTimer(Timer):
             mesh.send_timing(self._steps[-1], self._horizon)
 
     async def wait_for_plan(self, step: int) -> None:
-        has_horizon = self.rank and self._lead and not self.is_optional
+        has_horizon = self.rank and self._lead and self.is_binding
         while has_horizon and self._mesh and step > self._horizon and 0 in self._mesh.alive:
             self._signal.clear()
             if step > self._horizon:
                 await self._signal.wait(time.monotonic() + 1)  # Nothing signals the end of rank 0.
+
+    def is_accepted(self, step: int, node: int) -> bool:
+        mesh = self._mesh
+        return not mesh or any((rank, step) in self._accepted and node in mesh.blocks[rank] for rank in mesh.alive)
 
     @property
     def saved(self) -> int:
@@ -244,10 +252,12 @@ class CheckpointTimer(Timer):
                 self._take_announcement(kind, horizon=value)
 
     def _take_announcement(self, step: int, horizon: int) -> None:
+        answer = _PASSED, self.reached
         if step > max(self.reached, self._steps[-1]):
             self._steps.append(step)
-        elif self._lead and self.is_optional:
-            self._report(_PASSED, self.reached)
+            answer = _ACCEPTED, step
+        if self._lead and not self.is_binding:
+            self._report(*answer)
         self._horizon = horizon
         self._signal.set()
 
@@ -255,8 +265,11 @@ class CheckpointTimer(Timer):
         """On rank 0, handle a message about a checkpoint. A step comes with the milliseconds of its write."""
         if kind == _WRITING:
             return self.busy.add(rank)
+        if kind == _ACCEPTED:
+            return self._accepted.add((rank, value))
         if kind == _PASSED:
-            if value >= self._steps[-1]:
+            may_retry = self.is_optional or self._missed < 0  # A third try would displace the interval's checkpoints.
+            if value >= self._steps[-1] and may_retry:
                 self._missed = self._steps[-1]
                 self._announce(max(value, self.reached) + 1 + int(_NOTICE * self.policy.rate))
                 self.last_step = max(self.last_step, self._steps[-1])

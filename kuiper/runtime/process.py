@@ -174,12 +174,12 @@ class Process:
     def _make_timer(self) -> CheckpointTimer | None:
         job = self.config["job"]
         recover, default = job.get("recover") or {}, job.get("default_checkpoints")
-        if not (recover or default or (job["mode"] == "simulate" and self.conf["checkpoint_interval"])):
+        if not (recover or default or self.conf["checkpoint_interval"]):
             return None
         automatic = default or recover.get("automatic")
         grace, _ = grace_of(str(self.folder))
         policy = CheckpointPolicy(automatic or recover.get("every") or math.inf, grace, is_automatic=bool(automatic))
-        return CheckpointTimer(policy, self.folder, self._pulse, is_optional=bool(default))
+        return CheckpointTimer(policy, self.folder, self._pulse, is_optional=bool(default), is_binding=bool(recover))
 
     def _on_phase(self, name: str, is_over: bool) -> None:
         self._pulse.phase(name, is_over)
@@ -377,7 +377,7 @@ class Process:
         if self.rank == 0:  # the submitter must know it when the workers' hosts are gone
             write_json(self.folder / "state.json", {"stateful": bool(algorithm.stateful)})
         link, mesh = self.link(builder, job, algorithm, adversary)
-        if self._timer and self._stopping and (isinstance(mesh, Mesh) or not self._timer.is_optional):
+        if self._timer and self._stopping and (isinstance(mesh, Mesh) or self._timer.is_binding):
             self._timer.attach(mesh, self.conf, algorithm)
             self._stopping.attach(mesh)
         else:  # A custom transport cannot carry the timer's messages, so it is never started.

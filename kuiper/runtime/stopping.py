@@ -1,7 +1,7 @@
 """The time between SIGTERM and the end of a process, in which the job saves the steps that it has finished.
 
 Rank 0 decides whether to wait for a checkpoint, and the other processes follow it. With `recover`, a signal to any
-process stops the job. By default, it ends only the process that gets it.
+process stops the job. Otherwise, it ends only the process that gets it.
 """
 
 from __future__ import annotations
@@ -65,7 +65,7 @@ class Stopping:
         timer, mesh = self._timer, self._mesh
         if mesh:
             mesh.is_stopping = True
-            if timer.rank == 0 or not timer.is_optional:
+            if timer.rank == 0 or timer.is_binding:
                 mesh.send_timing(_STOP, 0)
         is_hopeless = timer.rank == 0 and not self._decide()
         while timer.is_running:
@@ -139,7 +139,7 @@ class Stopping:
             self._mesh.is_stopping = True
             if rank == 0:
                 self._follows = self._timer.is_stopping = True
-            elif self._began is None and not self._timer.is_optional:
+            elif self._began is None and self._timer.is_binding:
                 self._mesh.send_timing(_STOP, 0)  # The main thread may be slow to handle the signal.
                 os.kill(os.getpid(), signal.SIGTERM)
         elif self._on_other_timing:

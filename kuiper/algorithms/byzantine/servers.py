@@ -189,6 +189,9 @@ class ReplicatedServers(Algorithm):
             nodes = np.union1d(nodes, job.senders) if self.stateful else nodes
             with self.job.recorder.train_clock.paused():
                 await self._after_evaluation(link, step)
+                if first and self._saves_unscored("serve", step):
+                    for row in np.flatnonzero(self.honest(mine))[:1]:
+                        self._evaluator.save_model(step, thetas[row], {}, f"server {mine[row]}, the first honest one")
             self.keep("serve", link, step, {"thetas": thetas, **state}, nodes if first else None)
 
     @abstractmethod

@@ -1,6 +1,7 @@
 """A stop loses at most the round in progress, leaves a model, and says what it waits for and what it has lost."""
 
 import json
+import signal
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
@@ -12,6 +13,7 @@ import kuiper
 from kuiper.agent.files import read
 from kuiper.errors import RecordError
 from kuiper.learner import saved
+from kuiper.record import checkpoint
 from kuiper.results.caveats import CaveatWarning
 from tests.support.faults import kill, wait_for
 from tests.support.jobs import events, manager, only, write_spec
@@ -60,6 +62,57 @@ def test_a_stop_waits_for_a_round_and_saves_a_model_that_was_never_evaluated(pro
     assert "waits for its round" in stopped.result() and "from round 2" in stopped.result()
     expected = simulate(tmp_path / "alone", SMALL | {"schedule": "constant", "rounds": 2}) / "ps" / "model.safetensors"
     torch.testing.assert_close(load_file(ps / "model.safetensors"), load_file(expected), rtol=0, atol=0)
+
+
+@pytest.mark.parametrize(("family", "processes", "interval", "keys"), [
+    ("gossip", 0, None, {"mode": "simulate"}),
+    ("gossip", 2, None, {}),
+    ("gossip", 2, None, {"recover": True}),
+    ("gossip", 2, 10**5, {}),
+    ("byzantine", 1, 10**5, {"ps_ip": ["localhost:2"]}),
+    ("synchronous", 2, 10**5, {}),
+])
+def test_a_stop_before_any_evaluation_or_interval_leaves_a_checkpoint_and_a_model(family, processes, interval, keys, tmp_path):
+    conf = FAMILIES[family] | {"model": "softmax", "schedule": "paced", "steps": 10**6, "eval_interval": 10**5}
+    job = only(manager("submit", str(write_spec(tmp_path, "job", conf | {"checkpoint_interval": interval}, processes, **keys)), "--json"))
+    wait_for(lambda: events(job["run_dir"], "step"), 60)
+    said, ps = succeed("stop", "job"), Path(job["run_dir"], "ps")
+    step = read(ps / "model.json")["step"]
+    assert f"from step {step}" in said
+    alone = simulate(tmp_path / "alone", conf | {"schedule": "constant", "steps": step, "checkpoint_interval": step}) / "ps"
+    if family == "gossip":
+        [file] = alone.glob("checkpoint/*.checkpoint")
+        model = torch.nn.utils.parameters_to_vector(kuiper.load(ps.parent).model().parameters())
+        assert torch.equal(model, checkpoint.load(file)[1]["work.thetas"][0])
+    else:
+        torch.testing.assert_close(load_file(ps / "model.safetensors"), load_file(alone / "model.safetensors"), rtol=0, atol=0)
+    if interval:
+        succeed("resume", "job")
+        wait_for(lambda: events(job["run_dir"], "resumed"), 60)
+        succeed("stop", "job")
+        assert events(job["run_dir"], "resumed")[0]["step"] == step
+
+
+def test_with_an_interval_a_signal_to_one_peer_ends_only_that_peer(tmp_path):
+    conf = FAMILIES["gossip"] | {"model": "softmax", "schedule": "paced", "steps": 10**6, "eval_interval": 10**5, "checkpoint_interval": 50}
+    job = only(manager("submit", str(write_spec(tmp_path, "job", conf, 2)), "--json"))
+    wait_for(lambda: events(job["run_dir"], "step"), 60)
+    kill(job, "worker_1", signal.SIGTERM)
+    wait_for(lambda: events(job["run_dir"], "gone"), 30)
+    lost_at = events(job["run_dir"], "step")[-1]["step"]
+    wait_for(lambda: events(job["run_dir"], "step")[-1]["step"] > lost_at + 50, 30)
+    assert {int(file.stem) % 50 for file in Path(job["run_dir"]).glob("*/checkpoint/*.checkpoint")} == {0}
+    succeed("stop", "job")
+
+
+def test_the_time_limit_keeps_a_long_round(tmp_path):
+    conf, keys = FAMILIES["federated"], KEYS | {"limits": KEYS["limits"] | {"duration": 40}}
+
+    def wait_for_limit(job):
+        wait_for((end := Path(job["run_dir"], "ps", "exit.json")).exists)
+        assert (read(end)["reason"], read(end)["code"]) == ("duration", 143)
+
+    assert_stop_keeps_the_round(write_spec(tmp_path, "job", conf, 1, **keys), conf, interrupt=wait_for_limit)
 
 
 def test_a_given_grace_period_that_is_too_short_is_named_and_leaves_the_model(tmp_path):

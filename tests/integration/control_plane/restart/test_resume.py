@@ -124,7 +124,7 @@ def test_a_worker_that_was_gone_takes_part_again(tmp_path: Path) -> None:
     assert manager("resume", "gone").returncode == 0
     wait_for(lambda: events(job["run_dir"], "resumed"))
     [resumed] = events(job["run_dir"], "resumed")
-    assert resumed["step"] > before and resumed["step"] % 5 == 0
+    assert resumed["step"] > before + 25
     wait_for(lambda: events(job["run_dir"], "step")[-1]["step"] > resumed["step"])
     assert events(job["run_dir"], "step")[-1]["rows"] == 4
     said = (Path(job["run_dir"]) / "worker_2" / "log").read_text()
@@ -183,6 +183,8 @@ def test_a_job_without_a_checkpoint_is_not_begun_again_quietly(tmp_path: Path) -
     [first] = (tmp_path / "logs" / "two/seed=1").iterdir()
     wait_for(lambda: at_step({"run_dir": first}) > 0)
     assert manager("stop", "two").returncode == 0
+    for file in first.glob("*/checkpoint/*.checkpoint"):  # as after a stop that reaches no checkpoint
+        file.unlink()
     earlier = events(first, "start")
     begun = manager("resume", "two")
     assert begun.returncode == 0 and "two/seed=1 has no checkpoint: it begins again" in begun.stderr, begun.stderr
