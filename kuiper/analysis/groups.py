@@ -14,6 +14,7 @@ from kuiper.analysis.labels import FUNCTIONS, show
 from kuiper.analysis.runs import Run, read_json
 from kuiper.cluster.prepare.used_code import UsedCode, Version
 from kuiper.compat.keys import with_defaults
+from kuiper.compat.tensor_rule import may_send_frozen
 from kuiper.identity.configuration import configuration_key, placement
 from kuiper.results.blank_statistics import POSSIBLY_WRONG, WRONG
 from kuiper.results.notes import Note, first_few
@@ -32,7 +33,7 @@ class _Identity:
         self.submitted_as = (job["first"], cell) if self.study and job.get("first") else None
         self.extended_to = run.config["job"].get("extended") and _length(run)
         self.inputs = input_versions(run)
-        self.is_outdated = bool(run.caveats.keys() & {WRONG, POSSIBLY_WRONG})
+        self.is_outdated = bool(run.caveats.keys() & {WRONG, POSSIBLY_WRONG}) or may_send_frozen(run.config)
 
     @cached_property
     def code(self) -> dict[str, Version]:

@@ -111,7 +111,7 @@ class RunRecords:
         job, aliases = self.config["job"], self._aliases
         kept = {"job_name": self.name, "cell": aliases.labels(job.get("cell", {})), "spec_folder": str(ARTIFACT)}
         kept |= some(job, _JOB) | self._permitted(
-            some(job, ("recover", "default_checkpoints", "first_placement", "lost_state"))
+            some(job, ("recover", "default_checkpoints", "first_placement", "lost_state", "keeps_frozen"))
         )
         if self.labels:
             kept["settings"] = {"labels": aliases.labels(self.labels)}

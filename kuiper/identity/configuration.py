@@ -10,6 +10,7 @@ from collections.abc import Mapping
 from typing import Any
 
 from kuiper.compat.keys import ALWAYS_STORED, RELEASED_SETTINGS, comparable, fixed_pool, own_groups
+from kuiper.compat.tensor_rule import KEEPS_FROZEN
 from kuiper.compat.work_rule import WORK_RULE
 from kuiper.spec.schema import SETTINGS, VALUES
 
@@ -27,6 +28,7 @@ def hashed_sections(config: Mapping[str, Any]) -> tuple[dict[str, Any], dict[str
     """Return the `job` and `conf` sections of a resolved configuration, reduced to what `spec_hash` covers."""
     ignored = {
         *_LABELS,
+        KEEPS_FROZEN,
         "settings",
         *(name for name in RELEASED_SETTINGS & SETTINGS.keys() if not SETTINGS[name].identity),
     }

@@ -23,7 +23,7 @@ from kuiper.boundary.seeding import seed_with_gpu
 from kuiper.compat.names import keeps_old_names
 from kuiper.data.source import to_device
 from kuiper.errors import JobFailed, SpecError
-from kuiper.learner.module.probe import Behaviour, eager, probe, recording_calls
+from kuiper.learner.module.probe import Behaviour, changed_by, eager, probe, recording_calls
 from kuiper.learner.module.recurrent import keep_out_of_autocast, keep_weights_in_place
 from kuiper.learner.module.streaming import EarlyGradients
 from kuiper.learner.module.tensors import (
@@ -73,6 +73,7 @@ class FlatModel:
         _own: the user's step, which replaces the task's loss.
         _shortcuts: False to leave every gradient to autograd, and to step only after the backward pass.
         _calls: the context of the user's functions.
+        _sends_rewritten: True to treat every tensor that the trial writes to as running, as releases before 0.9.0 did.
 
     Attributes:
         theta: (size,) d trainable parameters, then b running buffers, then one unused place for each flag.
@@ -82,6 +83,7 @@ class FlatModel:
         streams: True if gradients can be handed over during the backward pass.
         flags: number of flags at the end of a gradient: one per trainable tensor, or none.
         trainable, frozen: parameters that train; other parameters and constant buffers. Both by name.
+        rewritten: names of the frozen tensors to which training writes their own values.
         statistics: running buffers by name, also where theta does not hold them.
         reestimated: BatchNorm layers whose statistics theta does not hold.
         messages: between the user's functions at the server and at the nodes.
@@ -116,6 +118,7 @@ class FlatModel:
         _own: Step | None = None,
         _shortcuts: bool = True,
         _calls: NodeCalls | None = None,
+        _sends_rewritten: bool = False,
     ) -> None:
         self.module = module.to(device)
         task = Classification(task) if isinstance(task, str) else task
@@ -133,13 +136,17 @@ class FlatModel:
         self.calls: list[str] = []
         """Names of the submodules, in the order in which the example called them."""
         self.behaviour = Behaviour() if example is None else self._probe(example, device, buffers)
+        self.rewritten = frozenset[str]() if _sends_rewritten else self.behaviour.rewritten
+        if self.rewritten:
+            with trial_calls(), eager():
+                self.rewritten -= changed_by(lambda: self.step.late_trial(*to_device(example, device)[:2]), module)
         facts = self.step.facts
         buffers = buffers or bool(facts.reads_statistics)
 
         tensors, batch_norm = named_tensors(module), batch_norm_buffers(module)
         self.trainable = {name: each for name, each in module.named_parameters() if each.requires_grad}
         others = {name: each for name, each in tensors.items() if name not in self.trainable and name not in batch_norm}
-        running = running_tensors(others, self.behaviour.running, running_buffers)
+        running = running_tensors(others, set(self.behaviour.running) - self.rewritten, running_buffers)
         self.frozen = {name: each for name, each in others.items() if name not in running}
         self.statistics = batch_norm_statistics(module, buffers) | running
         self.reestimated = [] if buffers else list(batch_norm_layers(module).values())
@@ -154,7 +161,7 @@ class FlatModel:
         self._lay_out({**self.trainable, **(self.statistics if buffers else running)}, running, channels_last, device)
         if not self.theta.is_cpu:
             keep_weights_in_place(module)
-        by_value = branches or bool(facts.key) or self.node_calls.mixes
+        by_value = branches or bool(facts.key or self.rewritten) or self.node_calls.mixes
         self.guard = FrozenGuard(module, {} if example is None else self.frozen, by_value)
         plain = precision is torch.float32 and accumulation == 1 and not (self.keeps_statistics or self._copies)
         self._counts = [(each, each.clone()) for each in not_kept if not each.is_floating_point()]
@@ -310,6 +317,8 @@ class FlatModel:
 
     def _verify_trial(self) -> None:
         """Raise JobFailed if training has contradicted what the trial step concluded about a tensor."""
+        if self.step.facts.key:
+            self.guard.accept_rewrites()
         self.guard.check()
         if self.reestimated and (name := self.step.reads_statistics):
             raise JobFailed(

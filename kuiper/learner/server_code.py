@@ -230,6 +230,8 @@ class ServerCode:
         for name in self._frozen:
             self._model.frozen[name].requires_grad_(False)
         try:
+            if self._model.step.facts.key:  # Only then do the clients, which share these tensors, accept them too.
+                guard.accept_rewrites()
             guard.check()
             guard.check_all_values()
         except JobFailed as error:

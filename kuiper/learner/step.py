@@ -71,6 +71,9 @@ class Step:
         model.task.check(outputs, targets, classes)
         return model.task.loss(outputs, targets)
 
+    def late_trial(self, inputs: Any, targets: Any) -> None:
+        """Make a call as after a warm-up, if calls depend on the step. The caller restores the module's tensors."""
+
     def backward(self, model: Model, inputs: Any, targets: Any, each: list[Tensor] | None) -> Tensor:
         """Add the gradients of a batch to `.grad`, and return its loss. `each` gets the losses of its samples."""
         outputs = model.forward(inputs)

@@ -67,7 +67,8 @@ class TaskContext:
             roots["attack"] = [self._adversary.attack, batches.poisoning]
         roots |= {name: each for name, each in list(sys.modules.items()) if name not in self._earlier}
         roots["a logger"] = configured_loggers()
-        frozen = [each for each in model.frozen.values() if isinstance(each, nn.Parameter)]
+        rewritten = {each for name, each in model.frozen.items() if name in model.rewritten}
+        frozen = [each for each in model.frozen.values() if isinstance(each, nn.Parameter) or each in rewritten]
         parameters = list(model.module.parameters())
         loaded: list[Any] = [*model.trainable.values(), *model.statistics.values()]
         ignored = [(vars(layer), "training") for layer in model.module.modules()] + DerivedWeights(model.module).entries
@@ -85,7 +86,7 @@ class TaskContext:
             ignored,
             self._allow,
         )
-        watch.sample("a frozen parameter", frozen)
+        watch.sample("a frozen parameter", [each.data if each in rewritten else each for each in frozen])  # no version
         watch.mark("a hook of a parameter", lambda: [len(_hooks(each)) for each in parameters])
         watch.sample("the partition", [batches.samples, batches.sizes, batches.starts])
         watch.mark("the set of imported modules", lambda: len(sys.modules))

@@ -10,6 +10,7 @@ from collections.abc import Callable, Iterator, Mapping
 from contextlib import AbstractContextManager, contextmanager, nullcontext
 from dataclasses import dataclass
 from typing import Any
+from weakref import WeakKeyDictionary
 
 import torch
 from torch import Tensor, nn
@@ -26,6 +27,7 @@ log = logging.getLogger(__name__)
 
 _READS_VALUES = frozenset({"__bool__", "__int__", "__index__", "__float__", "item", "tolist", "nonzero", "unique"})
 _WRITES = frozenset({"__setitem__", "__iadd__", "__isub__", "__imul__", "__itruediv__", "__ior__", "__iand__"})
+_COPIES = frozenset({"clone", "__deepcopy__", "contiguous", "to", "cpu", "cuda"})
 _LIBRARIES = ("torch", "torchvision", "transformers", "peft", "timm", "kuiper")
 """Packages that read tensor values to validate their input, which says nothing about the layers that will run."""
 
@@ -40,12 +42,14 @@ class Behaviour:
             values or random numbers, so that one may get none in another step.
         draws_outside_torch: True if `forward` draws from the global generator of NumPy or `random`.
         writes_inputs: True if `forward` changes its inputs in place.
+        rewritten: those of `running` that were only given their own values, as by `model.to(device)`.
     """
 
     running: tuple[str, ...] = ()
     skips_parameters: bool = False
     draws_outside_torch: bool = False
     writes_inputs: bool = False
+    rewritten: frozenset[str] = frozenset()
 
 
 @contextmanager
@@ -102,6 +106,16 @@ def probe(module: nn.Module, loss: Callable[[Any], Tensor], inputs: Any, own: st
     return behaviour
 
 
+def changed_by(call: Callable[[], None], module: nn.Module) -> set[str]:
+    """Return the names of the tensors to which a call writes anything but their own values, and undo its writes."""
+    snapshot = Snapshot(module, caches=True)
+    with _Observer(snapshot, follows_copies=True) as observer:
+        call()
+    changed = observer.changed(module)
+    snapshot.restore()
+    return changed
+
+
 def _trial_step(module: nn.Module, loss: Callable[[Any], Tensor], inputs: Any, own: str) -> tuple[Tensor, Behaviour]:
     snapshot = Snapshot(module, caches=True)
     tensors, saved = snapshot.tensors, snapshot.values
@@ -109,7 +123,7 @@ def _trial_step(module: nn.Module, loss: Callable[[Any], Tensor], inputs: Any, o
     seed_with_gpu(0)
     generators = global_states()[1:]
     given = cloned(inputs)
-    with _Observer(snapshot) as observer:
+    with _Observer(snapshot, follows_copies=bool(own)) as observer:
         value = loss(given)
     writes_inputs = any(each._version for each in tensors_in(given))
     draws = global_states()[1:] != generators  # NumPy's and that of `random`
@@ -154,19 +168,41 @@ def _trial_step(module: nn.Module, loss: Callable[[Any], Tensor], inputs: Any, o
                 )
             if name not in batch_norm and name not in trainable:
                 running.append(name)
+    rewritten = frozenset(running) - observer.changed(module)
     snapshot.restore()
-    return value.detach(), Behaviour(tuple(running), unused or draws or observer.reads_values, draws, writes_inputs)
+    skips = unused or draws or observer.reads_values
+    return value.detach(), Behaviour(tuple(running), skips, draws, writes_inputs, rewritten)
 
 
 class _Observer(TorchFunctionMode):
-    """Notes writes to a module's tensors, also through `.data`, and control flow that depends on tensor values."""
+    """Notes writes to a module's tensors, also through `.data`, and control flow that depends on tensor values.
 
-    def __init__(self, snapshot: Snapshot) -> None:
+    Equal values do not show that a write is harmless: a moving average of the weights starts out equal to them. So the
+    observer tracks where the written values come from. Without `follows_copies`, only `p.data = p` is harmless.
+    """
+
+    def __init__(self, snapshot: Snapshot, follows_copies: bool) -> None:
         super().__init__()
-        self._snapshot = snapshot
+        self._snapshot, self._follows_copies = snapshot, follows_copies
         self._names = {storage_of(each): name for name, each in snapshot.tensors.items() if storage_of(each)}
         self.written: set[str] = set()
+        self._copies: WeakKeyDictionary[torch.UntypedStorage, str] = WeakKeyDictionary()
+        self._computed: set[str] = set()
         self.reads_values = False
+
+    def changed(self, module: nn.Module) -> set[str]:
+        """Return the names of the tensors that were replaced, or given anything but their own values."""
+        now, before = named_tensors(module), self._snapshot
+        kept = {name for name, each in now.items() if each is before.tensors.get(name) and self._origin(each)}
+        saved = ((name, old) for name, old in before.values.items() if name in kept)
+        differing = {name for name, old in saved if not same_values(now[name].to(old.device), old)}
+        return (now.keys() - kept) | differing | self._computed
+
+    def _origin(self, value: Any) -> str:
+        """Return the name of the module's tensor of which a value is a view or an unchanged copy, or ""."""
+        if not (isinstance(value, Tensor) and (address := storage_of(value))):
+            return ""
+        return self._names.get(address) or self._copies.get(value.untyped_storage(), "")
 
     def __torch_function__(self, function: Any, types: Any, args: Any = (), kwargs: Any = None) -> Any:
         called = getattr(function, "__name__", "")
@@ -174,15 +210,24 @@ class _Observer(TorchFunctionMode):
         sets_data = called == "__set__" and getattr(function.__self__, "__name__", "") == "data"
         target = args[0] if (in_place or sets_data or called in _WRITES) and args else (kwargs or {}).get("out")
         if target is not None:
+            assigns = sets_data or (called == "copy_" and self._follows_copies)
+            origin = self._origin(args[1]) if assigns and len(args) > 1 else ""
             for written in target if isinstance(target, list | tuple) else [target]:
                 if isinstance(written, Tensor) and (name := self._names.get(storage_of(written))):
                     self.written.add(name)
                     self._snapshot.keep(name)  # A frozen parameter is only copied now.
+                    if origin != name:
+                        self._computed.add(name)
+                elif isinstance(written, Tensor) and storage_of(written) and not sets_data:
+                    self._copies[written.untyped_storage()] = origin
         elif called in _READS_VALUES or (called == "where" and len(args) == 1):
             frame = inspect.currentframe()
             caller = frame.f_back.f_globals.get("__name__", "") if frame and frame.f_back else ""
             self.reads_values |= caller.partition(".")[0] not in _LIBRARIES
-        return function(*args, **(kwargs or {}))
+        result = function(*args, **(kwargs or {}))
+        if called in _COPIES and self._follows_copies and args and (origin := self._origin(args[0])):
+            self._copies[result.untyped_storage()] = origin
+        return result
 
 
 def _attributes(module: nn.Module) -> dict[str, Any]:

@@ -84,7 +84,7 @@ def batch_norm_statistics(module: nn.Module, kept: bool) -> dict[str, Tensor]:
     return found
 
 
-def running_tensors(tensors: Mapping[str, Tensor], names: Sequence[str], patterns: Sequence[str]) -> dict[str, Tensor]:
+def running_tensors(tensors: Mapping[str, Tensor], names: set[str], patterns: Sequence[str]) -> dict[str, Tensor]:
     """Select the tensors that `forward` updates: those that the probe named, and those that match a pattern."""
     selected = set(names)
     for pattern in patterns:

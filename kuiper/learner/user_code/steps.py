@@ -23,6 +23,7 @@ from kuiper.boundary.calling import UserFunction
 from kuiper.boundary.facts import StepFacts, Work
 from kuiper.boundary.functions import LOCAL_UPDATE
 from kuiper.boundary.sandbox import Flags, sandbox
+from kuiper.boundary.seeding import seeded
 from kuiper.boundary.state import unshare
 from kuiper.boundary.stored_changes import MAKE_STORABLE, LostValueUsed
 from kuiper.data.source import cloned
@@ -42,6 +43,8 @@ from kuiper.results.notes import first_few
 from kuiper.tasks._own_step import NoTestLoss
 from kuiper.tasks.notices import announce_once, warn_once
 
+_LATE_STEP = 12_600
+"""A multiple of the usual periods. It is not the job's last step, because a longer fork must send the same tensors."""
 _REPEATS_FIRST_BATCH = (
     "it starts many passes over `batches` and takes only the first batch, which is the same each time; call "
     "iter(batches) once, before the loop, or write `for batch in batches`"
@@ -169,6 +172,17 @@ class UserStep(Step):
         if self._keeps_unstorable and self.states is not None:
             self._try_resuming(call)
         return loss
+
+    def late_trial(self, inputs: Any, targets: Any) -> None:
+        if "step" not in self.facts.takes:
+            return
+        copies, found = map(cloned, repeat(whole_batch(inputs, targets))), set(self._watch.found)
+        with suppress(Exception), seeded(0, gpu=True), self.without_state():  # The job may never reach such a step.
+            for step in (1, _LATE_STEP):
+                with self.at_node(0, step):
+                    self._trial_call(copies, self.facts.trial_batches)
+        self._take_gradients()
+        self._watch.found &= found
 
     def _try_resuming(self, call: Callable[[], Tensor | None]) -> None:
         """Tell the user if a node's second call needs a value of its first one that no checkpoint can hold."""

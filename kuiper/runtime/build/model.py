@@ -19,6 +19,7 @@ from kuiper._base.user_code import failed_key, suggest
 from kuiper.boundary.calling import UserFunction
 from kuiper.boundary.functions import EVALUATE, LOCAL_UPDATE, PEER_UPDATE, SERVER_MESSAGE, SERVER_UPDATE, TRAIN_STEP
 from kuiper.boundary.seeding import seed_globals
+from kuiper.compat.tensor_rule import KEEPS_FROZEN
 from kuiper.compat.work_rule import WORK_RULE
 from kuiper.config.bounds.ending import NEEDS_SERVER, private_reason
 from kuiper.config.bounds.own_step import LIGHTNING_OPTIMIZER, is_constant
@@ -185,6 +186,7 @@ class ModelBuilder(DataBuilder):
                 _own=own,
                 _shortcuts=self.shortcuts,
                 _calls=self._node_calls,
+                _sends_rewritten=KEEPS_FROZEN not in self.config["job"],
             )
             model.messages.start(model.module)
         own_step.report_findings(model, self.values)

@@ -25,6 +25,7 @@ from kuiper.learner import FlatModel
 from kuiper.learner.user_code.calls import NodeCalls
 from kuiper.learner.user_code.steps import UserStep, UserUpdate
 from kuiper.learner.user_code.work import TRAINED_SAMPLES
+from kuiper.results.notes import first_few
 from kuiper.runtime.build import inferred
 from kuiper.runtime.build.torch_objects import own_function, plain_optimizers
 from kuiper.spec.job_conf import JobConf
@@ -100,6 +101,13 @@ def report_findings(model: FlatModel, values: JobConf) -> None:
         SpecError: the function cannot fine-tune, and the job has no loss to do it with.
     """
     own = model.step.facts
+    sent = {name: each.numel() for name, each in model.statistics.items() if isinstance(each, torch.nn.Parameter)}
+    if sent and values.buffers != "local":
+        inferred.log.info(
+            "model: training writes to the frozen parameters %s, so they are sent like running buffers, with any "
+            "privacy noise; this adds %d bytes to an uncompressed model",
+            *(first_few(list(sent)), 4 * sum(sent.values())),
+        )
     if own.reads_statistics:
         log.warning(
             "buffers: %s calls the BatchNorm layer %s in eval mode, which reads its running statistics, so this job "

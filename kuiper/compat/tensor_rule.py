@@ -1,0 +1,20 @@
+"""Before 0.9.0, nodes sent every frozen tensor that the trial step wrote to, even with its own values.
+
+A run without `job.keeps_frozen` in config.yaml still does so when it is replayed or forked. That entry is not part of
+a run's identity, because it changes the results of few jobs.
+"""
+
+from collections.abc import Mapping
+from typing import Any
+
+KEEPS_FROZEN = "keeps_frozen"
+SENDS_REWRITTEN = "sends_rewritten"  # the entry of `job.parent` for a parent with the earlier rule
+
+
+def may_send_frozen(config: Mapping[str, Any]) -> bool:
+    """Return True for a run with the earlier rule, its own step, and a model that may have frozen tensors."""
+    conf = config["conf"]
+    if KEEPS_FROZEN in config["job"] or not (conf.get("local_update") or conf.get("train_step")):
+        return False
+    model = conf["model"]["_target_"]
+    return not model.startswith("kuiper.") or "pretrained" in model
