@@ -34,6 +34,7 @@ from kuiper.cluster.runs.ledger import Job, PlacedProcess, config_of
 from kuiper.cluster.runs.phase import Phase
 from kuiper.cluster.runs.project import Project
 from kuiper.cluster.runs.states import JobStatus, State
+from kuiper.compat.tensor_rule import may_send_frozen
 from kuiper.compat.work_rule import WORK_RULE
 from kuiper.errors import HostError, KuiperError
 from kuiper.files.user_paths import DEFAULT_ROOT
@@ -164,7 +165,7 @@ def search(
     def compared(one: Spec, config: Mapping[str, Any], job: Job) -> Finding:
         if job.run_id in degraded:
             return Finding(one, Need.AGAIN, job, degraded=True)
-        if job.run_id in wrong:
+        if job.run_id in wrong or (accept_code and may_send_frozen(config_of(job))):
             return Finding(one, Need.AGAIN, job, wrong=True)
         if job.run_id in missing:
             return Finding(one, Need.AGAIN, job, missing=missing[job.run_id])
@@ -198,6 +199,8 @@ def search(
     def obstacles(one: Spec, config: Mapping[str, Any], job: Job, status: JobStatus) -> list[str]:
         if _hashes_today([job], [(one, config)]).get(job.run_id, job.spec_hash) != spec_hash(one, config):
             return _reasons(job, one, config)
+        if may_send_frozen(config_of(job)):
+            return ["the treatment of frozen tensors"]
         if job.is_from_artifact or (job.origin and job.scheduled and is_remote(job)):  # `resume` cannot adopt these.
             return ["the project's folder"]
         if status.degraded or not status.reached or job.stranded:

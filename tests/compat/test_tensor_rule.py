@@ -1,0 +1,31 @@
+"""A released run that may have sent frozen tensors is kept apart from newer runs. test_stored_objects.py forks and replays one."""
+
+import shutil
+from pathlib import Path
+
+import pytest
+
+import kuiper
+from kuiper.analysis.groups import by_configuration
+from kuiper.cluster.prepare.compose import composed, spec_hash
+from kuiper.cluster.runs import ledger
+from kuiper.cluster.study.reuse import Need, search
+from kuiper.config.compose import dump
+from kuiper.config.load import load
+
+
+@pytest.mark.parametrize("version", ["0.8.0"])
+@pytest.mark.parametrize("name, is_affected", [("frozen_to_device", True), ("train_step", False)])
+def test_an_affected_run_is_neither_reused_nor_averaged(name: str, is_affected: bool, home: Path) -> None:
+    ledger.register(home / "logs")
+    [job], [(spec, config)] = ledger.find(name), composed(load(home / "specs" / f"{name}.yml"), simulate=True)
+    job.spec_hash = spec_hash(spec, config)  # The stored one is that of another home folder.
+    job.final = {"state": "SUCCEEDED", "reason": ""}
+    job.save()
+    [found] = search([(spec, config)], accept_code=True)
+    assert (found.need, found.wrong) == (Need.AGAIN if is_affected else Need.DONE, is_affected)
+
+    newer = shutil.copytree(job.run_dir, home / "newer", ignore=shutil.ignore_patterns("job.json"))
+    config["conf"]["seed"] = 2
+    (newer / "config.yaml").write_text(dump(config))
+    assert len(by_configuration([*kuiper.load(job.run_dir), *kuiper.load(newer)])) == 1 + is_affected
