@@ -75,7 +75,7 @@ def test_a_stop_waits_for_a_round_and_saves_a_model_that_was_never_evaluated(pro
 def test_a_stop_before_any_evaluation_or_interval_leaves_a_checkpoint_and_a_model(family, processes, interval, keys, tmp_path):
     conf = FAMILIES[family] | {"model": "softmax", "schedule": "paced", "steps": 10**6, "eval_interval": 10**5}
     job = only(manager("submit", str(write_spec(tmp_path, "job", conf | {"checkpoint_interval": interval}, processes, **keys)), "--json"))
-    wait_for(lambda: events(job["run_dir"], "step"), 60)
+    wait_for(lambda: Path(job["run_dir"], "ps", "metrics.jsonl").exists() and events(job["run_dir"], "step"), 60)
     said, ps = succeed("stop", "job"), Path(job["run_dir"], "ps")
     step = read(ps / "model.json")["step"]
     assert f"from step {step}" in said
@@ -96,7 +96,7 @@ def test_a_stop_before_any_evaluation_or_interval_leaves_a_checkpoint_and_a_mode
 def test_with_an_interval_a_signal_to_one_peer_ends_only_that_peer(tmp_path):
     conf = FAMILIES["gossip"] | {"model": "softmax", "schedule": "paced", "steps": 10**6, "eval_interval": 10**5, "checkpoint_interval": 50}
     job = only(manager("submit", str(write_spec(tmp_path, "job", conf, 2)), "--json"))
-    wait_for(lambda: events(job["run_dir"], "step"), 60)
+    wait_for(lambda: Path(job["run_dir"], "ps", "metrics.jsonl").exists() and events(job["run_dir"], "step"), 60)
     kill(job, "worker_1", signal.SIGTERM)
     wait_for(lambda: events(job["run_dir"], "gone"), 30)
     lost_at = events(job["run_dir"], "step")[-1]["step"]
