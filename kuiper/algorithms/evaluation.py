@@ -36,7 +36,7 @@ class Evaluator:
     def evaluate(self, clock: float, step: int, theta: torch.Tensor, peers: Sequence[int] = ()) -> None:
         """Record the scores of the server's model theta (d,), or their mean over `peers` that each score it."""
         learner, recorder = self.training.learner, self.recording.recorder
-        with recorder.phase("evaluate"):
+        with recorder.phase("evaluate"), learner.scoring_server():
             buffers.release()
             self.compare_with_start(step, theta[None, : learner.parameters])
             each = []

@@ -214,7 +214,7 @@ class PeerAlgorithm(Algorithm):
         code, scorer = self.job.peer_code, self._evaluator.scorer_of_peers(self.observed(step))
         assert code is not None
         calls = self.job.learner.model.node_calls
-        has_attributes = any(calls.model_attributes(node) != [] for node in nodes.tolist())
+        has_attributes = any(calls.changes_model(node) for node in nodes.tolist())
         if not (self.evaluates(step) and (code.scores_at_peers or has_attributes)):
             return attached_column([code.packed_attributes(node) for node in nodes.tolist()])
         tasks = (

@@ -11,9 +11,11 @@ import numpy as np
 import torch
 
 from kuiper._base.score.undefined import warn_once
-from kuiper.boundary.attributes import Attributes
-from kuiper.boundary.state import decode, encode, flatten
-from kuiper.errors import JobFailed
+from kuiper.boundary.codec.lost import MAKE_STORABLE
+from kuiper.boundary.fingerprints import Attributes
+from kuiper.boundary.owned import SELF, Owned
+from kuiper.boundary.state import decode, encode
+from kuiper.compat.attributes import load_instance
 
 ATTRIBUTES = "attributes of the algorithm "
 """Their prefix in a checkpoint."""
@@ -69,20 +71,19 @@ class SubclassState:
         for kind in type(algorithm).__mro__:  # A cached property stores its value without an assignment.
             self._names.by_kuiper.update(vars(kind) if kind.__module__.startswith("kuiper.") else ())
         self._attributes, self._replies = Attributes(self._own()), 0
+        self._tracked = self._own()
+        self._owned = Owned({SELF: self._tracked}, [type(algorithm).__module__], skipped=[algorithm])
 
     @property
     def state(self) -> dict[str, torch.Tensor]:
         """The attributes that have changed since the algorithm was built."""
-        stored, missing = self._attributes.stored(self._own()), {}
-        for name in list(stored):
-            try:
-                flatten(stored[name], f"self.{name}", strict=True)
-            except JobFailed as error:
-                del stored[name]
-                missing[name] = f"{error.message}, so a resumed run begins without it; {error.remedy}"
-                if not self._algorithm.job.checkpoints.timer.is_optional:  # Otherwise only a resumed run warns.
-                    self._warn_once(name, missing[name])
-        data = encode({"nodes": self.nodes, "attributes": stored, "missing": missing})
+        stored, lost = self._update_tracked().store()
+        missing = {name: f"{text}, so a resumed run begins without it; {MAKE_STORABLE}" for name, text in lost.items()}
+        if missing and not self._algorithm.job.checkpoints.timer.is_optional:  # Otherwise only a resumed run warns.
+            for name, text in missing.items():
+                self._warn_once(name, text)
+        names = self._attributes.changed(self._tracked)
+        data = encode({"nodes": self.nodes, "attributes": names, "objects": stored, "missing": missing})
         return {"tree": torch.frombuffer(data, dtype=torch.uint8)} if stored or missing else {}
 
     @state.setter
@@ -95,9 +96,18 @@ class SubclassState:
         if stored["attributes"] and not np.array_equal(stored["nodes"], self.nodes):
             self._warn_once("", f"self.{', self.'.join(stored['attributes'])} of other nodes is not inherited")
             return
-        self._attributes.load(own := self._own(), stored["attributes"])
-        vars(self._algorithm).update(vars(own))
-        self._names.by_user.update(vars(own))
+        owned = self._update_tracked()
+        if "objects" not in stored:
+            load_instance(self._tracked, stored["attributes"])
+        elif stored["objects"]:
+            owned.load(stored["objects"], skips_lost=True)
+        vars(self._algorithm).update(vars(self._tracked))
+        self._names.by_user.update(vars(self._tracked))
+
+    def _update_tracked(self) -> Owned:
+        vars(self._tracked).clear()
+        vars(self._tracked).update(vars(self._own()))
+        return self._owned
 
     def note_unsaved_reply(self) -> None:
         """Warn if a worker that writes no checkpoint keeps changing an attribute. A cache changes only at first."""

@@ -15,8 +15,8 @@ from torch.utils._pytree import tree_map, tree_map_only
 
 from kuiper import random
 from kuiper.attacks.poisoning import Trigger
-from kuiper.boundary.attributes import fingerprint
 from kuiper.boundary.calling import UserFunction
+from kuiper.boundary.fingerprints import fingerprint
 from kuiper.data import Dataset
 from kuiper.data.silos import ClientData
 from kuiper.data.source import probe_indices, tensors_in

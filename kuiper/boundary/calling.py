@@ -5,9 +5,9 @@ from __future__ import annotations
 import copy
 import inspect
 import logging
-from collections.abc import Callable, Collection, Iterator, Mapping
+from collections.abc import Callable, Collection, Iterable, Iterator, Mapping
 from contextlib import contextmanager
-from functools import partial
+from functools import cached_property, partial
 from typing import Any
 
 import torch
@@ -16,16 +16,19 @@ from torch import Tensor, nn
 from kuiper import random
 from kuiper._base.tensors import storage_of
 from kuiper._base.user_code import call_user
-from kuiper.boundary.attributes import Attributes
+from kuiper.boundary.fingerprints import Attributes, attributes_of
 from kuiper.boundary.guard import SAMPLE_EVERY, is_sampled
+from kuiper.boundary.objects import MODEL, Objects
+from kuiper.boundary.owned import ARGUMENTS, SELF, Owned, copy_objects
 from kuiper.boundary.seeding import global_states, seeded
 from kuiper.boundary.state import decode, encode, from_tensors, replace_tensors, to_tensors, unshare
+from kuiper.compat.attributes import load_instance
 from kuiper.errors import JobFailed
 
 log = logging.getLogger(__name__)
 
-_SELF = "(self)"
-"""The name under which a checkpoint holds the state of an instance."""
+_SELF, _OBJECTS = "(self)", "(objects)"
+"""The names under which a checkpoint holds the `state_dict()` of an instance, and the changes to all other objects."""
 _COUNTERS = ("node", "step", "client", "min_rows", "n")
 """Arguments that are integers, for which a default of -1, 0 or 1 is only a placeholder."""
 _draw_notes: list[list[str]] = []
@@ -67,6 +70,8 @@ class UserFunction:
         self.__name__ = getattr(target.func, "__name__", key)
         self.values: dict[Any, Any] = {}
         self._attributes: Attributes | None = None
+        self._owned: Owned | None = None
+        self._modules, self._always = [getattr(target.func, "__module__", "")], always
         if is_callable_class(target.func):
             with seeded(int(random.keys(seed, f"instance of {key}")), gpu=True):
                 self.function: Callable[..., Any] = call_user(key, target)
@@ -132,21 +137,50 @@ class UserFunction:
     def call_with_state(self, draws: int, /, *args: Any, **offered: Any) -> Any:
         """Do `call_seeded` with `values` as its `state`. That shares no memory with the arguments or the result."""
         result = self.call_seeded(draws, *args, **offered, state=self.values)
-        if not (self.values or self._attributes):
+        if not (self.values or self._has_objects):
             return result
         lent = {storage_of(each) for each in (*args, *offered.values()) if isinstance(each, Tensor)}
         unshare(self._kept(), lent)
         return replace_tensors(result, lambda each: each.detach().clone())
 
     def _kept(self) -> list[Any]:
-        return [self.values, getattr(self.function, "__dict__", {}) if self._attributes else {}]
+        return [self.values, getattr(self.function, "__dict__", {}) if self._attributes else self._arguments()]
 
-    def copy(self, convert: Callable[[Tensor], Tensor] | None = None) -> UserFunction:
-        """Return a function that continues from the same state on its own. `convert` replaces the tensors in it."""
-        other = copy.copy(self)
-        other.values, other._shared = copy.deepcopy(self.values), ""
+    def _arguments(self) -> dict[str, Any]:
+        """Return the spec's arguments of a function, without those that each call replaces."""
+        keywords = self.function.keywords if isinstance(self.function, partial) else {}
+        return {name: each for name, each in keywords.items() if name not in self._always}
+
+    @cached_property
+    def _has_objects(self) -> bool:
+        """True for an instance, and for a function with an argument that a call could change."""
+        found = Objects(self._arguments(), modules=self._modules, values="none")
+        return bool(self._attributes or found.places or found.arrays)
+
+    def own(self, model: nn.Module | None = None) -> Owned:
+        """Before the first call, begin to track the changes that `state` holds, including those to a module."""
+        roots: dict[str, Any] = {} if model is None else {MODEL: model}
+        if self._attributes is None:
+            roots[ARGUMENTS] = self._arguments()
+        elif not _saves_itself(self.function):
+            roots[SELF] = self.function
+        self._owned = Owned(roots, self._modules)
+        return self._owned
+
+    def copy(self, convert: Callable[[Tensor], Tensor] | None = None, shared: Iterable[Any] = ()) -> UserFunction:
+        """Return a function that continues from the same state on its own, for calls that no checkpoint follows.
+
+        Args:
+            convert: replaces the tensors in it.
+            shared: objects that are not copied.
+        """
+        has_objects, other = self._has_objects, copy.copy(self)
+        other.values, other._shared, other._owned = copy.deepcopy(self.values), "", None
         if self._attributes is not None:
-            other.function = copy.deepcopy(self.function)
+            other.function = copy_objects(self.function, self._modules, shared)
+        elif has_objects:
+            arguments = copy_objects(self._arguments(), self._modules, shared, copies_opaque=False)
+            other.function = partial(self.function, **arguments)
         if convert is not None:
             replace_tensors(other._kept(), lambda each: each if isinstance(each, nn.Parameter) else convert(each))
         return other
@@ -160,43 +194,62 @@ class UserFunction:
         Args:
             others: longer prefixes that belong to other functions.
         """
-        if self._attributes is None and "state" not in self.takes:
+        if not self._has_objects and "state" not in self.takes:
             return self
         if prefix not in holder:
             own, names = (
                 self.copy(),
                 [name for name in holder if name.startswith(prefix) and not name.startswith(others)],
             )
+            own.own()
             own.state = {name.removeprefix(prefix): holder.pop(name) for name in names}
             holder[prefix] = own
         found: UserFunction = holder[prefix]
         return found
 
     def saved(self) -> Any:
-        """Return the state of an instance as a tree, see `Attributes.saved`; None for a function."""
-        return None if self._attributes is None else self._attributes.saved(self.function)
+        """Return the `state_dict()` of an instance if it has one, or else its changed attributes."""
+        if _saves_itself(instance := self.function):
+            return instance.state_dict()  # type: ignore[attr-defined]
+        changed = {name: attributes_of(instance)[name] for name in self.changed_attributes()}
+        return {
+            name: each.state_dict() if hasattr(type(each), "state_dict") else each for name, each in changed.items()
+        }
 
     @property
     def state(self) -> dict[str, Tensor]:
-        """The `values` and the state of an instance, for a checkpoint.
+        """The `values` and the changes since `own`, for a checkpoint.
 
         Raises:
             JobFailed: an entry or an attribute cannot be stored.
         """
         tensors = to_tensors(self.values, self.key)
-        if self._attributes is None or not (saved := self._attributes.stored(self.function)):
-            return tensors
-        try:
-            return tensors | {_SELF: torch.frombuffer(encode(saved, "self", self.key, strict=True), dtype=torch.uint8)}
-        except JobFailed as error:
-            error.remedy = "make modules and optimizers in __init__, or define state_dict() and load_state_dict()"
-            raise
+        assert self._owned is not None or not self._has_objects
+        changes, lost = self._owned.store() if self._owned else (None, {})
+        for message in lost.values():
+            remedy = "keep it in a local variable, or define state_dict() and load_state_dict()"
+            raise JobFailed(message, remedy, key=self.key)
+        for name, tree in {_OBJECTS: changes, _SELF: _saves_itself(self.function) and self.saved()}.items():
+            if tree:
+                tensors[name] = torch.frombuffer(encode(tree, "self", self.key, strict=True), dtype=torch.uint8)
+        return tensors
 
     @state.setter
     def state(self, tensors: Mapping[str, Tensor]) -> None:
-        self.values = from_tensors({name: each for name, each in tensors.items() if name != _SELF})
-        if self._attributes is not None and (data := tensors.get(_SELF)) is not None:
-            self._attributes.load(self.function, decode(bytearray(data.cpu().numpy().data), data.device))
+        encoded = {name: tensors[name] for name in (_SELF, _OBJECTS) if name in tensors}
+        trees = {name: decode(bytearray(each.cpu().numpy().data), each.device) for name, each in encoded.items()}
+        self.values = from_tensors({name: each for name, each in tensors.items() if name not in trees})
+        if _OBJECTS in trees:
+            (self._owned or self.own()).load(trees[_OBJECTS])
+        if _SELF in trees and _saves_itself(self.function):
+            self.function.load_state_dict(trees[_SELF])  # type: ignore[attr-defined]
+        elif _SELF in trees and self._attributes is not None:
+            load_instance(self.function, trees[_SELF])
+
+
+def _saves_itself(instance: Any) -> bool:
+    """Return True for a `state_dict` of the user's. That of `nn.Module` leaves out optimizers and counters."""
+    return getattr(type(instance), "state_dict", nn.Module.state_dict) is not nn.Module.state_dict
 
 
 @contextmanager

@@ -3,39 +3,40 @@
 from __future__ import annotations
 
 import logging
+import math
 import operator
 import sys
-from argparse import Namespace
 from collections import deque
 from collections.abc import Collection, Iterable, Iterator, Mapping
 from contextlib import contextmanager, suppress
-from dataclasses import is_dataclass
-from functools import cache, partial
+from functools import partial
 from itertools import chain
-from pathlib import Path
-from types import CellType, FunctionType, ModuleType, SimpleNamespace
-from typing import Any, NamedTuple
+from types import CellType, FunctionType, MethodType, ModuleType
+from typing import Any, Literal, NamedTuple
 
 import numpy as np
 import torch
 from torch import Tensor, nn
+from torch.utils.data import DataLoader, Dataset
 
 from kuiper._base.tensors import storage_of
-from kuiper._base.user_code import is_own
 from kuiper.boundary import places
-from kuiper.boundary.attributes import GENERATORS
+from kuiper.boundary.kinds import GENERATORS, TENSOR_HOOKS, VALUES, is_described, is_iterator, is_users_module, slots_of
 from kuiper.boundary.places import ABSENT, Entries, Items, Place, Unrestorable
-from kuiper.boundary.watch import LIBRARIES, VALUES
 
 log = logging.getLogger(__name__)
 
 Keys = tuple[Any, ...]
 """The keys and indices that lead to an object, beginning with the name of a root."""
-_SEARCHED = (nn.Module, torch.optim.Optimizer, torch.optim.lr_scheduler.LRScheduler, Namespace, SimpleNamespace)
-"""The classes of libraries whose attributes are included. Others, such as files and loggers, are left alone."""
+MODEL = "model"
+"""The name of the root that is the job's module."""
 _TABLES = ("_modules", "_parameters", "_buffers")
 _LONGEST, _COPIED_BYTES = 10_000, 1 << 28
 """The items of a longer container are not searched, and arrays beyond this total size are not copied."""
+_MOST_IN_DATASET = 256
+"""So many objects of a dataset are searched. The others, and its large arrays, are taken to be constant samples."""
+_SLOTS, _HOOKS = ("slots",), ("hooks",)
+_hook_tables = operator.attrgetter(*TENSOR_HOOKS)
 
 
 class Change(NamedTuple):
@@ -52,7 +53,7 @@ class Change(NamedTuple):
 
 
 class Objects:
-    """A snapshot of all mutable objects that can be reached from some roots. Datasets are left out.
+    """A snapshot of all mutable objects that can be reached from some roots.
 
     Args:
         roots: by name.
@@ -60,9 +61,12 @@ class Objects:
         modules: names of Python modules that count as the user's, even if they are installed.
         with_code: True to include the variables of the user's modules, classes and functions.
         skipped: objects that are left out.
+        values: what is kept of tensors and arrays. A "copy" can undo their changes, and a "checksum" can find them.
 
     Attributes:
         by_path, paths: the objects that were found, and their paths by `id`.
+        arrays: the tensors and arrays among them.
+        opaque: those among them whose changes the snapshot does not see.
     """
 
     def __init__(
@@ -72,28 +76,69 @@ class Objects:
         modules: Collection[str] = (),
         with_code: bool = False,
         skipped: Iterable[Any] = (),
+        values: Literal["copy", "checksum", "none"] = "copy",
     ) -> None:
         self.by_path: dict[Keys, Any] = {}
         self.paths: dict[int, Keys] = {id(each): () for each in skipped}
         self.places: dict[Keys, Place] = {}
         self._with_code, self._free = with_code, _COPIED_BYTES
-        self._modules = {name for name in modules if name.partition(".")[0] not in LIBRARIES}
+        self.modules, self._values = modules, values
+        self.arrays: dict[Keys, Any] = {}
+        self.opaque: dict[Keys, Any] = {}
+        self._aliases: dict[Keys, Keys] = {}
         self._ignores = {} if model is None else _managed_entries(model)
         self._loaded = set() if model is None else set(map(storage_of, chain(model.parameters(), model.buffers())))
-        waiting: deque[tuple[Keys, Any]] = deque(((name,), each) for name, each in roots.items())
-        while waiting:
-            path, value = waiting.popleft()
-            if not (issubclass(type(value), VALUES) or id(value) in self.paths):
-                self.by_path[path], self.paths[id(value)] = value, path
-                for key, each in self._visit(path, value):
-                    waiting.append(((*path, key), each))
-        tables = {path: each.live for path, each in self.places.items() if type(each) in (Entries, Items)}
-        self._others = {path: each for path, each in self.places.items() if path not in tables}
-        self._tables = list(tables.values())
+        self._search(roots)
+        self._tables, self._hooked, self._others = [], [], {}
+        for path, place in self.places.items():
+            if type(place) in (Entries, places.OrderedEntries, Items):
+                self._tables.append(place.live)
+            elif type(place) is places.TensorHooks:
+                self._hooked.append(place.live)
+            else:
+                self._others[path] = place
         self._remember()
+
+    def _search(self, roots: Mapping[str, Any]) -> None:
+        waiting: deque[tuple[Keys, Any, Keys]] = deque(((name,), each, ()) for name, each in roots.items())
+        room: dict[Keys, int] = {}  # by dataset
+        while waiting:
+            path, value, dataset = waiting.popleft()
+            kind = type(value)
+            if issubclass(kind, VALUES):
+                continue
+            if id(value) in self.paths:
+                self._aliases[path] = self.paths[id(value)]
+                continue
+            self.by_path[path], self.paths[id(value)] = value, path
+            if issubclass(kind, Tensor | np.ndarray):
+                self.arrays[path] = value
+            if not dataset and Dataset in kind.__mro__:
+                dataset, room[path] = path, 0 if self._with_code else _MOST_IN_DATASET
+            if dataset:
+                if (size := _size_in_dataset(value)) > room[dataset]:
+                    self.opaque[path] = value
+                    continue
+                room[dataset] -= size
+            for key, each in self._visit(path, value):
+                waiting.append(((*path, key), each, dataset))
+
+    def _first_path(self, path: Keys) -> Keys:
+        """Return the path under which an object was found, given any path that leads to it."""
+        if path in self.by_path:
+            return path
+        found: Keys = ()
+        for key in path:
+            found = self._aliases.get((*found, key), (*found, key))
+        return found
+
+    def find(self, path: Keys) -> Any:
+        """Return the object that was at a path when the snapshot was taken, or None."""
+        return self.by_path.get(self._first_path(path))
 
     def _remember(self) -> None:
         """Note the contents of all containers in flat lists, which take microseconds to compare."""
+        self._hooks = list(map(_hook_tables, self._hooked))
         filled = [each for each in self._tables if each]
         self._empty = [each for each in self._tables if not each]
         self._views = [each.values() if hasattr(each, "values") else each for each in filled]
@@ -105,6 +150,7 @@ class Objects:
             not any(self._empty)
             and list(map(len, self._views)) == self._lengths
             and all(map(operator.is_, chain.from_iterable(self._views), self._items))
+            and list(map(_hook_tables, self._hooked)) == self._hooks
         )
         if is_same and not self._others:
             return []
@@ -122,38 +168,64 @@ class Objects:
 
     def redo(self, changes: Iterable[Change]) -> None:
         for path, key, value in changes:
-            if path in self.places:
-                self.places[path].write(key, value)
+            if place := self.places.get(self._first_path(path)):
+                place.write(key, value)
 
     def _visit(self, path: Keys, value: Any) -> Iterable[tuple[Any, Any]]:
         """Take the snapshot of one object, and return those that it holds, with their keys."""
         kind = type(value)
-        if issubclass(kind, dict):
-            return self._entries(path, value)
-        if issubclass(kind, list | set | deque | tuple):
-            if not issubclass(kind, tuple):
-                self.places[path] = Items(value)
-            return enumerate(value) if len(value) <= _LONGEST and not issubclass(kind, set) else ()
+        if issubclass(kind, dict | list | set | deque | tuple):
+            has_attributes = kind.__module__ not in ("builtins", "collections") and kind.__dictoffset__
+            return chain(self._visit_container(path, value), [(None, vars(value))] if has_attributes else ())
         if issubclass(kind, Tensor | np.ndarray):
-            with suppress(RuntimeError, ValueError):  # A tensor that is lazy, or was made under `vmap`, has no values.
+            try:
                 self._visit_array(path, value)
-            return [(None, vars(value))] if issubclass(kind, nn.Parameter) else ()
-        if issubclass(kind, ModuleType | type | FunctionType | CellType):
-            return self._visit_code(path, value) if self._with_code else ()
+            except (RuntimeError, ValueError):  # A tensor that is lazy, or was made under `vmap`, has no values.
+                return ()
+            return self._visit_hooks(path, value) if issubclass(kind, Tensor) else ()
+        if issubclass(kind, ModuleType | type | FunctionType | CellType | MethodType | partial):
+            return self._visit_code(path, value)
         if issubclass(kind, GENERATORS):
             with suppress(NotImplementedError):  # SystemRandom has no state.
                 self.places[path] = places.GeneratorState(value)
-        elif issubclass(kind, _SEARCHED) or self._is_users(kind.__module__) or _is_config(kind):
-            if hasattr(value, "__dict__") and not issubclass(kind, torch.utils.data.Dataset):
-                return [*self._entries(path, vars(value)), ("__class__", kind)]
-        elif self._with_code and issubclass(kind, Iterator) and not hasattr(kind, "write"):
-            self.places[path] = Unrestorable(value)
+        elif self._values == "checksum" and len(path) == 2 and path[0] != MODEL and _saves_itself(kind):
+            self.places[path] = places.StateDict(value)
+        elif is_described(kind, self.modules) and not (issubclass(kind, DataLoader) and _keeps_workers(value)):
+            return self._visit_instance(path, value)
+        else:
+            self.opaque[path] = value
+            if self._with_code and is_iterator(value):
+                self.places[path] = Unrestorable(value)
         return ()
+
+    def _visit_instance(self, path: Keys, value: Any) -> Iterator[tuple[Any, Any]]:
+        kind = type(value)
+        if kind.__dictoffset__:
+            yield from self._entries(path, vars(value))
+        if slots_of(kind):
+            slots = self.places[(*path, _SLOTS)] = places.Slots(value)
+            yield from slots.saved.items()
+        yield "__class__", kind
+
+    def _visit_container(self, path: Keys, value: Any) -> Iterable[tuple[Any, Any]]:
+        if isinstance(value, dict):
+            entries = self._entries(path, value)
+            if value and str(path[-1]).endswith("_hooks"):  # Their ids differ between processes.
+                return [((index,), each) for index, each in enumerate(value.values())]
+            if value and not (self._with_code or id(value) in self._ignores):
+                self.places[path] = places.OrderedEntries(value)
+            return entries
+        if not isinstance(value, tuple):
+            self.places[path] = Items(value)
+        return enumerate(value) if self._is_searched(value) and not isinstance(value, set) else ()
+
+    def _is_searched(self, container: Collection[Any]) -> bool:
+        return len(container) <= _LONGEST or self._values == "checksum"
 
     def _entries(self, path: Keys, table: Any, owner: Any = None) -> Iterable[tuple[Any, Any]]:
         ignores = partial(_is_definition, owner is not None) if self._with_code else self._ignores.get(id(table))
         self.places[path] = Entries(table, ignores, owner if isinstance(owner, type) else None)
-        if not 0 < len(table) <= _LONGEST:
+        if not (table and self._is_searched(table)):
             return ()
         return [
             (key if type(key) in (str, int) else (index,), each)
@@ -162,42 +234,67 @@ class Objects:
         ]
 
     def _visit_array(self, path: Keys, value: Any) -> None:
-        if isinstance(value, Tensor):
-            if value.layout is not torch.strided or not value.is_leaf or storage_of(value) in self._loaded:
-                return
-        elif isinstance(value, np.memmap):
+        is_tensor = isinstance(value, Tensor)
+        if isinstance(value, np.memmap) or (is_tensor and (value.layout is not torch.strided or not value.is_leaf)):
+            self.opaque[path] = value
+        elif self._values == "none" or (is_tensor and storage_of(value) in self._loaded):
             return
-        if value.nbytes > self._free:
+        elif self._values == "checksum":
+            self.places[path] = places.Checksum(value)
+        elif value.nbytes > self._free:
             self.places[path] = Unrestorable(value)
-        elif not isinstance(value, Tensor) or value.data_ptr():
+        elif not is_tensor or value.data_ptr():
             self._free -= value.nbytes
-            self.places[path] = (places.TensorValues if isinstance(value, Tensor) else places.ArrayValues)(value)
+            self.places[path] = (places.TensorValues if is_tensor else places.ArrayValues)(value)
+
+    def _visit_hooks(self, path: Keys, tensor: Tensor) -> Iterator[tuple[Any, Any]]:
+        if isinstance(tensor, nn.Parameter):
+            yield None, vars(tensor)
+        if tensor.requires_grad and tensor.is_leaf:
+            hooks = self.places[(*path, _HOOKS)] = places.TensorHooks(tensor)
+            yield from hooks.saved.items()
 
     def _visit_code(self, path: Keys, value: Any) -> Iterable[tuple[Any, Any]]:
         if isinstance(value, CellType):
             self.places[path] = places.Cell(value)
             return enumerate(self.places[path].saved)
+        if isinstance(value, MethodType):
+            return enumerate((value.__func__, value.__self__))
+        if isinstance(value, partial):
+            is_kuipers = str(getattr(value.func, "__module__", "")).startswith("kuiper.")
+            return enumerate([value.func] if is_kuipers else [value.func, value.args, value.keywords])
         module = value.__name__ if isinstance(value, ModuleType) else value.__module__
-        if not self._is_users(module):
+        is_users = is_users_module(module, self.modules)
+        if not (is_users and self._with_code):
+            if isinstance(value, ModuleType):
+                self.opaque[path] = value
+            if is_users and isinstance(value, FunctionType) and "<locals>" in value.__qualname__:
+                is_wrapper = value.__globals__.get("__name__") != module
+                return () if is_wrapper else zip(value.__code__.co_freevars, value.__closure__ or (), strict=True)
             return ()
         parts: list[Any] = [sys.modules.get(module)]
         if isinstance(value, FunctionType):
             parts += [value.__closure__, value.__defaults__, value.__kwdefaults__]
         return [*self._entries(path, vars(value), value), *enumerate(parts)]
 
-    def _is_users(self, module: str) -> bool:
-        return module in self._modules or _is_own_file(getattr(sys.modules.get(module), "__dict__", {}).get("__file__"))
+
+def _size_in_dataset(value: Any) -> int:
+    """Return the number of objects that a part of a dataset counts as."""
+    if isinstance(value, Tensor | np.ndarray):
+        return 1 + _MOST_IN_DATASET * math.prod(value.shape) * value.itemsize // places.SMALL_BYTES
+    return len(value) if isinstance(value, dict | list | set | deque | tuple) else 1
 
 
-def _is_config(kind: type) -> bool:
-    """Return True for the dataclasses of libraries, and the configuration classes of OmegaConf and Hugging Face."""
-    package = kind.__module__.partition(".")[0]
-    return package == "omegaconf" or hasattr(kind, "to_json_string") or (is_dataclass(kind) and package != "kuiper")
+def _keeps_workers(loader: Any) -> bool:
+    """Return True for a DataLoader that nodes have to share, since each would start processes of its own."""
+    return bool(getattr(loader, "persistent_workers", False))
 
 
-@cache
-def _is_own_file(file: str | None) -> bool:
-    return file is not None and is_own(Path(file))
+def _saves_itself(kind: type) -> bool:
+    """Return True for a class whose `state_dict()` may hold more than kuiper finds in its attributes."""
+    if issubclass(kind, nn.Module | torch.optim.Optimizer | torch.optim.lr_scheduler.LRScheduler):
+        return issubclass(kind, torch.jit.ScriptModule)
+    return hasattr(kind, "state_dict") and hasattr(kind, "load_state_dict")
 
 
 def _is_definition(is_namespace: bool, key: Any, old: Any, new: Any) -> bool:

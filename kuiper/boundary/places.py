@@ -4,20 +4,28 @@ from __future__ import annotations
 
 import gc
 import operator
+from collections import OrderedDict
 from collections.abc import Callable, Iterator
 from typing import Any
 
 import numpy as np
+import torch
 from torch import Tensor
 
 from kuiper._base.tensors import same_values
-from kuiper.boundary.attributes import fingerprint, generator_state, set_generator_state
+from kuiper.boundary.fingerprints import fingerprint
+from kuiper.boundary.kinds import TENSOR_HOOKS, generator_state, read_fields, set_generator_state, slots_of
 
 ABSENT = "(absent)"
 """The value of an entry that does not exist."""
 Ignores = Callable[[Any, Any, Any], bool]
 """(key, old value, new value) -> True if a change of an entry is left alone."""
-_ALWAYS_COMPARED = 1 << 16  # bytes
+SMALL_BYTES = 1 << 16
+"""Arrays up to this size are compared in all values after each call."""
+_SAMPLED = 64
+"""Of a larger one, so many values are."""
+_ORDER = ("(order)",)
+"""The key of a change to the order of a dict."""
 
 
 class Place:
@@ -120,18 +128,113 @@ class Entries(Place):
                 self.live[key] = self.live.pop(key)
 
 
+class OrderedEntries(Entries):
+    """The entries of a dict and their order, as a cache that moves its entries needs."""
+
+    def changes(self, thorough: bool) -> dict[Any, Any]:
+        found = super().changes(thorough)
+        remaining = (key for key in self.saved if key in self.live)
+        return found if all(map(operator.is_, self.live, remaining)) else found | {_ORDER: list(self.live)}
+
+    def write(self, key: Any, value: Any) -> None:
+        if type(key) is not tuple or key != _ORDER:
+            super().write(key, value)
+        elif value is not ABSENT:
+            for each in value:
+                self.live[each] = self.live.pop(each)
+
+
+class Slots(Place):
+    """The attributes in the `__slots__` of an instance."""
+
+    def read(self) -> Any:
+        names = slots_of(self.live.__class__)
+        return dict.fromkeys(names, ABSENT) | read_fields(self.live, names)
+
+    def changes(self, thorough: bool) -> dict[Any, Any]:
+        return {name: each for name, each in self.read().items() if each is not self.saved[name]}
+
+    def write(self, key: Any, value: Any) -> None:
+        object.__setattr__(self.live, key, value)
+        if isinstance(value, str) and value == ABSENT:
+            object.__delattr__(self.live, key)
+
+    def restore(self) -> None:
+        for name in self.changes(True):
+            self.write(name, self.saved[name])
+
+
+class TensorHooks(Slots):
+    """The tables of a tensor's hooks, which are None until the first hook is registered."""
+
+    def read(self) -> Any:
+        return {name: getattr(self.live, name) for name in TENSOR_HOOKS}
+
+    def write(self, key: Any, value: Any) -> None:
+        setattr(self.live, key, OrderedDict())  # After None alone, autograd would go on calling the previous table.
+        setattr(self.live, key, OrderedDict(value) if not isinstance(value, dict | None) else value)
+
+
+class StateDict(Place):
+    """An object that saves and loads itself. Its changes can be redone, but not undone."""
+
+    def read(self) -> Any:
+        return fingerprint(self.live.state_dict(), set())
+
+    def changes(self, thorough: bool) -> dict[Any, Any]:
+        return {} if self.read() == self.saved else {None: self.live.state_dict()}
+
+    def write(self, key: Any, value: Any) -> None:
+        self.live.load_state_dict(value)
+
+
+class Checksum(Place):
+    """An array, or a tensor with its gradient, of which no copy is kept. Its changes can be redone, but not undone."""
+
+    def read(self) -> Any:
+        live = self.live
+        if not isinstance(live, Tensor):
+            return fingerprint(live, set())
+        return live.device, fingerprint([live, live.requires_grad, live.grad if live.is_leaf else None], set())
+
+    def changes(self, thorough: bool) -> dict[Any, Any]:
+        live = self.live
+        if self.read() == self.saved:
+            return {}
+        if not isinstance(live, Tensor):
+            return {None: live.copy()}
+        gradient = live.grad if live.is_leaf and live.grad is not None and not live.grad.is_sparse else None
+        has_moved = live.device != self.saved[0]
+        return {None: (live.detach().clone(), gradient, live.is_leaf and live.requires_grad, has_moved)}
+
+    def write(self, key: Any, value: Any) -> None:
+        live = self.live
+        if not isinstance(live, Tensor):
+            np.copyto(live, value)
+            return
+        values, gradient, requires_grad, has_moved = value
+        if has_moved or (values.shape, values.dtype) != (live.shape, live.dtype):
+            live.data = values
+        else:
+            live.detach().copy_(values)
+        live.requires_grad_(requires_grad).grad = None if gradient is None else gradient.to(live.device)
+
+
 class ArrayValues(Place):
-    """The values of a NumPy array. A large one is compared only in thorough checks, until it has changed once."""
+    """The values of a NumPy array. A large one is only sampled in most checks, until it has changed once."""
 
     def __init__(self, live: Any) -> None:
         super().__init__(live)
-        self._is_compared = live.nbytes <= _ALWAYS_COMPARED
+        self._is_compared = live.nbytes <= SMALL_BYTES
 
     def read(self) -> Any:
         return self.live.copy()
 
     def changes(self, thorough: bool) -> dict[Any, Any]:
-        differs = (thorough or self._is_compared) and self.live.tobytes() != self.saved.tobytes()
+        live, saved = self.live, self.saved
+        if not (thorough or self._is_compared):
+            live, saved = (each.flat[:: each.size // _SAMPLED | 1] for each in (live, saved))
+        differs = live.tobytes() != saved.tobytes()
         return {None: self.read()} if differs else {}
 
     def write(self, key: Any, value: Any) -> None:
@@ -142,14 +245,18 @@ class ArrayValues(Place):
 class TensorValues(Place):
     """The values and `requires_grad` of a tensor, and its gradient if one of these has changed.
 
-    A write through `.data` leaves the version counter as it is. In a tensor that is large or on a GPU, only a thorough
-    check finds the first such write.
+    A write through `.data` leaves the version counter as it is. The first such write is found in a sample of a large
+    tensor's values, and on a GPU only by a thorough check.
     """
 
     def __init__(self, live: Tensor) -> None:
         super().__init__(live)
         self._memory, self._mark = live.data, self._marked()
-        self._is_compared = live.is_cpu and live.nbytes <= _ALWAYS_COMPARED
+        self._is_compared = live.is_cpu and live.nbytes <= SMALL_BYTES
+        self._sample: tuple[Tensor, Tensor] | None = None
+        if live.is_cpu and not self._is_compared and self.saved[0].stride() == live.stride():  # It has no gaps.
+            sample = self._memory.as_strided((live.numel(),), (1,))[:: live.numel() // _SAMPLED | 1]
+            self._sample = sample, sample.clone()
 
     def _marked(self) -> tuple[Any, ...]:
         return self.live._version, self.live.data_ptr(), self.live.requires_grad
@@ -162,13 +269,14 @@ class TensorValues(Place):
         if live.device != values.device:  # A move to the job's device holds for all nodes.
             self._memory = values = values.to(live.device)
             self.saved = values.clone(), None, requires_grad
-        if not (thorough or self._is_compared or self._marked() != self._mark):
+        is_due = thorough or self._is_compared or self._marked() != self._mark
+        if not is_due and (self._sample is None or torch.equal(*self._sample)):
             return {}
         is_same = live.requires_grad == requires_grad and same_values(live.detach(), values)
         return {} if is_same else {None: self.read()}
 
     def write(self, key: Any, value: Any) -> None:
-        (values, gradient, requires_grad), memory = value, self._memory
+        (values, gradient, requires_grad, *_), memory = value, self._memory
         fits = (values.shape, values.dtype) == (memory.shape, memory.dtype)
         if self.live.grad_fn is not None:
             self.live.detach_()

@@ -10,18 +10,45 @@ import torch
 from torch import Tensor, nn
 
 from kuiper._base.tensors import is_persistent, named_tensors, same_values
-from kuiper.boundary.objects import Objects
+from kuiper.boundary.codec.lost import Lost
+from kuiper.boundary.fingerprints import fingerprint
+from kuiper.boundary.kinds import is_iterator
+from kuiper.boundary.objects import Change, Objects
+from kuiper.boundary.places import Unrestorable
 from kuiper.boundary.seeding import seeded
 
 
 class Flags:
-    """The train or eval mode of a module's layers, and `requires_grad` of its parameters."""
+    """The train or eval mode of a module's layers, `requires_grad` of its parameters, and the device of its tensors."""
 
     def __init__(self, module: nn.Module) -> None:
         self._modes = [(layer, layer.training) for layer in module.modules()]
         self._parameters = [(parameter, parameter.requires_grad) for parameter in module.parameters()]
+        layers = module.modules() if self._parameters and not self._parameters[0][0].is_cpu else ()
+        self._devices: list[tuple[Any, str, Tensor, torch.device]] = [
+            (table, name, tensor, tensor.device)
+            for layer in layers
+            for table in (layer._parameters, layer._buffers)
+            for name, tensor in table.items()
+            if tensor is not None
+        ]
+
+    def restore_devices(self) -> None:
+        """Move back the tensors that a call has left on another device, with the values that they have there."""
+        for table, name, tensor, device in self._devices:
+            if name not in table or (moved := table[name]) is None or moved.device == device:
+                continue
+            if moved is tensor:
+                gradient, tensor.data = tensor.grad, tensor.data.to(device)
+                tensor.grad = None if gradient is None else gradient.to(device)
+            elif moved.shape == tensor.shape:  # `Module.to` replaces buffers.
+                tensor.data.copy_(moved.detach())
+                table[name] = tensor
+            else:
+                table[name] = moved.to(device)
 
     def restore(self) -> None:
+        self.restore_devices()
         for layer, training in self._modes:
             if layer.training != training:
                 layer.training = training
@@ -143,3 +170,40 @@ def _assign(name: str, values: list[tuple[Any, Any]]) -> None:
     for owner, value in values:
         if getattr(owner, name) is not value:
             setattr(owner, name, value)
+
+
+@contextmanager
+def sparing_created(changes: list[Change], constructed: Objects) -> Iterator[tuple[list[Change], list[str]]]:
+    """Undo what a block does to the objects that a node has created, and of which no stored copy exists.
+
+    An iterator cannot be rewound, so the block may replace it but not use it.
+
+    Yields:
+        The changes to redo, and a list that afterwards names the objects whose changes could not be undone.
+    """
+    values = [{each.name: each.value} for each in changes]
+    created = Objects({"": values}, modules=constructed.modules, skipped=constructed.by_path.values())
+    names = {id(each): Change(path[1:], None, None).name for path, each in created.opaque.items()}
+    iterators = {id(each) for each in created.opaque.values() if is_iterator(each) and not isinstance(each, Lost)}
+    foreign = [each for each in created.opaque.values() if not (id(each) in iterators or _is_infrastructure(each))]
+    before = [fingerprint(each, set(constructed.paths)) for each in foreign]
+    gradients = [(each, each.grad) for each in created.arrays.values() if isinstance(each, Tensor) and each.is_leaf]
+    _assign("grad", [(each, gradient.clone()) for each, gradient in gradients if gradient is not None])
+    for table in (place.live for place in created.places.values() if isinstance(place.live, dict | list)):
+        for key, each in list(table.items() if isinstance(table, dict) else enumerate(table)):
+            if id(each) in iterators:
+                table[key] = Lost(names[id(each)], "a call for a score would advance this iterator for training too")
+    lasting: list[str] = []
+    try:
+        yield [each._replace(value=own[each.name]) for each, own in zip(changes, values, strict=True)], lasting
+    finally:
+        undone = created.restore()
+        _assign("grad", gradients)
+    lasting += [each.name[1:] for each in undone if isinstance(created.places[each.path], Unrestorable)]
+    for each, earlier in zip(foreign, before, strict=True):
+        if fingerprint(each, set(constructed.paths)) != earlier:
+            lasting.append(names[id(each)])
+
+
+def _is_infrastructure(value: Any) -> bool:
+    return type(value).__module__.startswith(("kuiper.", "torch._"))

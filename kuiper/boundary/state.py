@@ -143,7 +143,7 @@ def unflatten(outline: Any, read: Callable[[torch.dtype, list[int]], Tensor], de
     if kind == "deque":
         return deque(items, detail)
     if kind == "namedtuple":
-        return _named_tuple(*detail or ())(*items)
+        return named_tuple(*detail or ())(*items)
     entries = dict(zip(items[::2], items[1::2], strict=True))
     if kind == "defaultdict":
         return defaultdict(_FACTORIES.get(detail or "", _lost_default), entries)
@@ -151,7 +151,7 @@ def unflatten(outline: Any, read: Callable[[torch.dtype, list[int]], Tensor], de
 
 
 @cache
-def _named_tuple(name: str, *fields: str) -> Any:
+def named_tuple(name: str, *fields: str) -> Any:
     return namedtuple(name, fields)
 
 

@@ -32,18 +32,12 @@ from torch import Tensor, nn
 
 from kuiper._base.tensors import same_values, storage_of
 from kuiper._base.user_code import is_own
-from kuiper.boundary.attributes import GENERATORS, generator_state
+from kuiper.boundary.kinds import GENERATORS, LIBRARIES, VALUES, generator_state
 
-VALUES = (int, float, complex, str, bytes, type(None), np.generic)
 _CONSTANT = (*VALUES, range, Enum, PurePath, re.Pattern, CodeType, FrameType)
 _CONTAINERS = (dict, list, tuple, set, frozenset, deque)
 _PLAIN_SAMPLES = (*_CONSTANT, *_CONTAINERS, Tensor, np.ndarray)
 _OF_PYTHON = ("__builtins__", "__spec__", "__loader__", "__annotations__")
-LIBRARIES = frozenset({
-    "kuiper", "torch", "torchvision", "torchmetrics", "numpy", "scipy", "sklearn", "transformers", "timm", "peft",
-    "datasets", "lightning", "pytorch_lightning", *sys.stdlib_module_names,
-})  # fmt: skip
-"""Packages whose global variables are not watched, even if the spec allows them."""
 _MOST_OBJECTS = 500_000
 _SAMPLED_ITEMS, _SAMPLED_INSTANCES = 64, 20_000
 """Of a dataset's long list, so many plain samples are searched, or so many instances, such as clients' datasets."""

@@ -12,8 +12,9 @@ import torch
 from torch import Tensor
 
 from kuiper._base.tensors import same_values
-from kuiper.boundary.attributes import GENERATORS, Attributes
 from kuiper.boundary.calling import UserFunction
+from kuiper.boundary.fingerprints import Attributes
+from kuiper.boundary.kinds import GENERATORS
 from kuiper.compression.base import RowCompressor
 from kuiper.errors import SpecError
 from kuiper.random import keys, numpy_generator

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import sys
 from collections.abc import Callable, Collection, Iterable, Iterator
+from contextlib import AbstractContextManager
 from functools import cached_property, partial
 from typing import Any, TypeVar, cast
 
@@ -248,6 +249,10 @@ class Learner:
         if isinstance(self.data, ClientData) and not self.data.has_test_set:
             return mean_over_clients(self.evaluate_client, theta, self.data, self.batches, scoring_pool(self.model))
         return self._evaluate_on(theta, self.data)
+
+    def scoring_server(self) -> AbstractContextManager[None]:
+        """Return a context in which scores use the attributes that `server_update` has set on the server's model."""
+        return self.model.node_calls.scoring_server(isinstance(self.data, ClientData))
 
     def evaluate_all(self, models: Iterable[torch.Tensor]) -> list[dict[str, Any]]:
         """Return `evaluate` of each of some models (d,)."""

@@ -16,6 +16,7 @@ from kuiper import random
 from kuiper._base.score.names import NUMBERS
 from kuiper.boundary.calling import UserFunction
 from kuiper.boundary.functions import PEER_UPDATE
+from kuiper.boundary.loading import require_only
 from kuiper.boundary.messages import EMPTY, pack, unpack
 from kuiper.boundary.sandbox import Flags
 from kuiper.boundary.seeding import seeded
@@ -23,7 +24,6 @@ from kuiper.data.silos import ClientData
 from kuiper.errors import JobFailed
 from kuiper.learner.learner import Learner
 from kuiper.learner.node_scores import NodeScorer
-from kuiper.learner.server_code import require_only
 from kuiper.learner.user_code.calls import ATTRIBUTES
 from kuiper.learner.user_code.results import read_result
 from kuiper.optim.layout import shaped_views
@@ -125,7 +125,7 @@ class PeerCode:
         samples, if a scorer has chosen some.
         """
         learner, found = self._learner, dict[str, Any]()
-        if not (self.scores_at_peers or learner.model.node_calls.model_attributes(node) != []):
+        if not (self.scores_at_peers or learner.model.node_calls.changes_model(node)):
             return found
         with learner.model.messages.scoring(node), learner.model.scoring_at(node):
             if not isinstance(learner.data, ClientData):
@@ -137,9 +137,8 @@ class PeerCode:
     def packed_attributes(self, node: int) -> np.ndarray:
         """Return the attributes that a peer has set on the module, as a message for `scores_with`."""
         model = self._learner.model
-        if (tree := model.node_calls.model_attributes(node)) is not None:
-            with suppress(JobFailed):  # A message holds fewer types than a checkpoint.
-                return pack({ATTRIBUTES: dict(enumerate(tree))}, "model")
+        with suppress(JobFailed, RecursionError):  # A message holds fewer types than a checkpoint, and no cycles.
+            return pack({ATTRIBUTES: dict(enumerate(model.node_calls.model_attributes(node)))}, "model")
         text = "eval_at_time and eval_at_bytes score models without the peers' attributes, as some cannot be sent"
         warn_once(model.module, f"{text}; if `forward` reads these, use `eval_interval`")
         return EMPTY
@@ -149,5 +148,5 @@ class PeerCode:
         calls = self._learner.model.node_calls
         with calls.discarding():
             tree = list(unpack(packed, theta.device).get(ATTRIBUTES, {}).values())
-            calls.states.put(node, {ATTRIBUTES: (tree, [])}, theta.device)
+            calls.put_model_attributes(node, tree)
             return self.scores(scorer, node, theta)

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import copy
 import logging
+import sys
 import traceback
 from collections.abc import Callable, Collection, Iterable, Iterator, Mapping
 from contextlib import contextmanager
@@ -20,14 +21,23 @@ from kuiper import random
 from kuiper._base.tensors import DerivedWeights, is_persistent, named_tensors, owner, same_values
 from kuiper._base.user_code import trial_calls
 from kuiper.boundary.calling import UserFunction
+from kuiper.boundary.codec.lost import Lost
+from kuiper.boundary.codec.reading import load
+from kuiper.boundary.codec.writing import store
 from kuiper.boundary.functions import ON_SERVER, SERVER_MESSAGE, SERVER_UPDATE
 from kuiper.boundary.guard import FrozenGuard, is_sampled
+from kuiper.boundary.loading import require_only
+from kuiper.boundary.objects import MODEL, Objects
+from kuiper.boundary.owned import Owned
+from kuiper.boundary.sandbox import Flags
 from kuiper.boundary.seeding import seeded
 from kuiper.boundary.state import copied, decode, encode, leaves_by_path
 from kuiper.errors import JobFailed
 from kuiper.learner.flat import FlatModel
+from kuiper.learner.pool.tasks import Runner
 from kuiper.learner.user_code.global_model import frozen_copy
 from kuiper.optim.layout import shaped_views
+from kuiper.tasks.notices import announce_once, warn_once
 
 log = logging.getLogger(__name__)
 
@@ -97,6 +107,8 @@ class ServerCode:
         self.values: dict[str, Any] = {}
         self._model, self._private, self._device = model, private, model.theta.device
         self._watches_global_model = True
+        self._attributes: Owned | None = None
+        model.node_calls.scoring_server = self._scoring
         self.restoring_globals = partial(model.node_calls.restoring_globals, model.module)
         self._slices, offset = {}, 0
         for name, (_, shape) in model.slices.items():
@@ -110,15 +122,44 @@ class ServerCode:
 
     @property
     def state(self) -> dict[str, Tensor]:
-        """The `values` and the attributes of a class that is the `server_update`, for a checkpoint."""
-        instance = self.update_function.function.state if self.update_function else {}
+        """The `values` and what `server_update` has changed in its objects and its module, for a checkpoint."""
+        instance = self._updating.state if self.update_function else {}
         return {"state": torch.frombuffer(encode(self.values), dtype=torch.uint8), **instance}
 
     @state.setter
     def state(self, stored: dict[str, Tensor]) -> None:
         self.values = decode(bytearray(stored["state"].cpu().numpy().data), self._device) if stored else {}
         if self.update_function is not None:
-            self.update_function.function.state = {name: each for name, each in stored.items() if name != "state"}
+            self._updating.state = {name: each for name, each in stored.items() if name != "state"}
+
+    @cached_property
+    def _updating(self) -> UserFunction:
+        """The `server_update`. Its objects and its module are tracked from the first use on."""
+        assert self.update_function is not None
+        self._attributes = Owned({MODEL: self.module}, self._model.node_calls.modules)
+        self.update_function.function.own(self.module)
+        return self.update_function.function
+
+    @contextmanager
+    def _scoring(self, at_clients: bool) -> Iterator[None]:
+        """Give the module that computes scores the attributes that `server_update` has set on the server's."""
+        changes = self._attributes.objects.changes() if self._attributes else []
+        if changes and at_clients:
+            announce_once(self._model.module, f"server_update: clients compute scores without its {changes[0].name}")
+        if self._attributes is None or at_clients or not changes:
+            yield
+            return
+        model, stored = self._model, copied(store(changes, self._attributes.objects), self._device)
+        for name in stored["lost"]:
+            warn_once(model.module, f"server_update: scores are computed without {name}, which cannot be copied")
+        objects = Objects({MODEL: model.module}, model.module, model.node_calls.modules)
+        pool, model.pool = model.pool, Runner()  # Its workers lack these attributes.
+        try:
+            objects.redo(each for each in load(stored, objects) if not isinstance(each.value, Lost))
+            yield
+        finally:
+            objects.restore()
+            model.pool = pool
 
     def trained(self) -> dict[str, Tensor]:
         """Return the tensors that the server holds beside the model, by paths such as `self/head/weight`."""
@@ -163,7 +204,9 @@ class ServerCode:
         Raises:
             JobFailed: the function has changed a private or frozen tensor.
         """
-        result = self._call(step, before, theta, clients, state=self.values, aggregate=aggregate)
+        result = self._call(
+            step, before, theta, clients, state=self.values, aggregate=aggregate, instead=self._updating
+        )
         self.values = copied(self.values, self._device, "state", SERVER_UPDATE)
         return self._read_back(theta), result
 
@@ -171,19 +214,27 @@ class ServerCode:
         self, step: int, before: Tensor, theta: Tensor, clients: list[Client], aggregate: Callable[..., Tensor]
     ) -> tuple[Tensor, dict[str, Tensor]]:
         """Do `update` on copies of the function, its state and the clients. Return the model, and what is `trained`."""
-        assert self.update_function is not None
-        function, values = self.update_function.function.copy(), copied(self.values, self._device)
-        with trial_calls():
-            self._call(step, before, theta, copy.deepcopy(clients), state=values, aggregate=aggregate, instead=function)
-        return self._read_back(theta), _kept_tensors(values, function)
+        original, values = self._updating, copied(self.values, self._device)
+        of_module = Objects({MODEL: self.module}, self.module, self._model.node_calls.modules)
+        function, clients = original.copy(shared=of_module.by_path.values()), copy.deepcopy(clients)
+        try:
+            with trial_calls():
+                self._call(step, before, theta, clients, state=values, aggregate=aggregate, instead=function)
+            return self._read_back(theta), _kept_tensors(values, function)
+        finally:
+            of_module.restore()
 
     def _call(self, step: int, before: Tensor, theta: Tensor, clients: list[Client], **more: Any) -> Any:
         function, module, earlier = self.update_function, self._load(self.module, theta), None
         assert function is not None
         if "global_model" in function.function.takes:
             earlier = self._load(self._global_model, before, trains=False)
+        flags, references = Flags(module), 0 if earlier is None else _references(earlier)
         with self._guarding_frozen_parameters(), _explaining_loads():
             result = function(module, clients, step=step, global_model=earlier, **more)
+            flags.restore_devices()
+        if earlier is not None and _references(earlier) > references:
+            del self._global_model  # The function has kept it, so the next call gets another.
         if earlier is not None and self._watches_global_model and is_sampled(step):
             self._report_write(earlier, before)
         return result
@@ -270,9 +321,9 @@ class ServerCode:
         return theta
 
 
-def require_only(shared: Collection[str], module: nn.Module, keys: Any) -> None:
-    """Let `load_state_dict` accept a node's weights, which lack the tensors that no node sends."""
-    keys.missing_keys[:] = [name for name in keys.missing_keys if name in shared]
+def _references(module: nn.Module) -> int:
+    """Return a number that grows when the user's code keeps a module, or one of its layers or tensors."""
+    return sum(map(sys.getrefcount, (*module.modules(), *module.parameters(), *module.buffers())))
 
 
 @contextmanager

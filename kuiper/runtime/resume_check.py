@@ -23,8 +23,9 @@ from typing import Any
 from kuiper._base.user_code import is_own
 from kuiper.agent.protocol import RESUME_CHECK
 from kuiper.algorithms.parts import JobParts
+from kuiper.boundary.kinds import LIBRARIES
 from kuiper.boundary.seeding import global_states
-from kuiper.boundary.watch import LIBRARIES, Watch
+from kuiper.boundary.watch import Watch
 from kuiper.learner.pool.isolation import EFFECTS
 from kuiper.learner.task_context import TaskContext
 from kuiper.runtime.build import Builder

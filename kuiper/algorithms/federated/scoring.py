@@ -119,7 +119,8 @@ class ClientScoring:
             each = [dict(zip(columns, row, strict=True)) for row in zip(*columns.values(), strict=True)]
             scores = mean_of_defined(each)
             if not self._tests_clients:
-                scores = self._evaluator.training.learner.evaluate(theta) | scores
+                with self._learner.scoring_server():
+                    scores = self._evaluator.training.learner.evaluate(theta) | scores
             self._evaluator.compare_with_start(step, theta[None, : self._learner.parameters])
         scores |= of_nodes if self._evaluator.recording.scores_nodes else {}
         self._recorder.evaluation(step, clock=clock, **scores, digest=digest(theta))

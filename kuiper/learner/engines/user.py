@@ -27,6 +27,10 @@ _RATE_IS_RESET = (
     "local_update has changed the lr of `optimizer`, but each call starts at the spec's rate again; to make the "
     "change last, use `schedule`, or set lr in every call before the first step"
 )
+_SCHEDULER_WINS = (
+    "local_update keeps a scheduler around `optimizer`, whose rate replaces that of the spec's `schedule`, "
+    "`fine_tune_lr` or `lr_scale`; use only one of them"
+)
 
 
 class StepEngine(Sequential):
@@ -150,13 +154,15 @@ class UpdateEngine(StepEngine):
         rates.rebase(1.0, scales[0])
         with innermost(optimizer).register_step_pre_hook(before_step):
             loss = own.update(batches, optimizer)
+        if own.followed_scheduler and set(scales) != {1.0}:
+            warn_once(self, "scheduler", _SCHEDULER_WINS)
         if adjusts and not steps and self._has_changed(first):  # A GradScaler skips the steps that overflow.
             raise _not_applied("it did not call `optimizer.step()`")
         if own.keeps_optimizer:
             rates.read_factors()
             rates.rebase(scales[0], 1.0)
             kept["optimizer"] = snapshot(optimizer)
-            own.changed_rate[node] = rates.are_changed
+            own.changed_rate[node] = rates.are_changed and not own.followed_scheduler
         return loss
 
     def _has_changed(self, first: torch.Tensor) -> bool:

@@ -2,33 +2,43 @@
 
 from __future__ import annotations
 
-from collections.abc import Collection, Iterator, Sequence
-from contextlib import AbstractContextManager, contextmanager
+from collections.abc import Callable, Collection, Iterator, Sequence
+from contextlib import AbstractContextManager, contextmanager, nullcontext
 from functools import partial
 from pathlib import Path
 from typing import Any
+from weakref import WeakValueDictionary
 
 import torch
 from torch import Tensor, nn
+from torch.optim.lr_scheduler import LRScheduler
+from torch.utils.hooks import RemovableHandle
 
 from kuiper.boundary.calling import UserFunction
+from kuiper.boundary.codec.reading import load
+from kuiper.boundary.codec.surroundings import Globals
+from kuiper.boundary.codec.writing import Stored, store
+from kuiper.boundary.fingerprints import fingerprint
 from kuiper.boundary.functions import TRAIN_STEP
 from kuiper.boundary.guard import SAMPLE_EVERY
-from kuiper.boundary.objects import Change, Objects, restoring_globals
-from kuiper.boundary.places import Entries, Unrestorable
-from kuiper.boundary.stored_changes import from_tree, to_tree
+from kuiper.boundary.objects import MODEL, Change, Objects, restoring_globals
+from kuiper.boundary.places import Entries, TensorHooks, Unrestorable
+from kuiper.boundary.plain_changes import from_plain, to_plain
+from kuiper.boundary.sandbox import sparing_created
+from kuiper.compat.attributes import load_changes
 from kuiper.errors import JobFailed
 from kuiper.learner.batches import Batches
 from kuiper.learner.node_states import BorrowedStates, NodeStates
 from kuiper.learner.pool.workers import NeedsOneProcess
 from kuiper.learner.user_code import local_data
+from kuiper.learner.user_code.lent import Lent
 from kuiper.learner.user_code.messages import NodeMessages
+from kuiper.learner.user_code.round_batches import RoundBatches
 from kuiper.record.atomic import write_json
 from kuiper.tasks.notices import warn_once
 
 ATTRIBUTES = "attributes"
-"""The entry of a node's stored state that holds the result of `to_tree`."""
-MODEL = "model"
+"""The entry of a node's stored state that holds the result of `store`. Up to 0.8.0, it was a tuple."""
 
 
 class NodeCalls:
@@ -36,7 +46,7 @@ class NodeCalls:
 
     A node owns its `state`, and its changes to the attributes of the module, of a callable instance and of the spec's
     arguments. These changes are redone before its call and undone afterwards. They are stored with `state`. If one of
-    them cannot be stored, such as an optimizer, the objects themselves also stay in this process.
+    them cannot be stored, such as an iterator, the objects themselves also stay in this process.
 
     Args:
         modules: the names of the user's modules that the spec refers to.
@@ -51,6 +61,8 @@ class NodeCalls:
         unsaved: the name of an attribute that a call has changed and no checkpoint holds, or "".
         unsaved_file: gets the name of an attribute that a resumed run would lack.
         among_peers: True if only a peer itself can score its model with its `state`.
+        loaders: the `batches` that nodes have kept, by node.
+        scoring_server: see `Learner.scoring_server`. Its argument is True if clients compute the scores.
     """
 
     def __init__(
@@ -70,6 +82,10 @@ class NodeCalls:
         self.wants_checkpoints = wants_checkpoints
         self.unsaved = ""
         self.unsaved_file: Path | None = None
+        self.loaders: WeakValueDictionary[int, RoundBatches] = WeakValueDictionary()
+        self.scoring_server: Callable[[bool], AbstractContextManager[Any]] = nullcontext
+        self._globals: Globals | None = None
+        self._has_scheduler = False
         self._live: dict[int, list[Change]] = {}
         self._objects: Objects | None = None
         self._count, self._is_entered, self._is_forked = 0, False, False
@@ -86,7 +102,7 @@ class NodeCalls:
     def start(self, states: NodeStates, batches: Batches, last_step: int) -> None:
         """Take the job's store of states, and the data and the `step` of calls that compute scores."""
         self.states, self.batches, self.last_step = states, batches, last_step
-        self._objects, self._count = None, 0
+        self._objects, self._globals, self._count = None, None, 0
 
     def arguments(
         self, function: UserFunction, node: int, step: int, kept: dict[str, Any], batches: Batches | None
@@ -133,19 +149,19 @@ class NodeCalls:
         if self._is_entered:
             yield kept
             return
-        if self._objects is None or (not follows and self._objects.changes(thorough=False)):
-            self._objects = self.snapshot(self._module)  # An evaluation may have filled a cache.
-        objects, had_state = self._objects, bool(kept)
+        objects, had_state = self._current_objects(follows), bool(kept)
         self._is_entered, self._owner, self._count = True, node, self._count + 1
         try:
-            if node is not None and ATTRIBUTES in kept:
-                objects.redo(self._earlier_changes(node, objects, *kept.pop(ATTRIBUTES)))
-            yield kept
+            if node is None or ATTRIBUTES not in kept:
+                yield kept
+            else:
+                with self._redoing(node, objects, kept, stores):
+                    yield kept
         except Exception as error:
             local_data.explain_loader(error, self.device)
             raise
         finally:
-            self._is_entered, self._owner = False, None
+            self._is_entered, self._owner, self._has_scheduler = False, None, False
             changes = objects.changes(thorough=self._count <= SAMPLE_EVERY, undo=True)
             edited = local_data.take_edits()
         local_data.refuse_edits(edited)
@@ -155,28 +171,66 @@ class NodeCalls:
             self._live.pop(node, None)
             self.last_changes = changes and _without_resets(changes, objects)
             if self.last_changes:
-                kept[ATTRIBUTES] = self._stored(node, objects, self.last_changes)
+                kept[ATTRIBUTES] = self._stored(node, objects, self.last_changes, kept)
             if kept or had_state:
                 self.states.put(node, kept, self.device)
 
-    def snapshot(self, module: nn.Module) -> Objects:
-        """Return a snapshot of the objects of which each node has its own."""
+    def _current_objects(self, follows: bool = False) -> Objects:
+        if self._objects is None or (not follows and self._objects.changes(thorough=False)):
+            self._objects = self.snapshot(self._module)  # An evaluation may have filled a cache.
+            self._globals = self._globals or Globals(self.modules)
+        return self._objects
+
+    def _roots(self, module: nn.Module) -> dict[str, Any]:
         roots: dict[str, Any] = {MODEL: module} if self.functions else {}
         for key, each in self.functions.items():
             roots[key] = each.function.keywords if isinstance(each.function, partial) else each.function
+        return roots
+
+    def snapshot(self, module: nn.Module) -> Objects:
+        """Return a snapshot of the objects of which each node has its own."""
         layers = module.modules() if hasattr(module, "training_step") else ()  # `lightning` resets its metrics itself.
         metrics = [each for each in layers if type(each).__module__.startswith("torchmetrics.")]
-        return Objects(roots, module, self.modules, skipped=metrics)
+        return Objects(self._roots(module), module, self.modules, skipped=metrics)
 
-    def _earlier_changes(self, node: int, objects: Objects, tree: list[Any], lacking: list[str]) -> list[Change]:
-        self._require_storable(lacking)
+    def schedulers(self, module: nn.Module | None = None) -> list[LRScheduler]:
+        """Return the schedulers of the current node if it has kept any, or those of a plain loop with its module."""
+        if module is None and not self._has_scheduler:
+            return []
+        found = Objects(self._roots(self._module if module is None else module), modules=self.modules, values="none")
+        return [each for each in found.by_path.values() if isinstance(each, LRScheduler)]
+
+    def _lent(self, node: int, kept: dict[str, Any]) -> Lent:
+        assert self._globals is not None
+        return Lent(node, kept, self.batches, self.loaders, self.messages, self._globals)
+
+    @contextmanager
+    def _redoing(self, node: int, objects: Objects, kept: dict[str, Any], stores: bool) -> Iterator[None]:
+        """Put a node's changes in. Loaded objects are copies, but those that stay alive need protection from scores."""
+        self._has_scheduler = isinstance(kept[ATTRIBUTES], dict) and kept[ATTRIBUTES]["has_scheduler"]
+        changes = self._take_changes(node, objects, kept)
+        if stores or node not in self._live:
+            objects.redo(changes)
+            yield
+            return
+        with sparing_created(changes, objects) as (spared, lasting):
+            objects.redo(spared)
+            yield
+        for name in lasting:
+            warn_once(
+                self._module, f"a call for a score changes {name}, which kuiper cannot undo; create it in each call"
+            )
+
+    def _take_changes(self, node: int, objects: Objects, kept: dict[str, Any]) -> list[Change]:
+        stored = kept.pop(ATTRIBUTES)
+        is_old = isinstance(stored, tuple)
+        self._require_storable(lacking := stored[1] if is_old else stored["lacking"])
         if lacking and node in self._live:
             return self._live[node]
-        if lacking and self.temporary.issuperset(Change(*each).name for each in tree):
-            return []
-        return from_tree(tree, objects)
+        changes = load_changes(stored[0], objects) if is_old else load(stored, objects, self._lent(node, kept))
+        return [] if lacking and self.temporary.issuperset(each.name for each in changes) else changes
 
-    def _stored(self, node: int, objects: Objects, changes: list[Change]) -> tuple[list[Any], list[str]]:
+    def _stored(self, node: int, objects: Objects, changes: list[Change], kept: dict[str, Any]) -> Stored:
         for change in changes:
             if change.path[0] == MODEL and change.path[-1] in ("_parameters", "_modules"):
                 self._check_addition(change)
@@ -188,13 +242,13 @@ class NodeCalls:
             if not self.is_checkpointed and self.unsaved_file is not None:  # Trials cannot prove that it is temporary.
                 write_json(self.unsaved_file, {"name": change.name})
                 self.unsaved_file = None
-        tree, lacking = to_tree(changes, objects, self.temporary)
-        self._require_storable(lacking)
+        stored = store(changes, objects, self._lent(node, kept))
+        self._require_storable(lacking := stored["lacking"])
         if lacking:
             self._live[node] = changes
         if lacking or not self.is_checkpointed:
             self.unsaved = lacking[0] if lacking else changes[0].name
-        return tree, lacking
+        return stored | {MODEL: any(each.path[0] == MODEL for each in changes)}
 
     def _check_addition(self, change: Change) -> None:
         """Report a new parameter or layer that displaces a shared parameter, as pruning does, or is never trained."""
@@ -209,15 +263,38 @@ class NodeCalls:
         if lacking and self._is_forked:
             raise NeedsOneProcess(f"{lacking[0]} cannot be copied to another process")
 
-    def model_attributes(self, node: int) -> list[Any] | None:
-        """Return a node's changes to the module as a tree; None if one of them cannot be stored."""
-        tree, lacking = self.states.get(node, self.device).get(ATTRIBUTES, ([], []))
-        own = [each for each in tree if Change(*each).path[0] == MODEL]
-        return None if any(Change(*each).name in lacking for each in own) else own
+    def changes_model(self, node: int) -> bool:
+        """Return True if a node has changed an attribute of the module."""
+        stored = self.states.get(node, self.device).get(ATTRIBUTES, {MODEL: False})
+        return any(path[0] == MODEL for path, *_ in stored[0]) if isinstance(stored, tuple) else bool(stored[MODEL])
 
-    def stored_changes(self, node: int) -> list[Change]:
-        """Return a node's changes, with their values as `to_tree` gives them."""
-        return [Change(*each) for each in self.states.get(node, self.device).get(ATTRIBUTES, [()])[0]]
+    def model_attributes(self, node: int) -> list[Any]:
+        """Return a node's changes to the module, as `to_plain` gives them."""
+        if not self.changes_model(node):
+            return []
+        objects = self._current_objects()
+        changes = self._take_changes(node, objects, self.states.get(node, self.device))
+        return to_plain([each for each in changes if each.path[0] == MODEL], objects)
+
+    def put_model_attributes(self, node: int, tree: list[Any]) -> None:
+        """Replace the state of a node by its `model_attributes`."""
+        objects = self._current_objects()
+        stored = store(from_plain(tree, objects), objects) | {MODEL: bool(tree)}
+        self.states.put(node, {ATTRIBUTES: stored}, self.device)
+
+    def last_values(self) -> dict[str, Any]:
+        """Return a fingerprint of each of the `last_changes` of a trial call, by name."""
+        assert self._objects is not None
+        found = {}
+        for change in reversed(self.last_changes):  # A new value counts, and not a write to the one that it replaced.
+            stored = store([change._replace(key=None)], self._objects, self._lent(0, {}))
+            is_comparable = not (stored["lost"] or isinstance(change.value, RemovableHandle))
+            found[change.name] = is_comparable and fingerprint([stored["outline"], stored["blocks"]], set())
+        return found
+
+    def has_kept_scheduler(self, node: int) -> bool:
+        """Return True if a node's last call in this process has left a new scheduler."""
+        return bool(self.states.get(node, self.device).get(ATTRIBUTES, {}).get("has_scheduler"))
 
     def replaced_setting(self) -> str:
         """Return a hook or an existing attribute of the module among the `last_changes`, or ""."""
@@ -234,7 +311,7 @@ class NodeCalls:
 
     def drop_unstorable(self, node: int) -> list[str]:
         """Leave a node only what a checkpoint holds, and return the names of its other attributes."""
-        return self.states.get(node, self.device)[ATTRIBUTES][1] if self._live.pop(node, None) else []
+        return self.states.get(node, self.device)[ATTRIBUTES]["lacking"] if self._live.pop(node, None) else []
 
     @contextmanager
     def discarding(self, nodes: Sequence[int] = ()) -> Iterator[None]:
@@ -264,6 +341,8 @@ def _without_resets(changes: list[Change], objects: Objects) -> list[Change]:
 def _is_as_before(change: Change, objects: Objects) -> bool:
     """Return True if a call has replaced a plain value by an equal one, as when it resets a setting or a metric."""
     place, new = objects.places[change.path], change.value
+    if isinstance(place, TensorHooks):
+        return not (new or place.saved[change.key])
     if not isinstance(place, Entries) or type(old := place.saved.get(change.key)) is not type(new):
         return False
     if type(new) is Tensor:

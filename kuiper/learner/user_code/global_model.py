@@ -16,13 +16,24 @@ class GlobalModel:
     """One copy that serves all nodes. Nothing that a call does to its tensors or attributes reaches the next node."""
 
     def __init__(self, module: nn.Module) -> None:
-        self.module = frozen_copy(module)
+        self._original = module
+        self._use(frozen_copy(module))
+
+    def _use(self, made: nn.Module) -> None:
+        self.module, module = made, self._original
         self._flags, self._snapshot = Flags(self.module), Snapshot(self.module, values=False)
         self._attributes = Objects({"global_model": self.module}, self.module)
         self._derived = DerivedWeights(self.module)
         originals = named_tensors(module)
         own = [name for name, each in named_tensors(self.module).items() if each is not originals[name]]
         self._places = [(owner(self.module, name)[0], *owner(module, name)) for name in own]
+
+    def give_away(self) -> None:
+        """Leave the copy as it is to a node that may have kept it, and continue with another."""
+        changes = self._attributes.restore()
+        made = frozen_copy(self.module, self._original).to(next(self._original.parameters()).device)
+        self._attributes.redo(changes)
+        self._use(made)
 
     def current(self) -> nn.Module:
         """Return the copy, with the weights that the module has now."""
@@ -38,9 +49,14 @@ class GlobalModel:
         return self.module
 
 
-def frozen_copy(module: nn.Module) -> nn.Module:
-    """Return a copy of a module in eval mode that needs no gradients. It shares the frozen parameters."""
-    shared: dict[int, Any] = {id(each): each for each in module.parameters() if not each.requires_grad}
+def frozen_copy(module: nn.Module, original: nn.Module | None = None) -> nn.Module:
+    """Return a copy of a module in eval mode that needs no gradients. It shares the frozen parameters.
+
+    Args:
+        original: tells which parameters are frozen, if the module is itself such a copy.
+    """
+    parameters = (module if original is None else original).parameters()
+    shared: dict[int, Any] = {id(each): each for each in parameters if not each.requires_grad}
     for layer in module.modules():  # deepcopy refuses computed tensors, such as the weight under weight_norm
         shared |= {id(one): one.detach() for one in vars(layer).values() if isinstance(one, Tensor) and one.grad_fn}
     return copy.deepcopy(module, shared).requires_grad_(False).eval()

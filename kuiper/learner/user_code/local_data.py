@@ -7,6 +7,7 @@ import operator
 import pickle
 import sys
 import traceback
+import weakref
 from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
 from copy import deepcopy
@@ -40,6 +41,7 @@ class LocalData(torch.utils.data.Dataset[Any]):
     Args:
         read: returns the samples at some positions.
         labels: returns the classes of all samples; None if their targets are not classes.
+        origin: the arguments of `of_node`, if that has made it.
     """
 
     def __init__(
@@ -48,7 +50,9 @@ class LocalData(torch.utils.data.Dataset[Any]):
         length: int,
         device: torch.device | str,
         labels: Callable[[], Any] | None = None,
+        origin: tuple[Batches, int, int] | None = None,
     ) -> None:
+        self._origin = origin and (weakref.ref(origin[0]), int(origin[1]), int(origin[2]))
         self._read, self._length, self._device = read, length, torch.device(device)
         self._labels, self.was_read = labels, False
 
@@ -64,6 +68,13 @@ class LocalData(torch.utils.data.Dataset[Any]):
         if name in _LABELS + _TRANSFORMS:
             _MAYBE_EDITED.add(self)
         super().__setattr__(name, value)
+
+    def position(self, batches: Batches | None) -> tuple[int, int, int] | None:
+        """Return the other arguments with which `of_node` continues this set from some batches; None if it cannot."""
+        has_additions = any(not name.startswith("_") for name in vars(self).keys() - {"was_read", "targets"})
+        if has_additions or not (self._origin and self._origin[0]() is batches and isinstance(self._read, _Reader)):
+            return None
+        return *self._origin[1:], self._read.reads
 
     def _edited(self) -> list[str]:
         own = {name: value for name, value in vars(self).items() if value is not None}
@@ -171,7 +182,7 @@ class _Reader:
         return [sample for batch in changed for sample in _rows(whole_batch(*batch), len(indices) // len(batches))]
 
 
-def of_node(batches: Batches, node: int, step: int) -> LocalData:
+def of_node(batches: Batches, node: int, step: int, reads: int = 0) -> LocalData:
     """Return a node's samples as it trains on them in a step: with random transforms, and after attacks on data."""
     data, poisoning, adversary = batches.data, batches.poisoning, batches.adversary
     source, shard = data.train.unwrapped(batches.samples[batches.starts[node] :][: batches.sizes[node]])
@@ -195,8 +206,10 @@ def of_node(batches: Batches, node: int, step: int) -> LocalData:
     one_by_one = bool(is_poisoned.any() or (draws_in_change and not source.independent))
     keys = partial(random.keys, batches.seed, f"local data {step}", node)
     is_unchanged = batches.device.type == "cpu" and not (is_attacked or draws_in_change)
-    reader = _Reader(source, shard, batches.device, keys, change, one_by_one, is_unchanged)
-    return LocalData(reader, len(shard), batches.device, None if data.train.labels is None else labels)
+    reader = _Reader(source, shard, batches.device, keys, change, one_by_one, is_unchanged, reads)
+    return LocalData(
+        reader, len(shard), batches.device, None if data.train.labels is None else labels, (batches, node, step)
+    )
 
 
 def stand_in(data: Dataset, nodes: int, example: Batch, device: str) -> LocalData:

@@ -29,6 +29,8 @@ class RoundBatches(LoaderLike):
     ) -> None:
         self._read, self._count, self.batch_size, self._dataset = read, count, batch_size, dataset
         self._started = self._continued = 0  # passes, and those that were asked for a second batch
+        self.origin: tuple[int, ...] = ()
+        """The step and the range of batch numbers, unless these are a trial's batches."""
         self.drawn = self.drawn_with_gradients = 0
         self.on_pass: Callable[[int], None] = lambda change: None
         """Is called with 1 when a pass begins, and with -1 when it is exhausted."""
@@ -40,7 +42,9 @@ class RoundBatches(LoaderLike):
         def read() -> Iterator[Any]:
             return starmap(whole_batch, next(batches.walks(np.array([node]), numbers)))
 
-        return cls(read, len(numbers), batches.batch_size, partial(local_data.of_node, batches, node, step))
+        made = cls(read, len(numbers), batches.batch_size, partial(local_data.of_node, batches, node, step))
+        made.origin = int(step), numbers.start, numbers.stop
+        return made
 
     def in_loader_of(self, node: int, loaders: MutableMapping[int, RoundBatches]) -> RoundBatches:
         """Return the object that a node got in earlier calls, with these batches. A client may keep its loader."""

@@ -8,7 +8,6 @@ from dataclasses import dataclass, field, replace
 from functools import partial
 from itertools import chain, islice, repeat
 from typing import Any
-from weakref import WeakValueDictionary
 
 import numpy as np
 import torch
@@ -18,13 +17,12 @@ from torch.optim.optimizer import register_optimizer_step_post_hook
 from kuiper._base.score.names import NUMBERS
 from kuiper._base.tensors import named_tensors, storage_of
 from kuiper._base.user_code import trial_calls
-from kuiper.boundary.attributes import fingerprint
 from kuiper.boundary.calling import UserFunction
+from kuiper.boundary.codec.lost import MAKE_STORABLE, LostValueUsed
 from kuiper.boundary.facts import StepFacts, Work
 from kuiper.boundary.functions import LOCAL_UPDATE
 from kuiper.boundary.sandbox import Flags, sandbox
 from kuiper.boundary.state import unshare
-from kuiper.boundary.stored_changes import MAKE_STORABLE, LostValueUsed
 from kuiper.data.source import cloned
 from kuiper.data.whole_batch import whole_batch
 from kuiper.learner.batches import Batches
@@ -34,6 +32,7 @@ from kuiper.learner.node_states import NodeStates
 from kuiper.learner.step import Model, Step
 from kuiper.learner.user_code.calls import NodeCalls
 from kuiper.learner.user_code.global_model import GlobalModel
+from kuiper.learner.user_code.kept_scheduler import following_scheduler
 from kuiper.learner.user_code.results import copy_weights, may_hold_weights, read_result
 from kuiper.learner.user_code.round_batches import RoundBatches
 from kuiper.learner.user_code.trial import first_calls, norms
@@ -85,7 +84,7 @@ class UserStep(Step):
         self.function, self.first_round_only = function, first_round_only
         self.facts = StepFacts(function.key, function.takes)
         self.calls, self._messages, self._precision = calls, calls.messages, precision
-        self._kept, self._keeps_unstorable = _Kept(), False
+        self._kept, self._keeps_unstorable, self._keeps_scheduler = _Kept(), False, False
         self._may_return_weights = function.key == LOCAL_UPDATE
         self._arguments: dict[str, Any] = {}
         self._discards_quietly = discards_quietly
@@ -122,6 +121,8 @@ class UserStep(Step):
             self._arguments = self.calls.arguments(self.function, node, step, kept, batches)
             yield kept
             self._messages.send(node, self._arguments["upload"])
+        if self._global_model is not None and not self.calls.can_copy(node):  # Storing copies a kept `global_model`.
+            self._global_model.give_away()
 
     @contextmanager
     def without_state(self, is_trial: bool = True) -> Iterator[None]:
@@ -199,10 +200,7 @@ class UserStep(Step):
                         gradients = sum(float(each.norm()) for _, each in self._take_gradients())
                         numbers = [loss, gradients, np.abs(norms(self._module) - before).sum()]
                         numbers += [float(self._module.get_buffer(name).double().norm()) for name in statistics]
-                # In reverse, so that the new value of an attribute counts, and not a write to the one that it replaced.
-                return numbers, {
-                    each.name: fingerprint(each.value, set()) for each in self.calls.stored_changes(0)[::-1]
-                }
+                return numbers, self.calls.last_values()
 
         saved = self._module.state_dict()
         statistics = [name for name, each in self._module.named_buffers() if name in saved and each.is_floating_point()]
@@ -244,6 +242,7 @@ class UserStep(Step):
             numbers = tuple(sorted(self._kept.numbers.get(0, ())))
             returns_loss = any(each is not None for each in losses)
             work, self._keeps_unstorable = self._kept.work.get(0), not self.calls.can_copy(0)
+            self._keeps_scheduler = self.calls.has_kept_scheduler(0)
         facts = replace(self.facts, numbers=numbers, returns_loss=returns_loss, keeps=keeps, work=work)
         return self._known(losses[-1]), facts
 
@@ -304,6 +303,7 @@ class UserStep(Step):
         """Call the function, and return its loss and its other numbers."""
         before = copy_weights(self._module) if self._may_return_weights else None
         result = self.function.call(module, given, **self._arguments)
+        self._flags.restore_devices()
         self._may_return_weights = self.function.key == LOCAL_UPDATE and may_hold_weights(result)
         if isinstance(result, Tensor) and not result.dim() and result.device == self._device:
             return result, {}
@@ -367,6 +367,8 @@ class UserUpdate(UserStep):
     Attributes:
         keeps_optimizer: True if a node continues with the state of its optimizer.
         measures_work: True if the virtual clock charges what each call does. It is set before the trial.
+        reuses_scheduler: True if a second trial call has kept the first one's scheduler around `optimizer`.
+        followed_scheduler: True if a kept scheduler has set the rate of the last call.
     """
 
     measures_work = False
@@ -381,7 +383,7 @@ class UserUpdate(UserStep):
         self.make_optimizer, self.max_norm, self.keeps_optimizer = make_optimizer, max_norm, False
         self._counts, self._batch_size = (1, 0), 1
         self._reads_dataset = False
-        self._loaders: WeakValueDictionary[int, RoundBatches] = WeakValueDictionary()
+        self.reuses_scheduler = self.followed_scheduler = False
 
     def expect(self, batches: int, fine_tune_batches: int, batch_size: int) -> None:
         """Before the trial, take the number of batches in a round and in a call that fine-tunes, and their size."""
@@ -408,8 +410,14 @@ class UserUpdate(UserStep):
 
     def _update(self, batches: RoundBatches, optimizer: torch.optim.Optimizer | None) -> Tensor | None:
         self._arguments["optimizer"] = optimizer
+        loader = batches.in_loader_of(self._arguments["node"], self.calls.loaders)
         try:
-            return self._train(batches.in_loader_of(self._arguments["node"], self._loaders))
+            if optimizer is None:
+                return self._train(loader)
+            with following_scheduler(optimizer, self.calls.schedulers, self.reuses_scheduler) as rates:
+                loss = self._train(loader)
+            self.followed_scheduler = bool(rates)
+            return loss
         finally:
             self._arguments["optimizer"] = None
             self._flags.restore()
@@ -432,7 +440,14 @@ class UserUpdate(UserStep):
         def train(count: int) -> tuple[Tensor, StepFacts]:
             return self._first_calls(partial(self._trial_call, batches, count))
 
-        return first_calls(train, self._module, *self._counts)
+        loss, facts = first_calls(train, self._module, *self._counts)
+        if self._keeps_scheduler and "optimizer" in facts.takes:
+            with suppress(Exception), self.without_state(is_trial=False):  # Training reports errors, if they recur.
+                for step in (1, 2):
+                    with sandbox(self._module, draws=step), self.at_node(0, 1 if self.first_round_only else step):
+                        self._trial_call(batches, facts.trial_batches)
+                self.reuses_scheduler = self.followed_scheduler
+        return loss, facts
 
     def _trial_call(self, batches: Iterator[Any], count: int) -> Tensor | None:
         optimizer = self.make_optimizer(self._module) if "optimizer" in self.facts.takes else None

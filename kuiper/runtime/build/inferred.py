@@ -16,10 +16,11 @@ from torch.nn.modules.batchnorm import _BatchNorm
 from kuiper._base.score.names import is_maximized, is_minimized
 from kuiper._base.tensors import owner
 from kuiper.algorithms.parts import JobParts
+from kuiper.boundary.objects import MODEL
 from kuiper.config.inferred import Facts, settings
 from kuiper.data import Dataset
 from kuiper.data.silos import ClientData
-from kuiper.learner.user_code.calls import MODEL, NodeCalls
+from kuiper.learner.user_code.calls import NodeCalls
 from kuiper.results.settings import as_record
 from kuiper.tasks import Task
 

@@ -4,7 +4,8 @@ from __future__ import annotations
 
 import copy
 from collections.abc import Mapping
-from contextlib import AbstractContextManager
+from contextlib import AbstractContextManager, nullcontext
+from functools import partial
 from typing import Any
 
 import numpy as np
@@ -29,8 +30,9 @@ from kuiper.learner.module.recurrent import keep_out_of_autocast
 from kuiper.learner.module.tensors import TrainingModes
 from kuiper.learner.step import Step
 from kuiper.learner.user_code.global_model import frozen_copy
+from kuiper.learner.user_code.kept_scheduler import following_scheduler
 from kuiper.learner.user_code.round_batches import RoundBatches
-from kuiper.learner.user_code.steps import autocast
+from kuiper.learner.user_code.steps import UserUpdate, autocast
 from kuiper.optim._nested import innermost
 from kuiper.runtime.build import Builder
 from kuiper.runtime.build.model import offered
@@ -181,7 +183,7 @@ class _Loop:
     def _call(self, given: Any) -> None:
         assert self._step is not None
         flags = Flags(self._module)
-        with autocast(self._batches.device, getattr(torch, self._conf["precision"])):
+        with autocast(self._batches.device, getattr(torch, self._conf["precision"])), self._following_scheduler():
             result = self._step.function.call(self._module, given, **self._arguments)
         loss = result.get("loss") if isinstance(result, Mapping) else result
         if not self._updates and isinstance(loss, Tensor) and loss.requires_grad:
@@ -190,6 +192,12 @@ class _Loop:
         flags.restore()
         state = replace_tensors(self._arguments["state"], lambda each: each.detach() if each.grad_fn else each)
         self._arguments["state"] = copy.deepcopy(state)
+
+    def _following_scheduler(self) -> AbstractContextManager[Any]:
+        if not (isinstance(step := self._step, UserUpdate) and self._optimizers):
+            return nullcontext()
+        schedulers = partial(step.calls.schedulers, self._module)
+        return following_scheduler(self._optimizers[0], schedulers, step.reuses_scheduler)
 
     def _clip(self) -> None:
         if max_norm := self._conf["clip_grad_norm"]:

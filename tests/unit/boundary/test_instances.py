@@ -122,6 +122,7 @@ class UnfreezesAndAccumulates:
 ])
 def test_a_restored_instance_continues_as_if_uninterrupted(kind):
     plain, function = (UserFunction("server_update", partial(kind)) for _ in range(2))
+    function.own()
     expected, found = [plain.function() for _ in range(9)], []
     for _ in range(3):
         found += [function() for _ in range(3)]
