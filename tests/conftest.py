@@ -14,7 +14,7 @@ from pathlib import Path
 import pytest
 
 pytest.register_assert_rewrite("tests.support")
-pytest_plugins = ["tests.support.rotation_plugin"]
+pytest_plugins = ["tests.support.rotation_plugin", "tests.support.timing_plugin"]
 
 REPOSITORY = Path(__file__).resolve().parents[1]
 os.environ.pop("PYTHONDONTWRITEBYTECODE", None)  # or each of the hundreds of processes compiles all that it imports
@@ -23,11 +23,29 @@ signal.signal(signal.SIGINT, signal.default_int_handler)  # ignored, with all th
 os.environ |= {"OMP_WAIT_POLICY": "passive", "GOMP_SPINCOUNT": "0"}  # as in jobs: threads of torch that wait do not spin
 if platform.machine() in ("x86_64", "AMD64"):  # as in jobs: with AVX-512, a simulation in this process would have other bits
     os.environ.setdefault("ATEN_CPU_CAPABILITY", "avx2")
+# Tests that change the home folder would otherwise compile the kernels again.
+os.environ.setdefault("NUMBA_CACHE_DIR", os.environ.get("XDG_CACHE_HOME") or str(Path.home() / ".cache"))
 # Real GPUs are hidden from torch and from kuiper. With one visible, autograd starts threads, and this process cannot fork.
 NO_GPUS = REPOSITORY / "tests" / "support" / "no_gpus"
 os.environ |= {"CUDA_VISIBLE_DEVICES": "", "HIP_VISIBLE_DEVICES": "-1", "KUIPER_TEST_DEVICE_ROOT": str(NO_GPUS)}
 if shutil.which("nvidia-smi"):
     os.environ["PATH"] = f"{NO_GPUS}{os.pathsep}{os.environ['PATH']}"
+
+
+@pytest.hookimpl(optionalhook=True)
+def pytest_configure_node(node) -> None:
+    """Give all workers one warmed process to fork from, unless each has to count the CPU time of its own processes."""
+    from tests.support import forking
+
+    if not node.config.option.record_times:
+        node.workerinput["fork_server"] = forking.share()
+
+
+def pytest_configure(config: pytest.Config) -> None:
+    from tests.support import forking
+
+    if shared := getattr(config, "workerinput", {}).get("fork_server"):
+        forking.borrow(shared)
 
 
 @pytest.hookimpl(wrapper=True)

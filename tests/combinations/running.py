@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 import math
+import signal
 import tempfile
 from contextlib import suppress
 from dataclasses import dataclass
@@ -24,7 +25,7 @@ from kuiper.errors import JobFailed
 from kuiper.record.metrics import read_metrics
 from kuiper.record.perf import load_perf
 from kuiper.results.phases import PHASES
-from kuiper.runtime import timed_checkpoints
+from kuiper.runtime import checkpoint_policy, stopping
 from kuiper.runtime.build import Builder
 from kuiper.runtime.build.model import offered
 from kuiper.runtime.cores import Cores
@@ -49,7 +50,7 @@ class Outcome:
         return {name: value for (*place, name), value in self.values.items() if place == [part, step]}
 
 
-class _Stopped(Exception):
+class _Stopped(BaseException):
     pass
 
 
@@ -109,8 +110,12 @@ def _with_initial_weights(job: Job, root: Path, folder: Path) -> Job:
 
 def _run(config: dict[str, Any], run_dir: Path, resume: bool, stop: int | None, nudge: int) -> None:
     pool = Cores(config["conf"]["threads"]) if fixed_pool(config["conf"]) else None
-    with ungrouped(), mock.patch.object(timed_checkpoints, "WRITING_SHARE", math.inf):
-        simulate(run_dir, config=config, resume=resume, pool=pool, prepare=partial(_disturb, stop=stop, nudge=nudge))
+    handler = signal.getsignal(signal.SIGTERM)
+    try:
+        with ungrouped(), mock.patch.object(checkpoint_policy, "REQUESTED_SHARE", math.inf), mock.patch.object(stopping, "PATIENCE", math.inf):
+            simulate(run_dir, config=config, resume=resume, pool=pool, prepare=partial(_disturb, stop=stop, nudge=nudge))
+    finally:
+        signal.signal(signal.SIGTERM, handler)
 
 
 def _disturb(process: Process, stop: int | None, nudge: int) -> None:
@@ -136,6 +141,7 @@ def _disturb(process: Process, stop: int | None, nudge: int) -> None:
         return module
 
     process.recorder.step, process.builder.module = step, nudged if nudge else build
+    signal.signal(signal.SIGTERM, lambda *_: process.terminate(leave))
 
 
 def _events(run_dir: Path) -> list[dict[str, Any]]:
