@@ -13,9 +13,9 @@ import torch
 from kuiper._base.score.undefined import warn_once
 from kuiper.boundary.codec.lost import MAKE_STORABLE
 from kuiper.boundary.fingerprints import Attributes
+from kuiper.boundary.old_instances import load_instance
 from kuiper.boundary.owned import SELF, Owned
 from kuiper.boundary.state import decode, encode
-from kuiper.compat.attributes import load_instance
 
 ATTRIBUTES = "attributes of the algorithm "
 """Their prefix in a checkpoint."""

@@ -19,10 +19,10 @@ from kuiper._base.user_code import call_user
 from kuiper.boundary.fingerprints import Attributes, attributes_of
 from kuiper.boundary.guard import SAMPLE_EVERY, is_sampled
 from kuiper.boundary.objects import MODEL, Objects
+from kuiper.boundary.old_instances import load_instance
 from kuiper.boundary.owned import ARGUMENTS, SELF, Owned, copy_objects
 from kuiper.boundary.seeding import global_states, seeded
 from kuiper.boundary.state import decode, encode, from_tensors, replace_tensors, to_tensors, unshare
-from kuiper.compat.attributes import load_instance
 from kuiper.errors import JobFailed
 
 log = logging.getLogger(__name__)

@@ -254,7 +254,10 @@ class ServerCode:
 
     @cached_property
     def module(self) -> nn.Module:
-        return self._copy()
+        module = self._copy()
+        for name, parameter in module.named_parameters():
+            parameter.requires_grad_(name in self._model.trainable)
+        return module
 
     @cached_property
     def _global_model(self) -> nn.Module:

@@ -139,6 +139,12 @@ class PreviousWithNewLayer(PreviousModel):
         self.previous = nn.Sequential(self.previous, nn.Tanh())
 
 
+class PreviousWithIterator(PreviousModel):
+    def __call__(self, model, batches, node):
+        super().__call__(model, batches, node)
+        self.previous.tickets = itertools.count()
+
+
 class PreviousTwice(PreviousModel):
     def __call__(self, model, batches, node):
         if self.previous is not None:

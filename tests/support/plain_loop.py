@@ -68,6 +68,7 @@ def instantiate(entry: Any) -> Any:
     if not isinstance(entry, Mapping):
         return entry
     arguments = copy.deepcopy(dict(entry))
+    arguments |= {name: instantiate(each) for name, each in arguments.items() if isinstance(each, Mapping) and "_target_" in each}
     target = pkgutil.resolve_name(arguments.pop("_target_"))
     return target(**arguments) if isinstance(target, type) else partial(target, **arguments)
 
@@ -144,10 +145,11 @@ class Federation:
             if self.shares_model:
                 self.nodes[node].model.load_state_dict(self.server.model.state_dict(), strict=False)
             clients.append(SimpleNamespace(id=node, upload=self._train(node, step, received), weights={}))
+        before = _frozen_copy(self.server.model) if self.server.takes("server_update", "global_model") else None
         if self.shares_model:
             self._aggregate_models(clients, step)
         seed("server_update", 0, step)
-        self.results.append(self.server.call("server_update", self.server.model, clients, step=step, aggregate=self._aggregate))
+        self.results.append(self.server.call("server_update", self.server.model, clients, step=step, aggregate=self._aggregate, global_model=before))
 
     def _messages(self, chosen: list[int], step: int) -> list[Any]:
         def message(node: int) -> Any:
@@ -167,6 +169,8 @@ class Federation:
         batches = self.data.loader(node, range(first, first + self.local_steps))
         optimizer = torch.optim.SGD(owner.model.parameters(), self.lr)
         offered = self._context(node, step) | {"received": received, "upload": {}}
+        if owner.takes("local_update" if "local_update" in owner.code else "train_step", "global_model"):
+            offered["global_model"] = _frozen_copy(owner.model)
         owner.model.train()
         seed("dropout", node, first)
         if "local_update" in owner.code:
@@ -225,6 +229,10 @@ def ring(nodes: int) -> list[list[int]]:
 
 def complete(nodes: int) -> list[list[int]]:
     return [[other for other in range(nodes) if other != node] for node in range(nodes)]
+
+
+def _frozen_copy(model: nn.Module) -> nn.Module:
+    return copy.deepcopy(model).requires_grad_(False).eval()
 
 
 def _flatten(tensors: dict[str, Tensor]) -> Tensor:

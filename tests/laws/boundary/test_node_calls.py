@@ -34,8 +34,8 @@ BASE = {"algorithm": {"fedavg": {"clients_per_round": 4, "overcommit": 1, "local
         "partition": own("in_order", "ways"), "model": own("Net"), "batch_size": 6, "rounds": 4, "eval_interval": 2, "checkpoint_interval": 2}
 PEERS = {"algorithm": "d_psgd", "topology": "ring", "rounds": None, "steps": 4, "peer_update": own("masked_mix")}
 HABITS = {name: {} for name in ("width", "shrinking", "in_place", "reset", "teacher", "lazy_buffer", "hook", "sized", "counted", "Usual", "OwnHead", "PreviousModel", "Configured")}
-LOST = {"PreviousWithNewLayer": "previous", "PreviousTwice": "same", "PreviousWithView": "previous"}
-HABITS |= {name: {} for name in LOST}
+LOST = {"PreviousWithIterator": "previous"}
+HABITS |= {name: {} for name in ("PreviousWithNewLayer", "PreviousTwice", "PreviousWithView", *LOST)}
 HABITS["decaying"] = {"args": {"lr": 1.0}}
 
 
@@ -88,7 +88,7 @@ def test_a_copy_of_a_recurrent_model_resumes(tmp_path):
     torch.testing.assert_close(weights(run_config(config, tmp_path, resume=True)), whole, rtol=0, atol=0)
 
 
-@pytest.mark.parametrize("name", ["PreviousModel", "PreviousWithNewLayer"])
+@pytest.mark.parametrize("name", ["PreviousModel", "PreviousWithNewLayer", *LOST])
 def test_default_checkpoints_that_could_not_be_resumed_are_skipped(name, tmp_path):
     config = configure(tmp_path, {"local_update": own(name), "checkpoint_interval": None})
     config["job"]["default_checkpoints"] = 0.001

@@ -1,0 +1,144 @@
+"""Clients, peers, servers and aggregators with pairs of habits equal a plain loop in which each has its own objects."""
+
+from contextlib import nullcontext
+
+import numpy as np
+import pytest
+
+from kuiper.errors import JobFailed
+from tests.emulated_gpu import emulated_gpu
+from tests.laws import object_habits, ways
+from tests.support import forked
+from tests.support.jobs import events, write_spec
+from tests.support.node_data import full_batches
+from tests.support.plain_loop import plain_loop, ring
+from tests.support.resuming import forget_last_checkpoint
+from tests.support.simulating import simulate, ungrouped
+
+
+def own(name, module="object_habits", **arguments):
+    return {"_target_": f"tests.laws.{module}.{name}", **arguments}
+
+
+ROUNDS, LR, COHORT = 6, 0.3, {"clients_per_round": 4, "overcommit": 1, "local_steps": 1}
+BASE = {"algorithm": {"fedavg": COHORT}, "num_workers": 4, "dataset": own("data", "ways"), "partition": own("in_order", "ways"),
+        "model": own("Net"), "task": "classification", "batch_size": 6, "optimizer": {"sgd": {"lr": LR}}, "rounds": ROUNDS,
+        "eval_interval": 3, "checkpoint_interval": 3}
+FINE_TUNED = {"algorithm": {"fedper": COHORT}, "client_holdout": 0.3, "batch_size": 4, "fine_tune_steps": 1}
+WITHOUT_MODEL = ["OwnModule", "Scaler", "Closure", "Containers", "LateTeacher", "Views"]
+WITH_MODEL = [*WITHOUT_MODEL, "Scheduler", "ParkedCopy", "Temperature", "GradientHook"]
+HABITS = {
+    "Client": [*WITH_MODEL, "PastGlobalModels", "Loader", "ViewOfWeights"],
+    "Peer": [*WITH_MODEL, "Loader"],
+    **dict.fromkeys(("Server", "server_function"), [*WITH_MODEL, "PastGlobalModels"]),
+    **dict.fromkeys(("Aggregator", "aggregator_function"), WITHOUT_MODEL),
+}
+PAIRS = [(owner, names[index], names[-1 - index]) for owner, names in HABITS.items() for index in range((len(names) + 1) // 2)]
+
+
+def conf_of(owner, habits):
+    code = own(owner, owner=own("Owner", habits=habits)) if owner.islower() else own(owner, habits=habits)
+    if owner == "Peer":
+        return BASE | {"algorithm": "d_psgd", "topology": "ring", "rounds": None, "steps": ROUNDS, "peer_update": code}
+    keys = {"client": "local_update", "server": "server_update", "aggregator": "aggregator"}
+    return BASE | {keys[owner.lower().removesuffix("_function")]: code}
+
+
+def run(folder, conf, resume=False):
+    with ungrouped():
+        return simulate(folder, conf, resume=resume, allow=["tests.laws"])
+
+
+def last(run_dir, *names):
+    return [events(run_dir, "evaluation")[-1][name] for name in names]
+
+
+def warnings_in(caplog):
+    return [each.getMessage() for each in caplog.records if each.levelname == "WARNING"]
+
+
+def assert_like_plain_loop(run_dir, conf):
+    (x, y), test = (each.tensors for each in ways.data())
+    graph = ring(4) if "peer_update" in conf else None
+    plain = plain_loop(object_habits.Net, full_batches(x, y, ways.in_order(y, 4, None)), conf, rounds=ROUNDS, lr=LR, graph=graph)
+    expected = np.mean([owner.loss(test) for owner in (plain.nodes if graph else [plain.server])])
+    assert last(run_dir, "loss") == pytest.approx([expected], abs=2e-6)
+
+
+def assert_resumes(run_dir, conf):
+    whole = last(run_dir, "digest", "loss")
+    forget_last_checkpoint(run_dir)
+    assert last(run(run_dir, conf, resume=True), "digest", "loss") == whole
+    assert [event["step"] for event in events(run_dir, "resumed")] == [3]
+
+
+@pytest.mark.parametrize(("owner", "first", "second"), PAIRS)
+def test_a_pair_of_habits_equals_the_plain_loop_and_resumes(owner, first, second, tmp_path, caplog):
+    conf = conf_of(owner, [first, second])
+    assert_like_plain_loop(run(tmp_path, conf), conf)
+    assert_resumes(tmp_path, conf)
+    assert not warnings_in(caplog)
+
+
+def test_objects_that_stay_alive_beside_an_unstorable_one_give_the_same_result(tmp_path):
+    conf = conf_of("Client", [*HABITS["Client"], "UnusedIterator"])
+    assert_like_plain_loop(run(tmp_path, conf), conf)
+    assert_resumes(tmp_path, conf)
+
+
+@pytest.mark.parametrize("owner", ["Client", "Peer", "Server"])
+def test_on_a_gpu(owner, tmp_path):
+    conf = conf_of(owner, HABITS[owner][5:])
+    with emulated_gpu():
+        assert_resumes(run(tmp_path, conf), conf)
+    assert_like_plain_loop(tmp_path, conf)
+
+
+@pytest.mark.parametrize(("owner", "processes"), [("Client", 0), ("Peer", 0), ("Client", 2), ("Server", 1)])
+def test_in_a_pool_and_in_processes(owner, processes, tmp_path):
+    conf = conf_of(owner, HABITS[owner]) | ({} if processes else {"pool": 2})
+    run_dir = forked.Forked(write_spec(tmp_path, "job", conf, processes, allow=["tests.laws"]), simulate=not processes).succeeded()
+    assert_like_plain_loop(run_dir, conf)
+    log = (run_dir / "ps" / "log").read_text()
+    assert processes or ("up to 2" in log and "because" not in log), log
+
+
+@pytest.mark.parametrize("more", [[], ["UnusedIterator"]], ids=["stored", "alive"])
+def test_fine_tuning_for_scores_does_not_change_training(more, tmp_path, caplog):
+    conf = conf_of("Client", HABITS["Client"] + more) | FINE_TUNED
+    often, once = (last(run(tmp_path / str(each), conf | {"eval_interval": each}), "digest", "loss") for each in (2, ROUNDS))
+    assert often == once and not warnings_in(caplog)
+
+
+def test_fine_tuning_for_scores_may_not_advance_an_iterator(tmp_path):
+    with pytest.raises(JobFailed, match="habits.iterator"):
+        run(tmp_path, conf_of("Client", ["UsedIterator"]) | FINE_TUNED)
+
+
+@pytest.mark.parametrize(("line", "gpu"), [("to", False), ("load", False), ("unused", False), ("hook", False), ("cpu", True)])
+def test_a_harmless_line_changes_nothing(line, gpu, tmp_path, caplog):
+    def outcome(run_dir):
+        traffic = {name: each for name, each in events(run_dir, "step")[-1].items() if "bytes" in name}
+        assert traffic
+        return traffic, last(run_dir, "digest", "loss", "clock")
+
+    common = BASE | {"model": own("Net", frozen=True), "devices": "lognormal", "clock": "virtual"}
+    conf, without = (common | {"local_update": own("Harmless", line=each)} for each in (line, "none"))
+    with emulated_gpu() if gpu else nullcontext():
+        assert outcome(run(tmp_path / "with", conf)) == outcome(run(tmp_path / "without", without))
+        assert_resumes(tmp_path / "with", conf)
+    assert not warnings_in(caplog)
+
+
+@pytest.mark.parametrize(("since", "renews"), [(1, False), (3, False), (1, True), (3, True)])
+def test_only_a_kept_scheduler_carries_its_rate_over(since, renews, tmp_path, caplog):
+    conf = BASE | {"local_update": own("AroundOptimizer", since=since, renews=renews)}
+    expected = [LR if renews else LR / 2 ** max(0, step - since) for step in range(1, ROUNDS + 1)]
+    assert [each["train_rate"] for each in events(run(tmp_path, conf), "step")] == pytest.approx(expected)
+    assert_resumes(tmp_path, conf)
+    assert not warnings_in(caplog)
+
+
+def test_a_kept_scheduler_beside_a_schedule_is_reported(tmp_path, caplog):
+    run(tmp_path, BASE | {"local_update": own("AroundOptimizer", since=1, renews=False), "schedule": "cosine"})
+    assert ["`schedule`" in each for each in warnings_in(caplog)] == [True]

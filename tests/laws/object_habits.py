@@ -1,0 +1,304 @@
+"""Habits of keeping objects between calls, and owners that combine them. No kuiper here.
+
+A habit is called once per round with a model. It returns a number that depends on all that it keeps, and its owner
+scales a step by that number.
+"""
+
+import copy
+import itertools
+import logging
+import random
+from argparse import Namespace
+from collections import OrderedDict, defaultdict
+
+import numpy as np
+import torch
+from torch import nn
+from torch.nn import functional as F
+from torch.optim import SGD, Adam, lr_scheduler
+from torch.utils.data import DataLoader, Dataset
+
+SETTINGS = Namespace(lr=0.05)
+
+
+class Net(nn.Module):
+    def __init__(self, frozen=False):
+        super().__init__()
+        self.first, self.last, self.temperature = nn.Linear(4, 8).requires_grad_(not frozen), nn.Linear(8, 3), 1.0
+        if frozen:
+            self.register_buffer("constant", torch.ones(3))
+
+    def forward(self, x):
+        return self.last(self.first(x).tanh()) / self.temperature
+
+
+def energy(module):
+    return module(next(module.parameters()).new_ones(1, 4)).square().mean()
+
+
+def descend(module, optimizer):
+    optimizer.zero_grad()
+    (loss := energy(module)).backward()
+    optimizer.step()
+    return loss.item()
+
+
+def constant_layer(width):
+    layer = nn.utils.skip_init(nn.Linear, 4, width, bias=False)
+    nn.init.constant_(layer.weight, 0.2)
+    return layer
+
+
+class Habit:
+    calls = 0
+
+    def start(self, model, given):
+        """Create objects in the owner's first call."""
+
+    def __call__(self, model, given):
+        self.calls += 1
+        if self.calls == 1:
+            self.start(model, given)
+        return float(self.step(model, given))
+
+
+class Scheduler(Habit):
+    def start(self, model, given):
+        self.settings, self.log = SETTINGS, logging.getLogger("client")
+        self.optimizer = SGD(model.parameters(), self.settings.lr, 0.9)
+        self.scheduler = lr_scheduler.LambdaLR(self.optimizer, lambda epoch: 0.9**epoch / self.calls)
+
+    def step(self, model, given):
+        loss = descend(model, self.optimizer)
+        self.scheduler.step()
+        return loss
+
+
+class OwnModule(Habit):
+    def __init__(self):
+        self.head = constant_layer(2)
+        self.optimizer = Adam(self.head.parameters(), 0.05)
+        self.scheduler = lr_scheduler.StepLR(self.optimizer, 1, 0.5)
+
+    def step(self, model, given):
+        loss = descend(self.head, self.optimizer)
+        self.scheduler.step()
+        return loss
+
+
+class Scaler(Habit):
+    def __init__(self):
+        self.head, self.scaler = constant_layer(2), torch.amp.GradScaler("cpu", 3.0, growth_interval=2)
+
+    def step(self, model, given):
+        self.head.zero_grad()
+        self.scaler.scale(energy(self.head)).backward()
+        self.scaler.step(SGD(self.head.parameters(), 0.1))
+        self.scaler.update()
+        return 1 / self.scaler.get_scale()
+
+
+class Closure(Habit):
+    def __init__(self):
+        rate = 1.0
+
+        def decay():
+            nonlocal rate
+            rate *= 0.8
+            return rate / self.calls
+
+        self.decay = decay
+
+    def step(self, model, given):
+        return self.decay()
+
+
+class Meter:
+    __slots__ = ("total",)
+
+
+class Replay(Dataset):
+    def __init__(self):
+        self.samples = []
+
+
+class Containers(Habit):
+    def __init__(self):
+        self.meter, self.replay, self.recent = Meter(), Replay(), OrderedDict(a=0.1, b=0.2, c=0.3)
+
+    def start(self, model, given):
+        self.meter.total, self.counts = 0.0, defaultdict(lambda: 0.1)
+        self.generators = np.random.default_rng(0), random.Random(0)
+
+    def step(self, model, given):
+        self.recent.move_to_end(oldest := next(iter(self.recent)))
+        self.replay.samples.append(self.recent[oldest] * sum(each.random() for each in self.generators))
+        self.meter.total += sum(self.replay.samples) + self.counts[self.calls]
+        return self.meter.total
+
+
+class Views(Habit):
+    def start(self, model, given):
+        self.array = np.ones((3, 4), np.float32)
+        self.column, self.by_id = torch.from_numpy(self.array)[1:, 2], {id(model): 0.5}
+
+    def step(self, model, given):
+        self.array[2] *= self.by_id.get(id(model), 0)
+        return self.column.sum()
+
+
+class LateTeacher(Habit):
+    def __init__(self):
+        self.teacher = constant_layer(5000).requires_grad_(False)
+
+    def step(self, model, given):
+        if self.calls >= 5:
+            self.teacher.weight.data.mul_(0.5)
+        return energy(self.teacher)
+
+
+class ParkedCopy(Habit):
+    def start(self, model, given):
+        self.previous = copy.deepcopy(model)
+
+    def step(self, model, given):
+        before, self.previous = self.previous, copy.deepcopy(model).cpu()
+        return energy(before).item()
+
+
+class Temperature(Habit):
+    def step(self, model, given):
+        model.temperature *= 0.9
+        return model.temperature
+
+
+class GradientHook(Habit):
+    def step(self, model, given):
+        if self.calls == 2:
+            self.handle = model.last.weight.register_hook(lambda gradient: gradient / self.calls)
+            model.last.bias.register_post_accumulate_grad_hook(lambda bias: setattr(bias, "grad", -bias.grad))
+        if self.calls == 6:
+            self.handle.remove()
+        return descend(model, SGD(model.parameters(), 0.05))
+
+
+class PastGlobalModels(Habit):
+    past = ()
+
+    def step(self, model, given):
+        self.past = [*self.past, given.global_model][-3:]
+        return sum(energy(each.first).item() for each in self.past)
+
+
+class Loader(Habit):
+    def start(self, model, given):
+        self.loader = DataLoader(given.local_data, 2, shuffle=True, generator=torch.Generator().manual_seed(0))
+
+    def step(self, model, given):
+        return next(iter(self.loader))[0].square().mean()
+
+
+class ViewOfWeights(Habit):
+    def start(self, model, given):
+        self.weights = model.state_dict()
+
+    def step(self, model, given):
+        return self.weights["last.bias"].norm()
+
+
+class UnusedIterator(Habit):
+    def step(self, model, given):
+        self.iterator = itertools.count()
+        return 0
+
+
+class UsedIterator(Habit):
+    def start(self, model, given):
+        self.iterator = itertools.count()
+
+    def step(self, model, given):
+        return next(self.iterator)
+
+
+def train(model, batches, optimizer):
+    for x, y in batches:
+        optimizer.zero_grad()
+        F.cross_entropy(model(x), y).backward()
+        optimizer.step()
+
+
+class Owner:
+    def __init__(self, habits):
+        self.habits = [globals()[name]() for name in habits]
+
+    def factor(self, model, **given):
+        with torch.enable_grad():
+            return 1 / (1 + sum(habit(model, Namespace(**given)) for habit in self.habits))
+
+
+class Client(Owner):
+    def __call__(self, model, batches, global_model, local_data):
+        train(model, batches, SGD(model.parameters(), self.factor(model, global_model=global_model, local_data=local_data)))
+
+
+class Peer(Owner):
+    def __call__(self, model, neighbours, local_data):
+        factor = self.factor(model, local_data=local_data)
+        for name, each in model.named_parameters():
+            each.data.lerp_(neighbours[0].weights[name], factor / 2)
+
+
+class Server(Owner):
+    def __call__(self, model, clients, global_model):
+        server_function(model, clients, global_model, self)
+
+
+class Aggregator(Owner):
+    def __call__(self, updates, f):
+        return aggregator_function(updates, f, self)
+
+
+def server_function(model, clients, global_model, owner):
+    factor = owner.factor(model, global_model=global_model)
+    for new, old in zip(model.parameters(), global_model.parameters()):
+        new.data.lerp_(old, factor / 2)
+
+
+def aggregator_function(updates, f, owner):
+    return updates.mean(0) * owner.factor(None)
+
+
+class Harmless:
+    def __init__(self, line):
+        self.line = line
+
+    def __call__(self, model, batches, optimizer):
+        if self.line == "to":
+            model.to(model.last.bias.device)
+        if self.line == "load":
+            model.load_state_dict(copy.deepcopy(model.state_dict()))
+        if self.line == "unused":
+            self.unused = optimizer, batches, model
+        if self.line == "hook":
+            model.last.bias.register_hook(torch.neg).remove()
+        train(model, batches, optimizer)
+        if self.line == "cpu":
+            model.cpu()
+
+
+class AroundOptimizer:
+    """Halves the rate of kuiper's optimizer after each call, with a scheduler that it has from some round on."""
+
+    scheduler = None
+
+    def __init__(self, since, renews):
+        self.since, self.renews = since, renews
+
+    def __call__(self, model, batches, optimizer, step):
+        if step == self.since or (step > self.since and self.renews):
+            self.scheduler = lr_scheduler.ExponentialLR(optimizer, 0.5)
+        train(model, batches, optimizer)
+        rate = optimizer.param_groups[0]["lr"]
+        if self.scheduler:
+            self.scheduler.step()
+        return {"rate": rate}
