@@ -137,7 +137,7 @@ class UserFunction:
     def call_with_state(self, draws: int, /, *args: Any, **offered: Any) -> Any:
         """Do `call_seeded` with `values` as its `state`. That shares no memory with the arguments or the result."""
         result = self.call_seeded(draws, *args, **offered, state=self.values)
-        if not (self.values or self._has_objects):
+        if not (self.values or self.has_objects):
             return result
         lent = {storage_of(each) for each in (*args, *offered.values()) if isinstance(each, Tensor)}
         unshare(self._kept(), lent)
@@ -152,7 +152,7 @@ class UserFunction:
         return {name: each for name, each in keywords.items() if name not in self._always}
 
     @cached_property
-    def _has_objects(self) -> bool:
+    def has_objects(self) -> bool:
         """True for an instance, and for a function with an argument that a call could change."""
         found = Objects(self._arguments(), modules=self._modules, values="none")
         return bool(self._attributes or found.places or found.arrays)
@@ -174,7 +174,7 @@ class UserFunction:
             convert: replaces the tensors in it.
             shared: objects that are not copied.
         """
-        has_objects, other = self._has_objects, copy.copy(self)
+        has_objects, other = self.has_objects, copy.copy(self)
         other.values, other._shared, other._owned = copy.deepcopy(self.values), "", None
         if self._attributes is not None:
             other.function = copy_objects(self.function, self._modules, shared)
@@ -194,7 +194,7 @@ class UserFunction:
         Args:
             others: longer prefixes that belong to other functions.
         """
-        if not self._has_objects and "state" not in self.takes:
+        if not self.has_objects and "state" not in self.takes:
             return self
         if prefix not in holder:
             own, names = (
@@ -224,7 +224,7 @@ class UserFunction:
             JobFailed: an entry or an attribute cannot be stored.
         """
         tensors = to_tensors(self.values, self.key)
-        assert self._owned is not None or not self._has_objects
+        assert self._owned is not None or not self.has_objects
         changes, lost = self._owned.store() if self._owned else (None, {})
         for message in lost.values():
             remedy = "keep it in a local variable, or define state_dict() and load_state_dict()"

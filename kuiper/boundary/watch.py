@@ -72,6 +72,7 @@ class Watch:
             among them are searched.
         ignored: dicts, each with such a key.
         allow: the spec's `allow`, which adds installed packages to the user's modules.
+        undone: tensors that get their values back after each call, so that their version counters mean nothing.
 
     Attributes:
         obstacle: why no check can tell whether the objects have changed; "" if one can.
@@ -87,7 +88,9 @@ class Watch:
         managed: Collection[Any] = (),
         ignored: Iterable[tuple[dict[str, Any], str]] = (),
         allow: Collection[str] = (),
+        undone: Iterable[Any] = (),
     ) -> None:
+        self._undone = set(map(id, undone))
         self.obstacle, self.threaded = "", list[Any]()
         self.addresses: dict[int, str] = {}
         self._allowed = {name.partition(".")[0] for name in allow}
@@ -251,7 +254,8 @@ class Watch:
             self.mark(name, partial(_checksum, value))
             self.addresses[_bits(value).ctypes.data] = name
             if isinstance(value, Tensor) and value.is_leaf:
-                self.mark(name, lambda: (value.requires_grad, id(value.grad), value.is_inference() or value._version))
+                is_counted = not (value.is_inference() or id(value) in self._undone)
+                self.mark(name, lambda: (value.requires_grad, id(value.grad), is_counted and value._version))
                 self.obstacle = f"{name} is in shared memory" if storage_of(value) and value.is_shared() else ""
                 yield found._replace(value=value.grad)
 

@@ -181,8 +181,8 @@ class ServerCode:
     def weights(self, theta: Tensor, update: Tensor) -> Tensors:
         """Return the weights theta + update, both (d,), by name. They may be written to the memory of the update."""
         assert self.update_function is not None
-        is_instance = not isinstance(self.update_function.function.function, partial)
-        update = update + theta if is_instance else update.add_(theta)  # It may keep them, and the link reuses rows.
+        may_keep = self.update_function.function.has_objects
+        update = update + theta if may_keep else update.add_(theta)  # The link reuses rows.
         weights = {}
         for name, total in shaped_views(update, self._slices).items():
             if not total.is_contiguous():  # The user's code expects the usual memory format.

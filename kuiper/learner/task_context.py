@@ -96,6 +96,7 @@ class TaskContext:
             [model, step, model.messages, model.node_calls, self._adversary, self._builder, *loaded, *frozen, *managed],
             ignored,
             self._allow,
+            model.node_calls.undone_tensors(),
         )
         watch.sample("a frozen parameter", [each.data if each in rewritten else each for each in frozen])  # no version
         watch.mark("a hook of a parameter", lambda: [len(_hooks(each)) for each in parameters])

@@ -64,12 +64,14 @@ class _Writer:
         self._change, self._lacking, self._lost = 0, set[int](), dict[int, str]()
 
     def write(self, changes: Sequence[Change]) -> Stored:
-        entries = []
+        entries, ids = [], set[int]()
+        replaced = {(*path, key) for path, key, _ in changes if isinstance(key, str)}
         for index, (path, key, value) in enumerate(changes):
             self._change = index
+            self._possible_ids = set() if path in replaced else ids  # A GradScaler leaves ids in a dict that it drops.
             entries.append((path, self._refer(key), self._refer(value)))
         if self._classes - _PLAIN:
-            self._keep_identities()
+            self._keep_identities(ids)
         blocks, places = memory.pack(self._tensors)
         return {
             "outline": json.dumps([entries, self._rows, places, list(self._lost)], separators=(",", ":")),
@@ -80,13 +82,14 @@ class _Writer:
             "has_scheduler": any(issubclass(each, LRScheduler) for each in self._classes),
         }
 
-    def _keep_identities(self) -> None:
+    def _keep_identities(self, ids: set[int]) -> None:
         """Find the objects that a copy cannot replace, since a global variable or their `id` refers to them."""
         shared = self._surroundings.shared()
         for key, (row, value, change) in self._seen.items():
-            if (key in shared or key in self._possible_ids) and self._rows[row][0] in _MUTABLE_ROWS:
+            if (key in shared or key in ids) and self._rows[row][0] in _MUTABLE_ROWS:
                 self._lacking.add(change)
-                if key in self._possible_ids or not (type(value) in _PLAIN or isinstance(value, nn.Module | Tensor)):
+                is_data = type(value) in _PLAIN or isinstance(value, nn.Module | Tensor)
+                if key in ids or not is_data or (isinstance(value, Tensor) and value.requires_grad):
                     self._lost.setdefault(change, type(value).__name__)
 
     def _refer(self, value: Any) -> Any:
@@ -134,10 +137,10 @@ class _Writer:
             return row
         if path := self._objects.paths.get(id(value)):
             return "constructed", path
-        if path is not None:  # The snapshot has skipped it.
-            raise _Unstorable
         if name := self._surroundings.name(value):
             return "surrounding", name
+        if path is not None:  # The snapshot has skipped it.
+            raise _Unstorable
         if kind in (dict, OrderedDict, set, list) and not (value or getattr(value, "__dict__", None)):
             return "empty", kind.__name__  # Each layer has a dozen empty tables of hooks.
         if issubclass(kind, tuple):

@@ -22,7 +22,7 @@ from kuiper.boundary.fingerprints import fingerprint
 from kuiper.boundary.functions import TRAIN_STEP
 from kuiper.boundary.guard import SAMPLE_EVERY
 from kuiper.boundary.objects import MODEL, Change, Objects, restoring_globals
-from kuiper.boundary.places import Entries, TensorHooks, Unrestorable
+from kuiper.boundary.places import Entries, TensorHooks, TensorValues, Unrestorable
 from kuiper.boundary.plain_changes import from_plain, to_plain
 from kuiper.boundary.sandbox import sparing_created
 from kuiper.compat.attributes import load_changes
@@ -181,6 +181,11 @@ class NodeCalls:
             self._globals = self._globals or Globals(self.modules)
         return self._objects
 
+    def undone_tensors(self) -> list[Tensor]:
+        """Return the tensors of which each node has its own values."""
+        places = self._current_objects(follows=True).places.values() if self.functions else ()
+        return [each.live for each in places if isinstance(each, TensorValues)]
+
     def _roots(self, module: nn.Module) -> dict[str, Any]:
         roots: dict[str, Any] = {MODEL: module} if self.functions else {}
         for key, each in self.functions.items():
@@ -191,7 +196,14 @@ class NodeCalls:
         """Return a snapshot of the objects of which each node has its own."""
         layers = module.modules() if hasattr(module, "training_step") else ()  # `lightning` resets its metrics itself.
         metrics = [each for each in layers if type(each).__module__.startswith("torchmetrics.")]
-        return Objects(self._roots(module), module, self.modules, skipped=metrics)
+        return Objects(self._roots(module), module, self.modules, skipped=[*metrics, *self._datasets()])
+
+    def _datasets(self) -> Iterator[Any]:
+        """Iterate over the job's own training and test sets, which all nodes share with their caches."""
+        source: Any
+        for source in (self.batches.data.train, self.batches.data.test) if self.batches else ():
+            while (source := getattr(source, "__dict__", {}).get("dataset")) is not None:
+                yield source
 
     def schedulers(self, module: nn.Module | None = None) -> list[LRScheduler]:
         """Return the schedulers of the current node if it has kept any, or those of a plain loop with its module."""
