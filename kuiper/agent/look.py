@@ -32,8 +32,7 @@ from .protocol import (
 from .survey import submitter_of_run
 
 if TYPE_CHECKING:
-    from .survey import submitter_of_run
-from .protocol import Digests
+    from .protocol import Digests
 
 COLLECTED = "*", "wandb/offline-run-*/**", "tensorboard/*", "pretrained/**"
 """The files of a process that `collect` copies to the submitter. Checkpoints and uploaded wandb runs stay."""
