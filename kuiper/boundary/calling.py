@@ -21,6 +21,7 @@ from kuiper.boundary.guard import SAMPLE_EVERY, is_sampled
 from kuiper.boundary.objects import MODEL, Objects
 from kuiper.boundary.old_instances import load_instance
 from kuiper.boundary.owned import ARGUMENTS, SELF, Owned, copy_objects
+from kuiper.boundary.places import StateDict
 from kuiper.boundary.seeding import global_states, seeded
 from kuiper.boundary.state import decode, encode, from_tensors, replace_tensors, to_tensors, unshare
 from kuiper.errors import JobFailed
@@ -156,6 +157,14 @@ class UserFunction:
         """True for an instance, and for a function with an argument that a call could change."""
         found = Objects(self._arguments(), modules=self._modules, values="none")
         return bool(self._attributes or found.places or found.arrays)
+
+    def split_by_storage(self) -> tuple[list[Any], list[Any]]:
+        """Return the instance if `state` holds all its changes or fails, and its parts for which that is not known."""
+        if self._attributes is None or _saves_itself(self.function):
+            return [], []
+        objects = Objects({SELF: self.function}, modules=self._modules, values="checksum")
+        saving_themselves = [each.live for each in objects.places.values() if isinstance(each, StateDict)]
+        return [self.function], [*objects.opaque.values(), *saving_themselves]
 
     def own(self, model: nn.Module | None = None) -> Owned:
         """Before the first call, begin to track the changes that `state` holds, including those to a module."""

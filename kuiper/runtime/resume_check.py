@@ -97,6 +97,9 @@ class ResumeCheck:
         if self._conf["optimizer"]["_target_"].startswith("torch.optim."):
             managed.append(job.optimizer)
         roots = {"attack": job.learner.batches.adversary.attack, **vars(job)}
+        if job.own_server and (update := job.own_server.code.update_function):
+            stored, roots["server_update"] = update.function.split_by_storage()
+            managed += stored
         context = TaskContext(job.learner, job.optimizer, self._allow, earlier_modules, builder, job.peer_code)
         watch = context.watch_objects(roots, managed)
         self._note(watch.obstacle)
