@@ -199,7 +199,7 @@ class Objects:
         return ()
 
     def _visit_instance(self, path: Keys, value: Any) -> Iterator[tuple[Any, Any]]:
-        kind = type(value)
+        kind: Any = type(value)
         if kind.__dictoffset__:
             yield from self._entries(path, vars(value))
         if slots_of(kind):

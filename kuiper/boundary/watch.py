@@ -7,6 +7,7 @@ worker nor its parent changes them.
 from __future__ import annotations
 
 import builtins
+import copyreg
 import gc
 import io
 import logging
@@ -229,6 +230,8 @@ class Watch:
             yield from (found._replace(value=each, is_watched=False) for each in _closure(value).values())
         else:
             name = f"{value.__module__}.{value.__qualname__}"
+            if isinstance(value, type):  # The first copy of an instance would add this cache to its class.
+                vars(copyreg)["_slotnames"](value)
             yield _Found(sys.modules.get(value.__module__), name, False, True)
             yield from self._items(_Found(vars(value), f"{name}.", found.is_data, True))
             if isinstance(value, type):

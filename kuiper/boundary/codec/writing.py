@@ -196,7 +196,7 @@ class _Writer:
         return "named_tuple", own, [kind.__name__, *kind.__match_args__], self._refer_all(value)
 
     def _instance(self, value: Any) -> _Row:
-        kind = type(value)
+        kind: Any = type(value)
         if not names.is_admitted(kind, self._objects.modules) or (base := kinds.builtin_base(kind)) is None:
             raise _Unstorable
         items: Iterable[Any] = ()

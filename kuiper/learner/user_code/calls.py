@@ -225,7 +225,7 @@ class NodeCalls:
             objects.redo(changes)
             yield
             return
-        with sparing_created(changes, objects) as (spared, lasting):
+        with sparing_created(changes, objects) as (spared, lasting), local_data.rewinding():
             objects.redo(spared)
             yield
         for name in lasting:

@@ -8,8 +8,8 @@ import pickle
 import sys
 import traceback
 import weakref
-from collections.abc import Callable, Mapping, Sequence
-from contextlib import suppress
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from contextlib import contextmanager, suppress
 from copy import deepcopy
 from dataclasses import dataclass
 from functools import cached_property, partial
@@ -33,6 +33,7 @@ _FETCHERS = "torch.utils.data._utils.fetch"
 _ON_GPU = "give your DataLoader num_workers=0 and pin_memory=False"
 _LABELS, _TRANSFORMS = ("targets", "labels"), ("transform", "target_transform")
 _MAYBE_EDITED: set[LocalData] = set()
+_POSITIONS: list[dict[int, tuple[_Reader, int]]] = []
 
 
 class LocalData(torch.utils.data.Dataset[Any]):
@@ -129,6 +130,17 @@ def _unpickled(pickled: bytes, length: int) -> LocalData:
     return LocalData(reader, length, "cpu", None if labels is None else partial(deepcopy, labels))
 
 
+@contextmanager
+def rewinding() -> Iterator[None]:
+    """Undo the reads of a block, so that a set that a node has kept continues with the same random transforms."""
+    _POSITIONS.append({})
+    try:
+        yield
+    finally:
+        for reader, reads in _POSITIONS.pop().values():
+            reader.reads, reader.next_keys = reads, ()
+
+
 def take_edits() -> list[str]:
     """Return the labels and transforms that the user's code has changed since the last call. Samples ignore them."""
     touched = list(_MAYBE_EDITED)
@@ -164,6 +176,8 @@ class _Reader:
     next_keys: Any = ()
 
     def __call__(self, positions: Sequence[int], copies: bool = True) -> list[Any]:
+        for noted in _POSITIONS:
+            noted.setdefault(id(self), (self, self.reads))
         source, indices = self.source, self.shard[list(positions)]
         count = 1 if source.independent and not self.one_by_one else len(indices)
         if len(self.next_keys) < count:  # Hundreds take hardly longer than one.

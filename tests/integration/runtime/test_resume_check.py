@@ -64,6 +64,15 @@ def counting(gradients, f):
     SEEN.append(1)
     return gradients.mean(0)
 
+class Keeping:
+    optimizer = None
+
+    def __call__(self, model, others):
+        self.optimizer = self.optimizer or torch.optim.SGD(model.parameters(), 0.1, 0.9)
+        self.optimizer.zero_grad()
+        model(torch.ones(2, 4)).square().mean().backward()
+        self.optimizer.step()
+
 class Optimizer(torch.optim.SGD):
     pass
 """
@@ -86,6 +95,7 @@ CASES: dict[str, tuple[str, dict[str, Any], int, str]] = {
     "own parts in gossip": ("pass", OWN_PARTS | {"algorithm": "d_psgd", "topology": "ring", "num_workers": 3, "rounds": None, "steps": 6}, 0, ""),
     "state": ("pass", {"train_step": {"_target_": "mine.with_state"}}, 0, ""),
     "local_update": ("pass", {"train_step": None, "local_update": {"_target_": "mine.update"}}, 0, ""),
+    "kept optimizers": ("pass", {"train_step": None, **dict.fromkeys(("local_update", "server_update"), {"_target_": "mine.Keeping"})}, 1, ""),
     "saved attribute": ("model.calls = 1", {}, 0, ""),
     "pool": ("pass", {"pool": 2}, 0, ""),
     "global in a worker": ("COUNT += 1", {}, 1, "mine.COUNT"),

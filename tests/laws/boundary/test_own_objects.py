@@ -110,6 +110,12 @@ def test_fine_tuning_for_scores_does_not_change_training(more, tmp_path, caplog)
     assert often == once and not warnings_in(caplog)
 
 
+def test_a_kept_loader_draws_the_same_transforms_whether_it_is_stored_or_alive(tmp_path):
+    common = FINE_TUNED | {"dataset": own("noisy", "client_habits", kind="torch")}
+    stored, alive = (run(tmp_path / str(len(each)), conf_of("Client", each) | common) for each in (["Loader"], ["Loader", "UnusedIterator"]))
+    assert last(stored, "digest") == last(alive, "digest")
+
+
 def test_fine_tuning_for_scores_may_not_advance_an_iterator(tmp_path):
     with pytest.raises(JobFailed, match="habits.iterator"):
         run(tmp_path, conf_of("Client", ["UsedIterator"]) | FINE_TUNED)
