@@ -95,7 +95,7 @@ CASES: dict[str, tuple[str, dict[str, Any], int, str]] = {
     "own parts in gossip": ("pass", OWN_PARTS | {"algorithm": "d_psgd", "topology": "ring", "num_workers": 3, "rounds": None, "steps": 6}, 0, ""),
     "state": ("pass", {"train_step": {"_target_": "mine.with_state"}}, 0, ""),
     "local_update": ("pass", {"train_step": None, "local_update": {"_target_": "mine.update"}}, 0, ""),
-    "kept optimizers": ("pass", {"train_step": None, **dict.fromkeys(("local_update", "server_update"), {"_target_": "mine.Keeping"})}, 1, ""),
+    "kept optimizers": ("pass", {"train_step": None, "local_update": {"_target_": "mine.Keeping"}, "server_update": {"_target_": "mine.Keeping"}}, 1, ""),
     "saved attribute": ("model.calls = 1", {}, 0, ""),
     "pool": ("pass", {"pool": 2}, 0, ""),
     "global in a worker": ("COUNT += 1", {}, 1, "mine.COUNT"),

@@ -30,13 +30,14 @@ WITH_MODEL = [*WITHOUT_MODEL, "Scheduler", "ParkedCopy", "Temperature", "Gradien
 HABITS = {
     "Client": [*WITH_MODEL, "PastGlobalModels", "Loader", "ViewOfWeights"],
     "Peer": [*WITH_MODEL, "Loader"],
-    **dict.fromkeys(("Server", "server_function"), [*WITH_MODEL, "PastGlobalModels"]),
+    **dict.fromkeys(("Server", "server_function"), (*WITH_MODEL, "PastGlobalModels")),
     **dict.fromkeys(("Aggregator", "aggregator_function"), WITHOUT_MODEL),
 }
 PAIRS = [(owner, names[index], names[-1 - index]) for owner, names in HABITS.items() for index in range((len(names) + 1) // 2)]
 
 
 def conf_of(owner, habits):
+    habits = list(habits)
     code = own(owner, owner=own("Owner", habits=habits)) if owner.islower() else own(owner, habits=habits)
     if owner == "Peer":
         return BASE | {"algorithm": "d_psgd", "topology": "ring", "rounds": None, "steps": ROUNDS, "peer_update": code}
