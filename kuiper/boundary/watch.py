@@ -7,6 +7,7 @@ worker nor its parent changes them.
 from __future__ import annotations
 
 import builtins
+import copyreg
 import gc
 import io
 import logging
@@ -32,18 +33,12 @@ from torch import Tensor, nn
 
 from kuiper._base.tensors import same_values, storage_of
 from kuiper._base.user_code import is_own
-from kuiper.boundary.attributes import GENERATORS, generator_state
+from kuiper.boundary.kinds import GENERATORS, LIBRARIES, VALUES, generator_state
 
-VALUES = (int, float, complex, str, bytes, type(None), np.generic)
 _CONSTANT = (*VALUES, range, Enum, PurePath, re.Pattern, CodeType, FrameType)
 _CONTAINERS = (dict, list, tuple, set, frozenset, deque)
 _PLAIN_SAMPLES = (*_CONSTANT, *_CONTAINERS, Tensor, np.ndarray)
 _OF_PYTHON = ("__builtins__", "__spec__", "__loader__", "__annotations__")
-LIBRARIES = frozenset({
-    "kuiper", "torch", "torchvision", "torchmetrics", "numpy", "scipy", "sklearn", "transformers", "timm", "peft",
-    "datasets", "lightning", "pytorch_lightning", *sys.stdlib_module_names,
-})  # fmt: skip
-"""Packages whose global variables are not watched, even if the spec allows them."""
 _MOST_OBJECTS = 500_000
 _SAMPLED_ITEMS, _SAMPLED_INSTANCES = 64, 20_000
 """Of a dataset's long list, so many plain samples are searched, or so many instances, such as clients' datasets."""
@@ -78,6 +73,7 @@ class Watch:
             among them are searched.
         ignored: dicts, each with such a key.
         allow: the spec's `allow`, which adds installed packages to the user's modules.
+        undone: tensors that get their values back after each call, so that their version counters mean nothing.
 
     Attributes:
         obstacle: why no check can tell whether the objects have changed; "" if one can.
@@ -93,7 +89,9 @@ class Watch:
         managed: Collection[Any] = (),
         ignored: Iterable[tuple[dict[str, Any], str]] = (),
         allow: Collection[str] = (),
+        undone: Iterable[Any] = (),
     ) -> None:
+        self._undone = set(map(id, undone))
         self.obstacle, self.threaded = "", list[Any]()
         self.addresses: dict[int, str] = {}
         self._allowed = {name.partition(".")[0] for name in allow}
@@ -232,6 +230,8 @@ class Watch:
             yield from (found._replace(value=each, is_watched=False) for each in _closure(value).values())
         else:
             name = f"{value.__module__}.{value.__qualname__}"
+            if isinstance(value, type):  # The first copy of an instance would add this cache to its class.
+                vars(copyreg)["_slotnames"](value)
             yield _Found(sys.modules.get(value.__module__), name, False, True)
             yield from self._items(_Found(vars(value), f"{name}.", found.is_data, True))
             if isinstance(value, type):
@@ -257,7 +257,8 @@ class Watch:
             self.mark(name, partial(_checksum, value))
             self.addresses[_bits(value).ctypes.data] = name
             if isinstance(value, Tensor) and value.is_leaf:
-                self.mark(name, lambda: (value.requires_grad, id(value.grad), value.is_inference() or value._version))
+                is_counted = not (value.is_inference() or id(value) in self._undone)
+                self.mark(name, lambda: (value.requires_grad, id(value.grad), is_counted and value._version))
                 self.obstacle = f"{name} is in shared memory" if storage_of(value) and value.is_shared() else ""
                 yield found._replace(value=value.grad)
 

@@ -23,8 +23,9 @@ from typing import Any
 from kuiper._base.user_code import is_own
 from kuiper.agent.protocol import RESUME_CHECK
 from kuiper.algorithms.parts import JobParts
+from kuiper.boundary.kinds import LIBRARIES
 from kuiper.boundary.seeding import global_states
-from kuiper.boundary.watch import LIBRARIES, Watch
+from kuiper.boundary.watch import Watch
 from kuiper.learner.pool.isolation import EFFECTS
 from kuiper.learner.task_context import TaskContext
 from kuiper.runtime.build import Builder
@@ -96,6 +97,9 @@ class ResumeCheck:
         if self._conf["optimizer"]["_target_"].startswith("torch.optim."):
             managed.append(job.optimizer)
         roots = {"attack": job.learner.batches.adversary.attack, **vars(job)}
+        if job.own_server and (update := job.own_server.code.update_function):
+            stored, roots["server_update"] = update.function.split_by_storage()
+            managed += stored
         context = TaskContext(job.learner, job.optimizer, self._allow, earlier_modules, builder, job.peer_code)
         watch = context.watch_objects(roots, managed)
         self._note(watch.obstacle)

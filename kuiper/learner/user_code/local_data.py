@@ -7,8 +7,9 @@ import operator
 import pickle
 import sys
 import traceback
-from collections.abc import Callable, Mapping, Sequence
-from contextlib import suppress
+import weakref
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from contextlib import contextmanager, suppress
 from copy import deepcopy
 from dataclasses import dataclass
 from functools import cached_property, partial
@@ -32,6 +33,7 @@ _FETCHERS = "torch.utils.data._utils.fetch"
 _ON_GPU = "give your DataLoader num_workers=0 and pin_memory=False"
 _LABELS, _TRANSFORMS = ("targets", "labels"), ("transform", "target_transform")
 _MAYBE_EDITED: set[LocalData] = set()
+_POSITIONS: list[dict[int, tuple[_Reader, int]]] = []
 
 
 class LocalData(torch.utils.data.Dataset[Any]):
@@ -40,6 +42,7 @@ class LocalData(torch.utils.data.Dataset[Any]):
     Args:
         read: returns the samples at some positions.
         labels: returns the classes of all samples; None if their targets are not classes.
+        origin: the arguments of `of_node`, if that has made it.
     """
 
     def __init__(
@@ -48,7 +51,9 @@ class LocalData(torch.utils.data.Dataset[Any]):
         length: int,
         device: torch.device | str,
         labels: Callable[[], Any] | None = None,
+        origin: tuple[Batches, int, int] | None = None,
     ) -> None:
+        self._origin = origin and (weakref.ref(origin[0]), int(origin[1]), int(origin[2]))
         self._read, self._length, self._device = read, length, torch.device(device)
         self._labels, self.was_read = labels, False
 
@@ -64,6 +69,13 @@ class LocalData(torch.utils.data.Dataset[Any]):
         if name in _LABELS + _TRANSFORMS:
             _MAYBE_EDITED.add(self)
         super().__setattr__(name, value)
+
+    def position(self, batches: Batches | None) -> tuple[int, int, int] | None:
+        """Return the other arguments with which `of_node` continues this set from some batches; None if it cannot."""
+        has_additions = any(not name.startswith("_") for name in vars(self).keys() - {"was_read", "targets"})
+        if has_additions or not (self._origin and self._origin[0]() is batches and isinstance(self._read, _Reader)):
+            return None
+        return *self._origin[1:], self._read.reads
 
     def _edited(self) -> list[str]:
         own = {name: value for name, value in vars(self).items() if value is not None}
@@ -118,6 +130,17 @@ def _unpickled(pickled: bytes, length: int) -> LocalData:
     return LocalData(reader, length, "cpu", None if labels is None else partial(deepcopy, labels))
 
 
+@contextmanager
+def rewinding() -> Iterator[None]:
+    """Undo the reads of a block, so that a set that a node has kept continues with the same random transforms."""
+    _POSITIONS.append({})
+    try:
+        yield
+    finally:
+        for reader, reads in _POSITIONS.pop().values():
+            reader.reads, reader.next_keys = reads, ()
+
+
 def take_edits() -> list[str]:
     """Return the labels and transforms that the user's code has changed since the last call. Samples ignore them."""
     touched = list(_MAYBE_EDITED)
@@ -153,6 +176,8 @@ class _Reader:
     next_keys: Any = ()
 
     def __call__(self, positions: Sequence[int], copies: bool = True) -> list[Any]:
+        for noted in _POSITIONS:
+            noted.setdefault(id(self), (self, self.reads))
         source, indices = self.source, self.shard[list(positions)]
         count = 1 if source.independent and not self.one_by_one else len(indices)
         if len(self.next_keys) < count:  # Hundreds take hardly longer than one.
@@ -171,7 +196,7 @@ class _Reader:
         return [sample for batch in changed for sample in _rows(whole_batch(*batch), len(indices) // len(batches))]
 
 
-def of_node(batches: Batches, node: int, step: int) -> LocalData:
+def of_node(batches: Batches, node: int, step: int, reads: int = 0) -> LocalData:
     """Return a node's samples as it trains on them in a step: with random transforms, and after attacks on data."""
     data, poisoning, adversary = batches.data, batches.poisoning, batches.adversary
     source, shard = data.train.unwrapped(batches.samples[batches.starts[node] :][: batches.sizes[node]])
@@ -195,8 +220,10 @@ def of_node(batches: Batches, node: int, step: int) -> LocalData:
     one_by_one = bool(is_poisoned.any() or (draws_in_change and not source.independent))
     keys = partial(random.keys, batches.seed, f"local data {step}", node)
     is_unchanged = batches.device.type == "cpu" and not (is_attacked or draws_in_change)
-    reader = _Reader(source, shard, batches.device, keys, change, one_by_one, is_unchanged)
-    return LocalData(reader, len(shard), batches.device, None if data.train.labels is None else labels)
+    reader = _Reader(source, shard, batches.device, keys, change, one_by_one, is_unchanged, reads)
+    return LocalData(
+        reader, len(shard), batches.device, None if data.train.labels is None else labels, (batches, node, step)
+    )
 
 
 def stand_in(data: Dataset, nodes: int, example: Batch, device: str) -> LocalData:
