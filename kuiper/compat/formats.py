@@ -15,7 +15,7 @@ from kuiper.errors import NewerFormat
 KEY = "format"
 VERSIONS = {
     "agent.json": 1,
-    "checkpoint": 2,
+    "checkpoint": 3,
     "code.json": 1,
     "config.yaml": 1,
     "data.json": 1,

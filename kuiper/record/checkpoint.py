@@ -32,6 +32,7 @@ from kuiper.record.atomic import as_record_error, replacing
 
 _PREFIX = b"kuiper\x02"
 _MAGIC = _PREFIX + bytes([formats.VERSIONS["checkpoint"]])
+_READABLE = tuple(_PREFIX + bytes([version]) for version in range(1, _MAGIC[-1] + 1))
 _LENGTH = struct.Struct("<Q")
 _START = len(_MAGIC) + hashlib.sha256().digest_size
 _DTYPES = {
@@ -134,7 +135,7 @@ def verified(path: Path) -> tuple[dict[str, Any], dict[str, StoredTensor]]:
         start, digest = file.read(_START + _LENGTH.size), hashlib.sha256()
         if start.startswith(_PREFIX) and len(start) > len(_PREFIX):
             formats.require_known(path, {formats.KEY: start[len(_PREFIX)]}, "checkpoint")
-        if not start.startswith((_MAGIC, _PREFIX + b"\x01")) or len(start) < _START + _LENGTH.size:
+        if not start.startswith(_READABLE) or len(start) < _START + _LENGTH.size:
             raise RecordError(f"{path} is no checkpoint of this version", _REMEDY)
         for part in chain([start[_START:]], iter(partial(file.read, _READ_BYTES), b"")):
             digest.update(part)

@@ -40,7 +40,7 @@ def njit(**options: Any) -> Callable[[Callable[..., Any]], Any]:
 
 def cfunc(function: Callable[..., Any], signature: Any, **options: Any) -> Any:
     """Compile a function as `numba.cfunc` does, with this cache."""
-    kernel = ccallback.CFunc(function, sigutils.normalize_signature(signature), {}, options)
+    kernel: Any = ccallback.CFunc(function, sigutils.normalize_signature(signature), {}, options)
     kernel._cache = _Cache(function)
     kernel.compile()
     return kernel

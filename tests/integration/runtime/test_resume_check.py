@@ -19,7 +19,7 @@ import numpy as np, safetensors.torch, torch
 from torch.nn import functional as F
 
 COUNT, SEEN, TOTAL, RNG = 0, [], torch.zeros(1), np.random.default_rng(0)
-FILE = pathlib.Path({folder!r}, ".file")
+FILE = pathlib.Path({folder!r}, ".file.pt")
 FILE.write_text("1")
 
 def train(model, batch, step, memo=[]):

@@ -27,6 +27,7 @@ from tests.support.rotation import (
 )
 
 TESTS = Path(__file__).parents[2]
+HELPER_CLASS = re.compile(r"^class (?!Test).*\n(?: .*\n|\n)*", re.M)
 IMPORT = re.compile(r"^ *(?:import [\w., ]+|from [\w.]+ import (?:\([^)]*\)|[\w, ]+))", re.M)
 
 
@@ -54,7 +55,7 @@ def test_the_recorded_tests_are_those_that_exist():
         return {re.sub("::.*::", "::", test) for test in read_table(table)}
 
     defined = {f"{path.relative_to(TESTS.parent)}::{name}" for path in TESTS.rglob("test_*.py")
-               for name in re.findall(r"^ *def (test_\w+)\(", path.read_text(), re.M)}
+               for name in re.findall(r"^ *def (test_\w+)\(", HELPER_CLASS.sub("", path.read_text()), re.M)}
     assert not (names(TIMES) | names(QUICK)) - defined, "rename or delete them in tests/times.txt and tests/quick.txt"
     assert not defined - names(TIMES), "run them with `pytest --record-times`"
 
