@@ -17,6 +17,7 @@ def test_every_algorithm_has_a_reference() -> None:
 
 
 @pytest.mark.parametrize(("reference", "conf", "parameters"), CASES, ids=NAMES)
+@pytest.mark.in_ci
 def test_models_equal_the_reference_after_every_step(reference, conf, parameters, tmp_path) -> None:
     if isinstance(graph := conf.get("topology"), nx.Graph):
         nx.write_edgelist(graph, tmp_path / "edges.txt", data=False)
