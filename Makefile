@@ -24,7 +24,7 @@ BIN := .venv/bin
 PACKAGE := setup.cfg setup.py pyproject.toml constraints.txt
 # Options for pip install, such as --no-compile.
 INSTALL_OPTIONS ?=
-PIP_INSTALL := pip install -q --disable-pip-version-check $(INSTALL_OPTIONS)
+PIP_INSTALL = pip install -q --disable-pip-version-check $(INSTALL_OPTIONS)
 # pip would spend most of its time compiling modules that are never imported. Python compiles the others on first use.
 quickstart test: INSTALL_OPTIONS += --no-compile
 unexport PYTHONDONTWRITEBYTECODE

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable
+from contextlib import nullcontext
 from pathlib import Path
 from types import SimpleNamespace
 from typing import Any
@@ -60,6 +61,9 @@ class Toy:
 
     def evaluate_all(self, models: list[Tensor]) -> list[dict[str, float]]:
         return list(map(self.evaluate, models))
+
+    def scoring_server(self) -> nullcontext:
+        return nullcontext()
 
     def evaluate(self, theta: Tensor) -> dict[str, float]:
         """Of the first value x: top_1 is 10 |x|, top_5 is 10 |x| + 5, the loss x * x."""

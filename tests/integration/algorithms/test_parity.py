@@ -19,7 +19,7 @@ from tests.support.jobs import events, follow, trajectory, write_spec
 from tests.support.resuming import Killed
 from tests.support.simulating import simulate
 
-ONE_PER_FAMILY = "all_reduce", "byzsgd", "d_psgd", "fedavg"
+ONE_PER_FAMILY = "all_reduce", "parameter_server", "d_psgd", "fedavg"
 QUORUM = FAMILIES["parameter_server"] | {"algorithm": "parameter_server", "aggregator": "median", "quorum": "n-f", "worker_momentum": "storm"}
 """On the wall clock, its result depends on who answers first."""
 

@@ -202,7 +202,7 @@ class Observed:
         self.nodes, self.reports, self.sent = np.array([0, 1]), reports, {}
         self.traffic = SimpleNamespace(take=lambda: moved)
 
-    def expect(self, *_: object) -> None: ...
+    def expect(self, *_: object, first: int = 1) -> None: ...
 
     def now(self) -> float:
         return 7.0
