@@ -30,7 +30,6 @@ from .protocol import (
     Report,
     Stored,
 )
-from .survey import submitter_of_run
 
 if TYPE_CHECKING:
     from .protocol import Digests
@@ -175,6 +174,8 @@ def digest_command(folders: list[str]) -> int:
 
 def inventory_command(words: list[str]) -> int:
     """Run `inventory CODE RUNS`, for the folder of snapshots and the folder of runs."""
+    from .survey import submitter_of_run  # Its imports would slow down `look`.
+
     folder, runs = map(glob.escape, words)
     code = _describe(glob.glob(folder + "/*") + glob.glob(folder + "/.*"))  # hidden: partly unpacked snapshots
     users = _users(runs, words[0])

@@ -16,5 +16,5 @@ def may_send_frozen(config: Mapping[str, Any]) -> bool:
     conf = config["conf"]
     if KEEPS_FROZEN in config["job"] or not (conf.get("local_update") or conf.get("train_step")):
         return False
-    model = conf["model"]["_target_"]
+    model = conf.get("model", {}).get("_target_", "")
     return not model.startswith("kuiper.") or "pretrained" in model
