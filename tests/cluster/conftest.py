@@ -130,7 +130,8 @@ def lab(cluster: Lab, trust: Callable[[Lab], None]) -> Iterator[Lab]:
         for who in processes.marked(KUIPER_RUN=run):
             processes.send(who, 9)
     for host in cluster.hosts:
-        shutil.rmtree(Path(host.home, "kuiper", "runs"), ignore_errors=True)
+        for folder in list(Path(host.home).glob("*/runs")):  # under any exp_path, or a later test would find them
+            shutil.rmtree(folder, ignore_errors=True)
     assert not left, "the test left processes behind"
 
 
