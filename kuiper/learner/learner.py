@@ -252,7 +252,7 @@ class Learner:
 
     def scoring_server(self) -> AbstractContextManager[None]:
         """Return a context in which scores use the attributes that `server_update` has set on the server's model."""
-        return self.model.node_calls.scoring_server(isinstance(self.data, ClientData))
+        return self.model.node_calls.scoring_server()
 
     def evaluate_all(self, models: Iterable[torch.Tensor]) -> list[dict[str, Any]]:
         """Return `evaluate` of each of some models (d,)."""

@@ -62,7 +62,7 @@ class NodeCalls:
         unsaved_file: gets the name of an attribute that a resumed run would lack.
         among_peers: True if only a peer itself can score its model with its `state`.
         loaders: the `batches` that nodes have kept, by node.
-        scoring_server: see `Learner.scoring_server`. Its argument is True if clients compute the scores.
+        scoring_server: see `Learner.scoring_server`.
     """
 
     def __init__(
@@ -83,7 +83,7 @@ class NodeCalls:
         self.unsaved = ""
         self.unsaved_file: Path | None = None
         self.loaders: WeakValueDictionary[int, RoundBatches] = WeakValueDictionary()
-        self.scoring_server: Callable[[bool], AbstractContextManager[Any]] = nullcontext
+        self.scoring_server: Callable[[], AbstractContextManager[Any]] = nullcontext
         self._globals: Globals | None = None
         self._has_scheduler = False
         self._live: dict[int, list[Change]] = {}
