@@ -453,6 +453,11 @@ def names(confs: Iterable[Conf]) -> str:
     return " + ".join(conf["_name_"] for conf in confs)
 
 
+def overcommit(conf: Conf) -> float:
+    """Return the ratio of the clients that a job asks to those that count."""
+    return 1 if conf.get("server_select") else conf["algorithm"].get("overcommit", 1)
+
+
 def cohort_f(f: int, nodes: int, rows: int) -> int:
     """Return the share of f declared Byzantine nodes expected in a cohort of so many rows, rounded up."""
     return math.ceil(f * rows / nodes)

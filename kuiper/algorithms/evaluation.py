@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import hashlib
 from collections.abc import Mapping, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from functools import cached_property
 from typing import Any
 
@@ -28,10 +28,12 @@ class Evaluator:
     nodes: Nodes
     training: Training
     recording: Recording
+    server_scores: Mapping[str, float] = field(default_factory=dict)
+    """See `OwnServer.scores`, which changes in every round."""
 
     @classmethod
     def of(cls, job: JobParts) -> Evaluator:
-        return cls(Nodes.of(job), Training.of(job), Recording.of(job))
+        return cls(Nodes.of(job), Training.of(job), Recording.of(job), job.own_server.scores if job.own_server else {})
 
     def evaluate(self, clock: float, step: int, theta: torch.Tensor, peers: Sequence[int] = ()) -> None:
         """Record the scores of the server's model theta (d,), or their mean over `peers` that each score it."""
@@ -46,6 +48,7 @@ class Evaluator:
                         each.append(learner.evaluate(theta))
             scores = mean_of_defined(each) if each else learner.evaluate(theta)
             scores |= self.scores_of_nodes(theta, [one[learner.model.task.leading.name] for one in each or [scores]])
+        scores |= self.server_scores
         recorder.evaluation(step, clock=clock, **scores, digest=digest(theta))
         self.save_model(step, theta, scores, "the server")
 

@@ -34,6 +34,8 @@ _PARTS = {
     "selector": ("selector*",),
     "budgets": ("eval_at_*",),
     "server_update": ("server_update*",),
+    "server_message": ("server_message*",),
+    "server_select": ("server_select*",),
     "passes": ("local_update*", "algorithm*", "batch_size"),
     "node": (
         "train_step",

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import math
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import replace
 from functools import cache, partial
@@ -15,14 +16,16 @@ from torch import Tensor
 from kuiper._base.roles import ATTACK_COUNTS, MISSED_UPLOADS, WORKER
 from kuiper._base.score.names import SERVER_NUMBERS
 from kuiper._base.score.undefined import warn_once
+from kuiper._base.tensors import same_values
 from kuiper.aggregation.rule import Rule
 from kuiper.algorithms.non_finite import UPLOAD
 from kuiper.algorithms.rejection import rejected_percentages
+from kuiper.algorithms.sent_weights import SentWeights
 from kuiper.algorithms.server_audit import ServerAudit
 from kuiper.attacks.adversary import Adversary
 from kuiper.attacks.uploads import UploadAttack, is_finite
 from kuiper.boundary.calling import stored
-from kuiper.boundary.messages import MAX_BYTES, check
+from kuiper.boundary.messages import MAX_BYTES
 from kuiper.errors import JobFailed, SpecError, TooManyByzantine
 from kuiper.learner.server_code import Client, ServerCode
 from kuiper.learner.user_code.messages import NodeMessages, packed_message
@@ -40,10 +43,13 @@ class OwnServer:
         scores_at_clients: True if scores need what only the process of a client has.
         scales_weights: True if the attack boosts the change of the weights.
         optimizer_has_state: tells that of the server's optimizer.
+        sent: the layout of the attachments of a request.
+        primary: the name of the primary metric if `server_update` returns it, or "".
 
     Attributes:
         sizes: of the uploads, for the virtual clock.
         first_bytes: of the first message and the trial call's upload together, for a selector that expects times.
+        scores: that primary metric after the last round, by name.
     """
 
     def __init__(
@@ -57,7 +63,12 @@ class OwnServer:
         scores_at_clients: bool,
         scales_weights: bool,
         optimizer_has_state: Callable[[], bool],
+        sent: SentWeights,
+        primary: str,
     ) -> None:
+        self.sent, self.scores = sent, {primary: math.nan} if primary else {}
+        self._sends = bool(code.message_function and "send" in code.message_function.takes)
+        self._starts: dict[int, Tensor] = {}
         self.code, self.audit, self.scores_at_clients = code, audit, scores_at_clients
         self.sizes = AnswerSizes(8 + messages.trial_upload if messages.trial_upload else 0)
         self._messages, self._rule, self._tolerated = messages, rule, tolerated
@@ -69,8 +80,10 @@ class OwnServer:
     @property
     def stateful_parts(self) -> dict[str, Any]:
         """The parts that the server's checkpoint holds, by prefix."""
+        others = filter(None, (self.code.message_function, self.code.select_function))
         return {
             "server_update ": self.code,
+            **{f"{function.key} ": function for function in others},
             "upload attack ": self._attack,
             "sizes of uploads ": self.sizes,
             "audit of server_update ": self.audit,
@@ -81,33 +94,63 @@ class OwnServer:
         if self.code.message_function is None:
             return channel
         per_receiver = self._messages.per_client and channel.shared
-        return replace(channel, attached=MAX_BYTES, check_attached=check, attached_per_receiver=per_receiver)
+        limit = self.sent.nbytes + MAX_BYTES
+        return replace(channel, attached=limit, check_attached=self.sent.check, attached_per_receiver=per_receiver)
 
     def typical_bytes(self) -> tuple[int, int]:
         """Return the bytes of the current message for client 0, and of its upload as the virtual clock assumes it."""
         from_server = self._messages.from_server
-        return len(from_server(0)) if from_server else 0, int(self.sizes.of(np.zeros(1, np.int64))[0])
+        message = len(from_server(0)) if from_server else 0
+        return self.sent.nbytes + message, int(self.sizes.of(np.zeros(1, np.int64))[0])
 
     def begin(self, step: int, theta: Tensor) -> None:
         """Make the messages from now on for a round that starts from the model theta (d,)."""
         self._step, self._theta, self._last = step, theta, dict[int, np.ndarray]()
-        self._messages.is_first = step == 1
+        self._messages.is_first, self._starts = step == 1, {}
         if self.code.message_function is not None:
             self._messages.from_server = self._message
 
+    def request(self, row: Tensor, clients: np.ndarray) -> tuple[Tensor, dict[int, np.ndarray]]:
+        """Return the row that the clients of a round share, and the attachment of each.
+
+        Args:
+            row: the algorithm's own, which begins with the global weights.
+        """
+        attached, weights = self._attachments(clients, is_extra=False)
+        if not self._sends:
+            return row, attached
+        start, rest = row.tensor_split([len(weights)])
+        if row is not self._theta and not same_values(start, self._theta):
+            message = "takes `send`, and the algorithm's `message` does not begin with the global weights"
+            raise SpecError(message, "change the weights in only one of the two", key="server_message")
+        if self.sent.size:
+            self._starts = {client: self.sent.weights(each) for client, each in attached.items()}
+            return rest, attached
+        self._starts = dict.fromkeys(attached, weights)
+        return torch.cat([weights, rest]) if len(rest) else weights, attached
+
+    def start_of(self, client: int) -> Tensor:
+        """Return the weights (d,) that a client was sent in this round."""
+        return self._starts[client] if self._sends else self._theta
+
     def messages(self, clients: np.ndarray) -> dict[int, np.ndarray]:
-        """Return the bytes of the message for each of some clients, in order of ids."""
-        ids = np.sort(clients).tolist()
-        made = self.code.messages(self._step, self._theta, ids if self._messages.per_client else ids[:1])
-        packed = list(map(packed_message, made))
-        return dict(zip(ids, packed if self._messages.per_client else packed * len(ids), strict=True))
+        """Return the attachment with which each of some clients is scored, in order of ids."""
+        return self._attachments(clients, is_extra=True)[0]
+
+    def _attachments(self, clients: np.ndarray, is_extra: bool) -> tuple[dict[int, np.ndarray], Tensor]:
+        """Return the attachment of each client, and the weights (d,) from the last call of `server_message`."""
+        ids, per_client = np.sort(clients).tolist(), self._messages.per_client
+        packed, weights = [], self._theta
+        for message, weights in self.code.messages(self._step, self._theta, ids if per_client else ids[:1], is_extra):
+            packed.append(self.sent.joined(weights, packed_message(message)))
+        return dict(zip(ids, packed if per_client else packed * len(ids), strict=True)), weights
 
     def _message(self, client: int) -> np.ndarray:
         """Return the bytes of one message. An evaluation asks for the same one several times."""
         client = client if self._messages.per_client else 0
         if client not in self._last:
             self._last = self.messages(np.array([client]))
-        return self._last[client]
+        return self.sent.message(self._last[client])
 
     def take_uploads(
         self, link: Link, step: int, answers: Gathered, uploads: Sequence[dict[Any, Any]], checked: bool
@@ -138,27 +181,41 @@ class OwnServer:
             )
         self._attack.report_spared(nodes, uploads, self._scales_weights)
 
-    def update(self, step: int, before: Tensor, theta: Tensor, updates: Gathered) -> tuple[Tensor, dict[str, Any]]:
+    def update(
+        self, step: int, before: Tensor, theta: Tensor, updates: Gathered, origins: Iterable[tuple[Tensor, int]]
+    ) -> tuple[Tensor, dict[str, Any]]:
         """Apply `server_update` after the algorithm has moved the model from `before` to theta, both (d,).
 
         The rows of the updates are overwritten.
+
+        Args:
+            origins: for each update, the weights (d,) that it began from, and its staleness.
 
         Returns:
             The new model (d,), and the values for the record of the round.
         """
         uploads, self._uploads = self._uploads, {}
         answers = zip(updates.nodes.tolist(), updates.columns["samples"], updates.rows, updates.seconds, strict=True)
-        clients = [
-            Client(node, int(samples), uploads.get(node, {}), self.code.weights(before, row), float(seconds))
-            for node, samples, row, seconds in answers
-        ]
+        clients = []
+        for (node, samples, row, seconds), (start, staleness) in zip(answers, origins, strict=True):
+            weights = self.code.weights(start.to(row.device), row)
+            clients.append(Client(node, int(samples), uploads.get(node, {}), weights, float(seconds), staleness))
         aggregate = partial(self._aggregate, step, len(clients))
         rehearsal = partial(self.code.rehearse, step, before, clients=clients, aggregate=aggregate)
         self.audit.rehearse(step, before, theta, rehearsal, self.code.restoring_globals())
         result, returned = self.code.update(step, before, theta, clients, aggregate)
         self.audit.judge(step, before, theta, result, self.code.trained)
         self.begin(step + 1, result)
-        return result, self._recorded(returned, clients)
+        recorded = self._recorded(returned, clients)
+        for name in self.scores:
+            if not isinstance(recorded.get(name), float):
+                raise JobFailed(
+                    f"is {name}, and in round {step} server_update gives {', '.join(recorded) or 'no numbers'}",
+                    f"return {name.removeprefix(SERVER_NUMBERS)!r} in every round; it may be math.nan in some",
+                    key="primary_metric",
+                )
+            self.scores[name] = recorded[name]
+        return result, recorded
 
     def _recorded(self, result: Any, clients: list[Client]) -> dict[str, Any]:
         """Return the values for the record from what `server_update` has returned."""

@@ -168,7 +168,7 @@ class ServerAlgorithm(Algorithm):
         with self.job.recorder.phase("communicate"):
             rows = feedback.corrected(nodes, rows)
             if (adversary := self.job.learner.batches.adversary).acts_on == "rows":
-                adversary.note_models(nodes, request.row[: self.job.learner.size])
+                adversary.note_models(nodes, request.row[..., : self.job.learner.size])
             sent = await link.send(channel, request.step, nodes, rows, along=request.back, columns=columns)
             feedback.keep(nodes, rows, sent)
         self.record(link, request.step, nodes=len(nodes), loss=self._known_loss(float(columns["loss"].mean())))

@@ -12,7 +12,8 @@ from kuiper.identity.configuration import effective
 
 OLDER_TASKS = {None: "classification", "cv": "classification"}
 ENGINE = "engine"
-FUNCTIONS = ("train_step", "local_update", "server_update", "server_message", "peer_update")  # named only if set
+FUNCTIONS = ("train_step", "local_update", "server_update", "server_message", "server_select", "peer_update")
+"""These keys are named only if they are set."""
 _SETS_ENGINE = ("model", "train_step", "local_update", "grad_accumulation")  # `engine: auto` follows from these
 _NEUTRAL = {"availability": "always", "selector": "random", "server_optimizer": "average"}
 """Choices that, like `none`, do not tell a run from one whose algorithm lacks the group."""

@@ -6,7 +6,7 @@ from collections.abc import Mapping
 from dataclasses import dataclass, field
 
 TRAIN_STEP, LOCAL_UPDATE, PEER_UPDATE, EVALUATE = "train_step", "local_update", "peer_update", "evaluate"
-SERVER_UPDATE, SERVER_MESSAGE = "server_update", "server_message"
+SERVER_UPDATE, SERVER_MESSAGE, SERVER_SELECT = "server_update", "server_message", "server_select"
 
 
 @dataclass(frozen=True)
@@ -54,9 +54,10 @@ ON_NODES = {
 }
 ON_SERVER = {
     SERVER_UPDATE: Signature(("model", "clients"), offered=("step", "state", "global_model", "aggregate")),
-    SERVER_MESSAGE: Signature(("model",), offered=("client", "step", "state")),
+    SERVER_MESSAGE: Signature(("model",), offered=("client", "step", "state"), if_required=("send",)),
+    SERVER_SELECT: Signature(("available",), offered=("step", "state", "generator", "samples")),
 }
 FUNCTIONS = ON_NODES | ON_SERVER
 STEPS = (TRAIN_STEP, LOCAL_UPDATE)
-EXCHANGING = (*ON_SERVER, PEER_UPDATE)
+EXCHANGING = (SERVER_UPDATE, SERVER_MESSAGE, PEER_UPDATE)
 """The functions that write or read messages between nodes."""

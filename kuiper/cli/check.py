@@ -206,7 +206,9 @@ def summary(config: dict[str, Any], settings: Settings | None = None, shape: Seq
         rows.append(("momentum", f"{_call(momentum)} at the workers"))
     if budget := privacy.budget(conf):
         rows.append(("privacy", privacy.budget_text(budget)))
-    if "selector" in conf:
+    if values["server_select"]:
+        rows.append(("clients", f"selected by {_call(values['server_select'])}"))
+    elif "selector" in conf:
         sampled = budget and f"each sampled with probability {budget['rate']:.4g}"
         rows.append(("clients", sampled or f"selected by {_call(conf['selector'])}{_overcommit(algorithm, n)}"))
     if "server_optimizer" in conf:

@@ -1,4 +1,4 @@
-"""Calls of the user's `server_message` and `server_update`, on a copy of the module that only the server uses."""
+"""Calls of the user's functions on the server, with a copy of the module that only the server uses."""
 
 from __future__ import annotations
 
@@ -7,7 +7,7 @@ import logging
 import sys
 import traceback
 from collections.abc import Callable, Collection, Iterable, Iterator, Mapping
-from contextlib import contextmanager
+from contextlib import AbstractContextManager, contextmanager, nullcontext
 from dataclasses import dataclass
 from functools import cached_property, partial
 from typing import Any
@@ -17,27 +17,23 @@ import torch
 from torch import Tensor, nn
 from torch.utils._pytree import tree_flatten
 
-from kuiper import random
 from kuiper._base.tensors import DerivedWeights, is_persistent, named_tensors, owner, same_values
 from kuiper._base.user_code import trial_calls
 from kuiper.boundary.calling import UserFunction
-from kuiper.boundary.codec.lost import Lost
-from kuiper.boundary.codec.reading import load
-from kuiper.boundary.codec.writing import store
-from kuiper.boundary.functions import ON_SERVER, SERVER_MESSAGE, SERVER_UPDATE
+from kuiper.boundary.functions import SERVER_MESSAGE, SERVER_SELECT, SERVER_UPDATE
 from kuiper.boundary.guard import FrozenGuard, is_sampled
 from kuiper.boundary.loading import require_only
 from kuiper.boundary.objects import MODEL, Objects
 from kuiper.boundary.owned import Owned
 from kuiper.boundary.sandbox import Flags
-from kuiper.boundary.seeding import seeded
 from kuiper.boundary.state import copied, decode, encode, leaves_by_path
+from kuiper.data.silos import Silos
 from kuiper.errors import JobFailed
 from kuiper.learner.flat import FlatModel
-from kuiper.learner.pool.tasks import Runner
+from kuiper.learner.server_attributes import with_server_attributes
+from kuiper.learner.server_function import ServerFunction
 from kuiper.learner.user_code.global_model import frozen_copy
 from kuiper.optim.layout import shaped_views
-from kuiper.tasks.notices import announce_once, warn_once
 
 log = logging.getLogger(__name__)
 
@@ -52,8 +48,9 @@ class Client:
 
     Attributes:
         samples: the size of its training set.
-        weights: the global weights plus its change, for the shared tensors and aggregated buffers.
+        weights: those that it started from plus its change, for the shared tensors and aggregated buffers.
         seconds: from the server's request to the arrival of this answer, on the job's clock.
+        staleness: the number of steps that the server has taken since that request.
     """
 
     id: int
@@ -61,32 +58,7 @@ class Client:
     upload: dict[Any, Any]
     weights: Tensors
     seconds: float
-
-
-class ServerFunction:
-    """The user's function for one of the two keys. It is built on first use, since its arguments may be data sets."""
-
-    def __init__(self, key: str, build: Callable[[], partial[Any]], seed: int) -> None:
-        self._key, self._build, self._seed = key, build, seed
-
-    @cached_property
-    def function(self) -> UserFunction:
-        with seeded(int(random.keys(self._seed, f"arguments of {self._key}"))):
-            target = self._build()
-        shared = _ONLY_READ if self._key == SERVER_MESSAGE else ""
-        return UserFunction(self._key, target, ON_SERVER[self._key].offered, self._seed, shared=shared)
-
-    def __call__(self, module: nn.Module, *args: Any, instead: UserFunction | None = None, **offered: Any) -> Any:
-        """Call the function, or a copy `instead`, with gradients on. Its random draws are keyed by round and client."""
-        function = instead or self.function
-        client = offered["client"] if "client" in function.takes else 0
-        draws = int(random.keys(self._seed, self._key, client, offered["step"]))
-        with torch.enable_grad():
-            return function.call_seeded(draws, module, *args, **offered)
-
-    def first_message(self, module: nn.Module) -> Any:
-        """Return what client 0 gets in the first round, from the untrained module."""
-        return self(_trainable_copy(module), client=0, step=1, state={})
+    staleness: int = 0
 
 
 class ServerCode:
@@ -95,18 +67,21 @@ class ServerCode:
     Args:
         model: still untrained.
         private: names of the tensors that stay on clients. The server's module has their initial values.
+        functions: those that the job has, by key.
+        silos: those of a job with `client_dataset`.
 
     Attributes:
         values: the `state` of the user's functions.
     """
 
     def __init__(
-        self, model: FlatModel, private: Collection[str], message: ServerFunction | None, update: ServerFunction | None
+        self, model: FlatModel, private: Collection[str], functions: Mapping[str, ServerFunction], silos: Silos | None
     ) -> None:
-        self.message_function, self.update_function = message, update
+        self.message_function, self.update_function = functions.get(SERVER_MESSAGE), functions.get(SERVER_UPDATE)
+        self.select_function, self._silos = functions.get(SERVER_SELECT), silos
         self.values: dict[str, Any] = {}
         self._model, self._private, self._device = model, private, model.theta.device
-        self._watches_global_model = True
+        self._watches_global_model = self._watches_message = True
         self._attributes: Owned | None = None
         model.node_calls.scoring_server = self._scoring
         self.restoring_globals = partial(model.node_calls.restoring_globals, model.module)
@@ -140,43 +115,91 @@ class ServerCode:
         self.update_function.function.own(self.module)
         return self.update_function.function
 
-    @contextmanager
-    def _scoring(self, at_clients: bool) -> Iterator[None]:
-        """Give the module that computes scores the attributes that `server_update` has set on the server's."""
-        changes = self._attributes.objects.changes() if self._attributes else []
-        if changes and at_clients:
-            announce_once(self._model.module, f"server_update: clients compute scores without its {changes[0].name}")
-        if self._attributes is None or at_clients or not changes:
-            yield
-            return
-        model, stored = self._model, copied(store(changes, self._attributes.objects), self._device)
-        for name in stored["lost"]:
-            warn_once(model.module, f"server_update: scores are computed without {name}, which cannot be copied")
-        objects = Objects({MODEL: model.module}, model.module, model.node_calls.modules)
-        pool, model.pool = model.pool, Runner()  # Its workers lack these attributes.
-        try:
-            objects.redo(each for each in load(stored, objects) if not isinstance(each.value, Lost))
-            yield
-        finally:
-            objects.restore()
-            model.pool = pool
+    def _scoring(self) -> AbstractContextManager[None]:
+        if self._attributes is None:
+            return nullcontext()
+        return with_server_attributes(self._model, self._attributes.objects, self._silos)
 
     def trained(self) -> dict[str, Tensor]:
         """Return the tensors that the server holds beside the model, by paths such as `self/head/weight`."""
         return _kept_tensors(self.values, self.update_function.function if self.update_function else None)
 
-    def messages(self, step: int, theta: Tensor, clients: Iterable[int]) -> Iterator[Any]:
-        """Iterate over the messages for some clients, from the server's model theta (d,).
+    def select(self, available: np.ndarray, **offered: Any) -> Any:
+        """Return the result of `server_select`."""
+        assert self.select_function is not None
+        with self._only_reading(SERVER_SELECT):
+            return self.select_function(available, state=self.values, **offered)
 
-        Raises:
-            JobFailed: the function has changed `state`.
+    def messages(
+        self, step: int, theta: Tensor, clients: Iterable[int], is_extra: bool
+    ) -> Iterator[tuple[Any, Tensor]]:
+        """Iterate over the message and the weights (d,) for each of some clients, from the server's model theta (d,).
+
+        Args:
+            is_extra: True for calls that must not affect later rounds, such as those for scores.
         """
-        assert self.message_function is not None
+        function, module = self.message_function, self.module
+        assert function is not None
+        of_module = Objects({MODEL: module}, module, self._model.node_calls.modules)
+        with (
+            self._only_reading(SERVER_MESSAGE),
+            self._guarding_frozen_parameters(SERVER_MESSAGE) if "send" in function.takes else nullcontext(),
+            function.undoing(of_module) if is_extra else nullcontext(),
+        ):
+            for client in clients:
+                send: dict[Any, Any] = {}
+                self._load(module, theta)
+                message = function.message(module, client=client, step=step, state=self.values, send=send)
+                if self._watches_message and isinstance(message, Mapping) and not (message or send):
+                    self._report_unsent(theta)
+                yield message, self._with_sent(theta, send) if send else theta
+                of_module.restore()
+
+    @contextmanager
+    def _only_reading(self, key: str) -> Iterator[None]:
         before = _fingerprint(self.values)
-        for client in clients:
-            yield self.message_function(self._load(self.module, theta), client=client, step=step, state=self.values)
+        yield
         if _fingerprint(self.values) != before:
-            raise JobFailed("it changed `state`, and it is also called for evaluations", _ONLY_READ, key=SERVER_MESSAGE)
+            raise JobFailed("it changed `state`, which belongs to server_update", _ONLY_READ, key=key)
+
+    def _report_unsent(self, theta: Tensor) -> None:
+        if name := self._changed_parameter(self.module, theta):
+            self._watches_message = False
+            log.warning(
+                "server_message: it changed %s of `model`, which is undone after the call; to give clients other "
+                "weights, take the argument `send` without a default, and call `send.update(model.state_dict())`",
+                name,
+            )
+
+    def _with_sent(self, theta: Tensor, send: Mapping[Any, Any]) -> Tensor:
+        """Return a copy of theta (d,) with the tensors of `send`. Those that do not travel must be unchanged."""
+        sent, kept = theta.clone(), self._model.frozen | self._initial
+        views, originals = shaped_views(sent, self._slices), shaped_views(theta, self._slices)
+        for given, values in send.items():
+            if (name := self._names.get(given)) is None:
+                remedy = f"use the names of `model.state_dict()`, such as {next(iter(self._names))!r}"
+                raise JobFailed(f"`send` has {given!r}, which is no tensor of the model", remedy, key=SERVER_MESSAGE)
+            original = self._converted(name, originals[name]) if name in views else kept[name]
+            if not isinstance(values, Tensor) or values.shape != original.shape:
+                found = f"has the shape {list(values.shape)}" if isinstance(values, Tensor) else "is no tensor"
+                remedy = f"send a tensor of shape {list(original.shape)}, and return other values as the message"
+                raise JobFailed(f"`send[{given!r}]` {found}", remedy, key=SERVER_MESSAGE)
+            if same_values(values.detach().to(original), original):
+                continue
+            if name in views:
+                views[name].copy_(values.detach())
+            elif not name.endswith("num_batches_tracked"):
+                remedy = "leave it out, or return it in the message; `kuiper check SPEC --build` lists the kinds"
+                raise JobFailed(f"`send` changes {given}, which is not a shared tensor", remedy, key=SERVER_MESSAGE)
+        return sent
+
+    @cached_property
+    def _names(self) -> dict[str, str]:
+        """The first name of each tensor, by all of its names. Tied weights have several."""
+        module = self._model.module
+        first = {id(each): name for name, each in named_tensors(module).items()}
+        named = (*module.named_parameters(remove_duplicate=False), *module.named_buffers(remove_duplicate=False))
+        return {name: first[id(each)] for name, each in named}
 
     def weights(self, theta: Tensor, update: Tensor) -> Tensors:
         """Return the weights theta + update, both (d,), by name. They may be written to the memory of the update."""
@@ -199,7 +222,7 @@ class ServerCode:
         """Call `server_update` on the model theta (d,), and return the new model and the function's result.
 
         Args:
-            before: (d,) the model that the clients received.
+            before: (d,) the model before the algorithm's step.
 
         Raises:
             JobFailed: the function has changed a private or frozen tensor.
@@ -230,7 +253,7 @@ class ServerCode:
         if "global_model" in function.function.takes:
             earlier = self._load(self._global_model, before, trains=False)
         flags, references = Flags(module), 0 if earlier is None else _references(earlier)
-        with self._guarding_frozen_parameters(), _explaining_loads():
+        with self._guarding_frozen_parameters(SERVER_UPDATE), _explaining_loads():
             result = function(module, clients, step=step, global_model=earlier, **more)
             flags.restore_devices()
         if earlier is not None and _references(earlier) > references:
@@ -241,16 +264,21 @@ class ServerCode:
 
     def _report_write(self, global_model: nn.Module, before: Tensor) -> None:
         """Warn once if the parameters of `global_model` no longer have the values `before` (d,)."""
-        now = dict(global_model.named_parameters())
-        for name, view in shaped_views(before, self._slices).items():
-            if name in now and not same_values(now[name].detach(), self._converted(name, view)):
-                self._watches_global_model = False
-                log.warning(
-                    "server_update: it changed %s of `global_model`, a copy that is discarded after the call; write "
-                    "the result to `model`, and use copy.deepcopy(global_model) as a scratch model",
-                    name,
-                )
-                return
+        if name := self._changed_parameter(global_model, before):
+            self._watches_global_model = False
+            log.warning(
+                "server_update: it changed %s of `global_model`, a copy that is discarded after the call; write "
+                "the result to `model`, and use copy.deepcopy(global_model) as a scratch model",
+                name,
+            )
+
+    def _changed_parameter(self, module: nn.Module, theta: Tensor) -> str:
+        """Return the name of a parameter that no longer has its values in theta (d,), or ""."""
+        now = dict(module.named_parameters())
+        for name, view in shaped_views(theta, self._slices).items():
+            if name in now and not same_values(now[name].detach().to(view.device), self._converted(name, view)):
+                return name
+        return ""
 
     @cached_property
     def module(self) -> nn.Module:
@@ -278,7 +306,7 @@ class ServerCode:
         return FrozenGuard(self.module, {name: self._model.frozen[name] for name in self._frozen}, by_value=True)
 
     @contextmanager
-    def _guarding_frozen_parameters(self) -> Iterator[None]:
+    def _guarding_frozen_parameters(self, key: str) -> Iterator[None]:
         guard = self._guard
         yield
         for name in self._frozen:
@@ -289,7 +317,7 @@ class ServerCode:
             guard.check()
             guard.check_all_values()
         except JobFailed as error:
-            raise JobFailed(f"it changed a frozen parameter ({error.message})", _KEEP_IT, key="server_update") from None
+            raise JobFailed(f"it changed a frozen parameter ({error.message})", _KEEP_IT, key=key) from None
 
     def _converted(self, name: str, values: Tensor) -> Tensor:
         dtype = self._dtypes[name]
@@ -350,13 +378,6 @@ def _explaining_loads() -> Iterator[None]:
 
 def _is_dense(tensor: Tensor) -> bool:
     return tensor.layout is torch.strided
-
-
-def _trainable_copy(module: nn.Module) -> nn.Module:
-    made = frozen_copy(module)
-    for parameter, original in zip(made.parameters(), module.parameters(), strict=True):
-        parameter.requires_grad_(original.requires_grad)
-    return made
 
 
 def _kept_tensors(values: Mapping[Any, Any], function: UserFunction | None) -> dict[str, Tensor]:

@@ -20,10 +20,13 @@ class Working(ABC):
     Attributes:
         request: the newest one.
         state: all that a checkpoint needs to go on.
+        models: the rows (d,) of the open requests, by step. The wall clock has them only if it `keeps_models`.
     """
 
     request: Message
     state: dict[str, torch.Tensor]
+    models: dict[int, torch.Tensor]
+    keeps_models = False
     _waiting = np.empty(0, np.int64)
 
     @property

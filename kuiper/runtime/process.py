@@ -194,7 +194,7 @@ class Process:
         return {
             "data_set": conf["dataset"]["_name_"],
             "model": conf["model"].get("name", conf["model"]["_name_"]),  # of torchvision's, resnet18
-            "sample_mode": conf["selector"]["_name_"] if "selector" in conf else "all",
+            "sample_mode": (conf.get("server_select") or conf.get("selector", {})).get("_name_", "all"),
             "gradient_policy": "+".join([conf["algorithm"]["_name_"], *([] if server == "average" else [server])]),
             "task": job["task"],
             "job_name": job["job_name"],

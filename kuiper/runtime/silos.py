@@ -12,7 +12,7 @@ import logging
 import socket
 import threading
 import time
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Mapping, Sequence
 from concurrent.futures import Future, ThreadPoolExecutor, wait
 from typing import Any
 
@@ -22,6 +22,7 @@ from kuiper.data.silos import Report, Silos
 from kuiper.errors import HostError, JobFailed, KuiperError
 from kuiper.learner import FlatModel
 from kuiper.learner.client_scorer import ClientScorer
+from kuiper.learner.server_attributes import with_sent_attributes
 from kuiper.link.transport.attendance import SEE_LOGS, Attendance
 from kuiper.link.transport.mesh import handshake, side
 from kuiper.link.transport.mesh.acceptor import Acceptor
@@ -132,10 +133,13 @@ class Coordinator:
             done = wait(calls.values(), self._patience).done
         return {rank: call.result() for rank, call in calls.items() if call in done and not call.exception()}
 
-    def _scores(self, theta: torch.Tensor, clients: list[int], fine_tuned: bool) -> dict[int, dict[str, Any]]:
+    def _scores(
+        self, theta: torch.Tensor, clients: list[int], fine_tuned: bool, attributes: Sequence[str] = ()
+    ) -> dict[int, dict[str, Any]]:
         self._attendance.reassign()
         ranks = dict(zip(clients, self._attendance.rank_of[clients].tolist(), strict=True))
-        requests: dict[int, Any] = {rank: {"score": [], "fine_tuned": fine_tuned} for rank in ranks.values()}
+        common = {"fine_tuned": fine_tuned, "attributes": attributes}
+        requests: dict[int, Any] = {rank: {"score": [], **common} for rank in ranks.values()}
         for client, rank in ranks.items():
             requests[rank]["score"].append(client)
         answers = self._ask(requests, theta.detach().to("cpu", copy=True))
@@ -201,7 +205,8 @@ def _hosts(silos: Silos, client: int) -> bool:
 def _scores(scorer: ClientScorer, model: FlatModel, theta: torch.Tensor, request: Mapping[str, Any]) -> Any:
     """Score a model, and restore the module's weights: a role may be in the middle of a step with them."""
     kept = model.theta.clone()
-    scores = scorer.answer(theta.to(kept.device), request["score"], request["fine_tuned"])
+    with with_sent_attributes(model, request["attributes"]):
+        scores = scorer.answer(theta.to(kept.device), request["score"], request["fine_tuned"])
     with torch.no_grad():
         model.theta.copy_(kept)
     model.refresh()

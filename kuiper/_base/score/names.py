@@ -71,6 +71,8 @@ def summarizes_primary(name: str) -> bool:
 def lower_is_better(name: str, primary: Score) -> bool:
     """Return the direction of any number that a run with this primary metric records."""
     plain = name.removeprefix(VALIDATION).removeprefix(TRAINING)
+    if summarizes_primary(name) and NODES in primary._directions:  # Nodes have the task's metric, not the server's.
+        return primary._directions[NODES] or name == f"{NODES}std"
     if plain == primary.name or summarizes_primary(name):
         return primary.lower_is_better or name == f"{NODES}std"
     return REJECTED[name].lower_is_better if name in REJECTED else primary._directions.get(plain, is_minimized(plain))
@@ -105,9 +107,17 @@ def client_mean(conf: Mapping[str, Any]) -> str | None:
     return next((name for name in CLIENT_MEANS if name == conf.get("primary_metric")), None)
 
 
+def server_primary(conf: Mapping[str, Any]) -> Any:
+    """Return `primary_metric` if it names a number that `server_update` returns, and otherwise None."""
+    name, _ = named_metric(conf.get("primary_metric")) or ("", None)
+    is_metric = any(is_from(name, entry) for entry in conf.get("metrics") or ())
+    is_servers = conf.get("server_update") and name.startswith(SERVER_NUMBERS) and not is_metric
+    return conf["primary_metric"] if is_servers else None
+
+
 def task_primary(conf: Mapping[str, Any]) -> Any:
-    """Return `primary_metric`, unless it only says how to average the task's own metric over clients."""
-    return None if client_mean(conf) else conf.get("primary_metric")
+    """Return `primary_metric`, unless it is the server's, or says how to average the task's metric over clients."""
+    return None if client_mean(conf) or server_primary(conf) else conf.get("primary_metric")
 
 
 def read_target(target: Any) -> tuple[Any, bool | None]:

@@ -22,6 +22,7 @@ from kuiper.algorithms.attachments import opened
 from kuiper.algorithms.base import Gather
 from kuiper.algorithms.checkpointing import SELECTOR, Stateful
 from kuiper.algorithms.federated.clients import Clients
+from kuiper.algorithms.federated.own_cohorts import OwnCohorts
 from kuiper.algorithms.federated.private_rounds import PrivateRounds
 from kuiper.algorithms.federated.root_client import RootClient
 from kuiper.algorithms.local_work import ASSUMED_PASSES, note_misjudged
@@ -64,6 +65,9 @@ class FederatedMethod(Clients):
         base: see `Clients`.
     """
 
+    _against_repeats = ""
+    """The reason why a client cannot count twice in a round of this method."""
+
     def __init__(
         self,
         job: JobParts,
@@ -82,6 +86,9 @@ class FederatedMethod(Clients):
         self.guided = getattr(selector.update, "needs_feedback", True)
         self.wanted = clients_per_round
         self.asked = math.ceil(round(clients_per_round * overcommit, 9))  # 50 x 1.1 is 55
+        self._cohorts = self._own_cohorts()
+        if self._cohorts is not None:
+            self.asked = self.wanted
         self.offline = 0  # when clients were last selected
         if job.central_dp is not None and job.learner.model.reestimated:
             raise SpecError(
@@ -90,6 +97,14 @@ class FederatedMethod(Clients):
                 "write `buffers: aggregate`, or use a model without BatchNorm",
                 key="buffers",
             )
+
+    def _own_cohorts(self) -> OwnCohorts | None:
+        job, reason = self.job, self._against_repeats
+        if job.own_server is None or job.own_server.code.select_function is None:
+            return None
+        if job.rule is not None and not job.averages:
+            reason = f"aggregator {job.rule} would take its update for that of several clients"
+        return OwnCohorts(job.own_server.code.select, job.learner.samples(job.nodes), job.seed, self.wanted, reason)
 
     @cached_property
     def _private_rounds(self) -> PrivateRounds:
@@ -102,18 +117,18 @@ class FederatedMethod(Clients):
 
         A rule, a Byzantine client, a compressor, `on_nan`, `central_dp`, a `server_update` and some variants need each
         update by itself. So does the wall clock with more clients than count, or a deadline: each update counts or not,
-        whatever process sends it.
+        whatever process sends it. With `server_select`, only the server knows how often an update counts.
         """
         job = self.job
         linear = job.averages and all(getattr(each, "summable", False) for each in (self.weights, self.mean_update))
         all_count = job.counts_known or (self.asked == self.wanted and job.deadline is None)
         unchanged = job.on_nan is None and job.compressor is None and job.central_dp is None
         each_is_read = len(job.byzantine) or (job.own_server and job.own_server.code.update_function)
-        return linear and all_count and unchanged and not each_is_read
+        return linear and all_count and unchanged and not each_is_read and self._cohorts is None
 
     @cached_property
     def model(self) -> Channel:
-        width = len(self.message(self.job.theta, self.server_state())) + self._factor_width
+        width = len(self.message(self.job.theta, self.server_state())) + self._factor_width - self._sent_weights.size
         channel = Channel("model", 1, width, SERVER, WORKER, SHARED, reply=self.update, unit=self.job.unit)
         return channel if self.job.own_server is None else self.job.own_server.with_message(channel)
 
@@ -222,7 +237,12 @@ class FederatedMethod(Clients):
         if self.guided:
             self.report(server.step, answers)
         with super().aggregating(server, self._opened(server, answers)) as updates:
-            yield updates
+            if self._cohorts is None:
+                yield updates
+            else:
+                with self._cohorts.counting(server.step, updates) as counted:
+                    server.usable = counted
+                    yield counted
 
     def _opened(self, server: Server, answers: Gathered) -> Gathered:
         """Return answers without their attachments. Their uploads go to the user's server."""
@@ -251,8 +271,14 @@ class FederatedMethod(Clients):
             if self.corrects_errors or getattr(self.job.rule, "state", None):  # These still refer to the rows.
                 updates = replace(updates, rows=updates.rows.clone())
             updates = replace(updates, seconds=self._device_seconds(updates.nodes, updates.seconds))
-            server.theta, recorded = own.update(server.step, before, server.theta, updates)
+            origins = self._origins(server.step, updates)
+            server.theta, recorded = own.update(server.step, before, server.theta, updates, origins)
             return own.audit.corrected(measured, before, server.theta, honest_mean) | recorded
+
+    def _origins(self, step: int, updates: Gathered) -> list[tuple[torch.Tensor, int]]:
+        """Return the weights (d,) that each update began from, and its staleness."""
+        assert self.job.own_server is not None
+        return [(self.job.own_server.start_of(node), 0) for node in updates.nodes.tolist()]
 
     def _record_outcome(self, server: Server, measured: dict[str, Any]) -> None:
         if self._scoring is not None:
@@ -286,7 +312,7 @@ class FederatedMethod(Clients):
             await self._scoring.evaluate(server.link, server.step, server.theta)
 
     def _changed_workers(self, server: Server) -> np.ndarray:
-        nodes = server.usable.nodes
+        nodes = np.unique(server.usable.nodes)
         return nodes[self._times_lost[nodes] == 0]  # the state of others begins again
 
     async def ask(self, link: Link, step: int, row: torch.Tensor) -> Gathered:
@@ -301,6 +327,9 @@ class FederatedMethod(Clients):
     async def ask_cohort(self, link: Link, step: int, row: torch.Tensor) -> Gathered:
         """Select clients, send them a row (d,), and return the first K updates."""
         available = await self.available(link, self.asked)
+        if self._cohorts is not None and len(available):
+            clients = self._cohorts.choose(step, available)
+            return await self._request(link, step, row, Exchange.complete(link.nodes, clients), len(clients))
         star = Exchange.complete(link.nodes, self.selector.select(step, self.asked, available, self.job.seed))
         return await self._request(link, step, row, star, self.wanted)
 
@@ -308,11 +337,13 @@ class FederatedMethod(Clients):
         self, link: Link, step: int, row: torch.Tensor, star: Exchange, quorum: int | None, minimum: int = 1
     ) -> Gathered:
         """Send a row (d,) along a star, with the user's messages, and return the answers."""
-        rows, more = self._with_factor(step, row[None]), dict[str, Any]()
+        more: dict[str, Any] = {}
         if (own := self.job.own_server) is not None:
-            with self.job.recorder.phase("communicate"):
-                more = {"attached": own.messages(star.receivers)} if self.model.attached else {}
+            if self.model.attached:
+                with self.job.recorder.phase("communicate"):
+                    row, more["attached"] = own.request(row, star.receivers)
             more |= {"answer_sizes": own.sizes} if self.update.attached else {}
+        rows = self._with_factor(step, row[None])
         received = await self.send_and_gather(link, self.model, step, rows, star, quorum, minimum, **more)
         return received.of(int(link.nodes[0]))
 

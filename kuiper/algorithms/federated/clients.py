@@ -27,6 +27,7 @@ from kuiper.algorithms.local_rounds import Updates as Updates
 from kuiper.algorithms.local_rounds import steps_per_round, train_round
 from kuiper.algorithms.local_work import assumed_passes, measured_passes
 from kuiper.algorithms.parts import JobParts
+from kuiper.algorithms.sent_weights import SentWeights
 from kuiper.algorithms.server import ServerAlgorithm
 from kuiper.boundary.messages import MAX_BYTES, check
 from kuiper.compression import ErrorFeedback
@@ -49,6 +50,12 @@ def summable(method: _Method) -> _Method:
     through `FedAvg.mean_update`, with the weights that it was given.
     """
     vars(method)["summable"] = True
+    return method
+
+
+def takes_own_rows(method: _Method) -> _Method:
+    """Declare that `train` also accepts one row per client, (k, d). An override without it gets them one by one."""
+    vars(method)["takes_own_rows"] = True
     return method
 
 
@@ -84,6 +91,7 @@ class Clients(ServerAlgorithm):
     ) -> None:
         super().__init__(job, **base)
         self.local_dp = local_dp
+        self._sent_weights = job.own_server.sent if job.own_server else SentWeights(0)
         job.learner.model.step.keep_optimizer(self.keeps_optimizer_state)
         self.steps_of, self._repeated_steps = steps_per_round(job.learner, job.nodes, local_steps, local_epochs)
         self.weighting = weighting
@@ -179,6 +187,7 @@ class Clients(ServerAlgorithm):
         """Return what so many clients keep between their rounds, tensors with a row for each."""
         return {}
 
+    @takes_own_rows
     def train(self, row: torch.Tensor, nodes: np.ndarray, step: int, own: State, **terms: Any) -> Updates:
         """Train clients from the row that the server sent.
 
@@ -222,11 +231,29 @@ class Clients(ServerAlgorithm):
             if not len(request.nodes):
                 continue
             with job.recorder.phase("compute"):
-                rows, columns = (self.summed if self.sums else self.answer)(self._take_factor(request), states)
+                rows, columns = (self.summed if self.sums else self._answer)(self._take_factor(request), states)
+            if self._sent_weights.size and job.learner.batches.adversary.layout is not None:  # It takes `model`.
+                request = self._sent_weights.opened(request)
             left_out = states.of(request.nodes, errors)
             await self.send_reply(link, request, rows, columns, ErrorFeedback(left_out, request.nodes))
             states.keep(request.nodes, left_out)
             del rows, columns, left_out  # before the next ones are computed
+
+    def _answer(self, request: Request, states: ClientStates) -> Updates:
+        """Do `answer`, from each client's own weights if the request has them."""
+        if not self._sent_weights.size:
+            return self.answer(request, states)
+        request, kind = self._sent_weights.opened(request), type(self)
+        is_plain = kind.answer is Clients.answer and kind.learn_from is Clients.learn_from
+        is_estimated = self.job.learner.batches.adversary.acts_on == "batches"
+        if is_plain and hasattr(self.train, "takes_own_rows") and not is_estimated:
+            return self.answer(request, states)
+        parts = [
+            Gathered(node, *self.answer(replace(request, nodes=node, row=row), states))
+            for node, row in zip(request.nodes[:, None], request.row, strict=True)
+        ]
+        joined = Gathered.joined(parts)
+        return joined.rows, joined.columns
 
     def answer(self, request: Request, states: ClientStates) -> Updates:
         """Return what the clients of a request send."""
@@ -261,7 +288,7 @@ class Clients(ServerAlgorithm):
         parts: list[dict[str, np.ndarray]] = []
 
         def add(nodes: np.ndarray) -> None:  # a function, so that its rows are freed before the next are made
-            rows, columns = self.answer(replace(request, nodes=nodes), states)
+            rows, columns = self._answer(replace(request, nodes=nodes), states)
             weights = self.weights(step, Gathered(nodes, rows, columns)) / self.unit_weight
             learner.weighted_sum(rows.to(self.job.row_dtype), weights, total[0])
             parts.append(columns)

@@ -27,6 +27,8 @@ class ControlVariates(FedAvg):
     again with zeros too.
     """
 
+    _against_repeats = "the mean of the control variates must count each client once"
+
     def __init__(self, job: JobParts, **base: Any) -> None:
         super().__init__(job, **base)
         self.losses = 0

@@ -48,6 +48,8 @@ class FedBuff(FedAvg):
         super().__init__(job, clients_per_round=buffer, overcommit=1.0, **base)
         self.concurrency = concurrency
         self.max_staleness = max_staleness
+        self._rows_by_step: dict[int, torch.Tensor] = {}
+        """The rows that the updates of this round may have begun from. They are kept only for `server_update`."""
 
     @cached_property
     def update(self) -> Channel:
@@ -75,6 +77,7 @@ class FedBuff(FedAvg):
 
     async def serve(self, link: Link) -> None:
         self.in_flight = link.in_flight
+        self.in_flight.keeps_models = self.job.own_server is not None
         await super().serve(link)
 
     async def ask_cohort(self, link: Link, step: int, row: torch.Tensor) -> Gathered:
@@ -84,11 +87,17 @@ class FedBuff(FedAvg):
         now = self.selector.select(step, max(0, self.concurrency - len(working)), free, seed)
         next_ones = self.selector.select(step, self.wanted - 1, np.setdiff1d(free, now), seed)
         asked = np.concatenate([now, next_ones])
+        if self.in_flight.keeps_models:
+            self._rows_by_step = self.in_flight.models | {step: row}
         with phase("communicate"):
             star = Exchange(asked, np.repeat(link.nodes, len(asked)))
             await link.send(self.model, step, link.nodes, self._with_factor(step, row[None]), along=star)
         with phase("wait"):
             return await link.collect(self.update, self.wanted, self.concurrency, step - self.max_staleness)
+
+    def _origins(self, step: int, updates: Gathered) -> list[tuple[torch.Tensor, int]]:
+        rows, self._rows_by_step = self._rows_by_step, {}
+        return [(rows[sent][: self.job.learner.size], step - sent) for sent in map(int, updates.columns[STEP])]
 
     def weights(self, step: int, updates: Gathered) -> np.ndarray:
         weights, is_weighted = super().weights(step, updates), self.job.averages or self._takes_samples

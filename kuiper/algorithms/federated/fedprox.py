@@ -7,7 +7,7 @@ from typing import Any
 import numpy as np
 import torch
 
-from kuiper.algorithms.federated.clients import Updates
+from kuiper.algorithms.federated.clients import Updates, takes_own_rows
 from kuiper.algorithms.federated.fedavg import FedAvg
 from kuiper.algorithms.parts import JobParts
 from kuiper.optim import State
@@ -24,5 +24,6 @@ class FedProx(FedAvg):
         super().__init__(job, **base)
         self.proximal_mu = proximal_mu
 
+    @takes_own_rows
     def train(self, row: torch.Tensor, nodes: np.ndarray, step: int, own: State, **terms: Any) -> Updates:
         return super().train(row, nodes, step, own, mu=self.proximal_mu, **terms)

@@ -6,7 +6,7 @@ These messages take no virtual time and count as no traffic. Attacks and availab
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Awaitable, Callable, Iterator
+from collections.abc import Awaitable, Callable
 from functools import cached_property, partial
 from typing import Any
 
@@ -18,6 +18,7 @@ from kuiper._base.score.undefined import mean_of_defined
 from kuiper.algorithms.evaluation import Evaluator, digest
 from kuiper.algorithms.federated.client_states import ClientStates
 from kuiper.algorithms.own_server import OwnServer
+from kuiper.algorithms.sent_weights import SentWeights
 from kuiper.data.silos import ClientData
 from kuiper.errors import JobFailed, SpecError
 from kuiper.learner import Learner
@@ -43,7 +44,7 @@ class ClientScoring:
 
     Args:
         names: of the tensors in which the model of a client differs from the server's.
-        own_server: makes a message for each client, if the user's functions read one while they are scored.
+        own_server: makes a message for each client, if its score depends on that message or on weights of its own.
 
     Raises:
         SpecError: the job asks for an output that needs the clients' models at the server.
@@ -75,7 +76,8 @@ class ClientScoring:
         self._clients, self._star = nodes.nodes, Exchange.complete(nodes.servers, nodes.nodes)
         self.model = Channel("evaluated model", 100, learner.size, SERVER, WORKER, SHARED, charged=False)
         self._messages = learner.model.messages
-        sends = own_server and own_server.code.message_function and self._messages.read_in_scoring
+        self._sent = own_server.sent if own_server else SentWeights(0)
+        sends = own_server and own_server.code.message_function and (self._messages.read_in_scoring or self._sent.size)
         self._own_server = own_server if sends else None
         layout = EDGE if self._messages.per_client else SHARED
         message = Channel("evaluated message", 102, 0, SERVER, WORKER, layout, charged=False)
@@ -123,6 +125,7 @@ class ClientScoring:
                     scores = self._evaluator.training.learner.evaluate(theta) | scores
             self._evaluator.compare_with_start(step, theta[None, : self._learner.parameters])
         scores |= of_nodes if self._evaluator.recording.scores_nodes else {}
+        scores |= self._evaluator.server_scores
         self._recorder.evaluation(step, clock=clock, **scores, digest=digest(theta))
         self._evaluator.save_model(step, theta, scores, "the server; clients were scored with their private tensors")
 
@@ -131,11 +134,14 @@ class ClientScoring:
         columns = {ATTACHED: attached_column(list(server.messages(readers).values()))}
         await link.send(self._message, step, link.nodes, torch.empty(len(readers), 0), self._to_readers, columns)
 
-    async def _receive_messages(self, link: Link, step: int) -> None:
+    async def _receive_messages(self, link: Link, step: int) -> dict[int, torch.Tensor]:
+        """Keep the messages for the clients of a block, and return any weights (d,) of their own."""
         link.expect(self._message, lambda step: self._to_readers, step)
         received = await link.gather(self._message, step, self._to_readers)
         readers = np.intersect1d(link.nodes, self._to_readers.receivers).tolist()
-        self._messages.keep({node: received.of(node).columns[ATTACHED][0] for node in readers}, is_first=not step)
+        attached = {node: received.of(node).columns[ATTACHED][0] for node in readers}
+        self._messages.keep({node: self._sent.message(each) for node, each in attached.items()}, is_first=not step)
+        return {node: self._sent.weights(each) for node, each in attached.items() if self._sent.size}
 
     async def answer(self, link: Link, step: int, states: ClientStates, verdict: Callable[[], Awaitable[None]]) -> None:
         """Score the clients of a block after a step, and save their private tensors if the run is finished then.
@@ -145,13 +151,13 @@ class ClientScoring:
         """
         link.expect(self.model, lambda step: self._star, step)
         [theta] = (await link.gather(self.model, step, self._star)).gathered.rows
-        if self._own_server is not None:
-            await self._receive_messages(link, step)
+        sent = {} if self._own_server is None else await self._receive_messages(link, step)
         columns = {name: np.full(len(link.nodes), np.nan) for name in self.scores.columns}
         with self._recorder.phase("evaluate"):
             nodes = np.intersect1d(link.nodes, self._scorer.nodes)
             score = partial(_client_scores, self._scorer, self._learner.whole, self._tests_clients)
-            results = self._scorer.each(score, (model for _, model in self._models(theta, nodes, states)), nodes)
+            models = (self._model(sent.get(node, theta).to(theta.device), node, states) for node in nodes.tolist())
+            results = self._scorer.each(score, models, nodes)
             for node, (scores, local, validation) in zip(nodes.tolist(), results, strict=True):
                 scores |= {name: value for name, value in validation.items() if name in columns}
                 for name, value in (scores | {_LOCAL: local}).items():
@@ -168,14 +174,11 @@ class ClientScoring:
         saved = self._evaluator.recording.saved
         if saved.keep != "none" and self._names:
             with self._recorder.phase("evaluate"):
-                models = self._models(theta, states.trained(link.nodes), states)
+                models = ((node, self._model(theta, node, states)) for node in states.trained(link.nodes).tolist())
                 saved.write_private(self._learner.named(model, self._names, f"{node}/") for node, model in models)
 
-    def _models(
-        self, theta: torch.Tensor, nodes: np.ndarray, states: ClientStates
-    ) -> Iterator[tuple[int, torch.Tensor]]:
-        for node in nodes.tolist():
-            yield node, self._model_of(theta, {name: each[0] for name, each in states.of(np.array([node])).items()})
+    def _model(self, theta: torch.Tensor, node: int, states: ClientStates) -> torch.Tensor:
+        return self._model_of(theta, {name: each[0] for name, each in states.of(np.array([node])).items()})
 
 
 def _client_scores(

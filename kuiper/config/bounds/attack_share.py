@@ -97,7 +97,7 @@ def _asked(conf: dict[str, Any]) -> int:
     algorithm, n = conf["algorithm"], conf["num_workers"]
     if not algorithm.get("_cohort_"):
         return int(n)
-    return int(min(n, ceil(round(arrival(conf).rows * algorithm.get("overcommit", 1), 9))))
+    return int(min(n, ceil(round(arrival(conf).rows * registry.overcommit(conf), 9))))
 
 
 def _expected(config: Mapping[str, Any]) -> Share | None:

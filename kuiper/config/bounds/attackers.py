@@ -207,6 +207,6 @@ def _only_attackers(conf: dict[str, Any]) -> float:
     algorithm, n, count = conf["algorithm"], conf["num_workers"], conf["num_byzantine"]
     asked = accepted = arrival(conf).rows
     if conf["byzantine_timing"] != "device" and "concurrency" not in algorithm:  # attackers arrive first
-        asked = min(n, ceil(round(accepted * algorithm["overcommit"], 9))) if "overcommit" in algorithm else n
+        asked = min(n, ceil(round(accepted * registry.overcommit(conf), 9))) if "overcommit" in algorithm else n
     ways = sum(comb(count, bad) * comb(n - count, asked - bad) for bad in range(accepted, min(asked, count) + 1))
     return ways / comb(n, asked)

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Any
 
-from kuiper.boundary.functions import EXCHANGING, STEPS
+from kuiper.boundary.functions import FUNCTIONS, STEPS
 from kuiper.config import sizes
 from kuiper.config.bounds import (
     attackers,
@@ -116,7 +116,7 @@ def cross_check(conf: dict[str, Any], good: set[str], spec: Spec, simulate: bool
         ({"algorithm", "local_update", "server_update", "server_message"}, own_step.subclass),
         ({*STEPS, "engine", "loss"}, own_step.either),
         ({"local_update", "algorithm", "attack", "optimizer", "schedule", "grad_accumulation"}, own_step.local_update),
-        ({*EXCHANGING, *own_server.ARGUMENTS, "algorithm", "attack", "scores"}, own_server.check),
+        ({*FUNCTIONS, "metrics", "algorithm", "attack", "scores"}, own_server.check),
         ({"algorithm", "schedule", "peer_update"}, peer_rounds.check),
         ({"metrics"}, metrics.entries),
         ({"primary_metric", "metrics", "evaluate", "task"}, metrics.primary),

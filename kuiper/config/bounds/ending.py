@@ -19,6 +19,7 @@ from kuiper._base.score.names import (
     lower_is_better,
     named_metric,
     read_target,
+    server_primary,
     summarizes_primary,
     task_primary,
 )
@@ -61,7 +62,8 @@ def must_fall(conf: Mapping[str, Any], name: str) -> bool | None:
 
     A name that stands for the task's own primary metric gives False, whatever the task.
     """
-    primary, lower = named_metric(task_primary(conf)) or ("", None)
+    of_server = None if summarizes_primary(name) else server_primary(conf)
+    primary, lower = named_metric(of_server or task_primary(conf)) or ("", None)
     plain = primary if _is_primary(name) else name.removeprefix(VALIDATION).removeprefix(TRAINING)
     if plain == primary and lower is not None:
         return lower

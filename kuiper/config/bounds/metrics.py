@@ -8,7 +8,7 @@ from dataclasses import replace
 from typing import Any
 
 from kuiper._base.score import CLIENT_MEANS
-from kuiper._base.score.names import BUILT_IN, is_from, name_fault, named_metric, task_primary
+from kuiper._base.score.names import BUILT_IN, is_from, name_fault, named_metric, server_primary, task_primary
 from kuiper.config import inline, targets
 from kuiper.spec.job import Spec
 from kuiper.spec.problems import Report
@@ -59,14 +59,15 @@ def task_metrics(conf: Mapping[str, Any]) -> Sequence[str]:
 
 def primary_name(conf: Mapping[str, Any]) -> str:
     """Return the name of a job's primary metric."""
-    return (named_metric(task_primary(conf)) or task_metrics(conf))[0]
+    return (named_metric(server_primary(conf) or task_primary(conf)) or task_metrics(conf))[0]
 
 
 def unknown_metric(conf: Mapping[str, Any], name: str, prefix: str = "", built_in: Sequence[str] = BUILT_IN) -> str:
     """Return a remedy if a job certainly records no such metric, otherwise an empty string."""
     entries = conf.get("metrics") or {}
     is_open = conf.get("evaluate") or conf.get("train_step") or not conf["task"]["_target_"].startswith("kuiper.")
-    if is_open or name in built_in or any(is_from(name, entry) for entry in entries):
+    is_servers = not prefix and server_primary(conf) and name == primary_name(conf)
+    if is_open or is_servers or name in built_in or any(is_from(name, entry) for entry in entries):
         return ""
     known = dict.fromkeys([*entries, *built_in])
     means_top_1 = name in ("accuracy", "acc") and "top_1" in known

@@ -1,4 +1,4 @@
-"""Checks of jobs with the user's `server_update`, `server_message`, `received` or `upload`."""
+"""Checks of jobs with the user's functions on the server, `received` or `upload`."""
 
 from __future__ import annotations
 
@@ -6,11 +6,21 @@ from collections.abc import Collection, Iterator, Mapping
 from typing import Any
 
 from kuiper import registry
-from kuiper.boundary.functions import EVALUATE, EXCHANGING, ON_NODES, ON_SERVER
-from kuiper.config import inline
+from kuiper._base.score.names import server_primary
+from kuiper.boundary.functions import (
+    EVALUATE,
+    EXCHANGING,
+    FUNCTIONS,
+    ON_NODES,
+    ON_SERVER,
+    SERVER_MESSAGE,
+    SERVER_SELECT,
+    SERVER_UPDATE,
+)
+from kuiper.config import inline, targets
 from kuiper.config.bounds import privacy
 from kuiper.config.bounds.own_step import offered_parameters
-from kuiper.config.bounds.personal import scores_held_out
+from kuiper.config.bounds.personal import needing_one_model, scores_held_out
 from kuiper.registry import Conf
 from kuiper.spec.job import Spec
 from kuiper.spec.problems import Report
@@ -20,6 +30,7 @@ READING_MODELS = EXCHANGING
 """The functions that get a model outside training and evaluation, where re-estimated statistics are blank."""
 ARGUMENTS = {key: each.with_messages for key, each in ON_NODES.items() if each.with_messages}
 """The arguments that depend on the server's functions, by the key of the function that may take them."""
+ARGUMENTS[SERVER_MESSAGE] = ("client", "send")
 Takes = Mapping[str, Collection[str]]
 """Those of `ARGUMENTS` that the job's functions take."""
 _LOCAL_ONLY = "kuiper.algorithms.federated.private_layers.LocalOnly"
@@ -43,6 +54,11 @@ def allow_for_uploads(algorithm: dict[str, Any], update: Conf, spec: Spec) -> No
         algorithm["_attacks_"] = [*dict.fromkeys([*algorithm["_attacks_"], "rows", "gather"])]
 
 
+def sends_own_weights(takes: Takes) -> bool:
+    """Return True if `server_message` may give each client other weights."""
+    return {"client", "send"} <= set(takes[SERVER_MESSAGE])
+
+
 def scoring_reads(conf: Conf, takes: Takes) -> set[str]:
     """Return the arguments on which a score depends: those of `evaluate`, and of a step that fine-tunes or scores."""
     steps = conf["fine_tune_steps"] or (conf["train_step"] and not conf["evaluate"])
@@ -54,17 +70,22 @@ def refusals(conf: Conf, takes: Takes) -> Iterator[tuple[str, str, str]]:
     """Yield the key, message and remedy of each setting that cannot go with the server's functions and messages."""
     algorithm, reads = conf["algorithm"], scoring_reads(conf, takes)
     used = [(key, "is set") for key in KEYS if conf[key]]
-    used += [(key, f"takes `{name}`") for key, names in takes.items() for name in sorted(names)]
+    used += [(key, f"takes `{name}`") for key, names in takes.items() if key in ON_NODES for name in sorted(names)]
+    yield from _against_client_models(conf, takes)
     if has_peers(algorithm):
         used = [each for each in used if each not in _accepted_from_peers(conf)]
         if ("local_update", "takes `upload`") in used and not any(conf[key] for key in KEYS):
             yield "local_update", "takes `upload`, which only a peer_update reads", "add one, with `algorithm: d_psgd`"
             return
-    if used and (reason := _unsupported(algorithm)):
+    if unsupported := {key: said for key, said in used if _unsupported(algorithm, key)}:
         remedy = "choose a federated algorithm with rounds, such as fedavg, fedper or local_only"
-        for key, said in dict(used).items():
-            yield key, f"{said}, and algorithm {algorithm['_name_']} {reason}", remedy
+        for key, said in unsupported.items():
+            yield key, f"{said}, and algorithm {algorithm['_name_']} {_unsupported(algorithm, key)}", remedy
         return
+    if conf[SERVER_SELECT]:
+        yield from _against_select(conf)
+    if "send" in takes[SERVER_MESSAGE]:
+        yield from _against_send(conf, takes)
     if conf["server_update"] and privacy.mechanism(conf):
         yield "server_update", "is set, and it would see single updates, which central_dp must hide", "leave out one"
     if "upload" in takes["local_update"]:
@@ -73,13 +94,68 @@ def refusals(conf: Conf, takes: Takes) -> Iterator[tuple[str, str, str]]:
     if "received" in {*takes["local_update"], *takes["train_step"]} and "root" in rule.get("_context_", ()):
         message = f"is {rule['_name_']}, and the server gets no `received` to train on root data with"
         yield "aggregator", message, "choose another aggregator"
-    on_own_data = "nodes" in conf["scores"] or scores_held_out(conf, reads) or conf["client_dataset"]
-    if (names := sorted(reads - {"received"})) and not (on_own_data or has_peers(algorithm)):
+    is_scored = (
+        {"nodes", "client_models"} & set(conf["scores"]) or scores_held_out(conf, reads) or conf["client_dataset"]
+    )
+    if (names := sorted(reads - {"received"})) and not (is_scored or has_peers(algorithm)):
         message = f"takes `{names[0]}`, and no client is scored on its own data"
-        yield "evaluate", message, "write `client_holdout: 0.25`, or remove that argument"
+        yield "evaluate", message, "write `client_holdout: 0.25` or `scores: [client_models]`, or remove that argument"
     for key in ("eval_at_time", "eval_at_bytes") if reads - (set() if has_peers(algorithm) else {"node"}) else ():
         if conf[key]:
             yield key, f"is set, and scores need `{max(reads)}`, which is not kept for earlier rounds", "leave it out"
+
+
+def against_server_primary(conf: Conf) -> Iterator[tuple[str, str, str]]:
+    """Yield the refusals of a job whose primary metric is a number that `server_update` returns."""
+    lacking = {"eval_at_time": "at a budget", "eval_at_bytes": "at a budget", "patience": "on the validation set"}
+    for key, where in lacking.items():
+        if conf[key]:
+            yield key, f"is set, and a primary metric from server_update has no value {where}", "leave it out"
+
+
+def _against_client_models(conf: Conf, takes: Takes) -> Iterator[tuple[str, str, str]]:
+    algorithm = conf["algorithm"]
+    may_be_personal = algorithm.get("_personal_") or not algorithm["_target_"].startswith("kuiper.")
+    keeps_models = algorithm.get("_cohort_") and ("state" in takes[EVALUATE] or sends_own_weights(takes))
+    if "client_models" in conf["scores"] and not (may_be_personal or keeps_models):
+        remedy = (
+            "leave it out, or load a federated client's model in an `evaluate` that takes `state` without a default"
+        )
+        yield "scores", f"has client_models, and {algorithm['_name_']} keeps no personal models on clients", remedy
+
+
+def _against_select(conf: Conf) -> Iterator[tuple[str, str, str]]:
+    if (name := conf.get("selector", {}).get("_name_", "random")) != "random":
+        yield SERVER_SELECT, f"is set, and selector {name} also chooses the clients", "leave out one"
+    if "selection" in registry.also_acts_on(conf["attack"]).values():
+        yield SERVER_SELECT, "is set, and attack.forced also chooses clients", "select the attackers in your function"
+    if privacy.mechanism(conf):
+        yield SERVER_SELECT, "is set, and central_dp must sample every client independently", "leave out one"
+
+
+def _against_send(conf: Conf, takes: Takes) -> Iterator[tuple[str, str, str]]:
+    if shares_no_weights(conf["algorithm"]):
+        yield SERVER_MESSAGE, "takes `send`, and no weights travel under local_only", "write `algorithm: fedavg`"
+    if _takes_scale(conf):
+        message = "takes `scale`, and with the `send` of server_message, `model + scale * update` is no client's model"
+        yield "aggregator", message, "choose another aggregator, or use `client.weights` in a server_update"
+    if sends_own_weights(takes) and ("nodes" in conf["scores"] or scores_held_out(conf)):
+        for key, said in needing_one_model(conf).items():
+            yield key, f"{said}, and with `send` each client is scored with its own weights", "leave it out"
+
+
+def _takes_scale(conf: Conf) -> bool:
+    return "aggregator" in conf and "scale" in registry.context(conf["pre_aggregator"], conf["aggregator"])
+
+
+def warnings(conf: Conf) -> Iterator[str]:
+    """Yield a warning if an aggregator takes stale updates for changes of the current model."""
+    algorithm = conf["algorithm"]
+    if "concurrency" in algorithm and algorithm.get("max_staleness") != 0 and _takes_scale(conf):
+        yield (
+            f"the aggregator takes `scale`, and under {algorithm['_name_']} `model + scale * update` is not the "
+            "model of a client that began from older weights; a server_update gets that model as `client.weights`"
+        )
 
 
 def _accepted_from_peers(conf: Conf) -> list[tuple[str, str]]:
@@ -87,11 +163,13 @@ def _accepted_from_peers(conf: Conf) -> list[tuple[str, str]]:
     return accepted + [("local_update", "takes `upload`")] * bool(conf["peer_update"])
 
 
-def _unsupported(algorithm: Conf) -> str:
+def _unsupported(algorithm: Conf, key: str) -> str:
     built_in = [one for one in registry.table("algorithm").values() if one["_target_"] == algorithm["_target_"]]
     if not algorithm.get("_cohort_"):
         return "has no server that selects clients for rounds"
-    if "concurrency" in algorithm:
+    if key == SERVER_SELECT:
+        return "is asynchronous, so it has no cohort per round" if "concurrency" in algorithm else ""
+    if "concurrency" in algorithm and key != SERVER_UPDATE:
         return "is asynchronous, so its clients answer the messages of different rounds"
     reason = next((one.get("_refuses_", {}).get("local_update") for one in built_in), None)
     return f"accepts no own functions: it {reason}" if reason else ""
@@ -112,8 +190,25 @@ def check(conf: dict[str, Any], spec: Spec, simulate: bool, report: Report) -> N
     for key in KEYS:
         if conf[key] and not inline.is_inline(conf[key]):
             report(key, "names no _target_", f"write `{key}: {{_target_: mine.function}}`")
-    if any(conf[key] for key in READING_MODELS):
-        named = {key: offered_parameters(conf[key], spec) for key in ARGUMENTS if inline.is_inline(conf[key])}
-        takes = {key: set(ARGUMENTS[key]) & (named.get(key) or set()) for key in ARGUMENTS}
-        for key, message, remedy in refusals(conf, takes):
-            report(key, message, remedy, *([f"{key}=null"] if _unsupported(conf["algorithm"]) else []))
+    if server_primary(conf) and not conf[EVALUATE]:  # That function may return a metric of this name itself.
+        for refusal in against_server_primary(conf):
+            report(*refusal)
+    if not (any(conf[key] for key in (*KEYS, *EXCHANGING)) or "client_models" in conf["scores"]):
+        return
+    named = {key: _named_arguments(conf, key, spec) for key in ARGUMENTS}
+    is_hidden = None in (named[EVALUATE], named[SERVER_MESSAGE])
+    for key, message, remedy in refusals(conf, {key: names or set() for key, names in named.items()}):
+        if not (key == "scores" and is_hidden):
+            is_unsupported = key in FUNCTIONS and _unsupported(conf["algorithm"], key)
+            report(key, message, remedy, *([f"{key}=null"] if is_unsupported else []))
+
+
+def _named_arguments(conf: Conf, key: str, spec: Spec) -> set[str] | None:
+    """Return those of `ARGUMENTS` that a function takes; None if the user's files do not show its signature."""
+    if not inline.is_inline(conf[key]):
+        return set()
+    if (names := offered_parameters(conf[key], spec)) is None:
+        return None
+    required = targets.required_of_rule(conf[key], spec.path.parent, len(FUNCTIONS[key].positional))
+    replacing_defaults = names - set(FUNCTIONS[key].if_required) if any(conf[each] for each in EXCHANGING) else set()
+    return set(ARGUMENTS[key]) & (required | replacing_defaults)

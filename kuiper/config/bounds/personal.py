@@ -71,14 +71,16 @@ def own_models(conf: dict[str, Any], spec: Spec, simulate: bool, report: Report)
         message = f"is reestimate, and the clients of {name} keep their own running statistics"
         remedy = "write `buffers: aggregate`; BatchNorm's statistics still stay on the clients"
         report("buffers", message, remedy, "buffers=aggregate")
-    if "client_models" in conf["scores"] and not personal and algorithm["_target_"].startswith("kuiper."):
-        report("scores", f"has client_models, and {name} keeps no personal models on clients", "leave it out")
-    if not personal:
-        return
+    if personal or ("client_models" in conf["scores"] and algorithm["_target_"].startswith("kuiper.")):
+        for key, said in needing_one_model(conf).items():
+            report(key, f"{said}, and the server of {name} does not have the clients' models", "leave it out")
+
+
+def needing_one_model(conf: Mapping[str, Any]) -> dict[str, str]:
+    """Return the settings that cannot go with a scored model per client, each with a phrase for its value."""
     refused = {key: "is set" for key in _BUDGETS if conf[key]}
     if conf["save_model"] == "best":
         refused["save_model"] = "is best"
     if "client_models" in conf["scores"] and {"per_class", "confusion"} & set(conf["scores"]):
         refused["scores"] = "has client_models and a score by class"
-    for key, said in refused.items():
-        report(key, f"{said}, and the server of {name} does not have the clients' models", "leave it out")
+    return refused

@@ -91,7 +91,7 @@ class CopyCounter:
         if "sum" not in self.counts or self.robust or self.compressed or conf["num_byzantine"] or conf["on_nan"]:
             return False
         needs_each = self.algorithm.get(declared("algorithm", self.algorithm, "_no_sum_with_"))
-        if privacy.mechanism(conf) or conf.get("server_update") or needs_each:
+        if privacy.mechanism(conf) or conf.get("server_update") or conf.get("server_select") or needs_each:
             return False
         if self.cohort:
             return conf["clock"] == "virtual" or (self.algorithm["overcommit"] == 1 and conf["deadline"] is None)
@@ -178,7 +178,7 @@ class CopyCounter:
 
     def _client_state(self, count: int, each: float) -> Copies:
         """Return the state of those of some clients that can train in the job's rounds, up to the limit in memory."""
-        asked = math.ceil(self.inputs * self.algorithm.get("overcommit", 1)) + self.algorithm.get("concurrency", 0)
+        asked = math.ceil(self.inputs * registry.overcommit(self.conf)) + self.algorithm.get("concurrency", 0)
         each = max(each, self.private / self.model_bytes if self.model_bytes else 0) + self._kept("compressor")
         number = each * min(count, asked * (self.conf["rounds"] or count))
         if self.model_bytes:

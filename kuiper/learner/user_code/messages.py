@@ -18,7 +18,9 @@ def packed_message(message: Any) -> np.ndarray:
     """Return a result of `server_message` as bytes."""
     if not isinstance(message, Mapping):
         raise JobFailed(
-            f"it returns a {type(message).__name__}", "return a dict, which may be {}", key="server_message"
+            f"it returns a {type(message).__name__}",
+            "return a dict, which may be {}; to give clients other weights, take `send` without a default and fill it",
+            key="server_message",
         )
     return pack({"message": message}, "server_message")
 

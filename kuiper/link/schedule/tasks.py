@@ -55,8 +55,7 @@ class VirtualTasks(Working):
         self._running: list[Task] = []
         """A heap: the next to end comes first."""
         self._begun = 0
-        self._models: dict[int, torch.Tensor] = {}
-        """By version, the row (d,) that tasks began from."""
+        self.models = {}
 
     @property
     def working(self) -> np.ndarray:
@@ -64,7 +63,7 @@ class VirtualTasks(Working):
         return np.sort(np.array([task.node for task in self._running], np.int64))
 
     async def collect(self, channel: Channel, count: int, concurrency: int | None, oldest: int) -> Gathered:
-        [self._models[self.request.step]] = self.request.rows
+        [self.models[self.request.step]] = self.request.rows
         tasks, missing = self._next(count, concurrency, oldest)
         if not tasks and not missing:
             raise self._nobody(channel)
@@ -74,15 +73,15 @@ class VirtualTasks(Working):
             by_version.setdefault(task.version, []).append(task.node)
         if any(version < self.request.step for version in by_version):
             # Workers checkpoint their state when they learn of a new step, which must be before they answer in it.
-            nobody, row = np.empty(0, np.int64), self._models[self.request.step]
+            nobody, row = np.empty(0, np.int64), self.models[self.request.step]
             await self._compute(self.request.channel, self.request.step, nobody, row, self._server, 0)
         parts = []
         for version, nodes in sorted(by_version.items()):
             part = await self._compute(
-                self.request.channel, version, np.sort(nodes), self._models[version], self._server, 0
+                self.request.channel, version, np.sort(nodes), self.models[version], self._server, 0
             )
             parts.append(replace(part, rows=part.rows.clone()))  # the link may reuse its memory for the next
-        self._models = {task.version: self._models[task.version] for task in self._running}
+        self.models = {task.version: self.models[task.version] for task in self._running}
         got, task_of = Gathered.joined(parts or [Gathered.none(channel)]), {task.node: task for task in tasks}
         if channel.passes is not None and PASSES in got.columns:  # Later tasks have begun, so these times stand.
             channel.passes.misjudged += channel.passes.note(got.nodes, got.columns[PASSES])
@@ -137,7 +136,7 @@ class VirtualTasks(Working):
         return {
             "tasks": torch.tensor(sorted(self._running), dtype=torch.float64),
             "versions": torch.tensor(versions),
-            "models": torch.stack([self._models[version] for version in versions]),
+            "models": torch.stack([self.models[version] for version in versions]),
         }
 
     @state.setter
@@ -149,4 +148,4 @@ class VirtualTasks(Working):
             for end, number, node, version, begun, lost in state["tasks"].tolist()
         ]
         self._begun = max(task.number for task in self._running)
-        self._models = dict(zip(state["versions"].tolist(), state["models"], strict=True))
+        self.models = dict(zip(state["versions"].tolist(), state["models"], strict=True))

@@ -37,7 +37,7 @@ class WallTasks(Working):
     """The requests that other processes work on. The state is empty: restarted processes have forgotten them."""
 
     def __init__(self, transport: Transport) -> None:
-        self.state = {}
+        self.state, self.models = {}, {}
         self._transport = transport
         self._attendance = transport.attendance
         self._open: dict[int, tuple[int, int]] = {}
@@ -80,6 +80,9 @@ class WallTasks(Working):
             self._attendance.readmit(self.request.step)
         for node in got.nodes.tolist():
             del self._open[node]
+        if self.keeps_models:
+            [self.models[self.request.step]] = self.request.rows
+            self.models = {step: self.models[step] for step, _ in self._open.values()}
         return replace(got, missing=np.unique(np.array(missing, np.int64)))
 
     async def _begin(self, concurrency: int | None, running: int) -> None:

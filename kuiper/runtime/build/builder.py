@@ -210,7 +210,7 @@ class Builder(ServerBuilder):
         values, pause_at = self.values, self.config["job"].get("pause_at")
         plateau = training.schedule if isinstance(training.schedule, Plateau) else None
         conditions = values.stop_at or {}, values.patience
-        return Ending(training.steps, values.eval_interval, pause_at, *conditions, self.task.leading, plateau)
+        return Ending(training.steps, values.eval_interval, pause_at, *conditions, self._deciding_score, plateau)
 
     def private_tensors(self, model: FlatModel) -> list[str]:
         """Return the names of the tensors that the algorithm keeps on its clients."""

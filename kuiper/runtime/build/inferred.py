@@ -13,7 +13,7 @@ from typing import Any
 import numpy as np
 from torch.nn.modules.batchnorm import _BatchNorm
 
-from kuiper._base.score.names import is_maximized, is_minimized
+from kuiper._base.score.names import is_maximized, is_minimized, server_primary
 from kuiper._base.tensors import owner
 from kuiper.algorithms.parts import JobParts
 from kuiper.boundary.objects import MODEL
@@ -79,6 +79,8 @@ def announce_scoring(conf: Mapping[str, Any], task: Task, data: Dataset) -> None
     """Log the direction of the primary metric and the positive class, unless the spec or the task fixes them."""
     if source := getattr(task, "direction_source", ""):
         _announce_direction(task.leading.name, task.leading.lower_is_better, source)
+    if isinstance(name := server_primary(conf), str):
+        _announce_direction(name, is_minimized(name), "name")
     group = conf.get("task", {})
     if group.get("_target_") == "kuiper.tasks.binary.Binary" and group.get("positive") is None:
         _announce_positive_class(data, listed=bool(conf["dataset"].get("classes")))

@@ -13,7 +13,16 @@ import torch
 from torch import nn
 
 from kuiper._base.score import ACCURACY, Score
-from kuiper._base.score.names import BUILT_IN, is_from, is_minimized, label_of, named_metric, task_primary
+from kuiper._base.score.names import (
+    BUILT_IN,
+    NODES,
+    is_from,
+    is_minimized,
+    label_of,
+    named_metric,
+    server_primary,
+    task_primary,
+)
 from kuiper._base.user_code import trial_calls
 from kuiper.boundary.calling import UserFunction
 from kuiper.boundary.objects import Objects
@@ -53,14 +62,33 @@ def with_metrics(task: Task, conf: Mapping[str, Any], allow: Sequence[str], eval
     return task
 
 
-def lead_without_loss(model: FlatModel, batch: Batch, size: int) -> None:
-    """Make accuracy the primary metric of a job without a task, if its `evaluate` returns `top_1` and no `loss`."""
+def server_score(task: Task, conf: Mapping[str, Any]) -> Score | None:
+    """Return the primary metric if `server_update` returns it. Nodes are still scored by that of the task."""
+    score = _primary(task.leading, server_primary(conf), {})[0]
+    if score.name == task.leading.name:
+        return None
+    return replace(
+        score, _directions={**task.leading._directions, **score._directions, NODES: task.leading.lower_is_better}
+    )
+
+
+def lead_by_trial(model: FlatModel, batch: Batch, size: int, conf: Mapping[str, Any]) -> None:
+    """Choose the task's primary metric by the names that the user's `evaluate` returns.
+
+    If it returns the `server_NAME` that the spec names, that is meant. Without a task or a `loss`, `top_1` leads.
+    """
     own: UserMetrics = vars(model.task)["_user_metrics"]
     batches = EvaluationBatches(lambda: iter([to_device(batch, model.theta.device)]), range(size), size)
     scores: dict[str, float] = {}
     with suppress(Exception), trial_calls(), torch.no_grad(), sandbox(model.module, EVALUATION_KEY):
         scores = own.evaluated(model.module.eval(), batches)  # The first evaluation reports any error.
-    if "top_1" in scores and not any(is_from("loss", name) for name in (*scores, *own.metrics)):
+    lacks_loss = not (conf["loss"] or any(is_from("loss", name) for name in (*scores, *own.metrics)))
+    if of_server := server_score(model.task, conf):
+        if of_server.name in scores:
+            vars(model.task)["leading"] = _primary(model.task.leading, server_primary(conf), own.metrics)[0]
+        elif lacks_loss and scores:
+            vars(model.task)["leading"] = _primary(model.task.leading, next(iter(scores)), own.metrics)[0]
+    elif lacks_loss and "top_1" in scores:
         vars(model.task)["leading"] = _primary(model.task.leading, "top_1", own.metrics)[0]
         inferred.log.info("the primary metric is top_1, as evaluate returns no loss; `primary_metric` changes that")
 

@@ -14,11 +14,18 @@ import torch
 from kuiper import random, registry
 from kuiper._base.memory.pieces import is_large
 from kuiper._base.score import Score
-from kuiper._base.score.names import client_mean, task_primary
+from kuiper._base.score.names import client_mean, server_primary, task_primary
 from kuiper._base.user_code import failed_key, suggest
 from kuiper.agent.survey import memory_limit
 from kuiper.boundary.calling import UserFunction
-from kuiper.boundary.functions import EVALUATE, LOCAL_UPDATE, PEER_UPDATE, SERVER_MESSAGE, SERVER_UPDATE, TRAIN_STEP
+from kuiper.boundary.functions import (
+    EVALUATE,
+    LOCAL_UPDATE,
+    ON_SERVER,
+    PEER_UPDATE,
+    SERVER_MESSAGE,
+    TRAIN_STEP,
+)
 from kuiper.boundary.seeding import seed_globals
 from kuiper.compat.tensor_rule import KEEPS_FROZEN
 from kuiper.compat.work_rule import WORK_RULE
@@ -37,7 +44,7 @@ from kuiper.data.whole_batch import whole_batch
 from kuiper.errors import SpecError
 from kuiper.learner import FlatModel, Learner
 from kuiper.learner.saved import ModelWriter, source_digests
-from kuiper.learner.server_code import ServerFunction
+from kuiper.learner.server_function import ServerFunction
 from kuiper.learner.user_code import local_data
 from kuiper.learner.user_code.calls import NodeCalls
 from kuiper.learner.user_code.messages import NodeMessages
@@ -50,7 +57,7 @@ from kuiper.optim.torch_optimizer import learning_rates
 from kuiper.optim.torch_schedule import Plateau
 from kuiper.runtime.build import inferred, own_step, torch_objects
 from kuiper.runtime.build.data import DataBuilder
-from kuiper.runtime.build.metrics import OwnEvaluate, lead_without_loss, with_metrics
+from kuiper.runtime.build.metrics import OwnEvaluate, lead_by_trial, server_score, with_metrics
 from kuiper.tasks import Classification, Task, ready_steps
 from kuiper.tasks._own_step import StepTask
 from kuiper.tasks.custom import Custom
@@ -80,18 +87,17 @@ class ModelBuilder(DataBuilder):
         return own_step.user_step(self.conf, self._allow, self._node_calls)
 
     @cached_property
-    def _server_functions(self) -> tuple[ServerFunction | None, ServerFunction | None]:
-        """The user's `server_message` and `server_update`."""
-
-        def make(key: str) -> ServerFunction | None:
-            build = partial(torch_objects.own_function, key, self.conf, self._allow)
-            return ServerFunction(key, build, self.seed) if self.conf[key] else None
-
-        return make(SERVER_MESSAGE), make(SERVER_UPDATE)
+    def _server_functions(self) -> dict[str, ServerFunction]:
+        """The user's functions on the server, by key."""
+        return {
+            key: ServerFunction(key, partial(torch_objects.own_function, key, self.conf, self._allow), self.seed)
+            for key in ON_SERVER
+            if self.conf[key]
+        }
 
     @cached_property
     def _messages(self) -> NodeMessages:
-        message, _ = self._server_functions
+        message = self._server_functions.get(SERVER_MESSAGE)
         return NodeMessages(message.first_message if message else None)
 
     @cached_property
@@ -150,7 +156,13 @@ class ModelBuilder(DataBuilder):
     def leading(self) -> Score:
         """The primary metric of the job's records."""
         mean = client_mean(self.conf) or "nodes_mean"
-        return self.task.leading.of_clients(mean) if self.scores_held_out else self.task.leading
+        is_mean = self.scores_held_out and server_score(self.task, self.conf) is None
+        return self.task.leading.of_clients(mean) if is_mean else self._deciding_score
+
+    @property
+    def _deciding_score(self) -> Score:
+        """The metric that chooses the best model and ends a run early."""
+        return server_score(self.task, self.conf) or self.task.leading
 
     def model(self, data: Dataset, device: str) -> FlatModel:
         precision = getattr(torch, self.values.precision)
@@ -196,9 +208,10 @@ class ModelBuilder(DataBuilder):
         own_step.report_findings(model, self.values)
         if self.values.predictions is not None and not (self._output_choice.is_used or self.values.metrics):
             warn_once(module, "predictions: has no effect, as the model returns one tensor or the job has no `task`")
-        if own and self.values.evaluate and not (self.values.loss or task_primary(self.conf)):
+        is_open = own and not (self.values.loss or task_primary(self.conf))
+        if self.values.evaluate and (is_open or server_primary(self.conf)):
             with self._node_calls.restoring_globals(module):
-                lead_without_loss(model, own_step.mixed_batch(data, size), size)
+                lead_by_trial(model, own_step.mixed_batch(data, size), size, self.conf)
         inferred.announce_scoring(self.conf, self.task, data)
         if self.scores_held_out and not (self._evaluate and "state" in self._evaluate.takes):
             inferred.announce_unscored_attribute(self.conf, self._node_calls)
@@ -263,7 +276,7 @@ class ModelBuilder(DataBuilder):
         is_too_large = is_large(count) and 4 * count > _HELD_SHARE * (memory_limit() or math.inf)
         until_last = "write" if is_requested or is_too_large else "hold"
         preprocessing = preprocessing_of(data, about["dataset"])
-        return ModelWriter(folder, keep, about, self.task.leading, exporter, preprocessing, until_last)
+        return ModelWriter(folder, keep, about, self._deciding_score, exporter, preprocessing, until_last)
 
     def optimizer(self, learner: Learner) -> Optimizer:
         group, model, max_norm = self.conf["optimizer"], learner.model, self.values.clip_grad_norm

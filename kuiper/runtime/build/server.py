@@ -8,10 +8,13 @@ from functools import partial
 from kuiper import registry
 from kuiper.aggregation.rule import Rule
 from kuiper.algorithms.federated import FedAvg
+from kuiper.algorithms.federated.fedbuff import FedBuff
 from kuiper.algorithms.own_server import OwnServer
 from kuiper.algorithms.parts import Recording, Training
+from kuiper.algorithms.sent_weights import SentWeights
 from kuiper.algorithms.server_audit import AuditedJob, ServerAudit
 from kuiper.attacks.adversary import Adversary
+from kuiper.boundary.functions import SERVER_MESSAGE
 from kuiper.config.bounds import own_server as bounds
 from kuiper.config.bounds.peer_rounds import accepts_peer_update
 from kuiper.config.bounds.step_needs import lineage_of
@@ -22,6 +25,7 @@ from kuiper.learner import Learner
 from kuiper.learner.peer_code import PeerCode
 from kuiper.learner.server_code import ServerCode
 from kuiper.runtime.build import torch_objects
+from kuiper.runtime.build.metrics import server_score
 from kuiper.runtime.build.model import ModelBuilder
 
 log = logging.getLogger(__name__)
@@ -53,31 +57,35 @@ class ServerBuilder(ModelBuilder):
             SpecError: another setting cannot go with them.
         """
         conf, learner, messages, takes = self.conf, training.learner, self._messages, self._takes()
-        message, update = self._server_functions
-        if not (message or update or any(takes.values())):
-            return None
         for key, text, remedy in bounds.refusals(conf, takes):
             raise SpecError(text, remedy, key=key)
+        if not (self._server_functions or any(takes.values())):
+            return None
         if not (isinstance(method := self.factory("algorithm").func, type) and issubclass(method, FedAvg)):
             raise SpecError(
                 "is not derived from FedAvg, which calls the server's functions", "derive it", key="algorithm"
             )
         reads = bounds.scoring_reads(conf, takes)
-        messages.per_client, messages.read_in_scoring = (
-            bool(message and "client" in message.function.takes),
-            bool(reads),
-        )
+        messages.per_client, messages.read_in_scoring = "client" in takes[SERVER_MESSAGE], bool(reads)
+        sent = SentWeights(learner.size if bounds.sends_own_weights(takes) else 0)
+        scores_sent = bool(sent.size) and (recording.scores_nodes or recording.node_scoring.client_models)
+        silos = learner.data.silos if isinstance(learner.data, ClientData) else None
+        primary = server_score(learner.model.task, conf)
+        for key, text, remedy in bounds.against_server_primary(conf) if primary else ():
+            raise SpecError(text, remedy, key=key)
         aggregator = conf.get("aggregator") or registry.chosen("aggregator", "average")
         server = self._server = OwnServer(
-            ServerCode(learner.model, learner.private, message, update),
+            ServerCode(learner.model, learner.private, self._server_functions, silos),
             messages,
             adversary,
             Rule(aggregator, self.values.pre_aggregator, self.f, self.seed, partial(factory, allow=self._allow)),
             partial(registry.cohort_f, self.f, self.n),
             ServerAudit(self._audited(method, adversary, training), recording.recorder),
-            scores_at_clients="state" in reads or ("received" in reads and isinstance(learner.data, ClientData)),
+            scores_at_clients="state" in reads or ("received" in reads and silos is not None) or scores_sent,
             scales_weights=conf["attack"].get("boost") not in (None, 1),
             optimizer_has_state=partial(self._server_optimizer_has_state, training),
+            sent=sent,
+            primary=primary.name if primary else "",
         )
         recording.saved.server_tensors = server.code.trained
         if self.loads_test_set:
@@ -121,7 +129,8 @@ class ServerBuilder(ModelBuilder):
             return [f"{key} {name}" for name in names if name != "average"]
 
         hooks = ("weights", "mean_update", "correct", "server_step")
-        has_own_step = any(getattr(method, hook) is not getattr(FedAvg, hook) for hook in hooks)
+        plain = FedBuff if issubclass(method, FedBuff) else FedAvg
+        has_own_step = any(getattr(method, hook) is not getattr(plain, hook) for hook in hooks)
         aggregation = [*chosen("pre_aggregator"), *chosen("aggregator")]
         return AuditedJob(
             rounds=training.steps,
@@ -141,13 +150,15 @@ class ServerBuilder(ModelBuilder):
         takes: dict[str, set[str]] = {key: set() for key in bounds.ARGUMENTS}
         if (step := self.user_step) is not None:
             takes[step.facts.key] = set(bounds.ARGUMENTS[step.facts.key]) & step.facts.takes
+        if message := self._server_functions.get(SERVER_MESSAGE):
+            takes[SERVER_MESSAGE] = set(bounds.ARGUMENTS[SERVER_MESSAGE]) & message.takes
         return takes | ({"evaluate": set(self._evaluate.takes)} if self._evaluate else {})
 
     def _report_unused(self, takes: bounds.Takes, training: Training) -> None:
         """Warn of messages that nothing reads, and of a server that gets blank statistics."""
         conf, readers = self.conf, [key for key, names in takes.items() if "received" in names]
-        if conf["server_message"] and not readers:
-            log.warning("server_message: it only adds bytes, because no function takes `received`")
+        if conf["server_message"] and not readers and "send" not in takes[SERVER_MESSAGE]:
+            log.warning("server_message: it only adds bytes, because no function takes `received` or `send`")
         if readers and not conf["server_message"]:
             log.warning("%s: `received` is always empty, because the job has no server_message", readers[0])
         self._report_blank_statistics(training.learner)

@@ -1,0 +1,88 @@
+"""Scores with the attributes that `server_update` has set on the server's model, such as a temperature."""
+
+from __future__ import annotations
+
+import base64
+from collections.abc import Callable, Iterable, Iterator
+from contextlib import AbstractContextManager, contextmanager, nullcontext
+from functools import partial
+
+import numpy as np
+
+from kuiper.boundary.codec.lost import Lost
+from kuiper.boundary.codec.reading import load
+from kuiper.boundary.codec.writing import store
+from kuiper.boundary.functions import SERVER_UPDATE
+from kuiper.boundary.messages import pack, unpack
+from kuiper.boundary.objects import MODEL, Change, Objects
+from kuiper.boundary.plain_changes import from_plain, to_plain
+from kuiper.boundary.state import copied
+from kuiper.data.silos import Silos
+from kuiper.errors import JobFailed
+from kuiper.learner.flat import FlatModel
+from kuiper.learner.pool.tasks import Runner
+from kuiper.tasks.notices import warn_once
+
+_MAX_BYTES = 1 << 24
+"""The limit of the attributes that travel with a request for scores."""
+
+
+@contextmanager
+def with_server_attributes(model: FlatModel, of_server: Objects, silos: Silos | None) -> Iterator[None]:
+    """Give the modules that compute scores the changes to the server's module.
+
+    Args:
+        silos: those of a job with `client_dataset`. Its clients compute the scores, and accept only plain data.
+    """
+    if not (changes := of_server.changes()):
+        yield
+    elif silos is None:
+        stored = copied(store(changes, of_server), model.theta.device)
+        for name in stored["lost"]:
+            warn_once(model.module, f"server_update: scores are computed without {name}, which cannot be copied")
+        with _applying(model, partial(load, stored)):
+            yield
+    else:
+        ask, attributes = silos.ask, _encoded(model, changes, of_server)
+        silos.ask = None if ask is None else partial(ask, attributes=attributes)  # type: ignore[call-arg]
+        try:
+            with with_sent_attributes(model, attributes):
+                yield
+        finally:
+            silos.ask = ask
+
+
+def with_sent_attributes(model: FlatModel, attributes: Iterable[str]) -> AbstractContextManager[None]:
+    """Return a context in which a module has the attributes from a request for scores."""
+    messages = [np.frombuffer(bytearray(base64.b64decode(each)), np.uint8) for each in attributes]
+    tree = [unpack(each, model.theta.device)[MODEL]["change"] for each in messages]
+    return _applying(model, partial(from_plain, tree)) if tree else nullcontext()
+
+
+def _encoded(model: FlatModel, changes: list[Change], objects: Objects) -> list[str]:
+    """Return each change that a message can hold as text, and warn of the others."""
+    encoded, room = [], _MAX_BYTES
+    for change in changes:
+        try:
+            data = pack({MODEL: {"change": to_plain([change], objects)[0]}}, SERVER_UPDATE)
+        except (JobFailed, RecursionError):
+            data = None
+        if data is None or len(data) > room:
+            reason = f"with client_dataset, only up to {_MAX_BYTES >> 20} MiB of tensors, numbers and strings count"
+            warn_once(model.module, f"server_update: scores are computed without {change.name}; {reason}")
+        else:
+            encoded.append(base64.b64encode(data.data).decode())
+            room -= len(data)
+    return encoded
+
+
+@contextmanager
+def _applying(model: FlatModel, read: Callable[[Objects], Iterable[Change]]) -> Iterator[None]:
+    objects = Objects({MODEL: model.module}, model.module, model.node_calls.modules)
+    pool, model.pool = model.pool, Runner()  # Its workers lack these attributes.
+    try:
+        objects.redo(each for each in read(objects) if not isinstance(each.value, Lost))
+        yield
+    finally:
+        objects.restore()
+        model.pool = pool

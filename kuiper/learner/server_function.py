@@ -1,0 +1,85 @@
+"""One of the user's functions on the server, with the objects that it owns."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
+from functools import cached_property, partial
+from typing import Any
+
+import torch
+from torch import Tensor, nn
+
+from kuiper import random
+from kuiper._base.score.undefined import warn_once
+from kuiper.boundary.calling import UserFunction
+from kuiper.boundary.functions import ON_SERVER, SERVER_UPDATE
+from kuiper.boundary.objects import Change, Objects
+from kuiper.boundary.sandbox import sparing_created
+from kuiper.boundary.seeding import seeded
+from kuiper.learner.user_code.global_model import frozen_copy
+
+
+class ServerFunction:
+    """The function for a key of `ON_SERVER`. It is built on first use, since its arguments may be data sets."""
+
+    def __init__(self, key: str, build: Callable[[], partial[Any]], seed: int) -> None:
+        self.key, self._build, self._seed = key, build, seed
+
+    def _new_function(self) -> UserFunction:
+        with seeded(int(random.keys(self._seed, f"arguments of {self.key}"))):
+            target = self._build()
+        signature = ON_SERVER[self.key]
+        return UserFunction(self.key, target, signature.offered, self._seed, if_required=signature.if_required)
+
+    @cached_property
+    def function(self) -> UserFunction:
+        function = self._new_function()
+        if self.key != SERVER_UPDATE:  # That one also owns the server's module, see `ServerCode`.
+            function.own()
+        return function
+
+    @cached_property
+    def takes(self) -> frozenset[str]:
+        """The optional arguments that the function gets."""
+        return self.function.takes
+
+    @property
+    def state(self) -> dict[str, Tensor]:
+        """The changes to its instance and its arguments, for a checkpoint."""
+        return self.function.state
+
+    @state.setter
+    def state(self, stored: dict[str, Tensor]) -> None:
+        self.function.state = stored
+
+    def __call__(self, *args: Any, instead: UserFunction | None = None, **offered: Any) -> Any:
+        """Call the function, or a copy `instead`, with gradients on. Its random draws are keyed by round and client."""
+        function = instead or self.function
+        client = offered["client"] if "client" in function.takes else 0
+        draws = int(random.keys(self._seed, self.key, client, offered["step"]))
+        with torch.enable_grad():
+            return function.call_seeded(draws, *args, **offered)
+
+    def first_message(self, module: nn.Module) -> Any:
+        """Return what client 0 gets in the first round, from the untrained module and from objects of its own."""
+        function, scratch = self._new_function(), frozen_copy(module)
+        self.takes = function.takes
+        for parameter, original in zip(scratch.parameters(), module.parameters(), strict=True):
+            parameter.requires_grad_(original.requires_grad)
+        return self.message(scratch, instead=function, client=0, step=1, state={}, send={})
+
+    def message(self, module: nn.Module, **offered: Any) -> Any:
+        """Call a `server_message`. One that takes `send` need not return anything."""
+        result = self(module, **offered)
+        return {} if result is None and "send" in self.takes else result
+
+    @contextmanager
+    def undoing(self, of_module: Objects) -> Iterator[None]:
+        """Undo what the calls in a block do to the instance and the arguments, apart from the objects of a module."""
+        with sparing_created([Change((self.key,), None, self.function.function)], of_module) as (_, lasting):
+            yield
+        for name in lasting:
+            warn_once(
+                self, name, f"a call for a score changes {name}, which kuiper cannot undo; create it in each call"
+            )
