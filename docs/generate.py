@@ -43,7 +43,9 @@ TOPICS = {
     "Byzantine servers": "num_byzantine_servers f_servers byzantine_servers server_attack",
     "Evaluation": "eval_interval eval_at_time eval_at_bytes eval_batch_size validation primary_metric scores tracker",
     "Evaluation per client": "client_holdout client_test scored_clients fine_tune_steps fine_tune_lr",
-    "Your own code": "train_step local_update server_update server_message peer_update evaluate metrics self_check",
+    "Your own code": (
+        "train_step local_update server_update server_message server_select peer_update evaluate metrics self_check"
+    ),
     "Saving and loading": "init_from save_model checkpoint_interval",
     "Time and stragglers": "clock quorum deadline compression_cost",
     "Divergence and timeouts": "on_nan on_divergence join_timeout silence",

@@ -29,8 +29,8 @@ VALUES_OF = {
 }
 """The value of each key whose declaration lists none."""
 OWN = {
-    "model": ("batch_norm", "dropout", "frozen", "tied", "recurrent"), "train_step": ("own", "stateful"),
-    **dict.fromkeys(("dataset", "client_dataset", "loss", "optimizer", "schedule", "local_update", "server_update", "server_message", "peer_update", "evaluate", "metrics"), ("own",)),
+    "model": ("batch_norm", "dropout", "frozen", "tied", "recurrent"), "train_step": ("own", "stateful"), "server_message": ("own", "send"),
+    **dict.fromkeys(("dataset", "client_dataset", "loss", "optimizer", "schedule", "local_update", "server_update", "server_select", "peer_update", "evaluate", "metrics"), ("own",)),
 }
 """The user's objects, see `own.py`."""
 PARTS = {

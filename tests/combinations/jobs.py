@@ -263,6 +263,10 @@ def with_own(job: Job, key: str, name: str = "own") -> Job:
             return job.changed(server_update=mine(key))
         case "peer_update", _:
             return job.changed(peer_update=mine(key))
+        case "server_select", _:
+            return job.changed(server_select=mine(key, count="${algorithm.clients_per_round}"))
+        case "server_message", "send":
+            return job.changed(server_message=mine("sending_message"))
         case "server_message", _:  # with all that makes its messages matter
             return job.changed(server_message=mine(key), server_update=mine("server_update"), local_update=mine("exchanging_update", name=job.loss))
         case "train_step", "model_loss":

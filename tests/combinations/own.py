@@ -196,6 +196,15 @@ def server_message(model, state, client):
     return {"decay": (state["loss"].nan_to_num().tanh().abs() + client + torch.rand(())) / 100} if state else {}
 
 
+def sending_message(model, client, send):
+    name, first = next((name, each) for name, each in model.named_parameters() if each.requires_grad)
+    send[name] = first * (1 - (client + torch.rand(())) / 100)
+
+
+def server_select(available, generator, count):
+    return generator.permutation(available)[:count]
+
+
 def server_update(model, clients, global_model, state):
     """Move the model by a random part of the first client's change, and keep a running mean of the uploads."""
     state["loss"] = (state.get("loss", 0) + sum(client.upload.get("loss", torch.ones(())) for client in clients) / len(clients)) / 2

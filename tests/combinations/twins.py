@@ -15,6 +15,7 @@ from kuiper.devices.availability import diurnal
 from kuiper.devices.profiles import lognormal
 from kuiper.optim.local_dp import Gaussian
 from kuiper.optim.worker_momentum import Damped
+from kuiper.selection.random import Random
 from kuiper.tasks.classification import Classification
 from kuiper.topology import Exchange
 from tests.combinations import own
@@ -88,6 +89,14 @@ def fedprox(model, batches, optimizer, global_model, mu):
 
 def server_message(model):
     return {}
+
+
+def sending_message(model, send):
+    send.update(model.state_dict())
+
+
+def server_select(available, step):
+    return Random().select(step, 2, available, 1)
 
 
 def peer_update(model, neighbours):

@@ -366,6 +366,19 @@ def test_zeno(tmp_path):
     assert [(line["server_rejected"], line["attackers_rejected"], line["honest_rejected"]) for line in events(tmp_path, "step")] == [([1], 100, 0)] * 3
 
 
+def test_fedasync(tmp_path):
+    job = Job("fedasync", tmp_path, ["rounds=8", f"algorithm.local_steps={LOCAL_STEPS}"])
+    history = [initial(mlp)]
+    for line in events(tmp_path, "step"):
+        [client], [staleness] = line["clients"], map(int, line["staleness"])
+        model, share = copy.deepcopy(history[-1 - staleness]), 0.6 / (1 + staleness) ** 0.5
+        for x, y in job.batches_of(client, (line["step"] - 1 - staleness) * LOCAL_STEPS + 1, LOCAL_STEPS):
+            descend(optim.SGD(model.parameters(), 0.2), F.cross_entropy(model(x), y))
+        model.load_state_dict(mean_state([history[-1], model], [1 - share, share]))
+        history.append(model)
+    job.assert_saved(history[-1].state_dict())
+
+
 def test_method(tmp_path):
     functions = ["local_update={_target_: method.client, mu: 0.5}", "aggregator={_target_: method.clipped_mean}"]
     job = Job("method", tmp_path, [*FEDERATED, "~study", "~validation", "num_byzantine=0", "optimizer.lr=0.3", *functions])
@@ -489,6 +502,7 @@ LEARNED = {
     "dispfl": ("nodes_mean", 85, 100),
     "feddf": ("top_1", 92, 100),
     "pyramidfl": ("top_1", 88, 100),
+    "fedasync": ("top_1", 90, 100),
     "zeno": ("top_1", 90, 100),
     "gan": ("energy_distance", -0.1, 0.8),
     "gpt_diloco": ("perplexity", 1.1, 1.6),

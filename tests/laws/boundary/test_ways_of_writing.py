@@ -22,7 +22,7 @@ CELLS = [(kind, way) for kind in KINDS for way in WAYS if kind in WITH_MODEL or 
 STOPS = {
     "state": {"evaluate": "client_holdout", "server_message": "change `state` in `server_update`", "selector": "subclass of kuiper.selection.Selector",
               "compressor": "'state' that nothing gives", "partition": "'state' that nothing gives"},
-    "attributes": {**dict.fromkeys(("server_message", "selector"), "self.calls.*only in __init__"),
+    "attributes": {"selector": "self.calls.*only in __init__",
                    "compressor": "self.calls.*error_feedback"},
 }
 """The remedies of the cells that stop, for the ways that keep something in `state` and on `self`."""
