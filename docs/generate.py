@@ -34,11 +34,11 @@ SHARED = 4
 USUAL_ARGUMENTS = ("The job spec. ", "A job name", "Job names")
 """How the help of those arguments begins that the top of the page explains."""
 TOPICS = {
-    "Nodes and seed": "num_workers num_servers seed",
+    "Nodes and seed": "num_workers num_servers seed data_seed",
     "Length of the run": "steps epochs rounds stop_at patience",
     "Training": "batch_size grad_accumulation clip_grad_norm loss predictions "
     "precision buffers running_buffers unused_parameters",
-    "Training data": "partition_among client_dataset allow_different_data",
+    "Training data": "partition_among label_noise client_dataset allow_different_data",
     "Byzantine workers": "num_byzantine f byzantine byzantine_data byzantine_timing pre_aggregator",
     "Byzantine servers": "num_byzantine_servers f_servers byzantine_servers server_attack",
     "Evaluation": "eval_interval eval_at_time eval_at_bytes eval_batch_size validation primary_metric scores tracker",

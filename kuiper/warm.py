@@ -16,6 +16,7 @@ import numpy as np
 import torch
 
 from kuiper.agent.survey import has_driver
+from kuiper.compat.keys import data_seed
 from kuiper.data import kept
 from kuiper.run import read_config
 from kuiper.runtime.build.data import DataBuilder
@@ -52,7 +53,7 @@ def prepare(words: Sequence[str]) -> None:
     if not on_cpu or config["job"]["allow"]:
         return
     chosen, dataset, room = set(_choices(conf)), repr(conf.get("dataset")), kept.room()
-    split = dataset, conf.get("validation"), conf["seed"]
+    split = dataset, conf.get("validation"), data_seed(conf)
     _splits[split] += 1
     with suppress(Exception):  # the job itself will say what is wrong with it
         if not chosen <= _seen:

@@ -116,6 +116,12 @@ def with_defaults(conf: Mapping[str, Any]) -> dict[str, Any]:
     return {**conf, **missing} | {key: DEFAULTS[key] for key in own_groups(conf)}
 
 
+def data_seed(conf: Mapping[str, Any]) -> int:
+    """Return the seed of the data in a resolved `conf`: `data_seed` if it is set, and otherwise `seed`."""
+    seed = conf.get("data_seed")
+    return seed if isinstance(seed, int) else int(conf["seed"])
+
+
 def fixed_pool(conf: Mapping[str, Any]) -> int | None:
     """Return the `pool` of a resolved `conf` if it is a number. `auto` reserves nothing, like the earlier default."""
     pool = conf.get("pool")

@@ -261,7 +261,7 @@ class _Composer:
             named_inline &= group != "pre_aggregator"  # It is a list, whose items `nested` resolves.
             if group == "tracker":
                 values[group] = trackers.with_dotted_keys(self.spec.job_conf)
-            elif group in ("metrics", "stop_at", "compression_cost") and group not in known.groups:
+            elif group in ("metrics", "stop_at", "compression_cost", "label_noise") and group not in known.groups:
                 values[group] = metrics.with_dotted_keys(self.spec.job_conf, group)
             elif key in VALUES and key not in known.groups and not named_inline:
                 values[key] = value

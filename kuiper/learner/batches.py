@@ -22,6 +22,7 @@ from kuiper.attacks.adversary import Adversary
 from kuiper.attacks.poisoning import Poisoning
 from kuiper.data import IGNORED, Dataset
 from kuiper.data.augment import augment
+from kuiper.data.label_noise import LabelNoise
 from kuiper.data.masking import hide
 from kuiper.data.silos import ClientData
 from kuiper.data.source import Batch, shapes_in, to_device
@@ -62,10 +63,13 @@ class Batches:
     Args:
         shards: for each node 0..n-1 the indices of its training samples.
         device: that batches are moved to; None for the device of the samples.
+        data_seed: chooses the nodes and samples that are scored; None for `seed`.
+        noise: replaces training labels, before any attack.
 
     Attributes:
         samples: (N,) int64, indices of the training samples of node 0, then of node 1, and so on.
         starts, sizes: (n,) int64, of each node's part of `samples`.
+        label_noise: the share of replaced labels at each noisy node, by node id.
     """
 
     def __init__(
@@ -76,10 +80,15 @@ class Batches:
         seed: int,
         adversary: Adversary,
         device: torch.device | str | None = None,
+        *,
+        data_seed: int | None = None,
+        noise: LabelNoise | None = None,
     ) -> None:
         self.data = data
         self.batch_size = batch_size
         self.seed = seed
+        self.data_seed = seed if data_seed is None else data_seed
+        self.noise, self.label_noise = noise, noise.shares if noise else {}
         self.adversary = adversary
         self.device = torch.device(device or (data.train_x.device if data.in_memory else "cpu"))
         self.sizes = np.array([len(shard) for shard in shards])
@@ -137,6 +146,8 @@ class Batches:
                     key="engine",
                 )
             x, y = to_device(tree_map(lambda *each: torch.stack(each), *batches), self.device)
+        if self.noise:
+            y = self.noise.apply(nodes, self.indices(nodes, number), y)
         x, y = self._augment(x, self._attack_labels(nodes, y), nodes, number)
         return self._attack_inputs(nodes, x, number), y
 
@@ -183,8 +194,11 @@ class Batches:
 
     def _with_labels(self, nodes: np.ndarray, numbers: range) -> tuple[torch.Tensor, torch.Tensor]:
         """Return `indices` into tensors in memory, and their labels as the nodes see them."""
-        index = upload(torch.from_numpy(self.indices(nodes, numbers[0], len(numbers))), self.data.train_x.device)
+        indices = self.indices(nodes, numbers[0], len(numbers))
+        index = upload(torch.from_numpy(indices), self.data.train_x.device)
         labels = self.data.train_y.index_select(0, index.flatten()).unflatten(0, index.shape)
+        if self.noise:
+            labels = self.noise.apply(nodes, indices, labels)
         return index, self._attack_labels(nodes, upload(labels, self.device))
 
     def _tensor_walks(self, nodes: np.ndarray, numbers: range) -> Iterator[Iterator[Batch]]:
@@ -217,6 +231,8 @@ class Batches:
         def walk(row: int) -> Iterator[Batch]:
             for position in range(row * len(numbers), (row + 1) * len(numbers)):
                 x, y = source._take_on(self.device, plan, position)
+                if self.noise:
+                    y = self.noise.apply(nodes[row], plan[position][0], y)
                 if self.adversary.acts_on == "labels":
                     y = self._attack_labels(nodes[row, None], y[None])[0]
                 yield x, y

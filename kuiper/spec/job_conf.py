@@ -30,6 +30,9 @@ class JobConf:
     """The values of a resolved job_conf. Groups such as `optimizer` are not part of it."""
 
     seed: int = declare("random seed; a list runs one job per seed", default=1, low=0, high=2**63 - 1, several=True)
+    data_seed: int | None = declare(
+        "seed of the dataset, the partition, held-out samples and label noise; empty: seed", low=0, high=2**63 - 1
+    )
     num_workers: int = declare("number of workers, peers or clients", low=1, high=10_000_000, required=True)
     num_byzantine: int = declare("number of Byzantine workers", default=0, low=0)
     f: int | None = declare("Byzantine workers that the aggregator must tolerate; empty: num_byzantine", low=0)
@@ -103,7 +106,7 @@ class JobConf:
         "pooled: join the training and test sets before the partition and client_holdout"
     )
     scored_clients: int = declare(
-        "maximum number of clients scored on their own samples, drawn by seed", default=200, low=1
+        "maximum number of clients scored on their own samples, drawn by data_seed", default=200, low=1
     )
     fine_tune_steps: int = declare(
         "steps on a client's training samples before it is scored, on a copy", default=0, low=0
@@ -119,6 +122,9 @@ class JobConf:
     byzantine_data: Literal["shard", "all"] = declare(
         "training data of each Byzantine worker: its shard of the partition, or all of the training set",
         default="shard",
+    )
+    label_noise: dict[str, Any] | None = declare(
+        "wrong training labels at some clients, such as {clients: 0.2, rate: 0.8}"
     )
     client_dataset: dict[str, Any] | None = declare("function that loads one client's own data, as {_target_: ...}")
     allow_different_data: bool = declare("allow each process to load a different dataset", default=False)

@@ -26,6 +26,7 @@ VALUES_OF = {
     "fine_tune_steps": 2, "fine_tune_lr": 0.02, "client_state_memory": 0, "primary_metric": {"loss": "min"},
     "running_buffers": ["*center"], "init_from": "ROOT/initial.safetensors", "compression_cost": DERIVED, "threads": 2,
     "loader_workers": 1, "predictions": 1, "join_timeout": 120, "silence": 60, "ports": "20000-60000",
+    "data_seed": 5, "label_noise": {"clients": 0.5, "rate": 0.5},
 }
 """The value of each key whose declaration lists none."""
 OWN = {

@@ -47,14 +47,14 @@ def local_samples(data: Dataset, batches: Batches, nodes: np.ndarray, most_nodes
     if not len(scored):
         raise SpecError("no evaluated honest client has two samples", "use a milder partition", key="client_holdout")
     if len(scored) > most_nodes:
-        scored = scored[random.chosen(batches.seed, "scored nodes", len(scored), most_nodes)]
+        scored = scored[random.chosen(batches.data_seed, "scored nodes", len(scored), most_nodes)]
     uses_all = part != "train" or isinstance(data, ClientData)
     most = len(order) if uses_all else max(_SAMPLES, 2 * len(data.test) // len(scored))
     chosen = {}
     for node, start, end in zip(*(each[scored].tolist() for each in (nodes, starts, ends)), strict=True):
         index = order[start:end]
         if len(index) > most:
-            index = index[random.permutation(batches.seed, "scored samples", node, 0, len(index))[:most]]
+            index = index[random.permutation(batches.data_seed, "scored samples", node, 0, len(index))[:most]]
         chosen[node] = index
     return LocalSamples(part, chosen, (ends - starts)[scored])
 

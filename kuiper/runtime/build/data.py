@@ -19,7 +19,7 @@ from kuiper.attacks.adversary import Adversary
 from kuiper.attacks.triggers import white
 from kuiper.boundary.calling import UserFunction, is_users
 from kuiper.boundary.seeding import seed_globals, undoing_reseeds
-from kuiper.compat.keys import as_stored, fixed_pool, with_defaults
+from kuiper.compat.keys import as_stored, data_seed, fixed_pool, with_defaults
 from kuiper.config.bounds.client_data import NO_TEST_SET
 from kuiper.config.instantiate import call, factory
 from kuiper.config.targets import mentioned
@@ -31,6 +31,7 @@ from kuiper.data.clients import with_client_map
 from kuiper.data.digest import digests, form
 from kuiper.data.from_torch import as_dataset, as_own_dataset
 from kuiper.data.image_transforms import with_transforms
+from kuiper.data.label_noise import LabelNoise
 from kuiper.data.prefetch import with_prefetch
 from kuiper.data.preprocessing import compare_with_saved, read_preprocessing, reusable
 from kuiper.data.sample_cache import CacheBudget
@@ -73,6 +74,7 @@ class DataBuilder:
         self.conf = with_defaults(config["conf"])
         self.values = values = JobConf(**{name: self.conf[name] for name in VALUES})
         self.seed, self.n = values.seed, values.num_workers
+        self.data_seed = data_seed(self.conf)
         self.f = values.num_byzantine if values.f is None else values.f
         self.servers = np.arange(self.n, self.n + registry.servers(self.conf))
         self.digests: dict[str, str] = {}
@@ -145,7 +147,7 @@ class DataBuilder:
             )
         shards = self.shards(data)
         if fraction := self.values.client_holdout:
-            shards, held_out = split_shards(shards, fraction, self.seed)
+            shards, held_out = split_shards(shards, fraction, self.data_seed)
             data = replace(data, held_out=held_out)
         empty = [node for node, shard in enumerate(shards) if not len(shard)]
         if empty:
@@ -157,7 +159,7 @@ class DataBuilder:
         if self.values.client_test == "pooled":
             data = tested_on_held_out(data)
         elif self.values.client_test == "matched":
-            data = with_matched_tests(data, shards, self.seed)
+            data = with_matched_tests(data, shards, self.data_seed)
         if self.values.byzantine_data == "all":
             attackers, everything = set(self.byzantine()), data.trainable
             shards = [everything if node in attackers else shard for node, shard in enumerate(shards)]
@@ -169,7 +171,8 @@ class DataBuilder:
                 key="dataset",
             )
         batch_size = self.values.batch_size * self.values.grad_accumulation
-        return Batches(data, shards, batch_size, self.seed, adversary, device)
+        noise = LabelNoise(self.values.label_noise, data, shards, self.data_seed) if self.values.label_noise else None
+        return Batches(data, shards, batch_size, self.seed, adversary, device, data_seed=self.data_seed, noise=noise)
 
     def _transform(self, entry: Mapping[str, Any]) -> Any:
         make = factory({**entry, "_inline_": True}, self._allow)
@@ -188,9 +191,9 @@ class DataBuilder:
                 "write `partition: {client_map: {path: ...}}`, or choose another partition, such as dirichlet",
                 key="partition",
             )
-        rng = random.numpy_generator(self.seed, "partition")
+        rng = random.numpy_generator(self.data_seed, "partition")
         # The global generators were seeded with the dataset.
-        function = UserFunction("partition", self.seeded_factory("partition"), seed=self.seed)
+        function = UserFunction("partition", self.seeded_factory("partition"), seed=self.data_seed)
 
         def split(nodes: int) -> list[np.ndarray]:
             if data._train_holders is not None:  # Each time that a sample is listed counts as a sample.
@@ -248,7 +251,7 @@ class DataBuilder:
 
     def _loaded(self, key: str, convert: Callable[..., Dataset], *client: int) -> Dataset:
         """Call the function of `dataset` or `client_dataset`, and convert its result."""
-        seed_globals(int(random.keys(self.seed, "dataset", *client)))  # random_split is the same in every process
+        seed_globals(int(random.keys(self.data_seed, "dataset", *client)))  # for random_split
         group, extras, defaults = self.conf[key], dict[str, Any](), dict[str, Any]()
         if self.preprocessor is not None:
             extras |= {"preprocessor": self.preprocessor, "preprocess": self.preprocessor.image}
@@ -267,7 +270,7 @@ class DataBuilder:
         extras["_saved"] = reusable(saved, group.get("_name_", ""))
         make = self.seeded_factory(key)
         make = partial(make.func, *client, *make.args, **make.keywords)
-        data = convert(call(group, make, {"seed": self.seed}, **extras), **defaults, _budget=self._cache_budget)
+        data = convert(call(group, make, {"seed": self.data_seed}, **extras), **defaults, _budget=self._cache_budget)
         if (task := self.conf.get("task", {}).get("_target_")) in LEARNS_CLASSES:
             data = with_class_labels(data, binary=task.endswith("Binary"))
         if weights and not client:
@@ -357,4 +360,4 @@ class DataBuilder:
         sizes = (
             (partition.get("min_samples", 1), partition.get("max_samples")) if partition.get("_by_client_") else None
         )
-        return hold_out(data, validation, self.seed, sizes) if validation else data
+        return hold_out(data, validation, self.data_seed, sizes) if validation else data
