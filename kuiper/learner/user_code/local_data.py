@@ -22,6 +22,7 @@ from torch.utils.data import default_collate
 
 from kuiper import random
 from kuiper.data import Dataset
+from kuiper.data.label_noise import NoisyShard
 from kuiper.data.silos import ClientData
 from kuiper.data.source import Batch, Source, cloned, tensors_in, to_device
 from kuiper.data.torch_source import TorchSource
@@ -199,7 +200,8 @@ class _Reader:
 def of_node(batches: Batches, node: int, step: int, reads: int = 0) -> LocalData:
     """Return a node's samples as it trains on them in a step: with random transforms, and after attacks on data."""
     data, poisoning, adversary = batches.data, batches.poisoning, batches.adversary
-    source, shard = data.train.unwrapped(batches.samples[batches.starts[node] :][: batches.sizes[node]])
+    indices = batches.samples[batches.starts[node] :][: batches.sizes[node]]
+    source, shard = data.train.unwrapped(indices)
     is_poisoned = np.zeros(len(shard), bool)
     if poisoning is not None and node in poisoning.triggers and step in poisoning.steps:
         draws = random.uniforms(batches.seed, "poisoned samples", node, np.arange(len(shard)))
@@ -221,6 +223,8 @@ def of_node(batches: Batches, node: int, step: int, reads: int = 0) -> LocalData
     keys = partial(random.keys, batches.seed, f"local data {step}", node)
     is_unchanged = batches.device.type == "cpu" and not (is_attacked or draws_in_change)
     reader = _Reader(source, shard, batches.device, keys, change, one_by_one, is_unchanged, reads)
+    if batches.noise and batches.label_noise.get(node):
+        reader.source, reader.shard = NoisyShard(data.train, indices, batches.noise, node), np.arange(len(shard))
     return LocalData(
         reader, len(shard), batches.device, None if data.train.labels is None else labels, (batches, node, step)
     )
@@ -281,7 +285,10 @@ def _labels(batches: Batches, node: int) -> Tensor:
         torch.from_numpy(batches.samples[batches.starts[node] :][: batches.sizes[node]]),
         batches.data.labels,
     )
-    return batches._attack_labels(np.array([node]), labels[shard.to(labels.device)][None])[0]
+    labels = labels[shard.to(labels.device)]
+    if batches.noise:
+        labels = batches.noise.apply(node, shard.numpy(), labels)
+    return batches._attack_labels(np.array([node]), labels[None])[0]
 
 
 def explain_loader(error: Exception, device: torch.device) -> None:
