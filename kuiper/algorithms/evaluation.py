@@ -85,12 +85,12 @@ class Evaluator:
             if (scorer := self.scorer_of_peers(owners)) is None:
                 of_nodes = self.scores_of_nodes(models[0], values)
             else:
-                own = self._scores_of_peers(scorer, list(map(int, owners)), models, reported)
-                of_nodes = scorer.summary([own[node] for node in scorer.nodes.tolist()])
+                own, validation = self._scores_of_peers(scorer, list(map(int, owners)), models, reported)
+                of_nodes = validation | scorer.summary([own[node] for node in scorer.nodes.tolist()])
                 if self.recording.node_scoring.held_out:  # The primary metric is that on the peers' own samples.
                     values = [np.nan if np.isinf(own.get(node, np.nan)) else own.get(node, np.nan) for node in owners]
                     worst = of_nodes["nodes_worst"]
-        scores = mean_of_defined(each)
+        scores = mean_of_defined(each) | of_nodes
         servers: dict[str, Any] = (
             {}
             if nodes is None
@@ -102,7 +102,6 @@ class Evaluator:
             step,
             clock=clock,
             **scores,
-            **of_nodes,
             worst=worst,
             average_model=average[leading.name],
             consensus_distance=float(squares.mean()),
@@ -148,14 +147,16 @@ class Evaluator:
 
     def _scores_of_peers(
         self, scorer: NodeScorer, owners: list[int], models: torch.Tensor, reported: Sequence[Mapping[str, Any]]
-    ) -> dict[int, float]:
-        """Return the primary metric of each scored peer's own model on its own samples."""
-        known = {node: scores["own"] for node, scores in zip(owners, reported, strict=False) if "own" in scores}
-        if reported and self.training.learner.model.messages.read_in_scoring:  # Only the peers can score.
-            return dict.fromkeys(scorer.nodes.tolist(), np.nan) | known
-        rest = [node for node in scorer.nodes.tolist() if node not in known]
-        scores = scorer.each(scorer.of_own, (models[owners.index(node)] for node in rest), np.array(rest, np.int64))
-        return known | dict(zip(rest, scores, strict=True))
+    ) -> tuple[dict[int, float], dict[str, Any]]:
+        """Return the primary metric of each scored peer's model on its own samples, and the mean validation scores."""
+        by_owner = zip(owners, reported, strict=False)
+        known = {node: (scores["own"], scores["validation"]) for node, scores in by_owner if "own" in scores}
+        if not (reported and self.training.learner.model.messages.read_in_scoring):  # Else only the peers can score.
+            rest = [node for node in scorer.nodes.tolist() if node not in known]
+            each = scorer.each(scorer.of_peer, (models[owners.index(node)] for node in rest), np.array(rest, np.int64))
+            known |= zip(rest, each, strict=True)
+        own = dict.fromkeys(scorer.nodes.tolist(), np.nan) | {node: score for node, (score, _) in known.items()}
+        return own, mean_of_defined([validation for _, validation in known.values()] or [{}])
 
     def node_scorer(self, nodes: np.ndarray | None = None) -> NodeScorer:
         """Return the scorer of some nodes, by default of all honest ones."""

@@ -6,6 +6,7 @@ Processes start from what `compose` returns and never compose themselves. Nothin
 from __future__ import annotations
 
 import os
+import re
 from collections.abc import Callable, Iterable, Iterator
 from dataclasses import replace
 from functools import partial
@@ -29,7 +30,9 @@ from kuiper.config.metadata import CARRIED, MISSING
 from kuiper.config.named_files import declare_own_files, resolve_named_files, resolve_paths
 from kuiper.config.references import References
 from kuiper.config.signatures import call_of
+from kuiper.config.weights_origin import weights_origin
 from kuiper.errors import SpecError
+from kuiper.results.seed_references import PLACEHOLDER, SEED_REFERENCES, find_references
 from kuiper.results.wandb_run import with_variables
 from kuiper.spec import schema
 from kuiper.spec.job import Recover, Spec
@@ -43,6 +46,7 @@ from kuiper.spec.weights import beside_spec, weights_record
 FORMAT = formats.VERSIONS["config.yaml"]
 CHECKPOINT_SECONDS = 30.0
 """The least time between checkpoints if the spec sets none."""
+_SEED_REFERENCE = re.compile(r"\$\{[^}]*\bseed\b")
 _WATCHER_SECONDS = 300.0
 """`recover.every` of such a spec. It only sets the pace of the watcher."""
 
@@ -77,6 +81,9 @@ def compose(spec: Spec, simulate: bool = False, run_id: str | None = None) -> di
             **({"recover": _recovery(spec, spec.recover, conf)} if spec.recover else {}),
             **({"default_checkpoints": CHECKPOINT_SECONDS} if _has_default_checkpoints(spec, conf) else {}),
             **({"weights": weights} if weights else {}),
+            **weights_origin(weights),
+            **({"default_partition": True} if "partition" in composer.unset else {}),
+            **({SEED_REFERENCES: composer.seed_references} if composer.seed_references else {}),
             **({"parent": spec.parent} if spec.parent else {}),
             **work_rule(conf, spec.parent or {}),
             **({} if SENDS_REWRITTEN in (spec.parent or {}) else {KEEPS_FROZEN: True}),
@@ -210,6 +217,7 @@ class _Composer:
         self.chosen: dict[str, Choice | None] = {}
         self.unset: set[str] = set()
         """Groups of which the spec says nothing."""
+        self.seed_references: dict[str, list[str]] = {}
         self.tracker_options: dict[str, dict[str, Any]] = {}
 
     def report(self, key: str, message: str, remedy: str, *overrides: str, kind: Kind | None = None) -> None:
@@ -423,10 +431,14 @@ class _Composer:
             if reason:
                 bad[".".join(path)] = reason
         References(conf, made, keys, known.folder, self.spec.job_name.partition("/")[0]).rewrite()
+        without_seed = conf | {"seed": PLACEHOLDER} if _SEED_REFERENCE.search(repr(conf)) else {}
+        tree.resolve(without_seed)
+        without_seed.pop("tracker", None)  # Its options are not part of the configuration.
         for key, message in (bad | tree.resolve(conf)).items():
             self.report(key, message, "write the value itself, or ${name} of a key that is there")
             self.good.discard(key.partition(".")[0])
         self.check_values(conf)
+        self.seed_references = dict(find_references(without_seed, conf.get("seed", 0)))
         for group in sorted(set(keys) & self.good):
             self.check_group(group, conf[group], keys[group], known)
         resolver = nested.Resolver(known, self.spec, self.report)

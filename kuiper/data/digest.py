@@ -8,6 +8,7 @@ from dataclasses import replace
 import numpy as np
 from torch import Tensor
 
+from kuiper import random
 from kuiper.data.dataset import Dataset
 from kuiper.data.kept import derived
 from kuiper.data.source import digest_of
@@ -40,6 +41,11 @@ def digests(data: Dataset) -> dict[str, str]:
         }
     return {"train": _digest(data.classes, data.train_x, data.train_y, data.train_clients),
             "test": _digest(data.classes, data.test_x, data.test_y)}  # fmt: skip
+
+
+def split_digest(samples: np.ndarray, starts: np.ndarray) -> str:
+    """Return a digest of the samples that each node holds, in any order. The arguments are attributes of `Batches`."""
+    return digest_of(np.add.reduceat(random.keys(0, "split", samples), starts))
 
 
 def form(data: Dataset) -> str:

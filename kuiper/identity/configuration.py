@@ -12,10 +12,13 @@ from typing import Any
 from kuiper.compat.keys import ALWAYS_STORED, RELEASED_SETTINGS, comparable, fixed_pool, own_groups
 from kuiper.compat.tensor_rule import KEEPS_FROZEN
 from kuiper.compat.work_rule import WORK_RULE
+from kuiper.results.seed_references import SEED_REFERENCES, conf_of_all_seeds
 from kuiper.spec.schema import SETTINGS, VALUES
 
 _LABELS = ("run_id", "spec_folder", "series", "cell", "wandb", "pause_at", "extended", "recover", "default_checkpoints")
 """Entries of the `job` section that only name, locate, display, pause or recover a run."""
+_REMARKS = ("weights_origin", "default_partition", SEED_REFERENCES)
+"""Entries that say where its settings came from."""
 
 
 def effective(conf: Mapping[str, Any]) -> dict[str, Any]:
@@ -28,6 +31,7 @@ def hashed_sections(config: Mapping[str, Any]) -> tuple[dict[str, Any], dict[str
     """Return the `job` and `conf` sections of a resolved configuration, reduced to what `spec_hash` covers."""
     ignored = {
         *_LABELS,
+        *_REMARKS,
         KEEPS_FROZEN,
         "settings",
         *(name for name in RELEASED_SETTINGS & SETTINGS.keys() if not SETTINGS[name].identity),
@@ -64,17 +68,21 @@ def forked_at(config: Mapping[str, Any]) -> int:
     return int((config["job"].get("parent") or {}).get("step", -1))
 
 
-def configuration_key(config: Mapping[str, Any]) -> str:
+def configuration_key(config: Mapping[str, Any], resolved: bool = False) -> str:
     """Return a text that is equal for two resolved configurations exactly if they describe the same experiment.
 
     It covers job_conf except for the seed, `job.settings`, the mode, the contents of `init_from`, the placement of
     real processes, `job.work_rule`, and of a fork the configuration and step of its parent. Names,
     folders, launchers, trackers' projects and the digest of the code are not part of it.
+
+    Args:
+        resolved: compare settings that refer to `${seed}` by their values, and not as they were written.
     """
-    job, conf = config["job"], effective(config["conf"])
+    job, conf = config["job"], effective(config["conf"] if resolved else conf_of_all_seeds(config))
+    weights = None if "${seed}" in str(conf.get("init_from")) else job.get("weights")
     conf.pop("seed", None)
     conf.setdefault("task", job.get("task"))  # release 0.1.0 has it there
-    parts = [conf, job.get("mode"), (job.get("weights") or {}).get("digest"), placement(config), new_settings(config)]
+    parts = [conf, job.get("mode"), (weights or {}).get("digest"), placement(config), new_settings(config)]
     parts += [[parent["configuration"], parent["step"]]] if (parent := job.get("parent")) else []
     parts += [job[WORK_RULE]] if WORK_RULE in job else []
     return json.dumps(json.loads(json.dumps(parts, default=str), parse_int=float), sort_keys=True)  # 1 equals 1.0

@@ -39,6 +39,7 @@ class NodeScoring:
         fine_tune_steps: that a copy of the model takes on a node's training samples before it is scored.
         fine_tune_lr: of these steps; None for the optimizer's initial learning rate.
         client_models: True to evaluate each client's own model on the whole test set too.
+        validates_peers: True to validate each peer's model in the peer's own class proportions.
     """
 
     held_out: bool = False
@@ -46,6 +47,7 @@ class NodeScoring:
     fine_tune_steps: int = 0
     fine_tune_lr: float | None = None
     client_models: bool = False
+    validates_peers: bool = False
 
 
 class NodeScorer:
@@ -81,9 +83,12 @@ class NodeScorer:
         if self._settings.fine_tune_steps:
             scores, validation = zip(*self.each(self.with_validation, repeat(model)), strict=True)
             return mean_of_defined(validation) | self.summary(list(scores))
+        of_peers = {}
+        if self._settings.validates_peers and self._validation:
+            of_peers = mean_of_defined([scores for _, scores in self.each(self.with_validation, repeat(model))])
         if self._whole.model.messages.read_in_scoring:
-            return self.summary(self.each(self._of_server_model, repeat(model)))
-        return self.summary(self._evaluate(model, self._whole.trusted, list(self._samples.values())))
+            return of_peers | self.summary(self.each(self._of_server_model, repeat(model)))
+        return of_peers | self.summary(self._evaluate(model, self._whole.trusted, list(self._samples.values())))
 
     def each(
         self, score: Callable[[torch.Tensor, int], Any], models: Iterable[torch.Tensor], nodes: np.ndarray | None = None
@@ -110,6 +115,10 @@ class NodeScorer:
             with whole.model.messages.scoring(node):
                 validation = evaluate_validation(whole.model, model, whole.data, trusted, self._validation[node])
             return self._evaluate_node(model, trusted, node), validation
+
+    def of_peer(self, model: torch.Tensor, node: int) -> tuple[float, dict[str, Any]]:
+        """Return `with_validation`, without its validation scores unless the job `validates_peers`."""
+        return self.with_validation(model, node) if self._settings.validates_peers else (self.of_own(model, node), {})
 
     def validation_names(self, model: torch.Tensor) -> list[str]:
         """Return the names of the scores of `with_validation`, given any whole model."""

@@ -48,6 +48,7 @@ class TrainingPerf:
         caveats: those that rank 0 knows, see `kuiper.results.caveats`; left out without any.
         disturbances: rollbacks, resumes, moves and stalls, see `kuiper.results.disturbances`; left out without any.
         attack_shares: see `kuiper.results.attack_shares`; left out without an attack, and until the run ends.
+        seed_references: see `kuiper.results.seed_references`; left out without any.
     """
 
     data_set: str
@@ -66,6 +67,7 @@ class TrainingPerf:
     caveats: dict[str, str] = field(default_factory=dict)
     disturbances: list[dict[str, Any]] = field(default_factory=list)
     attack_shares: dict[str, dict[str, Any]] = field(default_factory=dict)
+    seed_references: dict[str, list[str]] = field(default_factory=dict)
 
     def __post_init__(self) -> None:
         self.perf: dict[int, dict[str, Any]] = {}
@@ -89,7 +91,7 @@ class TrainingPerf:
     def as_dict(self) -> dict[str, Any]:
         """The whole file as one dict of builtins."""
         keys = {each.name: getattr(self, each.name) for each in fields(self)}
-        optional = ("degraded", "early_end", "caveats", "disturbances", "attack_shares")
+        optional = ("degraded", "early_end", "caveats", "disturbances", "attack_shares", "seed_references")
         keys = {name: value for name, value in keys.items() if value or name not in optional}
         return plain({**keys, "perf": self.perf, "format": FORMAT})
 

@@ -7,6 +7,7 @@ from pathlib import Path
 import torch
 
 from kuiper.attacks.adversary import Adversary
+from kuiper.data.digest import split_digest
 from kuiper.learner import Learner
 from kuiper.learner.device import configure_kernels
 from kuiper.learner.module.tensors import frozen_digest
@@ -30,6 +31,7 @@ def build_learner(builder: Builder, adversary: Adversary, device: str, trains: b
     """Build the learner, with the self-check if the process trains, and note its data and frozen weights in `data`."""
     learner = checked_learner(builder, adversary, device) if trains else builder.learner(adversary, device)
     data.hold(builder.digests, builder.form, frozen_digest(learner.model.module, learner.model.frozen))
+    data.hold_split(split_digest(learner.batches.samples, learner.batches.starts))
     return learner
 
 

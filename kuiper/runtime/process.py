@@ -51,6 +51,7 @@ from kuiper.runtime.checkpoint_policy import CheckpointPolicy
 from kuiper.runtime.checkpoint_timer import CheckpointTimer
 from kuiper.runtime.checks.attack_watch import attack_without_effect, watch_attacks
 from kuiper.runtime.checks.bypassed_scores import bypassed_scores
+from kuiper.runtime.checks.data_use import report_data_use
 from kuiper.runtime.checks.gpu_start import start_on_gpu
 from kuiper.runtime.checks.length import length_dependence
 from kuiper.runtime.continuation import UNSAVED_FILE, Continuation
@@ -201,6 +202,7 @@ class Process:
             "run_id": job["run_id"],
             "seed": conf["seed"],
             "config": conf,
+            "seed_references": job.get("seed_references", {}),
         }
 
     def run(self) -> None:
@@ -244,6 +246,7 @@ class Process:
         self.recorder.set_primary_metric(builder.leading)
         if self.rank == 0:
             write_label_counts(builder, learner, self.folder)
+            self.recorder.set_caveats(report_data_use(builder, learner.data))
         saved = self._saved = builder.model_writer(learner.data, self.folder, learner.model.module)
         job = builder.job(adversary, learner, self.recorder, self.checkpoints, saved)
         job = self._resume_check.with_checked_schedule(job)

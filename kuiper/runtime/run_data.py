@@ -27,6 +27,7 @@ class RunData:
     def __init__(self, config: Mapping[str, Any], run_dir: Path, rank: int) -> None:
         self.holding = Holding(same=not config["conf"].get("allow_different_data"))
         self._dataset = config["conf"]["dataset"]
+        self._partition, self._split = config["conf"]["partition"]["_target_"], ""
         self._processes = config["processes"]
         self._record = run_dir / RECORD
         self._rank = rank
@@ -63,9 +64,21 @@ class RunData:
         began = holding.known.pop(0, holding.data)
         if began != holding.data:
             changed = difference(began, holding.data, "on record", "now")
+            loader = self._dataset["_target_"]
+            seeding = "" if loader.startswith("kuiper.") else f"; if {loader} draws a split, seed that with its `seed`"
             raise DifferentData(
                 f"the data of this run has changed since it began: of {holding.source} {changed}",
-                "bring back the files that it began with, or submit the job again for a new run",
+                f"bring back the files that it began with, or submit the job again for a new run{seeding}",
+            )
+
+    def hold_split(self, digest: str) -> None:
+        """Remember the digest of the split. Rank 0 raises DifferentData if the run began with another one."""
+        self._split = digest
+        if not self._rank and read_data(self._record)["split"] not in ("", digest):
+            raise DifferentData(
+                f"the split has changed since this run began: {self._partition} now gives the nodes other samples",
+                "let that function draw only from its argument `rng`, and submit the job again for a new run",
+                key="partition",
             )
 
     def _completed(self, reports: dict[str, Report]) -> dict[str, Report]:
@@ -107,7 +120,8 @@ class RunData:
         """Write the digests of all processes that have joined."""
         held = {0: self.holding.data, **self.holding.known}
         named = {self._processes[rank]["name"]: unpack(data) for rank, data in sorted(held.items())}
-        write_data(self._record, self._dataset["_name_"], self._source(), named, self.holding.frozen, self._reports)
+        name, frozen = self._dataset["_name_"], self.holding.frozen
+        write_data(self._record, name, self._source(), named, frozen, self._reports, self._split)
 
     def _source(self) -> dict[str, str]:
         """Return the paths of the data set's files on this host, by the parameter that sets them."""

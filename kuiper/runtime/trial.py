@@ -47,6 +47,7 @@ from kuiper.runtime.build import Builder, inferred
 from kuiper.runtime.build.label_counts import label_counts
 from kuiper.runtime.build.torch_objects import is_torch_optimizer
 from kuiper.runtime.calibration import coding_ns, forward_ms, optimizer_ms
+from kuiper.runtime.checks.data_use import report_data_use
 from kuiper.runtime.checks.self_check import checked_learner
 from kuiper.runtime.missing_files import missing_file_remedy
 from kuiper.runtime.trial_memory import MemoryMeter
@@ -149,6 +150,7 @@ class _Trial:
         if data is None:
             return
         self.attempt("partition", lambda: builder.shards(data))
+        report_data_use(builder, data)
         self.attempt("model", lambda: self.builder.model(data, "cpu"))
         if self.problems:
             return
@@ -272,6 +274,8 @@ class _Trial:
             )
 
     def dataset(self) -> Dataset | None:
+        if self.has_data and "weights_origin" in self.config["job"]:  # Only then are the slow digests needed.
+            return self.builder.dataset()
         return self.builder.split(self.builder.samples()) if self.has_data else None
 
     def learn(self, learner: Learner) -> None:

@@ -15,7 +15,6 @@ from kuiper import registry
 from kuiper._base.score.names import VALIDATION
 from kuiper.cluster.prepare.compose import composed
 from kuiper.cluster.progress import Progress, silent
-from kuiper.cluster.restart.held_out import refuse_leaks, split_warnings
 from kuiper.cluster.restart.stored_spec import whole_spec
 from kuiper.cluster.runs.ledger import Job, config_of
 from kuiper.cluster.runs.run_state import PARENT, RunState
@@ -24,10 +23,13 @@ from kuiper.compat.tensor_rule import KEEPS_FROZEN, SENDS_REWRITTEN
 from kuiper.compat.work_rule import ONE_PASS, charges_one_pass
 from kuiper.config.bounds import privacy
 from kuiper.config.bounds.fragments import synchronization_period
+from kuiper.config.bounds.held_out import refuse_leaks, split_warnings
 from kuiper.errors import ConflictError, SpecError, Unreachable, UsageError
 from kuiper.identity.configuration import configuration_key, differing
 
-_OTHER_CLIENTS = ("num_workers", "seed", "dataset", "client_dataset", "partition", "validation", "client_holdout")
+_OTHER_CLIENTS = (
+    "num_workers", "seed", "data_seed", "dataset", "client_dataset", "partition", "validation", "client_holdout",
+)  # fmt: skip
 """Groups and keys that decide which samples a client holds, and so what its epsilon protects."""
 
 
@@ -70,7 +72,8 @@ def fork(
         parent = parent_record(state, old, new, step, folder)
         changed = ", ".join(parent["changed"]) or "nothing"
         progress(f"{spec.job_name} starts from {unit} {parent['step']} of {job.run_id}; changed: {changed}")
-        for line in (*privacy.inherited_warnings(new["conf"], parent), *split_warnings(new["conf"], parent["changed"])):
+        of_split = split_warnings(old["conf"], new["conf"], parent["changed"])
+        for line in (*privacy.inherited_warnings(new["conf"], parent), *of_split):
             progress(f"warning: {line}")
         [forked] = submit(replace(spec, parent=parent), spec.mode == "simulate", progress)
         shutil.move(folder, forked.run_dir / PARENT)  # for a replay

@@ -22,6 +22,7 @@ from kuiper.algorithms.federated import FederatedMethod
 from kuiper.algorithms.parts import Aggregation, AttackState, JobParts, Messaging, Nodes, Recording, Training
 from kuiper.attacks.adversary import Adversary
 from kuiper.attacks.poisoning import window
+from kuiper.compat.data_rules import has_earlier_rules
 from kuiper.compat.keys import with_defaults
 from kuiper.compression import Compressor, SplitCompressor
 from kuiper.config import inferred
@@ -280,6 +281,7 @@ class Builder(ServerBuilder):
         return Aggregation(rule, averages, registry.trusted(group) if group else None, self.values.on_nan, model_rule)
 
     def recording(self, recorder: Recorder, checkpoints: CheckpointManager, saved: ModelWriter) -> Recording:
+        has_peers = bool(self.conf["algorithm"].get("_own_models_"))
         return Recording(
             recorder=recorder,
             eval_interval=self.values.eval_interval,
@@ -293,6 +295,7 @@ class Builder(ServerBuilder):
                 self.values.fine_tune_steps,
                 self.values.fine_tune_lr,
                 "client_models" in self.values.scores,
+                validates_peers=self.scores_held_out and has_peers and not has_earlier_rules(self.config),
             ),
             client_state_memory=self.values.client_state_memory,
             unit=registry.unit(self.conf),

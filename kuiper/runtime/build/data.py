@@ -19,6 +19,7 @@ from kuiper.attacks.adversary import Adversary
 from kuiper.attacks.triggers import white
 from kuiper.boundary.calling import UserFunction, is_users
 from kuiper.boundary.seeding import seed_globals, undoing_reseeds
+from kuiper.compat.data_rules import has_earlier_rules
 from kuiper.compat.keys import as_stored, data_seed, fixed_pool, with_defaults
 from kuiper.config.bounds.client_data import NO_TEST_SET
 from kuiper.config.instantiate import call, factory
@@ -44,7 +45,8 @@ from kuiper.learner import Batches
 from kuiper.models.pretrained.model import PRETRAINED
 from kuiper.models.pretrained.preprocessor import Preprocessor
 from kuiper.runtime.build import inferred
-from kuiper.runtime.build.own_parts import checked_shards
+from kuiper.runtime.build.label_attack import check_label_attack
+from kuiper.runtime.build.own_parts import own_shards
 from kuiper.runtime.build.reading import announce_reading, reading_advice
 from kuiper.spec.job_conf import VALUES, JobConf
 
@@ -145,6 +147,8 @@ class DataBuilder:
                 "choose an attack on rows, such as sign_flip",
                 key="attack",
             )
+        if adversary.acts_on == "labels" and is_users(self.conf["attack"]):
+            check_label_attack(adversary, data, device, self.values.self_check and not has_earlier_rules(self.config))
         shards = self.shards(data)
         if fraction := self.values.client_holdout:
             shards, held_out = split_shards(shards, fraction, self.data_seed)
@@ -193,15 +197,16 @@ class DataBuilder:
             )
         rng = random.numpy_generator(self.data_seed, "partition")
         # The global generators were seeded with the dataset.
-        function = UserFunction("partition", self.seeded_factory("partition"), seed=self.data_seed)
+        make = partial(UserFunction, "partition", self.seeded_factory("partition"), seed=self.data_seed)
 
         def split(nodes: int) -> list[np.ndarray]:
             if data._train_holders is not None:  # Each time that a sample is listed counts as a sample.
                 held = data._train_holders.tocoo()
                 samples, clients = (each.repeat(held.data).astype(np.int64) for each in (held.row, held.col))
-                return [samples[part] for part in function(clients, nodes, rng)]
-            shards = function(by.cpu().numpy().copy(), nodes, rng)  # It may sort its labels in place.
-            return shards if partition["_target_"].startswith("kuiper.") else checked_shards(shards, nodes, len(by))
+                return [samples[part] for part in make()(clients, nodes, rng)]
+            if partition["_target_"].startswith("kuiper."):
+                return list(make()(by.cpu().numpy().copy(), nodes, rng))
+            return own_shards(make, partition["_target_"], by.cpu().numpy(), nodes, rng)
 
         if self.values.partition_among == "all":
             return split(self.n)

@@ -3,7 +3,9 @@
 from __future__ import annotations
 
 import inspect
+import logging
 from collections.abc import Callable, Sequence
+from copy import deepcopy
 from functools import partial
 from typing import Any
 
@@ -13,6 +15,7 @@ import torch
 from kuiper.attacks.adversary import OFFERED
 from kuiper.attacks.triggers import own_trigger
 from kuiper.boundary.calling import UserFunction, is_callable_class, is_users
+from kuiper.boundary.seeding import global_states, set_global_states
 from kuiper.compression import Compressor
 from kuiper.compression.base import shapes_in_span
 from kuiper.compression.codec import CodecCompressor
@@ -23,6 +26,8 @@ from kuiper.errors import SpecError
 from kuiper.registry import Conf
 from kuiper.selection import Selector
 from kuiper.selection.function import FunctionSelector
+
+log = logging.getLogger(__name__)
 
 
 def attack(key: str, job_conf: Conf, allow: Sequence[str]) -> Callable[..., Any]:
@@ -65,6 +70,21 @@ def compressor(conf: Conf, allow: Sequence[str], seed: int, shapes: list[torch.S
     return made
 
 
+def own_shards(
+    make: Callable[[], UserFunction], name: str, labels: np.ndarray, nodes: int, rng: np.random.Generator
+) -> list[np.ndarray]:
+    """Return the shards of the user's partition, with a warning if a second call gives others."""
+    states, splits = global_states(), []
+    for _ in range(2):
+        set_global_states(states)
+        shards = make()(labels.copy(), nodes, deepcopy(rng))  # It may sort its labels in place.
+        splits.append(checked_shards(shards, nodes, len(labels)))
+    if not all(map(np.array_equal, *splits)):
+        fault = "gives another split in each call, so processes and a resumed run may not get the same one"
+        log.warning("partition: %s %s; draw only from its argument `rng`", name, fault)
+    return splits[0]
+
+
 def checked_shards(shards: Any, nodes: int, samples: int) -> list[np.ndarray]:
     """Return the result of a partition as one int64 array of indices per node."""
     if not hasattr(shards, "__len__") or len(shards) != nodes:
@@ -78,4 +98,4 @@ def checked_shards(shards: Any, nodes: int, samples: int) -> list[np.ndarray]:
                 "return indices of training samples, int64",
                 key="partition",
             )
-    return [each.astype(np.int64, copy=False) for each in arrays]
+    return [each.astype(np.int64) for each in arrays]

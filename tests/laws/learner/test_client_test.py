@@ -5,7 +5,7 @@ import pytest
 import torch
 from torch.utils.data import TensorDataset
 
-from kuiper.cluster.restart.held_out import refuse_leaks
+from kuiper.config.bounds.held_out import refuse_leaks
 from kuiper.data import Dataset
 from kuiper.errors import SpecError
 from kuiper.runtime.build import Builder

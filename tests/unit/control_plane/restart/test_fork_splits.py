@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from kuiper.cluster.restart.held_out import refuse_leaks
+from kuiper.config.bounds.held_out import refuse_leaks
 from kuiper.config.compose import compose
 from kuiper.config.load import load
 from kuiper.errors import SpecError
@@ -21,6 +21,8 @@ BASE = {"algorithm": "fedavg", "algorithm.clients_per_round": 2, "num_workers": 
     ({}, {"client_holdout": 0.2}, True), ({"client_holdout": 0.2}, {"client_holdout": 0.1}, False),
     ({"client_holdout": 0.2}, {"num_workers": 6}, True), ({"client_holdout": 0.2}, {"partition": "dirichlet"}, True),
     ({"client_holdout": 0.2, "validation": 0.2}, {"validation": 0.1}, True), ({"client_holdout": 0.2}, {"aggregator": "median"}, False),
+    ({"dataset": "digits", "data_seed": 4}, {"seed": 9}, False), ({"dataset": "digits"}, {"seed": 9, "data_seed": 1}, False),
+    ({"validation": 0.2}, {"data_seed": 9}, True), ({"client_holdout": 0.2, "data_seed": 4}, {"data_seed": None}, True),
 ])
 def test_changes(shared: dict, change: dict, refused: bool) -> None:
     old, new = (compose(load({"job_name": "job", "job_conf": BASE | shared | more}, simulate=True), True, "run") for more in ({}, change))

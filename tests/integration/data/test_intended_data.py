@@ -1,0 +1,118 @@
+"""A job trains and scores on the samples that the user means, or says that it does not."""
+
+import shutil
+
+import numpy as np
+import pytest
+
+import kuiper
+from kuiper.config.compose import compose
+from kuiper.config.load import load
+from kuiper.errors import DifferentData
+from kuiper.identity.configuration import configuration_key, hashed_sections
+from kuiper.results.caveats import CLIENTS_MIXED, LEAKED, WRONG, caveats_in
+from kuiper.runtime.build import Builder
+from tests.integration.data.own_data import mine
+from tests.support.jobs import events
+from tests.support.simulating import simulate
+
+JOB = {"algorithm": {"fedavg": {"local_steps": 2}}, "num_workers": 4, "rounds": 2, "batch_size": 8, "dataset": mine("wrapped"),
+       "model": "softmax", "optimizer": {"sgd": {"lr": 0.5}}, "self_check": False}
+
+
+def config_of(**changes):
+    return compose(load({"job_name": "job", "allow": ["tests"], "job_conf": JOB | changes}, simulate=True), True, "run")
+
+
+def log_of(run):
+    return "".join(path.read_text() for path in (run / "ps").glob("log*"))
+
+
+def samples_of(config):
+    """Return the numbers of the samples that a job trains on, and of those that it scores on."""
+    builder = Builder(config)
+    batches = builder._batches(builder.adversary(), "cpu", builder.dataset())
+    data = batches.data
+    held_out = [data.train.subset(each) for each in data.held_out or ()]
+    parts = [data.train.subset(batches.samples)], filter(None, [data.test, data.validation, *held_out])
+    return [[x[0].item() for source in part for x in source.take(np.arange(len(source)))[0]] for part in parts]
+
+
+@pytest.mark.parametrize("changes, is_mixed", [({}, True), ({"partition": "natural"}, False), ({"partition": "iid"}, False),
+                                               ({"dataset": mine("wrapped")}, False)])
+def test_clients_that_the_default_partition_mixes_are_reported(changes, is_mixed, tmp_path):
+    run = simulate(tmp_path, config=config_of(**{"dataset": mine("clients")} | changes))
+    assert (CLIENTS_MIXED in caveats_in(run)) == ("partition: natural" in log_of(run)) == is_mixed
+    assert hashed_sections(config_of()) == hashed_sections(config_of(partition="iid"))
+
+
+def test_data_seed_takes_the_place_of_seed_for_the_data_only(tmp_path):
+    split = {"dataset": mine("drawn"), "validation": 0.1, "client_holdout": 0.25, "partition": mine("shuffled", is_seeded=True)}
+    plain, fixed = config_of(seed=0, **split), config_of(seed=2, data_seed=0, **split)
+    assert samples_of(plain) == samples_of(fixed) != samples_of(config_of(seed=2, **split)) and "data_seed" not in plain["conf"]
+    runs = [simulate(tmp_path / name, config=config) for name, config in (("plain", plain), ("fixed", fixed))]
+    assert len({events(run, "evaluation")[0]["digest"] for run in runs}) == 2
+
+
+@pytest.mark.parametrize("shared, changes, leaks", [
+    ({}, {"seed": 2}, False), ({}, {"validation": 0.2}, True), ({"validation": 0.2}, {"seed": 2}, True),
+    ({"client_holdout": 0.25}, {"seed": 2}, True), ({"client_holdout": 0.25}, {"seed": 2, "data_seed": 1}, False),
+    ({"client_holdout": 0.25}, {"client_holdout": 0.1}, False), ({"client_test": "matched"}, {"seed": 2}, False),
+    ({"dataset": mine("drawn")}, {"seed": 2}, True), ({"dataset": mine("drawn")}, {"seed": 2, "data_seed": 1}, False),
+    ({"dataset": {"synthetic": {"samples": 64, "test_samples": 16}}, "validation": 0.2}, {"seed": 2}, False),
+])
+def test_init_from_has_a_caveat_exactly_if_scored_samples_were_trained_on(shared, changes, leaks, tmp_path):
+    first = config_of(**shared)
+    second = config_of(**shared | changes, init_from=str(simulate(tmp_path / "first", config=first)))
+    run = simulate(tmp_path / "second", config=second)
+    assert bool(set(samples_of(first)[0]) & set(samples_of(second)[1])) == leaks
+    assert ("data_seed" in caveats_in(run).get(LEAKED, "")) == leaks and "untrained" not in log_of(run)
+
+
+def test_init_from_reports_personal_layers_and_passes_its_caveat_on(tmp_path):
+    conf = {"algorithm": {"fedper": {"local_steps": 1}}, "model": "mlp", "dataset": "iris", "client_test": "matched"}
+    run = simulate(tmp_path / "first", config=config_of(**conf))
+    for name in ("second", "third"):
+        run = simulate(tmp_path / name, config=config_of(**conf, seed=2, init_from=str(run)))
+        assert "untrained" in log_of(run) and LEAKED in caveats_in(run)
+
+
+@pytest.mark.parametrize("is_seeded", [True, False])
+def test_resume_refuses_a_changed_split(is_seeded, tmp_path):
+    config = config_of(partition=mine("shuffled", is_seeded=is_seeded), checkpoint_interval=1)
+    run = simulate(tmp_path, config=config, pause_at=1)
+    assert ("another split" in log_of(run)) != is_seeded
+    if is_seeded:
+        simulate(run, config=config, resume=True)
+    else:
+        with pytest.raises(DifferentData, match=r"own_data\.shuffled"):
+            simulate(run, config=config, resume=True)
+
+
+@pytest.mark.parametrize("changes", [{}, {"evaluate": mine("evaluate")}, {"fine_tune_steps": 1}])
+def test_a_peer_is_validated_as_a_federated_client_is(changes, tmp_path):
+    conf = {"partition": mine("one_class_each"), "validation": 0.2, "client_holdout": 0.25} | changes
+    configs = {name: config_of(algorithm={name: {"local_steps": 10}}, **conf) for name in ("no_comm", "local_only")}
+    peers, clients = (events(simulate(tmp_path / name, config=config), "evaluation") for name, config in configs.items())
+    assert [each["validation_top_1"] for each in peers] == pytest.approx([each["validation_top_1"] for each in clients])
+    assert peers[-1]["validation_top_1"] == 100 and not caveats_in(tmp_path / "no_comm")  # Each always predicts its one class.
+
+
+@pytest.mark.parametrize("changes, is_affected", [({}, True), ({"client_holdout": 0}, False), ({"validation": 0}, False)])
+def test_an_older_run_keeps_its_validation_and_is_marked_if_affected(changes, is_affected, tmp_path):
+    conf = {"partition": mine("one_class_each"), "validation": 0.2, "client_holdout": 0.25} | changes
+    config = config_of(algorithm={"no_comm": {"local_steps": 10}}, **conf)
+    del config["job"]["keeps_frozen"]
+    run = simulate(tmp_path, config=config)
+    assert events(run, "evaluation")[-1].get("validation_top_1", 0) < 40 and (WRONG in caveats_in(run)) == is_affected
+
+
+@pytest.mark.parametrize("tags, rows", [(["${seed}"] * 2, 1), (["set1/fold${seed}.npz"] * 2, 1), ([[{"a": "${data_seed}"}]] * 2, 1),
+                                        ([1, 2], 2), (["a${seed}", "b${seed}"], 2)])
+def test_runs_that_differ_only_through_the_seed_share_a_mean(tags, rows, tmp_path):
+    configs = [config_of(seed=seed, data_seed="${seed}", partition=mine("blocks", tag=tag)) for seed, tag in enumerate(tags, 1)]
+    assert len(set(map(configuration_key, configs))) == rows
+    runs = [simulate(tmp_path / str(number), config=config) for number, config in enumerate(configs)]
+    pickles = [shutil.copy(run / "ps" / "training_perf", run.with_suffix(".pkl")) for run in runs]
+    for paths in (runs, pickles):
+        assert len(set(kuiper.load(*map(str, paths)).axes) - {"seed"}) == rows - 1
