@@ -9,6 +9,7 @@ from typing import Any, NamedTuple
 
 from kuiper._base.score.names import read_target
 from kuiper.identity.configuration import effective
+from kuiper.results.seed_references import conf_of_all_seeds
 
 OLDER_TASKS = {None: "classification", "cv": "classification"}
 ENGINE = "engine"
@@ -93,7 +94,7 @@ def label_on(axis: Collection[str], value: object) -> str:
 
 def settings_of(config: Mapping[str, Any]) -> dict[str, Any]:
     """Return the job_conf of a run, with `metrics` as a group whose parameters are `f1`, `f1.average` and so on."""
-    conf = effective(config["conf"])
+    conf = effective(conf_of_all_seeds(config))
     if (metrics := conf["metrics"]) and "_name_" not in metrics:  # else it is a group of the user's
         conf["metrics"] = {"_name_": "+".join(metrics)} | {
             name if key == "_target_" else f"{name}.{key}": value
@@ -106,6 +107,8 @@ def settings_of(config: Mapping[str, Any]) -> dict[str, Any]:
         conf["stop_at"] = " or ".join(f"{name} {_target_text(value)}" for name, value in targets.items())
     if (costs := conf.get("compression_cost")) and "_name_" not in costs:
         conf["compression_cost"] = "calibrated"
+    if noise := conf.get("label_noise"):
+        conf["label_noise"] = {"_name_": "noisy labels", **noise}
     if isinstance(graph := conf.get("topology"), dict) and graph.get("path") and graph.get("edges"):
         conf["topology"] = graph | {"edges": hashlib.sha256(str(graph["edges"]).encode()).hexdigest()[:8]}
     return conf

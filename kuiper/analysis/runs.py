@@ -298,6 +298,7 @@ def _load_file(path: Path, measure: str | None) -> Run:
     conf = perf.get("config") or {**theirs, "clock": "virtual", "rounds": evaluations[-1]["round"]}
     job = {"job_name": perf.get("job_name") or str(path), "run_id": perf.get("run_id", ""), "task": perf.get("task")}
     diverged = perf.get("diverged") if isinstance(perf.get("diverged"), int) else _diverged((), evaluations)
+    job |= {"seed_references": perf["seed_references"]} if "seed_references" in perf else {}
     config = {"job": job, "conf": conf}
     run = _run(path, config, score, evaluations, (), conf.get("clock") == "virtual", "", diverged, measure)
     beside = absences_in(path.parent.parent) if path.parent.name == "ps" else []  # earlier releases have no such key

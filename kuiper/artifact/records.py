@@ -113,6 +113,7 @@ class RunRecords:
         kept |= some(job, _JOB) | self._permitted(
             some(job, ("recover", "default_checkpoints", "first_placement", "lost_state", "keeps_frozen"))
         )
+        kept |= self._seed_references()
         if self.labels:
             kept["settings"] = {"labels": aliases.labels(self.labels)}
         if weights := job.get("weights"):
@@ -126,6 +127,12 @@ class RunRecords:
             }
         processes = self._permitted(self.config["processes"])
         return some(self.config, ("format",)) | {"job": kept, "processes": processes, "conf": self.conf}
+
+    def _seed_references(self) -> dict[str, Any]:
+        """Return the references to the seed whose text the anonymous configuration still has."""
+        references, text = self.config["job"].get("seed_references", {}), str(self.conf)
+        kept = {key: ends for key, ends in references.items() if ends[0] in text}
+        return {"seed_references": kept} if references else {}
 
     def _ledger(self) -> dict[str, Any]:
         """Return job.json. It places every process on this machine, so that no command contacts an alias."""
@@ -156,7 +163,7 @@ class RunRecords:
             yield "metrics.jsonl", self._metrics(folder / "metrics.jsonl")
         if (folder / "training_perf").exists():
             perf = load_perf(folder / "training_perf")
-            kept = self._permitted(perf) | {"job_name": self.name, "config": self.conf}
+            kept = self._permitted(perf) | {"job_name": self.name, "config": self.conf} | self._seed_references()
             kept |= {"caveats": _caveats(perf["caveats"])} if "caveats" in perf else {}
             yield "training_perf", pickle.dumps(kept, PROTOCOL)
 

@@ -122,7 +122,7 @@ class PeerCode:
         """Return the scores of a peer's model (d,) with its own state and attributes; {} if they need neither.
 
         `test` has those on the common test set, unless peers lack it. `own` is the primary metric on the peer's own
-        samples, if a scorer has chosen some.
+        samples, if a scorer has chosen some, and `validation` has the scores on its part of the validation set.
         """
         learner, found = self._learner, dict[str, Any]()
         if not (self.scores_at_peers or learner.model.node_calls.changes_model(node)):
@@ -131,7 +131,7 @@ class PeerCode:
             if not isinstance(learner.data, ClientData):
                 found["test"] = learner.evaluate(theta)
             if scorer is not None and node in scorer.nodes:
-                found["own"] = scorer.of_own(theta, node)
+                found["own"], found["validation"] = scorer.of_peer(theta, node)
         return found
 
     def packed_attributes(self, node: int) -> np.ndarray:

@@ -9,11 +9,12 @@ from contextlib import suppress
 from pathlib import Path
 
 from kuiper.results.blank_statistics import POSSIBLY_WRONG, WRONG, blank_statistics, release_of, stored_text
+from kuiper.results.peer_validation import validated_on_all_classes
 
 
 def release_faults(run_dir: Path) -> dict[str, str]:
     """Return the caveats that faults of its release give a run, by label."""
-    return _too_few_local_steps(run_dir) | blank_statistics(run_dir)
+    return validated_on_all_classes(run_dir) | _too_few_local_steps(run_dir) | blank_statistics(run_dir)
 
 
 def _too_few_local_steps(run_dir: Path) -> dict[str, str]:

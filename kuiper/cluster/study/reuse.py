@@ -307,12 +307,12 @@ def _missing(succeeded: Sequence[watch.Seen]) -> dict[str, str]:
 def _hashes_today(runs: Sequence[Job], jobs: Sequence[tuple[Spec, Mapping[str, Any]]]) -> dict[str, str]:
     """Match runs that have a job's configuration and seed under another hash; return the job's hash by run id."""
     hashes = {spec_hash(one, config) for one, config in jobs}
-    wanted = {(configuration_key(config), config["conf"]["seed"]): (one, config) for one, config in jobs}
+    wanted = {(configuration_key(config, resolved=True), config["conf"]["seed"]): (one, config) for one, config in jobs}
     found = {}
     for run in (run for run in runs if run.spec_hash not in hashes):
         with suppress(KuiperError, KeyError, TypeError):  # it has other settings, or its config.yaml is damaged
             stored = config_of(run)
-            one, config = wanted[configuration_key(stored), stored["conf"]["seed"]]
+            one, config = wanted[configuration_key(stored, resolved=True), stored["conf"]["seed"]]
             if hash_as_submitted(run, stored, one, config) == run.spec_hash:  # the same setup and requirements
                 found[run.run_id] = spec_hash(one, config)
     return found
