@@ -150,7 +150,7 @@ def test_clients_are_scored_with_their_next_weights(run, conf, name, processes):
 def test_weights_that_all_clients_get_are_not_scored(run):
     run_dir = run(SILOS | {"server_message": fn("ones", name="body.bias", shape=[5]), "scores": ["nodes"], "primary_metric": "loss"})
     x, y = data()[1].tensors
-    assert column(run_dir, "nodes_mean", "evaluation")[-1] == pytest.approx(F.cross_entropy(saved_model(run_dir)(x), y), abs=1e-5)
+    assert column(run_dir, "nodes_mean", "evaluation")[-1] == pytest.approx(F.cross_entropy(saved_model(run_dir)(x), y).item(), abs=1e-5)
 
 
 def test_sent_weights_on_the_emulated_gpu(run):
