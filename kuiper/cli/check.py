@@ -210,7 +210,7 @@ def summary(config: dict[str, Any], settings: Settings | None = None, shape: Seq
         rows.append(("clients", f"selected by {_call(values['server_select'])}"))
     elif "selector" in conf:
         sampled = budget and f"each sampled with probability {budget['rate']:.4g}"
-        rows.append(("clients", sampled or f"selected by {_call(conf['selector'])}{_overcommit(algorithm, n)}"))
+        rows.append(("clients", sampled or f"selected by {_call(conf['selector'])}{_overcommit(conf['algorithm'], n)}"))
     if "server_optimizer" in conf:
         rows.append(("server", f"optimizer {_call(conf['server_optimizer'])}"))
     rows += [(name, _call(values[f"server_{name}"])) for name in ("message", "update") if values[f"server_{name}"]]
