@@ -66,8 +66,7 @@ def unknown_metric(conf: Mapping[str, Any], name: str, prefix: str = "", built_i
     """Return a remedy if a job certainly records no such metric, otherwise an empty string."""
     entries = conf.get("metrics") or {}
     is_open = conf.get("evaluate") or conf.get("train_step") or not conf["task"]["_target_"].startswith("kuiper.")
-    is_servers = not prefix and server_primary(conf) and name == primary_name(conf)
-    if is_open or is_servers or name in built_in or any(is_from(name, entry) for entry in entries):
+    if is_open or name in built_in or any(is_from(name, entry) for entry in entries):
         return ""
     known = dict.fromkeys([*entries, *built_in])
     means_top_1 = name in ("accuracy", "acc") and "top_1" in known
