@@ -16,16 +16,12 @@ from tests.integration.data.own_data import mine
 from tests.support.jobs import events
 from tests.support.simulating import simulate
 
-JOB = {"algorithm": {"fedavg": {"local_steps": 2}}, "num_workers": 4, "rounds": 2, "batch_size": 8, "dataset": mine("wrapped"),
+JOB = {"algorithm": {"fedavg": {"local_steps": 2, "clients_per_round": 4}}, "num_workers": 4, "rounds": 2, "batch_size": 8, "dataset": mine("wrapped"),
        "model": "softmax", "optimizer": {"sgd": {"lr": 0.5}}, "self_check": False}
 
 
 def config_of(**changes):
     return compose(load({"job_name": "job", "allow": ["tests"], "job_conf": JOB | changes}, simulate=True), True, "run")
-
-
-def log_of(run):
-    return "".join(path.read_text() for path in (run / "ps").glob("log*"))
 
 
 def samples_of(config):
@@ -40,9 +36,9 @@ def samples_of(config):
 
 @pytest.mark.parametrize("changes, is_mixed", [({}, True), ({"partition": "natural"}, False), ({"partition": "iid"}, False),
                                                ({"dataset": mine("wrapped")}, False)])
-def test_clients_that_the_default_partition_mixes_are_reported(changes, is_mixed, tmp_path):
+def test_clients_that_the_default_partition_mixes_are_reported(changes, is_mixed, tmp_path, caplog):
     run = simulate(tmp_path, config=config_of(**{"dataset": mine("clients")} | changes))
-    assert (CLIENTS_MIXED in caveats_in(run)) == ("partition: natural" in log_of(run)) == is_mixed
+    assert (CLIENTS_MIXED in caveats_in(run)) == ("partition: natural" in caplog.text) == is_mixed
     assert hashed_sections(config_of()) == hashed_sections(config_of(partition="iid"))
 
 
@@ -61,27 +57,27 @@ def test_data_seed_takes_the_place_of_seed_for_the_data_only(tmp_path):
     ({"dataset": mine("drawn")}, {"seed": 2}, True), ({"dataset": mine("drawn")}, {"seed": 2, "data_seed": 1}, False),
     ({"dataset": {"synthetic": {"samples": 64, "test_samples": 16}}, "validation": 0.2}, {"seed": 2}, False),
 ])
-def test_init_from_has_a_caveat_exactly_if_scored_samples_were_trained_on(shared, changes, leaks, tmp_path):
+def test_init_from_has_a_caveat_exactly_if_scored_samples_were_trained_on(shared, changes, leaks, tmp_path, caplog):
     first = config_of(**shared)
     second = config_of(**shared | changes, init_from=str(simulate(tmp_path / "first", config=first)))
     run = simulate(tmp_path / "second", config=second)
     assert bool(set(samples_of(first)[0]) & set(samples_of(second)[1])) == leaks
-    assert ("data_seed" in caveats_in(run).get(LEAKED, "")) == leaks and "untrained" not in log_of(run)
+    assert ("data_seed" in caveats_in(run).get(LEAKED, "")) == leaks and "untrained" not in caplog.text
 
 
-def test_init_from_reports_personal_layers_and_passes_its_caveat_on(tmp_path):
-    conf = {"algorithm": {"fedper": {"local_steps": 1}}, "model": "mlp", "dataset": "iris", "client_test": "matched"}
+def test_init_from_reports_personal_layers_and_passes_its_caveat_on(tmp_path, caplog):
+    conf = {"algorithm": {"fedper": {"local_steps": 1, "clients_per_round": 4}}, "model": "mlp", "dataset": "iris", "client_test": "matched"}
     run = simulate(tmp_path / "first", config=config_of(**conf))
     for name in ("second", "third"):
         run = simulate(tmp_path / name, config=config_of(**conf, seed=2, init_from=str(run)))
-        assert "untrained" in log_of(run) and LEAKED in caveats_in(run)
+        assert "untrained" in caplog.text and LEAKED in caveats_in(run)
 
 
 @pytest.mark.parametrize("is_seeded", [True, False])
-def test_resume_refuses_a_changed_split(is_seeded, tmp_path):
+def test_resume_refuses_a_changed_split(is_seeded, tmp_path, caplog):
     config = config_of(partition=mine("shuffled", is_seeded=is_seeded), checkpoint_interval=1)
     run = simulate(tmp_path, config=config, pause_at=1)
-    assert ("another split" in log_of(run)) != is_seeded
+    assert ("another split" in caplog.text) != is_seeded
     if is_seeded:
         simulate(run, config=config, resume=True)
     else:
@@ -92,7 +88,8 @@ def test_resume_refuses_a_changed_split(is_seeded, tmp_path):
 @pytest.mark.parametrize("changes", [{}, {"evaluate": mine("evaluate")}, {"fine_tune_steps": 1}])
 def test_a_peer_is_validated_as_a_federated_client_is(changes, tmp_path):
     conf = {"partition": mine("one_class_each"), "validation": 0.2, "client_holdout": 0.25} | changes
-    configs = {name: config_of(algorithm={name: {"local_steps": 10}}, **conf) for name in ("no_comm", "local_only")}
+    methods = {"no_comm": {"local_steps": 10}, "local_only": {"local_steps": 10, "clients_per_round": 4}}
+    configs = {name: config_of(algorithm={name: parameters}, **conf) for name, parameters in methods.items()}
     peers, clients = (events(simulate(tmp_path / name, config=config), "evaluation") for name, config in configs.items())
     assert [each["validation_top_1"] for each in peers] == pytest.approx([each["validation_top_1"] for each in clients])
     assert peers[-1]["validation_top_1"] == 100 and not caveats_in(tmp_path / "no_comm")  # Each always predicts its one class.

@@ -15,7 +15,7 @@ from tests.integration.data.own_data import X, Y, mine, model
 from tests.support.jobs import events
 from tests.support.simulating import simulate
 
-JOB = {"algorithm": {"fedavg": {"local_steps": 1}}, "num_workers": 4, "rounds": 3, "batch_size": 40, "optimizer": {"sgd": {"lr": 0.5}},
+JOB = {"algorithm": {"fedavg": {"local_steps": 1, "clients_per_round": 4}}, "num_workers": 4, "rounds": 3, "batch_size": 40, "optimizer": {"sgd": {"lr": 0.5}},
        "dataset": mine("in_memory"), "partition": mine("blocks"), "model": mine("model"), "label_noise": {"clients": [3, 1], "rate": [0.8, 0.29]}}
 OWN_FILES = {"dataset": None, "partition": None, "client_dataset": mine("client")}
 
