@@ -5,7 +5,6 @@ from __future__ import annotations
 import re
 from pathlib import Path
 
-from kuiper.compat.tensor_rule import KEEPS_FROZEN
 from kuiper.results.blank_statistics import POSSIBLY_WRONG, WRONG, stored_text
 
 _OWN_SAMPLES = r"(?m)^  (client_holdout: 0\.0*[1-9]|client_test: [mp]|fine_tune_steps: [1-9]|primary_metric:\s+nodes_)"
@@ -18,7 +17,7 @@ _FAULT = (
 def validated_on_all_classes(run_dir: Path) -> dict[str, str]:
     """Return the caveat of such a run by its label; {} for any other run."""
     config = stored_text(run_dir / "config.yaml")
-    if f"\n  {KEEPS_FROZEN}:" in config or "_own_models_: true" not in config or "\n  client_dataset:\n" in config:
+    if "\n  keeps_frozen:" in config or "_own_models_: true" not in config or "\n  client_dataset:\n" in config:
         return {}
     is_certain = re.search(_OWN_SAMPLES, config)
     if not (is_certain or ("\n  evaluate:\n" in config and "_by_client_: true" in config)):
