@@ -171,6 +171,8 @@ INTENDED = [
              "a fork looks for its own best model, and goes on where a result has ended its parent"),
     Intended((*STOPS, "checkpoints", *STEPS), lambda job: True, ("end length_dependence",),
              "only a run with checkpoints can be made longer, and a step may take its number"),
+    Intended(("own evaluate",), lambda job: job.has("train_step=lightning"), ("end length_dependence",),
+             "without `evaluate`, this step computes the test loss, and gets the last step for that"),
     Intended(tuple(STEPS), lambda job: job.has(*_OORT, "selector=power_of_choice"), ALL,
              "these selectors use the loss of each sample, and the user's step gives that of a batch"),
     Intended(("local_update",), lambda job: job.has("unused_parameters=skip"), ALL, "an update has no flags for unused parameters, so it is shorter"),

@@ -15,7 +15,7 @@ from tests.combinations.running import Outcome
 def scores(job: Job, root: Path, weights: dict[str, torch.Tensor], byzantine: list[int]) -> dict[str, float]:
     """Return the loss and the task's primary metric of these weights on the job's test set."""
     of = Job.spec(job.changed(of=job.data), root)["job_conf"].get("of")
-    source = {"seed": job.conf.get("seed", 1), "of": of, "targets": registry.table("task")[job.task]["_targets_"]}
+    source = {"seed": job.conf.get("data_seed", job.conf.get("seed", 1)), "of": of, "targets": registry.table("task")[job.task]["_targets_"]}
     data = own.dataset(**source)
     x, y = data["test"].tensors
     causal = job.task == "language" and job.declared("dataset").get("predict", "next") == "next"
