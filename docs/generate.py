@@ -34,16 +34,18 @@ SHARED = 4
 USUAL_ARGUMENTS = ("The job spec. ", "A job name", "Job names")
 """How the help of those arguments begins that the top of the page explains."""
 TOPICS = {
-    "Nodes and seed": "num_workers num_servers seed",
+    "Nodes and seed": "num_workers num_servers seed data_seed",
     "Length of the run": "steps epochs rounds stop_at patience",
     "Training": "batch_size grad_accumulation clip_grad_norm loss predictions "
     "precision buffers running_buffers unused_parameters",
-    "Training data": "partition_among client_dataset allow_different_data",
+    "Training data": "partition_among label_noise client_dataset allow_different_data",
     "Byzantine workers": "num_byzantine f byzantine byzantine_data byzantine_timing pre_aggregator",
     "Byzantine servers": "num_byzantine_servers f_servers byzantine_servers server_attack",
     "Evaluation": "eval_interval eval_at_time eval_at_bytes eval_batch_size validation primary_metric scores tracker",
     "Evaluation per client": "client_holdout client_test scored_clients fine_tune_steps fine_tune_lr",
-    "Your own code": "train_step local_update server_update server_message peer_update evaluate metrics self_check",
+    "Your own code": (
+        "train_step local_update server_update server_message server_select peer_update evaluate metrics self_check"
+    ),
     "Saving and loading": "init_from save_model checkpoint_interval",
     "Time and stragglers": "clock quorum deadline compression_cost",
     "Divergence and timeouts": "on_nan on_divergence join_timeout silence",

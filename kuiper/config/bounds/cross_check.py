@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Any
 
-from kuiper.boundary.functions import EXCHANGING, STEPS
+from kuiper.boundary.functions import FUNCTIONS, STEPS
 from kuiper.config import sizes
 from kuiper.config.bounds import (
     attackers,
@@ -13,6 +13,7 @@ from kuiper.config.bounds import (
     compressor,
     ending,
     fragments,
+    label_noise,
     memory,
     metrics,
     own_server,
@@ -105,6 +106,7 @@ def cross_check(conf: dict[str, Any], good: set[str], spec: Spec, simulate: bool
         ({"model", "dataset", "algorithm", "num_workers"}, memory.model),
         ({"dataset", "batch_size"}, memory.data),
         ({"algorithm", "aggregator", "pre_aggregator", *COUNTS, "quorum", "attack"}, memory.pairs),
+        ({"label_noise", "num_workers", "task"}, label_noise.check),
         (CLIENT_SETS, personal.client_test),
         ({"algorithm", "partition", *CLIENT_SETS, *FINE_TUNING, "allow_different_data"}, personal.held_out),
         ({"algorithm", "buffers", "scores", "save_model", "eval_at_time", "eval_at_bytes"}, personal.own_models),
@@ -116,7 +118,7 @@ def cross_check(conf: dict[str, Any], good: set[str], spec: Spec, simulate: bool
         ({"algorithm", "local_update", "server_update", "server_message"}, own_step.subclass),
         ({*STEPS, "engine", "loss"}, own_step.either),
         ({"local_update", "algorithm", "attack", "optimizer", "schedule", "grad_accumulation"}, own_step.local_update),
-        ({*EXCHANGING, *own_server.ARGUMENTS, "algorithm", "attack", "scores"}, own_server.check),
+        ({*FUNCTIONS, "metrics", "algorithm", "attack", "scores"}, own_server.check),
         ({"algorithm", "schedule", "peer_update"}, peer_rounds.check),
         ({"metrics"}, metrics.entries),
         ({"primary_metric", "metrics", "evaluate", "task"}, metrics.primary),

@@ -8,7 +8,7 @@ from dataclasses import replace
 from typing import Any
 
 from kuiper._base.score import CLIENT_MEANS
-from kuiper._base.score.names import BUILT_IN, is_from, name_fault, named_metric, task_primary
+from kuiper._base.score.names import BUILT_IN, is_from, name_fault, named_metric, server_primary, task_primary
 from kuiper.config import inline, targets
 from kuiper.spec.job import Spec
 from kuiper.spec.problems import Report
@@ -59,7 +59,7 @@ def task_metrics(conf: Mapping[str, Any]) -> Sequence[str]:
 
 def primary_name(conf: Mapping[str, Any]) -> str:
     """Return the name of a job's primary metric."""
-    return (named_metric(task_primary(conf)) or task_metrics(conf))[0]
+    return (named_metric(server_primary(conf) or task_primary(conf)) or task_metrics(conf))[0]
 
 
 def unknown_metric(conf: Mapping[str, Any], name: str, prefix: str = "", built_in: Sequence[str] = BUILT_IN) -> str:
