@@ -1,4 +1,4 @@
-"""Adds configs/ and examples/ to a built package, for `kuiper init --from`. The rest of the build is in setup.cfg."""
+"""Adds the shipped specs to a built package, for `kuiper init --from`. The rest of the build is in setup.cfg."""
 
 import shutil
 from pathlib import Path
@@ -14,7 +14,7 @@ class BuildWithTemplates(build_py):
             return
         templates = Path(self.build_lib, "kuiper", "cli", "templates")
         shutil.rmtree(templates, ignore_errors=True)
-        for pattern in ("configs/*.yml", "examples/*/*.yml", "examples/*/*.py"):
+        for pattern in ("configs/*.yml", "examples/*/*.yml", "examples/*/*.py", "evals/configs/*/conf.yml"):
             for path in Path().glob(pattern):
                 (templates / path).parent.mkdir(parents=True, exist_ok=True)
                 shutil.copyfile(path, templates / path)

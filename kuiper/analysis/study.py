@@ -313,7 +313,7 @@ def load(*names_or_paths: str | Path, include_degraded: bool = False) -> Runs:
 
     Raises:
         UnknownJob: a name is of no job.
-        RecordError: a path leads to no run, the record of one is damaged, or a search has not ended.
+        RecordError: a path leads to no run, the record of one is damaged, or a search has no result yet.
     """
     runs = load_reusing(names_or_paths, include_degraded, ())
     for note in notes_on(runs):
@@ -389,6 +389,8 @@ def _at_chosen_values(runs: Sequence[Run], study: Mapping[str, Any], search: Sea
 
 def _search_notes(search: SearchState, names: DisplayNames) -> list[str]:
     chosen, doubts, general = [], list[str](), search.warnings(methods=())
+    places = {search.tuned_at(method, names) for method in search.standings}
+    shared_place = places.pop() if len(places) == 1 else ""
     for method in search.standings:
         cell = dict(zip(search.search.methods, method.split(", "), strict=False))
         for note in search.warnings([method]):
@@ -397,11 +399,13 @@ def _search_notes(search: SearchState, names: DisplayNames) -> list[str]:
                 doubts.append(MethodsNote.of(note.code, [(cell, text)]))
         if labels := search.values(search.reported(method)):
             values = (f"{names.words(key)} {names.value(key, text)}" for key, text in labels.items())
-            chosen.append((cell, f"{search.title(method, names)} with {', '.join(values)}"))
+            place = "" if shared_place else search.tuned_at(method, names)
+            chosen.append((cell, f"{search.title(method, names)} with {', '.join(values)}{place}"))
     plan = search.search
-    how = f"Chosen for each {_each(names, plan.methods)} by {criterion(search.score, plan.for_attacker)}"
-    for key in (key for key in plan.tune_on if key != SEED):
-        how += f", at {names.words(key)} {' and '.join(names.value(key, text) for text in plan.tune_on[key])}"
+    how = f"Chosen for each {_each(names, plan.methods)} by {criterion(search.score, plan.for_attacker)}{shared_place}"
+    if waiting := len(search.waiting):
+        text = f"The search has not ended: it waits for {waiting} run{'s' if waiting > 1 else ''}."
+        general.append(Note("tuning", text))
     seeds = dict.fromkeys(seed for method in search.standings for seed in search.tuned_on(method, SEED))
     end = f". {_SAME_SEEDS}"
     if plan.tune_on and set(search.record.axes.get(SEED, ())) - set(seeds):

@@ -11,7 +11,14 @@ from statistics import fmean
 from typing import Any
 
 from kuiper._base.score import Score
-from kuiper._base.score.names import VALIDATION, deciding_target, has_direction, named_metric
+from kuiper._base.score.names import (
+    TIME_TO_TARGET,
+    TUNING_COSTS,
+    VALIDATION,
+    deciding_target,
+    has_direction,
+    named_metric,
+)
 from kuiper.analysis.cells import SEED
 from kuiper.analysis.entries import Entry, cost_named, entries, score_named
 from kuiper.analysis.labels import labels
@@ -20,7 +27,8 @@ from kuiper.analysis.outcomes import Target, is_counted
 from kuiper.analysis.privacy import TUNING_NOT_COVERED
 from kuiper.analysis.runs import Run
 from kuiper.analysis.study import Cell, Runs, Untuned, choice_note, compared, criterion, load_reusing, selection_notes
-from kuiper.cluster.study.search.state import LEARNED, edge_warning
+from kuiper.cluster.study.search.advice import bounds_of, edge_warning, time_warning
+from kuiper.cluster.study.search.state import LEARNED
 from kuiper.errors import UsageError
 from kuiper.results.display_names import DisplayNames
 from kuiper.results.notes import Note, as_note
@@ -68,7 +76,8 @@ def choose(runs: Runs, tune: Mapping[str, Any] | None = None) -> tuple[Runs, lis
 
     The best mean over the seeds wins; with `worst_over`, of the worst run of each seed along that axis. Of equal means
     the first value wins. A value with a run that failed or diverged wins only where every value has one. An attack
-    under which a method learns at no value does not count. If `stop_at` sets a target, the fewest steps to it win.
+    under which a method learns at no value does not count. If `stop_at` sets a target, the fewest steps to it win,
+    unless `by` is time_to_target or bytes_to_target.
     If an attack is tuned for the worst score, the value with the most diverged seeds wins.
 
     Args:
@@ -89,6 +98,10 @@ def choose(runs: Runs, tune: Mapping[str, Any] | None = None) -> tuple[Runs, lis
     for axis in filter(None, (over, worst_over)):
         runs.check_axis(axis)
     name, lower = named_metric(tune.get("by")) or (VALIDATION + runs.score.name, None)
+    cost = name if name in TUNING_COSTS else None
+    if cost:  # The primary metric decides if no value reaches the target.
+        name, lower = VALIDATION + runs.score.name, None
+        name = name if all(name in run.evaluations[-1] for run in runs if run.evaluations) else runs.score.name
     score = score_named(name, runs.score)
     direction = score.lower_is_better if score.lower_is_better or has_direction(name, runs.score) else None
     for_attacker = is_for_attacker([over], lower, direction)
@@ -104,6 +117,7 @@ def choose(runs: Runs, tune: Mapping[str, Any] | None = None) -> tuple[Runs, lis
 
     per = [axis for axis in others if len(runs.axes[axis]) > 1]
     choices, kept, gaps, notes = [], set(), list[Cell](), list[str]()
+    remarks: list[str] = []
     notes += [Note("weak attack", line) for line in weakest_attack_warnings([over], name, lower, direction)]
     if lower is None and direction is None:
         notes.append(f"The direction of {name} is not known, so the highest was chosen; see `by: {{{name}: min}}`.")
@@ -111,7 +125,7 @@ def choose(runs: Runs, tune: Mapping[str, Any] | None = None) -> tuple[Runs, lis
         own = runs.having(
             [run for run in runs if method(runs.cell(run)) == one], [gap for gap in runs.gaps if method(gap) == one]
         )
-        by, target = (score, None) if for_attacker else _criterion(own, score, runs.score)
+        by, target = (score, None) if for_attacker else _criterion(own, score, runs.score, cost)
         on_validation = (target.score if target else score).name.startswith(VALIDATION)
         if len(own) and runs.axes[over][1:]:
             notes.append(choice_note(runs.display_names, over, criterion(by, for_attacker), per, on_validation))
@@ -127,6 +141,7 @@ def choose(runs: Runs, tune: Mapping[str, Any] | None = None) -> tuple[Runs, lis
             chosen, decided = _strongest(own, over, worst_over, score)
         values = dict(zip(others, one, strict=True))
         choices.append(Choice(values, over, chosen, by, worst_over, tried, ignored, decided, for_attacker))
+        remarks += _remarks(choices[-1], judged, score, None if cost else target, runs.display_names)
         best = own.where({over: chosen})
         unchosen = [] if decided else [run for run in best if is_counted(run)]  # their scores are of an arbitrary value
         kept |= {run.folder for run in best} - {run.folder for run in unchosen}
@@ -136,7 +151,7 @@ def choose(runs: Runs, tune: Mapping[str, Any] | None = None) -> tuple[Runs, lis
             f"no value of {over} has a complete seed yet", f"run the missing jobs, or add {over} to the rows"
         )
     left = [run for run in runs if run.folder in kept]
-    notes += [line for choice in choices for line in _remarks(choice, score, runs.display_names)]
+    notes += remarks
     if runs.axes[over][1:] and any(run.epsilons for run in left):
         notes.append(TUNING_NOT_COVERED)
     cells = [without(runs.cell(run)) for run in left]
@@ -158,16 +173,19 @@ def _strongest(runs: Runs, over: str, worst_over: str | None, score: Score) -> t
     return chosen, bool(results[chosen].values or results[chosen].won)
 
 
-def _criterion(runs: Runs, score: Score, primary: Score) -> tuple[Score, Target | None]:
+def _criterion(runs: Runs, score: Score, primary: Score, cost: str | None) -> tuple[Score, Target | None]:
     """Return what ranks the values of one method, and the target if that is a cost.
 
     Runs that `stop_at` ends all finish just past their target, so their last scores do not tell them apart.
     """
     targets = {deciding_target(run.config["conf"].get("stop_at"), score.name, primary) for run in runs}
     if len(targets) != 1 or not (shared := targets.pop()):
+        if cost and any(run.evaluations for run in runs):
+            remedy = f"give all values of a method the same `stop_at: {{{score.name}: ...}}`"
+            raise UsageError(f"tuning by {cost} needs one target", remedy)
         return score, None
     target = Target(score_named(shared[0], primary), shared[1])
-    return cost_named("steps_to_target", target, runs[0].unit), target
+    return cost_named(cost or "steps_to_target", target, runs[0].unit), target
 
 
 def _hopeless(runs: Runs, over: str, worst_over: str, score: Score) -> tuple[str, ...]:
@@ -219,8 +237,8 @@ def _rank(entry: Entry, by: Score) -> tuple[float, ...]:
     return not entry.may_win, *entry._result.rank(by.lower_is_better)
 
 
-def _remarks(choice: Choice, score: Score, names: DisplayNames) -> list[str]:
-    """Return the reasons to doubt a choice. `score` decides if no value reaches the target."""
+def _remarks(choice: Choice, runs: Runs, score: Score, by_steps_to: Target | None, names: DisplayNames) -> list[str]:
+    """Return the reasons to doubt a choice among some runs. `score` decides if no value reaches the target."""
     said, over = [], names.key(choice.over)
     if choice.for_attacker and choice.tried[choice.chosen].diverged:
         return []
@@ -231,8 +249,15 @@ def _remarks(choice: Choice, score: Score, names: DisplayNames) -> list[str]:
         said.append(f"no {over} was chosen, because none has a complete seed.")
     elif not choice.tried[choice.chosen].count:
         said.append(f"no {over} reached the target, so the last {score.label} decided.")
-    with suppress(ValueError):  # the values are no numbers
-        said.append(edge_warning(over, float(choice.chosen), [*map(float, choice.tried)]) if choice.decided else "")
+    elif by_steps_to:
+        time = cost_named(TIME_TO_TARGET, by_steps_to, runs[0].unit)
+        times = entries(runs, itemgetter(choice.over), time, choice.worst_over, by_steps_to)
+        able = {f"{over} {names.value(choice.over, value)}": one._result for value, one in times.items() if one.may_win}
+        said.append(time_warning(times[choice.chosen]._result, able, runs[0].unit))
+    if choice.decided:
+        bounds = bounds_of(choice.over, runs[-1].config["conf"])
+        with suppress(ValueError):  # the values are no numbers
+            said.append(edge_warning(over, float(choice.chosen), [*map(float, choice.tried)], bounds=bounds))
     method = ", ".join(names.setting(*each) for each in choice.method.items()) or "all runs"
     return [
         MethodsNote.of(as_note(line, "tuning").code, [(choice.method, f"{method}: {line}")]) for line in said if line

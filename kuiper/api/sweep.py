@@ -130,6 +130,8 @@ def _report(jobs: Sequence[Job], trial: Trial, ended: threading.Event) -> None:
     if failed:
         note(f"{_NO_SCORE}{failed[0].job_name} has failed or diverged")
         run.summary.update(dict.fromkeys(logged, math.nan))
+        if any(status.diverged is not None for status in statuses):
+            run.tags = (*(run.tags or ()), "diverged")
     else:
         have_ended = all(status.state is State.SUCCEEDED for status in statuses)
         run.summary.update(mean.summary(Score.of(statuses[0].evaluation or {}), have_ended))

@@ -26,6 +26,7 @@ from kuiper.cluster.study.search.state import state_of
 from kuiper.config import artifact_manifest
 from kuiper.errors import ConflictError, KuiperError, UsageError
 from kuiper.results import display_names
+from kuiper.results.early_end import is_held
 from kuiper.results.notes import changed_since
 
 
@@ -100,8 +101,12 @@ def _records(key: str, jobs: Sequence[Job], aliases: Aliases) -> list[RunRecords
         commands = f"`kuiper wait {key}`" + ("" if active.found else f" or `kuiper stop {key}`")
         raise ConflictError(f"{active.job_name}{active.from_submitter} has not ended", f"run {commands} first")
     if search := state_of(key, jobs, statuses):
-        search.results()
-    return [RunRecords(job, status, ledger.config_of(job), aliases) for job, status in zip(jobs, statuses, strict=True)]
+        search.require_end()
+    return [
+        RunRecords(job, status, ledger.config_of(job), aliases)
+        for job, status in zip(jobs, statuses, strict=True)
+        if not (search and is_held(status.early_end))
+    ]
 
 
 def _outdated(runs: Sequence[RunRecords], sources: Sources, published: Sequence[str]) -> list[str]:

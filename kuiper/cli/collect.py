@@ -108,7 +108,7 @@ def collect(
     elif not quiet and is_study(jobs):
         files, size = sum(len(each.files) for _, each in found), sum(each.bytes for _, each in found)
         print(
-            f"{job}: {len(jobs)} jobs, {files} files, {size} bytes from {len({each.host for _, each in found})} hosts"
+            f"{job}: {len(needed)} jobs, {files} files, {size} bytes from {len({each.host for _, each in found})} hosts"
         )
         print(f"  {short(jobs[0].paths.log_path / job)}")
     elif not quiet:

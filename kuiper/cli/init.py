@@ -85,7 +85,7 @@ def init(
     With --from simulation, study or method, it runs at once as a simulation. `method` also writes method.py, with a
     client's step and an aggregator, and its spec compares them with FedAvg. `defence` writes an aggregator and a study
     of it under strong attacks. Other names copy an example, such as moon, or a shipped spec, such as d_psgd.
-    No file is overwritten.
+    Oort's workloads are openimage, speech and stackoverflow. No file is overwritten.
 
     `logs/` is added to .gitignore.
     """

@@ -62,7 +62,6 @@ def plan(
     from kuiper.cluster.commands import plan as planned
     from kuiper.config.load import load
     from kuiper.display.search import cost_text
-    from kuiper.spec.search_plan import planned_runs
 
     spec = load(path, override, simulate, servers, workers, axes, arguments or (), multirun)
     for line in () if quiet else spec.notes:
@@ -79,13 +78,15 @@ def plan(
         print_json(jobs)
         return
     if spec.study:
+        jobs = [job for job in jobs if job["share"]]
         _print_cells(spec, jobs, reused)
     search = spec.study and spec.study.search
     if spec.study and search:
         print(f"search: {cost_text(spec.study)}")
+        if search.tune_on:
+            print("Until a method has a winner, the jobs outside tune_on are listed for one of its candidates.")
     if spec.study or measure:
-        share = planned_runs(spec.study)[1] / len(jobs) if spec.study and search else 1.0
-        print(f"to run{', at most' if search and search.race else ''}: {_total(jobs, share)}\n")
+        print(f"to run{', at most' if search and search.race else ''}: {_total(jobs)}\n")
     print("\n".join(_text(jobs[0], quiet)))
     if jobs[1:]:
         print(f"\nthe same for {len(jobs) - 1} more jobs, {jobs[0]['at_once']} at a time on a host")
@@ -119,13 +120,16 @@ def _needs(spec: Spec, accept_code: bool, measure: bool) -> tuple[list[dict[str,
     from kuiper.cli.estimate import estimates
     from kuiper.cluster.prepare.compose import composed
     from kuiper.cluster.study.reuse import Finding, Need, remaining, search
+    from kuiper.cluster.study.search.submit import needed_runs
 
     jobs = composed(spec, spec.mode == "simulate")
     partial = bool(spec.study and spec.study.search)
     found = search(jobs, accept_code, partial) if spec.study else [Finding(one, Need.NEW) for one, _ in jobs]
+    pairs = needed_runs(spec, found) if partial else [(one, 1.0) for one in found]
+    costs = estimates([one for one, _ in pairs], [config for _, config in jobs], measure)
     needs = [
-        {"need": one.need, "because": one.because, "estimate": estimate._asdict() if estimate else None}
-        for one, estimate in zip(found, estimates(found, [config for _, config in jobs], measure), strict=True)
+        {"need": one.need, "because": one.because, "estimate": cost._asdict() if cost else None, "share": share}
+        for (one, share), cost in zip(pairs, costs, strict=True)
     ]
     return needs, remaining(spec, found)[1] if spec.study else {}
 
@@ -147,17 +151,18 @@ def _print_cells(spec: Spec, jobs: Sequence[Mapping[str, Any]], reused: Mapping[
         print(left)
 
 
-def _total(jobs: Sequence[Mapping[str, Any]], share: float) -> str:
-    """Return time and bytes of the jobs that would start and run `share` of their steps, and the estimates' sources."""
+def _total(jobs: Sequence[Mapping[str, Any]]) -> str:
+    """Return time and bytes of the jobs that would start, each for its `share`, and the estimates' sources."""
     from kuiper.analysis.units import duration, size
     from kuiper.cluster.study.reuse import Need
 
-    left = [job["estimate"] for job in jobs if job["need"] in (Need.NEW, Need.AGAIN)]
+    starting = [job for job in jobs if job["need"] in (Need.NEW, Need.AGAIN)]
+    left = [job["estimate"] for job in starting]
     if not left:
         return "no new run" if any(job["need"] == Need.PAUSED for job in jobs) else "nothing"
     if None in left:
         return "no earlier run to estimate from; --measure estimates time and traffic from a few steps"
-    seconds, moved = (share * sum(one[name] for one in left) for name in ("seconds", "bytes"))
+    seconds, moved = (sum(job["share"] * job["estimate"][name] for job in starting) for name in ("seconds", "bytes"))
     sources = ", ".join(f"{count} by {source}" for source, count in Counter(one["source"] for one in left).items())
     in_turn = " if run one at a time" if left[1:] else ""
     return f"about {duration(seconds)}{in_turn}, and {size(moved)} between nodes ({sources})"

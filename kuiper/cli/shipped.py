@@ -1,4 +1,4 @@
-"""The specs of configs/ and examples/, which `init --from` copies."""
+"""The specs of configs/, examples/ and evals/configs/, which `init --from` copies."""
 
 from __future__ import annotations
 
@@ -9,13 +9,14 @@ from pathlib import Path
 from kuiper.display.called import program
 
 _IN_WHEEL = Path(__file__).with_name("templates")
-"""Where setup.py puts the two folders."""
+"""Where setup.py puts these folders."""
 
 
 def shipped_specs() -> dict[str, Path]:
-    """Return each shipped spec by the name of its file."""
+    """Return each shipped spec by the name of its file, or of its folder if the file is a conf.yml."""
     root = _IN_WHEEL if _IN_WHEEL.is_dir() else Path(__file__).parents[2]
-    return {path.stem: path for path in sorted([*root.glob("configs/*.yml"), *root.glob("examples/*/*.yml")])}
+    paths = [*root.glob("configs/*.yml"), *root.glob("examples/*/*.yml"), *root.glob("evals/configs/*/conf.yml")]
+    return {path.parent.name if path.stem == "conf" else path.stem: path for path in sorted(paths)}
 
 
 def modules_of(spec: Path) -> list[Path]:

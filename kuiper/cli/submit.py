@@ -324,11 +324,13 @@ def _follow_study(watcher: Watcher, as_json: bool, quiet: bool, devices: DeviceW
 
 def _say_submitted(jobs: Sequence[Job], quiet: bool, wandb_url: str) -> None:
     from kuiper.cluster.runs.ledger import study_of
+    from kuiper.results.early_end import is_held
 
     if quiet:
         print("\n".join(job.run_id for job in jobs))
         return
     name = jobs[0].job_name if len(jobs) == 1 else study_of(jobs)
+    jobs = [job for job in jobs if not is_held((job.final or {}).get("early_end"))] or jobs
     for job in jobs[:SHOWN]:
         print(f"{job.job_name}  {job.run_id}\n{short(job.run_dir)}")
     if len(jobs) > SHOWN:

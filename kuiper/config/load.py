@@ -7,7 +7,7 @@ from dataclasses import replace
 from pathlib import Path
 from typing import Any
 
-from kuiper._base.score.names import is_maximized, is_minimized, named_metric
+from kuiper._base.score.names import TUNING_COSTS, is_maximized, is_minimized, named_metric
 from kuiper.compat.keys import with_defaults
 from kuiper.config import advice
 from kuiper.config.artifact_manifest import REMOTE_CODE, require_consent
@@ -98,7 +98,9 @@ def _with_criterion(spec: Spec, simulate: bool) -> Spec:
     by = by or f"validation_{'top_1' if problems else primary_name(conf)}"
     name, minimize = named_metric(by) or ("", None)
     lower = None if problems else must_fall(with_defaults(conf), name)
-    if lower is None and (is_minimized(name) or is_maximized(name)):
+    if name in TUNING_COSTS:
+        lower = True
+    elif lower is None and (is_minimized(name) or is_maximized(name)):
         lower = is_minimized(name)
     notes = [*spec.notes, *(f"warning: {line}" for line in weakest_attack_warnings(keys, name, minimize, lower))]
     if not search:

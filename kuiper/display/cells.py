@@ -46,9 +46,15 @@ def is_study(jobs: Sequence[Job]) -> bool:
     return len(jobs) > 1 and all(job.series for job in jobs)
 
 
+def without_held(jobs: Sequence[Job], statuses: Sequence[JobStatus]) -> list[tuple[Job, JobStatus]]:
+    """Pair jobs with their statuses. Leave out those that a search has not asked for, unless there are no others."""
+    pairs = list(zip(jobs, statuses, strict=True))
+    return [(job, status) for job, status in pairs if not is_held(status.early_end)] or pairs
+
+
 def headline(jobs: Sequence[Job], statuses: Sequence[JobStatus]) -> str:
     """Return one line: `robust-mnist: 200 jobs: 12 SUCCEEDED, 4 RUNNING, 184 QUEUED; about 12 min left`."""
-    counts = Counter(map(_counted_as, statuses))
+    counts = Counter(_counted_as(status) for _, status in without_held(jobs, statuses))
     said = ", ".join(f"{counts[state]} {state}" for state in (*reversed(URGENT), PAUSED, NOT_STARTED) if counts[state])
     if diverged := sum(status.diverged is not None for status in statuses):
         said += f" ({diverged} diverged)"
@@ -59,7 +65,7 @@ def headline(jobs: Sequence[Job], statuses: Sequence[JobStatus]) -> str:
     for label, count in Counter(label for status in statuses for label in status.caveats).items():
         said += f" ({label} in {count})"
     name, left = study_of(jobs) + jobs[0].from_submitter, _seconds_left(statuses)
-    return f"{name}: {len(jobs)} jobs: {said}" + (f"; about {span(left)} left" if left else "")
+    return f"{name}: {counts.total()} jobs: {said}" + (f"; about {span(left)} left" if left else "")
 
 
 def _counted_as(status: JobStatus) -> str:
@@ -115,7 +121,7 @@ def view(jobs: Sequence[Job], statuses: Sequence[JobStatus], console: Console, b
     from rich.console import Group
     from rich.text import Text
 
-    each, unit = list(zip(jobs, statuses, strict=True)), unit_of(jobs[0])
+    each, unit = without_held(jobs, statuses), unit_of(jobs[0])
     by_urgency = sorted(each, key=lambda pair: _urgency(pair[1]))
     head, remedy = Text(headline(jobs, statuses), "bold"), _remedy(jobs, statuses)
     narrow = console.is_terminal and console.width < NARROW
@@ -132,8 +138,8 @@ def view(jobs: Sequence[Job], statuses: Sequence[JobStatus], console: Console, b
     return with_rows(bisect_right(tried, room, key=lambda rows: len(console.render_lines(with_rows(rows), pad=False))))
 
 
-def _urgency(status: JobStatus) -> tuple[bool, int, bool]:
-    return is_held(status.early_end), URGENT.index(status.state.value), not (status.degraded or status.caveats)
+def _urgency(status: JobStatus) -> tuple[int, bool]:
+    return URGENT.index(status.state.value), not (status.degraded or status.caveats)
 
 
 def _table(shown: Sequence[tuple[Job, JobStatus]], unit: str, narrow: bool) -> Table:
@@ -160,13 +166,15 @@ def _table(shown: Sequence[tuple[Job, JobStatus]], unit: str, narrow: bool) -> T
 
 def _remedy(jobs: Sequence[Job], statuses: Sequence[JobStatus]) -> str:
     """Return what runs the rest of a study that has ended with gaps."""
-    if paused := sum(is_paused(status.early_end) for status in statuses):
+    if any(is_paused(status.early_end) for status in statuses):
         from kuiper.cluster.study.search.state import state_of
 
         with suppress(KuiperError):  # `wait` reports it
             state = all(status.state.final for status in statuses) and state_of(study_of(jobs), jobs, statuses)
             if state and not state.waiting:
-                return as_called(f"the search has ended, with {paused} pruned: see `kuiper report {study_of(jobs)}`")
+                paused = [*map(_counted_as, statuses)].count(PAUSED)
+                pruned = f", with {paused} pruned" if paused else ""
+                return as_called(f"the search has ended{pruned}: see `kuiper report {study_of(jobs)}`")
         return as_called(f"`kuiper wait {study_of(jobs)}` drives the search and shows its result")
     gaps = sum(status.state.value != "SUCCEEDED" for status in statuses)
     if jobs[0].found or not gaps or not all(status.state.final for status in statuses):

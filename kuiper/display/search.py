@@ -10,6 +10,7 @@ from kuiper.cluster.runs.ledger import Job
 from kuiper.cluster.runs.states import JobStatus, State
 from kuiper.cluster.study.search.state import SearchState, result_text, searches_among, state_of
 from kuiper.display.called import program
+from kuiper.results.display_names import DisplayNames
 from kuiper.results.seeds import FAILED, Outcome, outcome_of, over_seeds
 from kuiper.spec.search_plan import planned_methods, planned_runs
 from kuiper.spec.study import Study
@@ -37,7 +38,7 @@ def cost_text(study: Study) -> str:
         text = f"{trials} candidates per method, in a race {by}: {runs}"
     elif search.rungs and search.length:
         stages = ", ".join(f"{count} to {end:,}" for count, end in search.stages(trials))
-        steps, full = round(most * search.length), len(study.cells) * search.length
+        steps, full = round(most * search.length), round(planned_runs(study, pruning=False)[1] * search.length)
         cost = f"{steps:,} steps or rounds in all, {steps / full:.0%} of {full:,} without pruning"
         text = f"candidates per method and their steps: {stages}; {cost}; ranked {by}"
     else:
@@ -54,7 +55,8 @@ def search_summary(state: SearchState) -> Iterator[str]:
     """Yield the result of a search, or what it waits for."""
     name, blocked = state.record.name, state.blocked()
     if state.waiting:
-        yield f"{name}: the search has not ended: it waits for {len(state.waiting)} of {len(state.record.cells)} runs"
+        count = len(state.waiting)
+        yield f"{name}: the search has not ended: it waits for {count} run{'s' if count > 1 else ''}"
         yield from (f"  {name}/{cell} {reason}" for cell, reason in list(blocked.items())[:SHOWN])
         if state.blocked(force=True):
             yield "  next: submit the spec again"
@@ -63,8 +65,9 @@ def search_summary(state: SearchState) -> Iterator[str]:
         return
     yield f"{name}: the search has ended: {state.cost()}"
     for method in filter(state.reported, state.methods):
-        values = ", ".join(map(" ".join, state.values(state.reported(method)).items()))
-        yield f"  {state.title(method)}: {values or NO_KEY}: {_test_score(state, method)}"
+        # A method that spans several columns of the table has no single score.
+        detail = state.tuned_at(method, DisplayNames()) if state.search.averaged else f": {_test_score(state, method)}"
+        yield f"  {state.title(method)}: {state.values_text(state.reported(method)) or NO_KEY}{detail}"
     yield from (f"  {name}/{cell} failed" for cell in state.reported_with(FAILED)[:SHOWN])
     yield from (f"  warning: {line}" for line in state.warnings())
     yield f"  next: {program()} report {name}"
@@ -81,9 +84,8 @@ def _test_score(state: SearchState, method: str) -> str:
         return outcome_of((status.evaluation or {}).get(score.name), status.state, diverged=status.diverged is not None)
 
     result = over_seeds({seed: map(outcome, runs) for seed, runs in seeds.items()}, score.lower_is_better)
-    axes = " and ".join(filter(None, [state.search.worst_over, *state.search.averaged]))
     skipped = ", without its skipped jobs" if method in map(state.search.method_of, state.record.skipped) else ""
-    worst = f" (worst {axes}{skipped})" if axes else ""
+    worst = f" (worst {state.search.worst_over}{skipped})" if state.search.worst_over else ""
     return f"test {score.label} {result_text(result, score)}{worst}"
 
 

@@ -28,6 +28,10 @@ class Trial(NamedTuple):
         sweep, run_id, file = (os.environ.get(name) for name in VARIABLES)
         return cls(sweep, run_id, Path(file)) if sweep and run_id and file and os.path.isfile(file) else None
 
+    def parameters(self) -> dict[str, Any]:
+        """Return the values that the sweep has chosen."""
+        return {key: item["value"] for key, item in parse(self.file.read_bytes()).items() if isinstance(item, dict)}
+
     def scripts_run(self) -> Any:
         """Return the trial's run if the calling script has opened it, or None."""
         run = getattr(sys.modules.get("wandb"), "run", None)
@@ -50,8 +54,7 @@ class Trial(NamedTuple):
         options = {"mode": "online", **place, **job.get("wandb", {})}
         if not is_only_job or self.scripts_run() or not self.claim(job["run_id"]):
             return {"group": f"{job['job_name'].partition('/')[0]} {self.run_id}", **options}
-        values = {key: item["value"] for key, item in parse(self.file.read_bytes()).items() if isinstance(item, dict)}
-        trial = {"sweep": self.sweep, "id": self.run_id, "job": job["run_id"], "parameters": values}
+        trial = {"sweep": self.sweep, "id": self.run_id, "job": job["run_id"], "parameters": self.parameters()}
         return {**options, **place, "trial": trial}
 
 

@@ -2,11 +2,13 @@
 
 from __future__ import annotations
 
+import ast
 import itertools
 import math
 import os
 import re
 from collections.abc import Sequence
+from contextlib import suppress
 from dataclasses import replace
 from pathlib import Path
 from typing import Any
@@ -15,6 +17,7 @@ from hydra.core.override_parser.overrides_parser import OverridesParser
 from hydra.core.override_parser.types import Glob, Override, OverrideType, QuotedString, RangeSweep, ValueType
 from hydra.errors import HydraException
 
+from kuiper.results.wandb_trial import Trial
 from kuiper.spec import schema
 from kuiper.spec.inheritance import folder_keys
 from kuiper.spec.merge import Names
@@ -37,6 +40,9 @@ def parse(
     for text in arguments:
         location = f"{ARGUMENT}{text if text.isprintable() else repr(text)}`"
         try:
+            if edit := _trial_edit(text, location):
+                edits.append(edit)
+                continue
             override = parser.parse_override(text)
             is_folder = _selects_file(override, folder, names)
             if override.is_sweep_override():
@@ -55,8 +61,21 @@ def parse(
         except (HydraException, ValueError, RecursionError) as error:
             reason = str(error).partition("\n")[0] or "unexpected character"
             remedy = "quote the value, as in \"key='a value'\", or give it as YAML with -o key=value"
+            if nested := re.match(r"([\w.+]+)=\{['\"](\w+)", text):
+                remedy = f"name the parameter {nested[1]}.{nested[2]}, or write the keys without quotes"
             document.problems.append(Problem(location, "", f"is not in Hydra's override syntax: {reason}", remedy))
     return edits, selections, warnings
+
+
+def _trial_edit(text: str, location: str) -> Edit | None:
+    """Return the edit for a null or nested parameter of a sweep, which `wandb agent` writes in Python's syntax."""
+    name, _, written = text.partition("=")
+    key, trial = name.lstrip("+"), Trial.current()
+    value = trial.parameters().get(key, ANY) if trial else ANY
+    with suppress(ValueError, SyntaxError, TypeError):  # The user has written this argument.
+        if isinstance(value, dict | list | None) and ast.literal_eval(written) == value:
+            return Edit(location, name.removesuffix(key), key, value)
+    return None
 
 
 def selection(sweep: Edit, name: str) -> Override:

@@ -4,6 +4,8 @@ from __future__ import annotations
 
 from collections.abc import Collection
 
+from kuiper._base.score.names import TUNING_COSTS
+
 
 def is_attack_key(key: str | None) -> bool:
     """Return True for an attack or one of its parameters."""
@@ -26,7 +28,8 @@ def weakest_attack_warnings(
     """Return a warning if an attack key is tuned for the best score."""
     if not (attack_keys := [*filter(is_attack_key, keys)]) or minimize not in (None, lower_is_better):
         return []
-    remedy = f"For the strongest, write `by: {{{by}: {'max' if lower_is_better else 'min'}}}`"
+    worst = "validation_loss: max" if by in TUNING_COSTS else f"{by}: {'max' if lower_is_better else 'min'}"
+    remedy = f"For the strongest, write `by: {{{worst}}}`"
     if len(attack_keys) < len(keys):
         remedy = "List the attacks in the grid instead, and write `worst_over: attack`"
     return [f"Choosing {' and '.join(attack_keys)} by the best {by} picks the weakest attack. {remedy}."]

@@ -56,7 +56,8 @@ TUNE: dict[str, Key] = {
     "by": Key(
         "choice",
         "metric of the last evaluation that decides, such as validation_f1, f1 for the test set, or "
-        "{validation_fid: min}; empty: the primary metric on the validation set",
+        "{validation_fid: min}; or time_to_target or bytes_to_target, with stop_at; "
+        "empty: the primary metric on the validation set",
         null=True,
         shape="a metric's name, or {NAME: min}",
     ),
@@ -76,6 +77,7 @@ SEARCH: dict[str, Key] = {
     "by": replace(
         TUNE["by"],
         doc="validation metric that decides, such as validation_f1 or {validation_fid: min}; "
+        "or time_to_target or bytes_to_target, with stop_at; "
         "empty: the primary metric on the validation set",
     ),
     "worst_over": TUNE["worst_over"],

@@ -66,12 +66,12 @@ def planned_methods(study: Study) -> dict[str, Method]:
     return methods_of(study.search, study.labels(), {cell.name: cell.labels for cell in study.cells})
 
 
-def planned_runs(study: Study) -> tuple[float, float]:
+def planned_runs(study: Study, pruning: bool = True) -> tuple[float, float]:
     """Return the least and the most runs of a search. A run that halving prunes counts as a fraction."""
     search, least, most = study.search, 0.0, 0.0
     assert search
     for method in planned_methods(study).values():
         tuning, winner = set(method.tuning_cells()), method.cells[min(method.cells)]
-        most += len(set(winner) - tuning) + len(tuning) * search.share(len(method.cells))
+        most += len(set(winner) - tuning) + len(tuning) * (search.share(len(method.cells)) if pruning else 1)
         least += len(winner) + len(method.cells) - 1
     return least if search.race else most, most

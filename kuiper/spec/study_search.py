@@ -8,7 +8,7 @@ from collections.abc import Callable, Mapping
 from dataclasses import replace
 from typing import Any
 
-from kuiper._base.score.names import named_metric
+from kuiper._base.score.names import TUNING_COSTS, named_metric
 from kuiper.spec import schema
 from kuiper.spec.job_conf import DEFAULTS, LENGTHS
 from kuiper.spec.launcher_block import Reader
@@ -201,9 +201,9 @@ def _check_range(reader: Reader, study: Study, key: str, values: Any) -> None:
 
 def _check_ranking(reader: Reader, study: Study, by: Any, worst_over: str | None) -> None:
     named = named_metric(by)
-    if by is not None and (named is None or not named[0].startswith("validation_")):
+    if by is not None and (named is None or not (named[0].startswith("validation_") or named[0] in TUNING_COSTS)):
         message = f"is {schema.shown(by)}, and must name one validation metric: the test set must not decide"
-        reader.problem((*AT, "by"), message, "write validation_top_1, or {validation_fid: min}")
+        reader.problem((*AT, "by"), message, "write validation_top_1, {validation_fid: min} or time_to_target")
     if worst_over == "seed":
         remedy = "name a setting such as attack: means over the seeds are compared"
         reader.problem((*AT, "worst_over"), "is 'seed'", remedy)

@@ -31,7 +31,7 @@ def test_a_race_starts_only_the_runs_that_it_needs(site: Site, launcher: str, tm
     study, more = {"search": search, "on_workers": True}, {"workers": 1} if launcher == "slurm" else {}
     done = manager("submit", str(site.spec(tmp_path, "s", conf, mode="simulate", study=study, **more)), "--follow")
     assert done.returncode == 0 and "optimizer.lr 0.1: test accuracy" in done.stdout, done.stdout + done.stderr
-    assert "3 SUCCEEDED, 1 not started" in done.stdout and "3 of 4 runs trained for 12 steps" in done.stdout
+    assert "3 jobs: 3 SUCCEEDED" in done.stdout and "3 of 4 runs trained for 12 steps" in done.stdout
     if launcher == "slurm":
         assert len(list(tmp_path.glob("logs/s/*/*/slurm.log"))) == 3
     else:

@@ -144,7 +144,7 @@ def test_clean_takes_what_is_dead_and_nothing_else(lab: Lab, tmp_path: Path) -> 
 def test_an_installed_package_does_the_same(lab: Lab, tmp_path: Path) -> None:
     """`pip install .` elsewhere, beside the packages of this interpreter; its groups and its code travel."""
     source, place = tmp_path / "source", tmp_path / "env"
-    for name in ("kuiper", "configs", "examples"):
+    for name in ("kuiper", "configs", "examples", "evals/configs"):
         shutil.copytree(ROOT / name, source / name, ignore=shutil.ignore_patterns("__pycache__"))
     for name in ("setup.cfg", "setup.py", "pyproject.toml", "README.md"):
         shutil.copy(ROOT / name, source)
@@ -161,6 +161,7 @@ def test_an_installed_package_does_the_same(lab: Lab, tmp_path: Path) -> None:
         return subprocess.run([kuiper, *words], env=env, capture_output=True, text=True, timeout=120)
 
     assert run("init", "paper/mine.yml", "--from", "method").returncode == run("check", "paper/mine.yml").returncode == 0
+    assert run("init", "paper/oort.yml", "--from", "openimage").returncode == 0
     path = spec(few(lab, 2), tmp_path, "installed", SHORT)
     done = run("submit", str(path), "--json")
     assert done.returncode == 0, done.stderr

@@ -19,6 +19,8 @@ TRAINING_LOSS = f"{TRAINING}loss"
 """The loss of the steps; `loss` is that of the test set."""
 BUILT_IN = ("top_1", "top_5", "loss", "perplexity", "rmse", "r2", "mean_iou", "f1", "auc")
 """Scores of the built-in tasks."""
+TIME_TO_TARGET, BYTES_TO_TARGET = TUNING_COSTS = "time_to_target", "bytes_to_target"
+"""Values of `by` that rank candidates by their cost of reaching the target of `stop_at`."""
 _HIGHEST = {"top_1": 100.0, "top_5": 100.0, "mean_iou": 100.0, "r2": 1.0, "f1": 1.0, "auc": 1.0}
 _LOWEST = {"rmse": 0.0, "perplexity": 1.0}
 _NAME = re.compile(r"[A-Za-z][A-Za-z0-9_@/.-]*")

@@ -37,7 +37,8 @@ def search_parts(state: SearchState, unit: str) -> list[str | Grid]:
                 texts.append(f"{standing.counted[index]} of {runs}")
             tried.append(row(method, index, texts, index == winner))
     header = [*methods, *state.labels]
-    how = f"{criterion(score, search.for_attacker)}{worst}, mean over {' and '.join(['the seeds', *search.averaged])}"
+    over = "the runs that were used for tuning" if search.tune_on else "the seeds"
+    how = f"{criterion(score, search.for_attacker)}{worst}, mean over {over}"
     best = Grid([*header, score.label], chosen, f"Chosen values: those with {how}.", keys=len(methods))
     ends = [*(f"{unit} {rung}" for rung in search.rungs), "end", *(["runs"] if search.race else [])]
     legend = (

@@ -5,12 +5,13 @@ from __future__ import annotations
 import hashlib
 import json
 import math
-from collections.abc import Mapping, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from typing import TYPE_CHECKING, Any
 
 import yaml
 
-from kuiper._base.score.names import named_metric
+from kuiper._base.score import Score
+from kuiper._base.score.names import TUNING_COSTS, client_mean, deciding_target, named_metric
 from kuiper.cluster.launchers.choice import use
 from kuiper.cluster.prepare.data import follow_copies
 from kuiper.cluster.prepare.preflight import log_path_problems, preflight
@@ -19,6 +20,8 @@ from kuiper.cluster.progress import Progress, silent
 from kuiper.compat.keys import with_defaults
 from kuiper.identity.configuration import hashed_sections
 from kuiper.spec.schema import InvalidSpec, Problem
+from kuiper.spec.study import Study
+from kuiper.spec.study_search import zipped_with
 
 if TYPE_CHECKING:
     from kuiper.spec.job import Spec
@@ -102,6 +105,10 @@ def _refuse_blind_choice(spec: Spec, configs: Sequence[Mapping[str, Any]]) -> No
         return
     path = ("study", "search" if search else "tune", "by")
     by, location, key = named[0], spec.location(*path), ".".join(path)
+    if spec.study and by in TUNING_COSTS:
+        for reason, remedy in _cost_faults(spec.study, named[1], configs):
+            raise InvalidSpec([Problem(location, key, f"is {by!r}, {reason}", remedy)])
+        return
     for config in configs:
         conf, plain = with_defaults(config["conf"]), by.removeprefix("validation_")
         if remedy := unknown_metric(conf, plain, by.removesuffix(plain), task_metrics(conf)):
@@ -115,6 +122,25 @@ def _refuse_blind_choice(spec: Spec, configs: Sequence[Mapping[str, Any]]) -> No
         remedy = "write `validation: 0.1` in job_conf"
         remedy += "" if search else f"; `by: {by.removeprefix('validation_')}` would be the test set"
         raise InvalidSpec([Problem(location, key, message, remedy)])
+
+
+def _cost_faults(study: Study, lower: bool | None, configs: Sequence[Mapping[str, Any]]) -> Iterator[tuple[str, str]]:
+    """Yield each reason why the cost of reaching a target cannot rank a study's candidates, with its remedy."""
+    from kuiper.config.bounds.ending import must_fall
+    from kuiper.config.bounds.metrics import primary_name
+
+    search, tune = study.search, study.tune or {}
+    if lower is False:
+        yield "of which only the lowest can win", "leave out `max`"
+    if search and search.factor:
+        yield "and halving prunes runs before they reach the target", "write `race: true` in place of halving"
+    compared = [*search.space, search.worst_over, *search.averaged] if search else [tune["over"], tune["worst_over"]]
+    if any(key.startswith("stop_at") for key in zipped_with(study, *compared)):
+        yield "and the runs that it compares differ in stop_at", "give them one target"
+    for conf in (with_defaults(config["conf"]) for config in configs):
+        name = client_mean(conf) or primary_name(conf)
+        if not deciding_target(conf["stop_at"], name, Score(name, name, lower_is_better=bool(must_fall(conf, name)))):
+            yield f"and stop_at has no target for {name} or the loss", f"write `stop_at: {{{name}: VALUE}}`"
 
 
 def _of_cells(problem: Problem, having: Sequence[Spec], cells: Sequence[Spec]) -> Problem:

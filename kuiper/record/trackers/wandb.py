@@ -214,6 +214,7 @@ class Wandb:
             self._mark_degraded()
             self._mark_caveats()
             self._mark_early_end()
+            self._tag("diverged", bool(self._events("diverged")))
             self._tag("stopped", stopped)
         self._sent.close()
         _share(None)

@@ -10,6 +10,7 @@ from typing import Any
 
 import pytest
 
+import kuiper
 from tests.cluster.jobs import LONG, SHORT
 from tests.support import fork_server
 from tests.support.faults import wait_for
@@ -51,7 +52,22 @@ def test_the_agent_prunes_one_trial_and_the_next_is_the_run_of_its_job(tmp_path:
     one, two = server.runs.values()
     assert "stopped" in one.tags and json.loads(one.config)["optimizer.lr"]["value"] == 0.01
     assert two.points("test/loss") == losses(only(manager("status", "demo", "--json"))) and two.sweep == "s"
+    assert "diverged" not in two.tags
     assert {word.rpartition("/")[2] for word in output.split() if "/p/runs/" in word} == {"one", "two"}
+
+
+@pytest.mark.parametrize("seed", [1, [1, 2]], ids=["job", "mean"])
+def test_a_trial_with_nested_and_null_parameters_diverges_and_gets_a_tag(seed: Any, tmp_path: Path, server: WandbServer) -> None:
+    log_in(server)
+    conf = SHORT | SMALL | {"model": "mlp", "optimizer": {"sgd": {"momentum": 0.5}}, "clip_grad_norm": 1.0, "seed": seed}
+    spec = write_spec(tmp_path, "demo", conf, 0, mode="simulate")
+    server.command = [str(fork_server.python()), str(ROOT / "manager.py"), "submit", str(spec), "${args_no_hyphens}"]
+    server.trials = {"one": {"optimizer": {"lr": 1e30, "nesterov": True}, "clip_grad_norm": None}}
+    subprocess.run([sys.executable, "-m", "wandb", "agent", "--count", "1", "ann/p/s"], timeout=120, check=True)
+    used = kuiper.load("demo")[0].config["conf"]
+    assert [used["optimizer"][key] for key in ("lr", "nesterov", "momentum")] == [1e30, True, 0.5] and used.get("clip_grad_norm") is None
+    assert "ann/p/one" in server.runs and all("diverged" in run.tags for run in server.runs.values())
+    assert "optimizer.lr" in manager("check", str(spec), "optimizer={'lr': 0.01}").stderr  # outside an agent
 
 
 def test_a_cancelled_sweep_stops_its_jobs_and_frees_their_name(tmp_path: Path, server: WandbServer, monkeypatch: pytest.MonkeyPatch) -> None:

@@ -26,7 +26,7 @@ from kuiper.analysis.summary import compare
 from kuiper.analysis.tables import as_grid
 from kuiper.cli.plot import plot
 from kuiper.cli.report import report
-from kuiper.cluster.study.search.state import gap_warning
+from kuiper.cluster.study.search.advice import gap_warning
 from kuiper.config.load import load
 from kuiper.errors import UsageError
 from tests.support.run_dirs import HEADER, config

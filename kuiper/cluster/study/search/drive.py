@@ -51,7 +51,7 @@ def advance(
         except JobStopped:
             return None
         if not state.search.race:
-            progress(f"{name}: {len(resumed)} of {len(jobs)} runs continue to {goal}")
+            progress(f"{name}: {len(resumed)} {'runs continue' if resumed[1:] else 'run continues'} to {goal}")
         return resumed
 
 

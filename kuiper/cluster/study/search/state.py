@@ -3,34 +3,44 @@
 from __future__ import annotations
 
 import math
-from collections.abc import Callable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from functools import partial
-from itertools import pairwise
 from typing import Any
 
 from kuiper._base.score import Score
-from kuiper._base.score.names import VALIDATION, best_possible, deciding_target, label_of, lower_is_better, named_metric
+from kuiper._base.score.names import (
+    BYTES_TO_TARGET,
+    TIME_TO_TARGET,
+    VALIDATION,
+    best_possible,
+    deciding_target,
+    label_of,
+    lower_is_better,
+    named_metric,
+)
 from kuiper.cluster.files import read_json
 from kuiper.cluster.runs import ledger, studies, watch
 from kuiper.cluster.runs.ledger import Job
-from kuiper.cluster.runs.states import JobStatus, State, parse_events
+from kuiper.cluster.runs.states import JobStatus, State
+from kuiper.cluster.study.search.advice import Bounds, bounds_of, edge_warning, gap_warning, time_warning
 from kuiper.cluster.study.search.halving import PENDING, Rung, Standing, halve, setbacks
 from kuiper.cluster.study.search.race import race
-from kuiper.errors import RecordError, SpecError
+from kuiper.cluster.study.search.records import cost_to_target, evaluation_from
+from kuiper.errors import HostError, RecordError, SpecError
 from kuiper.results.display_names import FILE, DisplayNames
 from kuiper.results.early_end import is_held, is_paused
 from kuiper.results.notes import Note, as_note
-from kuiper.results.seeds import DIVERGED, FAILED, LOST, UNREACHED, Outcome, Result
+from kuiper.results.seeds import DIVERGED, FAILED, LOST, UNREACHED, Outcome, Result, over_seeds
 from kuiper.spec.attack_search import is_for_attacker, weakest_attack_warnings
 from kuiper.spec.search_plan import methods_of
-from kuiper.spec.study import Search, short_values
+from kuiper.spec.study import Search
 
-EDGE = 0.1
-"""The fraction of a range, at each end, that counts as its edge."""
-WIDE_RATIO, WIDE_SHARE = 4.0, 1 / 3
-"""A gap between two candidates is wide above this ratio in a logarithmic range, and above this share of any other."""
 LEARNED = 0.15
 """The fraction of the best gain over the initial model that a method must reach to have learned under an attack."""
+_COSTS = {
+    TIME_TO_TARGET: Score(TIME_TO_TARGET, "time to the target", " s", lower_is_better=True),
+    BYTES_TO_TARGET: Score(BYTES_TO_TARGET, "traffic to the target", " B", lower_is_better=True),
+}
 
 
 class SearchState:
@@ -41,7 +51,7 @@ class SearchState:
 
     Attributes:
         runs: job and status by cell.
-        score: the value that decides: the metric `by`, or the steps to the target if `stop_at` sets one.
+        score: the value that decides: the metric `by`, or the cost of reaching the target if `stop_at` sets one.
         scores: the same by method. It is the metric where no candidate reached the target.
         methods: by name. A method is named by its values, such as "median"; "" if the grid has only one.
         standings: of the methods that have a searched key.
@@ -62,7 +72,12 @@ class SearchState:
         length = self.search.length or math.inf  # A reused run may have been trained longer since.
         self.runs = {cell: run for cell, run in found.items() if run and _last_step(run[1]) <= length}
         self._evaluation = next((status.evaluation for _, status in seen if status.evaluation), {})
-        self.score = self._metric = _score(self.search.by, self._evaluation)
+        name, lower = named_metric(self.search.by) or ("", None)
+        primary, self._cost = Score.of(self._evaluation), _COSTS.get(name)
+        if self._cost:  # The primary metric decides if no candidate reaches the target.
+            name, lower = VALIDATION + primary.name, None
+            name = name if name in self._evaluation else primary.name
+        self.score = self._metric = _score(name, lower, primary)
         self.scores: dict[str, Score] = {}
         self._targets: dict[str, tuple[Score, float]] = {}
         self.labels = {key: record.axes[key] for key in self.search.space}
@@ -78,8 +93,8 @@ class SearchState:
         by_speed = not (self.search.rungs or self.search.for_attacker)
         if job and by_speed and (target := _target(job, self._metric, Score.of(self._evaluation))):
             self._targets[method], units = target, f"{ledger.unit_of(job)}s"
-            cost = Score(units, f"{units} to the target", f" {units}", lower_is_better=True)
-            standing = self._ranked(method, cost, partial(self._steps_to, *target))
+            cost = self._cost or Score(units, f"{units} to the target", f" {units}", lower_is_better=True)
+            standing = self._ranked(method, cost, partial(self._cost_to, cost.name, *target))
             if standing.waiting or standing.chosen is not None:
                 self.score = cost
                 return standing
@@ -137,23 +152,50 @@ class SearchState:
                 reasons[cell] = f"is {status.state}"
         return reasons
 
-    def results(self) -> dict[str, tuple[Job, JobStatus] | None]:
-        """Return the run of each cell at the chosen values; None in place of a run that was pruned.
+    def needed(self) -> dict[str, float]:
+        """Return the cells that the search has used or may still use, each with its expected share of a full run.
 
-        Of a method without a winner, only the diverged or failed runs of its first candidate remain.
-
-        Raises:
-            RecordError: the search has not ended.
+        Until a method has a winner, the candidate with the most runs left stands in for it.
         """
+        shares: dict[str, float] = {}
+        for name, method in self.methods.items():
+            if name in self.standings and self.standings[name].waiting:
+                shares |= dict.fromkeys(min(method.cells.values(), key=lambda cells: len(self._started(cells))), 1.0)
+                shares |= dict.fromkeys(method.tuning_cells(), self.search.share(len(method.cells)))
+            else:
+                shares |= dict.fromkeys([*self._started(method.tuning_cells()), *self.reported(name)], 1.0)
+        return shares
+
+    def _started(self, cells: Iterable[str]) -> list[str]:
+        return [cell for cell in cells if cell in self.runs and not is_held(self.runs[cell][1].early_end)]
+
+    def require_end(self) -> None:
+        """Raise RecordError if the search has not ended."""
         if self.waiting:
             name = self.record.name
             remedy = "submit its spec again" if self.blocked() else f"`kuiper wait {name}` drives it to its end"
-            raise RecordError(f"the search of {name} has not ended, so it has no results yet", remedy)
+            raise RecordError(f"the search of {name} has not ended", remedy)
+
+    def results(self) -> dict[str, tuple[Job, JobStatus] | None]:
+        """Return the run of each cell at the chosen values; None in place of a run that was pruned or has not started.
+
+        Of a method that has ended without a winner, only the diverged or failed runs of its first candidate remain.
+
+        Raises:
+            RecordError: the search has not ended, and no run at chosen values has.
+        """
         runs: dict[str, tuple[Job, JobStatus] | None] = {}
         for name, method in self.methods.items():
-            reported = self.reported(name)
-            for cell in reported or method.cells[next(iter(self.standings[name].rankings[-1]))]:
-                runs[cell] = self.runs[cell] if reported or self._outcome(cell, None) in (DIVERGED, FAILED) else None
+            if cells := self.reported(name):
+                shown = self._started(cells)
+            elif self.standings[name].waiting:
+                cells, shown = method.cells[min(method.cells)], []
+            else:
+                cells = method.cells[next(iter(self.standings[name].rankings[-1]))]
+                shown = [cell for cell in cells if self._outcome(cell, None) in (DIVERGED, FAILED)]
+            runs |= {cell: self.runs[cell] if cell in shown else None for cell in cells}
+        if not any(run[1].state is State.SUCCEEDED for run in runs.values() if run):
+            self.require_end()
         return runs
 
     def title(self, method: str, names: DisplayNames | None = None) -> str:
@@ -169,6 +211,18 @@ class SearchState:
         """Return the labels of the searched keys in the cells of one candidate."""
         return {key: text for cell in cells for key, text in self.record.cells[cell].items() if key in self.labels}
 
+    def values_text(self, cells: Sequence[str]) -> str:
+        """Return `values` as text, such as `optimizer.lr 0.1, batch_size 8`."""
+        return ", ".join(map(" ".join, self.values(cells).items()))
+
+    def tuned_at(self, method: str, names: DisplayNames) -> str:
+        """Return the part of the grid that ranks a method's candidates, such as `, at attackers 3`; "" for all."""
+        return "".join(
+            f", at {names.words(key)} {' and '.join(names.value(key, text) for text in self.tuned_on(method, key))}"
+            for key in self.search.tune_on
+            if key != "seed" and method in self.standings
+        )
+
     def tuned_on(self, method: str, key: str) -> list[str]:
         """Return the values of an axis at which a method's candidates are ranked."""
         return [*dict.fromkeys(self.record.cells[cell].get(key, "") for cell in self.methods[method].tuning_cells())]
@@ -178,9 +232,6 @@ class SearchState:
         lines: list[Note] = []
         for method in self.standings if methods is None else methods:
             standing, candidates, said = self.standings[method], self.methods[method].tuning, []
-            for key, wanted in self.search.tune_on.items():
-                if (used := self.tuned_on(method, key))[0] not in wanted:
-                    said.append(f"tuned on {key} {', '.join(used)}, because it has no job with {' or '.join(wanted)}.")
             if failed := sum(FAILED in one.lacking for ranking in standing.rankings for one in ranking.values()):
                 said.append(f"{failed} of {len(candidates)} candidates had a failed run and ranked last.")
                 job = next(run[0] for run in self._runs_of(method) if watch.has_failed(*run))
@@ -188,7 +239,10 @@ class SearchState:
             if standing.chosen is not None and method in self._targets:
                 if self.scores[method] is self._metric:
                     said.append(f"no candidate reached the target in every run, so its {self._metric.label} decided.")
-                elif not self._targets[method][0].name.startswith(VALIDATION):
+                elif not self._cost:
+                    said.append(self._time_warning(method, standing.chosen))
+                deciding = self._metric if self.scores[method] is self._metric else self._targets[method][0]
+                if not deciding.name.startswith(VALIDATION):
                     text = "the target of stop_at is on the test set, so the results are optimistic."
                     said.append(Note("tuned on test set", text))
             if standing.chosen is not None and not standing.rankings[-1][standing.chosen].won:
@@ -205,7 +259,7 @@ class SearchState:
                     )
                 for key in self.values(self.reported(method)):
                     tried, values = [candidate[key] for candidate in self.search.candidates], self.search.space[key]
-                    said.append(edge_warning(key, tried[standing.chosen], tried, values))
+                    said.append(edge_warning(key, tried[standing.chosen], tried, values, self._bounds(method, key)))
                     said.append(gap_warning(key, tried[standing.chosen], tried, values))
             elif standing.chosen is None and not standing.waiting:
                 results = [result for ranking in standing.rankings for result in ranking.values()]
@@ -218,6 +272,23 @@ class SearchState:
                 Note("tuning", f"stop_at ended {cut} runs, which were ranked by their last score, not by their speed.")
             )
         return lines if self.search.for_attacker else [*lines, *self._attack_warnings()]
+
+    def _bounds(self, method: str, key: str) -> Bounds:
+        having = (cell for cell in self.reported(method) if cell in self.runs and key in self.record.cells[cell])
+        return bounds_of(key, next((_conf(self.runs[cell][0]) for cell in having), {}))
+
+    def _time_warning(self, method: str, chosen: int) -> str:
+        """Return a warning if the candidate with the fewest steps to the target is not the fastest; else ""."""
+        time_of, plan = partial(self._cost_to, TIME_TO_TARGET, *self._targets[method]), self.methods[method]
+        try:
+            times = {
+                index: over_seeds({seed: map(time_of, cells) for seed, cells in seeds.items()}, lower_is_better=True)
+                for index, seeds in plan.tuning.items()
+            }
+        except (HostError, RecordError):  # The results do not depend on the records of other candidates.
+            return ""
+        tried = {self.values_text(plan.cells[index]): result for index, result in times.items()}
+        return time_warning(times[chosen], tried, ledger.unit_of(next(self._runs_of(method))[0]))
 
     def _attack_warnings(self) -> list[Note]:
         name, keys = self._metric.name, self.search.space
@@ -232,7 +303,7 @@ class SearchState:
         if not self.search.worst_over or self.scores[method] is not self._metric or winner.mean is None:
             return False
         job = next(job for job, status in self._runs_of(method) if status.state is State.SUCCEEDED)
-        first = _evaluation_from(job, 0)
+        first = evaluation_from(job, 0)
         if first.get("step") != 0 or (start := first.get(self._metric.name)) is None:
             return False
         sign = -1 if self._metric.lower_is_better else 1
@@ -244,12 +315,13 @@ class SearchState:
         """Return a sentence about the steps that the runs have trained for."""
         steps = sum(_last_step(status) for _, status in self.runs.values())
         unit = ledger.unit_of(next(iter(self.runs.values()))[0])
-        started = sum(not is_held(status.early_end) for _, status in self.runs.values())
-        of_all = f" of {len(self.record.cells)}" if self.search.race or self.search.tune_on else ""
+        started = len(self._started(self.runs))
+        unpruned = sum(len({*method.tuning_cells(), *self.reported(name)}) for name, method in self.methods.items())
+        of_all = f" of {unpruned}" if self.search.race and started <= unpruned else ""
         said = f"{started}{of_all} runs trained for {steps:,} {unit}s"
         if not (self.search.rungs and self.search.length):
             return said
-        return f"{said}, {steps / (len(self.record.cells) * self.search.length):.0%} of the {unit}s without pruning"
+        return f"{said}, {steps / (max(unpruned, started) * self.search.length):.0%} of the {unit}s without pruning"
 
     def _outcome(self, cell: str, rung: Rung) -> Outcome:
         if cell not in self.runs:
@@ -260,7 +332,7 @@ class SearchState:
         evaluation, complete = status.evaluation or {}, status.state is State.SUCCEEDED
         step, ended_well = evaluation.get("step", 0), complete or is_paused(status.early_end)
         if rung is not None and (step > rung or not ended_well):
-            evaluation = _evaluation_from(job, rung)
+            evaluation = evaluation_from(job, rung)
             step = evaluation.get("step", 0)
         reached = rung is not None and step >= rung
         if status.diverged is not None and not (reached and status.diverged > step):
@@ -273,21 +345,27 @@ class SearchState:
         value = evaluation[self._metric.name]
         return DIVERGED if value is None or not math.isfinite(value) else float(value)
 
-    def _steps_to(self, metric: Score, target: float, cell: str, rung: Rung) -> Outcome:
+    def _cost_to(self, cost: str, metric: Score, target: float, cell: str, rung: Rung = None) -> Outcome:
         if isinstance(outcome := self._outcome(cell, rung), str):
             return outcome
-        last = self.runs[cell][1].evaluation or {}
+        job, status = self.runs[cell]
+        last = status.evaluation or {}
+        if cost in _COSTS:
+            return cost_to_target(job, last["step"], cost, metric, target)
         value = last.get(metric.name)
         return float(last["step"]) if value is not None and metric.reaches(value, target) else UNREACHED
 
 
+def _conf(job: Job) -> Mapping[str, Any]:
+    try:
+        return dict(ledger.config_of(job)["conf"])
+    except SpecError:  # Its files were removed.
+        return {}
+
+
 def _target(job: Job, by: Score, primary: Score) -> tuple[Score, float] | None:
     """Return the metric and the value of a job's `stop_at`, if that is a measure of quality and not a budget."""
-    try:
-        stop_at = ledger.config_of(job)["conf"].get("stop_at") or {}
-    except SpecError:  # Its files were removed.
-        return None
-    if not (target := deciding_target(stop_at, by.name, primary)):
+    if not (target := deciding_target(_conf(job).get("stop_at"), by.name, primary)):
         return None
     return Score(target[0], target[0], lower_is_better=lower_is_better(target[0], primary)), target[1]
 
@@ -303,80 +381,12 @@ def _last_step(status: JobStatus) -> int:
     return int((status.evaluation or {}).get("step", 0))
 
 
-def _evaluation_from(job: Job, step: int) -> dict[str, Any]:
-    """Read a run's first evaluation from a step on, here or else on its host; {} if there is none.
-
-    It is later than that step only if the algorithm cannot evaluate at every step, as DiLoCo.
-    """
-    first = job.processes[0]
-
-    def among(content: bytes) -> dict[str, Any]:
-        lines = [line for line in content.decode(errors="replace").splitlines() if '"evaluation"' in line]
-        events = parse_events("\n".join(lines))
-        return next((each for each in events if each["event"] == "evaluation" and each["step"] >= step), {})
-
-    here = job.paths.process(first.name).metrics
-    if found := among(here.read_bytes() if here.exists() else b""):
-        return found
-    host, there = job.host(first), job.at(first).metrics
-    return among(host.get(there)) if host.exists(there) else {}
-
-
-def _score(by: Any, evaluation: Mapping[str, Any]) -> Score:
+def _score(name: str, lower: bool | None, primary: Score) -> Score:
     """Return the metric that `by` names, with the direction that the spec or else the run gives it."""
-    name, lower = named_metric(by) or ("", None)
-    primary, plain = Score.of(evaluation), name.removeprefix(VALIDATION)
+    plain = name.removeprefix(VALIDATION)
     label, unit = (primary.label, primary.unit) if plain == primary.name else (label_of(plain), "")
-    return Score(name, f"validation {label}", unit, lower_is_better(name, primary) if lower is None else lower)
-
-
-def edge_warning(key: str, value: Any, tried: Sequence[Any], declared: Any = None) -> str:
-    """Return a warning if a chosen number is the lowest or highest one tried, or near an end of its range; else "".
-
-    Args:
-        declared: the range in `search.space`.
-    """
-    if len(set(map(str, tried))) < 2 or not all(type(each) in (int, float) for each in tried):
-        return ""
-    low, high, of, margin = min(tried), max(tried), "the values tried", 0.0
-    along: Callable[[float], float] = float
-    if isinstance(declared, dict):
-        [(scale, ends)] = declared.items()
-        along = math.log if scale == "log" else float
-        width = EDGE * (along(ends[1]) - along(ends[0]))
-        if any(abs(along(value) - along(end)) <= width for end in ends):
-            (low, high), of, margin = ends, "its range", width
-    lowest, highest = along(value) <= along(low) + margin, along(value) >= along(high) - margin
-    if not (lowest or highest):
-        return ""
-    chosen, first, last = (short_values([each])[0] for each in (value, low, high))
-    side, beyond = ("lower", "smaller") if lowest else ("upper", "larger")
-    text = f"{key} {chosen} is at the {side} edge of {of} ({first} to {last}); a {beyond} value may be better."
-    return Note("tuning range", text)
-
-
-def gap_warning(key: str, value: Any, tried: Sequence[Any], declared: Any) -> str:
-    """Return a warning if the next candidate on either side of a chosen number is far from it; else "".
-
-    Args:
-        declared: the range in `search.space`. A list has no gaps.
-    """
-    if not isinstance(declared, dict):
-        return ""
-    [(scale, (start, end))] = declared.items()
-    widest = max(WIDE_SHARE * (end - start), 1 if scale == "int" else 0)
-    gaps = [
-        " and ".join(short_values([low, high]))
-        for low, high in pairwise(sorted(set(tried)))
-        if value in (low, high) and (high / low > WIDE_RATIO if scale == "log" else high - low > widest)
-    ]
-    if not gaps:
-        return ""
-    return Note(
-        "tuning range",
-        f"{key} {short_values([value])[0]} has a wide gap beside it: nothing was tried between "
-        f"{', or between '.join(gaps)}. Raise trials or narrow the range.",
-    )
+    samples = "test" if plain == name else "validation"
+    return Score(name, f"{samples} {label}", unit, lower_is_better(name, primary) if lower is None else lower)
 
 
 def record_of(name: str, jobs: Sequence[Job]) -> studies.StudyRecord | None:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Sequence
 from dataclasses import replace
 from typing import TYPE_CHECKING
 
@@ -9,12 +10,13 @@ from kuiper.cluster.paths import absolute
 from kuiper.cluster.prepare.compose import composed
 from kuiper.cluster.prepare.run_dirs import record_study
 from kuiper.cluster.progress import Progress, silent
-from kuiper.cluster.runs import ledger, studies
+from kuiper.cluster.runs import ledger, studies, watch
 from kuiper.cluster.runs.ledger import Job
 from kuiper.cluster.runs.project import Project
 from kuiper.cluster.study import reuse
 from kuiper.cluster.study.reuse import Need
 from kuiper.cluster.study.search.drive import advance, release
+from kuiper.cluster.study.search.state import SearchState
 from kuiper.cluster.submit import submit
 from kuiper.results.early_end import is_held
 
@@ -44,7 +46,7 @@ def submit_search(spec: Spec, progress: Progress = silent, accept_code: bool = F
         record, continued={one.job.run_id: one.job.resumes for one in kept if one.job and one.need is Need.PAUSED}
     )
     if reused := sum(map(_has_trained, kept)):
-        progress(f"note: {reused} of {len(found)} runs are reused")
+        progress(f"note: {reused} run{'s are' if reused > 1 else ' is'} reused")
     hold = search.race or bool(search.tune_on)
     if len(kept) < len(found):
         left = spec.without([one.spec.cell.name for one in kept if one.spec.cell])
@@ -56,6 +58,19 @@ def submit_search(spec: Spec, progress: Progress = silent, accept_code: bool = F
     if hold or len(kept) == len(found):
         advance(spec.job_name, progress, project=project)
     return ledger.find(spec.job_name, project)
+
+
+def needed_runs(spec: Spec, found: Sequence[reuse.Finding]) -> list[tuple[reuse.Finding, float]]:
+    """Pair each finding with the share of a full run that the search needs of it. A held run it needs counts as new."""
+    record = studies.of_spec(spec, reuse.remaining(spec, found)[1])
+    assert record
+    usable = [one.job for one in found if one.job and one.need in (Need.DONE, Need.PAUSED)]
+    shares = SearchState(record, usable, watch.observe(usable)).needed()
+    pairs = []
+    for cell, one in zip(record.cells, found, strict=True):
+        is_new = cell in shares and one.need is Need.PAUSED and not _has_trained(one)
+        pairs.append((replace(one, need=Need.NEW) if is_new else one, shares.get(cell, 0.0)))
+    return pairs
 
 
 def _has_trained(found: reuse.Finding) -> bool:

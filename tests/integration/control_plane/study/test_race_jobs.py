@@ -43,7 +43,7 @@ def test_a_race_can_be_stopped_and_continued_and_its_winner_is_an_ordinary_run(t
     assert "| 1 of 4 |" in (tmp_path / "report.md").read_text()
     needs = [job["need"] for job in json.loads(manager("plan", spec, "--json", "-o", "study.search.race=false").stdout)]
     assert sorted(needs) == ["done"] * 5 + ["paused"] * 3
-    assert "5 of 8 runs are reused" in manager("submit", spec).stderr
+    assert "5 runs are reused" in manager("submit", spec).stderr
 
 
 def test_a_search_says_when_noise_chose_the_values_of_a_method_that_an_attack_defeats(tmp_path: Path) -> None:
@@ -66,4 +66,4 @@ def test_after_a_revert_the_submit_speaks_only_of_runs_that_have_trained(tmp_pat
         code.write_text(text)
         said.append(manager("submit", spec, "--follow").stderr)
     assert "paced.py has changed, so 3 earlier runs" in said[1]
-    assert "has changed" not in said[2] and "3 of 4 runs are reused" in said[2], said[2]
+    assert "has changed" not in said[2] and "3 runs are reused" in said[2], said[2]

@@ -67,7 +67,7 @@ def test_the_same_submit_continues_a_search_that_was_stopped(tmp_path: Path) -> 
     assert "4 runs trained for 16 steps" in succeed("submit", str(spec), "--follow")
     assert [job.run_id for job in ledger.find("s")] == first
     assert "no run to resume" in manager("resume", "s").stderr
-    assert "4 of 4 runs are reused" in manager("submit", str(spec)).stderr
+    assert "4 runs are reused" in manager("submit", str(spec)).stderr
 
 
 def test_a_private_search_spends_no_epsilon_on_a_pause_and_says_what_epsilon_covers(tmp_path: Path) -> None:

@@ -7,8 +7,8 @@ import numpy as np
 import pytest
 
 from kuiper.cluster.prepare.compose import composed
+from kuiper.cluster.study.search.advice import edge_warning
 from kuiper.cluster.study.search.halving import PENDING, Standing, halve, setbacks
-from kuiper.cluster.study.search.state import edge_warning
 from kuiper.config.load import load
 from kuiper.results.seeds import DIVERGED, FAILED, over_seeds
 from kuiper.spec.schema import InvalidSpec
