@@ -74,6 +74,7 @@ def write_artifact(named: Mapping[str, Sequence[Job]], path: Path, checkpoints: 
     records = {key: _records(key, jobs, aliases) for key, jobs in ordered.items()}
     newest_first = sorted(records, key=lambda key: -ordered[key][0].created)
     runs = list({run.folder: run for key in newest_first for run in records[key]}.values())  # Studies may share runs.
+    started = [run for run in runs if not is_held(run.status.early_end)] or runs
     sources = Sources(runs, aliases, checkpoints)
     files = {f"{run.folder}/{name}": each for run in runs for name, each in sources.of_run(run).items()}
     parts = []
@@ -86,13 +87,13 @@ def write_artifact(named: Mapping[str, Sequence[Job]], path: Path, checkpoints: 
     files |= sources.files
     digests = {name: artifact_manifest.digest(name, files[name]) for name in sorted(files)}
     files[artifact_manifest.FILE] = encoded(artifact_manifest.FILE, {"files": digests})
-    files["ARTIFACT.md" if "README.md" in files else "README.md"] = readme(parts[::-1], runs, sources).encode()
+    files["ARTIFACT.md" if "README.md" in files else "README.md"] = readme(parts[::-1], started, sources).encode()
     published = [each.name.partition("/")[0] for each in parts]
     _write(path, "artifact" if parts[1:] else published[0], files)
     found = findings(files, clues_of(runs, aliases))
     own = sorted(name for name in sources.files if not name.startswith(f"{LOGS}/"))
-    size, warnings = path.stat().st_size, [*sorted(sources.warnings), *_outdated(runs, sources, published)]
-    return Artifact(str(path.absolute()), len(runs), len(files), size, found, warnings, own, sorted(sources.absent))
+    size, warnings = path.stat().st_size, [*sorted(sources.warnings), *_outdated(started, sources, published)]
+    return Artifact(str(path.absolute()), len(started), len(files), size, found, warnings, own, sorted(sources.absent))
 
 
 def _records(key: str, jobs: Sequence[Job], aliases: Aliases) -> list[RunRecords]:
@@ -102,11 +103,7 @@ def _records(key: str, jobs: Sequence[Job], aliases: Aliases) -> list[RunRecords
         raise ConflictError(f"{active.job_name}{active.from_submitter} has not ended", f"run {commands} first")
     if search := state_of(key, jobs, statuses):
         search.require_end()
-    return [
-        RunRecords(job, status, ledger.config_of(job), aliases)
-        for job, status in zip(jobs, statuses, strict=True)
-        if not (search and is_held(status.early_end))
-    ]
+    return [RunRecords(job, status, ledger.config_of(job), aliases) for job, status in zip(jobs, statuses, strict=True)]
 
 
 def _outdated(runs: Sequence[RunRecords], sources: Sources, published: Sequence[str]) -> list[str]:

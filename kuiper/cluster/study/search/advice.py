@@ -8,6 +8,7 @@ from itertools import pairwise
 from statistics import fmean
 from typing import Any
 
+from kuiper import registry
 from kuiper.results.notes import Note
 from kuiper.results.seeds import Result
 from kuiper.spec.schema import VALUES
@@ -30,7 +31,9 @@ def bounds_of(key: str, conf: Mapping[str, Any]) -> Bounds:
     for part in path:  # A part may also be the name of the choice, as in optimizer.sgd.lr.
         if isinstance(choice.get(part), Mapping):
             choice = choice[part]
-    low, high = choice.get("_bounds_", {}).get(name, (None, None))
+    group = key.partition(".")[0].replace("server_attack", "attack")
+    choices = registry.table("aggregator") | registry.table(group)  # A nested choice is an aggregator.
+    low, high = choices.get(choice.get("_name_", ""), {}).get("_bounds_", {}).get(name, (None, None))
     return low, conf.get("num_workers") if name == "clients_per_round" else high
 
 
