@@ -26,7 +26,6 @@ from kuiper.cluster.study.search.state import state_of
 from kuiper.config import artifact_manifest
 from kuiper.errors import ConflictError, KuiperError, UsageError
 from kuiper.results import display_names
-from kuiper.results.early_end import is_held
 from kuiper.results.notes import changed_since
 
 
@@ -74,7 +73,7 @@ def write_artifact(named: Mapping[str, Sequence[Job]], path: Path, checkpoints: 
     records = {key: _records(key, jobs, aliases) for key, jobs in ordered.items()}
     newest_first = sorted(records, key=lambda key: -ordered[key][0].created)
     runs = list({run.folder: run for key in newest_first for run in records[key]}.values())  # Studies may share runs.
-    started = [run for run in runs if not is_held(run.status.early_end)] or runs
+    started = [run for run in runs if run.has_started] or runs
     sources = Sources(runs, aliases, checkpoints)
     files = {f"{run.folder}/{name}": each for run in runs for name, each in sources.of_run(run).items()}
     parts = []

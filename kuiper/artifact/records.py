@@ -21,6 +21,7 @@ from kuiper.record.metrics import read_metrics
 from kuiper.record.perf import PROTOCOL, load_perf
 from kuiper.results import display_names
 from kuiper.results.caveats import UNCHECKED
+from kuiper.results.early_end import is_held
 from kuiper.results.phases import PHASES
 from kuiper.results.preprocessing import PREPROCESSING
 from kuiper.spec.hostnames import LOCAL
@@ -68,6 +69,7 @@ class RunRecords:
 
     def __init__(self, job: Job, status: JobStatus, config: Mapping[str, Any], aliases: Aliases) -> None:
         self.job, self.config, self._status, self._aliases = job, config, status, aliases
+        self.has_started = not is_held(status.early_end)
         self.conf = aliases.conf(config)
         latest = formats.read_json(job.paths.log_path / job.job_name.partition("/")[0] / display_names.FILE)
         self.labels: dict[str, str] = (latest or config["job"].get("settings", {})).get("labels") or {}

@@ -106,7 +106,7 @@ class Sources:
                     records[_MODEL] = about.replace(digest[:16].encode(), file_digest(content)[:16].encode())
         of_kuiper = {name: each.digest for name, each in used.versions().items() if name in self._of_kuiper}
         of_kuiper |= some((read_json(run.job.paths.code) or {}).get("files", {}), [_VERSION])
-        self.with_older_code += not is_newest
+        self.with_older_code += run.has_started and not is_newest
         beside = str(ARTIFACT if is_newest else ARTIFACT / copy)
         record = {"digest": _snapshot(run).name, "files": of_kuiper | digests, "beside": beside, "paths": {}}
         return records | {
