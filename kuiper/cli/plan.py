@@ -129,7 +129,7 @@ def _needs(spec: Spec, accept_code: bool, measure: bool) -> tuple[list[dict[str,
     costs = estimates([one for one, _ in pairs], [config for _, config in jobs], measure)
     needs = [
         {"need": one.need, "because": one.because, "estimate": cost._asdict() if cost else None, "share": share}
-        for (one, share), cost in zip(pairs, costs, strict=True)
+        for one, (_, share), cost in zip(found, pairs, costs, strict=True)
     ]
     return needs, remaining(spec, found)[1] if spec.study else {}
 
@@ -156,7 +156,7 @@ def _total(jobs: Sequence[Mapping[str, Any]]) -> str:
     from kuiper.analysis.units import duration, size
     from kuiper.cluster.study.reuse import Need
 
-    starting = [job for job in jobs if job["need"] in (Need.NEW, Need.AGAIN)]
+    starting = [job for job in jobs if job["estimate"] or job["need"] in (Need.NEW, Need.AGAIN)]
     left = [job["estimate"] for job in starting]
     if not left:
         return "no new run" if any(job["need"] == Need.PAUSED for job in jobs) else "nothing"

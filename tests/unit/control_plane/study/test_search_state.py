@@ -40,7 +40,7 @@ def search(tmp_path, monkeypatch):
     def record(*finals, by="validation_top_1", metric="validation_top_1", stop_at=None):
         for rate, final in zip(RATES, finals, strict=True):
             job = ended(tmp_path, f"s/lr={rate}", series="s")
-            events = [{"event": "evaluation", "step": step, metric: score, "top_1": 50.0} for step, score in final["scores"].items()]
+            events = [{"event": "evaluation", "step": step, "clock": step * final.get("pace", 1), metric: score, "top_1": 50.0} for step, score in final["scores"].items()]
             (job.run_dir / "ps" / "metrics.jsonl").write_text("".join(json.dumps(event) + "\n" for event in events))
             (job.run_dir / "config.yaml").write_text(json.dumps({"conf": {"stop_at": stop_at}}))
             ledger.update([job], final={"reason": "", **final, "evaluation": events[-1] if events else None})
@@ -130,6 +130,12 @@ def test_with_a_target_the_fastest_candidate_wins_and_not_the_one_that_overshoot
     state = search({"state": "SUCCEEDED", "scores": {10: 90.5}, "early_end": AT_TARGET}, complete(89, 97), stop_at=stop_at)
     doubts = [line for line in state.warnings() if "edge" not in line and (said or "target" in line)]
     assert state.standings[""].chosen == chosen and [said in line for line in doubts] == [True] * bool(said)
+
+
+@pytest.mark.parametrize(("target", "chosen", "mean"), [(80, 1, 10), (90, 1, 20), (95, 0, 60), (99, 0, 97)])
+def test_by_time_the_first_evaluation_at_the_target_counts_or_else_the_last_score(search, target, chosen, mean):
+    state = search(complete(91, 97, pace=3), complete(85, 92), by="time_to_target", stop_at={"validation_top_1": target})
+    assert (state.standings[""].chosen, state.standings[""].rankings[-1][chosen].mean) == (chosen, mean)
 
 
 def test_a_method_is_called_by_its_label(search, tmp_path, monkeypatch, capsys):
