@@ -341,4 +341,6 @@ def folder_name(text: str) -> str:
     if safe == text and len(text) <= MAX_NAME:
         return text
     digest = hashlib.sha256(text.encode(errors="surrogateescape")).hexdigest()[:8]
-    return f"{safe[: MAX_NAME - 9]}-{digest}"
+    room, seed = MAX_NAME - 9, re.search(r",seed=\d{1,20}(?=,|$)", safe)
+    kept = seed[0] if seed and seed.end() > room else ""
+    return f"{safe[: room - len(kept)]}{kept}-{digest}"
