@@ -46,6 +46,8 @@ KINDS = dict.fromkeys(LABELS, Kind(level=WARNING)) | {
     WORK_ESTIMATED: Kind({TIME}, WARNING),
     "one pass": Kind({TIME}),
     "free compression": Kind({TIME}),
+    "unequal times": Kind({SCORE}),
+    "sparse evaluations": Kind({SCORE}, ADVICE),
     "disturbed": Kind({TIME}),
     "CPU fallback": Kind({TIME}, WARNING),
     "code changed": Kind(level=WARNING),
