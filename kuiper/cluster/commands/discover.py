@@ -63,6 +63,18 @@ def runs_of_spec(path: Path) -> list[Job]:
     return jobs
 
 
+def name_of_spec(path: Path) -> str:
+    """Return the `job_name` of a spec that has runs.
+
+    Raises:
+        UsageError: in the working directory, that name stands for the runs of another project.
+    """
+    name, own = _read(path).job_name, {job.run_dir for job in runs_of_spec(path)}
+    if own != {job.run_dir for job in ledger.find(name)}:
+        raise UsageError(f"another project also has a job {name!r}", f"run this command in {path.absolute().parent}")
+    return name
+
+
 def refresh(path: Path) -> None:
     """Update the records of the runs that were found with a spec, unless that file is gone or invalid."""
     with suppress(SpecError):

@@ -20,6 +20,15 @@ def is_spec_file(key: str) -> bool:
     )
 
 
+def as_name(key: str) -> str:
+    """Return the `job_name` of a spec file, and any other argument unchanged."""
+    if not is_spec_file(key):
+        return key
+    from kuiper.cluster.commands.discover import name_of_spec
+
+    return name_of_spec(Path(key))
+
+
 def locate(key: str, destructive: bool = False) -> list[Job]:
     """Like `ledger.find`, but also accept a spec file, and the name of a job whose server is on this machine.
 
