@@ -41,7 +41,7 @@ TABLE = {
     "analysis": Layer(
         "Tables, statistics, plots and reports",
         "cluster.prepare.used_code cluster.runs cluster.study.search files identity record registry spec.job_conf "
-        "cluster.prepare.edits config.bounds.metrics results spec.attack_search spec.study topology",
+        "cluster.prepare.edits config.bounds.metrics results spec.attack_search spec.study spec.validation topology",
     ),
     "cluster": Layer("Starts, watches and stops jobs", "agent config files identity registry results spec"),
     "config": Layer("Composition with Hydra, and checks", "files privacy.accountant registry results spec topology"),

@@ -18,7 +18,7 @@ from kuiper.analysis.headline import capitalised
 from kuiper.analysis.outcomes import COSTS
 from kuiper.analysis.panels import WHOLE, View, format_axes, line_width
 from kuiper.analysis.study import Runs, caption_notes
-from kuiper.analysis.style import GREY, INK, SIZES, Size, Width, line_style
+from kuiper.analysis.style import GREY, INK, SIZES, Size, Width, line_style, method_styles
 from kuiper.analysis.tables import Entry, Table, combinations, table, target_of
 from kuiper.analysis.tuning import choose
 from kuiper.errors import UsageError
@@ -71,6 +71,7 @@ class Breakdown:
         ]
         for entry in (entry for made in self.tables for entry in made.cells.values()) if self.panels else ():
             entry.best, entry.p_value = False, None  # A column holds the rows of all panels.
+        self._line_cells: dict[str, dict[str, str]] = {}
         self.is_share = x == ATTACKERS and worst_over != "num_workers"
         self.x_label = "share of attackers" if self.is_share else self.names.words(x)
 
@@ -132,17 +133,20 @@ class Breakdown:
             name = ", ".join(self.names.setting(key, cell[key]) for key in keys)
             if points:
                 lines = found.setdefault(title, {})
-                lines[f"{name} ({row})" if name in lines else name] = points
+                name = f"{name} ({row})" if name in lines else name
+                lines[name], self._line_cells[name] = points, cell
         return found
 
     def draw(self, width: Width | None) -> Figure:
         """Draw the figure with the current Matplotlib settings."""
         panels = [(made, title, lines) for made in self.tables for title, lines in self.lines(made).items()]
         names = list(dict.fromkeys(name for _, _, lines in panels for name in lines))
+        styles = method_styles(self._line_cells, [axis for axis in self.rows if axis != self.panels])
         broken = {name for _, _, lines in panels for name in lines if any(entry.diverged for _, entry in lines[name])}
         legend = [f"{name} (× diverged)" if name and name in broken else name for name in names]
         tall = TALL if panels[2:] or width is Width.COLUMN else 0.42 * (SIZES[width].width or SCREEN_WIDTH)
-        figure, rows, columns = empty_grid(len(panels), width, legend, (self.title, self.details), tall)
+        heading = self.title, self.details
+        figure, rows, columns = empty_grid(len(panels), width, legend, heading, tall, [styles[name] for name in names])
         size, first = SIZES[width], dict[str, "Axes"]()
         for index, (made, title, lines) in enumerate(panels):
             axes = figure.add_subplot(rows, columns, index + 1, sharey=first.get(made.value))
@@ -150,7 +154,7 @@ class Breakdown:
                 label = f"worst-case {made.score.label}" if made.worst_over else made.score.label
                 axes.set_ylabel(textwrap.fill(capitalised(label), LABEL))
             for name, points in lines.items():
-                self._line(axes, made, points, names.index(name), len(names), size)
+                self._line(axes, made, points, styles[name], len(names), size)
             if self.view.target is not None and made is self.tables[0] and made.value not in COSTS:
                 axes.axhline(self.view.target, color=GREY, linewidth=0.5 * size.line, linestyle=(0, (4, 2)))
             ticks = sorted({at for points in lines.values() for at, _ in points if math.isfinite(at)})

@@ -58,7 +58,7 @@ class Entry:
         failed: seeds whose run failed.
         diverged: seeds whose run diverged.
         worst_of: values of the axis along which the worst was taken; empty without one.
-        unmeasured: seeds whose run has no evaluation near the budget of the table.
+        unmeasured: seeds whose run has no evaluation within the budget of the table.
         degraded: seeds that are left out because their run lost nodes.
         degraded_included: seeds of `values` whose run lost nodes.
         ended_early: seeds of `values` whose run was ended by `stop_at` or `patience`.
@@ -122,6 +122,11 @@ class Entry:
         return len(self.values)
 
     @property
+    def total(self) -> int:
+        """Number of seeds, including those that the mean leaves out."""
+        return self.count + sum(self._result.lacking.values())
+
+    @property
     def may_win(self) -> bool:
         """True if a run that is not degraded has a score, and none diverged, failed, stopped or lost the target."""
         if any(label in SETBACKS for labels in self.marks.values() for label in labels):
@@ -132,7 +137,7 @@ class Entry:
     def remark(self) -> str:
         """Seeds without the score of a full run: `diverged`, `1 of 3 failed`; "" where all are complete."""
         result = self._result
-        said, total = [result.mark] if result.mark else [], self.count + sum(result.lacking.values())
+        said, total = [result.mark] if result.mark else [], self.total
         if self.degraded_included:
             said.append(DEGRADED if total == 1 else f"includes {self.degraded_included} {DEGRADED}")
         if self.ended_early:

@@ -6,7 +6,7 @@ import math
 import os
 import sys
 from collections import Counter
-from collections.abc import Iterable, Sequence
+from collections.abc import Iterable, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import replace
 from itertools import accumulate
@@ -26,10 +26,10 @@ from kuiper.analysis.layouts import for_screen
 from kuiper.analysis.notes import quantities
 from kuiper.analysis.outcomes import COSTS, parse_target
 from kuiper.analysis.panels import Limits, View, named
-from kuiper.analysis.plot import check_clocks, check_output, default_axes, save
+from kuiper.analysis.plot import check_clocks, check_output, default_axes, for_notebook, save
 from kuiper.analysis.runs import Run, X, load_runs, read_json
 from kuiper.analysis.study import Cell, Runs, notes_on, selection_notes
-from kuiper.analysis.style import SIZES, Width, styled
+from kuiper.analysis.style import SIZES, Width, method_styles, styled
 from kuiper.analysis.tuning import choose
 from kuiper.errors import UsageError
 from kuiper.results.display_names import DisplayNames
@@ -99,7 +99,7 @@ def plot(
         raise UsageError("no run has an evaluation to plot", "wait for the first one")
     view = View(as_limits("xlim", xlim), as_limits("ylim", ylim), band=band)
     if is_setting(x, worst_over, best_so_far):
-        return plot_setting(runs, str(x), metrics, worst_over, panels, view, target, width, output)[0]
+        return for_notebook(plot_setting(runs, str(x), metrics, worst_over, panels, view, target, width, output)[0])
     numbers = [average(_measured(runs, name)) for name in metrics] or [average(runs)]
     goal = None if target is None else parse_target(target, shared_score(numbers[0]), "target=")
     drawing = draw_comparison(
@@ -108,7 +108,7 @@ def plot(
     )  # fmt: skip
     for note in drawing.notes:
         print(f"note: {note}", file=sys.stderr)
-    return drawing.figure
+    return for_notebook(drawing.figure)
 
 
 def is_setting(x: str | None, worst_over: str | None, best_so_far: bool) -> bool:
@@ -204,13 +204,14 @@ def draw_comparison(
     if best_so_far:
         numbers = [[_best_so_far(curve) for curve in curves] for curves in numbers]
     opaque = output is not None and output.suffix.lower() == ".eps"
-    view = view.of(numbers[0], xs)
+    view, styles = view.of(numbers[0], xs), _styles(numbers, shown, panels)
     with styled(SIZES[width]):
         if panels or width or len(numbers) > 1 or view.xlim != (None, None):
-            parts, names = _panels(numbers, shown, panels, xs, view)
-            figure = grid(parts, width, opaque, names, view)
+            parts, names = _panels(numbers, shown, panels, xs, view, styles)
+            figure = grid(parts, width, opaque, names, view, [*styles.values()])
         else:
-            figure = for_screen(numbers[0], xs, opaque, view)
+            own = [*styles.values()] if len(styles) == len(numbers[0]) else []  # Labels may be equal.
+            figure = for_screen(numbers[0], xs, opaque, view, own)
     if output:
         save(figure, output, width)
     measured = ", ".join(curves[0].measured for curves in numbers)
@@ -289,19 +290,27 @@ def _at_tuned_values(runs: Runs, panels: str | None) -> Runs:
     return chosen if any(run.rounds for run in chosen) else runs
 
 
+def _styles(numbers: Sequence[Sequence[Curve]], runs: Runs, panels: str | None) -> dict[str, int]:
+    """Return the style of the curves of each name."""
+    cells = _cells(runs)
+    axes = [axis for axis in runs.axes if axis != SEED and not runs.is_bound(axis, [panels] if panels else [])]
+    lines = {curve.label: cells[curve.runs[0].folder.resolve()] for curves in numbers for curve in curves}
+    return method_styles(lines, axes)
+
+
 def _panels(
-    numbers: Sequence[Sequence[Curve]], runs: Runs, axis: str | None, xs: Sequence[X], view: View
-) -> tuple[list[Panel], list[str]]:
+    numbers: Sequence[Sequence[Curve]], runs: Runs, axis: str | None, xs: Sequence[X], view: View,
+    styles: Mapping[str, int],
+) -> tuple[list[Panel], list[str]]:  # fmt: skip
     """Return the panels and the entries of the legend. Curves with one name have the same style in all panels."""
     cells, names = _cells(runs), runs.display_names
     titles = {value: names.setting(axis, value) for value in runs.axes[axis]} if axis else {"": ""}
-    styles = list(dict.fromkeys(curve.label for curves in numbers for curve in curves))
     remarks: dict[str, list[str]] = {label: [] for label in styles}
     panels = []
     for curves in numbers:
         for value, title in titles.items():
             own = [curve for curve in curves if not axis or cells[curve.runs[0].folder.resolve()].get(axis) == value]
-            panels += [Panel(own, x, title, [styles.index(curve.label) for curve in own]) for x in xs if own]
+            panels += [Panel(own, x, title, [styles[curve.label] for curve in own]) for x in xs if own]
             for curve in own if curves is numbers[0] else ():
                 # The caption counts the early ends, which are the rule with stop_at and would fill the legend.
                 plain = replace(curve, label="", runs=tuple(replace(run, early_end=None) for run in curve.runs))

@@ -44,6 +44,7 @@ _MARKDOWN = re.compile(r"\\(?! )|[`*\[\]|$~{]|&(?=#?\w+;)|(?<![^\W_])_|_(?![^\W_
 """Characters that Markdown would read as markup. An underscore inside a word, as in multi_krum, is not."""
 _FORMULA = re.compile(r"(?![-+]?(\d+\.?\d*|\.\d+)([eE][-+]?\d+)?\Z)(\s*[-=+@]|[\t\r])")
 """The start of a text that a spreadsheet would evaluate. A signed number is not."""
+_SENTENCE_END = re.compile(r"(?<=\.)(?<!\b(?:al|vs)\.) (?![a-z(])")
 
 COLUMN = 46
 """Letters of a row, with two between its entries, for which a column of 85 mm has room."""
@@ -123,14 +124,15 @@ def markdown_text(text: str, bold: bool = False) -> str:
 def latex(grid: Grid, label: str = "", comments: Sequence[str] = ()) -> str:
     """Return a table environment for the packages booktabs and graphicx, after some comments."""
     alignment = "l" * grid.keys + "c" * (len(grid.header) - grid.keys)
-    lines = latex_table(grid.header, grid.rows, alignment, " ".join([grid.caption, *grid.notes]), grid.above, label)
+    lines = latex_table(grid.header, grid.rows, alignment, grid.caption, grid.above, label, grid.notes)
     comments = ["Needs \\usepackage{booktabs} and \\usepackage{graphicx}.", *comments]
     return "\n".join([*(f"% {' '.join(comment.split())}" for comment in comments), *lines]) + "\n"
 
 
 def latex_table(
-    header: Sequence[str], rows: Sequence[Row], alignment: str, caption: str, above: Sequence[str] = (), label: str = ""
-) -> list[str]:
+    header: Sequence[str], rows: Sequence[Row], alignment: str, caption: str, above: Sequence[str] = (),
+    label: str = "", notes: Sequence[str] = (),
+) -> list[str]:  # fmt: skip
     """Return the lines of a table environment, over both columns of a paper or in small letters where it needs them.
 
     What a page has no room for goes on in further ones; a `longtable` would not work in a paper of two columns.
@@ -146,19 +148,27 @@ def latex_table(
         for row, room in [([(name, False) for name in header], HEADING), *((row, ENTRY) for row in rows)]
     ]
     labelled = rf"\label{{{re.sub(r'[^A-Za-z0-9:._-]', '-', label)}}}" if label else ""
-    shown = " ".join([escaped(caption), *map(escaped, above), top, *lines])
+    heading, below = latex_caption(caption, notes)
+    shown = " ".join([heading, *below, *map(escaped, above), top, *lines])
     unknown = " ".join(dict.fromkeys(_BEYOND_PDFLATEX.findall(shown)))
     table = [f"% pdfLaTeX may not know {unknown}: use LuaLaTeX or XeLaTeX with a suitable font."] if unknown else []
     at_once = max(1, ROWS // max((line.count(r"\\") for line in lines), default=1))  # a row may have several lines
     for first in range(0, max(1, len(lines)), at_once):
-        title = r"\tablename~\thetable{} (continued)\par" if first else rf"\caption{{{escaped(caption)}}}{labelled}"
+        title = r"\tablename~\thetable{} (continued)\par" if first else heading + labelled
         table += [
             rf"\begin{{{place}}}", r"\centering", title, r"\medskip", *small,
             _FIT, rf"\begin{{tabular}}{{{alignment}}}",
             r"\toprule", *_upper_header(above), top, r"\midrule", *lines[first : first + at_once],
-            r"\bottomrule", r"\end{tabular}}", rf"\end{{{place}}}",
+            r"\bottomrule", r"\end{tabular}}", *(() if lines[first + at_once :] else below), rf"\end{{{place}}}",
         ]  # fmt: skip
     return table
+
+
+def latex_caption(caption: str, notes: Sequence[str] = ()) -> tuple[str, list[str]]:
+    """Return a caption of two sentences at most, and a paragraph with the others and the notes, if there are any."""
+    sentences = _SENTENCE_END.split(caption, maxsplit=2)
+    first, rest = escaped(" ".join(sentences[:2])), escaped(" ".join([*sentences[2:], *notes]))
+    return rf"\caption{{{first}}}", [rf"\par\smallskip{{\footnotesize\raggedright {rest}\par}}"] if rest else []
 
 
 def _upper_header(above: Sequence[str]) -> list[str]:

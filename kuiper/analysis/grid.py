@@ -45,6 +45,7 @@ def grid(
     opaque: bool = False,
     names: Sequence[str] | None = None,
     view: View = WHOLE,
+    styles: Sequence[int] = (),
 ) -> Figure:
     """Draw panels beside and below one another.
 
@@ -52,15 +53,16 @@ def grid(
         panels: each with the same configurations in the same order, or with `styles` and `names`.
         width: None: for a screen, with a title.
         opaque: without transparency.
-        names: of the lines, by their style; None: as the first panel's curves are called.
+        names: of the lines; None: as the first panel's curves are called.
         view: its target is drawn in the panels of the first number.
+        styles: of the lines in `names`; by default in order.
     """
     view = view.of([curve for panel in panels for curve in panel.curves], (panel.x for panel in panels))
     size, first = SIZES[width], panels[0].curves
     metrics = ", ".join(dict.fromkeys(panel.curves[0].measured for panel in panels))
     heading = ("", "") if width else headline(_curves(panels, first[0].measured), metrics, view)
     lines = names or [named(curve, first, view) for curve in first]
-    figure, rows, columns = empty_grid(len(panels), width, lines, heading)
+    figure, rows, columns = empty_grid(len(panels), width, lines, heading, styles=styles)
     for index, panel in enumerate(panels):
         measured = panel.curves[0].measured
         own = view if measured == first[0].measured else replace(view, target=None)
@@ -76,8 +78,9 @@ def grid(
 
 
 def empty_grid(
-    count: int, width: Width | None, lines: Sequence[str], heading: Sequence[str], tall: float = TALL
-) -> tuple[Figure, int, int]:
+    count: int, width: Width | None, lines: Sequence[str], heading: Sequence[str], tall: float = TALL,
+    styles: Sequence[int] = (),
+) -> tuple[Figure, int, int]:  # fmt: skip
     """Return a figure with a legend and room for `count` panels, and its numbers of rows and columns."""
     from matplotlib.backends.backend_agg import FigureCanvasAgg
     from matplotlib.figure import Figure
@@ -91,7 +94,7 @@ def empty_grid(
     FigureCanvasAgg(figure)  # so that all texts are measured with one renderer
     above = 0.0 if width else _title(figure, heading, wide)
     room = (tall * rows + above) * MAX_SHARE / (1 - MAX_SHARE)
-    below = add_legend(figure, lines, size, room) if any(lines) else 0.0
+    below = add_legend(figure, lines, size, room, styles) if any(lines) else 0.0
     height = max(tall * rows + above + below, below / MAX_SHARE)
     figure.set_size_inches(wide, height)
     pad = 0.04

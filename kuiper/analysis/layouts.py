@@ -7,8 +7,6 @@ import textwrap
 from collections.abc import Sequence
 from typing import TYPE_CHECKING
 
-import numpy as np
-
 from kuiper.analysis.bands import edges
 from kuiper.analysis.curves import Curve
 from kuiper.analysis.headline import headline
@@ -29,17 +27,19 @@ LINE = 0.175  # inches, of such a line
 SLACK = 1.03  # a text is drawn up to so many times as wide as it is measured
 
 
-def for_screen(curves: Sequence[Curve], shown: Sequence[X], opaque: bool, view: View = WHOLE) -> Figure:
+def for_screen(
+    curves: Sequence[Curve], shown: Sequence[X], opaque: bool, view: View = WHOLE, styles: Sequence[int] = ()
+) -> Figure:
     """A title above, and each line named at its end."""
     from matplotlib.backends.backend_agg import FigureCanvasAgg
     from matplotlib.figure import Figure
 
-    view = view.of(curves, shown)
+    view, styles = view.of(curves, shown), styles or range(len(curves))
     figure = Figure(figsize=(10, 4), facecolor="white")
     FigureCanvasAgg(figure)  # Without a canvas, each text that is measured keeps a bitmap of the whole figure.
     panels = figure.subplots(1, len(shown), sharey=True, squeeze=False)[0]
     for axes, x in zip(panels, shown, strict=True):
-        draw_panel(axes, curves, x, SCREEN, opaque, view=view)
+        draw_panel(axes, curves, x, SCREEN, opaque, styles, view=view)
     title, subtitle = headline(curves, view=view)
     head = [
         figure.text(0, 0, title, fontsize=13.5, fontweight="bold", va="top"),
@@ -64,7 +64,7 @@ def for_screen(curves: Sequence[Curve], shown: Sequence[X], opaque: bool, view: 
     )  # fmt: skip
     for text, below_top in zip(head, (0.14, 0.45), strict=True):
         text.set_position((0.2 / width, 1 - below_top / height))
-    _name_lines(panels[-1], curves, shown[-1], names, ends, scores, gap / tall)
+    _name_lines(panels[-1], curves, shown[-1], names, ends, scores, gap / tall, styles)
     return figure
 
 
@@ -96,12 +96,12 @@ def spread(wanted: Sequence[float], gap: float, low: float, high: float) -> list
 
 
 def _end(curve: Curve, band: str | None) -> str:
-    """Return the mean of the last scores, with the spread that the band shows."""
-    mean, _ = curve.last
+    """Return the value of a curve's last point, with the spread that the band shows."""
+    mean = curve.values[-1]
     if not math.isfinite(mean):
         return "no number"
     form, unit = (".1f", " %") if curve.score.unit == "%" else (".3g", curve.score.unit)
-    low, high = edges(np.array([run.values[-1:] for run in curve.runs]), band)
+    low, high = edges(curve.by_seed[:, -1:], band)
     if low and band == "range":
         return f"{mean:{form}}{unit} ({low[0]:{form}} to {high[0]:{form}})"
     half = f" ± {high[0] - mean:{form}}" if high else ""
@@ -110,7 +110,7 @@ def _end(curve: Curve, band: str | None) -> str:
 
 def _name_lines(
     axes: Axes, curves: Sequence[Curve], x: X, names: Sequence[Text], ends: Sequence[Text],
-    scores: float, gap: float,
+    scores: float, gap: float, styles: Sequence[int],
 ) -> None:  # fmt: skip
     """To the right of the panel: each line's marker, last score and name, tied to the line's end.
 
@@ -136,7 +136,7 @@ def _name_lines(
     ]
     heights = spread(lasts, gap=gap, low=0.015, high=0.985)
     for index, (curve, last, y) in enumerate(zip(curves, lasts, heights, strict=True)):
-        style = line_style(index)
+        style = line_style(styles[index])
         corners = [ends_at[index], 1 + 0.08 * inch, 1 + (LEADER - 0.12) * inch]
         tied = "-" if math.isfinite(curve.values[_last(curve)]) else "none"
         axes.plot(

@@ -24,7 +24,7 @@ PAD = 0.04  # inches
 _KEY = re.compile(r"(?:^|(?<=, ))([^,=()]+)=")
 
 
-def add_legend(figure: Figure, names: Sequence[str], size: Size, room: float) -> float:
+def add_legend(figure: Figure, names: Sequence[str], size: Size, room: float, styles: Sequence[int] = ()) -> float:
     """Add a legend at the bottom of a figure, and return its height in inches.
 
     If it is higher than `room` inches, keys that all names repeat move to its title, and then the font shrinks by up
@@ -33,7 +33,7 @@ def add_legend(figure: Figure, names: Sequence[str], size: Size, room: float) ->
     short, title = _without_keys(names)
     for texts, heading, smaller in ((names, "", 0), (short, title, 0), (short, title, 1), (short, title, 2)):
         figure.legends.clear()
-        legend = _legend(figure, texts, heading, size, size.font - smaller)
+        legend = _legend(figure, texts, heading, size, size.font - smaller, styles or range(len(names)))
         height = float(legend.get_window_extent().height / figure.dpi) + 2 * PAD
         if height <= room:
             break
@@ -48,7 +48,7 @@ def _without_keys(names: Sequence[str]) -> tuple[list[str], str]:
     return [_KEY.sub("", name) for name in names], f"Values of {', '.join(keys)}"
 
 
-def _legend(figure: Figure, names: Sequence[str], title: str, size: Size, font: float) -> Legend:
+def _legend(figure: Figure, names: Sequence[str], title: str, size: Size, font: float, styles: Sequence[int]) -> Legend:
     width = (figure.get_figwidth() - 2 * PAD) * 72 / font  # in units of the font size
     letters = int((width - HANDLE - GAP) / LETTER)
     names = [textwrap.fill(name, letters) for name in names]
@@ -57,7 +57,7 @@ def _legend(figure: Figure, names: Sequence[str], title: str, size: Size, font: 
     for probe in probes:
         probe.remove()
     legend = figure.legend(
-        [_handle(index, line_width(size, len(names)), size.marker) for index in range(len(names))],
+        [_handle(index, line_width(size, len(names)), size.marker) for index in styles],
         ["-"] * len(names),  # Matplotlib before 3.10 drops a label that begins with an underscore
         loc="lower center", ncols=_columns(lengths, width), frameon=False, fontsize=font, labelcolor=INK,
         handlelength=HANDLE, handletextpad=GAP, columnspacing=SPACING, labelspacing=0.25, borderpad=0,

@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable, Mapping, Sequence, Set
 
 from kuiper.analysis.attack_shares import share_notes
+from kuiper.analysis.budget import overshoot_notes
 from kuiper.analysis.clocks import TIMES, disturbance_notes, one_pass_notes
 from kuiper.analysis.environments import environment_notes, fallback_notes
 from kuiper.analysis.groups import caveat_notes, code_notes, compression_notes, difference_notes, fork_notes
@@ -51,6 +52,7 @@ def collect(runs: Sequence[Run], shown: Set[str], cells: Sequence[Cell] = (), gi
         given: notes on how the runs were selected.
     """
     found = [note for find in FINDERS for note in find(runs)] if runs else []
+    found += overshoot_notes(runs, cells)
     return [note for note in (*found, *given, *_identical_notes(runs, cells)) if note.affects & shown]
 
 

@@ -18,7 +18,7 @@ from kuiper.results.caveats import counted_labels
 if TYPE_CHECKING:
     from matplotlib.axes import Axes
 
-BAND = 0.13  # how opaque a band is
+BAND = 0.13  # the opacity of a band; half of it with more than `FEW` curves
 MARGIN = 1.02  # of the horizontal axis, as a multiple of where the longest line ends
 HALF = 50.0  # percent; where percentages are wider apart, the whole axis is drawn
 CLOSE = 0.1  # later scores whose range is a smaller part of that with the start would be one flat line beside it
@@ -85,7 +85,18 @@ def draw_panel(
     bold = size if len(curves) <= FEW else Size(size.width, size.font, 0.75 * size.line, 0.85 * size.marker, size.dpi)
     for index, curve, at in zip(styles or range(len(curves)), curves, xs, strict=True):
         visible = [view.shows(one) for one in curve.along(x)]
-        _line(axes, curve, index, at, bold, opaque, (low, high), visible, view.band)
+        _line(
+            axes,
+            curve,
+            index,
+            at,
+            bold,
+            opaque,
+            (low, high),
+            visible,
+            view.band,
+            BAND if len(curves) <= FEW else BAND / 2,
+        )
     axes.set_xlabel(label)
     last = max(at[-1] for at in xs)
     left, right = (None if limit is None else limit / divisor for limit in view.xlim)
@@ -191,7 +202,7 @@ def _values(curve: Curve, shown: Sequence[int], band: str | None) -> list[float]
 
 def _line(
     axes: Axes, curve: Curve, index: int, x: Sequence[float], size: Size, opaque: bool, limits: tuple[float, float],
-    visible: Sequence[bool], band: str | None,
+    visible: Sequence[bool], band: str | None, alpha: float,
 ) -> None:  # fmt: skip
     from matplotlib.patches import Rectangle
 
@@ -204,7 +215,7 @@ def _line(
     )
     clip = below or above or not all(visible)
     [line] = axes.plot(
-        x, curve.values, **style, zorder=3 + index / 100, linewidth=size.line, solid_capstyle="round", clip_on=clip,
+        x, curve.values, **style, zorder=3 + index / 1000, linewidth=size.line, solid_capstyle="round", clip_on=clip,
         markevery=within[::-stride], markersize=size.marker,
         markeredgecolor="white", markeredgewidth=0.1 * size.marker,
     )  # fmt: skip
@@ -215,7 +226,7 @@ def _line(
         axes.plot(x, curve.worst, color=colour, alpha=0.6, linewidth=0.4 * size.line, zorder=2.5)
     low, high = edges(curve.by_seed, band) if len(curve.runs) > 1 else (curve.worst, curve.values)
     if low and band != "none":
-        fill = {"color": blended(colour, BAND)} if opaque else {"color": colour, "alpha": BAND}
+        fill = {"color": blended(colour, alpha)} if opaque else {"color": colour, "alpha": alpha}
         end = _until(curve)
         axes.fill_between(x[:end], low[:end], high[:end], **fill, linewidth=0, zorder=2)
     for marker, index in (mark for mark in _marks(curve) if visible[mark[1]]):

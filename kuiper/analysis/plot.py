@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import io
 from collections.abc import Sequence
+from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING
 
@@ -53,11 +54,21 @@ def plot_curves(curves: Sequence[Curve], output: Path, x: X | None = None, width
 
 def save(figure: Figure, output: Path, width: Width | None = None) -> Path:
     """Write a figure in the format that its name ends in, with its fonts embedded; return `output`."""
+    write_bytes(output, _render(figure, FORMATS[output.suffix.lower()], width))
+    return output
+
+
+def for_notebook(figure: Figure) -> Figure:
+    """Let Jupyter display a figure. By itself, it does so only after pyplot has loaded the inline backend."""
+    figure._repr_png_ = partial(_render, figure, "png")  # type: ignore[attr-defined]
+    return figure
+
+
+def _render(figure: Figure, form: str, width: Width | None = None) -> bytes:
     picture, size = io.BytesIO(), SIZES[width]
     with styled(size):
-        figure.savefig(picture, format=FORMATS[output.suffix.lower()], dpi=size.dpi)
-    write_bytes(output, picture.getvalue())
-    return output
+        figure.savefig(picture, format=form, dpi=size.dpi)
+    return picture.getvalue()
 
 
 def check_output(output: Path) -> None:

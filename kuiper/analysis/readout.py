@@ -4,39 +4,62 @@ from __future__ import annotations
 
 import math
 import re
-from collections.abc import Sequence
-from dataclasses import replace
+from collections.abc import Mapping, Sequence
+from dataclasses import dataclass, field, replace
+from pathlib import Path
 
 from kuiper._base.score import CLIENT_MEANS, Score
-from kuiper._base.score.names import VALIDATION
+from kuiper._base.score.names import TRAINING_LOSS, VALIDATION
+from kuiper.analysis.budget import Budget, budget_clock
 from kuiper.analysis.measures import names
 from kuiper.analysis.outcomes import is_counted
-from kuiper.analysis.runs import Run
+from kuiper.analysis.runs import Run, X
 from kuiper.analysis.study import Runs
 from kuiper.errors import UsageError
+from kuiper.files.numerals import parse_bytes
+from kuiper.record.metrics import read_metrics
+from kuiper.results.notes import first_few
 from kuiper.results.seeds import UNMEASURED
+from kuiper.spec.validation import seconds
 
 LAST, BEST_VALIDATION, BEST = "last", "best_validation", "best"
+LONG_WINDOW = 0.25  # of a run
 
 
-def read_at(runs: Runs, metric: str, at: str) -> tuple[Runs, str]:
-    """Return runs whose final value of a metric is the one that `at` selects, and a sentence for the caption.
+@dataclass(frozen=True)
+class Readout:
+    """Runs whose final value of a metric is the one that `at` selects.
 
-    Incomplete runs stay incomplete, whatever they scored before.
+    Attributes:
+        text: a sentence for the caption.
+        unspent: how far before the budget each score was measured, by run directory.
+    """
+
+    runs: Runs
+    text: str
+    notes: Sequence[str] = ()
+    budget: Budget | None = None
+    unspent: Mapping[Path, float] = field(default_factory=dict)
+
+
+def read_at(runs: Runs, metric: str, at: str | Budget) -> Readout:
+    """Read a metric at the evaluations that `at` selects. Incomplete runs stay incomplete, whatever they scored before.
 
     Raises:
-        UsageError: `at` is unknown, the evaluations lack the metric or the validation score, or a run has too few.
+        UsageError: `at` is unknown, the runs lack the metric or the validation score, or a run has too few evaluations.
     """
-    if not (isinstance(at, str) and re.fullmatch(rf"{LAST}(:[1-9][0-9]{{0,8}})?|{BEST_VALIDATION}|{BEST}", at)):
-        raise UsageError(f"at is {at!r}", f"choose {LAST}, {LAST}:K with K of at least 1, {BEST_VALIDATION} or {BEST}")
+    at = at if isinstance(at, Budget) else _parse(at, runs)
     known = names([run.evaluations[-1] for run in runs if run.evaluations], ())
     if at in (LAST, f"{LAST}:1") or not known:
-        return runs, "Scores are from the last evaluation." if metric in known else ""
+        return Readout(runs, "Scores are from the last evaluation." if metric in known else "")
+    known += sorted({TRAINING_LOSS, *(name for run in runs for name in run.step_numbers)})
     if metric not in known:
         raise UsageError(
             f"at is {at}, and {metric} is no score of the evaluations", f"tabulate one of {', '.join(known)}"
         )
-    complete = [run for run in runs if is_counted(run)]
+    if isinstance(at, Budget):
+        return _within(runs, metric, at)
+    complete, notes = [run for run in runs if is_counted(run)], list[str]()
     if at == BEST:
         chosen = [_best(run, run.score) for run in complete]
         text = (
@@ -51,9 +74,48 @@ def read_at(runs: Runs, metric: str, at: str) -> tuple[Runs, str]:
     else:
         count = int(at.partition(":")[2])
         chosen = [_last(run, count) for run in complete]
-        text = f"Scores are means of each run's last {count} evaluations."
+        windows = {(run.rounds[own[0]], run.rounds[own[-1]]) for run, own in zip(complete, chosen, strict=True)}
+        text, notes = _describe_windows(sorted(windows), count, runs[0].unit)
     read = {run.folder: _with_mean(run, metric, indices) for run, indices in zip(complete, chosen, strict=True)}
-    return runs.having([read.get(run.folder, run) for run in runs], runs.gaps), text
+    return Readout(runs.having([read.get(run.folder, run) for run in runs], runs.gaps), text, notes)
+
+
+def _parse(at: str, runs: Runs) -> str | Budget:
+    if isinstance(at, str) and re.fullmatch(rf"{LAST}(:[1-9][0-9]{{0,8}})?|{BEST_VALIDATION}|{BEST}", at):
+        return at
+    kind, _, text = str(at).partition(":")
+    if kind == "time" and (amount := seconds(text.replace("min", "m"))):
+        return Budget(budget_clock(runs), amount)
+    if kind == "bytes" and (amount := parse_bytes(text) or parse_bytes(f"{text}B")):
+        return Budget(X.BYTES, amount)
+    raise UsageError(
+        f"at is {at!r}",
+        f"choose {LAST}, {LAST}:K with K of at least 1, {BEST_VALIDATION}, {BEST}, "
+        "or a positive budget such as time:300, time:2h or bytes:15MB",
+    )
+
+
+def _within(runs: Runs, metric: str, budget: Budget) -> Readout:
+    complete = [run for run in runs if is_counted(run)]
+    unspent = {run.folder: budget.unspent(run) for run in complete if budget.select(run)}
+    read = []
+    for run in runs:
+        if run._ended_early and max(run.along(budget.x), default=0) >= budget.amount:
+            run = replace(run, early_end=None)  # It used the whole budget, so it can be ranked.
+        read.append(_with_mean(run, metric, budget.select(run)) if is_counted(run) else run)
+    text = f"Scores are from each run's last evaluation within {budget}."
+    return Readout(runs.having(read, runs.gaps), text, budget.notes(complete), budget, unspent)
+
+
+def _describe_windows(windows: Sequence[tuple[int, int]], count: int, unit: str) -> tuple[str, list[str]]:
+    """Return the caption's sentence and the notes for `last:K`, given the first and last steps that were averaged."""
+    spans, notes = first_few([f"{first} to {last}" for first, last in windows]), []
+    share = max(((last - first) / last for first, last in windows), default=0.0)
+    if share > LONG_WINDOW:
+        notes.append(f"The last {count} evaluations cover up to {share:.0%} of a run, so their mean is no final score.")
+    if windows[1:]:
+        notes.append(f"The runs were averaged over different {unit}s.")
+    return f"Scores are means of each run's last {count} evaluations ({unit}s {spans}).", notes
 
 
 def _last(run: Run, count: int) -> list[int]:
@@ -94,6 +156,17 @@ def _validation_score(run: Run) -> Score:
 
 
 def _with_mean(run: Run, metric: str, indices: Sequence[int]) -> Run:
-    values = [run.evaluations[index].get(metric, math.nan) for index in indices]
+    if any(metric in each for each in run.evaluations):
+        values = [run.evaluations[index].get(metric, math.nan) for index in indices]
+    else:
+        by_step = _step_values(run, "loss" if metric == TRAINING_LOSS else metric)
+        values = [by_step.get(run.rounds[index], math.nan) for index in indices]
     mean = math.fsum(values) / len(values) if values and all(map(math.isfinite, values)) else UNMEASURED
-    return replace(run, evaluations=(*run.evaluations[:-1], run.evaluations[-1] | {metric: mean}))
+    return replace(run, evaluations=(*run.evaluations[:-1], run.evaluations[-1] | {metric: mean}), _training_loss=None)
+
+
+def _step_values(run: Run, name: str) -> dict[int, float]:
+    """Return a number that steps record, such as one that the user's `train_step` returns, by step."""
+    path = run.folder / "ps" / "metrics.jsonl"
+    steps = [event for event in read_metrics(path) if event.get("event") == "step"] if path.exists() else []
+    return {event["step"]: event[name] for event in steps if isinstance(event.get(name), int | float)}

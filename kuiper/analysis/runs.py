@@ -95,7 +95,7 @@ class Run:
         code_key: runs with equal keys cannot have used different versions of a file.
         is_primary: False if `values` are of another metric than the primary one.
         is_reestimated: True if the record says that evaluations re-estimated the model's BatchNorm statistics.
-        step_numbers: the numbers that the user's functions returned in the last step, as `train_NAME`.
+        step_numbers: the numbers that the user's functions returned in the last step, as train_NAME or server_NAME.
         inferred: the values that it used for the settings that kuiper infers; empty for runs before 0.8.0.
     """
 
@@ -367,13 +367,17 @@ def _run(
         _training_loss=last.get("loss"),
         inferred=recorded(begun),
         is_reestimated=bool(begun.get("reestimated")),
-        step_numbers={name: value for name, value in last.items() if name.startswith("train_") and name != X.TRAIN},
+        step_numbers={name: value for name, value in last.items() if _is_returned_number(name, value)},
         epsilons=at({step: each["epsilon"] for step, each in privacy.items()}),
         train_clock=at(dict(sorted(train_clock.items()))),
         next_train_clock=tuple(train_clock.get(following.get(step, -1), math.nan) for step in found.rounds),
         disturbances=tuple(disturbances(events, virtual)),
         is_primary=found.score == score,
     )
+
+
+def _is_returned_number(name: str, value: Any) -> bool:
+    return name.startswith(("train_", "server_")) and name != X.TRAIN and not isinstance(value, list)
 
 
 def _train_clock(evaluations: Sequence[Mapping[str, Any]], events: Sequence[Mapping[str, Any]]) -> dict[int, float]:

@@ -2,12 +2,13 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from dataclasses import dataclass
 from enum import StrEnum
 from typing import Any
 
+from kuiper.analysis.cells import ATTACK, ATTACKERS
 from kuiper.analysis.fonts import families, missing_glyphs
 
 # Okabe & Ito's palette, which colour-blind readers can tell apart; without its yellow, too pale on white.
@@ -57,7 +58,6 @@ SIZES = {None: SCREEN, Width.COLUMN: Size(85 / 25.4, 8.0, 1.2, 3.4, 300), Width.
 def settings(size: Size) -> dict[Any, Any]:
     """Matplotlib's settings for a picture."""
     return {
-        "backend": "agg",  # needs no display
         "font.family": families(),
         "font.size": size.font,
         "axes.edgecolor": "#B0B0B0",
@@ -89,6 +89,29 @@ def line_style(index: int) -> dict[str, Any]:
         "linestyle": DASHES[index % len(DASHES)],
         "marker": MARKERS[index % len(MARKERS)],
     }
+
+
+def method_styles(cells: Mapping[str, Mapping[str, str]], axes: Sequence[str]) -> dict[str, int]:
+    """Return the `line_style` index of each line, given its cell by its name, and the axes that tell lines apart.
+
+    If several methods are drawn and one has lines for several attacks, the colour shows the method, and the dashes
+    show the attack.
+    """
+    of_attack = [axis for axis in axes if axis.partition(".")[0] in (ATTACK, ATTACKERS, "f")]
+    methods: dict[tuple[str, ...], int] = {}
+    attacks: dict[tuple[str, ...], int] = {}
+    pairs = []
+    for cell in cells.values():
+        attack = tuple(cell.get(axis, "") for axis in of_attack)
+        method = tuple(cell.get(axis, "") for axis in axes if axis not in of_attack)
+        pairs.append((methods.setdefault(method, len(methods)), attacks.setdefault(attack, len(attacks))))
+    colours, dashes, markers = len(COLOURS), len(DASHES), len(MARKERS)
+    index_of = {
+        (index % colours, index % dashes, index % markers): index for index in range(colours * dashes * markers)
+    }
+    styles = [index_of[own % colours, under % dashes, (own + under // dashes) % markers] for own, under in pairs]
+    applies = 1 < len(methods) < len(cells) and len(set(styles)) == len(cells)
+    return dict(zip(cells, styles if applies else range(len(cells)), strict=True))
 
 
 def blended(colour: str, alpha: float) -> str:

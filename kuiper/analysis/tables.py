@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from functools import partial
 from pathlib import Path
@@ -11,6 +11,7 @@ from typing import TYPE_CHECKING, Any
 from kuiper._base.score import REJECTED, Score
 from kuiper._base.score.names import has_direction
 from kuiper.analysis import formats
+from kuiper.analysis.budget import UNEQUAL_TIMES, Budget, largest_first
 from kuiper.analysis.cells import ATTACK, ATTACKERS, CONDITIONS, SEED, axis_names, joined
 from kuiper.analysis.clocks import TIMES, time_text
 from kuiper.analysis.curves import average
@@ -19,8 +20,9 @@ from kuiper.analysis.formats import SECOND_LINE, Grid
 from kuiper.analysis.labels import label_on
 from kuiper.analysis.notes import quantities
 from kuiper.analysis.outcomes import COSTS, TARGET_LOST, TOLERANCE, Target, parse_target
-from kuiper.analysis.readout import LAST, read_at
+from kuiper.analysis.readout import LAST, Readout, read_at
 from kuiper.analysis.runs import X
+from kuiper.analysis.speedups import FIELDS, Speedup, speedups
 from kuiper.analysis.study import Cell, Runs, notes_on
 from kuiper.analysis.summary import default_target
 from kuiper.analysis.tuning import Choice, choose
@@ -36,6 +38,12 @@ if TYPE_CHECKING:
 
 __all__ = ["Choice", "Entry", "Table", "choose", "save", "table", "text"]
 LIKE_BEST = "†"
+_TEST = (
+    f"{LIKE_BEST}: no significant difference from it (paired t-test over the seeds, or sign test if all"
+    " differences are equal; Holm-corrected, 5%)."
+)
+Position = tuple[str, str]
+"""The row and the column of an entry."""
 
 
 @dataclass(repr=False)
@@ -70,6 +78,10 @@ class Table:
     _at: str = LAST
     _readout: str = ""
     _worst_axis: str = ""
+    _unspent: dict[Position, float | None] = field(default_factory=dict)  # the most that a run left of a budget
+    _bases: dict[Position, Entry | None] = field(default_factory=dict)  # the baseline of each entry
+    _times: Table | None = None  # A table of all speed-ups holds the steps, and shows these two tables beside them.
+    _scores: Table | None = None
 
     @property
     def _is_cost(self) -> bool:
@@ -115,10 +127,7 @@ class Table:
         untested = [self.entry_name(*at) for at, entry in others.items() if entry.p_value is None]
         said = " Bold: the best of its column."
         if len(untested) < len(others):
-            said += (
-                f" {LIKE_BEST}: no significant difference from it (paired t-test over the seeds, or sign test if all"
-                " differences are equal; Holm-corrected, 5%)."
-            )
+            said += f" {_TEST}"
             said += f" Not tested: {'; '.join(untested)}." if untested else ""
         elif untested and any(entry.count > 1 for entry in self.cells.values()):
             said += " No significance test was possible."
@@ -155,10 +164,25 @@ class Table:
                 "p_value": entry.p_value, "marks": ", ".join(counted_labels(entry.marks.values(), entry.count)),
                 **({} if self._at == LAST else {"at": self._at}),
                 **({"worst": entry.worst, "untried": entry.untried} if self._worst_axis else {}),
+                **({"before_budget": self._unspent.get((row, column))} if self._unspent else {}),
+                **self._speedup_fields((row, column)),
             }
             for row in self.row_values for column in self.column_values
             if (entry := self.cells.get((row, column)))
         ]  # fmt: skip
+
+    def _speedups(self, at: Position) -> list[Speedup]:
+        times = self._times
+        return speedups(self.cells[at], times.cells[at], self._bases.get(at), times._bases.get(at)) if times else []
+
+    def _speedup_fields(self, at: Position) -> dict[str, Any]:
+        fields: dict[str, Any] = {}
+        for name, speedup in zip(FIELDS, self._speedups(at), strict=False):
+            fields |= {"paired_seeds": speedup.logs.count, **speedup.record(name)}
+        for name, other in (("time", self._times), ("at", self._scores)):
+            if other:
+                fields |= {f"{name}_mean": other.cells[at].mean, f"{name}_half_width": other.cells[at].half_width}
+        return fields
 
     def frame(self) -> pandas.DataFrame:
         """Return `records` as a DataFrame."""
@@ -200,7 +224,7 @@ def table(
     target: float | str | Target | None = None,
     baseline: Mapping[str, str | float] | None = None,
     std: bool = False,
-    at: str = LAST,
+    at: str | Budget = LAST,
 ) -> Table:
     """Tabulate a score, or the cost of reaching a target, over seeds.
 
@@ -217,9 +241,11 @@ def table(
         target: of the leading score, in percent for an accuracy. None: that of the runs' `stop_at`, or else nearly the
             best.
         baseline: {axis: value}. Each cost gets its speed-up over the entry with these values and otherwise its own.
+            Without `value`, the table shows the speed-ups in steps, in time per step and in time.
         std: show the standard deviation in place of the confidence interval.
         at: the evaluation that gives each run's score: last, last:K for the mean of the last K, or the one with the
-            best primary metric on the validation set (best_validation) or on the test set (best).
+            best primary metric on the validation set (best_validation) or on the test set (best). time:T and bytes:B
+            take the last one within a budget, such as time:2h or bytes:15MB.
 
     Raises:
         UsageError: there is no such axis or score, or the runs differ in an axis that the table does not have.
@@ -235,11 +261,19 @@ def table(
         raise UsageError(f"baseline is {baseline!r}, and must be a dict", "write baseline={'algorithm': 'fedavg'}")
     if not isinstance(target, Target | None):
         target = Target(runs.score, parse_target(target, runs.score, "target="))
+    if baseline and value is None:
+        steps, times = (
+            table(runs, rows, columns, cost, worst_over, target=target, baseline=baseline, std=std)
+            for cost in ("steps_to_target", "time_to_target")
+        )
+        scores = None if at == LAST else table(runs, steps.rows, steps.columns, None, worst_over, std=std, at=at)
+        every = dict.fromkeys([*steps.notes, *times.notes, *(scores.notes if scores else ())])
+        return replace(steps, notes=[*every], _times=times, _scores=scores, _at=str(at))
     if worst_over and worst_over == columns:
         part = partial(table, runs, value=value, target=target, baseline=baseline, std=std, at=at)
         each = part(rows, columns)
         return with_worst(each, part(each.rows, "", worst_over=worst_over))
-    value = value or ("steps_to_target" if baseline or target is not None else runs.score.name)
+    value = value or ("steps_to_target" if target is not None else runs.score.name)
     if value not in COSTS and (target is not None or (baseline and value not in UNITS)):
         raise UsageError(
             f"{value} has no {'speed-up' if baseline else 'target'}", f"tabulate one of {', '.join(COSTS)}"
@@ -279,12 +313,17 @@ def table(
     central_dp = any("noise_multiplier" in run.evaluations[-1] for run in runs if run.evaluations)
     goal = (target or target_of(runs)) if value in COSTS else None
     score = cost_named(value, goal, runs[0].unit) if goal else score_named(value, runs.score, central_dp)
-    read, readout = read_at(runs, value, at)
-    found = entries(read, lambda cell: (joined(cell, rows), joined(cell, columns)), score, worst_over, goal)
+    readout = read_at(runs, value, at)
+    found = entries(readout.runs, lambda cell: (joined(cell, rows), joined(cell, columns)), score, worst_over, goal)
     row_parts, column_parts = (combinations(runs, axes, runs.skipped) for axes in (rows, columns))
-    x = axis_of(value, runs)
-    applies = {"disturbed": any(entry.marks for entry in found.values()), "different clocks": x is not X.WALL}
-    notes: list[str] = [note for note in notes_on(runs, quantities(value)) if applies.get(note.code, True)]
+    budget = readout.budget
+    x = budget.x if budget else axis_of(value, runs)
+    applies = {
+        "disturbed": budget or any(entry.marks for entry in found.values()),
+        "different clocks": x is not X.WALL,
+        UNEQUAL_TIMES: not (budget or goal),
+    }
+    notes: list[str] = [note for note in notes_on(runs, quantities(value, x)) if applies.get(note.code, True)]
     if any(TARGET_LOST in labels for entry in found.values() for labels in entry.marks.values()):
         notes.append(f"Target lost: the last score misses the target by more than {TOLERANCE:.0%} of its value.")
     if worst_over and worst_over in runs._tuned_per:
@@ -295,7 +334,7 @@ def table(
         notes.append("Cells beyond an aggregator's bound were skipped.")
     if any(entry.degraded for entry in found.values()):
         notes.append("Degraded runs lost nodes and are left out of the means.")
-    if at == LAST and any(entry.ended_early for entry in found.values()):
+    if (at == LAST or budget) and any(entry.ended_early for entry in found.values()):
         notes.append("Runs that ended early have the score of the evaluation at which stop_at or patience ended them.")
     if score.name in REJECTED and any(entry.unmeasured for entry in found.values()):
         notes.append("Not evaluated: the aggregator has no weights, as with median, or there are no such nodes.")
@@ -304,12 +343,14 @@ def table(
     made = Table(
         rows, columns, [*row_parts], [*column_parts], score.name, score, found, notes, worst_over,
         _row_parts=row_parts, _column_parts=column_parts, _std=std, _names=runs.display_names,
-        _time=time_text(runs, x) if x in TIMES else "", _at=at, _readout=readout, _worst_axis=worst_over or "",
+        _time=time_text(runs, x) if x in TIMES else "", _at=str(at), _readout=readout.text,
+        _worst_axis=worst_over or "",
     )  # fmt: skip
     names, nodes = made._names, {run.config["conf"].get("num_workers") for run in runs}
     if worst_over and columns == ATTACKERS and len(nodes) == 1 and (n := nodes.pop()):
         shares = {(columns, each): f"{each} ({100 * int(each) / n:.3g}%)" for each in column_parts if each.isdecimal()}
         made._names = DisplayNames({columns: "attackers", **names.labels}, {**names.spelled, **shares})
+    _add_readout(made, readout)
     tried = {each for entry in found.values() for each in entry.worst_of}
     for entry in found.values():
         entry.untried = len(tried) - len(entry.worst_of) if entry.worst_of else 0
@@ -329,6 +370,19 @@ def table(
     return made
 
 
+def _add_readout(made: Table, readout: Readout) -> None:
+    """Add the notes of `at`, and how far before a budget the scores of each entry were measured."""
+    if budget := readout.budget:
+        made._unspent = dict.fromkeys(made.cells)
+        for run in (run for run in readout.runs if run.folder in readout.unspent):
+            cell = readout.runs.cell(run)
+            at = joined(cell, made.rows), joined(cell, made.columns)
+            made._unspent[at] = max(made._unspent[at] or 0.0, readout.unspent[run.folder])
+        if gaps := {made.entry_name(*at): gap for at, gap in made._unspent.items() if gap}:
+            made.notes.append(f"The evaluations precede the budget by up to {largest_first(gaps, budget.text)}.")
+    made.notes += readout.notes
+
+
 def worst_case_axis(runs: Runs) -> str | None:
     """Return the axis of the attacks if there are several, and they were not tuned separately."""
     return ATTACK if runs.axes.get(ATTACK, ())[1:] and ATTACK not in runs._tuned_per else None
@@ -344,6 +398,8 @@ def with_worst(made: Table, worst: Table) -> Table:
         cells=made.cells | {(row, name): entry for (row, _), entry in worst.cells.items()},
         notes=list(dict.fromkeys([*made.notes, *worst.notes, note])),
         _worst_axis=made.columns,
+        _bases=made._bases | {(row, name): base for (row, _), base in worst._bases.items()},
+        _unspent=made._unspent | {(row, name): gap for (row, _), gap in worst._unspent.items()},
     )
 
 
@@ -372,9 +428,10 @@ def _add_speedups(made: Table, runs: Runs, baseline: Mapping[str, str]) -> None:
         joined(cell, equal): made.cells.get((joined(cell, made.rows), joined(cell, made.columns)))
         for cell in map(runs.cell, runs)
     }
-    for cell in map(runs.cell, runs):
-        entry = made.cells.get((joined(cell, made.rows), joined(cell, made.columns)))
-        base = by_values.get(joined({**cell, **baseline}, equal))
+    for cell in (*map(runs.cell, runs), *runs.gaps):
+        at = joined(cell, made.rows), joined(cell, made.columns)
+        entry, base = made.cells.get(at), by_values.get(joined({**cell, **baseline}, equal))
+        made._bases[at] = base
         if entry and entry.mean and base and base.mean:
             entry.speedup = base.mean / entry.mean
     if any(entry.mean is not None and entry.speedup is None for entry in made.cells.values()):
@@ -383,6 +440,8 @@ def _add_speedups(made: Table, runs: Runs, baseline: Mapping[str, str]) -> None:
 
 def as_grid(made: Table) -> Grid:
     """Return a table as texts. Each axis of the rows has a column, and a second axis of the columns a second header."""
+    if made._times:
+        return _speedup_grid(made, made._times)
     row_axes, column_axes = ([*map(made._names.key, axis_names(axes))] for axes in (made.rows, made.columns))
     keys, columns = row_axes or [""], [*map(made._column_text, made.column_values)]
     header = [each[-1] for each in columns] if column_axes else [made.score.label]
@@ -395,6 +454,60 @@ def as_grid(made: Table) -> Grid:
         texts = [(_marked(made, one), one.best) if one else (made.entry_text(one), False) for one in found]
         rows.append([*((name, False) for name in made._row_text(row)), *texts])
     return Grid([*keys, *header], rows, made.caption, made.notes, len(keys), above)
+
+
+def _speedup_grid(steps: Table, times: Table) -> Grid:
+    """Return a row of costs and speed-ups per entry. Entries with one baseline are adjacent, and ranked together."""
+    groups: dict[int, list[Position]] = {}
+    for at in ((row, column) for column in steps.column_values for row in steps.row_values):
+        if at in steps.cells:
+            groups.setdefault(id(steps._bases.get(at) or steps.cells[at]), []).append(at)
+    rows = [row for group in groups.values() for row in _speedup_rows(steps, times, group)]
+    keys = [*map(steps._names.key, axis_names(steps.columns)), *map(steps._names.key, axis_names(steps.rows) or [""])]
+    units, _, target = steps.score.label.partition(" to ")
+    header = [*keys, units, f"time ({times._scale[1]})", units, f"time per {units.removesuffix('s')}", "time"]
+    above = [*[""] * len(keys), *["to target"] * 2, *["speed-up"] * 3]
+    baseline = ", ".join(steps._names.setting(*each) for each in steps._baseline.items())
+    seeds = max(entry.total for entry in steps.cells.values())
+    said = [f"Speed-up over {baseline} in reaching {target}, {f'{seeds} seeds' if seeds > 1 else 'one seed'}."]
+    if seeds > 1:
+        said.append("Speed-ups are geometric means over paired seeds, with 95% confidence intervals in parentheses.")
+        said.append(f"Other columns: mean ± {'standard deviation' if steps._std else '95% confidence interval'}.")
+    if scores := steps._scores:
+        header.append(scores.score.label + (f" ({scores.score.unit})" if scores.score.unit else ""))
+        above.append("")
+        said.append(scores._readout)
+    if steps._worst_axis:
+        said.append(f"The worst {steps._names.words(steps._worst_axis)} is taken separately for {units} and for time.")
+    said.append(f"{times._time.capitalize()}.")
+    if any(best for row in rows for _, best in row):
+        said.append(f"Bold: the best of its column{' among rows with the same baseline' if len(groups) > 1 else ''}.")
+    if any(LIKE_BEST in shown for row in rows for shown, _ in row):
+        said.append(_TEST)
+    return Grid(header, rows, " ".join(said), steps.notes, len(keys), above)
+
+
+def _speedup_rows(steps: Table, times: Table, group: Sequence[Position]) -> Iterator[formats.Row]:
+    def ranked(column: Iterable[Entry], score: Score) -> list[Entry]:
+        copies = [replace(entry, best=False, p_value=None, speedup=None) for entry in column]
+        mark_best(copies, score)
+        return copies
+
+    def means(made: Table) -> formats.Row:
+        return [(_marked(made, entry), entry.best) for entry in ranked((made.cells[at] for at in group), made.score)]
+
+    def factors(column: Sequence[Speedup]) -> formats.Row:
+        ranks = ranked((speedup.logs for speedup in column), Score("speedup", "speed-up", lower_is_better=False))
+        return [
+            (speedup.text(steps._bases.get(at) is not steps.cells[at]) + LIKE_BEST * rank.like_best, rank.best)
+            for at, speedup, rank in zip(group, column, ranks, strict=True)
+        ]
+
+    columns = [means(steps), means(times), *map(factors, zip(*map(steps._speedups, group), strict=True))]
+    columns += [means(steps._scores)] if steps._scores else []
+    for index, (row, column) in enumerate(group):
+        names = [(name, False) for name in (*steps._column_text(column), *steps._row_text(row))]
+        yield [*names, *(texts[index] for texts in columns)]
 
 
 def _marked(made: Table, entry: Entry) -> str:

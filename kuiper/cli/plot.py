@@ -111,7 +111,7 @@ def plot(
     share one curve: their mean, with a band for their spread.
 
     Unfinished, stopped, failed, diverged and degraded jobs are marked, and means are over the complete seeds. A job
-    without an evaluation is omitted, and the exit code is then 104. JOB can also be the path of a training_perf file,
+    without an evaluation is omitted, and the exit code is then 104. JOB can also be a spec, or a training_perf file,
     including one written by Oort or FedScale.
     """
     from kuiper.analysis.curves import average, shared_score
@@ -124,7 +124,7 @@ def plot(
     from kuiper.analysis.style import Width
     from kuiper.analysis.summary import compare
     from kuiper.analysis.tuning import load_chosen
-    from kuiper.cluster.commands.locate import locate
+    from kuiper.cluster.commands.locate import as_name, locate
     from kuiper.cluster.runs.active import is_server_left_alone
     from kuiper.cluster.runs.fetch import update_copies
     from kuiper.cluster.runs.watch import observe
@@ -133,6 +133,7 @@ def plot(
 
     if output is not None:
         check_output(output)
+    jobs = [*map(as_name, jobs)]
     x_limits, y_limits = as_limits("--xlim", xlim), as_limits("--ylim", ylim)
     if is_setting(x, worst_over, best_so_far):
         study, view = load_chosen(jobs, include_degraded), View(x_limits, y_limits, band=band)

@@ -61,7 +61,7 @@ def report(
     include_degraded: IncludeDegraded = False,
     baseline: Annotated[
         list[str] | None,
-        typer.Option(metavar="AXIS=VALUE", help="Add speed-ups over the entries with this value; repeatable."),
+        typer.Option(metavar="AXIS=VALUE", help="Show speed-ups in rounds and time over this value; repeatable."),
     ] = None,
     std: Annotated[
         bool, typer.Option("--std", help="Show standard deviations in tables, not confidence intervals.")
@@ -83,14 +83,15 @@ def report(
         typer.Option(
             metavar="EVALUATION",
             help="The evaluation that gives each run's score: last, last:K (the mean of the last K), best_validation, "
-            "or best, which chooses on the test set.",
+            "best (chosen on the test set), or the last within a budget such as time:2h or bytes:15MB.",
         ),
     ] = "last",
 ) -> None:
     """Write an HTML, Markdown or LaTeX report on a study or jobs.
 
     The report holds tables, figures, failures and provenance. The HTML page is one file that works offline. The axes
-    are the settings in which the jobs differ. Means are over seeds, with 95% confidence intervals.
+    are the settings in which the jobs differ. Means are over seeds, with 95% confidence intervals. JOB can also be
+    a spec.
     """
     from kuiper.analysis.outcomes import parse_target
     from kuiper.analysis.report.content import compose
@@ -98,6 +99,7 @@ def report(
     from kuiper.analysis.study import notes_on
     from kuiper.analysis.tables import table, write_table
     from kuiper.analysis.tuning import load_chosen
+    from kuiper.cluster.commands.locate import as_name
 
     endings = {ending: name for name, ending in FORMATS.items()}
     form = form or (endings.get(output.suffix.lower()) if output else "latex" if alone else "html")  # type: ignore[assignment]
@@ -112,6 +114,7 @@ def report(
     output = output or Path(f"{'table' if alone else 'report'}{FORMATS[form]}")
     if output.is_dir() or not output.parent.is_dir():
         raise UsageError(f"cannot write {output}", "name a file in a folder that is there")
+    jobs = [*map(as_name, jobs)]
     runs = load_chosen(jobs, include_degraded)
     for each in notes_on(runs):
         if each.level == WARNING:

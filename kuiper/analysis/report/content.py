@@ -9,6 +9,7 @@ from kuiper._base.score import ATTACK_SUCCESS
 from kuiper.analysis.breakdown import Breakdown
 from kuiper.analysis.cells import ATTACKERS, SEED, axis_names
 from kuiper.analysis.curves import average
+from kuiper.analysis.entries import UNITS
 from kuiper.analysis.headline import SEPARATOR, headline
 from kuiper.analysis.outcomes import COSTS
 from kuiper.analysis.panels import View
@@ -25,7 +26,7 @@ from kuiper.analysis.report.provenance import (
     shared_settings,
     spec_listings,
 )
-from kuiper.analysis.report.scores import choice_grid, grid_of, score_parts
+from kuiper.analysis.report.scores import choice_grid, grid_of, score_parts, speedup_parts
 from kuiper.analysis.report.search import search_parts
 from kuiper.analysis.study import Runs, notes_on, selection_notes
 from kuiper.analysis.tables import target_of, worst_case_axis
@@ -64,7 +65,6 @@ def compose(
     environments, warnings = environment_grid(whole)
     warnings += dict.fromkeys(note for note in (*notes_on(whole), *selection_notes(runs)) if note.level != REMARK)
     search = whole._search
-    warnings += [line for line in (search.warnings() if search else ()) if line not in warnings]
     if degraded := [run for run in whole if run.degraded]:
         excluded = sum(run._excluded for run in degraded)
         left_out = f" Left out of the means: {excluded}; --include-degraded includes them." if excluded else ""
@@ -82,17 +82,23 @@ def compose(
         *spec_listings(whole),
         shared_settings(whole),
     ]
+    speedups = []
+    if baseline := options.pop("baseline", None):
+        cost, value = (value, None) if value in (*COSTS, *UNITS) else (None, value)
+        speedups = speedup_parts(runs, layout, cost, target=target, baseline=baseline, **options)
+        target = target if cost in UNITS else target_of(runs, target).value
     sections = [
+        Section("Speed-up", speedups),
         Section("Breakdown", _breakdown_parts(runs, value, **options) if len(begun) else []),
         Section("Scores", score_parts(runs, layout, value, target=target, **options)),
-        Section("Attack success", _attack_parts(runs, layout, value, **options | {"baseline": None})),
+        Section("Attack success", _attack_parts(runs, layout, value, **options)),
         Section(
             "Choice of " + whole.display_names.key(choices[0].over) if choices else "",
             [choice_grid(whole, choices)] if choices else [],
         ),
         Section("Search", named(*search_parts(search, whole[0].unit)) if search else []),
         Section("Scores at equal steps, time and data", budget_grids(runs, layout, options.get("std", False))),
-        Section("Progress", curve_parts(begun, layout) if len(begun) else []),
+        Section("Progress", curve_parts(begun, layout, target) if len(begun) else []),
         Section(
             "Time and data to a target", named(target_grid(runs, layout, target_of(runs, target))) if has_target else []
         ),
@@ -121,7 +127,7 @@ def arrange(runs: Runs, rows: str | None, columns: str | None) -> tuple[Runs, li
 
 def _breakdown_parts(runs: Runs, value: str | None, **options: Any) -> list[Grid | Picture]:
     """Return the table of the worst attack and the figure, if the runs have at least three numbers of attackers."""
-    if sum(map(str.isdecimal, runs.axes.get(ATTACKERS, ()))) < 3 or value in COSTS or options.get("baseline"):
+    if sum(map(str.isdecimal, runs.axes.get(ATTACKERS, ()))) < 3 or value in COSTS:
         return []
     worst_over, view = worst_case_axis(runs), View(band="std" if options.get("std") else None)
     try:

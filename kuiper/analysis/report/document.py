@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Collection, Sequence
+from collections.abc import Callable, Collection, Iterator, Sequence
 from dataclasses import dataclass, field, replace
 from typing import TYPE_CHECKING
 
@@ -13,7 +13,7 @@ from kuiper.results.display_names import DisplayNames
 if TYPE_CHECKING:
     from matplotlib.figure import Figure
 
-__all__ = ["Grid", "Listing", "Picture", "Report", "Row", "Section", "renamed"]
+__all__ = ["Grid", "Listing", "Picture", "Report", "Row", "Section", "renamed", "without_repeats"]
 
 
 def renamed(grid: Grid, names: DisplayNames, axes: Collection[str]) -> Grid:
@@ -56,6 +56,24 @@ class Section:
 
     title: str
     parts: Sequence[str | Grid | Picture | Listing]
+
+
+def without_repeats(sections: Sequence[Section], shown: Sequence[str] = ()) -> Iterator[Section]:
+    """Yield the sections with each note only where it first occurs, and without those that are already `shown`."""
+    seen = set(shown)
+    every = seen.union(*(part.notes for section in sections for part in section.parts if isinstance(part, Grid)))
+    for section in sections:
+        parts = []
+        for part in section.parts:
+            if isinstance(part, Grid):
+                part = replace(part, notes=[note for note in dict.fromkeys(part.notes) if note not in seen])
+                seen.update(part.notes)
+            elif isinstance(part, Picture):  # Its notes are in its caption.
+                for note in sorted(seen, key=len, reverse=True):
+                    part = replace(part, caption=part.caption.replace(f" {note}", ""))
+                seen.update(note for note in every if note in part.caption)
+            parts.append(part)
+        yield Section(section.title, parts)
 
 
 @dataclass(frozen=True)

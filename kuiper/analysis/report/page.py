@@ -7,14 +7,14 @@ from collections.abc import Iterator, Sequence
 from html import escape
 
 from kuiper.analysis.formats import SECOND_LINE, spans
-from kuiper.analysis.report.document import Grid, Listing, Picture, Report, Section
+from kuiper.analysis.report.document import Grid, Listing, Picture, Report, Section, without_repeats
 from kuiper.analysis.report.drawing import inline
 from kuiper.analysis.report.look import CSS
 from kuiper.analysis.style import Width
 
 POLICY = "default-src 'none'; style-src 'unsafe-inline'"
 LONG = 40  # characters from which on an entry is broken into lines
-NUMBER = re.compile(r"[-−]?[\d.]+(e[-+]?\d+)?([\s%].*)?$")
+NUMBER = re.compile(r"[-−]?[\d.]+(e[-+]?\d+)?([\s%×].*)?$")
 FOLDED = 30  # rows from which on a table of the last section is folded
 
 
@@ -33,7 +33,7 @@ def _lines(report: Report) -> Iterator[str]:
     yield from (f'<p class="warning">{escape(warning)}</p>' for warning in report.warnings)
     links = (f'<a href="#{_anchor(section)}">{escape(section.title)}</a>' for section in report.sections)
     yield f"<nav>{' '.join(links)}</nav>\n<main>"
-    for section in report.sections:
+    for section in without_repeats(report.sections, report.warnings):
         yield f'<section id="{_anchor(section)}">\n<h2>{escape(section.title)}</h2>'
         for part in section.parts:
             yield from _part(part)

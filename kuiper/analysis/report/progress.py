@@ -2,13 +2,14 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass, replace
 from functools import partial
 
 import numpy as np
 
 from kuiper.analysis.bands import BANDS, default_band
+from kuiper.analysis.budget import UNEQUAL_TIMES
 from kuiper.analysis.cells import axis_names, joined
 from kuiper.analysis.clocks import TIMES, time_axis, time_text
 from kuiper.analysis.curves import Curve, mean_curve, repeats
@@ -17,10 +18,12 @@ from kuiper.analysis.grid import Panel, grid
 from kuiper.analysis.headline import capitalised
 from kuiper.analysis.notes import collect, quantities
 from kuiper.analysis.outcomes import SETBACKS, Target, final, result_of
+from kuiper.analysis.panels import View
 from kuiper.analysis.report.document import Grid, Picture
 from kuiper.analysis.report.layout import Layout, sentence
 from kuiper.analysis.runs import Run, X
 from kuiper.analysis.study import Runs, notes_on
+from kuiper.analysis.style import method_styles
 from kuiper.analysis.tables import combinations
 from kuiper.analysis.units import duration, number, size
 from kuiper.results.caveats import counted_labels
@@ -44,28 +47,31 @@ class _Facet:
     title: str
     curves: dict[str, Curve]
 
-    def panel(self, x: X, names: Sequence[str], title: str) -> Panel:
+    def panel(self, x: X, names: Mapping[str, int], title: str) -> Panel:
         """Return the panel of the curves that have these names, each with the style of its name."""
         shown = [name for name in names if name in self.curves]
-        return Panel([self.curves[name] for name in shown], x, title, [names.index(name) for name in shown])
+        return Panel([self.curves[name] for name in shown], x, title, [names[name] for name in shown])
 
 
-def curve_parts(runs: Runs, layout: Layout) -> list[Picture | str]:
+def curve_parts(runs: Runs, layout: Layout, target: float | None = None) -> list[Picture | str]:
     """Return figures of the leading score: a panel for each column, a line for each row."""
     parts: list[Picture | str] = []
-    for index, (shared, part) in enumerate(layout.parts(runs), start=1):
-        facets, before = _facets(part, layout), sentence(shared, runs.display_names)
+    figures = [(_facets(part, layout), sentence(shared, runs.display_names)) for shared, part in layout.parts(runs)]
+    lines = {name: curve for facets, _ in figures for facet in facets for name, curve in facet.curves.items()}
+    styles = method_styles({name: runs.cell(curve.runs[0]) for name, curve in lines.items()}, axis_names(layout.rows))
+    for index, (facets, before) in enumerate(figures, start=1):
         names = list(dict.fromkeys(name for facet in facets for name in facet.curves))
         for kind, count, most in (("lines", len(names), MOST_LINES), ("panels", len(facets), MOST_PANELS)):
             if count > most:
                 parts.append(f"{before}{count} {kind} are too many for a figure: it has the first {most}.")
         if facets:
-            parts += _pictures(f"curves-{index}", before, facets[:MOST_PANELS], names[:MOST_LINES], layout)
+            shown = {name: styles[name] for name in names[:MOST_LINES]}
+            parts += _pictures(f"curves-{index}", before, facets[:MOST_PANELS], shown, layout, target)
     return parts
 
 
 def _pictures(
-    name: str, before: str, facets: Sequence[_Facet], names: Sequence[str], layout: Layout
+    name: str, before: str, facets: Sequence[_Facet], names: Mapping[str, int], layout: Layout, target: float | None
 ) -> Iterator[Picture]:
     """Yield one figure for each distinct horizontal axis, or for a single panel one figure with all of them."""
     curves = [curve for facet in facets for label, curve in facet.curves.items() if label in names]
@@ -91,19 +97,22 @@ def _pictures(
     marks += "".join(f" {capitalised(label)}." for label in counted_labels((run.caveats for run in runs), len(runs)))
     if early := sum(run._ended_early for run in runs):
         marks += f" Runs that ended early: {early}; a mean ends with its shortest run."
+    if target is not None:
+        marks += f" Horizontal line: the target, {Target(curves[0].score, target)}."
+    draw = partial(grid, names=[*names], view=View(target=target), styles=[*names.values()])
     notes = [note for note in collect(runs, {TIME, BYTES}) if SCORE not in note.affects]  # The tables have the others.
     measured = capitalised(curves[0].measured)
     if len(facets) == 1:
-        against = ", ".join(_spent(x, runs) for x in axes)
+        against = " and ".join(_spent(x, runs) for x in axes)
         panels = [facets[0].panel(x, names, "") for x in axes]
         caption = f"{before}{measured} against {against}: {seeds}.{marks}{_about_axes(runs, notes, axes)}"
-        yield Picture(name, caption, partial(grid, panels, names=names))
+        yield Picture(name, caption, partial(draw, panels))
         return
     for x in axes:
         each = " and ".join(map(every[0].display_names.words, axis_names(layout.columns)))
         panels = [facet.panel(x, names, facet.title) for facet in facets]
         caption = f"{before}{measured} against {_spent(x, runs)}, a panel for each {each}: {seeds}.{marks}"
-        drawing = partial(grid, [panel for panel in panels if panel.curves], names=names)
+        drawing = partial(draw, [panel for panel in panels if panel.curves])
         yield Picture(f"{name}-{X.TIME if x in TIMES else x}", caption + _about_axes(runs, notes, [x]), drawing)
 
 
@@ -183,6 +192,6 @@ def target_grid(runs: Runs, layout: Layout, target: Target) -> Grid:
         [*axes, "reached by", f"{runs[0].unit}s", clock, "wall time", "data moved"],
         rows,
         caption,
-        [note for note in notes_on(runs) if note.level != ADVICE],
+        [note for note in notes_on(runs) if note.level != ADVICE and note.code != UNEQUAL_TIMES],
         keys=len(axes),
     )

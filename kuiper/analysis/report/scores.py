@@ -7,7 +7,9 @@ from dataclasses import replace
 from functools import partial
 from typing import Any
 
+from kuiper.analysis.budget import SPARSE
 from kuiper.analysis.outcomes import COSTS
+from kuiper.analysis.readout import LAST
 from kuiper.analysis.report.document import Grid, Picture, renamed
 from kuiper.analysis.report.heatmap import heat_map
 from kuiper.analysis.report.layout import Layout, sentence
@@ -62,10 +64,18 @@ def score_parts(
     return parts
 
 
+def speedup_parts(runs: Runs, layout: Layout, value: str | None, **options: Any) -> list[Grid | Picture]:
+    """Return one table of all speed-ups over the baseline, or the tables of the cost that `value` names."""
+    if value is None:
+        layout = Layout(",".join(filter(None, [*layout.apart, layout.rows])), layout.columns)
+    return score_parts(runs, layout, value, "costs", **options | {"at": LAST})
+
+
 def grid_of(made: Table, shared: Mapping[str, str]) -> Grid:
     """Return a table of scores as texts."""
-    notes = [note for note in made.notes if as_note(note).level != ADVICE]
-    return replace(as_grid(made), caption=f"{sentence(shared, made._names)}{made.caption}", notes=notes)
+    notes = [note for note in map(as_note, made.notes) if note.level != ADVICE or note.code == SPARSE]
+    grid = as_grid(made)
+    return replace(grid, caption=f"{sentence(shared, made._names)}{grid.caption}", notes=notes)
 
 
 def choice_grid(runs: Runs, choices: Sequence[Choice]) -> Grid:
@@ -84,7 +94,7 @@ def choice_grid(runs: Runs, choices: Sequence[Choice]) -> Grid:
     by = " or ".join(dict.fromkeys(criterion(choice.by, choice.for_attacker) for choice in choices))
     counts = sorted({entry.count for choice in choices for entry in choice.tried.values()})
     caption = (
-        f"{names.words(first.over)} with {by}{worst}, mean over {counts[-1]} "
+        f"The {names.words(first.over)} with {by}{worst}, mean over {counts[-1]} "
         f"seed{'s' if counts[-1] != 1 else ''}; and what the other values gave. Bold: chosen."
     )
     header = [*differing, "chosen", *(names.value(first.over, value) for value in values)]

@@ -7,8 +7,9 @@ from collections.abc import Iterator, Mapping, Sequence
 from pathlib import Path
 from urllib.parse import quote
 
-from kuiper.analysis.formats import escaped, latex_table, markdown_text
-from kuiper.analysis.report.document import Grid, Listing, Picture, Report
+from kuiper.analysis.formats import escaped, latex_caption, latex_table, markdown_text
+from kuiper.analysis.report.document import Grid, Listing, Picture, Report, without_repeats
+from kuiper.results.notes import ADVICE, as_note
 
 Figures = Mapping[str, Sequence[Path]]
 """Files of each picture, relative to the report: as wide as a column, and as a page."""
@@ -18,7 +19,7 @@ def markdown(report: Report, figures: Figures) -> str:
     """Return the report as Markdown."""
     lines = [f"# {markdown_text(report.title)}", "", markdown_text(" · ".join(report.facts)), ""]
     lines += [line for warning in report.warnings for line in (f"> {markdown_text(warning)}", "")]
-    for section in report.sections:
+    for section in without_repeats(report.sections, report.warnings):
         lines += [f"## {markdown_text(section.title)}", ""]
         for part in section.parts:
             lines += [*_markdown(part, figures), ""]
@@ -49,16 +50,16 @@ def latex(report: Report, figures: Figures) -> str:
         "% Needs \\usepackage{booktabs} and \\usepackage{graphicx}.", f"% {' '.join(report.title.split())}",
         *(f"% {' '.join(warning.split())}" for warning in report.warnings),
     ]  # fmt: skip
-    for section in report.sections:
+    for section in without_repeats(report.sections):  # The warnings are only comments here.
         lines += ["", f"% {' '.join(section.title.split())}"]
         for part in section.parts:
             if isinstance(part, Picture):
                 lines += _latex_figure(part, figures[part.name])
             elif isinstance(part, Grid):
                 alignment = "l" * part.keys + "r" * (len(part.header) - part.keys)
-                lines += latex_table(
-                    part.header, part.rows, alignment, " ".join([part.caption, *part.notes]), part.above
-                )
+                notes = [note for note in part.notes if as_note(note).level != ADVICE]
+                lines += [f"% {note}" for note in part.notes if note not in notes]
+                lines += latex_table(part.header, part.rows, alignment, part.caption, part.above, notes=notes)
             elif isinstance(part, str):
                 lines.append(escaped(part))
     return "\n".join(lines) + "\n"
@@ -66,8 +67,9 @@ def latex(report: Report, figures: Figures) -> str:
 
 def _latex_figure(part: Picture, files: Sequence[Path]) -> list[str]:
     column, page = (path.as_posix() for path in files)
+    caption, below = latex_caption(part.caption)
     return [
         r"\begin{figure*}", r"\centering",
         rf"\includegraphics[width=\textwidth]{{{page}}}  % in one column: {column}",
-        rf"\caption{{{escaped(part.caption)}}}", r"\end{figure*}",
+        caption, *below, r"\end{figure*}",
     ]  # fmt: skip

@@ -30,6 +30,8 @@ def test_submitting_again_renames_in_tables_and_figures(tmp_path: Path, monkeypa
     assert "Small" in str(kuiper.table(kuiper.load("sizes")))
     assert "Small" in CliRunner().invoke(app, ["plot", "sizes", "--panels", "batch_size", "-o", "f.svg"]).stdout
     assert "<!-- Large -->" in Path("f.svg").read_text()
+    for command in (["plot", "-o", "f.svg"], ["report", "--table"]):
+        assert "Small" in CliRunner().invoke(app, [*command, "conf.yml"]).stdout
 
     # Another study that reuses these runs has its own labels.
     assert kuiper.submit(spec | {"job_name": "other", "labels": {"batch_size": "b"}}).run_ids == first.run_ids

@@ -11,8 +11,9 @@ import pytest
 import torch
 from safetensors.torch import load_file
 
+from kuiper.analysis.budget import Budget
 from kuiper.analysis.curves import average
-from kuiper.analysis.report.budgets import _at
+from kuiper.analysis.readout import read_at
 from kuiper.analysis.runs import X
 from kuiper.analysis.study import load as load_study
 from kuiper.analysis.tables import table
@@ -269,7 +270,7 @@ def test_a_fork_gets_no_credit_for_its_parents_steps_or_for_an_attack_that_it_ne
     worst = table(runs, "aggregator,num_byzantine,f", "", worst_over="attack")
     assert not any(entry.best for entry in worst.cells.values())
     runs[1].config["job"]["parent"] = {"step": 2}
-    assert [_at(runs[1], X.ROUND, step).evaluations[-1]["top_1"] for step in (2, 4)] == ["not evaluated", runs[1].values[2]]
+    assert [read_at(runs, "top_1", Budget(X.ROUND, step)).runs[1].evaluations[-1]["top_1"] for step in (2, 4)] == ["not evaluated", runs[1].values[2]]
 
 
 def test_a_metric_that_check_cannot_rule_out_fails_the_run_at_its_first_evaluation(tmp_path):

@@ -10,6 +10,7 @@ import warnings
 from collections.abc import Callable
 from functools import partial
 from pathlib import Path
+from types import SimpleNamespace
 from typing import Any
 
 import pytest
@@ -135,7 +136,7 @@ CASES: dict[str, Callable[[], object]] = {
 def project(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     (tmp_path / "project").mkdir()
     monkeypatch.chdir(tmp_path / "project")
-    monkeypatch.setattr(figure, "for_screen", lambda *arguments: None)  # Rendering is slow, and draws no note.
+    monkeypatch.setattr(figure, "for_screen", lambda *arguments: SimpleNamespace())  # Rendering is slow, and draws no note.
     monkeypatch.setattr(figure, "save", lambda *arguments: None)
 
 
@@ -148,7 +149,8 @@ def codes(*names: str | Path) -> list[str]:
     return [note.code for note in notes_on(kuiper.load(*names), {*NUMBERS, CURVES})]
 
 
-@pytest.mark.parametrize("code", [code for code in KINDS if code != "other"])
+# The notes on budgets depend on `at`, see test_time_to_accuracy.py.
+@pytest.mark.parametrize("code", [code for code in KINDS if code not in ("other", "unequal times", "sparse evaluations")])
 def test_every_output_has_the_notes_on_what_it_shows(code: str, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture) -> None:
     def command(*words: str) -> Any:
         assert called(monkeypatch, *words, *names) == 0, capsys.readouterr().err

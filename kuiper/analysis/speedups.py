@@ -1,0 +1,73 @@
+"""Speed-ups over a baseline in rounds, in time per round and in time, over paired seeds."""
+
+from __future__ import annotations
+
+import math
+from dataclasses import dataclass, replace
+
+from kuiper.analysis.curves import mean_and_half_width
+from kuiper.analysis.entries import Entry
+from kuiper.analysis.statistics import ROUNDING
+
+FIELDS = "steps_speedup", "step_time_speedup", "time_speedup"
+
+
+@dataclass(frozen=True)
+class Speedup:
+    """The geometric mean over the seeds of the baseline's cost divided by a method's.
+
+    Attributes:
+        logs: the logarithm of each seed's ratio. The interval and the ranking are computed from these.
+        remark: the seeds that count if some do not, or the reason why there is no speed-up.
+    """
+
+    logs: Entry
+    remark: str = ""
+
+    @classmethod
+    def of(cls, cost: Entry, base: Entry | None) -> Speedup:
+        """Compare two costs. There is no speed-up if either has no mean, as when a seed ended below the target."""
+        if cost.mean is None or base is None or base.mean is None:
+            return cls(Entry(None, None), "–")
+        pairs = {seed: (base.values[seed], own) for seed, own in cost.values.items() if seed in base.values}
+        if not pairs or not all(map(all, pairs.values())):
+            return cls(Entry(None, None), "zero cost" if pairs else "no common seed")
+        logs = {
+            seed: 0.0 if math.isclose(theirs, own, rel_tol=ROUNDING) else math.log(theirs / own)
+            for seed, (theirs, own) in pairs.items()
+        }
+        mean, half_width = mean_and_half_width([*logs.values()])
+        total = max(cost.total, base.total, len(cost.values | base.values))
+        remark = f"{len(logs)} of {total} seeds" if len(logs) < total else ""
+        return cls(replace(cost, mean=mean, half_width=half_width, values=logs), remark)
+
+    @property
+    def numbers(self) -> list[float | None]:
+        """The speed-up and the ends of its 95% confidence interval."""
+        mean, half = self.logs.mean, self.logs.half_width
+        if mean is None or half is None:
+            return [None if mean is None else math.exp(mean), None, None]
+        return [math.exp(mean), math.exp(mean - half), math.exp(mean + half)]
+
+    def record(self, name: str) -> dict[str, float | None]:
+        """Return the fields of a CSV file."""
+        return dict(zip((name, f"{name}_low", f"{name}_high"), self.numbers, strict=True))
+
+    def text(self, with_interval: bool) -> str:
+        """Return a text such as `1.52× (1.10–2.11)`."""
+        texts = [f"{each:{'.2f' if each >= 0.1 else '.2g'}}" for each in self.numbers if each is not None]
+        if not texts:
+            return self.remark
+        details = "; ".join(filter(None, ["–".join(texts[1:]) if with_interval else "", self.remark]))
+        return f"{texts[0]}×" + (f" ({details})" if details else "")
+
+
+def speedups(steps: Entry, time: Entry, base_steps: Entry | None, base_time: Entry | None) -> list[Speedup]:
+    """Return the speed-ups of `FIELDS`. The last is the product of the other two."""
+    base_per_step = _per_step(base_time, base_steps) if base_time and base_steps else None
+    return [*map(Speedup.of, (steps, _per_step(time, steps), time), (base_steps, base_per_step, base_time))]
+
+
+def _per_step(time: Entry, steps: Entry) -> Entry:
+    values = {seed: spent / steps.values[seed] if steps.values[seed] else 0.0 for seed, spent in time.values.items()}
+    return replace(time, values=values)
