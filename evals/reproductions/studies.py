@@ -9,8 +9,9 @@ from statistics import mean
 
 import numpy as np
 
+from evals.reproductions.oort import oort_report, oort_targets
 from evals.reproductions.results import EVALS, Line, Study
-from evals.reproductions.tables import final, markdown, scores, spread
+from evals.reproductions.tables import final, markdown
 from kuiper.analysis.curves import half_width
 from kuiper.errors import RecordError
 
@@ -151,17 +152,8 @@ def privacy(groups: Groups) -> Rows:
         yield [name, f"{lines[0]['last'].get('noise_multiplier', 0):g}", clip, interval(final(lines), ".2f")]
 
 
-def oort_targets(groups: Groups) -> Rows:
-    def reached(line: Line, target: float) -> float:
-        return float(next(clock for clock, score in zip(line["clock"], scores(line), strict=True) if score <= target))
-
-    targets, seeds = (130, 140, 160, 200, 250), list(zip(groups["random",], groups["oort",], strict=True))
-    yield ["Target perplexity", "Speed-up of Oort"]
-    for target in targets:
-        yield [str(target), spread([reached(random, target) / reached(oort, target) for random, oort in seeds])]
-
-
 SUMMARIES = {
+    "shakespeare_report": Summary(("oort/shakespeare.yml",), ("selector",), oort_report),
     "shakespeare_targets": Summary(("oort/shakespeare.yml",), ("selector",), oort_targets),
     "personalization": Summary(
         ("personalization/study.yml",), ("algorithm", "fine_tune_steps", "model.norm"), personalization
