@@ -56,8 +56,11 @@ SIZES = {None: SCREEN, Width.COLUMN: Size(85 / 25.4, 8.0, 1.2, 3.4, 300), Width.
 
 
 def settings(size: Size) -> dict[Any, Any]:
-    """Matplotlib's settings for a picture."""
+    """All of Matplotlib's settings for a picture, except for the backend, which `rc_context` would not restore."""
+    import matplotlib
+
     return {
+        **{key: value for key, value in matplotlib.rcParamsDefault.items() if key != "backend"},
         "font.family": families(),
         "font.size": size.font,
         "axes.edgecolor": "#B0B0B0",
@@ -78,7 +81,7 @@ def styled(size: Size) -> Iterator[None]:
     """Draw or save with `settings`, whatever the user's own Matplotlib settings are."""
     import matplotlib  # only those who draw pay for its import
 
-    with missing_glyphs(), matplotlib.rc_context({**matplotlib.rcParamsDefault, **settings(size)}):
+    with missing_glyphs(), matplotlib.rc_context(settings(size)):
         yield
 
 

@@ -54,7 +54,7 @@ def render(picture: Picture, width: Width, form: str, text_as_text: bool = False
         changed["svg.fonttype"] = "none"
     date = {"svg": "Date", "pdf": "CreationDate"}.get(form)
     content = io.BytesIO()
-    with missing_glyphs(report=not text_as_text), matplotlib.rc_context({**matplotlib.rcParamsDefault, **changed}):
+    with missing_glyphs(report=not text_as_text), matplotlib.rc_context(changed):
         picture.draw(width).savefig(content, format=form, dpi=SIZES[width].dpi, metadata={date: None} if date else None)
     return content.getvalue()
 

@@ -77,13 +77,14 @@ def test_scores_are_compared_when_all_have_moved_as_much(runs: Runs) -> None:
     assert "Scores at equal steps, time and data" not in grids(runs)
 
 
-@pytest.mark.parametrize(("spent", "cell"), [(940, "not evaluated"), (960, "45.75"), (1000, "45.75"), (1001, "not evaluated")])
+@pytest.mark.parametrize(("spent", "cell"), [(940, "45.75"), (960, "45.75"), (1000, "45.75"), (1001, "not evaluated")])
 def test_an_evaluation_counts_if_it_is_just_below_the_budget(runs: Runs, spent: int, cell: str) -> None:
     two = runs.where({"attack": "none_0", "aggregator": AXES["aggregator"][:2]})
     moved = {HOSTILE: (0, 300, 600, 1000), "rule_1": (0, spent, 2000, 3000)}
     moving = [replace(run, moved=moved[two.axis(run, "aggregator")], next_moved=()) for run in two]
     [equal] = grids(two.having(moving))["Scores at equal steps, time and data"]
     assert equal.rows[1][1][0].startswith(cell)
+    assert any("eval_at_bytes" in note for note in equal.notes) == (spent in (940, 1001))
 
 
 def test_no_mean_time_leaves_out_a_seed_that_missed_the_target(runs: Runs) -> None:

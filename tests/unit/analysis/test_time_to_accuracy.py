@@ -94,7 +94,6 @@ def test_a_page_on_a_time_limit(study) -> None:
     grids = [part for section in report.sections for part in section.parts if isinstance(part, Grid)]
     assert "time per round" in grids[0].header and "last 2" in grids[1].caption
     assert as_grid(within).rows in [grid.rows for grid in grids] and note not in within.notes
-    assert re.search(r"^%.*eval_at_time: \[60\]", text(kuiper.table(runs, at="time:60"), "latex"), re.MULTILINE)
     shown = page(report)
     assert {shown.count(html.escape(note)) for grid in grids for note in grid.notes} == {1}
 
@@ -148,7 +147,8 @@ def test_a_window_names_its_steps_and_reads_returned_numbers(tmp_path, value) ->
         made = kuiper.table(runs, value=value, at=f"last:{count}")
         assert made.records()[0]["mean"] == (first + 16) / 2 and f"{first} to 16" in made.caption
         assert re.findall(r"\d+%", json.dumps(made.notes)) == share
-    assert kuiper.table(runs, value=value, at="time:7").records()[0]["mean"] == 6
+    within = kuiper.table(runs, value=value, at="time:7")
+    assert within.records()[0]["mean"] == 6 and re.search(r"\n%.*eval_at_time: \[7\]", text(within, "latex"))
 
 
 def test_a_wrong_budget_is_refused(tmp_path) -> None:
