@@ -44,8 +44,8 @@ def picture(*labels: str) -> Picture:
 def test_markdown_renders_names_literally(name: str) -> None:
     table = formats.markdown(Grid([name, name], [[(name, False), (name, True)]], name, [name]))
     assert shown(MARKDOWN.render(table)) == [name] * 6
-    for warnings in ([name], []):  # A note that is also a warning appears only as the warning.
-        report = Report(name, [name], warnings, [Section(name, [name, Grid([name], [[(name, False)]], name, [name])])])
+    for at_top in ([name], []):  # A note that is also a warning appears only as the warning.
+        report = Report(name, [name], at_top, [Section(name, [name, Grid([name], [[(name, False)]], name, [name])])])
         assert shown(MARKDOWN.render(markdown(report, {}))) == [name] * 8
 
 
