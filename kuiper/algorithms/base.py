@@ -27,6 +27,7 @@ from kuiper.aggregation.rule import Rule
 from kuiper.aggregation.split import SplitRule
 from kuiper.algorithms.budgets import Budgets
 from kuiper.algorithms.checkpointing import BUDGETS, NODES, RULE, Checkpointer, Stateful
+from kuiper.algorithms.conditions import COLUMNS, RoundConditions, as_columns
 from kuiper.algorithms.evaluation import Evaluator
 from kuiper.algorithms.non_finite import NonFinitePolicy, finite_models
 from kuiper.algorithms.parts import AttackState, JobParts, Nodes, Recording
@@ -76,6 +77,8 @@ class Algorithm(ABC):
     _subclass: SubclassState | None = None
     keeps_poison = False
     """True if nodes train their own models, so that a poisoned step also alters all their later messages."""
+    _can_tally = False
+    """True if nodes can report what they have trained in a round, see `kuiper.algorithms.conditions`."""
 
     def __init_subclass__(cls, **options: Any) -> None:
         super().__init_subclass__(**options)
@@ -186,6 +189,32 @@ class Algorithm(ABC):
         }
         return {name: float(np.nanmean(each)) for name, each in found.items() if not np.isnan(each).all()}
 
+    @cached_property
+    def round_conditions(self) -> RoundConditions:
+        return RoundConditions(self.job)
+
+    @cached_property
+    def _tally_columns(self) -> tuple[str, ...]:
+        """The columns in which nodes report their training, if the user's code decides on it."""
+        is_own = self._can_tally and not type(self).__module__.startswith("kuiper.")
+        return COLUMNS if is_own or self._training_step.facts.gives_update else ()
+
+    def _tallied(self, nodes: np.ndarray, channel: Channel) -> dict[str, np.ndarray]:
+        """Return these columns (k,) for the nodes that have just trained, if the channel has them."""
+        return as_columns(self._training_step.tally.take(), nodes) if COLUMNS[0] in channel.uncounted else {}
+
+    def _planned_work(self, step: int) -> tuple[float | np.ndarray, float, float]:
+        """Return the optimizer steps of a node in a round, or of each (n,), and the first and last `lr_scale`."""
+        scale = self.lr_scale(step)
+        return 1, scale, scale
+
+    def _conditions(self, step: int, counted: Gathered) -> dict[str, Any]:
+        """Return the `conditions` of a `step` event, given the messages of the nodes that counted."""
+        rounds, nodes = self.round_conditions, counted.nodes
+        if self._tally_columns or not self.work.__module__.startswith("kuiper."):
+            return rounds.of_nodes(nodes) | rounds.measured(nodes, counted.columns)
+        return rounds.of_nodes(nodes) | rounds.planned(nodes, *self._planned_work(step))
+
     def _known_loss(self, loss: Any) -> Any:
         """Return a training loss for the record; None if the user's function returns none."""
         return loss if self._training_step.facts.returns_loss else None
@@ -262,6 +291,7 @@ class Algorithm(ABC):
         """Once it is built, let checkpoints hold what the user's subclass keeps on `self` or adds to its state."""
         if not type(self).__module__.startswith("kuiper."):
             self._subclass, self._checkpointer.keeps_undeclared = SubclassState(self), True
+            self._training_step.tally.is_on = self._can_tally and not self._training_step.facts.gives_update
 
     def _saved_parts(self, role: str, nodes: np.ndarray) -> Mapping[str, Stateful]:
         parts = self.stateful_parts(role, nodes)

@@ -11,16 +11,18 @@ from kuiper.results.caveats import MISJUDGED, WORK_ESTIMATED
 ASSUMED_PASSES = "assumed passes "
 """Prefix of a server's `AnswerPasses` in a checkpoint."""
 _NOT_COUNTED = (
-    "local_update trains on more batches than it draws from `batches`, so the virtual clock "
-    "cannot count its work; return a dict with `trained_samples`"
+    "local_update trains on samples that the virtual clock cannot count, such as cached ones or those of a "
+    "DataLoader's workers; return a dict with `trained_samples`"
 )
 
 
-def assumed_passes(job: JobParts) -> AnswerPasses | None:
+def assumed_passes(job: JobParts, samples_per_pass: int | np.ndarray) -> AnswerPasses | None:
     """Return a server's estimates, which begin with the trial's work; None if the job does not measure work."""
     facts = job.learner.model.step.facts
     if facts.work is None:
         return None
+    if facts.work.epochs:
+        return AnswerPasses(facts.work.epochs * job.learner.samples(job.nodes) / samples_per_pass)
     return AnswerPasses(facts.work.in_passes(facts.trial_batches * job.learner.batch_size))
 
 

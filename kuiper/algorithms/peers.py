@@ -53,7 +53,7 @@ class PeerAlgorithm(Algorithm):
     @cached_property
     def report(self) -> Channel:
         columns = ("loss", "clock", "finite", *MOVED, *(f"own {name}" for name in self.costs), *self._number_columns)
-        columns = (*columns, "trained", *self._rejection_columns, *self._attack_columns)
+        columns = (*columns, "trained", *self._rejection_columns, *self._attack_columns, *self._tally_columns)
         channel = Channel("report", 100, 0, WORKER, OBSERVER, columns=columns, charged=False)
         has_late_numbers = self.job.peer_code is not None and self.job.peer_code.function is not None
         return replace(channel, attached=MAX_BYTES, check_attached=check) if has_late_numbers else channel
@@ -141,6 +141,7 @@ class PeerAlgorithm(Algorithm):
                 values = traffic_of(reports) | self.about(step) | self._honest_numbers(reports)
                 values |= self._honest_numbers(reports, sorted(late))
                 values |= self._honest_numbers(reports, REJECTED)
+                values["conditions"] = self._conditions(step, reports)
                 trained = float(columns["trained"].max())
                 self.record_step(step, clock, trained_seconds=trained, loss=self.honest_loss(reports), **values)
                 bad = reports.nodes[self.honest(reports.nodes) & (columns["finite"] == 0)]
@@ -276,6 +277,7 @@ class PeerAlgorithm(Algorithm):
             **self.own_columns(link),
             "trained": np.full(len(link.nodes), self.job.recorder.train_clock.lap(link.now())),
             **self._numbers(link.nodes),
+            **self._tallied(link.nodes, self.report),
         }
         for name in self._rejection_columns:
             columns[name] = np.array([self._rejections.get(node, {}).get(name, np.nan) for node in link.nodes.tolist()])

@@ -13,6 +13,7 @@ import numpy as np
 import torch
 
 from kuiper.algorithms.base import Algorithm
+from kuiper.algorithms.conditions import weighting
 from kuiper.compression import ErrorFeedback
 from kuiper.link import Channel, Gathered, Link, Request
 from kuiper.optim import State
@@ -126,7 +127,10 @@ class ServerAlgorithm(Algorithm):
     def _record_outcome(self, server: Server, measured: dict[str, Any]) -> None:
         """Write the line of a step."""
         self.job.recorder.train_clock.exclude_writes(server.answers.nodes)
-        values = self._step_metrics(server) | measured
+        conditions = self._conditions(server.step, server.usable)
+        if "samples" in server.usable.columns and self.job.learner.parameters:
+            conditions["weighting"] = weighting(server.weights, server.usable.columns["samples"])
+        values = self._step_metrics(server) | measured | {"conditions": conditions}
         self.record_model(server.link, server.step, server.theta, loss=server.loss, **values)
         server.is_recorded = True
 
@@ -165,6 +169,7 @@ class ServerAlgorithm(Algorithm):
         ):
             self._subclass.note_unsaved_reply()
         columns = {name: each for name, each in self._numbers(nodes).items() if name in channel.columns} | columns
+        columns |= self._tallied(nodes, channel)
         with self.job.recorder.phase("communicate"):
             rows = feedback.corrected(nodes, rows)
             if (adversary := self.job.learner.batches.adversary).acts_on == "rows":

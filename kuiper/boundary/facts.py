@@ -13,13 +13,15 @@ class Work:
 
     Attributes:
         passes: over the call's batches.
-        samples: the `trained_samples` that it returned, which replace `passes`.
+        samples: the `trained_samples` that it returned, or those counted in its own loader. They replace `passes`.
         is_estimate: True if it seems to have trained on batches that were not counted.
+        epochs: over `local_data`, if it has trained only in whole ones; otherwise 0.
     """
 
     passes: float = 1.0
     samples: float | None = None
     is_estimate: bool = False
+    epochs: int = 0
 
     def in_passes(self, samples_per_pass: int) -> float:
         """Return the work as a multiple of one pass."""

@@ -121,6 +121,8 @@ class Learner:
             gradients (k, d) and losses (k,). Where rows hold statistics, old - new of these comes last.
         """
 
+        self.model.step.tally.count(nodes, self.batch_size)
+
         def compute(indices: np.ndarray, numbers: range, out: torch.Tensor) -> np.ndarray:
             points = thetas if thetas.dim() == 1 or len(indices) == len(nodes) else thetas[torch.from_numpy(indices)]
             return self.pooled.gradients(points, nodes[indices], numbers.start, out)
@@ -140,6 +142,7 @@ class Learner:
         pool = self.model.pool
         if own_engine and self.model.streams and isinstance(self._engine, Sequential):  # noqa: SIM102
             if len(pool.split(GRADIENTS, len(nodes))) == 1:
+                self.model.step.tally.count(nodes, self.batch_size)
                 with pool.timing(GRADIENTS, len(nodes)):
                     return self._engine.stream(thetas, nodes, batch, sinks)
         losses = np.empty(len(nodes))
@@ -181,6 +184,7 @@ class Learner:
             `utility`, |B| sqrt(mean of squared losses) over the samples B of a node's first local pass.
         """
         training = LocalTraining(optimizer, lr_scale, mu, offsets, utility, _state)
+        self.model.step.tally.count(nodes, local_steps * self.batch_size, local_steps, optimizer, lr_scale)
 
         def compute(indices: np.ndarray, numbers: range, out: torch.Tensor) -> Columns:
             own = training if len(indices) == len(nodes) else training.of(indices)
@@ -207,7 +211,7 @@ class Learner:
         """Return the model theta (d,) after training on a node's first batches, and leave no state behind."""
         if not self.model.step.facts.can_fine_tune:
             return plain_steps(self.model, self.batches, theta, node, steps, lr_scale)
-        with self.model.step.without_state(is_trial=False):
+        with self.model.step.without_state(is_trial=False), self.model.step.tally.paused():
             return theta + self.updates(theta, np.array([node]), 1, steps, optimizer, lr_scale)[0][0]
 
     def _rows(

@@ -90,6 +90,8 @@ class PersonalLearner(Learner):
 
         A client whose training gives NaN or Inf keeps its earlier state, so that it can recover in its next round.
         """
+        steps = len(numbers)
+        self.model.step.tally.count(nodes, steps * self.batch_size, steps, training.optimizer, training.lr_scale)
         if training.offsets is not None:
             offsets = theta.new_zeros(len(nodes), self.model.size)
             _scatter(functional.pad(training.offsets, (0, self.size - self.parameters)), self._shared, offsets)

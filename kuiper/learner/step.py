@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterator, Sequence
 from contextlib import AbstractContextManager, contextmanager, nullcontext
 from dataclasses import dataclass
+from functools import cached_property
 from typing import Any, Protocol
 
 import numpy as np
@@ -13,6 +14,7 @@ from torch.utils._pytree import tree_map_only
 
 from kuiper.boundary.facts import StepFacts, Work
 from kuiper.learner.node_states import NodeStates
+from kuiper.learner.tally import Tally
 from kuiper.tasks import Task
 
 
@@ -51,6 +53,10 @@ class Step:
 
     facts = StepFacts()
     inner: InnerSteps | None = None
+
+    @cached_property
+    def tally(self) -> Tally:
+        return Tally()
 
     @property
     def states(self) -> NodeStates | None:

@@ -115,6 +115,7 @@ class TaskContext:
         model, (states, step, messages, tensors, needs_gradients) = self._model, packed
         model.node_calls.borrow(states)
         model.step.borrow(step)
+        model.step.tally.take()
         model.messages.borrow(messages)
         if tensors:
             self._load(tensors)
@@ -128,13 +129,14 @@ class TaskContext:
         if tensors and not all(map(_is_same, [model.theta, *model.statistics.values()], tensors)):
             raise NeedsOneProcess("the model changes while it is evaluated")
         generators = pickle.dumps(after[:keyed]) if keyed else b""  # Only those of a call's last task are loaded.
-        kept = states.written, model.step.give_back(), model.messages.give_back()
+        kept = states.written, model.step.give_back(), model.step.tally.take(), model.messages.give_back()
         return result, (*kept, generators, self._adversary.has_changed)
 
     def commit(self, changes: Sequence[Any]) -> None:
-        for states, step, uploads, _, attack_has_changed in changes:
+        for states, step, trained, uploads, _, attack_has_changed in changes:
             self._model.node_calls.states.take_back(states)
             self._model.step.take_back(step)
+            self._model.step.tally.add(trained)
             self._model.messages.take_back(uploads)
             if attack_has_changed is not None:
                 self._adversary.has_changed = self._adversary.has_changed or attack_has_changed

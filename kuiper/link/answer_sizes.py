@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from typing import Any
+
 import numpy as np
 import torch
 
@@ -10,7 +12,7 @@ class AnswerSizes:
     """The bytes that each node last attached to an answer.
 
     Args:
-        first: stands for a node that has not answered yet.
+        first: stands for a node that has not answered yet: one number, or (n,).
 
     Attributes:
         misjudged: gathers in which other answers would have counted, had the true sizes been known in advance.
@@ -18,13 +20,14 @@ class AnswerSizes:
 
     _dtype: type = np.int64
 
-    def __init__(self, first: float = 0) -> None:
+    def __init__(self, first: Any = 0) -> None:
         self.first, self.misjudged = first, 0
         self._last: dict[int, float] = {}
 
     def of(self, nodes: np.ndarray) -> np.ndarray:
         """Return the assumed sizes (k,)."""
-        return np.array([self._last.get(node, self.first) for node in nodes.tolist()], self._dtype)
+        first = self.first[nodes].tolist() if isinstance(self.first, np.ndarray) else [self.first] * len(nodes)
+        return np.array(list(map(self._last.get, nodes.tolist(), first)), self._dtype)
 
     def note(self, nodes: np.ndarray, sizes: np.ndarray) -> bool:
         """Take the true sizes (k,) of some answers. Return True if any differs from its estimate."""

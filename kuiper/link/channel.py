@@ -23,8 +23,10 @@ STEP = "step"
 """Column that a gather adds to the rows of a channel whose newest ones count: the step that each was sent at."""
 ATTACHED = "attached"
 """Column (m,) of objects: the bytes (size,) uint8 that travel beside each sender's row."""
-PASSES = "virtual passes"
-"""Column with the work that a node did for its row, as a multiple of `Channel.work`. It counts as no traffic."""
+UNCOUNTED = "measured by kuiper: "
+"""Prefix of the columns that only measure a job. They count as no traffic, and a sender may leave them out."""
+PASSES = f"{UNCOUNTED}passes"
+"""Column with the work that a node did for its row, as a multiple of `Channel.work`."""
 
 
 @dataclass(frozen=True)
@@ -117,6 +119,10 @@ class Channel:
     def wire_width(self) -> int:
         """Elements of a row in a frame: its values, or the bytes that a compressor makes of them."""
         return self.width if self.compressor is None else self.compressor.row_bytes(self.width)
+
+    @cached_property
+    def uncounted(self) -> tuple[str, ...]:
+        return tuple(name for name in self.columns if name.startswith(UNCOUNTED))
 
     @cached_property
     def row_bytes(self) -> int:

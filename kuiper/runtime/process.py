@@ -53,6 +53,7 @@ from kuiper.runtime.checks.attack_watch import attack_without_effect, watch_atta
 from kuiper.runtime.checks.bypassed_scores import bypassed_scores
 from kuiper.runtime.checks.gpu_start import start_on_gpu
 from kuiper.runtime.checks.length import length_dependence
+from kuiper.runtime.conditions import initial_conditions
 from kuiper.runtime.continuation import UNSAVED_FILE, Continuation
 from kuiper.runtime.cores import Cores
 from kuiper.runtime.joining import Joining
@@ -253,6 +254,7 @@ class Process:
             start_on_gpu(builder, learner.parameters, (self.folder if self.rank else self.run_dir) / "environment.json")
             advise_on_gpus(builder)
         self.recorder.set_caveats({UNCHECKED: builder.unchecked})
+        self._algorithm = builder.algorithm(job, records=False)
         if not self.resume:
             if self._start.kind is Start.FRESH:
                 self.recorder.metrics.cut(0)  # of a run that begins again
@@ -263,7 +265,6 @@ class Process:
         if self.rank == 0 and (bypassed := bypassed_scores(self.conf, learner)):
             self.recorder.log.warning("%s", bypassed)
             self.recorder.set_caveats({BYPASSED: bypassed})
-        self._algorithm = builder.algorithm(job, records=False)
         self.warm_up(self._algorithm)
         watch_attacks(self.conf, adversary, self._algorithm, self.recorder)
         gc.freeze()  # the garbage collector need not scan these objects again
@@ -439,6 +440,9 @@ class Process:
         """Write the first line of the record."""
         conf, settings = self.conf, used_settings(self.config, job)
         announce_statistics(settings)
+        conditions = (
+            {} if self.rank else initial_conditions(self._algorithm, self.data.digests, self.data.holding.frozen)
+        )
         self.recorder.start(
             steps=job.steps,
             unit=self.unit,
@@ -452,6 +456,7 @@ class Process:
             byzantine=job.byzantine.tolist(),
             data=self.data.digests,
             settings=settings,
+            **({"conditions": conditions} if conditions else {}),
             **({} if self.builder.shortcuts else {"shortcuts": False}),
             **({"reestimated": True} if job.learner.model.reestimated else {}),
         )

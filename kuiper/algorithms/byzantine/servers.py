@@ -27,12 +27,14 @@ from kuiper.algorithms.synchronous.momentum import RootWorker
 from kuiper.errors import SpecError
 from kuiper.learner import Learner
 from kuiper.link import EDGE, NODE, SHARED, Channel, Gathered, Link, Received
+from kuiper.link.channel import UNCOUNTED
 from kuiper.optim import State
 from kuiper.optim.worker_momentum import WorkerMomentum
 from kuiper.topology import Exchange
 
 _SNAPSHOT_SECONDS = 60.0
 """How long the record waits for the models of the servers that have reported."""
+_HONEST = f"{UNCOUNTED}honest nodes"
 _MEASURES = ("deviation", "honest_norm", "influence")
 """Columns of a report: what `under_attack` measures; NaN for what it does not."""
 _NOBODY = np.empty(0, np.int64)
@@ -127,7 +129,7 @@ class ReplicatedServers(Algorithm):
     @cached_property
     def report(self) -> Channel:
         columns = ("loss", "clock", "finite", *_MEASURES, *REJECTED, *MOVED, *ATTACKED, *self._number_columns)
-        return Channel("report", 100, 0, SERVER, SERVER, columns=(*columns, "trained"), charged=False)
+        return Channel("report", 100, 0, SERVER, SERVER, columns=(*columns, "trained", _HONEST), charged=False)
 
     @cached_property
     def snapshot(self) -> Channel:
@@ -181,7 +183,7 @@ class ReplicatedServers(Algorithm):
         link.expect(self.snapshot, lambda step: self.to_first if self.observes(step) else self.nothing)
         if first:
             self.evaluate_first(link, job.theta)
-        seen = {name: np.full(len(mine), np.nan) for name in ("loss", *_MEASURES, *REJECTED, *self._number_columns)}
+        seen = {name: np.full(len(mine), np.nan) for name in self._seen_columns}
         for step in self.steps() if first or len(mine) else ():
             if len(mine) and step >= self.reached:
                 thetas, state, seen = await self.step(link, step, mine, thetas, state)
@@ -220,6 +222,10 @@ class ReplicatedServers(Algorithm):
         self.reached = reached(step, models.gathered, mine, self.job.f_servers)
         return models
 
+    @property
+    def _seen_columns(self) -> tuple[str, ...]:
+        return "loss", _HONEST, *_MEASURES, *REJECTED, *self._number_columns
+
     def aggregate_each(
         self, step: int, mine: np.ndarray, gradients: Received
     ) -> tuple[torch.Tensor, dict[str, np.ndarray]]:
@@ -231,8 +237,8 @@ class ReplicatedServers(Algorithm):
             directions.append(self.aggregate(step, usable, self.job.f, rule))
             attacked = self.under_attack(usable, directions[-1], rule=rule) | self._rejection(usable, rule)
             measured.append({"loss": self.honest_loss(gathered), **attacked, **self._honest_numbers(gathered)})
-        names = ("loss", *_MEASURES, *REJECTED, *self._number_columns)
-        seen = {name: np.array([one.get(name) for one in measured], float) for name in names}
+            measured[-1][_HONEST] = self.honest(usable.nodes).sum()
+        seen = {name: np.array([one.get(name) for one in measured], float) for name in self._seen_columns}
         return buffers.stack(directions), seen
 
     async def record_servers(
@@ -277,6 +283,9 @@ class ReplicatedServers(Algorithm):
         loss = float(np.mean(list(losses.values()))) if losses else None
         each: dict[str, Any] = {"servers": losses} if len(self.job.servers) > 1 else {}
         each |= self._honest_numbers(reports) | self._honest_numbers(reports, REJECTED)
+        if len(counts := columns[_HONEST][honest & np.isfinite(columns[_HONEST])]):
+            planned = self.round_conditions.planned(self.job.nodes, *self._planned_work(step))
+            each["conditions"] = planned | {"nodes": float(counts.mean())}
         deviations = np.where(honest, columns["deviation"], np.nan)
         if not np.isnan(deviations).all():
             worst = int(np.nanargmax(deviations))

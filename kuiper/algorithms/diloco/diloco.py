@@ -71,7 +71,7 @@ class DiLoCo(ServerAlgorithm):
         self.mixing = mixing
         self.trains_ahead = delay > 0
         self._parts = {prefix: part for each in self.fragments for prefix, part in each.stateful_parts().items()}
-        self._passes = assumed_passes(job)
+        self._passes = assumed_passes(job, local_steps * job.learner.batch_size)
         self._parts |= {ASSUMED_PASSES: self._passes} if self._passes else {}
 
     async def serve(self, link: Link) -> None:
@@ -103,6 +103,7 @@ class DiLoCo(ServerAlgorithm):
             if not len(request.nodes):
                 continue
             span, self.model = self.fragments[sync.fragment].span, self._requests[sync.fragment]
+            self._training_step.tally.take()  # The server may have trained on root data.
             with phase("compute"):
                 replicas.merge(self.fragments[sync.previous].span, self._take_factor(request).row, self.mixing)
                 columns = {"loss": replicas.train(sync.before)}
@@ -127,7 +128,8 @@ class DiLoCo(ServerAlgorithm):
             reply = self.gradient_channel(
                 SERVER, name="outer gradient", number=number + 1, width=fragment.width, compressor=fragment.compressor
             )
-            reply = replace(reply, columns=("loss", *self._number_columns)).with_passes(self._passes)
+            reply = replace(reply, columns=("loss", *self._number_columns, *self._tally_columns))
+            reply = reply.with_passes(self._passes)
             channels.append(Channel("model", number, width, SERVER, WORKER, SHARED, reply=reply))
         return channels
 
@@ -153,6 +155,10 @@ class DiLoCo(ServerAlgorithm):
 
     def stateful_parts(self, role: str, nodes: np.ndarray) -> Mapping[str, Stateful]:
         return self._parts if role == "serve" else {}
+
+    def _planned_work(self, step: int) -> tuple[float | np.ndarray, float, float]:
+        steps = (step - 1) % self.timetable.period + 1
+        return steps, self.lr_scale(step - steps + 1), self.lr_scale(step)
 
     def _length_dependence(self) -> str:
         if self.job.steps % self.timetable.period:

@@ -70,7 +70,7 @@ class Clients(ServerAlgorithm):
 
     guided: bool
     keeps_optimizer_state = False
-    _workers_step = True
+    _workers_step = _can_tally = True
 
     def __init__(
         self,
@@ -149,11 +149,15 @@ class Clients(ServerAlgorithm):
     @cached_property
     def update(self) -> Channel:
         columns = ("loss", "samples", *(["utility"] if self.guided else []), *self._number_columns)
+        columns += self._tally_columns
         layout, work = SUM if self.sums else EDGE, self._samples_per_pass(self.job.nodes)
         channel = self.gradient_channel(SERVER, layout, name="update", columns=columns, work=work, unit=self.job.unit)
-        channel = channel.with_passes(assumed_passes(self.job))
+        channel = channel.with_passes(assumed_passes(self.job, work))
         is_users = self.job.learner.model.step.facts.key  # It may have an upload, or return more numbers later.
         return replace(channel, attached=MAX_BYTES, check_attached=check) if is_users else channel
+
+    def _planned_work(self, step: int) -> tuple[float | np.ndarray, float, float]:
+        return self.steps_of, *super()._planned_work(step)[1:]
 
     def _samples_per_pass(self, nodes: np.ndarray) -> np.ndarray:
         return (self.steps_of[nodes] - self._repeated_steps[nodes]) * self.job.learner.batch_size
@@ -221,6 +225,7 @@ class Clients(ServerAlgorithm):
                 self._checkpointer.save_sparse(link, request.step - 1, states, self._saved_parts)
             if not len(request.nodes):
                 continue
+            self._training_step.tally.take()  # The server may have trained on root data.
             with job.recorder.phase("compute"):
                 rows, columns = (self.summed if self.sums else self.answer)(self._take_factor(request), states)
             left_out = states.of(request.nodes, errors)

@@ -32,12 +32,15 @@ class Ditto(FedAvg):
 
     def __init__(self, job: JobParts, *, proximal_mu: float = 1.0, **base: Any) -> None:
         super().__init__(job, **base)
-        self.mu = proximal_mu
+        self.mu, self._steps_of_both = proximal_mu, 2 * self.steps_of
 
     @cached_property
     def update(self) -> Channel:
         channel = super().update
         return replace(channel, work=2 * channel.work)
+
+    def _planned_work(self, step: int) -> tuple[float | np.ndarray, float, float]:
+        return self._steps_of_both, *super()._planned_work(step)[1:]
 
     def client_state(self, clients: int) -> State:
         return {PERSONAL: self.job.theta.repeat(clients, 1)}

@@ -66,7 +66,7 @@ class GossipMethod(PeerAlgorithm):
     remembers = False
     as_sent = False
     costs = COSTS
-    keeps_poison = True
+    keeps_poison = _can_tally = True
     rounds: tuple[np.ndarray, np.ndarray] | None = None
     _block: Block
 
@@ -94,6 +94,9 @@ class GossipMethod(PeerAlgorithm):
             self.fewest = len(job.nodes)
         honest = super().observed(0)
         self._observed = Random().select(0, evaluated_peers or len(honest), honest, job.seed)
+
+    def _planned_work(self, step: int) -> tuple[float | np.ndarray, float, float]:
+        return 1 if self.rounds is None else self.rounds[0], *super()._planned_work(step)[1:]
 
     def observed(self, step: int) -> np.ndarray:
         return self._observed

@@ -93,6 +93,13 @@ class Block:
         self._sent.clear()
         self._gathered.clear()
         self.costs.begin()
+        self._job.learner.model.step.tally.take()
+
+    def _stepping(self, nodes: np.ndarray) -> float:
+        """Count an optimizer step of some nodes, and return the factor of its learning rate."""
+        lr_scale = self._method.lr_scale(self.step)
+        self._job.learner.model.step.tally.count(nodes, 0, 1, self._job.optimizer, lr_scale)
+        return lr_scale
 
     def end(self) -> None:
         """End a step, and free the rows that were sent in it."""
@@ -120,7 +127,7 @@ class Block:
         """
         with self.costs.phase("compute"):
             before = self.optimizer_state
-            moved, after = self._job.optimizer.step(x, directions, before, self._method.lr_scale(self.step))
+            moved, after = self._job.optimizer.step(x, directions, before, self._stepping(self.nodes))
             if not self._usable.all():
                 stay = torch.from_numpy(np.flatnonzero(~self._usable)).to(x.device)
                 for new, old in ((moved, x), *((after[name], before[name]) for name in after)):
@@ -138,9 +145,7 @@ class Block:
             return x
         with self.costs.phase("compute"):
             state = {name: each[index] for name, each in self.optimizer_state.items()}
-            moved, after = self._job.optimizer.step(
-                x[index], directions[index], state, self._method.lr_scale(self.step)
-            )
+            moved, after = self._job.optimizer.step(x[index], directions[index], state, self._stepping(nodes))
             self.optimizer_state = {
                 name: each.index_copy(0, index, after[name]) for name, each in self.optimizer_state.items()
             }
@@ -187,7 +192,7 @@ class Block:
         streams = is_large(x.shape[1]) and job.learner.model.streams and self._method.rounds is None
         if not (streams and is_elementwise(job.optimizer) and job.on_nan is None):
             return self.descended(x)
-        moved, lr_scale = aligned_like(x), self._method.lr_scale(self.step)
+        moved, lr_scale = aligned_like(x), self._stepping(self.nodes)
 
         def step_of(index: int) -> PiecewiseStep:
             state = {name: each[index] for name, each in self.optimizer_state.items()}

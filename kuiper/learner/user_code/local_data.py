@@ -34,6 +34,8 @@ _ON_GPU = "give your DataLoader num_workers=0 and pin_memory=False"
 _LABELS, _TRANSFORMS = ("targets", "labels"), ("transform", "target_transform")
 _MAYBE_EDITED: set[LocalData] = set()
 _POSITIONS: list[dict[int, tuple[_Reader, int]]] = []
+ON_READ: list[Callable[[int, int], None]] = []
+"""Functions that get the number of samples of each read, and the length of their set."""
 
 
 class LocalData(torch.utils.data.Dataset[Any]):
@@ -100,6 +102,8 @@ class LocalData(torch.utils.data.Dataset[Any]):
         positions = range(self._length)  # It raises IndexError, which ends a `for` loop over this set.
         if not (chosen := [positions[operator.index(index)] for index in indices]):
             return []
+        for count in ON_READ:
+            count(len(chosen), self._length)
         # Samples are copies, since the user's code may write to them. A DataLoader's default collation copies them too.
         caller = sys._getframe(1)
         fetcher = caller.f_locals.get("self") if caller.f_globals.get("__name__") == _FETCHERS else None

@@ -12,7 +12,6 @@ from typing import Any
 import numpy as np
 import torch
 from torch import Tensor, nn
-from torch.optim.optimizer import register_optimizer_step_post_hook
 
 from kuiper._base.score.names import NUMBERS
 from kuiper._base.tensors import named_tensors, storage_of
@@ -31,6 +30,7 @@ from kuiper.learner.module.batch_norm import EvalModeWatch
 from kuiper.learner.module.tensors import batch_norm_layers, fixed_modes
 from kuiper.learner.node_states import NodeStates
 from kuiper.learner.step import Model, Step
+from kuiper.learner.tally import Trained
 from kuiper.learner.user_code.calls import NodeCalls
 from kuiper.learner.user_code.global_model import GlobalModel
 from kuiper.learner.user_code.kept_scheduler import following_scheduler
@@ -381,11 +381,12 @@ class UserUpdate(UserStep):
     Attributes:
         keeps_optimizer: True if a node continues with the state of its optimizer.
         measures_work: True if the virtual clock charges what each call does. It is set before the trial.
+        charges_reads: True if it also charges the samples of `local_data`, and nothing for an idle call.
         reuses_scheduler: True if a second trial call has kept the first one's scheduler around `optimizer`.
         followed_scheduler: True if a kept scheduler has set the rate of the last call.
     """
 
-    measures_work = False
+    measures_work = charges_reads = False
 
     def __init__(
         self,
@@ -396,7 +397,7 @@ class UserUpdate(UserStep):
         super().__init__(*arguments)
         self.make_optimizer, self.max_norm, self.keeps_optimizer = make_optimizer, max_norm, False
         self._counts, self._batch_size = (1, 0), 1
-        self._reads_dataset = False
+        self._reads_dataset = self._may_be_idle = False
         self.reuses_scheduler = self.followed_scheduler = False
 
     def expect(self, batches: int, fine_tune_batches: int, batch_size: int) -> None:
@@ -415,9 +416,19 @@ class UserUpdate(UserStep):
     def states(self) -> NodeStates | None:
         return self.calls.states if self.keeps_optimizer else super().states
 
-    def update(self, batches: RoundBatches, optimizer: torch.optim.Optimizer | None = None) -> Tensor:
-        """Train the module on a node's batches, and return the loss; 0 if the function returns none."""
-        loss = self._update(batches, optimizer)
+    def update(
+        self, batches: RoundBatches, optimizer: torch.optim.Optimizer | None, has_changed: Callable[[], bool]
+    ) -> Tensor:
+        """Train the module on a node's batches, and return the loss; 0 if the function returns none.
+
+        Args:
+            has_changed: compares the weights with those before the call. It is used only if no training was seen.
+        """
+        loss, node = self._update(batches, optimizer), self._arguments["node"]
+        is_idle = self._may_be_idle and not has_changed()
+        self.tally.add({node: Trained() if is_idle else self._trained})
+        if is_idle and self.charges_reads:
+            self._kept.work[node] = Work(passes=0.0)
         if batches.repeats_first_batch:
             self._warn_once(_REPEATS_FIRST_BATCH)
         return self._known(loss)
@@ -438,12 +449,12 @@ class UserUpdate(UserStep):
             self._take_gradients()
 
     def _call(self, module: nn.Module, given: Any) -> tuple[Tensor | None, Mapping[str, Any]]:
-        if not self.measures_work:
-            return super()._call(module, given)
         meter = WorkMeter(given, self._reads_dataset or "local_data" in self.facts.takes)
-        with register_optimizer_step_post_hook(meter.count_step):
+        with meter.watching():
             loss, numbers = super()._call(module, given)
-        self._kept.work[self._arguments["node"]] = meter.work(numbers)
+        if self.measures_work:
+            self._kept.work[self._arguments["node"]] = meter.work(numbers, self.charges_reads)
+        self._trained, self._may_be_idle = meter.trained(numbers), meter.saw_nothing(numbers)
         self._reads_dataset |= given.has_read_dataset
         return loss, numbers
 

@@ -15,7 +15,7 @@ from kuiper.link.transport.base import ANY, Traffic
 from kuiper.link.transport.mailbox import Mailbox, StepMailbox
 from kuiper.link.transport.newest import CollectedMailbox, NewestMailbox
 from kuiper.link.transport.requests import Requests
-from kuiper.link.transport.wire import Header, announced_attachments, byte_view, decode_attachments, frame_bytes
+from kuiper.link.transport.wire import Header, announced_attachments, byte_view, counted_bytes, decode_attachments
 
 
 class Inbox:
@@ -69,7 +69,7 @@ class Inbox:
         else:
             views = self.mailbox(channel, header.other).buffers(header, _senders(channel, header, nodes))
         if views is None and channel.charged:  # a late row has been transferred all the same
-            self.traffic.add(bytes_in=frame_bytes(channel, header.nodes) + attached)
+            self.traffic.add(bytes_in=counted_bytes(channel, header.nodes) + attached)
         if views is None or not attached:
             return views
         try:
@@ -87,7 +87,7 @@ class Inbox:
         channel, data = self.channels[header.channel], self._attaching.pop(sender, None)
         attachments = [] if data is None else decode_attachments(data, channel, header.nodes)
         if channel.charged:
-            self.traffic.add(bytes_in=frame_bytes(channel, header.nodes) + (0 if data is None else len(data)))
+            self.traffic.add(bytes_in=counted_bytes(channel, header.nodes) + (0 if data is None else len(data)))
         if channel.reply is not None:
             attached = dict(zip(nodes.tolist(), cycle(attachments))) or None
             self.requests[channel.number].put(header.step, header.other, nodes.astype(np.int64), attached)

@@ -18,7 +18,7 @@ from kuiper.link.gathered import Gathered, Request
 from kuiper.link.transport.base import ANY, Message, Select, Transport
 from kuiper.link.transport.inbox import Inbox
 from kuiper.link.transport.mailbox import StepMailbox
-from kuiper.link.transport.wire import decode_attachments, frame_bytes, senders_of, with_attachments
+from kuiper.link.transport.wire import counted_bytes, decode_attachments, senders_of, with_attachments
 from kuiper.topology import Exchange
 
 
@@ -92,7 +92,7 @@ class NetworkTransport(Transport):
             if channel.charged:
                 values = senders_of(channel, len(nodes)) * len(channel.columns)
                 attached = 8 * (columns.size - values) if channel.attached and columns is not None else 0
-                self.traffic.add(bytes_out=frame_bytes(channel, len(nodes)) + attached)
+                self.traffic.add(bytes_out=counted_bytes(channel, len(nodes)) + attached)
             self.post(rank, content._replace(rows=rows.contiguous()), keep)
         elif channel.reply is not None:
             requests = self.inbox.requests[channel.number]
@@ -123,6 +123,8 @@ class NetworkTransport(Transport):
 def _frames(message: Message, receivers: np.ndarray) -> Iterator[Content]:
     """Split off the frames of a message that the receivers of one process need."""
     channel, step, nodes, rows, along, columns, *_ = message
+    if columns and channel.uncounted:
+        columns = {**dict.fromkeys(channel.uncounted, np.full(len(nodes), np.nan)), **columns}
 
     def frame(named: np.ndarray, index: np.ndarray | slice, other: int) -> Content:
         values = [columns[name][index] for name in channel.columns] if columns else []

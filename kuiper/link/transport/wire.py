@@ -26,7 +26,7 @@ import numpy as np
 import torch
 
 from kuiper.errors import ProtocolError
-from kuiper.link.channel import EDGE, NODE, PASSES, SUM, Channel
+from kuiper.link.channel import EDGE, NODE, SUM, Channel
 
 MAGIC = b"kpr2"
 HEADER = struct.Struct("<4sHHqIIQ")
@@ -102,10 +102,14 @@ def frame_bytes(channel: Channel, nodes: int) -> int:
     return HEADER_BYTES + index_bytes(channel, nodes) + rows_of(channel, nodes) * channel.row_bytes
 
 
+def counted_bytes(channel: Channel, nodes: int) -> int:
+    """Return the part of `frame_bytes` that counts as traffic."""
+    return frame_bytes(channel, nodes) - 8 * senders_of(channel, nodes) * len(channel.uncounted)
+
+
 def node_bytes(channel: Channel) -> int:
     """Return the bytes of the frame in which one node sends its row alone, as each simulated device does."""
-    size = frame_bytes(replace(channel, layout=EDGE) if channel.layout == SUM else channel, 1)
-    return size - 8 * (PASSES in channel.columns)
+    return counted_bytes(replace(channel, layout=EDGE) if channel.layout == SUM else channel, 1)
 
 
 def attachment_bytes(attachments: Iterable[np.ndarray]) -> np.ndarray:

@@ -21,7 +21,7 @@ from kuiper.boundary.calling import UserFunction
 from kuiper.boundary.functions import EVALUATE, LOCAL_UPDATE, PEER_UPDATE, SERVER_MESSAGE, SERVER_UPDATE, TRAIN_STEP
 from kuiper.boundary.seeding import seed_globals
 from kuiper.compat.tensor_rule import KEEPS_FROZEN
-from kuiper.compat.work_rule import WORK_RULE
+from kuiper.compat.work_rule import WORK_RULE, charges_reads
 from kuiper.config.bounds.ending import NEEDS_SERVER, private_reason
 from kuiper.config.bounds.own_step import LIGHTNING_OPTIMIZER, is_constant
 from kuiper.config.bounds.peer_rounds import round_key
@@ -169,7 +169,7 @@ class ModelBuilder(DataBuilder):
             announce_once(module, "the spec's `optimizer` replaces configure_optimizers, including its schedulers")
         built_in, own, size = self._channels_last, self.user_step, self.values.batch_size
         if isinstance(own, UserUpdate):
-            own.measures_work = WORK_RULE in self.config["job"]
+            own.measures_work, own.charges_reads = WORK_RULE in self.config["job"], charges_reads(self.config)
             own.expect(own_step.batches_per_call(self.conf, data), self.values.fine_tune_steps, size)
         has_own_loss = own is not None or isinstance(self.conf["loss"], Mapping)
         example = own_step.mixed_batch(data, size) if has_own_loss else data._first_batch(2 if built_in else size)

@@ -1,5 +1,6 @@
 """The virtual clock charges the work that a `local_update` does. Expected times are calculated by hand."""
 
+import json
 from itertools import islice
 
 import numpy as np
@@ -7,6 +8,8 @@ import pytest
 import torch
 from torch.nn import functional as F
 
+from kuiper.analysis.groups import by_configuration
+from kuiper.analysis.runs import load_runs
 from kuiper.config.compose import compose
 from kuiper.config.load import load
 from kuiper.errors import KuiperError
@@ -85,6 +88,43 @@ def beside(model, batches, optimizer, passes):
         train(model, [(x, y)], optimizer)
 
 
+class Wrapped(torch.utils.data.Dataset):
+    def __init__(self, data):
+        self.data = data
+
+    def __len__(self):
+        return len(self.data)
+
+    def __getitem__(self, index):
+        return self.data[index]
+
+
+def epochs(model, batches, optimizer, local_data, way="plain"):
+    """Three epochs in batches of 5, of which the last is short."""
+    loader = torch.utils.data.DataLoader(Wrapped(local_data) if way == "wrapped" else local_data, 5)
+    if way == "kept":
+        loader = model.loader = getattr(model, "loader", loader)
+    if way == "looks":
+        assert {int(y) for _, y in local_data}
+    if way == "by hand":
+        for x, y in (batch for _ in range(3) for batch in loader):
+            for each, gradient in zip(model.parameters(), torch.autograd.grad(F.cross_entropy(model(x), y), model.parameters()), strict=True):
+                each.data -= 0.1 * gradient
+        return
+    train(model, list(loader) if way == "list" else loader, optimizer, 3)
+    train(model, batches, optimizer, int(way == "mixed"))
+    with torch.no_grad():
+        for x, _ in loader if way == "scores" else ():
+            model(x)
+
+
+def idle(model, batches, optimizer, node, shift=0):
+    if node:
+        half(model, batches, optimizer)
+    else:
+        next(model.parameters()).data += shift
+
+
 def job(algorithm, function, **arguments):
     return {"num_workers": 3, "batch_size": 8, "model": "softmax", "dataset": {"synthetic": {"samples": 96, "test_samples": 16}}, "clock": "virtual",
             "local_update": {"_target_": f"{__name__}.{function}", **arguments}, **ALGORITHMS[algorithm]}
@@ -98,12 +138,31 @@ def recorded(run_dir, *names):
     ("train", {"passes": 5}, 20, False), ("half", {}, 2, False), ("without_gradients", {}, 4, False), ("two_optimizers", {}, 4, False),
     ("with_forward_pass", {"before": True}, 4 + 4 / 3, False), ("with_forward_pass", {"before": False}, 4 + 4 / 3, False),
     ("beside", {"passes": 0}, 4, False), ("beside", {"passes": 1}, 4, True),
-    ("cached", {}, 4, True), ("own_loader", {}, 4, True), ("own_loader", {"declared": 100}, 12.5, False),
+    ("cached", {}, 4, True), ("own_loader", {}, 4, False), ("own_loader", {"declared": 100}, 12.5, False),
+    *(("epochs", {"way": way}, 12, False) for way in ("plain", "wrapped", "looks", "scores", "by hand", "kept")),
+    ("epochs", {"way": "mixed"}, 16, False), ("epochs", {"way": "list"}, 4, True), ("idle", {}, 2, False), ("idle", {"shift": 1}, 4, True),
 ])
 def test_each_way_of_training_is_charged_or_gets_a_caveat(tmp_path, function, arguments, batches, is_estimate):
     simulate(tmp_path, job("fedavg", function, **arguments), allow=ALLOW)
     assert recorded(tmp_path, "clock") == pytest.approx(BATCH * batches * np.arange(1, 4))
     assert list(caveats_in(tmp_path)) == [WORK_ESTIMATED] * is_estimate
+
+
+def test_an_own_loader_lets_the_smallest_clients_answer_first(tmp_path):
+    conf = job("fedavg", "epochs") | {"partition": "dirichlet", "algorithm": {"fedavg": ROUND | {"clients_per_round": 2, "overcommit": 1.5}}}
+    sizes = np.sum(json.loads((simulate(tmp_path, conf, allow=ALLOW) / "ps/labels.json").read_text())["counts"], 1)
+    assert recorded(tmp_path, "clock") == pytest.approx(BATCH / 8 * 3 * np.median(sizes) * np.arange(1, 4))
+    assert len(set(sizes)) == 3 and not caveats_in(tmp_path)
+
+
+@pytest.mark.parametrize("function, groups", [("epochs", 2), ("idle", 2), ("train", 1)])
+def test_a_run_of_0_8_keeps_its_rule_and_is_averaged_only_if_unaffected(tmp_path, function, groups):
+    config = compose(load(write_spec(tmp_path, "job", job("fedavg", function), 0, allow=ALLOW), simulate=True), True, "run")
+    new = simulate(tmp_path / "new", config=config | {"conf": config["conf"] | {"seed": 7}})
+    del config["job"]["keeps_frozen"]
+    old = simulate(tmp_path / "old", config=config)
+    assert recorded(old, "clock") == pytest.approx(BATCH * 4 * np.arange(1, 4))
+    assert len(by_configuration(load_runs([old, new]))) == groups
 
 
 def test_trained_samples_cannot_be_negative(tmp_path):

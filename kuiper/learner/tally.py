@@ -1,0 +1,91 @@
+"""Count what each node trains on, and with which optimizer, where the user's code decides that."""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Iterator, Mapping, Sequence
+from contextlib import contextmanager
+from numbers import Real
+from typing import Any, NamedTuple
+
+import numpy as np
+import torch
+
+from kuiper.optim import Optimizer, SplitOptimizer
+from kuiper.optim._nested import innermost
+from kuiper.optim.torch_optimizer import TorchOptimizer
+
+
+class Trained(NamedTuple):
+    """Some training of one node. `lr` and `last_lr` belong to its first and last step. NaN means unknown."""
+
+    samples: float = 0.0
+    steps: float = 0.0
+    momentum: float = math.nan
+    weight_decay: float = math.nan
+    lr: float = math.nan
+    last_lr: float = math.nan
+    optimizer: str = ""
+
+    def followed_by(self, later: Trained) -> Trained:
+        first, last = self if self.steps else later, later if later.steps else self
+        samples, steps = self.samples + later.samples, self.steps + later.steps
+        return first._replace(samples=samples, steps=steps, last_lr=last.last_lr)
+
+
+def largest(groups: Sequence[Mapping[str, Any]], name: str) -> float:
+    """Return the largest value of an option in some parameter groups. Reading one from a GPU would make it wait."""
+    values = [group.get(name, 0.0) for group in groups]
+    is_readable = all(isinstance(each, (float, Real)) or getattr(each, "is_cpu", False) for each in values)
+    return float(max(values)) if values and is_readable else math.nan
+
+
+def one_step(optimizer: Optimizer | torch.optim.Optimizer, lr_scale: float = 1.0) -> Trained:
+    """Describe a step of one of kuiper's or torch's optimizers. Adam's beta1 counts as its momentum."""
+    if isinstance(optimizer, SplitOptimizer):
+        return one_step(optimizer.optimizer, lr_scale)
+    if isinstance(optimizer, TorchOptimizer):
+        lr = float(max(optimizer.learning_rates)) * lr_scale
+        return one_step(innermost(optimizer.main_optimizer))._replace(lr=lr, last_lr=lr)
+    if isinstance(optimizer, torch.optim.Optimizer):
+        groups = optimizer.param_groups
+    else:
+        groups = [{**getattr(optimizer, "__dict__", {}), "lr": getattr(optimizer, "lr", None)}]
+    betas = [{"momentum": (group.get("betas") or [group.get("beta1", 0.0)])[0], **group} for group in groups]
+    name = "Nesterov " * bool(groups[0].get("nesterov")) + type(optimizer).__name__
+    lr = largest(groups, "lr") * lr_scale
+    return Trained(0.0, 1.0, largest(betas, "momentum"), largest(groups, "weight_decay"), lr, lr, name)
+
+
+class Tally:
+    """The training of each node since `take`. A `local_update` is always counted, and other steps only if `is_on`."""
+
+    def __init__(self) -> None:
+        self.is_on = False
+        self._nodes: dict[int, Trained] = {}
+
+    def add(self, by_node: Mapping[int, Trained]) -> None:
+        for node, trained in by_node.items():
+            self._nodes[node] = self._nodes[node].followed_by(trained) if node in self._nodes else trained
+
+    def count(
+        self, nodes: np.ndarray, samples: int, steps: int = 0, optimizer: Optimizer | None = None, lr_scale: float = 1.0
+    ) -> None:
+        """Add the same samples and steps to some nodes (k,)."""
+        if self.is_on:
+            trained = Trained() if optimizer is None else one_step(optimizer, lr_scale)
+            self.add(dict.fromkeys(nodes.tolist(), trained._replace(samples=samples, steps=steps)))
+
+    def take(self) -> dict[int, Trained]:
+        """Return the counts, and start again."""
+        taken, self._nodes = self._nodes, {}
+        return taken
+
+    @contextmanager
+    def paused(self) -> Iterator[None]:
+        """Leave out the training within a block."""
+        before = self.take()
+        try:
+            yield
+        finally:
+            self._nodes = before

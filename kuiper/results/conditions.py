@@ -1,0 +1,62 @@
+"""Conditions: what a run has measured of itself, whichever way its code was written."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping, Sequence
+from typing import Any
+
+Conditions = dict[str, Any]
+"""Values by name, as docs/record.md lists them. An unknown one is None."""
+
+NAMES = (
+    "split", "smallest", "median", "largest", "main_class", "noisy_nodes", "label_noise",
+    "scored", "scored_samples", "scored_on", "initial_model", "trained", "private", "frozen",
+    "nodes", "weighting", "utility", "samples", "steps", "epochs", "batch_size",
+    "optimizer", "momentum", "weight_decay", "lr", "last_lr", "bytes_in", "bytes_out", "rounds", "candidates",
+)  # fmt: skip
+
+
+def unknown() -> Conditions:
+    """Return the conditions of a run that has recorded none."""
+    return dict.fromkeys(NAMES)
+
+
+def conditions_in(events: Sequence[Mapping[str, Any]], forked_at: int = -1) -> Conditions:
+    """Return the conditions in the events of metrics.jsonl. The means of a fork leave out its parent's steps."""
+    start = next((event.get("conditions") for event in events if event.get("event") == "start"), None)
+    if not start:
+        return unknown()
+    steps = [event for event in events if event.get("event") == "step"]
+    own = [event for event in steps if event["step"] > forked_at]
+    found = {name: start.get(name) for name in NAMES} | {"rounds": len(steps), "candidates": 1}
+    for name in ("bytes_in", "bytes_out"):
+        found[name] = _ratio(sum(event.get(name, 0) for event in own), len(own))
+    rounds = [start["round"] | event["conditions"] for event in own if "conditions" in event]
+    return found | _over_rounds(rounds) if rounds else found
+
+
+def _over_rounds(rounds: Sequence[Mapping[str, Any]]) -> Conditions:
+    active = [each for each in rounds if each["nodes"]]
+
+    def total(name: str) -> float | None:
+        is_known = all(each.get(name) is not None for each in active)
+        return sum(each[name] * each["nodes"] for each in active) if is_known else None
+
+    nodes, samples, steps = sum(each["nodes"] for each in active), total("samples"), total("steps")
+    stepped = [each for each in active if each.get("optimizer")] or [{}]
+    weightings = {each.get("weighting") for each in active} or {None}
+    return {
+        "nodes": nodes / len(rounds),
+        "weighting": weightings.pop() if len(weightings) == 1 else "other",
+        "samples": _ratio(samples, nodes),
+        "steps": _ratio(steps, nodes),
+        "epochs": _ratio(samples, total("held")),
+        "batch_size": _ratio(samples, steps),
+        "optimizer": " and ".join(dict.fromkeys(each.get("optimizer", "") for each in stepped)) or None,
+        **{name: stepped[0].get(name) for name in ("momentum", "weight_decay", "lr")},
+        "last_lr": stepped[-1].get("last_lr"),
+    }
+
+
+def _ratio(amount: float | None, per: float | None) -> float | None:
+    return amount / per if per and amount is not None else None
