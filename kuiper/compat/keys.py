@@ -36,6 +36,8 @@ _ADDED_AFTER_0_7: tuple[tuple[str, Any, str, str, Any], ...] = (
     ("redraw", False, "_types_", "redraw", "bool"),
     ("augment", [], "_only_with_", "words", {"name": "sent140"}),
     ("trigger", None, "_types_", "trigger", "dict"),
+    ("local_epochs", None, "_bounds_", "alpha", [1e-12, None]),  # feddyn
+    ("local_steps", None, "_refuses_", "local_update", "normalizes each update by its number of plain SGD steps"),
 )
 """Parameters of built-in choices: the name, the default, and metadata which shows that a file inherits it."""
 
@@ -62,10 +64,12 @@ def as_composed(choice: dict[str, Any]) -> dict[str, Any]:
     ):
         return _without(choice, "local_steps", "local_epochs")
     for name, default, key, entry, value in _ADDED_AFTER_0_7 if is_own_target else ():
-        if isinstance(choice.get(key), dict) and choice[key].get(entry) == value:
+        if isinstance(choice.get(key), dict) and choice[key].get(entry) == value and name in choice:
             choice = _without(choice, name) | ({} if choice.get(name) == default else {name: choice.get(name)})
             if name == "sizes":
                 choice["_only_with_"] = _without(choice.get("_only_with_", {}), "rounding")
+            elif name == "local_epochs":
+                choice["_only_with_"] = _without(choice.get("_only_with_", {}), "local_steps")
             elif name == "trigger" and (needs := choice.get("_only_with_")):
                 choice["_only_with_"] = {parameter: _without(others, name) for parameter, others in needs.items()}
     for name, values in _ADDED_PARAMETERS.items():

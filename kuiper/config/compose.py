@@ -211,6 +211,7 @@ class _Composer:
         self.unset: set[str] = set()
         """Groups of which the spec says nothing."""
         self.tracker_options: dict[str, dict[str, Any]] = {}
+        self._defaults_to_epochs = False
 
     def report(self, key: str, message: str, remedy: str, *overrides: str, kind: Kind | None = None) -> None:
         self.problems.append(Problem(self.location(key), f"job_conf.{key}", message, remedy, overrides, kind))
@@ -411,6 +412,7 @@ class _Composer:
         self.good = set(VALUES) | set(keys)
         used = set(known.groups)
         if "algorithm" in keys:
+            self._defaults_to_epochs = "_cohort_" in conf["algorithm"] and not conf["algorithm"].get("local_steps", 1)
             if (update := made.get("local_update")) and update.is_inline and "server_update" in made:
                 own_server.allow_for_uploads(conf["algorithm"], update.parameters, self.spec)
             used = self.used(known, conf["algorithm"], values)
@@ -537,6 +539,9 @@ class _Composer:
     def settled(self, conf: dict[str, Any]) -> dict[str, Any]:
         """Fill in f, quorum, loss, engine and clock where the spec leaves them open; make trackers a list."""
         conf["f"] = declared(conf)
+        written = self.choice("algorithm").parameters
+        if written.get("local_steps") and not written.get("local_epochs") and self._defaults_to_epochs:
+            conf["algorithm"]["local_epochs"] = None
         if conf["dataset"]["_target_"] == client_data.NO_TEST_SET:  # plots and tables show this name
             conf["dataset"]["_name_"] = conf["client_dataset"]["_name_"]
         resolve_named_files(conf["dataset"], self.spec.path.parent)
