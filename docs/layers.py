@@ -36,12 +36,13 @@ TABLE = {
     ),
     "display": Layer(
         "Progress in a terminal or notebook",
-        "agent analysis.notes analysis.runs analysis.study analysis.tables cluster results spec.search_plan spec.study",
+        "agent analysis.fairness analysis.notes analysis.runs analysis.study analysis.tables cluster results "
+        "spec.search_plan spec.study",
     ),
     "analysis": Layer(
         "Tables, statistics, plots and reports",
         "cluster.prepare.used_code cluster.runs cluster.study.search files identity record registry spec.job_conf "
-        "cluster.prepare.edits config.bounds.metrics results spec.attack_search spec.study topology",
+        "cluster.prepare.edits config.bounds.metrics config.local_work results spec.attack_search spec.study topology",
     ),
     "cluster": Layer("Starts, watches and stops jobs", "agent config files identity registry results spec"),
     "config": Layer("Composition with Hydra, and checks", "files privacy.accountant registry results spec topology"),

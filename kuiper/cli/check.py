@@ -5,6 +5,7 @@ from __future__ import annotations
 import math
 import sys
 from collections.abc import Sequence
+from itertools import chain
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
@@ -15,6 +16,7 @@ from kuiper.display.output import error_json, note, print_json
 from kuiper.errors import KuiperError, UsageError
 from kuiper.files.messages import warnings_to
 from kuiper.results.degraded import nodes_text
+from kuiper.results.display_names import same_key
 from kuiper.results.notes import first_few
 from kuiper.results.settings import Settings, as_record, recorded
 
@@ -116,7 +118,7 @@ def check(
     else:
         for line in notes:
             note(line)
-        more = [_study(spec)] if spec.study else []
+        more = [_study(spec), *_differences(configs)] if spec.study else []
         if "parameters" in built:
             more.append(
                 f"  built      {built['parameters']:,} parameters, {built['samples']:,} training samples of shape "
@@ -263,10 +265,46 @@ def _study(spec: Spec) -> str:
 
     assert spec.study
     keys = [f"{len(axis)} {' and '.join(axis.values)}" for axis in spec.study.axes]
-    line = f"  {'study':<10} {len(spec.each())} jobs like this one: {' x '.join(keys)}"
+    line = f"  {'study':<10} {len(spec.each())} jobs, of which this is the first: {' x '.join(keys)}"
     line += f"; {len(spec.study.skipped)} skipped" if spec.study.skipped else ""
     line += "; those with zero attackers run once, without an attack" if spec.study.unattacked else ""
     return f"{line}\n  {'search':<10} {cost_text(spec.study)}" if spec.study.search else line
+
+
+def _differences(configs: Sequence[dict[str, Any]]) -> list[str]:
+    """Return a line for each axis of a study, and for each other setting that differs between its jobs."""
+    cells, settings = [config["job"]["cell"] for config in configs], list(map(_compared_settings, configs))
+    axes = {axis: [cell.get(axis, "none") for cell in cells] for axis in dict.fromkeys(chain(*cells)) if axis != "seed"}
+    lines = [f"{axis}: {first_few([*dict.fromkeys(labels)], 6)}" for axis, labels in axes.items() if len({*labels}) > 1]
+    for key in dict.fromkeys(chain(*settings)):
+        values = {index: own[key] for index, own in enumerate(settings) if key in own}
+        if len({*values.values()}) < 2 or any(same_key(key, axis) for axis in ("seed", *axes)):
+            continue
+        by_axis = (dict.fromkeys((labels[index], values[index]) for index in values) for labels in axes.values())
+        cause = next((pairs for pairs in by_axis if len(dict(list(pairs))) == len(pairs)), {})  # determines the value
+        who = {value: first_few([label for label, own in cause if own == value]) for value in values.values()}
+        lines.append(f"{key}: {first_few([f'{value} ({who[value]})' if cause else value for value in who], 6)}")
+    return [f"  {'' if index else 'differs':<10} {line}" for index, line in enumerate(lines)]
+
+
+def _compared_settings(config: dict[str, Any]) -> dict[str, str]:
+    """Return the values that a job uses, by dotted key."""
+    from kuiper.config import inferred
+    from kuiper.config.local_work import work_text
+
+    found = {"local work": work_text(config["conf"])}
+    for key, value in with_defaults(config["conf"]).items():
+        choice = value if isinstance(value, dict) and "_name_" in value else {}
+        found[key] = choice.get("_name_") or _call("none" if value is None else value)
+        found |= {f"{key}.{name}": _call(each) for name, each in choice.items() if not name.startswith("_")}
+    settings = inferred.settings(config)
+    found |= {key: each.value for key, each in settings.items()}
+    omitted = [key for key, each in settings.items() if each.matters is False]
+    return {
+        key: text
+        for key, text in found.items()
+        if key not in (*omitted, "algorithm.local_steps", "algorithm.local_epochs")
+    }
 
 
 def _call(group: Any) -> str:

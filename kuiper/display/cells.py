@@ -183,10 +183,13 @@ def watch(
     """
     from rich.live import Live
 
+    from kuiper.display.conditions import ConditionNotices
+
+    conditions = ConditionNotices(watcher.jobs)
     jobs, new_warnings = watcher.jobs, (devices or DeviceWarnings()).new
 
     def warn(statuses: Sequence[JobStatus]) -> None:
-        for line in new_warnings(jobs, statuses):
+        for line in (*new_warnings(jobs, statuses), *conditions.new(jobs, statuses)):
             console.print(line, markup=False, highlight=False)
 
     if console.is_terminal:

@@ -94,17 +94,17 @@ def _difference(key: str, jobs: Sequence[Compared]) -> Difference | None:
         f"The jobs differ in {key}: it is {first.value} with {first_few(names)} ({first.reason}), "
         f"but {' or '.join(values)} otherwise. "
         f"This affects the results{'' if is_certain else ' ' + _CONDITIONS[key]}. "
-        f"To compare only the methods, write {_line(key, value, jobs)}."
+        f"To compare only the methods, write {equalizing_line(key, value, [config for config, _ in jobs])}."
     )
     return Difference(key, tuple(sorted({*changed, *others})), text, first.is_inherent)
 
 
-def _line(key: str, value: str, jobs: Sequence[Compared]) -> str:
+def equalizing_line(key: str, value: str, configs: Sequence[Mapping[str, Any]]) -> str:
     """Return the line that sets a value for all jobs, and its place. An axis of choices drops those in job_conf."""
     group, _, parameter = key.partition(".")
-    if not (parameter and any(group in config["job"].get("cell", {}) for config, _ in jobs)):
+    if not (parameter and any(group in config["job"].get("cell", {}) for config in configs)):
         return f"`{key}: {value}` in job_conf"
-    if all(parameter in config["conf"][group] for config, _ in jobs):
+    if all(parameter in config["conf"][group] for config in configs):
         return f"`{key}: [{value}]` in study.grid"
     return f"`{parameter}: {value}` in each {group} of the study that has this parameter"
 

@@ -25,3 +25,15 @@ def test_only_an_affected_run_is_neither_reused_nor_averaged(name: str, is_affec
     assert found.need is (Need.AGAIN if is_affected else Need.DONE)
     assert ("virtual clock" in found.because) == is_affected
     assert (configuration_key(stored) != configuration_key(config)) == is_affected
+
+
+@pytest.mark.parametrize("version", ["0.8.0"])
+@pytest.mark.parametrize("caveats", [{}, {"work estimated": "it drew no batch"}])
+def test_a_run_of_0_8_is_reused_unless_it_estimated_its_work(caveats: dict, home: Path) -> None:
+    ledger.register(home / "logs")
+    [job], [(spec, config)] = ledger.find("local_update"), composed(load(home / "specs/local_update.yml"), simulate=True)
+    job.spec_hash, job.final = spec_hash(spec, config), {"state": "SUCCEEDED", "reason": "", "caveats": caveats}
+    job.save()
+    [found] = search([(spec, config)], accept_code=True)
+    assert found.need is (Need.AGAIN if caveats else Need.DONE)
+    assert ("virtual clock" in found.because) == bool(caveats)

@@ -10,6 +10,7 @@ from typing import TYPE_CHECKING, Any
 from kuiper.cluster.prepare.trial_build import SOON, build_once
 from kuiper.config import inferred
 from kuiper.config.bounds.peer_rounds import sets_parameter
+from kuiper.config.local_work import work_warnings
 from kuiper.errors import SpecError
 from kuiper.results.settings import Setting, hidden_differences
 
@@ -26,7 +27,7 @@ _MAX_BUILDS = 3
 
 
 def difference_warnings(jobs: Sequence[tuple[Spec, dict[str, Any]]]) -> list[str]:
-    """Return a warning for each hidden difference, and for a written `weighting` that has no effect.
+    """Return a warning for hidden differences, unequal defaults of work, and a `weighting` without effect.
 
     If the spec cannot show whether a difference matters, the model or the partition is built in another process.
     """
@@ -47,7 +48,7 @@ def difference_warnings(jobs: Sequence[tuple[Spec, dict[str, Any]]]) -> list[str
                 f"{_WEIGHTING} is samples, which has no effect: {used.reason}; "
                 f"use an aggregator `(updates, f, samples)`, or write `{_WEIGHTING}: uniform`",
             )
-    return list(warnings.values())
+    return [*warnings.values(), *work_warnings([config for _, config in jobs])]
 
 
 def _matters(setting: Setting, spec: Spec, config: dict[str, Any], built: dict[str, bool | None]) -> bool | None:

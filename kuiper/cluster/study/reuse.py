@@ -35,7 +35,7 @@ from kuiper.cluster.runs.phase import Phase
 from kuiper.cluster.runs.project import Project
 from kuiper.cluster.runs.states import JobStatus, State
 from kuiper.compat.tensor_rule import may_send_frozen
-from kuiper.compat.work_rule import WORK_RULE
+from kuiper.compat.work_rule import WORK_RULE, has_outdated_work
 from kuiper.errors import HostError, KuiperError
 from kuiper.files.user_paths import DEFAULT_ROOT
 from kuiper.identity.configuration import configuration_key, differing, placement
@@ -52,6 +52,8 @@ if TYPE_CHECKING:
 SHOWN = 3
 _RESOURCES = "time", "memory", "cpus", "account", "qos"
 """Options of launcher.slurm that may differ between the attempts of a run."""
+
+_CHARGED_WORK = "the work that the virtual clock charges for local_update"
 
 
 class Need(StrEnum):
@@ -142,6 +144,7 @@ def search(
     succeeded = [job for job, status in seen if status.state is State.SUCCEEDED]
     degraded = {job.run_id for job, status in seen if status.degraded}
     wrong = {job.run_id for job, status in seen if status.caveats.keys() & {WRONG, POSSIBLY_WRONG}}
+    caveats = {job.run_id: status.caveats for job, status in seen if status.caveats}
     active = [job for job, status in seen if not status.state.final]
     names = {one.job_name for one, _ in jobs}
     newest = {job.job_name: job for job in everything}
@@ -167,6 +170,8 @@ def search(
             return Finding(one, Need.AGAIN, job, degraded=True)
         if job.run_id in wrong or (accept_code and may_send_frozen(config_of(job))):
             return Finding(one, Need.AGAIN, job, wrong=True)
+        if job.run_id in caveats and has_outdated_work(config_of(job), caveats[job.run_id]):
+            return Finding(one, Need.AGAIN, job, keys=[_CHARGED_WORK])
         if job.run_id in missing:
             return Finding(one, Need.AGAIN, job, missing=missing[job.run_id])
         files = {} if accept_code else UsedCode(job.run_dir).changes(now)
@@ -201,6 +206,8 @@ def search(
             return _reasons(job, one, config)
         if may_send_frozen(config_of(job)):
             return ["the treatment of frozen tensors"]
+        if has_outdated_work(config_of(job), status.caveats):
+            return [_CHARGED_WORK]
         if job.is_from_artifact or (job.origin and job.scheduled and is_remote(job)):  # `resume` cannot adopt these.
             return ["the project's folder"]
         if status.degraded or not status.reached or job.stranded:
@@ -273,7 +280,7 @@ def _reasons(job: Job, spec: Spec, config: Mapping[str, Any]) -> list[str]:
     if keys := differing(stored, config):
         return keys
     labels = {"mode": "mode", "tolerate": "on_failure.tolerate", "retry": "on_failure.retry", "parent": "its parent"}
-    labels[WORK_RULE] = "the work that the virtual clock charges for local_update"
+    labels[WORK_RULE] = _CHARGED_WORK
     if keys := [label for key, label in labels.items() if stored["job"].get(key) != config["job"].get(key)]:
         return keys
     if placement(stored) != placement(config):

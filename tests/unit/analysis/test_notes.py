@@ -16,6 +16,7 @@ import pytest
 import yaml
 
 import kuiper
+from kuiper import registry
 from kuiper.analysis import figure, tables
 from kuiper.analysis.report.content import compose
 from kuiper.analysis.report.document import Grid
@@ -77,6 +78,17 @@ def weighting(value: str, **more: Any) -> dict[str, Any]:
     return {"start": {"settings": [{"key": "algorithm.weighting", "value": value, **more}]}}
 
 
+def measured(algorithm: str = "fedavg", work: dict = EMPTY, start: dict = EMPTY, **conf: Any) -> dict[str, Any]:
+    usual = {"nodes": 2, "held": 8, "samples": 160, "steps": 20, "optimizer": "SGD", "weighting": "samples"}
+    conditions = {"split": "a", "scored": "a", "initial_model": "a", "utility": "loss of each sample", "round": usual | work, **start}
+    choices = {group: registry.table(group)[name] for group, name in (("algorithm", algorithm), ("optimizer", "sgd"), ("model", "mlp"))}
+    return {"start": {"conditions": conditions, **weighting("samples")["start"]}, "step": {"conditions": {}}, "aggregator": {"_name_": "average"},
+            "steps": None, "rounds": 20, "batch_size": 8, "init_from": None, **choices, **conf}
+
+
+OWN = {"_name_": "mine.own", "_target_": "mine.own", "_inline_": True}
+
+
 def edit_code() -> None:
     Path("mine.py").write_text("x = 2")
     used = {"name": "mine.py", "path": os.path.abspath("mine.py"), "digest": "old", "statements": "old"}
@@ -109,6 +121,13 @@ CASES: dict[str, Callable[[], object]] = {
     "different code": pair({"files": {"code.json": {"files": {"kuiper/run.py": "1"}}}}, files={"code.json": {"files": {"kuiper/run.py": "2"}}}),
     "different inputs": lambda: (run("a", **trace("1")), run("b", **trace("2"))),
     "hidden difference": pair(weighting("samples"), **weighting("uniform", cause="aggregator")),
+    "unequal defaults": pair(measured(), **measured("fednova", {"samples": 8, "steps": 1})),
+    "different samples": pair(measured(), **measured("fedprox", start={"split": "b"})),
+    "different work": pair(measured(), **measured(work={"samples": 8, "steps": 1}, local_update=OWN)),
+    "different optimizers": pair(measured(), **measured(work={"optimizer": "Adam"}, local_update=OWN)),
+    "different weighting": pair(measured(), **measured("scaffold", {"weighting": "uniform"})),
+    "different utilities": pair(measured(), **measured(start={"utility": "mean loss"}, train_step=OWN)),
+    "one initial model": pair(measured(model=OWN), **measured(model=OWN, seed=2)),
     "unweighted": pair(weighting("samples"), **weighting("uniform", cause="aggregator", is_inherent=True)),
     "buffers": pair({"start": {"reestimated": True}}, buffers="aggregate", server_update={"_name_": "mine.step"}),
     "privacy": pair(central_dp={"_name_": "gaussian", "randomness": "seed"}, step={"epsilon": 1.0, "noise_multiplier": 1.0}),

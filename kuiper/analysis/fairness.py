@@ -1,0 +1,268 @@
+"""Notes on the conditions that differ between methods, although the spec does not ask for that."""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from dataclasses import dataclass
+from functools import cached_property
+from itertools import combinations, product
+from pathlib import Path
+from typing import Any
+
+from kuiper.analysis.labels import show
+from kuiper.analysis.units import number
+from kuiper.config.local_work import are_unequal, default_work_warning, family, is_written, planned_work
+from kuiper.identity.configuration import effective, forked_at
+from kuiper.results.conditions import Conditions, conditions_in
+from kuiper.results.notes import Note, first_few
+from kuiper.results.settings import Settings, equalizing_line, recorded
+
+UNEQUAL_DEFAULTS = "unequal defaults"
+_COLUMN = ("attack", "num_byzantine", "dataset", "partition", "devices")
+_SPLIT = (
+    "client_dataset", "num_workers", "partition_among", "byzantine", "byzantine_data", "validation", "client_holdout",
+    "client_test",
+)  # fmt: skip
+_METHOD = ("algorithm", "local_update", "train_step")
+_MOST_VARIANTS = 8  # A search may have hundreds.
+_OPTIONS = {
+    "optimizer": "", "momentum": "momentum ", "weight_decay": "weight decay ",
+    "lr": "learning rate ", "last_lr": "final learning rate ",
+}  # fmt: skip
+
+
+@dataclass
+class Measured:
+    """A run, as far as it is compared here. It may still be training."""
+
+    folder: Path
+    config: Mapping[str, Any]
+    conditions: Conditions
+    settings: Settings
+
+    @classmethod
+    def of_record(cls, folder: Path, config: Mapping[str, Any], events: Sequence[Mapping[str, Any]]) -> Measured:
+        start = next((event for event in events if event.get("event") == "start"), {})
+        return cls(folder, config, conditions_in(events, forked_at(config)), recorded(start))
+
+    @cached_property
+    def conf(self) -> dict[str, Any]:
+        return effective(self.config["conf"])
+
+    @property
+    def name(self) -> str:
+        return show(self.conf["local_update"] or self.conf["train_step"] or self.conf["algorithm"])
+
+    @property
+    def has_own_loop(self) -> bool:
+        return bool(self.conf["local_update"]) or not self.conf["algorithm"]["_target_"].startswith("kuiper.")
+
+    def values(self, *keys: str) -> str:
+        return repr([self.conf.get(key) for key in keys])
+
+
+def condition_notes(runs: Sequence[Measured]) -> list[Note]:
+    """Return at most one note for each kind of difference."""
+    known = [run for run in runs if run.conditions["split"]]
+    columns = _grouped(known, lambda run: (family(run.config["conf"]), run.values(*_COLUMN, *_SPLIT)))
+    batch, aggregation = ("batch_size", "grad_accumulation"), ("aggregator", "pre_aggregator")
+    return [
+        *(_digest_note(columns, "split", "training") or _digest_note(columns, "scored", "scored")),
+        *_note(UNEQUAL_DEFAULTS, columns, batch, lambda *pair: _default_work(*pair, known)),
+        *_note("different work", columns, batch, _work),
+        *_note("different optimizers", columns, (), _optimizer),
+        *_note("different weighting", columns, aggregation, lambda *pair: _weights(*pair, known)),
+        *_note("different utilities", columns, ("selector",), _utility),
+        *_initial_model_note(known),
+    ]
+
+
+def _grouped(runs: Sequence[Measured], key: Callable[[Measured], Any]) -> list[list[Measured]]:
+    groups: dict[Any, list[Measured]] = {}
+    for run in runs:
+        groups.setdefault(key(run), []).append(run)
+    return list(groups.values())
+
+
+def _pairs(column: Sequence[Measured], governing: Sequence[str]) -> Iterator[tuple[Measured, Measured]]:
+    """Yield a run each of any two methods that agree in the governing keys. A built-in method comes first."""
+    trained = sorted((run for run in column if run.conditions["nodes"]), key=lambda run: run.has_own_loop)
+    for group in _grouped(trained, lambda run: run.values(*governing)):
+        variants = [runs[0] for runs in _grouped(group, lambda run: run.values(*_METHOD))]
+        # The variants of one method, which only give it other arguments, are the experiment itself.
+        methods = _grouped(variants, lambda run: tuple(show(run.conf[key]) for key in _METHOD))
+        for first, second in combinations(methods, 2):
+            yield from product(first[:_MOST_VARIANTS], second[:_MOST_VARIANTS])
+
+
+def _note(
+    code: str, columns: Sequence[Sequence[Measured]], governing: Sequence[str], describe: Callable[..., str]
+) -> list[Note]:
+    """Return a note that describes the first pair of methods that differ, and names the others."""
+    found = [(text, *pair) for column in columns for pair in _pairs(column, governing) if (text := describe(*pair))]
+    if not found:
+        return []
+    text, base, first = found[0]
+    others = {other.name for _, one, other in found if one.name == base.name} - {base.name, first.name}
+    text += f" Also different from {base.name}: {first_few(sorted(others))}." if others else ""
+    return [Note(code, text.replace("`", ""), dict.fromkeys(run.folder for _, *pair in found for run in pair))]
+
+
+def _digest_note(columns: Sequence[Sequence[Measured]], name: str, adjective: str) -> list[Note]:
+    def governing(run: Measured) -> str:
+        conf = run.conf
+        follows_seed = name == "scored" or conf["num_byzantine"] or conf.get("data_seed") is None
+        keys = ["task", "init_from", "data_seed", "label_noise", *["seed"] * bool(follows_seed)]
+        keys += ["model"] * ("pretrained" in conf["model"]["_target_"])  # It tokenizes the samples.
+        scoring = run.conditions["scored_on"], conf.get("scored_clients"), conf["algorithm"].get("evaluated_peers")
+        return run.values(*keys) + repr(scoring) * (name == "scored")
+
+    for first, *rest in (group for column in columns for group in _grouped(column, governing)):
+        if other := next((run for run in rest if run.conditions[name] != first.conditions[name]), None):
+            both = (f"{run.config['job']['job_name']} (digest {run.conditions[name][:8]})" for run in (first, other))
+            text = (
+                f"The {adjective} samples differ between {' and '.join(both)}, although their data has the same "
+                "settings and seed. Use the same files, and seed every generator in your dataset and partition."
+            )
+            return [Note("different samples", text, (first.folder, other.folder))]
+    return []
+
+
+def _own_work(run: Measured) -> tuple[float, float, float]:
+    """Return the samples, steps and epochs of a round, without Ditto's second model; NaN where they are unknown."""
+    models = 2 if run.conf["algorithm"]["_target_"].endswith(".Ditto") else 1
+    values = (run.conditions[name] for name in ("samples", "steps", "epochs"))
+    samples, steps, epochs = (math.nan if each is None else each / models for each in values)
+    return samples, steps, epochs
+
+
+def _unequal_work(base: Measured, other: Measured) -> str:
+    """Return the measure of local work in which two runs differ: "epochs", "steps" or ""."""
+    samples, steps, epochs = zip(_own_work(base), _own_work(other), strict=True)
+    has_equal_plan = planned_work(base.conf) == planned_work(other.conf)
+    if has_equal_plan and not (base.has_own_loop or other.has_own_loop):
+        return ""
+    # kuiper fills the last batch of an epoch, which a DataLoader leaves short. A selector may prefer large clients.
+    is_padding = abs(samples[0] - samples[1]) < base.conf["batch_size"] and not are_unequal(*steps)
+    if are_unequal(*samples) and are_unequal(*epochs) and not is_padding:
+        return "epochs"
+    is_by_size = are_unequal(*samples) and not are_unequal(*epochs)
+    return "steps" if are_unequal(*steps) and not is_by_size else ""
+
+
+def _default_work(base: Measured, other: Measured, runs: Sequence[Measured] = ()) -> str:
+    if not _unequal_work(base, other):
+        return ""
+    return default_work_warning(base.config, other.config, [run.config for run in runs])
+
+
+def _work(base: Measured, other: Measured) -> str:
+    plans = [planned_work(run.conf) for run in (base, other)]
+    is_meant = plans[0] != plans[1] and is_written(base.config, plans[0][0]) and is_written(other.config, plans[1][0])
+    if is_meant or not (measure := _unequal_work(base, other)) or _default_work(base, other):
+        return ""
+    (_, base_steps, base_epochs), (samples, steps, epochs) = _own_work(base), _own_work(other)
+    if measure == "epochs":
+        text = f"{other.name} trains {number(epochs)} epochs per round, {base.name} {number(base_epochs)}."
+    else:
+        text = f"{other.name} takes {number(steps)} optimizer steps per round, {base.name} {number(base_steps)}."
+    remedies = [f"let {other.name} take one step on each of its batches"] if other.conf["local_update"] else []
+    if "local_steps" in base.conf["algorithm"] and not base.has_own_loop and samples != 0:
+        batch = base.conditions["batch_size"]
+        key, value = "local_steps", float(math.ceil(samples / batch if math.isnan(steps) else steps))
+        if not other.has_own_loop:
+            key, value = plans[1]
+        elif plans[0][0] == "local_epochs" and epochs > 0:
+            key, value = "local_epochs", math.floor(round(100 * epochs, 6)) / 100 or epochs
+        own_batch = other.conditions["batch_size"] or batch
+        more = f" and batch_size: {own_batch:.0f}" if are_unequal(batch, own_batch) else ""
+        remedies.append(f"write algorithm.{key}: {value:g}{more} for {base.name} only")
+    return f"{text} For equal work, {', or '.join(remedies)}." if remedies else text
+
+
+def _optimizer(base: Measured, other: Measured) -> str:
+    of_lightning = any("configure_optimizers" in run.values("optimizer") for run in (base, other))
+
+    def governing(run: Measured, name: str) -> Any:
+        options = dict(run.conf["optimizer"])
+        lr = options.pop("lr", None)
+        length = run.values("steps", "rounds", "epochs"), run.conditions["rounds"]
+        rate = lr, options.get("groups"), options["_name_"], run.values("schedule"), length[0]
+        return {"lr": rate, "last_lr": (rate, length)}.get(name, options)
+
+    def is_meant(name: str) -> bool:
+        return governing(base, name) != governing(other, name) and (name == "last_lr" or not of_lightning)
+
+    def is_unexplained(name: str) -> bool:
+        values = [run.conditions[name] for run in (base, other)]
+        if None in values or show(values[0]) == show(values[1]) or is_meant(name):
+            return False
+        if name == "last_lr" and (
+            "Plateau" in base.values("schedule") or base.conditions["lr"] != other.conditions["lr"]
+        ):
+            return False
+        return not any(_is_on_axis(run, run.conditions[name]) for run in (base, other))
+
+    if not (other.has_own_loop or of_lightning) or not (names := list(filter(is_unexplained, _OPTIONS))):
+        return ""
+    usual, own = (" and ".join(_OPTIONS[name] + show(run.conditions[name]) for name in names) for run in (base, other))
+    remedy = (
+        "use the optimizer argument unchanged" if other.conf["local_update"] else "use the job's optimizer unchanged"
+    )
+    if of_lightning:
+        remedy = "set optimizer in job_conf, which replaces configure_optimizers"
+    elif not base.has_own_loop and {*names} <= base.conf["optimizer"].keys():
+        lines = " and ".join(f"optimizer.{name}: {show(other.conditions[name])}" for name in names)
+        remedy += f", or write {lines} for {base.name}"
+    return f"{other.name} trains with {own}, {base.name} with {usual}. For equal optimizers, {remedy}."
+
+
+def _is_on_axis(run: Measured, value: Any) -> bool:
+    """Return True if the study varies or tunes an argument of the run's method, and has given it this value."""
+    axes = (axis.split(".") for axis in run.config["job"].get("cell", {}))
+    given = [(run.conf[path[0]] or {}).get(path[-1]) for path in axes if path[0] in ("algorithm", "local_update")]
+    return show(value) in map(show, given)
+
+
+def _weights(base: Measured, other: Measured, runs: Sequence[Measured]) -> str:
+    pair, key = (base, other), "algorithm.weighting"
+    used = [run.conditions["weighting"] for run in pair]
+    matters = all(key in run.settings and run.settings[key].matters for run in pair)
+    matters &= all(show(run.conf.get(name)) == "none" for run in pair for name in ("server_update", "central_dp"))
+    if not matters or {*used} != {"samples", "uniform"} or any(is_written(run.config, "weighting") for run in pair):
+        return ""
+    first, second = (show(run.conf["algorithm"]) for run in pair)
+    value = used[1] if used[1] != other.settings[key].value else used[0]  # A subclass may ignore the key.
+    line = equalizing_line(key, value, [run.config for run in runs])
+    return (
+        f"The weighting of clients is {used[1]} in {second}, and {used[0]} in {first}. For equal weights, write {line}."
+    )
+
+
+def _utility(base: Measured, other: Measured) -> str:
+    by_sample, by_mean = sorted((base, other), key=lambda run: run.conditions["utility"] == "mean loss")
+    if (by_sample.conditions["utility"], by_mean.conditions["utility"]) != ("loss of each sample", "mean loss"):
+        return ""
+    key = "local_update" if by_mean.conf["local_update"] else "train_step"
+    return (
+        f"The selector's utility comes from the mean loss with {by_mean.name}, and from the loss of each sample with "
+        f"{by_sample.name}, so they get different clients. For equal utilities, write the baseline as a {key} too."
+    )
+
+
+def _initial_model_note(runs: Sequence[Measured]) -> list[Note]:
+    def should_vary(run: Measured) -> bool:
+        model = run.conf["model"]
+        is_loaded = run.conf["init_from"] or model.get("weights") or "pretrained" in repr(model)
+        return not (is_loaded or run.config["job"].get("parent") or model["_target_"].startswith("kuiper."))
+
+    for group in _grouped(list(filter(should_vary, runs)), lambda run: run.values("model", "dataset")):
+        seeds = {run.conf["seed"] for run in group}
+        if len(seeds) > 1 and len({run.conditions["initial_model"] for run in group}) == 1:
+            text = (
+                f"All {len(seeds)} seeds of {show(group[0].conf['model'])} start from the same weights, so the "
+                "intervals leave out the initialization. Unless they are pretrained, remove the model's fixed seed."
+            )
+            return [Note("one initial model", text, (run.folder for run in group))]
+    return []

@@ -1,0 +1,204 @@
+"""Runs measure their conditions, and comparisons show the differences. Expected values are calculated by hand."""
+
+import itertools
+import json
+
+import numpy as np
+import pytest
+import torch
+from torch.nn import functional as F
+
+import kuiper
+from kuiper import registry
+from kuiper.algorithms.federated import FedAvg
+from kuiper.algorithms.gossip import DPSGD
+from kuiper.analysis.runs import load_runs
+from kuiper.analysis.study import Runs, compared
+from kuiper.analysis.tables import text
+from kuiper.cli.check import check
+from kuiper.config.compose import compose
+from kuiper.config.load import load
+from tests.support import forked
+from tests.support.jobs import events, write_spec
+from tests.support.simulating import simulate
+
+ALLOW = [__name__, "torch.optim"]
+BASE = {"num_workers": 3, "batch_size": 8, "model": "softmax", "dataset": {"synthetic": {"samples": 96, "test_samples": 16}},
+        "clock": "virtual", "self_check": False}
+"""Each node holds 32 samples, or four batches."""
+SHIFTS = itertools.count()
+
+
+def federated(name="fedavg", **options):
+    return {"algorithm": {name: {"clients_per_round": 2, "overcommit": 1, **options}}, "rounds": 2}
+
+
+EPOCH = federated(local_epochs=1)
+PEERS = {"algorithm": {"d_psgd": {"local_steps": 4}}, "topology": "ring", "steps": 2}
+DILOCO = {"algorithm": {"diloco": {"local_steps": 4}}, "steps": 8}
+
+
+def own(function, **arguments):
+    return {"local_update": {"_target_": f"{__name__}.{function}", **arguments}}
+
+
+def loop(model, batches, optimizer, passes=1):
+    for x, y in (batch for _ in range(passes) for batch in batches):
+        optimizer.zero_grad()
+        (loss := F.cross_entropy(model(x), y)).backward()
+        optimizer.step()
+    return loss.item()
+
+
+def loader(model, batches, optimizer, local_data, size=8):
+    loop(model, torch.utils.data.DataLoader(local_data, size), optimizer)
+
+
+def looking(model, batches, optimizer):
+    assert torch.cat([y for _, y in batches]).bincount().any()
+    loop(model, batches, optimizer)
+
+
+def cached(model, batches, optimizer):
+    loop(model, list(batches), optimizer, 3)
+
+
+def varying(model, batches, node, step):
+    loop(model, batches, torch.optim.AdamW(model.parameters(), 0.01 / step, weight_decay=0.5), 1 + node)
+
+
+def with_momentum(model, batches):
+    loop(model, batches, torch.optim.SGD(model.parameters(), 0.1, momentum=0.9))
+
+
+def in_turn(model, batches):
+    weight, bias = model.parameters()
+    loop(model, batches, torch.optim.Adam([bias]), 2)
+    loop(model, batches, torch.optim.SGD([weight], 0.3))
+
+
+def unseeded(labels, nodes, rng):
+    return np.array_split(np.roll(np.arange(len(labels)), next(SHIFTS)), nodes)
+
+
+class Twice(FedAvg):
+    def train(self, row, nodes, step, own, **terms):
+        super().train(row, nodes, step, own, **terms)
+        return super().train(row, nodes, step, own, **terms)
+
+
+class TwoSteps(DPSGD):
+    async def step(self, block, x, state):
+        return await block.mixed(block.descended(block.descended(x))), state
+
+
+def spec(folder, conf, processes=0, **keys):
+    (groups := folder / "groups/algorithm").mkdir(parents=True, exist_ok=True)
+    for name, parent in (("Twice", "fedavg"), ("TwoSteps", "d_psgd")):
+        (groups / f"{name.lower()}.yaml").write_text(f"defaults: [{parent}, _self_]\n_target_: {__name__}.{name}\n")
+    return write_spec(folder, "job", BASE | conf, processes, allow=ALLOW, **keys)
+
+
+def run(folder, conf, **options):
+    return simulate(folder, spec=spec(folder, conf), **options)
+
+
+def conditions(folder):
+    return load_runs([folder])[0].conditions
+
+
+@pytest.mark.parametrize("conf, expected", [
+    (EPOCH, {"nodes": 2, "samples": 32, "steps": 4, "epochs": 1, "batch_size": 8, "weighting": "samples", "rounds": 2, "optimizer": "SGD",
+             "lr": 0.1, "last_lr": 0.1, "momentum": 0, "median": 32, "scored_samples": 16, "scored_on": "common", "private": 0, "frozen": 0}),
+    (federated("ditto", local_epochs=1) | {"client_holdout": 0.25}, {"epochs": 2, "steps": 6, "scored_samples": 24, "scored_on": "held_out"}),
+    (federated("fednova", local_steps=3), {"steps": 3}), (federated("feddyn", local_epochs=2), {"steps": 8, "weighting": "uniform"}),
+    (federated("twice", local_steps=3), {"steps": 6, "samples": 48, "lr": 0.1}),
+    (PEERS | {"algorithm": "twosteps"}, {"steps": 2, "samples": 16, "optimizer": "SGD"}),
+    (PEERS | own("varying"), {"nodes": 3, "epochs": 2, "optimizer": "AdamW", "momentum": 0.9, "weight_decay": 0.5, "lr": 0.01, "last_lr": 0.005}),
+    (DILOCO, {"steps": 4, "rounds": 2, "optimizer": "AdamW", "weight_decay": 0.01}),
+    (EPOCH | own("loader", size=16), {"samples": 32, "steps": 2, "batch_size": 16}),
+    (EPOCH | own("cached"), {"samples": None, "epochs": None, "steps": 12}),
+    (EPOCH | own("in_turn"), {"epochs": 3, "batch_size": 8, "optimizer": "SGD", "lr": 0.3}),
+    ({"algorithm": "all_reduce", "steps": 2, "optimizer": {"_target_": "torch.optim.RAdam", "lr": 0.2},
+      "schedule": {"_target_": "torch.optim.lr_scheduler.ExponentialLR", "gamma": 0.5}}, {"nodes": 3, "optimizer": "RAdam", "lr": 0.2, "last_lr": 0.1}),
+    ({"algorithm": "parameter_server", "steps": 2, "num_byzantine": 1, "attack": "sign_flip"}, {"nodes": 2, "samples": 8, "epochs": 0.25}),
+    ({"algorithm": "byzsgd", "steps": 2}, {"nodes": 3, "steps": 1}),
+])
+def test_a_run_measures_what_it_did(tmp_path, conf, expected):
+    found = conditions(run(tmp_path, conf))
+    assert {name: found[name] for name in expected} == expected
+
+
+@pytest.mark.parametrize("conf", [EPOCH | own("varying"), PEERS | own("varying"), DILOCO | own("loader"), federated("twice", local_epochs=1)])
+def test_every_route_has_the_same_conditions(tmp_path, conf):
+    half = conf.get("rounds", conf.get("steps")) // 2
+    conf = conf | {"partition": "dirichlet", "checkpoint_interval": half, "eval_interval": half}
+    expected = conditions(run(tmp_path / "alone", conf))
+    assert conditions(run(tmp_path / "pool", conf | {"pool": 2})) == expected
+    run(tmp_path / "paused", conf, pause_at=half)
+    assert conditions(run(tmp_path / "paused", conf, resume=True)) == expected
+    traffic = {"bytes_in": 0, "bytes_out": 0}  # Real processes share messages.
+    assert conditions(forked.follow(spec(tmp_path, conf | {"clock": "wall"}, 2))) | traffic == expected | traffic
+
+
+def test_measuring_adds_no_traffic_to_real_processes(tmp_path):
+    both = (forked.follow(spec(tmp_path / name, DILOCO | {"clock": "wall"} | more, 1)) for name, more in (("a", {}), ("b", own("loop"))))
+    assert len({sum(step["bytes_in"] for step in events(folder, "step")) for folder in both}) == 1
+
+
+@pytest.mark.parametrize("shared, other, column, code, words", [
+    (EPOCH, own("loop"), None, None, ""), (EPOCH, own("looking"), None, None, ""), (EPOCH, own("loader"), None, None, ""),
+    (EPOCH | {"batch_size": 24}, own("loader", size=24), "local samples", None, ""),
+    (EPOCH, federated("fedprox", local_epochs=3), "local epochs", None, ""),
+    (EPOCH | {"client_holdout": 0.25}, federated("ditto", local_epochs=1), "local epochs", None, ""),
+    (EPOCH, own("loop") | {"optimizer": "adam"}, "optimizer", None, ""), (EPOCH, {"validation": 0.1}, "split", None, ""),
+    (federated(), federated("fednova"), "local steps", "unequal defaults", "algorithm.local_epochs: 1"),
+    (EPOCH, own("loop", passes=5), "local epochs", "different work", "algorithm.local_epochs: 5"),
+    (EPOCH, own("loader", size=2), "batch size", "different work", "batch_size: 2"),
+    (EPOCH, own("with_momentum"), "momentum", "different optimizers", "optimizer.momentum: 0.9"),
+    (federated() | {"partition": "dirichlet"}, federated("scaffold"), "weighting", "different weighting", "algorithm.weighting: samples"),
+    (EPOCH | {"selector": "oort"}, own("loop"), "utility", "different utilities", "local_update"),
+    (EPOCH | {"partition": {"_target_": f"{__name__}.unseeded"}}, own("loop"), "split", "different samples", "partition"),
+])
+def test_a_difference_has_a_column_and_a_note_unless_it_is_meant(tmp_path, shared, other, column, code, words):
+    runs = compared(load_runs([run(tmp_path / "a", shared), run(tmp_path / "b", shared | other)]))
+    table = kuiper.table(runs, value="setup")
+    assert column in table.column_values if column else not table.column_values
+    assert [note.code for note in table.notes] == ([code] if code else [])
+    assert all(words in text(table, "md") and note in kuiper.table(runs).notes for note in table.notes)
+
+
+def test_a_tuned_method_shows_its_candidates(tmp_path):
+    rates = [("fedavg", 0.1), ("fedprox", 0.1), ("fedprox", 0.2)]
+    runs = load_runs([run(tmp_path / f"{name}{lr}", federated(name) | {"optimizer.lr": lr}) for name, lr in rates])
+    tuned = Runs(runs, [{"algorithm": name, "optimizer.lr": str(lr)} for name, lr in rates], {"over": "optimizer.lr", "by": "top_1"})
+    assert [row["candidates"] for row in kuiper.table(tuned, value="setup").records()] == [1, 2]
+
+
+def test_the_conditions_of_an_older_run_are_unknown(tmp_path):
+    old, new = run(tmp_path / "old", EPOCH | own("loop", passes=5)), run(tmp_path / "new", EPOCH)
+    lines = map(json.loads, (path := old / "ps/metrics.jsonl").read_text().splitlines())
+    path.write_text("".join(json.dumps({key: line[key] for key in line if key != "conditions"}) + "\n" for line in lines))
+    table = kuiper.table(compared(load_runs([old, new])), value="setup")
+    assert set(conditions(old).values()) == {None} and not table.notes
+    assert [row["epochs"] for row in table.records()] == [None, 1]
+
+
+@pytest.mark.parametrize("name", [name for name, each in registry.table("algorithm").items() if each.get("_cohort_")])
+def test_every_federated_algorithm_takes_steps_and_epochs(tmp_path, name):
+    path = write_spec(tmp_path, "job", BASE | {"algorithm": name, "num_workers": 20, "rounds": 1, "client_holdout": 0.25}, 0)
+    steps, epochs = (compose(load(path, [f"algorithm.local_{key}=3"], simulate=True), True)["conf"]["algorithm"] for key in ("steps", "epochs"))
+    assert (steps["local_steps"], steps["local_epochs"], epochs["local_epochs"]) == (3, None, 3)
+
+
+@pytest.mark.parametrize("grid, warns, differs", [
+    ({}, True, True), ({"algorithm.local_epochs": [1]}, False, False), ({"algorithm.local_steps": [5]}, False, False),
+    ({"algorithm": [{"fedavg": {"local_steps": 20}}, {"fednova": {"local_epochs": 1}}]}, False, True),
+    ({"algorithm": [{"fedavg": {"clients_per_round": 20}}, {"fednova": {"overcommit": 1}}]}, True, True),
+    ({"dataset.samples": [20 * 20 * 8]}, False, True),
+])
+def test_check_warns_of_unequal_defaults(tmp_path, capsys, grid, warns, differs):
+    conf = BASE | {"num_workers": 20, "rounds": 1, "dataset": "synthetic", "dataset.samples": 320}
+    assert check(write_spec(tmp_path, "job", conf, 0, study={"grid": {"algorithm": ["fedavg", "fednova"]} | grid}), simulate=True) == 0
+    out, err = capsys.readouterr()
+    assert ("algorithm.local_epochs: [1]" in err, "warning" in err, "20 steps" in out and "1 epoch" in out) == (warns, warns, differs), err
