@@ -15,6 +15,7 @@ from kuiper.analysis.runs import Run, read_json
 from kuiper.cluster.prepare.used_code import UsedCode, Version
 from kuiper.compat.keys import with_defaults
 from kuiper.compat.tensor_rule import may_send_frozen
+from kuiper.compat.work_rule import has_outdated_work
 from kuiper.identity.configuration import configuration_key, placement
 from kuiper.results.blank_statistics import POSSIBLY_WRONG, WRONG
 from kuiper.results.notes import Note, first_few
@@ -34,6 +35,7 @@ class _Identity:
         self.extended_to = run.config["job"].get("extended") and _length(run)
         self.inputs = input_versions(run)
         self.is_outdated = bool(run.caveats.keys() & {WRONG, POSSIBLY_WRONG}) or may_send_frozen(run.config)
+        self.is_outdated |= has_outdated_work(run.config, run.caveats)
 
     @cached_property
     def code(self) -> dict[str, Version]:

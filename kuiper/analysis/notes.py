@@ -7,6 +7,7 @@ from collections.abc import Callable, Iterable, Mapping, Sequence, Set
 from kuiper.analysis.attack_shares import share_notes
 from kuiper.analysis.clocks import TIMES, disturbance_notes, one_pass_notes
 from kuiper.analysis.environments import environment_notes, fallback_notes
+from kuiper.analysis.fairness import Measured, condition_notes
 from kuiper.analysis.groups import caveat_notes, code_notes, compression_notes, difference_notes, fork_notes
 from kuiper.analysis.history import earlier_notes, edit_notes
 from kuiper.analysis.inputs import input_notes
@@ -28,6 +29,7 @@ FINDERS: tuple[Callable[[Sequence[Run]], list[Note]], ...] = (
     fork_notes,
     compression_notes,
     difference_notes,
+    lambda runs: condition_notes([Measured(run.folder, run.config, run.conditions, run.inferred) for run in runs]),
     share_notes,
     disturbance_notes,
     one_pass_notes,

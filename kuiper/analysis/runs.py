@@ -32,6 +32,7 @@ from kuiper.record.metrics import read_metrics
 from kuiper.record.perf import load_perf, scores_by_name
 from kuiper.results.attack_shares import AttackShares
 from kuiper.results.caveats import OLD_COPY, Caveats, caveats_in
+from kuiper.results.conditions import Conditions, conditions_in, unknown
 from kuiper.results.degraded import Absence, absences_in
 from kuiper.results.display_names import FILE, DisplayNames
 from kuiper.results.disturbances import Disturbance, disturbances, train_clock_of
@@ -97,6 +98,7 @@ class Run:
         is_reestimated: True if the record says that evaluations re-estimated the model's BatchNorm statistics.
         step_numbers: the numbers that the user's functions returned in the last step, as `train_NAME`.
         inferred: the values that it used for the settings that kuiper infers; empty for runs before 0.8.0.
+        conditions: what it measured of its data, model, local work and optimizer, by name; None where that is unknown.
     """
 
     label: str
@@ -136,6 +138,7 @@ class Run:
     _attack_shares: AttackShares = field(default_factory=dict, repr=False, compare=False)
     is_reestimated: bool = field(default=False, repr=False, compare=False)
     inferred: Settings = field(default_factory=dict, repr=False, compare=False, kw_only=True)
+    conditions: Conditions = field(default_factory=unknown, repr=False, compare=False, kw_only=True)
     step_numbers: dict[str, Any] = field(default_factory=dict, repr=False, compare=False)
     _last_evaluation: Mapping[str, Any] | None = field(default=None, repr=False, compare=False)  # with the digest
     _edited_data: Sequence[str] = field(default=(), repr=False, compare=False)
@@ -238,6 +241,11 @@ def load_runs(
     ]
     names = labels([run.config for run in runs])
     return [replace(run, label=name, _included=include_degraded) for run, name in zip(runs, names, strict=True)]
+
+
+def chosen_among(run: Run, candidates: int) -> Run:
+    """Return a run whose conditions say how many candidates its method had."""
+    return replace(run, conditions=run.conditions | {"candidates": candidates})
 
 
 def _as_old_copy(run: Run, text: str) -> Run:
@@ -366,6 +374,7 @@ def _run(
         _last_evaluation=next((event for event in reversed(events) if event.get("event") == "evaluation"), None),
         _training_loss=last.get("loss"),
         inferred=recorded(begun),
+        conditions=conditions_in(events, forked_at(config)),
         is_reestimated=bool(begun.get("reestimated")),
         step_numbers={name: value for name, value in last.items() if name.startswith("train_") and name != X.TRAIN},
         epsilons=at({step: each["epsilon"] for step, each in privacy.items()}),

@@ -23,7 +23,7 @@ from kuiper.analysis.inputs import input_axes
 from kuiper.analysis.labels import ENGINE, differing_keys, label_on, show
 from kuiper.analysis.notes import MethodsNote, collect, narrowed
 from kuiper.analysis.privacy import TUNING_NOT_COVERED
-from kuiper.analysis.runs import Run, load_runs, read_json, recorded_names
+from kuiper.analysis.runs import Run, chosen_among, load_runs, read_json, recorded_names
 from kuiper.cluster.runs.fetch import update_copies, update_copies_in
 from kuiper.errors import RecordError, UsageError
 from kuiper.record.metrics import read_metrics
@@ -354,6 +354,8 @@ def load_reusing(names_or_paths: Sequence[str | Path], include_degraded: bool, a
     if unread := [path for path in found if path not in by_folder]:
         read = load_runs(unread, known, without_evaluation=True, include_degraded=include_degraded, old_copies=old)
         by_folder |= {run.folder: run for run in read}
+    for folder, count in (each for search in searches for each in _candidates(search)):
+        by_folder[folder] = chosen_among(by_folder[folder], count)
     for job in by_name:
         run = by_folder[job.run_dir]
         by_folder[job.run_dir] = replace(run, _earlier=earlier_runs(job, run.config))
@@ -365,6 +367,14 @@ def load_reusing(names_or_paths: Sequence[str | Path], include_degraded: bool, a
     loaded = compared(runs, study, tuned)
     notes = [note for search in searches for note in _search_notes(search, loaded.display_names)]
     return loaded.having(loaded, loaded.gaps, notes) if notes else loaded
+
+
+def _candidates(search: SearchState) -> Iterator[tuple[Path, int]]:
+    """Yield each reported run of a tuned method, with the number of candidates that the method had."""
+    results = search.results()
+    for method in () if search.search.for_attacker else search.standings:
+        for job, _ in filter(None, map(results.get, search.reported(method))):
+            yield job.run_dir, len(search.methods[method].tuning)
 
 
 def _at_chosen_values(runs: Sequence[Run], study: Mapping[str, Any], search: SearchState) -> Runs:

@@ -21,6 +21,7 @@ from kuiper.analysis.notes import quantities
 from kuiper.analysis.outcomes import COSTS, TARGET_LOST, TOLERANCE, Target, parse_target
 from kuiper.analysis.readout import LAST, read_at
 from kuiper.analysis.runs import X
+from kuiper.analysis.setup import SETUP, setup_table
 from kuiper.analysis.study import Cell, Runs, notes_on
 from kuiper.analysis.summary import default_target
 from kuiper.analysis.tuning import Choice, choose
@@ -190,6 +191,24 @@ class Table:
         return text(self, "md")
 
 
+class _SetupTable(Table):
+    """The conditions of each configuration. It has no `cells`; `records` has its values."""
+
+    def __init__(self, runs: Runs) -> None:
+        self.grid, self._records = setup_table(choose(runs)[0])
+        header, keys = self.grid.header, self.grid.keys
+        names = [", ".join(text for text, _ in row[:keys]) for row in self.grid.rows]
+        super().__init__(",".join(header[:keys]), "", names, [*header[keys:]], SETUP, runs[0].score)
+        self.notes = [*self.grid.notes]
+
+    @property
+    def caption(self) -> str:
+        return self.grid.caption
+
+    def records(self) -> list[dict[str, Any]]:
+        return self._records
+
+
 def table(
     runs: Runs,
     rows: str | None = None,
@@ -212,6 +231,7 @@ def table(
             columns, what methods are compared under, such as the attack; "" for a single column.
         value: a column of `Runs.summary`, or steps_to_target, rounds_to_target, time_to_target or bytes_to_target.
             None: the leading score, or steps_to_target if there is a target or a baseline.
+            setup: the measured conditions of each configuration; the other arguments do not apply.
         worst_over: an axis; for each seed only the worst run along it counts. If it is the axis of the columns, these
             stay, and the worst case becomes one more column.
         target: of the leading score, in percent for an accuracy. None: that of the runs' `stop_at`, or else nearly the
@@ -231,6 +251,10 @@ def table(
     for name, given in (("rows", rows), ("columns", columns), ("value", value), ("worst_over", worst_over)):
         if not isinstance(given, str | None):
             raise UsageError(f"{name} is {given!r}, and must be a string", "write a name; for several axes, 'a,b'")
+    if value == SETUP:
+        if rows or columns or worst_over or baseline or target is not None:
+            raise UsageError("the set-up table has a row for each configuration", "leave out axes, target and baseline")
+        return _SetupTable(runs)
     if not isinstance(baseline, Mapping | None):
         raise UsageError(f"baseline is {baseline!r}, and must be a dict", "write baseline={'algorithm': 'fedavg'}")
     if not isinstance(target, Target | None):
@@ -417,7 +441,7 @@ def text(table: Table, form: str, label: str = "") -> str:
         return formats.comma_separated(table.records())
     if form not in ("md", "latex"):
         raise UsageError(f"{form!r} is no format of a table", "choose md, latex or csv; parquet is written to a file")
-    grid = as_grid(table)
+    grid = table.grid if isinstance(table, _SetupTable) else as_grid(table)
     if form == "md":
         return formats.markdown(grid)
     advice = [note for note in grid.notes if as_note(note).level == ADVICE]

@@ -18,7 +18,7 @@ from kuiper.analysis.labels import labels
 from kuiper.analysis.notes import MethodsNote
 from kuiper.analysis.outcomes import Target, is_counted
 from kuiper.analysis.privacy import TUNING_NOT_COVERED
-from kuiper.analysis.runs import Run
+from kuiper.analysis.runs import Run, chosen_among
 from kuiper.analysis.study import Cell, Runs, Untuned, choice_note, compared, criterion, load_reusing, selection_notes
 from kuiper.cluster.study.search.state import LEARNED, edge_warning
 from kuiper.errors import UsageError
@@ -140,6 +140,8 @@ def choose(runs: Runs, tune: Mapping[str, Any] | None = None) -> tuple[Runs, lis
     if runs.axes[over][1:] and any(run.epsilons for run in left):
         notes.append(TUNING_NOT_COVERED)
     cells = [without(runs.cell(run)) for run in left]
+    counts = {method(choice.method): 1 if for_attacker else len(choice.tried) for choice in choices}
+    left = [chosen_among(run, counts[method(runs.cell(run))]) for run in left]
     notes = [as_note(note, "tuning") for note in dict.fromkeys(notes)]
     found = Runs(left, cells, None, gaps, [*selection_notes(runs), *notes], runs.axes)
     found._tuned_per = () if for_attacker else per

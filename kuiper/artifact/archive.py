@@ -6,7 +6,7 @@ import io
 import os
 import shutil
 import zipfile
-from collections.abc import Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from dataclasses import asdict, dataclass
 from pathlib import Path
 
@@ -55,8 +55,13 @@ def require_writable(path: Path) -> None:
         raise UsageError(f"--artifact is {path}", "name a .zip file in a folder that exists")
 
 
-def write_artifact(named: Mapping[str, Sequence[Job]], path: Path, checkpoints: bool = False) -> Artifact:
+def write_artifact(
+    named: Mapping[str, Sequence[Job]], path: Path, checkpoints: bool = False, setup: Callable[..., str] | None = None
+) -> Artifact:
     """Write the archive of some jobs or studies, given their runs by name. The records must be on this machine.
+
+    Args:
+        setup: returns the set-up table of a name, given a function that makes a text anonymous.
 
     Raises:
         ConflictError: a job has not ended.
@@ -81,6 +86,7 @@ def write_artifact(named: Mapping[str, Sequence[Job]], path: Path, checkpoints: 
         parts.append(specs := Specs(records[key], study, sources))
         files |= {f"{run.folder}/{name}": each for run in specs.runs for name, each in specs.of_run(run).items()}
         files |= _study_files(specs.name, study, specs.runs, aliases)
+        files |= {f"{LOGS}/{specs.name}/setup.md": setup(key, aliases.labels).encode()} if setup else {}
         sources.older.update(specs.unsubmitted_files())
     files |= sources.files
     digests = {name: artifact_manifest.digest(name, files[name]) for name in sorted(files)}

@@ -22,7 +22,8 @@ This folder holds the results of {count}, with the spec and the code that were u
 
 ## Tables and figures
 
-These commands read the records in `logs/` and run no code from this folder.
+These commands read the records in `logs/` and run no code from this folder. `logs/NAME/setup.md` shows the
+conditions that each method had.
 
 {tables}
 
@@ -82,7 +83,12 @@ def _reports(part: Specs) -> list[str]:
     axes = [key for key, values in part.study.axes.items() if values[1:]] if part.study else []
     worst = " --worst-over attack" if "attack" in axes else ""
     figure = f" --x num_byzantine{worst}" if "num_byzantine" in axes else ""
-    return [f"report {part.name}", f"report {part.name} --table{worst}", f"plot {part.name}{figure}"]
+    return [
+        f"report {part.name}",
+        f"report {part.name} --table{worst}",
+        f"report {part.name} --setup",
+        f"plot {part.name}{figure}",
+    ]
 
 
 def _commands(part: Specs) -> list[str]:

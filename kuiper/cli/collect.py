@@ -49,6 +49,7 @@ def collect(
     from kuiper.record.perf import load_perf
 
     if artifact:
+        from kuiper.analysis.setup import anonymous_setup
         from kuiper.artifact.archive import require_writable, write_artifact
 
         require_writable(artifact)
@@ -89,7 +90,7 @@ def collect(
         except KuiperError as error:
             failures.append(f"{perf}: {error.message}")
     if artifact and not failures:
-        return _show_artifact(write_artifact(named, artifact, checkpoints), artifact, as_json, quiet)
+        return _show_artifact(write_artifact(named, artifact, checkpoints, anonymous_setup), artifact, as_json, quiet)
     if as_json:
         print_json(
             [

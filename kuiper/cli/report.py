@@ -86,6 +86,10 @@ def report(
             "or best, which chooses on the test set.",
         ),
     ] = "last",
+    setup: Annotated[
+        bool,
+        typer.Option("--setup", help="Write only the table of what each method really got, by default to setup.tex."),
+    ] = False,
 ) -> None:
     """Write an HTML, Markdown or LaTeX report on a study or jobs.
 
@@ -99,17 +103,22 @@ def report(
     from kuiper.analysis.tables import table, write_table
     from kuiper.analysis.tuning import load_chosen
 
+    if setup and value not in (None, "setup"):
+        raise UsageError("--setup shows no metric", "leave out --value")
+    if setup := setup or value == "setup":
+        alone, value = True, "setup"
+    stem = "setup" if setup else "table" if alone else "report"
     endings = {ending: name for name, ending in FORMATS.items()}
     form = form or (endings.get(output.suffix.lower()) if output else "latex" if alone else "html")  # type: ignore[assignment]
     if form is None:
         raise UsageError(f"cannot write {output}: its format is not known", f"end its name in {', '.join(endings)}")
     if alone and (form == "html" or figures):
         raise UsageError(
-            "--table writes no HTML and no figures", "write .tex, .md, .csv or .parquet, without --figures"
+            f"--{stem} writes no HTML and no figures", "write .tex, .md, .csv or .parquet, without --figures"
         )
     if worst_over and not alone:
         raise UsageError("--worst-over needs --table", "add --table; a whole report shows the worst attack by itself")
-    output = output or Path(f"{'table' if alone else 'report'}{FORMATS[form]}")
+    output = output or Path(f"{stem}{FORMATS[form]}")
     if output.is_dir() or not output.parent.is_dir():
         raise UsageError(f"cannot write {output}", "name a file in a folder that is there")
     runs = load_chosen(jobs, include_degraded)

@@ -105,6 +105,11 @@ class TorchOptimizer:
         ]
         """State that is needed on the CPU even if the model is on a GPU, such as Adam's step counts."""
 
+    @property
+    def main_optimizer(self) -> torch.optim.Optimizer:
+        """The optimizer of the default parameter group."""
+        return self._optimizers[0]
+
     def _construct(self) -> list[torch.optim.Optimizer]:
         """Return new optimizers. A constructor that draws random numbers gets the same ones each time."""
         with torch.random.fork_rng(devices=[]):

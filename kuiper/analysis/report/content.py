@@ -27,6 +27,7 @@ from kuiper.analysis.report.provenance import (
 )
 from kuiper.analysis.report.scores import choice_grid, grid_of, score_parts
 from kuiper.analysis.report.search import search_parts
+from kuiper.analysis.setup import setup_table
 from kuiper.analysis.study import Runs, notes_on, selection_notes
 from kuiper.analysis.tables import target_of, worst_case_axis
 from kuiper.analysis.tuning import Choice, choose
@@ -97,6 +98,7 @@ def compose(
             "Time and data to a target", named(target_grid(runs, layout, target_of(runs, target))) if has_target else []
         ),
         Section("Nodes", named(participation_grid(begun), spread_grid(begun))),
+        Section("Set-up", [setup_table(begun)[0]] if any(run.conditions["split"] for run in begun) else []),
         Section("Labels per node", partition_parts(runs)),
         Section("Failures and gaps", named(gap_grid(whole)) or ["Every run ended with a result."]),
         Section("Provenance", [*provenance, *named(runs_grid(whole))]),

@@ -123,13 +123,13 @@ class UpdateEngine(StepEngine):
         index: int,
         kept: dict[str, Any],
     ) -> torch.Tensor:
-        own = self._step
+        own, has_changed = self._step, lambda: self._has_changed(first)
         scales = [training.lr_scale * each for each in (own.inner.lr_scales if own.inner else [1.0])]
         adjusts = not training.plain or own.max_norm is not None or len(set(scales)) > 1
         if "optimizer" not in own.facts.takes:
             if adjusts:
                 raise _not_applied("it takes no `optimizer`")
-            return own.update(batches)
+            return own.update(batches, None, has_changed)
         optimizer = own.make_optimizer(self.model.module)
         rates = _LearningRates(optimizer)
         if "optimizer" in kept:
@@ -153,7 +153,7 @@ class UpdateEngine(StepEngine):
         rates.set(scales[0])
         rates.rebase(1.0, scales[0])
         with innermost(optimizer).register_step_pre_hook(before_step):
-            loss = own.update(batches, optimizer)
+            loss = own.update(batches, optimizer, has_changed)
         if own.followed_scheduler and set(scales) != {1.0}:
             warn_once(self, "scheduler", _SCHEDULER_WINS)
         if adjusts and not steps and self._has_changed(first):  # A GradScaler skips the steps that overflow.
