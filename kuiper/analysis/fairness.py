@@ -167,13 +167,15 @@ def _work(base: Measured, other: Measured) -> str:
         text = f"{other.name} trains {number(epochs)} epochs per round, {base.name} {number(base_epochs)}."
     else:
         text = f"{other.name} takes {number(steps)} optimizer steps per round, {base.name} {number(base_steps)}."
-    remedies = [f"let {other.name} take one step on each of its batches"] if other.conf["local_update"] else []
+    remedies = (
+        [f"let {other.name} take one step per item of its batches argument"] if other.conf["local_update"] else []
+    )
     if "local_steps" in base.conf["algorithm"] and not base.has_own_loop and samples != 0:
         batch = base.conditions["batch_size"]
         key, value = "local_steps", float(math.ceil(samples / batch if math.isnan(steps) else steps))
         if not other.has_own_loop:
             key, value = plans[1]
-        elif plans[0][0] == "local_epochs" and epochs > 0:
+        elif epochs > 0 and (plans[0][0] == "local_epochs" or not (epochs % 1 or is_written(base.config, key))):
             key, value = "local_epochs", math.floor(round(100 * epochs, 6)) / 100 or epochs
         own_batch = other.conditions["batch_size"] or batch
         more = f" and batch_size: {own_batch:.0f}" if are_unequal(batch, own_batch) else ""
@@ -206,7 +208,7 @@ def _optimizer(base: Measured, other: Measured) -> str:
 
     if not (other.has_own_loop or of_lightning) or not (names := list(filter(is_unexplained, _OPTIONS))):
         return ""
-    usual, own = (" and ".join(_OPTIONS[name] + show(run.conditions[name]) for name in names) for run in (base, other))
+    usual, own = (", ".join(_OPTIONS[name] + show(run.conditions[name]) for name in names) for run in (base, other))
     remedy = (
         "use the optimizer argument unchanged" if other.conf["local_update"] else "use the job's optimizer unchanged"
     )
@@ -215,7 +217,7 @@ def _optimizer(base: Measured, other: Measured) -> str:
     elif not base.has_own_loop and {*names} <= base.conf["optimizer"].keys():
         lines = " and ".join(f"optimizer.{name}: {show(other.conditions[name])}" for name in names)
         remedy += f", or write {lines} for {base.name}"
-    return f"{other.name} trains with {own}, {base.name} with {usual}. For equal optimizers, {remedy}."
+    return f"{other.name} trains with {own}; {base.name} with {usual}. For equal optimizers, {remedy}."
 
 
 def _is_on_axis(run: Measured, value: Any) -> bool:

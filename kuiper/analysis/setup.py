@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Iterator, Sequence
+from dataclasses import replace
 from statistics import fmean
 from typing import Any
 
@@ -24,6 +25,7 @@ _SCORED_ON = {
     "common": "common test set", "held_out": "each node's held-out samples", "test": "each node's test set",
     "train": "each node's training samples",
 }  # fmt: skip
+_COLUMNS_PER_PAGE = 7
 _NONE = "none"
 """A condition with this text in all rows is left out."""
 
@@ -56,6 +58,14 @@ def setup_table(runs: Runs) -> tuple[Grid, list[dict[str, Any]]]:
     )
     columns = [f"job_conf.{axis}" if axis in NAMES else axis for axis in axes]
     return grid, [dict(zip(columns, key, strict=True)) | mean for key, mean in zip(rows, means, strict=True)]
+
+
+def for_page(grid: Grid) -> Grid:
+    """Return the table with a column per method if it has more conditions than a page has room for."""
+    if len(grid.header) <= max(_COLUMNS_PER_PAGE, 1 + len(grid.rows)):
+        return grid
+    header, *rows = zip(grid.header, *([text for text, _ in row] for row in grid.rows), strict=True)
+    return replace(Grid.plain(header, rows, grid.caption), notes=grid.notes)
 
 
 def anonymous_setup(name: str, clean: Callable[[str], str]) -> str:
@@ -152,13 +162,13 @@ def _transform_name(entry: Any) -> str:
 def _caption(shared: dict[str, str], different: Sequence[str], unit: str) -> Iterator[str]:
     yield "Measured set-up, as means over seeds."
     if same := [name for name in _DIGESTS.values() if shared.get(name, _UNKNOWN) != _UNKNOWN]:
-        yield f"Identical in all rows for each seed: {', '.join(same)}."
+        yield f"Identical within each seed: {', '.join(same)}."
     if known := [f"{name} = {text}" for name, text in shared.items() if text != _UNKNOWN and name not in same]:
-        yield f"Equal in all rows: {'; '.join(known)}."
+        yield f"Shared by all: {'; '.join(known)}."
     if missing := [name for name, text in shared.items() if text == _UNKNOWN]:
         yield f"Unknown: {', '.join(missing)}."
     if any(name in different for name in _DIGESTS.values()):
-        yield "Rows with the same letter are identical in that column for each seed."
+        yield "Equal letters mean identical samples or weights within each seed."
     yield (
         f"Local work is per honest node and {unit}. Samples held (with their "
         "range) and the share of the main class are medians over nodes. Traffic is that of the server, or of all peers."

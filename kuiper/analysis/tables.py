@@ -21,7 +21,7 @@ from kuiper.analysis.notes import quantities
 from kuiper.analysis.outcomes import COSTS, TARGET_LOST, TOLERANCE, Target, parse_target
 from kuiper.analysis.readout import LAST, read_at
 from kuiper.analysis.runs import X
-from kuiper.analysis.setup import SETUP, setup_table
+from kuiper.analysis.setup import SETUP, for_page, setup_table
 from kuiper.analysis.study import Cell, Runs, notes_on
 from kuiper.analysis.summary import default_target
 from kuiper.analysis.tuning import Choice, choose
@@ -444,6 +444,7 @@ def text(table: Table, form: str, label: str = "") -> str:
     grid = table.grid if isinstance(table, _SetupTable) else as_grid(table)
     if form == "md":
         return formats.markdown(grid)
+    grid = for_page(grid) if isinstance(table, _SetupTable) else grid
     advice = [note for note in grid.notes if as_note(note).level == ADVICE]
     return formats.latex(replace(grid, notes=[note for note in grid.notes if note not in advice]), label, advice)
 

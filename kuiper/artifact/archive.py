@@ -86,7 +86,7 @@ def write_artifact(
         parts.append(specs := Specs(records[key], study, sources))
         files |= {f"{run.folder}/{name}": each for run in specs.runs for name, each in specs.of_run(run).items()}
         files |= _study_files(specs.name, study, specs.runs, aliases)
-        files |= {f"{LOGS}/{specs.name}/setup.md": setup(key, aliases.labels).encode()} if setup else {}
+        files |= {f"setup/{specs.name}.md": setup(key, aliases.labels).encode()} if setup else {}
         sources.older.update(specs.unsubmitted_files())
     files |= sources.files
     digests = {name: artifact_manifest.digest(name, files[name]) for name in sorted(files)}

@@ -22,7 +22,7 @@ This folder holds the results of {count}, with the spec and the code that were u
 
 ## Tables and figures
 
-These commands read the records in `logs/` and run no code from this folder. `logs/NAME/setup.md` shows the
+These commands read the records in `logs/` and run no code from this folder. `setup/NAME.md` shows the
 conditions that each method had.
 
 {tables}

@@ -160,6 +160,10 @@ def _read(run_dir: Path) -> Outcome:
                 values[part, step, name] = value
 
     for event in _events(run_dir):
+        if event["event"] == "start":
+            usual = event["conditions"]["round"]
+        elif "conditions" in event:
+            event |= {f"conditions_{name}": value for name, value in (usual | event.pop("conditions")).items()}
         if event["event"] in ("step", "evaluation", "start", "diverged", "end", "not_inherited"):
             add(event["event"], event.get("step", 0), {"byzantine": event["byzantine"]} if event["event"] == "start" else event)
     with suppress(FileNotFoundError):

@@ -1,5 +1,6 @@
 """Runs measure their conditions, and comparisons show the differences. Expected values are calculated by hand."""
 
+import inspect
 import itertools
 import json
 
@@ -19,6 +20,7 @@ from kuiper.cli.check import check
 from kuiper.config.compose import compose
 from kuiper.config.load import load
 from tests.support import forked
+from tests.support.commands import called
 from tests.support.jobs import events, write_spec
 from tests.support.simulating import simulate
 
@@ -166,6 +168,16 @@ def test_a_difference_has_a_column_and_a_note_unless_it_is_meant(tmp_path, share
     assert column in table.column_values if column else not table.column_values
     assert [note.code for note in table.notes] == ([code] if code else [])
     assert all(words in text(table, "md") and note in kuiper.table(runs).notes for note in table.notes)
+
+
+def test_follow_gives_a_note_once_also_if_the_baseline_is_reused(tmp_path, monkeypatch, capsys):
+    monkeypatch.chdir(tmp_path)
+    (tmp_path / "mine.py").write_text(f"from torch.nn import functional as F\n{inspect.getsource(loop)}")
+    methods = [None, {"_target_": "mine.loop", "passes": 5}]
+    for count in (1, 2):
+        path = write_spec(tmp_path, "job", BASE | EPOCH, 0, allow=["mine"], study={"grid": {"local_update": methods[:count], "seed": [1, 2]}})
+        assert called(monkeypatch, "submit", str(path), "--simulate", "--follow") == 0
+        assert capsys.readouterr().err.count("5 epochs") == count - 1
 
 
 def test_a_tuned_method_shows_its_candidates(tmp_path):

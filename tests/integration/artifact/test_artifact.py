@@ -174,6 +174,14 @@ def test_one_archive_holds_several_studies(author, tmp_path, monkeypatch):
     assert all(sorted(results(name).values()) == digests for name, (_, digests) in expected.items())
 
 
+def test_an_artifact_has_the_set_up_table(author, tmp_path, monkeypatch):
+    submitted("sizes", {"batch_size": [3, 7]})
+    written("sizes", tmp_path / "sizes.zip")
+    project = unpacked(tmp_path / "sizes.zip", tmp_path / "reader", monkeypatch)
+    assert (project / "setup/sizes.md").read_text() in says("report", "sizes", "--setup").stdout
+    assert [run.conditions["batch_size"] for run in kuiper.load("sizes")] == [3, 7]
+
+
 def test_a_replay_says_first_that_all_scores_agree(author):
     submitted("grid", {"seed": [1, 2]})
     for run in kuiper.load("grid"):
