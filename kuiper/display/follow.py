@@ -12,6 +12,7 @@ from kuiper.cluster.runs.ledger import Job
 from kuiper.cluster.runs.states import JobStatus, parse_events
 from kuiper.cluster.watch.watcher import Watcher
 from kuiper.display.called import as_called
+from kuiper.display.conditions import ConditionNotices
 from kuiper.display.devices import DeviceWarnings
 from kuiper.display.log_warnings import LogWarnings
 from kuiper.display.notices import HostNotices, unreached
@@ -177,6 +178,7 @@ def follow(
     ended_at: float | None = None
     last = b""  # the end of a finished record, which is read again: a run that is trained longer rewrites it
     status: JobStatus | None = None
+    conditions = ConditionNotices([job]) if job.series else None  # The rest of its study may have succeeded earlier.
     try:
         while True:
             if time.monotonic() - observed_at >= (FINAL_STATUS_INTERVAL if ended_at else STATUS_INTERVAL):
@@ -184,7 +186,7 @@ def follow(
                 notices.tell(unreached([status]))
                 if status.stalled:
                     shown.show({"event": "stalled", "step": status.processes[0].step, "reason": status.reason})
-                for line in devices.new([job], [status]):
+                for line in devices.new([job], [status]) + (conditions.new([job], [status]) if conditions else []):
                     shown.warn(line)
                 for line in () if isinstance(shown, Silent) else warnings.new(whole=status.over):
                     shown.warn(line)

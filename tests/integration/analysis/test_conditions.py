@@ -170,12 +170,13 @@ def test_a_difference_has_a_column_and_a_note_unless_it_is_meant(tmp_path, share
     assert all(words in text(table, "md") and note in kuiper.table(runs).notes for note in table.notes)
 
 
-def test_follow_gives_a_note_once_also_if_the_baseline_is_reused(tmp_path, monkeypatch, capsys):
+@pytest.mark.parametrize("seeds", [[1], [1, 2]])
+def test_follow_gives_a_note_once_also_if_the_baseline_is_reused(tmp_path, monkeypatch, capsys, seeds):
     monkeypatch.chdir(tmp_path)
     (tmp_path / "mine.py").write_text(f"from torch.nn import functional as F\n{inspect.getsource(loop)}")
     methods = [None, {"_target_": "mine.loop", "passes": 5}]
     for count in (1, 2):
-        path = write_spec(tmp_path, "job", BASE | EPOCH, 0, allow=["mine"], study={"grid": {"local_update": methods[:count], "seed": [1, 2]}})
+        path = write_spec(tmp_path, "job", BASE | EPOCH, 0, allow=["mine"], study={"grid": {"local_update": methods[:count], "seed": seeds}})
         assert called(monkeypatch, "submit", str(path), "--simulate", "--follow") == 0
         assert capsys.readouterr().err.count("5 epochs") == count - 1
 

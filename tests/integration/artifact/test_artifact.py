@@ -175,7 +175,7 @@ def test_one_archive_holds_several_studies(author, tmp_path, monkeypatch):
 
 
 def test_an_artifact_has_the_set_up_table(author, tmp_path, monkeypatch):
-    submitted("sizes", {"batch_size": [3, 7]})
+    submitted("sizes", {}, study={"grid": {"batch_size": [3, 7]}})
     written("sizes", tmp_path / "sizes.zip")
     project = unpacked(tmp_path / "sizes.zip", tmp_path / "reader", monkeypatch)
     assert (project / "setup/sizes.md").read_text() in says("report", "sizes", "--setup").stdout
