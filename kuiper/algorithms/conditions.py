@@ -41,14 +41,14 @@ class RoundConditions:
     def __init__(self, job: JobParts) -> None:
         self._batch_size, self._sizes = job.learner.batch_size, job.learner.samples(job.nodes)
         self._is_honest = ~np.isin(job.nodes, job.byzantine)
-        self._step = one_step(job.optimizer)
+        self._step, self._everyone = one_step(job.optimizer), job.nodes.tobytes()
         self.usual: dict[str, Any] = {}
         sizes = self._sizes[self._is_honest]
         self.usual = self._changes(self._step._asdict(), samples=self._batch_size, nodes=len(sizes), held=_mean(sizes))
 
     def of_nodes(self, nodes: np.ndarray) -> dict[str, Any]:
         """Return the number of honest nodes among those that counted (m,), and the mean of the samples they hold."""
-        if len(nodes) == len(self._sizes):
+        if nodes.tobytes() == self._everyone:  # the fastest comparison
             return {}
         sizes = self._sizes[nodes[self._is_honest[nodes]]]
         return self._changes({}, nodes=len(sizes), held=_mean(sizes))
