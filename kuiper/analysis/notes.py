@@ -8,6 +8,7 @@ from kuiper.analysis.attack_shares import share_notes
 from kuiper.analysis.budget import overshoot_notes
 from kuiper.analysis.clocks import TIMES, disturbance_notes, one_pass_notes
 from kuiper.analysis.environments import environment_notes, fallback_notes
+from kuiper.analysis.fairness import Measured, condition_notes
 from kuiper.analysis.groups import caveat_notes, code_notes, compression_notes, difference_notes, fork_notes
 from kuiper.analysis.history import earlier_notes, edit_notes
 from kuiper.analysis.inputs import input_notes
@@ -29,6 +30,7 @@ FINDERS: tuple[Callable[[Sequence[Run]], list[Note]], ...] = (
     fork_notes,
     compression_notes,
     difference_notes,
+    lambda runs: condition_notes([Measured(run.folder, run.config, run.conditions, run.inferred) for run in runs]),
     share_notes,
     disturbance_notes,
     one_pass_notes,
