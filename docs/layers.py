@@ -65,7 +65,7 @@ TABLE = {
     "learner": Layer(
         "Gradients, local training and evaluation",
         "agent aggregation.sums attacks.adversary attacks.poisoning data identity.gpus models "
-        "optim record.atomic record.checkpoint record.plain results tasks",
+        "optim record.atomic record.checkpoint record.plain record.state_store results tasks",
     ),
     "record": Layer("Metrics, checkpoints and trackers", "agent files results"),
     "aggregation": Layer("Aggregators", "agent.files registry"),

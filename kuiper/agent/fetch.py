@@ -6,10 +6,11 @@ import base64
 import hashlib
 import json
 import os
+import re
 import shutil
 import zlib
 from contextlib import suppress
-from typing import Any
+from typing import Any, BinaryIO
 
 from .files import answer, has
 from .look import checkpoint_steps
@@ -19,6 +20,8 @@ METRICS, EXIT, HELD = "metrics.jsonl", "exit.json", ".held"
 HISTORY = f"{CHECKPOINTS}/evaluations.jsonl"
 CHECKSUM, HEADER_LENGTH = slice(8, 40), slice(40, 48)
 """Places in a checkpoint file, whose format kuiper/record/checkpoint.py defines."""
+STATE_FILE = re.compile(r"[0-9a-f]+-[0-9a-f]{8}\.state")
+"""The name of a file with states of nodes, beside the checkpoints that list it. It ends with the file's CRC-32."""
 NO_RECORDS = (*PRIVATE, "job.json", "series.json", "proc.json", "endpoint.json", "starting.json", "model.json")
 TAIL_BYTES = 1 << 16
 """Bytes by which the copy of a growing metrics.jsonl is compared. Its lines contain times, so a rollback shows."""
@@ -103,10 +106,12 @@ def hold_command(folders: list[str]) -> int:
         names = sorted(name for name in os.listdir(folder) if name == "model.json" or name.endswith(".safetensors"))
         if has(folder, CHECKPOINTS):
             os.makedirs(os.path.join(folder, HELD, CHECKPOINTS))
-            names += [os.path.join(CHECKPOINTS, name) for name in os.listdir(os.path.join(folder, CHECKPOINTS))]
+            for is_state in (False, True):  # The second listing has all state files of the checkpoints in the first.
+                listed = os.listdir(os.path.join(folder, CHECKPOINTS))
+                names += [os.path.join(CHECKPOINTS, name) for name in listed if name.endswith(".state") == is_state]
         held = []
         for name in names:
-            with suppress(FileNotFoundError):
+            with suppress(FileNotFoundError, IsADirectoryError):
                 if not os.path.basename(name).startswith("."):  # else it is being written
                     _link_or_copy(os.path.join(folder, name), os.path.join(folder, HELD, name))
                     held.append(name)
@@ -129,12 +134,35 @@ def verify_command(folders: list[str]) -> int:
 
 
 def intact_steps(folder: str) -> set[int]:
-    """Return the steps of a process's checkpoints that match their checksums, with the evaluations that they name."""
+    """Return the steps of a process's checkpoints that match their checksums, as do the files that they name."""
     names = os.listdir(os.path.join(folder, CHECKPOINTS)) if has(folder, CHECKPOINTS) else []
-    return {step for step in checkpoint_steps(names) if _is_intact(folder, step)}
+    states = {name for name in names if is_intact_state(os.path.join(folder, CHECKPOINTS, name))}
+    return {step for step in checkpoint_steps(names) if _is_intact(folder, step, states)}
 
 
-def _is_intact(folder: str, step: int) -> bool:
+def state_files(checkpoint: BinaryIO) -> list[str]:
+    """Return the names of the state files that an open checkpoint lists; [] if its header is damaged."""
+    size = checkpoint.seek(0, os.SEEK_END)
+    checkpoint.seek(0)
+    length = int.from_bytes(checkpoint.read(HEADER_LENGTH.stop)[HEADER_LENGTH], "little")
+    with suppress(ValueError, KeyError, TypeError):
+        if length < size:
+            return list(filter(STATE_FILE.fullmatch, json.loads(checkpoint.read(length))["files"]))
+    return []
+
+
+def is_intact_state(path: str) -> bool:
+    """Return True if a state file exists and matches the checksum in its name."""
+    if STATE_FILE.fullmatch(os.path.basename(path)):
+        with suppress(OSError), open(path, "rb") as file:
+            checksum = 0
+            while piece := file.read(1 << 20):
+                checksum = zlib.crc32(piece, checksum)
+            return path.endswith("-%08x.state" % checksum)
+    return False
+
+
+def _is_intact(folder: str, step: int, states: set[str]) -> bool:
     with suppress(OSError), open(os.path.join(folder, CHECKPOINTS, "%d.checkpoint" % step), "rb") as file:
         start = file.read(HEADER_LENGTH.stop)
         digest = hashlib.sha256(start[HEADER_LENGTH])
@@ -144,6 +172,8 @@ def _is_intact(folder: str, step: int) -> bool:
             return False
         file.seek(len(start))
         header = json.loads(file.read(int.from_bytes(start[HEADER_LENGTH], "little")))
+        if not states.issuperset(header.get("files", ())):
+            return False
         history = header["values"].get("serve", {}).get("history")
         if not (history and history["bytes"]):
             return True

@@ -17,9 +17,10 @@ from kuiper.errors import RecordError
 from kuiper.learner.node_states import NodeStates
 from kuiper.link import Link
 from kuiper.optim import State
-from kuiper.record.checkpoint import TensorRows
+from kuiper.record.checkpoint import NODES as NODES
+from kuiper.record.checkpoint import StoredTensor, TensorRows
 
-RULE, ATTACK, SELECTOR, BUDGETS, NODES = "rule ", "attack ", "selector ", "budgets ", "state of node "
+RULE, ATTACK, SELECTOR, BUDGETS = "rule ", "attack ", "selector ", "budgets "
 """Prefixes of the state of a part of the job in a checkpoint; it may change shape, or be missing."""
 _VALUES = "(values)"
 """The name under which a checkpoint holds the entries of a role's state that are not tensors."""
@@ -37,6 +38,8 @@ class SparseState(Protocol):
     fresh: State
 
     def keep(self, nodes: np.ndarray, state: State) -> None: ...
+
+    def restore(self, nodes: list[int], name: str, stored: StoredTensor) -> None: ...
 
     def trained(self, nodes: np.ndarray) -> np.ndarray: ...
 
@@ -74,18 +77,18 @@ class Checkpointer:
             state = source.dense(role, link.nodes, fresh, self._optimizer_of(role))
             self._inherit_parts(source, role, link, fresh, state, parts_of)
             return fresh | {name: each.to(fresh[name].device) for name, each in state.items()}
-        saved = self._recording.checkpoints.saved(role)
+        saved = self._recording.checkpoints.stored(role)
         if saved is None:
             return fresh
-        values, state = saved
+        values, stored = saved
         parts = parts_of(role, link.nodes)
-        kept = {name for name in state if name.startswith((RULE, ATTACK, *parts))}
+        kept = {name for name in stored if name.startswith((RULE, ATTACK, *parts))}
         for prefix, part in parts.items():
-            part.state = self._with_prefix(state, prefix)
+            part.state = self._with_prefix(stored, prefix)
         if role == "serve":
             for prefix, attack_state in self._attack_states(link.nodes):
-                attack_state.update(self._with_prefix(state, prefix))
-        state = {name: each for name, each in state.items() if name not in kept}
+                attack_state.update(self._with_prefix(stored, prefix))
+        state = {name: each.read() for name, each in stored.items() if name not in kept}
         state |= {name: fresh[name] for name in NEW_STATE if name in fresh and name not in state}
         undeclared = self._take_undeclared(state, fresh) if self.keeps_undeclared else {}
         shapes = [{name: each.shape for name, each in one.items()} for one in (state, fresh)]
@@ -117,8 +120,7 @@ class Checkpointer:
         values, tensors = stored
         parts = parts_of("work", link.nodes)
         for prefix, part in parts.items():
-            own = {name: each.read() for name, each in tensors.items() if name.startswith(prefix)}
-            part.state = self._with_prefix(own, prefix)
+            part.state = self._with_prefix(tensors, prefix)
         nodes = values.get("trained", values["nodes"])
         shapes = {name: each.shape for name, each in tensors.items() if not name.startswith(tuple(parts))}
         expected = {name: (len(nodes), *each.shape) for name, each in states.fresh.items()}
@@ -126,6 +128,9 @@ class Checkpointer:
             raise self._mismatch("work")
         link.set_times(np.array(values["times"]))
         for name, fresh in states.fresh.items():
+            if tensors[name].places and tensors[name].dtype == fresh.dtype:
+                states.restore(nodes, name, tensors[name])
+                continue
             for node, row in zip(nodes, tensors[name].rows(), strict=True):
                 row = row.to(fresh.device)
                 if "trained" in values or not torch.equal(row, fresh):
@@ -241,10 +246,11 @@ class Checkpointer:
             if self._several_servers:
                 yield f"{ATTACK}on models {node} ", self._attacks.server_attack_states.setdefault(node, {})
 
-    def _with_prefix(self, state: Mapping[str, torch.Tensor], prefix: str) -> State:
-        """Return the part of a checkpoint's state under a prefix, without the prefix; some parts live on the CPU."""
-        device = "cpu" if prefix in (SELECTOR, NODES) else self._device
-        return {name.removeprefix(prefix): each.to(device) for name, each in state.items() if name.startswith(prefix)}
+    def _with_prefix(self, stored: Mapping[str, StoredTensor], prefix: str) -> dict[str, Any]:
+        """Read the part of a checkpoint under a prefix, without the prefix. The states of nodes stay on disk."""
+        own = {name.removeprefix(prefix): each for name, each in stored.items() if name.startswith(prefix)}
+        device = "cpu" if prefix == SELECTOR else self._device
+        return own if prefix == NODES else {name: each.read().to(device) for name, each in own.items()}
 
 
 def _copied(state: Mapping[str, Any]) -> State:

@@ -134,11 +134,11 @@ class Inheritance:
                 of_node |= {node: values["times"][node] for node in values["nodes"]}
         return np.array([of_node.get(node, latest) for node in nodes.tolist()])
 
-    def parts(self, role: str, nodes: np.ndarray, prefixes: Iterable[str]) -> State:
+    def parts(self, role: str, nodes: np.ndarray, prefixes: Iterable[str]) -> dict[str, StoredTensor]:
         """Return the state of those aggregators, attacks and other parts whose settings are unchanged."""
         valid = tuple(prefix for prefix in prefixes if not self._invalid(*_settings_of(prefix)))
         found = {name: each for _, tensors in reversed(self._of(role, nodes)) for name, each in tensors.items()}
-        return {name: each.read() for name, each in found.items() if name.startswith(valid)}
+        return {name: each for name, each in found.items() if name.startswith(valid)}
 
     def dense(self, role: str, nodes: np.ndarray, fresh: State, optimizer: tuple[str, Collection[str]]) -> State:
         """Return those tensors of a role that can replace the `fresh` ones.

@@ -172,7 +172,7 @@ class RunRecords:
     def _models(self, folder: Path) -> Iterator[tuple[str, bytes | Path]]:
         """Yield a process's saved model and its checkpoints."""
         names = [HISTORY, PREPROCESSING, *map(checkpoint_name, sorted(stored_steps(folder)))]
-        patterns = "*.safetensors", "model.json", "pretrained/*"
+        patterns = "*.safetensors", "model.json", "pretrained/*", "checkpoint/*.state"
         for path in (
             *(folder / name for name in names),
             *sorted(one for each in patterns for one in folder.glob(each)),

@@ -53,6 +53,8 @@ class Unrestorable(Place):
     """An iterator or a very large tensor, whose changes can only be detected."""
 
     def read(self) -> Any:
+        if isinstance(self.live, np.ndarray):
+            return self.live.flat[:: self.live.size // _SAMPLED**2 | 1].tobytes()
         if not isinstance(self.live, Iterator):
             return getattr(self.live, "_version", 0)
         parts = [len(each) if type(each) is list else id(each) for each in gc.get_referents(self.live)]
@@ -272,6 +274,8 @@ class TensorValues(Place):
         is_due = thorough or self._is_compared or self._marked() != self._mark
         if not is_due and (self._sample is None or torch.equal(*self._sample)):
             return {}
+        if self._sample and live.data_ptr() == self._memory.data_ptr() and not same_values(*self._sample):
+            return {None: self.read()}
         is_same = live.requires_grad == requires_grad and same_values(live.detach(), values)
         return {} if is_same else {None: self.read()}
 

@@ -7,6 +7,7 @@ from itertools import groupby
 from typing import Any
 
 from kuiper.cluster.prepare.memory import gigabytes
+from kuiper.config.bounds.state_size import StateSize
 
 
 def memory_lines(memory: Mapping[str, Any]) -> Iterator[str]:
@@ -26,6 +27,8 @@ def memory_lines(memory: Mapping[str, Any]) -> Iterator[str]:
     for gpu in (each for each in memory["gpus"] if len(each["processes"]) > 1):
         available = f" of {gigabytes(gpu['available'])}" if gpu["available"] else ""
         yield f"  in total   {gigabytes(gpu['bytes'])}{available} on the GPU of {', '.join(gpu['processes'])}"
+    if memory["state"]:
+        yield f"  state      {StateSize(**memory['state'])}{', per process' if memory['processes'][1:] else ''}"
     if memory["unknown"] == ["dataset"]:
         yield "  left out   the dataset: only loading it tells its size; --measure does that"
     for what in memory["assumed"]:

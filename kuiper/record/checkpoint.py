@@ -3,8 +3,11 @@
     8 bytes    magic number, with the version of the format
     32 bytes   SHA-256 of all that follows
     8 bytes    length of the header, little endian
-    header     JSON: {"values": ..., "tensors": [[name, dtype, shape], ...]}
+    header     JSON: {"values": ..., "tensors": [[name, dtype, shape], ...], "files": [name, ...]}
     tensors    their bytes, one after the other, in the header's order
+
+The states of nodes are in the listed files of the same folder (see `state_store`). Such a tensor has no bytes here.
+Its entry has a fourth item, with [index of the file, offset] for each of its rows.
 
 Nothing is ever unpickled, and sizes in the header are checked before memory is allocated. Files are written and read
 in pieces, so a checkpoint may be larger than the memory.
@@ -17,7 +20,7 @@ import json
 import math
 import os
 import struct
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from functools import partial
 from itertools import chain
@@ -26,10 +29,14 @@ from typing import Any
 
 import torch
 
+from kuiper.agent.fetch import is_intact_state
 from kuiper.compat import formats
 from kuiper.errors import RecordError
 from kuiper.record.atomic import as_record_error, replacing
+from kuiper.record.state_store import StateStore, Version, byte_view, read_into
 
+NODES = "state of node "
+"""With the id of a node, the name of the tensor that holds what the user's code keeps for it."""
 _PREFIX = b"kuiper\x02"
 _MAGIC = _PREFIX + bytes([formats.VERSIONS["checkpoint"]])
 _READABLE = tuple(_PREFIX + bytes([version]) for version in range(1, _MAGIC[-1] + 1))
@@ -45,51 +52,46 @@ _READ_BYTES = 1 << 22
 
 @dataclass(frozen=True)
 class TensorRows:
-    """A tensor that need not fit in memory. `rows()` iterates over its first dimension."""
+    """A tensor whose rows are versions in a `StateStore`."""
 
     dtype: torch.dtype
     shape: tuple[int, ...]
-    rows: Callable[[], Iterator[torch.Tensor]]
-
-    def clone(self) -> torch.Tensor:
-        """Return the whole tensor, on the CPU."""
-        whole = torch.empty(self.shape, dtype=self.dtype)
-        for place, row in zip(whole, self.rows(), strict=True):
-            place.copy_(row)
-        return whole
+    versions: Sequence[Version]
 
 
 @dataclass(frozen=True)
 class StoredTensor:
-    """A tensor in a checkpoint file whose checksum was right."""
+    """A tensor of a verified checkpoint. It is at `offset` in that file, unless its rows have `places` in others."""
 
     dtype: torch.dtype
     shape: tuple[int, ...]
     path: Path
     offset: int
+    places: Sequence[tuple[Path, int]] = ()
 
     def read(self) -> torch.Tensor:
         """Return the whole tensor."""
-        [whole] = self._pieces(self.shape, 1)
-        return whole
+        return torch.stack(list(self.rows())) if self.places else self._read(self.shape, self.path, self.offset)
 
     def rows(self) -> Iterator[torch.Tensor]:
         """Iterate over the first dimension."""
-        return self._pieces(self.shape[1:], self.shape[0])
+        return (self._read(self.shape[1:], *place) for place in self._row_places())
 
-    def _pieces(self, shape: tuple[int, ...], count: int) -> Iterator[torch.Tensor]:
-        with as_record_error("read", self.path, "is it there?"), self.path.open("rb") as file:
-            file.seek(self.offset)
-            for _ in range(count):
-                piece = torch.empty(shape, dtype=self.dtype)
-                if file.readinto(byte_view(piece)) != piece.nbytes:
-                    raise OSError("it has become shorter")
-                yield piece
+    def add_to(self, store: StateStore) -> list[Version]:
+        """Add each row to a store."""
+        return [store.add_stored(*place, self.row_bytes) for place in self._row_places()]
 
+    @property
+    def row_bytes(self) -> int:
+        return math.prod(self.shape[1:]) * self.dtype.itemsize
 
-def byte_view(tensor: torch.Tensor) -> memoryview:
-    """Return the bytes of a tensor. They are its own memory if it is contiguous and on the CPU."""
-    return tensor.detach().cpu().contiguous().reshape(-1).view(torch.uint8).numpy().data
+    def _row_places(self) -> Sequence[tuple[Path, int]]:
+        return self.places or [(self.path, self.offset + index * self.row_bytes) for index in range(self.shape[0])]
+
+    def _read(self, shape: tuple[int, ...], path: Path, offset: int) -> torch.Tensor:
+        tensor = torch.empty(shape, dtype=self.dtype)
+        read_into(byte_view(tensor), path, offset)
+        return tensor
 
 
 def save(path: Path, values: Mapping[str, Any], tensors: Mapping[str, torch.Tensor | TensorRows]) -> None:
@@ -97,14 +99,24 @@ def save(path: Path, values: Mapping[str, Any], tensors: Mapping[str, torch.Tens
 
     Args:
         values: plain builtins; floats come back with the same bits.
-        tensors: of any shape and device, of a dtype that torch has a fixed size for.
+        tensors: of any shape and device, of a dtype that torch has a fixed size for. `TensorRows` must be on
+            disk, see `StateStore.saving`.
 
     Raises:
         RecordError: it cannot be written; an earlier file of that name is unchanged.
     """
-    listed = [[name, str(each.dtype).removeprefix("torch."), list(each.shape)] for name, each in tensors.items()]
-    header = json.dumps({"values": values, "tensors": listed}).encode()
-    pieces = chain.from_iterable(each.rows() if isinstance(each, TensorRows) else [each] for each in tensors.values())
+    files: dict[str, int] = {}
+
+    def place(version: Version) -> tuple[int, int]:
+        assert version.file is not None
+        return files.setdefault(version.file.name, len(files)), version.offset
+
+    listed = []
+    for name, each in tensors.items():
+        places = [list(map(place, each.versions))] if isinstance(each, TensorRows) else []
+        listed.append([name, str(each.dtype).removeprefix("torch."), list(each.shape), *places])
+    header = json.dumps({"values": values, "tensors": listed, "files": list(files)}).encode()
+    pieces = [each for each in tensors.values() if not isinstance(each, TensorRows)]
     digest = hashlib.sha256()
     with replacing(path) as temporary:
         temporary.touch(0o644, exist_ok=False)
@@ -125,8 +137,10 @@ def load(path: Path) -> tuple[dict[str, Any], dict[str, torch.Tensor]]:
     return values, {name: each.read() for name, each in tensors.items()}
 
 
-def verified(path: Path) -> tuple[dict[str, Any], dict[str, StoredTensor]]:
-    """Check a checkpoint, and return its values and the places of its tensors.
+def verified(
+    path: Path, is_intact: Callable[[str], bool] = is_intact_state
+) -> tuple[dict[str, Any], dict[str, StoredTensor]]:
+    """Check a checkpoint, and return its values and the places of its tensors. `is_intact` checks a state file.
 
     Raises:
         RecordError: it cannot be read, is damaged, or is none.
@@ -146,19 +160,36 @@ def verified(path: Path) -> tuple[dict[str, Any], dict[str, StoredTensor]]:
         text = file.read(min(length, size))
     try:
         header = json.loads(text)
-        return dict(header["values"]), _places(path, len(start) + length, size, header["tensors"])
-    except (ValueError, KeyError, TypeError, RuntimeError, OverflowError) as error:
+        files = [path.with_name(name) for name in header.get("files", ())]
+        values, tensors = dict(header["values"]), _places(path, len(start) + length, size, header["tensors"], files)
+        sizes = {file: file.stat().st_size for file in files if is_intact(str(file))}
+        _require_states(values, tensors, sizes)
+    except (ValueError, LookupError, TypeError, AttributeError, RuntimeError, OverflowError, OSError) as error:
         raise RecordError(f"{path} is no checkpoint: {error}", _REMEDY) from error
+    return values, tensors
 
 
-def _places(path: Path, offset: int, size: int, listed: list[list[Any]]) -> dict[str, StoredTensor]:
+def _require_states(values: Mapping[str, Any], tensors: Mapping[str, StoredTensor], sizes: Mapping[Path, int]) -> None:
+    """Raise RecordError unless all rows lie within the intact state files, whose `sizes` are given."""
+    damaged: dict[str, Path] = {}
+    for name, tensor in tensors.items():
+        for index, (file, offset) in enumerate(tensor.places):
+            if not 0 <= offset <= sizes.get(file, -1) - tensor.row_bytes:
+                damaged[name.partition(NODES)[2] or str(values["work"]["trained"][index])] = file
+    if damaged:
+        nodes = ", ".join(list(damaged)[:10]) + (f" and {len(damaged) - 10} more" if len(damaged) > 10 else "")
+        raise RecordError(f"the state of node {nodes} is missing or damaged ({min(damaged.values())})", "restore it")
+
+
+def _places(path: Path, offset: int, size: int, listed: list[list[Any]], files: list[Path]) -> dict[str, StoredTensor]:
     """Locate the listed tensors from `offset` on; ValueError unless they fill the rest of the file exactly."""
     tensors = {}
-    for name, kind, shape in listed:
-        if not all(type(side) is int and 0 <= side < 2**63 for side in shape):
+    for name, kind, shape, *rows in listed:
+        places = [(files[index], int(start)) for index, start in chain(*rows)]
+        if not all(type(side) is int and 0 <= side < 2**63 for side in shape) or (rows and len(places) != shape[0]):
             raise ValueError(f"{name} has the shape {shape}")
-        tensors[str(name)] = StoredTensor(_DTYPES[kind], tuple(shape), path, offset)
-        offset += math.prod(shape) * _DTYPES[kind].itemsize
+        tensors[str(name)] = StoredTensor(_DTYPES[kind], tuple(shape), path, offset, places)
+        offset += 0 if rows else math.prod(shape) * _DTYPES[kind].itemsize
         if offset > size:
             raise ValueError(f"{name} ends after byte {offset} of {size}")
     if offset != size:

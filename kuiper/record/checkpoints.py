@@ -8,19 +8,21 @@ So all have the newest or the one before it, and still have the one before that,
 
 from __future__ import annotations
 
-import math
 import shutil
 from collections.abc import Callable, Mapping
-from contextlib import AbstractContextManager, nullcontext
+from contextlib import AbstractContextManager, nullcontext, suppress
+from functools import cache, partial
 from pathlib import Path
 from typing import Any
 
 import torch
 
+from kuiper.agent.fetch import is_intact_state, state_files
 from kuiper.errors import KuiperError, NewerFormat, RecordError
 from kuiper.record.atomic import as_record_error
 from kuiper.record.checkpoint import StoredTensor, TensorRows, save, verified
 from kuiper.record.checkpoint_history import History
+from kuiper.record.state_store import StateStore, Version
 
 KEPT = 3
 SUFFIX = ".checkpoint"
@@ -56,7 +58,7 @@ class Timer:
         return nullcontext()
 
     def admits(self, step: int, size: int, copied: int) -> bool:
-        """Return True if the job can afford an optional checkpoint of `size` bytes, `copied` of them held in memory."""
+        """Return True if the job can afford an optional checkpoint that writes `size` bytes and copies `copied`."""
         return True
 
     def skip(self, reason: str) -> None:
@@ -77,6 +79,7 @@ class CheckpointManager:
         step: the step that this process goes on from; 0 at the start of a run.
         is_on: True if the spec asks for checkpoints, by steps or by time.
         roles: those of this process that have state; without any, nothing is written.
+        states: holds the states of this process's nodes, and shares its files with the checkpoints.
     """
 
     def __init__(
@@ -92,6 +95,9 @@ class CheckpointManager:
         self.roles: frozenset[str] = frozenset()
         self._folder = folder
         self.history = History(folder or Path())
+        self.states = StateStore(folder)
+        self._listed: dict[int, list[str]] = {}
+        self._forget_checks()
         self._interval = interval
         self._say = say
         self._unit = unit
@@ -140,32 +146,61 @@ class CheckpointManager:
         self._parts[role] = (values, tensors)
         if {role for role, given in self._given.items() if given == step} < self.roles:
             missed = max(self._given.values()) > step  # another role has moved on, so this one is never written
-            self._parts[role] = (values, {} if missed else {name: each.clone() for name, each in tensors.items()})
+            self._parts[role] = (values, {} if missed else _snapshot(tensors))
+            self.states.pin(self._versions())
             return
         folder = self._path(step).parent
         with as_record_error("make", folder):
             folder.mkdir(exist_ok=True)
         with self.timer.writing(step):
+            try:
+                self._write(step)
+            finally:
+                self._drop_parts()
+                self._prune()
+
+    def _write(self, step: int) -> None:
+        self._listed.pop(step, None)
+        self._forget_checks()
+        with self.states.saving(self._versions()):
             save(
                 self._path(step),
                 {role: self._with_mark(values) for role, (values, _) in self._parts.items()},
                 {f"{role}.{name}": each for role, (_, state) in self._parts.items() for name, each in state.items()},
             )
-            self._parts = {}
-            for old in self._steps()[KEPT:]:
-                self._path(old).unlink()
+        for old in self._steps()[KEPT:]:
+            self._path(old).unlink()
+
+    def _versions(self) -> list[Version]:
+        return [version for _, tensors in self._parts.values() for version in _versions_in(tensors)]
+
+    def _drop_parts(self) -> None:
+        self._parts = {}
+        self.states.pin(())
+
+    def _prune(self) -> None:
+        """Delete the state files that no checkpoint lists. If a checkpoint cannot be read now, all of them stay."""
+        with suppress(OSError):
+            steps = self._steps()
+            for step in steps - self._listed.keys():
+                with self._path(step).open("rb") as file:
+                    self._listed[step] = state_files(file)
+            self._listed = {step: self._listed[step] for step in steps}
+            self.states.prune({name for names in self._listed.values() for name in names})
 
     def offer(self, role: str, step: int, part: Callable[[], tuple[Mapping[str, Any], _Tensors]]) -> None:
         """Like `give`, for an optional checkpoint: drop it if it is too large, or if anything about it fails."""
         try:
             values, tensors = part()
-            own, is_last = _size(tensors), self.roles <= {role, *self._parts}
-            size = own + sum(_size(earlier) for _, earlier in self._parts.values())
-            if self.timer.admits(step, size, copied=0 if is_last else own):
+            copied = 0 if self.roles <= {role, *self._parts} else _size(tensors)
+            parts = [tensors, *(earlier for other, (_, earlier) in self._parts.items() if other != role)]
+            unwritten = sum(version.size for each in parts for version in _versions_in(each) if version.file is None)
+            if self.timer.admits(step, unwritten + sum(map(_size, parts)), copied):
                 return self.give(role, step, values, tensors)
         except Exception as error:  # This includes state of the user's code that cannot be stored.
             self.timer.skip(error.message if isinstance(error, KuiperError) else repr(error))
-        self._given, self._parts = dict.fromkeys(self.roles, step), {}
+        self._given = dict.fromkeys(self.roles, step)
+        self._drop_parts()
 
     def oldest(self) -> int | None:
         """Return the step of the oldest checkpoint, or None."""
@@ -185,7 +220,16 @@ class CheckpointManager:
 
     def undamaged(self) -> list[int]:
         """Return the steps of the undamaged checkpoints, the newest first; the log names the others."""
+        self._forget_checks()
         return [step for step in self._steps() if self.load(step) is not None]
+
+    def newest_undamaged(self) -> int | None:
+        """Return the first of `undamaged`, without reading older checkpoints."""
+        return next((step for step in self._steps() if self.load(step) is not None), None)
+
+    def _forget_checks(self) -> None:
+        """Begin anew to verify each file once."""
+        self._verified = cache(partial(verified, is_intact=cache(is_intact_state)))
 
     def has_at_most_first(self) -> bool:
         """Return True if there is one checkpoint or none, and none was found damaged."""
@@ -194,7 +238,7 @@ class CheckpointManager:
     def load(self, step: int) -> StoredPart | None:
         """Values by role and tensors of one checkpoint; None for a damaged one, which the log names once."""
         try:
-            values, tensors = verified(self._path(step))
+            values, tensors = self._verified(self._path(step))
             if mark := values.get("serve", {}).get("history"):  # in format 1, a checkpoint holds the evaluations itself
                 self.history.verified(mark)
             return values, tensors
@@ -217,8 +261,10 @@ class CheckpointManager:
                 self._path(later).unlink()  # of a course that is not taken again
         for unfinished in self._folder.glob(".*.tmp") if self._folder else ():
             unfinished.unlink()  # a kill cut it short
-        newest = next(iter(self.undamaged()), None)
+        newest = self.newest_undamaged()
         part = None if newest is None else self.load(newest)
+        self._forget_checks()
+        self._prune()
         if newest is None or part is None:
             return {}
         if newest < step:
@@ -256,4 +302,12 @@ class CheckpointManager:
 
 
 def _size(tensors: _Tensors) -> int:
-    return sum(math.prod(each.shape) * each.dtype.itemsize for each in tensors.values())
+    return sum(each.nbytes for each in tensors.values() if not isinstance(each, TensorRows))
+
+
+def _snapshot(tensors: _Tensors) -> _Tensors:
+    return {name: each if isinstance(each, TensorRows) else each.clone() for name, each in tensors.items()}
+
+
+def _versions_in(tensors: _Tensors) -> list[Version]:
+    return [version for each in tensors.values() if isinstance(each, TensorRows) for version in each.versions]

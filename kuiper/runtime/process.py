@@ -53,6 +53,7 @@ from kuiper.runtime.checks.attack_watch import attack_without_effect, watch_atta
 from kuiper.runtime.checks.bypassed_scores import bypassed_scores
 from kuiper.runtime.checks.gpu_start import start_on_gpu
 from kuiper.runtime.checks.length import length_dependence
+from kuiper.runtime.checks.state_size import StateSizeCheck
 from kuiper.runtime.continuation import UNSAVED_FILE, Continuation
 from kuiper.runtime.cores import Cores
 from kuiper.runtime.joining import Joining
@@ -138,6 +139,7 @@ class Process:
         self.recorder.after_trackers.push(capture)
         self.recorder._on_progress, self.recorder._on_phase = self._pulse.beat, self._on_phase
         self._activity: WorkerActivity | None = None
+        self._state_size: StateSizeCheck | None = None
         self._saved = ModelWriter()
         if rank == 0:
             self.recorder.train_clock = TrainClock(self.conf["clock"] == "virtual", seconds=0.0)
@@ -184,6 +186,8 @@ class Process:
     def _on_phase(self, name: str, is_over: bool) -> None:
         self._pulse.phase(name, is_over)
         self._resume_check.on_phase(name, is_over)
+        if self._state_size and name == "compute" and is_over:
+            self._state_size.update()
         if self._activity and self.placement.roles[self.rank] == WORKER:
             self._activity.phase(name, is_over)
 
@@ -220,6 +224,8 @@ class Process:
         finally:
             if self._timer:
                 self._timer.close()
+            if os.getpid() == self._pid:
+                self.checkpoints.states.close()
 
     def _save_model(self) -> None:
         """Write the newest model of a job that ends early."""
@@ -265,6 +271,10 @@ class Process:
             self.recorder.set_caveats({BYPASSED: bypassed})
         self._algorithm = builder.algorithm(job, records=False)
         self.warm_up(self._algorithm)
+        if job.in_process or self.placement.roles[self.rank] == WORKER:
+            hosted = job.nodes if job.in_process else self.placement.blocks[self.rank]
+            self._state_size = StateSizeCheck(self.config, self._algorithm, len(hosted))
+            self._state_size.update()
         watch_attacks(self.conf, adversary, self._algorithm, self.recorder)
         gc.freeze()  # the garbage collector need not scan these objects again
         role = self.simulate if self.config["job"]["mode"] == "simulate" else self.deploy
@@ -356,7 +366,7 @@ class Process:
         server, workers = (builder.algorithm(job, records) for records in (True, False))
         job.checkpoints.roles = frozenset({"serve", "work"} if server.stateful else {"serve"})
         if self.resume:
-            self.continue_from(job, next(iter(job.checkpoints.undamaged()), None) or self.first_step())
+            self.continue_from(job, job.checkpoints.newest_undamaged() or self.first_step())
         self._start_clocks(job)
 
         async def serve() -> None:

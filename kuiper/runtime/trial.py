@@ -48,6 +48,7 @@ from kuiper.runtime.build.label_counts import label_counts
 from kuiper.runtime.build.torch_objects import is_torch_optimizer
 from kuiper.runtime.calibration import coding_ns, forward_ms, optimizer_ms
 from kuiper.runtime.checks.self_check import checked_learner
+from kuiper.runtime.checks.state_size import built_in_bytes
 from kuiper.runtime.missing_files import missing_file_remedy
 from kuiper.runtime.trial_memory import MemoryMeter
 from kuiper.runtime.trial_run import extrapolate, first_round
@@ -184,6 +185,10 @@ class _Trial:
         if builder.message_sizes and has_all_data and not self.problems:
             self.built["sizes"] |= self.attempt("algorithm", partial(first_round, self.config)) or {}
         self.built["sizes"]["private"] = 4 * sum(self.built["tensors"].get("private", {}).values())
+        if self.algorithm and not self.problems:
+            if getattr(learner.model.step, "keeps_optimizer", False):  # The earlier calls have not kept it.
+                self.attempt("algorithm", self.algorithm.warm_up_rows)
+            self.built["sizes"]["node_state"] = built_in_bytes(self.algorithm) + learner.model.node_calls.trial_bytes
 
     def count_steps(self) -> None:
         """Find the length of a job that is timed on a GPU. Its code sees that GPU, so nothing is tried on the CPU."""

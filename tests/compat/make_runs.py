@@ -488,7 +488,7 @@ def pack(home: Path, folders: list[str], archive: Path, hosts: dict[str, str]) -
                 continue
             data = path.read_bytes()
             is_code = {".code", "checkout"} & set(path.parts)
-            if not is_code and path.suffix not in (".checkpoint", ".safetensors") and path.name != "training_perf":
+            if not is_code and path.suffix not in (".checkpoint", ".state", ".safetensors") and path.name != "training_perf":
                 for text, placeholder in placeholders.items():
                     data = re.sub(rf"(?<!\w){re.escape(text)}(?!\w)".encode(), placeholder.encode(), data)
             if path.name == "training_perf":  # A pickle stores the length of each string.

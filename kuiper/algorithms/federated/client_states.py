@@ -2,42 +2,28 @@
 
 from __future__ import annotations
 
-import math
-import tempfile
-from collections.abc import Collection, Iterator
-from functools import partial
-from pathlib import Path
-from typing import IO
+from collections.abc import Collection
 
 import numpy as np
 import torch
 
 from kuiper._base.memory.buffers import empty
-from kuiper.errors import RecordError
 from kuiper.optim import State
-from kuiper.record.atomic import REMEDY
-from kuiper.record.checkpoint import TensorRows, byte_view
+from kuiper.record.checkpoint import StoredTensor, TensorRows
+from kuiper.record.state_store import StateStore, Version, byte_view
 
 
 class ClientStates:
     """Named tensors of each client, stored only once the client has trained.
 
-    The first clients stay in memory. Those beyond the limit go to a file without a name, which disappears with the
-    process. Nothing moves between the two: selection is mostly random, so recent use says little about the next.
-
     Args:
         fresh: the state (1, ...) of a client that has not trained. A client that is taken over from a lost process
             begins with it too.
-        limit: bytes that are kept in memory.
-        folder: of the file; None for the system's temporary folder.
     """
 
-    def __init__(self, fresh: State, limit: float = math.inf, folder: Path | None = None) -> None:
-        self.fresh = {name: each[0] for name, each in fresh.items()}
-        self._free, self._folder = limit, folder
-        self._places: dict[str, dict[int, torch.Tensor | int]] = {name: {} for name in fresh}
-        """By name and client: the tensor, or its offset in the file."""
-        self._file: IO[bytes] | None = None
+    def __init__(self, fresh: State, store: StateStore) -> None:
+        self.fresh, self._store = {name: each[0] for name, each in fresh.items()}, store
+        self._versions: dict[str, dict[int, Version]] = {name: {} for name in fresh}
 
     def of(self, nodes: np.ndarray, names: Collection[str] | None = None) -> State:
         """Return a copy of the state (m, ...) of some clients (m,): all of it, or the named tensors."""
@@ -45,7 +31,7 @@ class ClientStates:
         for name in self.fresh if names is None else names:
             state[name] = empty((len(nodes), *self.fresh[name].shape), self.fresh[name])
             for node, row in zip(nodes.tolist(), state[name], strict=True):
-                row.copy_(self._read(name, node))
+                self._read(name, node, row)
         return state
 
     def keep(self, nodes: np.ndarray, state: State) -> None:
@@ -55,54 +41,38 @@ class ClientStates:
             RecordError: the disk is full.
         """
         for name, rows in state.items():
-            places = self._places[name]
-            for node, row in zip(nodes.tolist(), rows, strict=True):
-                place = places.get(node)
-                if isinstance(place, torch.Tensor):
-                    place.copy_(row)
-                elif place is None and row.nbytes <= self._free:
-                    places[node], self._free = row.clone(), self._free - row.nbytes
+            versions = self._versions[name]
+            for node, row in zip(nodes.tolist(), rows.detach().to(self.fresh[name].dtype), strict=True):
+                if in_memory := self._store.edit(versions.get(node)):
+                    in_memory[0].copy_(row)
                 else:
-                    places[node] = self._write(row, place)
+                    self._store.discard(versions.pop(node, None))
+                    versions[node] = self._store.add([row.expand_as(self.fresh[name])])
+
+    def restore(self, nodes: list[int], name: str, stored: StoredTensor) -> None:
+        """Continue from the rows that a checkpoint has for some clients."""
+        self._versions[name] = dict(zip(nodes, stored.add_to(self._store), strict=True))
 
     def trained(self, nodes: np.ndarray) -> np.ndarray:
         """Return those of some clients that have stored state."""
-        return nodes[np.isin(nodes, [node for places in self._places.values() for node in places])]
+        return nodes[np.isin(nodes, [node for versions in self._versions.values() for node in versions])]
 
     def rows(self, nodes: np.ndarray) -> dict[str, TensorRows]:
-        """Return the state (m, ...) of some clients (m,) for a checkpoint, which reads one client at a time."""
+        """Return the state (m, ...) of some clients (m,) for a checkpoint."""
+        rows, ids = {}, nodes.tolist()
+        for name, fresh in self.fresh.items():
+            versions = self._versions[name]
+            for node in ids - versions.keys():
+                self.keep(np.array([node]), {name: fresh[None]})
+            rows[name] = TensorRows(fresh.dtype, (len(ids), *fresh.shape), [versions[node] for node in ids])
+        return rows
 
-        def read(name: str) -> Iterator[torch.Tensor]:
-            return (self._read(name, node) for node in nodes.tolist())
-
-        return {
-            name: TensorRows(each.dtype, (len(nodes), *each.shape), partial(read, name))
-            for name, each in self.fresh.items()
-        }
-
-    def close(self) -> None:
-        """Release the file."""
-        if self._file is not None:
-            self._file.close()
-
-    def _read(self, name: str, node: int) -> torch.Tensor:
-        place = self._places[name].get(node, self.fresh[name])
-        if isinstance(place, torch.Tensor):
-            return place
-        assert self._file is not None
-        row = torch.empty(self.fresh[name].shape, dtype=self.fresh[name].dtype)
-        self._file.seek(place)
-        self._file.readinto(byte_view(row))  # type: ignore[attr-defined]
-        return row
-
-    def _write(self, row: torch.Tensor, offset: int | None) -> int:
-        """Write a tensor at an offset of the file, or at its end, and return the offset."""
-        try:
-            self._file = self._file or tempfile.TemporaryFile(dir=self._folder)  # noqa: SIM115
-            offset = self._file.seek(0, 2) if offset is None else self._file.seek(offset)
-            self._file.write(byte_view(row))
-            self._file.flush()
-        except OSError as error:
-            message = f"cannot write the state of clients to {self._folder}: {error.strerror or error}"
-            raise RecordError(message, f"{REMEDY}; or raise client_state_memory") from error
-        return offset
+    def _read(self, name: str, node: int, row: torch.Tensor) -> None:
+        if (version := self._versions[name].get(node)) is None or not version.size:
+            row.copy_(self.fresh[name])
+        elif version.pieces and isinstance(tensor := version.pieces[0], torch.Tensor):
+            row.copy_(tensor)
+        elif row.is_cpu and version.file:
+            version.read_file(byte_view(row))
+        else:
+            row.copy_(torch.frombuffer(version.read(), dtype=row.dtype).view(row.shape))

@@ -10,7 +10,6 @@ import asyncio
 import math
 from abc import abstractmethod
 from collections.abc import Callable, Collection, Mapping
-from contextlib import closing
 from dataclasses import replace
 from functools import cached_property, partial
 from typing import Any, TypeVar
@@ -193,19 +192,22 @@ class Clients(ServerAlgorithm):
     def learn_from(self, rows: torch.Tensor, row: torch.Tensor, step: int, own: State) -> None:
         """Change the state of clients (k, ...) in place, by the rows (k, d) that they send for the row they got."""
 
+    def fresh_stored_state(self) -> State:
+        """Return everything (1, ...) that the algorithm stores for one client, before it has trained."""
+        return self._initial_client_state(1) | self.errors(1)
+
     async def work(self, link: Link) -> None:
-        job, fresh = self.job, self._initial_client_state(1) | self.errors(1)
-        with closing(ClientStates(fresh, job.client_state_memory, job.recorder.metrics.path.parent)) as states:
-            if self.stateful:
-                self._checkpointer.restore_sparse(link, states, self._saved_parts)
-            training = self._answer_requests(link, states)
-            if self._scoring is None:
-                await training
-            else:
-                await asyncio.gather(training, self._answer_evaluations(link, self._scoring, states))
-            await self._after_requests(link)
-            if self.stateful:
-                self._checkpointer.save_sparse(link, self._last_step, states, self._saved_parts)
+        states = ClientStates(self.fresh_stored_state(), self.job.checkpoints.states)
+        if self.stateful:
+            self._checkpointer.restore_sparse(link, states, self._saved_parts)
+        training = self._answer_requests(link, states)
+        if self._scoring is None:
+            await training
+        else:
+            await asyncio.gather(training, self._answer_evaluations(link, self._scoring, states))
+        await self._after_requests(link)
+        if self.stateful:
+            self._checkpointer.save_sparse(link, self._last_step, states, self._saved_parts)
 
     async def _answer_evaluations(self, link: Link, scoring: ClientScoring, states: ClientStates) -> None:
         for step in filter(self.evaluates, self.steps()):

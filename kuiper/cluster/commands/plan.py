@@ -38,7 +38,7 @@ if TYPE_CHECKING:
 
 RUN_ID = "<run_id>"
 _SETS_SPEED = ("model", "dataset", "task", "loss", "batch_size", "engine", "precision", "threads")
-_SETS_SIZES = ("eval_batch_size", "buffers", "grad_accumulation")
+_SETS_SIZES = ("eval_batch_size", "buffers", "grad_accumulation", "train_step", "local_update", "peer_update")
 """Keys on which the time of a step and its memory depend: jobs that agree in them are measured once."""
 
 
@@ -117,7 +117,7 @@ def plan(
 
 def _speed_key(conf: dict[str, Any]) -> str:
     """Return a text that is equal for jobs whose measurements are."""
-    coding = [conf["compressor"], conf["algorithm"]["_name_"]] if registry.compresses(conf) else []
+    coding = [conf["compressor"] if registry.compresses(conf) else None, conf["algorithm"]["_name_"]]
     optimizer = conf["optimizer"].get("_target_")
     return json.dumps([*(conf.get(name) for name in (*_SETS_SPEED, *_SETS_SIZES)), optimizer, *coding])
 

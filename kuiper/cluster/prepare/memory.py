@@ -18,6 +18,7 @@ from kuiper.cluster.hosts.connect import connect
 from kuiper.cluster.launchers.choice import request_of
 from kuiper.cluster.prepare.preflight import location_of
 from kuiper.cluster.prepare.trial_build import SOON, build_once
+from kuiper.config.bounds.state_size import state_size
 from kuiper.config.memory.peaks import Peak, largest_part, peaks, together
 from kuiper.config.memory.sizes import Sizes, sizes_of
 from kuiper.errors import HostError, SpecError
@@ -166,9 +167,17 @@ def memory_report(spec: Spec, config: Config, capacities: Mapping[str, Capacity]
             for each in _demands(spec, config, capacities, sizes)
             if each.on_gpu and sizes.parameters is not None
         ],
+        "state": _largest_state(config, sizes.node_state) if sizes.node_state else None,
         "refused": bool(worst and worst.cannot_fit),
         "problem": str(_problem(spec, config, worst, sizes)) if worst else None,
     }
+
+
+def _largest_state(config: Config, per_node: int) -> dict[str, int]:
+    """Return the `state_size` of the process that trains the most nodes."""
+    is_simulated = config["job"]["mode"] == "simulate"
+    hosted = config["conf"]["num_workers"] if is_simulated else max(len(one["nodes"]) for one in config["processes"])
+    return state_size(config, hosted, per_node)._asdict()
 
 
 def _peaks(config: Config, capacities: Mapping[str, Capacity], sizes: Sizes) -> list[Peak]:

@@ -16,7 +16,7 @@ from kuiper.cluster.files import read_json
 from kuiper.cluster.hosts.connect import LocalHost
 from kuiper.cluster.hosts.host import Host
 from kuiper.cluster.hosts.parallel import in_parallel, on_host
-from kuiper.cluster.runs.checkpoint_files import checkpoint_name, stored_steps
+from kuiper.cluster.runs.checkpoint_files import checkpoint_name, states_of, stored_steps
 from kuiper.cluster.runs.collect import collect
 from kuiper.cluster.runs.ledger import Job
 from kuiper.cluster.runs.states import State, parse_events
@@ -179,19 +179,33 @@ class Carrier:
         if remains.host is not None and not stays:
             with on_host(remains.host.name):
                 history = [HISTORY] if remains.host.exists(old / HISTORY) else []
-            for name in [*(checkpoint_name(each) for each in remains.steps if each <= step), *history]:
-                with on_host(remains.host.name):
-                    content = remains.host.get(old / name)
-                host.put(content, folder / name)
+            names = [checkpoint_name(each) for each in remains.steps if each <= step]
+            _copy_checkpoints([*names, *history], remains.host, old, host, folder)
         if keeps_state and step in remains.copies - remains.steps:
-            for name in (name for name in (HISTORY, checkpoint_name(step)) if (home / name).exists()):
-                host.put(home / name, folder / name)
+            names = [name for name in (HISTORY, checkpoint_name(step)) if (home / name).exists()]
+            _copy_checkpoints(names, LocalHost(), home, host, folder)
         later = [checkpoint_name(each) for each in remains.steps | stored_steps(home) if each > step or not keeps_state]
         stale = [*later, *(() if step else OF_TRAINING)]
         stale += OF_ATTEMPT if folder != old else STATE_FILES
         _run(host, REMOVE, folder, *stale)
         if folder != home:
             _run(LocalHost(), REMOVE, home, *stale)
+
+
+def _copy_checkpoints(names: Iterable[str], source: Host, old: Path, target: Host, new: Path) -> None:
+    """Copy files of a process from its `old` folder to its `new` one, each checkpoint after its state files."""
+
+    def read(name: str) -> bytes:
+        with on_host(source.name):
+            return source.get(old / name)
+
+    copied: set[str] = set()
+    for name in names:
+        content = read(name)
+        for state in set(states_of(content)) - copied:
+            target.put(read(state), new / state)
+            copied.add(state)
+        target.put(content, new / name)
 
 
 def _verified(host: Host, folder: Path) -> set[int]:

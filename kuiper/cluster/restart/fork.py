@@ -17,6 +17,7 @@ from kuiper.cluster.prepare.compose import composed
 from kuiper.cluster.progress import Progress, silent
 from kuiper.cluster.restart.held_out import refuse_leaks, split_warnings
 from kuiper.cluster.restart.stored_spec import whole_spec
+from kuiper.cluster.runs.fetch import holding_checkpoints
 from kuiper.cluster.runs.ledger import Job, config_of
 from kuiper.cluster.runs.run_state import PARENT, RunState
 from kuiper.cluster.submit import submit
@@ -67,7 +68,9 @@ def fork(
         raise Unreachable(f"{', '.join(sorted(state.unreachable))} cannot be reached", "fork when it is back")
     with tempfile.TemporaryDirectory(prefix=".fork-", dir=job.paths.log_path) as temporary:
         (folder := Path(temporary, PARENT)).mkdir()
-        parent = parent_record(state, old, new, step, folder)
+        with holding_checkpoints([job]) as held:  # A running parent would delete files during the copy.
+            state.is_held = sum(len(each) for each in held.values() if isinstance(each, dict)) == len(job.processes)
+            parent = parent_record(state, old, new, step, folder)
         changed = ", ".join(parent["changed"]) or "nothing"
         progress(f"{spec.job_name} starts from {unit} {parent['step']} of {job.run_id}; changed: {changed}")
         for line in (*privacy.inherited_warnings(new["conf"], parent), *split_warnings(new["conf"], parent["changed"])):

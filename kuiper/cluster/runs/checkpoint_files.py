@@ -3,11 +3,12 @@
 from __future__ import annotations
 
 import hashlib
+import io
 import json
 from pathlib import Path
 from typing import Any
 
-from kuiper.agent.fetch import CHECKSUM, HEADER_LENGTH
+from kuiper.agent.fetch import CHECKSUM, HEADER_LENGTH, state_files
 from kuiper.agent.look import checkpoint_steps
 from kuiper.agent.protocol import CHECKPOINTS
 from kuiper.cluster.hosts.host import Host
@@ -30,6 +31,11 @@ def stored_steps(folder: Path, host: Host | None = None) -> set[int]:
 def is_intact(data: bytes) -> bool:
     """Tell if the content of a checkpoint matches its checksum."""
     return hashlib.sha256(memoryview(data)[CHECKSUM.stop :]).digest() == data[CHECKSUM]
+
+
+def states_of(data: bytes) -> list[str]:
+    """Return the paths of the state files that a checkpoint needs, in the folder of its process."""
+    return [f"{CHECKPOINTS}/{name}" for name in state_files(io.BytesIO(data))]
 
 
 def header_of(data: bytes) -> Any:

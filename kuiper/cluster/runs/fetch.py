@@ -5,8 +5,8 @@ from __future__ import annotations
 import base64
 import json
 import zlib
-from collections.abc import Mapping, Sequence
-from contextlib import suppress
+from collections.abc import Iterator, Mapping, Sequence
+from contextlib import contextmanager, suppress
 from pathlib import Path
 from typing import Any, NamedTuple
 
@@ -15,10 +15,10 @@ from kuiper.agent.fetch import EXIT, is_record, mark, records_in
 from kuiper.agent.protocol import DESCRIPTION, STOPPED_ELSEWHERE
 from kuiper.cluster.files import locked, make_folder, write_bytes
 from kuiper.cluster.hosts.connect import connect
-from kuiper.cluster.hosts.parallel import in_batches, in_parallel
+from kuiper.cluster.hosts.parallel import in_batches, in_parallel, try_each
 from kuiper.cluster.paths import state_folder
 from kuiper.cluster.runs import ledger
-from kuiper.cluster.runs.ledger import Job
+from kuiper.cluster.runs.ledger import Job, folders_by_address
 from kuiper.cluster.runs.states import JobStatus, State
 from kuiper.cluster.runs.watch import Seen, copied_evaluation, has_only_copy, has_results, is_complete_copy, observe
 from kuiper.errors import HostError, KuiperError
@@ -39,6 +39,23 @@ class _Copy(NamedTuple):
     there: str
     here: Path
     final: bool
+
+
+@contextmanager
+def holding_checkpoints(jobs: Sequence[Job]) -> Iterator[dict[Address, dict[str, Any] | KuiperError]]:
+    """Keep the current checkpoints of jobs readable within a block. Yield each host's answer to `hold`."""
+    folders = folders_by_address(jobs)
+
+    def ask(command: str, address: Address) -> dict[str, Any]:
+        batches = in_batches(list(folders[address]))
+        return {folder: held for some in batches for folder, held in ask_agent(address, command, some).items()}
+
+    with locked(state_folder() / "locks" / ".fetch_checkpoints"):
+        held = dict(zip(folders, try_each(lambda address: ask("hold", address), folders), strict=True))
+        try:
+            yield held
+        finally:
+            try_each(lambda address: ask("release", address), [one for one in held if isinstance(held[one], dict)])
 
 
 def ask_agent(address: Address, command: str, words: Sequence[str]) -> dict[str, Any]:

@@ -8,11 +8,11 @@ from functools import cached_property
 from pathlib import Path
 from typing import Any
 
-from kuiper.agent.fetch import HISTORY
+from kuiper.agent.fetch import HELD, HISTORY, is_intact_state
 from kuiper.cluster.files import write_bytes
 from kuiper.cluster.hosts.connect import connect
 from kuiper.cluster.hosts.host import Host
-from kuiper.cluster.runs.checkpoint_files import checkpoint_name, header_of, is_intact, stored_steps
+from kuiper.cluster.runs.checkpoint_files import checkpoint_name, header_of, is_intact, states_of, stored_steps
 from kuiper.cluster.runs.ledger import Job
 from kuiper.cluster.runs.states import parse_events
 from kuiper.errors import Unreachable
@@ -33,6 +33,7 @@ class RunState:
     Attributes:
         folders: the host and folder of each process, by its name.
         unreachable: the hosts that did not answer.
+        is_held: True to read the checkpoints that `holding_checkpoints` has linked.
     """
 
     def __init__(self, run_dir: Path, job: Job | None = None) -> None:
@@ -40,6 +41,7 @@ class RunState:
         names = [process.name for process in job.processes] if job else [path.name for path in run_dir.glob("*/")]
         self.folders: dict[str, tuple[Host, Path]] = {name: (here, run_dir / name) for name in (FIRST, *names)}
         self.unreachable: set[str] = set()
+        self.is_held = False
         for process in job.processes if job else ():
             try:
                 if job and process.host not in self.unreachable:
@@ -75,7 +77,7 @@ class RunState:
     def steps(self, process: str = FIRST) -> list[int]:
         """Return the steps of a process's checkpoints, the newest first."""
         host, folder = self.folders[process]
-        return sorted(stored_steps(folder, host), reverse=True)
+        return sorted(stored_steps(folder / HELD if self.is_held else folder, host), reverse=True)
 
     def copy_checkpoint(self, latest: float, config: dict[str, Any], folder: Path) -> int:
         """Copy the newest checkpoint up to step `latest` that is intact at every process which had a part in it.
@@ -86,7 +88,7 @@ class RunState:
         steps = {process: self.steps(process) for process in self.folders}
         others = [process for process in config["processes"][1:] if process["name"] in self.folders]
         for step in (step for step in steps[FIRST] if step <= latest):
-            if not (first := self._intact(FIRST, step)):
+            if not (first := self._intact(FIRST, step, folder)):
                 continue
             header = header_of(first)["values"]["serve"]
             stateful = header.get("stateful", any(steps[process["name"]] for process in others))
@@ -95,18 +97,29 @@ class RunState:
                 name, has_state = process["name"], stateful or process.get("role") == "server"
                 took_part = has_state and not set(process["nodes"]).isdisjoint(header["present"])
                 usable = [each for each in steps.get(name, ()) if each == step or (each < step and not took_part)]
-                if data := next(filter(None, (self._intact(name, each) for each in usable)), b""):
+                if data := next(filter(None, (self._intact(name, each, folder) for each in usable)), b""):
                     found[name] = data
                 elif took_part:
                     break
             else:
                 for name, data in found.items():
                     write_bytes(folder / f"{name}.checkpoint", data)
+                needed = {folder / Path(name).name for data in found.values() for name in states_of(data)}
+                for unused in set(folder.glob("*.state")) - needed:
+                    unused.unlink()
                 write_bytes(folder / "evaluations.jsonl", self.read(HISTORY))
                 write_bytes(folder / "metrics.jsonl", self._metrics)
                 return step
         return 0
 
-    def _intact(self, process: str, step: int) -> bytes:
-        data = self.read(checkpoint_name(step), process)
-        return data if is_intact(data) else b""
+    def _intact(self, process: str, step: int, folder: Path) -> bytes:
+        """Return a checkpoint, and copy its state files to a folder; b"" if any of them is damaged."""
+        prefix = f"{HELD}/" if self.is_held else ""
+        if not is_intact(data := self.read(prefix + checkpoint_name(step), process)):
+            return b""
+        for name in states_of(data):
+            if not (copy := folder / Path(name).name).exists():
+                write_bytes(copy, self.read(prefix + name, process))
+            if not is_intact_state(str(copy)):
+                return b""
+        return data

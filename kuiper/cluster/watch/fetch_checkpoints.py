@@ -8,15 +8,14 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Any
 
-from kuiper.agent.fetch import HELD, HISTORY
+from kuiper.agent.fetch import HELD, HISTORY, is_intact_state
 from kuiper.agent.look import checkpoint_steps
 from kuiper.agent.protocol import CHECKPOINTS
-from kuiper.cluster.files import locked, make_folder, names_locked, read_json, write_bytes
-from kuiper.cluster.hosts.parallel import in_batches, in_parallel, try_each
-from kuiper.cluster.paths import state_folder
-from kuiper.cluster.runs.checkpoint_files import checkpoint_name, is_intact, stored_steps
-from kuiper.cluster.runs.fetch import ask_agent, fetch_records, is_current
-from kuiper.cluster.runs.ledger import Job, config_of, folders_by_address
+from kuiper.cluster.files import make_folder, names_locked, read_json, write_bytes
+from kuiper.cluster.hosts.parallel import in_parallel
+from kuiper.cluster.runs.checkpoint_files import checkpoint_name, is_intact, states_of, stored_steps
+from kuiper.cluster.runs.fetch import fetch_records, holding_checkpoints, is_current
+from kuiper.cluster.runs.ledger import Job, config_of
 from kuiper.cluster.runs.states import JobStatus
 from kuiper.cluster.runs.watch import Seen
 from kuiper.errors import HostError, KuiperError
@@ -34,26 +33,16 @@ def fetch_checkpoints(seen: Sequence[Seen]) -> list[int | KuiperError | None]:
     Returns:
         For each job the step of its copy, None if no checkpoint is complete now, or the error.
     """
-    folders = folders_by_address(job for job, _ in seen)
-
-    def ask(command: str, address: Address) -> dict[str, Any]:
-        batches = in_batches(list(folders[address]))
-        return {folder: held for some in batches for folder, held in ask_agent(address, command, some).items()}
-
-    with locked(state_folder() / "locks" / ".fetch_checkpoints"):
-        held = dict(zip(folders, try_each(lambda address: ask("hold", address), folders), strict=True))
-        try:
-            outcomes: list[int | KuiperError | None] = []
-            for job, status in seen:  # one at a time, since each file passes through memory
-                try:
-                    outcomes.append(_fetch(job, status, held))
-                except KuiperError as error:
-                    outcomes.append(error)
-                except OSError as error:
-                    outcomes.append(KuiperError(f"cannot write {error.filename}: {error.strerror}"))
-            return outcomes
-        finally:
-            try_each(lambda address: ask("release", address), [one for one in held if isinstance(held[one], dict)])
+    outcomes: list[int | KuiperError | None] = []
+    with holding_checkpoints([job for job, _ in seen]) as held:
+        for job, status in seen:  # one at a time, since each file passes through memory
+            try:
+                outcomes.append(_fetch(job, status, held))
+            except KuiperError as error:
+                outcomes.append(error)
+            except OSError as error:
+                outcomes.append(KuiperError(f"cannot write {error.filename}: {error.strerror}"))
+    return outcomes
 
 
 def _fetch(job: Job, status: JobStatus, held: Mapping[Address, dict[str, Any] | KuiperError]) -> int | None:
@@ -73,7 +62,8 @@ def _fetch(job: Job, status: JobStatus, held: Mapping[Address, dict[str, Any] | 
     if here and (newest := max(set.intersection(*here), default=-1)) >= step:
         return newest
     wanted = {one: [checkpoint_name(step), *filter(_COMPANION.fullmatch, names[one])] for one in folders}
-    in_parallel(lambda process: _download(job, process, wanted[process.name]), away)
+    states = in_parallel(lambda process: _download(job, process, wanted[process.name]), away)
+    wanted = {one: [*needed, *wanted[one]] for one, needed in zip(folders, states, strict=True)}
     if failures := fetch_records([(job, status)]):  # a resumed run continues the records up to the checkpoint
         raise HostError("; ".join(failures.values()))
     with names_locked({f"{job.lock}+recovery"}):  # A recovery may be reading the previous copy.
@@ -88,12 +78,15 @@ def _replace_copy(folders: Mapping[str, Path], wanted: Mapping[str, Sequence[str
     for own, folder in folders.items():
         make_folder(folder / CHECKPOINTS)
         for name in wanted[own]:
-            (folder / _INCOMING / Path(name).name).replace(folder / name)
+            if (downloaded := folder / _INCOMING / Path(name).name).exists():
+                downloaded.replace(folder / name)
         with suppress(OSError):
             (folder / _INCOMING).rmdir()
-    for folder in folders.values():
+    for own, folder in folders.items():
         for other in stored_steps(folder) - {step}:
             (folder / checkpoint_name(other)).unlink()
+        for unused in set(folder.glob(f"{CHECKPOINTS}/*.state")) - {folder / name for name in wanted[own]}:
+            unused.unlink()
 
 
 def _complete_step(job: Job, status: JobStatus, steps: Sequence[set[int]]) -> int | None:
@@ -113,8 +106,12 @@ def _complete_step(job: Job, status: JobStatus, steps: Sequence[set[int]]) -> in
     return max(set.intersection(*filter(None, steps)), default=None)
 
 
-def _download(job: Job, process: PlacedProcess, names: Sequence[str]) -> None:
-    """Copy held files of a process to a folder of their own, and verify the checkpoint among them."""
+def _download(job: Job, process: PlacedProcess, names: Sequence[str]) -> list[str]:
+    """Copy held files of a process to a folder of their own, and verify the checkpoint, which is the first.
+
+    Returns:
+        The state files of that checkpoint. Those that the previous copy lacks are downloaded too.
+    """
     incoming = make_folder(job.paths.process(process.name).folder / _INCOMING)
     for left in incoming.iterdir():  # of a copy that was interrupted
         left.unlink()
@@ -123,3 +120,10 @@ def _download(job: Job, process: PlacedProcess, names: Sequence[str]) -> None:
         if checkpoint_steps([name]) and not is_intact(data):
             raise HostError(f"{process.host}: {job.at(process).folder / name} is damaged")
         write_bytes(incoming / Path(name).name, data)
+    states = states_of((incoming / Path(names[0]).name).read_bytes())
+    for name in states:
+        if not is_intact_state(str(incoming.parent / name)):
+            write_bytes(copy := incoming / Path(name).name, job.host(process).get(job.at(process).folder / HELD / name))
+            if not is_intact_state(str(copy)):
+                raise HostError(f"{process.host}: {job.at(process).folder / name} is damaged")
+    return states

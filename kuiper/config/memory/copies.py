@@ -48,10 +48,14 @@ class CopyCounter:
     Args:
         parameters: of the model; None counts as a large model.
         private: bytes of the tensors that one client keeps to itself.
+        node_state: measured bytes of all that one node has in the store of states.
     """
 
-    def __init__(self, config: Mapping[str, Any], parameters: int | None, private: int = 0) -> None:
+    def __init__(
+        self, config: Mapping[str, Any], parameters: int | None, private: int = 0, node_state: int = 0
+    ) -> None:
         self.model_bytes, self.private = FLOAT * (parameters or 0), private
+        self.node_state = node_state
         self.conf = conf = config["conf"]
         self.simulated = config["job"]["mode"] == "simulate"
         self.worker_processes = sum(process["role"] == WORKER for process in config["processes"])
@@ -145,6 +149,11 @@ class CopyCounter:
             yield self._client_state(count, each)
         else:
             yield self._of_algorithm(count * each, "the state of the nodes", "num_workers", fewer)
+            if self.node_state and self.model_bytes:
+                stored = min(count * self.node_state, self.conf.get("client_state_memory", math.inf))
+                yield Copies(
+                    stored / self.model_bytes, "the state of your functions", "client_state_memory", "lower it"
+                )
         if self.algorithm.get("_own_models_"):
             yield self._state("optimizer", count, streams)
             if not self.simulated:
@@ -180,6 +189,7 @@ class CopyCounter:
         """Return the state of those of some clients that can train in the job's rounds, up to the limit in memory."""
         asked = math.ceil(self.inputs * self.algorithm.get("overcommit", 1)) + self.algorithm.get("concurrency", 0)
         each = max(each, self.private / self.model_bytes if self.model_bytes else 0) + self._kept("compressor")
+        each = max(each, self.node_state / self.model_bytes if self.model_bytes else 0)
         number = each * min(count, asked * (self.conf["rounds"] or count))
         if self.model_bytes:
             number = min(number, self.conf.get("client_state_memory", math.inf) / self.model_bytes)

@@ -49,7 +49,7 @@ def peaks(config: Mapping[str, Any], sizes: Sizes, gpu_hosts: Collection[str] = 
     Args:
         gpu_hosts: those on which `device: auto` chooses a GPU.
     """
-    conf, counter = config["conf"], CopyCounter(config, sizes.parameters, sizes.private)
+    conf, counter = config["conf"], CopyCounter(config, sizes.parameters, sizes.private, sizes.node_state)
     found: list[Peak] = []
     pool = fixed_pool(conf) or 0 if counter.simulated else 0
     for process in config["processes"]:

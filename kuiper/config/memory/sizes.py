@@ -31,6 +31,7 @@ class Sizes:
         training, evaluation: activations and temporaries of one batch.
         data: samples that every process keeps in memory; None if only loading them tells.
         private: the tensors that one client keeps to itself.
+        node_state: everything that the store of states holds for one node, including those tensors.
         messages, upload, server_state: the results of `server_message` in a round, one client's upload, and the `state`
             of `server_update` after one round.
     """
@@ -45,6 +46,7 @@ class Sizes:
     messages: int = 0
     upload: int = 0
     server_state: int = 0
+    node_state: int = 0
 
 
 def sizes_of(conf: Conf) -> Sizes:

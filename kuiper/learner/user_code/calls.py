@@ -22,7 +22,7 @@ from kuiper.boundary.fingerprints import fingerprint
 from kuiper.boundary.functions import TRAIN_STEP
 from kuiper.boundary.guard import SAMPLE_EVERY
 from kuiper.boundary.objects import MODEL, Change, Objects, restoring_globals
-from kuiper.boundary.places import Entries, TensorHooks, TensorValues, Unrestorable
+from kuiper.boundary.places import Entries, TensorHooks, TensorValues
 from kuiper.boundary.plain_changes import from_plain, to_plain
 from kuiper.boundary.sandbox import sparing_created
 from kuiper.compat.attributes import load_changes
@@ -31,6 +31,7 @@ from kuiper.learner.batches import Batches
 from kuiper.learner.node_states import BorrowedStates, NodeStates
 from kuiper.learner.pool.workers import NeedsOneProcess
 from kuiper.learner.user_code import local_data
+from kuiper.learner.user_code.large_arrays import check_array
 from kuiper.learner.user_code.lent import Lent
 from kuiper.learner.user_code.messages import NodeMessages
 from kuiper.learner.user_code.round_batches import RoundBatches
@@ -55,7 +56,8 @@ class NodeCalls:
 
     Attributes:
         functions: those that may change a node's objects, by spec key.
-        last_changes: what the last call that was stored has left.
+        last_changes: what the last call that was stored has left. The values are kept only within `discarding`.
+        trial_bytes: the size of a node's state after trial calls.
         temporary: names of the attributes that trial calls have set without reading their earlier values.
         is_checkpointed: False if the job's checkpoints leave out `states`.
         unsaved: the name of an attribute that a call has changed and no checkpoint holds, or "".
@@ -85,7 +87,8 @@ class NodeCalls:
         self.loaders: WeakValueDictionary[int, RoundBatches] = WeakValueDictionary()
         self.scoring_server: Callable[[bool], AbstractContextManager[Any]] = nullcontext
         self._globals: Globals | None = None
-        self._has_scheduler = False
+        self._has_scheduler = self._is_discarding = False
+        self.trial_bytes = 0
         self._live: dict[int, list[Change]] = {}
         self._objects: Objects | None = None
         self._count, self._is_entered, self._is_forked = 0, False, False
@@ -145,7 +148,7 @@ class NodeCalls:
             stores: False to discard the block's changes.
             follows: True if no code of the user's has used the module since the last such block.
         """
-        kept = {} if node is None else self.states.get(node, self.device)
+        kept = {} if node is None else self.states.get(node, self.device, in_place=stores and not self._is_entered)
         if self._is_entered:
             yield kept
             return
@@ -172,8 +175,11 @@ class NodeCalls:
             self.last_changes = changes and _without_resets(changes, objects)
             if self.last_changes:
                 kept[ATTRIBUTES] = self._stored(node, objects, self.last_changes, kept)
+            del changes  # The store copies every tensor to which something still refers.
+            if not self._is_discarding:
+                self.last_changes = [each._replace(value=None) for each in self.last_changes]
             if kept or had_state:
-                self.states.put(node, kept, self.device)
+                self.states.move(node, kept)
 
     def _current_objects(self, follows: bool = False) -> Objects:
         if self._objects is None or (not follows and self._objects.changes(thorough=False)):
@@ -243,11 +249,11 @@ class NodeCalls:
         return [] if lacking and self.temporary.issuperset(each.name for each in changes) else changes
 
     def _stored(self, node: int, objects: Objects, changes: list[Change], kept: dict[str, Any]) -> Stored:
+        nodes = len(self.batches.sizes) if self.batches else 0
         for change in changes:
             if change.path[0] == MODEL and change.path[-1] in ("_parameters", "_modules"):
                 self._check_addition(change)
-            if isinstance(objects.places[change.path], Unrestorable):
-                raise JobFailed(f"{change.name} is too large to copy for each node", "keep what changes in `state`")
+            check_array(change, objects.places[change.path], node, nodes, self._module)
             if not (self.is_checkpointed or change.name in self.temporary):
                 text = "stays with each node, but would be lost with its process or on resume"
                 warn_once(self._module, f"{change.name} {text}; to checkpoint it, let your function take `state`")
@@ -292,7 +298,7 @@ class NodeCalls:
         """Replace the state of a node by its `model_attributes`."""
         objects = self._current_objects()
         stored = store(from_plain(tree, objects), objects) | {MODEL: bool(tree)}
-        self.states.put(node, {ATTRIBUTES: stored}, self.device)
+        self.states.put(node, {ATTRIBUTES: stored})
 
     def last_values(self) -> dict[str, Any]:
         """Return a fingerprint of each of the `last_changes` of a trial call, by name."""
@@ -328,13 +334,14 @@ class NodeCalls:
     @contextmanager
     def discarding(self, nodes: Sequence[int] = ()) -> Iterator[None]:
         """Discard what the calls in a block store. They start from copies of some nodes' states, or without any."""
-        before = self.states, self._live, self.is_checkpointed
+        before = self.states, self._live, self.is_checkpointed, self._is_discarding
         self.states = self.states.lend(nodes) if nodes else NodeStates(key=next(iter(self.functions), ""))
-        self._live, self.is_checkpointed = {}, True
+        self._live, self.is_checkpointed, self._is_discarding = {}, True, True
         try:
             yield
         finally:
-            self.states, self._live, self.is_checkpointed = before
+            self.trial_bytes = max(self.trial_bytes, self.states.mean_bytes)
+            self.states, self._live, self.is_checkpointed, self._is_discarding = before
 
     def restoring_globals(self, module: nn.Module | None = None) -> AbstractContextManager[list[str]]:
         """Return a context for trial calls, which undoes their changes to the user's global variables."""

@@ -124,6 +124,7 @@ class UserStep(Step):
             self._arguments = self.calls.arguments(self.function, node, step, kept, batches)
             yield kept
             self._messages.send(node, self._arguments["upload"])
+            self._arguments["state"] = {}  # With this reference, the store would have to copy its tensors.
         if self._global_model is not None and not self.calls.can_copy(node):  # Storing copies a kept `global_model`.
             self._global_model.give_away()
 

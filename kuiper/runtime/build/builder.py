@@ -182,7 +182,8 @@ class Builder(ServerBuilder):
         saved: ModelWriter | None = None,
     ) -> JobParts:
         step = learner.model.step
-        states = NodeStates(self.values.client_state_memory, recorder.metrics.path.parent, step.facts.key)
+        checkpoints.states.limit = self.values.client_state_memory
+        states = NodeStates(checkpoints.states, step.facts.key)
         learner.model.node_calls.start(states, learner.batches, self.steps(learner))
         if private := self.private_tensors(learner.model):
             learner = PersonalLearner(learner, private)

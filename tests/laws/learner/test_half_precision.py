@@ -5,6 +5,7 @@ import torch
 
 from kuiper.boundary.state import from_tensors, to_tensors
 from kuiper.learner.node_states import NodeStates
+from kuiper.record.state_store import StateStore
 from tests.emulated_gpu import counted, emulated_gpu
 from tests.laws import own_steps as mine
 from tests.laws.own_jobs import ROUNDS, Plain, own, run, weights, without_counters
@@ -46,11 +47,11 @@ def test_a_call_whose_steps_all_overflow_leaves_the_weights_alone(fused, tmp_pat
 
 def test_states_stay_on_the_gpu_up_to_the_limit_and_checkpoints_hold_the_same(tmp_path):
     with emulated_gpu():
-        gpu, states, plain = torch.device("cuda", 0), NodeStates(limit=1000, folder=tmp_path), NodeStates()
+        gpu, states, plain = torch.device("cuda", 0), NodeStates(StateStore(tmp_path, 1100)), NodeStates(StateStore(tmp_path, 0))
         made = [{"mean": [torch.full((100,), float(node), device=gpu)], "count": torch.ones(1), "step": 3} for node in range(3)]
         for node in (0, 1, 2, 0, 1, 2):
             with counted() as usage:
-                states.put(node, made[node], gpu)
+                states.put(node, made[node])
                 found = states.get(node, gpu)
             assert bool(usage.waits) == (node == 2)
             assert found["mean"][0].is_cuda and found["count"].is_cpu and found["step"] == 3
@@ -58,7 +59,7 @@ def test_states_stay_on_the_gpu_up_to_the_limit_and_checkpoints_hold_the_same(tm
             found["mean"][0].add_(1)
         made[0]["mean"][0].add_(1)
         assert states.state.keys() == plain.state.keys()
-        assert all(torch.equal(each.clone(), plain.state[node].clone()) for node, each in states.state.items())
+        assert all(each.versions[0].read() == plain.state[node].versions[0].read() for node, each in states.state.items())
 
 
 def test_a_cpu_tensor_in_the_state_of_a_function_stays_there_after_a_resume_on_a_gpu():

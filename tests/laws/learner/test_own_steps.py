@@ -15,6 +15,7 @@ from kuiper.data.from_torch import as_dataset
 from kuiper.data.whole_batch import whole_batch
 from kuiper.errors import KuiperError, SpecError
 from kuiper.learner.node_states import NodeStates
+from kuiper.record.state_store import StateStore
 from kuiper.record.trackers.points import PointReader
 from kuiper.runtime.build import Builder
 from tests.laws import own_steps as mine
@@ -296,16 +297,16 @@ def test_a_lost_process_stops_a_federated_job_with_state_and_resume_restores_it(
 
 
 def test_states_come_back_as_they_were_from_memory_and_disk(tmp_path):
-    states, cpu = NodeStates(limit=600, folder=tmp_path), torch.device("cpu")
+    states, cpu = NodeStates(StateStore(tmp_path, 600)), torch.device("cpu")
 
     def state(node, size):
         return {"t": torch.full((size, 2), node).t(), 3: [1.5, None, ("a", True)], "inf": math.inf, "half": torch.ones(2, dtype=torch.bfloat16)}
 
-    for size in (1, 50, 51, 400, 2):
+    for size in (1, 50, 51, 400, 10_000, 2):
         for node in range(4):
             states.put(node, state(node, size))
         again = NodeStates()
-        again.state = {name: each.clone() for name, each in states.state.items()}
+        again.take_back({int(node): each.versions[0].read() for node, each in states.state.items()})
         for source in (states, again):
             for node in range(4):
                 assert repr(source.get(node, cpu)) == repr(state(node, size))

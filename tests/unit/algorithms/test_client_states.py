@@ -19,6 +19,7 @@ from kuiper.config.memory.sizes import Sizes
 from kuiper.errors import RecordError
 from kuiper.learner import saved
 from kuiper.record import checkpoint
+from kuiper.record.state_store import StateStore
 from tests.support.jobs import write_spec
 
 FRESH = {"model": torch.arange(6.0).view(1, 2, 3), "step": torch.zeros(1, dtype=torch.int64), "none": torch.empty(1, 0),
@@ -29,7 +30,8 @@ FRESH = {"model": torch.arange(6.0).view(1, 2, 3), "step": torch.zeros(1, dtype=
 def test_the_store_equals_a_dense_table(limit: float, tmp_path: Path) -> None:
     rng, everyone, used = np.random.default_rng(0), np.arange(30), set()
     dense = {name: each.repeat_interleave(30, 0) for name, each in FRESH.items()}
-    with closing(ClientStates(FRESH, limit, tmp_path)) as states:
+    with closing(store := StateStore(tmp_path, limit)):
+        states = ClientStates(FRESH, store)
         for _ in range(12):
             nodes, names = rng.choice(20, 3, replace=False), rng.choice(list(FRESH), 2, replace=False).tolist()
             own = states.of(nodes, names)
@@ -42,13 +44,16 @@ def test_the_store_equals_a_dense_table(limit: float, tmp_path: Path) -> None:
         torch.testing.assert_close(states.of(everyone), dense)
         trained = states.trained(everyone)
         assert trained.tolist() == sorted(used)
-        checkpoint.save(tmp_path / "1.checkpoint", {}, states.rows(trained))
+        rows = states.rows(trained)
+        with store.saving([version for each in rows.values() for version in each.versions]):
+            checkpoint.save(tmp_path / "1.checkpoint", {}, rows)
     torch.testing.assert_close(checkpoint.load(tmp_path / "1.checkpoint")[1], {name: each[trained] for name, each in dense.items()})
-    assert [path.name for path in tmp_path.iterdir()] == ["1.checkpoint"]
+    assert {path.suffix for path in tmp_path.iterdir()} == {".checkpoint", ".state"}
 
 
 def test_only_as_many_clients_as_fit_stay_in_memory(tmp_path: Path) -> None:
-    with closing(ClientStates({"x": torch.zeros(1, 1237)}, 3.5 * 4 * 1237, tmp_path)) as states:
+    with closing(store := StateStore(tmp_path, 3.5 * 4 * 1237)):
+        states = ClientStates({"x": torch.zeros(1, 1237)}, store)
         states.keep(np.arange(10), {"x": torch.ones(10, 1237)})
         alive = [each for each in gc.get_objects() if type(each) is torch.Tensor and each.shape == (1237,)]
         assert sum(bool(each.all()) for each in alive) == 3
@@ -56,7 +61,8 @@ def test_only_as_many_clients_as_fit_stay_in_memory(tmp_path: Path) -> None:
 
 def test_a_disk_that_cannot_be_written_is_reported(tmp_path: Path) -> None:
     with pytest.raises(RecordError, match="cannot write the state of clients"):
-        ClientStates(FRESH, 0, tmp_path / "missing").keep(np.arange(1), FRESH)
+        fresh = {"x": torch.zeros(1, 100_000)}
+        ClientStates(fresh, StateStore(tmp_path / "missing" / "checkpoint", 0)).keep(np.arange(1), fresh)
 
 
 def test_private_tensors_are_split_over_files(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:

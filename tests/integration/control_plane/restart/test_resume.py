@@ -55,7 +55,7 @@ def test_damaged_checkpoints_are_passed_over(tmp_path: Path, capsys: pytest.Capt
     whole = simulate(tmp_path / "whole", spec=spec)
     expected = trajectory(whole)
     kept = whole / "ps" / "checkpoint"
-    assert {path.name for path in kept.iterdir()} == {"6.checkpoint", "8.checkpoint", "10.checkpoint", "evaluations.jsonl"}
+    assert {path.name for path in kept.iterdir() if path.suffix != ".state"} == {"6.checkpoint", "8.checkpoint", "10.checkpoint", "evaluations.jsonl"}
     for step in (10, 8, 6):
         path = kept / f"{step}.checkpoint"
         data = bytearray(path.read_bytes())
@@ -96,7 +96,7 @@ def test_processes_go_on_with_the_same_bits(family: str, tmp_path: Path) -> None
         run_dir = killed_and_resumed(tmp_path, conf, 2, step)
     else:  # as a user; the newest is damaged at one process only: the one before it is taken by all
         run_dir = killed(tmp_path, conf, 2, step)
-        newest = max((run_dir / "worker_1" / "checkpoint").iterdir(), key=lambda path: int(path.stem))
+        newest = max((run_dir / "worker_1" / "checkpoint").glob("*.checkpoint"), key=lambda path: int(path.stem))
         newest.write_bytes(newest.read_bytes()[:-1])
         expected = int(newest.stem) - 2
         done = manager("resume", "job", "--follow", "--json")

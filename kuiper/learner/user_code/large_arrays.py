@@ -1,0 +1,31 @@
+"""Reports large arrays among the user's objects, of which every node that changes them needs its own copy."""
+
+from __future__ import annotations
+
+from torch import nn
+
+from kuiper.boundary.objects import Change
+from kuiper.boundary.places import ArrayValues, Place, TensorValues, Unrestorable
+from kuiper.errors import JobFailed
+from kuiper.tasks.notices import warn_once
+
+_NOTABLE_BYTES = 100e6
+_REMEDY = "keep only the node's own part, in `state`"
+
+
+def check_array(change: Change, place: Place, node: int, nodes: int, module: nn.Module) -> None:
+    """Refuse a change to an array that is too large to copy, and warn of one that has a row for each of the `nodes`."""
+    array = place.live
+    if isinstance(place, Unrestorable):
+        raise JobFailed(f"{change.name} is too large to copy for each node ({array.nbytes / 1e6:,.0f} MB)", _REMEDY)
+    if not isinstance(place, ArrayValues | TensorValues) or array.shape[:1] != (nodes,) or nodes < 2:
+        return
+    if nodes * array.nbytes < _NOTABLE_BYTES:
+        return
+    new = change.value if isinstance(place, ArrayValues) else change.value[0]
+    if new.shape == array.shape and (new[node - 1] == array[node - 1]).all() and (new[node] != array[node]).any():
+        warn_once(
+            module,
+            f"{change.name} has a row for each of the {nodes:,} nodes, and each node keeps its own copy of all rows. "
+            f"That takes {nodes * array.nbytes / 1e6:,.0f} MB, and grows quadratically with the nodes; {_REMEDY}",
+        )

@@ -1,0 +1,62 @@
+"""Tells the user how large the states of a process's nodes will become, and warns if they will not fit."""
+
+from __future__ import annotations
+
+import logging
+import math
+import shutil
+from collections.abc import Mapping
+from typing import Any
+
+import torch
+
+from kuiper.agent.survey import memory_limit
+from kuiper.algorithms.base import Algorithm
+from kuiper.algorithms.federated.clients import Clients
+from kuiper.config.bounds.state_size import StateSize, size_text, state_size
+
+_NOTABLE_BYTES = 100e6
+"""A smaller total is only written to the log."""
+_GROWTH = 1.25
+"""The size is checked again once it has grown by this factor."""
+
+
+def built_in_bytes(algorithm: Algorithm) -> int:
+    """Return the bytes that an algorithm puts into the store for each client."""
+    fresh = algorithm.fresh_stored_state() if isinstance(algorithm, Clients) else {}
+    return sum(each.nbytes for each in fresh.values())
+
+
+class StateSizeCheck:
+    """The check of a process that trains `hosted` nodes. It begins with the size that trial calls have found."""
+
+    def __init__(self, config: Mapping[str, Any], algorithm: Algorithm, hosted: int) -> None:
+        self._config, self._job, self._hosted = config, algorithm.job, hosted
+        self._built_in, self._checked = built_in_bytes(algorithm), 0.0
+
+    def update(self) -> None:
+        """Report the size if it is new. Nothing follows a warning."""
+        calls, log = self._job.learner.model.node_calls, self._job.recorder.log
+        per_node = self._built_in + (calls.states.mean_bytes or calls.trial_bytes)
+        if per_node <= _GROWTH * self._checked:
+            return
+        size = state_size(self._config, self._hosted, per_node)
+        is_first, self._checked = not self._checked, per_node
+        if size.total < _NOTABLE_BYTES:
+            if is_first:
+                log.info("the state takes %s", str(size))
+        elif shortage := self._shortage(size):
+            log.warning("the state takes %s, but %s", str(size), shortage)
+            self._checked = math.inf
+        else:
+            logging.getLogger("kuiper.inferred").info("the state takes %s", str(size))
+
+    def _shortage(self, size: StateSize) -> str:
+        device, folder = self._job.theta.device, self._job.recorder.metrics.path.parent
+        memory = torch.cuda.get_device_properties(device).total_memory if device.type == "cuda" else memory_limit()
+        if memory and size.memory > memory:
+            return f"{device} has only {size_text(memory)} of memory; lower client_state_memory"
+        room = shutil.disk_usage(folder).free + sum(each.stat().st_size for each in folder.glob("checkpoint/*.state*"))
+        if size.disk > room:
+            return f"{folder} has room for only {size_text(room)}; keep less for each node, or use a larger disk"
+        return ""

@@ -1,0 +1,106 @@
+"""Jobs whose clients keep large states: their results wherever the states are, and what they say about the size."""
+
+import logging
+from types import SimpleNamespace
+
+import numpy as np
+import pytest
+import torch
+
+from kuiper.boundary import objects
+from kuiper.cli.memory import memory_lines
+from kuiper.cluster.commands.plan import plan
+from kuiper.config.load import load
+from kuiper.errors import KuiperError
+from kuiper.runtime.checks import state_size
+from tests.support.jobs import events, write_spec
+from tests.support.simulating import simulate, ungrouped
+
+
+def count(model, kept, node):
+    next(model.parameters()).data.mul_(0.99)
+    return {"calls": kept.add_(1).mean(), "address": float(kept.data_ptr())}
+
+
+def in_state(model, batches, node, step, state, values=50_000, first=1):
+    return count(model, state.setdefault("x", torch.zeros(values)) if step >= first else torch.zeros(1), node)
+
+
+class OnSelf:
+    def __call__(self, model, batches, node):
+        return count(model, vars(self).setdefault("x", torch.zeros(50_000)), node)
+
+
+class Table:
+    def __init__(self, kind="numpy", own_row=True):
+        self.rows, self.own_row = np.zeros((100, 3000), np.float32) if kind == "numpy" else torch.zeros(100, 3000), own_row
+
+    def __call__(self, model, batches, node):
+        self.rows[node if self.own_row else ...] += 1
+        next(model.parameters()).data.mul_(0.99)
+
+
+def job(function, clients=2, rounds=6, **arguments):
+    return {"algorithm": {"fedavg": {"clients_per_round": 1, "overcommit": 1, "local_steps": 1}}, "selector": "round_robin",
+            "num_workers": clients, "rounds": rounds, "dataset": "synthetic", "model": "softmax", "batch_size": 2,
+            "local_update": {"_target_": f"{__name__}.{function.__name__}", **arguments}}
+
+
+def run(folder, conf, **options):
+    with ungrouped():
+        return simulate(folder, conf, allow=[__name__], **options)
+
+
+def warnings(caplog):
+    return [each.getMessage() for each in caplog.records if each.levelno >= logging.WARNING]
+
+
+@pytest.mark.parametrize("function", [in_state, OnSelf])
+def test_states_in_memory_and_on_disk_survive_a_resume_and_a_fork(function, tmp_path):
+    conf = job(function) | {"client_state_memory": 300_000, "checkpoint_interval": 1}
+    first = run(tmp_path / "first", conf, pause_at=3)
+    for run_dir in (run(tmp_path / "fork", conf, parent=first), run(first, conf, resume=True)):
+        steps = events(run_dir, "step")
+        assert [each["train_calls"] for each in steps] == [1, 1, 2, 2, 3, 3]
+        assert len(list(run_dir.glob("ps/checkpoint/*.state*"))) == 4
+    assert steps[0]["train_address"] == steps[2]["train_address"]  # The state in memory was never copied.
+
+
+def test_a_job_without_checkpoints_leaves_no_states_on_disk(tmp_path):
+    assert not (run(tmp_path, job(in_state) | {"client_state_memory": 0}, recover=False) / "ps" / "checkpoint").exists()
+
+
+@pytest.mark.parametrize(("free", "memory", "word"), [(1e12, 1e12, ""), (1e8, 1e12, "larger disk"), (1e12, 4e7, "client_state_memory")])
+def test_a_state_that_appears_later_is_reported_with_a_warning_if_it_will_not_fit(free, memory, word, tmp_path, caplog, monkeypatch):
+    monkeypatch.setattr(state_size, "shutil", SimpleNamespace(disk_usage=lambda _: SimpleNamespace(free=free)))
+    monkeypatch.setattr(state_size, "memory_limit", lambda: memory)
+    run(tmp_path, job(in_state, 100, 100, values=1_500_000, first=3) | {"client_state_memory": "50MB"}, pause_at=3)
+    assert "100 nodes" in caplog.text and "50.0 MB in memory" in caplog.text
+    assert [word in each for each in warnings(caplog)] == [True] * bool(word)
+
+
+@pytest.mark.parametrize(("kind", "own_row"), [("numpy", True), ("torch", True), ("torch", False)])
+def test_an_array_with_a_row_for_each_client_is_named(kind, own_row, tmp_path, caplog):
+    run(tmp_path, job(Table, 100, 2, kind=kind, own_row=own_row))
+    assert [all(word in each for word in (".rows", "120 MB", "`state`")) for each in warnings(caplog)] == [True] * own_row
+
+
+@pytest.mark.parametrize("kind", ["numpy", "torch"])
+def test_an_array_that_is_too_large_to_copy_is_refused_with_its_size(kind, tmp_path, monkeypatch):
+    monkeypatch.setattr(objects, "_COPIED_BYTES", 1_000_000)
+    with pytest.raises(KuiperError, match=r"\.rows.*1 MB"):
+        run(tmp_path, job(Table, 100, 2, kind=kind))
+
+
+def test_plan_measures_the_built_in_state_and_that_of_the_user(tmp_path):
+    (tmp_path / "keeping.py").write_text(
+        "import torch\n\ndef step(model, batch, state):\n    state['x'] = torch.ones(250_000)\n"
+        "    return torch.nn.functional.cross_entropy(model(batch[0]), batch[1])\n")
+    conf = {"algorithm": {"scaffold": {"clients_per_round": 10, "overcommit": 1}}, "num_workers": 100, "rounds": 50, "batch_size": 2,
+            "dataset": "synthetic", "model": "mlp", "train_step": {"_target_": "keeping.step"}, "client_state_memory": "30MB"}
+    [planned] = plan(load(write_spec(tmp_path, "job", conf, 0, allow=["keeping"]), simulate=True), True, False, True)
+    memory = planned["memory"]
+    each = 1e6 + 4 * memory["parameters"]
+    assert memory["state"] == pytest.approx({"nodes": 100, "per_node": each, "total": 100 * each, "memory": 30e6, "disk": 130 * each}, rel=2e-4)
+    assert memory["processes"][0]["parts"]["the state of the clients"] == 30e6
+    assert any("30.0 MB in memory" in line for line in memory_lines(memory))
