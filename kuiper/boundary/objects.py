@@ -144,8 +144,11 @@ class Objects:
         self._views = [each.values() if hasattr(each, "values") else each for each in filled]
         self._lengths, self._items = list(map(len, filled)), list(chain.from_iterable(self._views))
 
-    def changes(self, thorough: bool = True, undo: bool = False) -> list[Change]:
-        """Return the changes since the snapshot, and undo them if asked. See `TensorValues` for `thorough`."""
+    def changes(self, thorough: bool = True, undo: bool = False, between_calls: bool = False) -> list[Change]:
+        """Return the changes since the snapshot, and undo them if asked. See `TensorValues` for `thorough`.
+
+        With `between_calls`, large tensors are only sampled, even those that calls have changed before.
+        """
         is_same = (
             not any(self._empty)
             and list(map(len, self._views)) == self._lengths
@@ -155,6 +158,8 @@ class Objects:
         if is_same and not self._others:
             return []
         compared = self._others if is_same else self.places
+        if between_calls:
+            compared = {path: place for path, place in compared.items() if not place.seems_unchanged()}
         found = [Change(path, *each) for path, place in compared.items() for each in place.changes(thorough).items()]
         for path in dict.fromkeys(each.path for each in found) if undo else ():
             self.places[path].restore()

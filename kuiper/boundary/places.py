@@ -42,6 +42,10 @@ class Place:
         """Return the new values by key. The key None stands for the whole object."""
         return {} if fingerprint(now := self.read(), set()) == fingerprint(self.saved, set()) else {None: now}
 
+    def seems_unchanged(self) -> bool:
+        """Return True if a cheap check finds no change since `restore`."""
+        return False
+
     def write(self, key: Any, value: Any) -> None:
         """Redo one change."""
 
@@ -287,3 +291,10 @@ class TensorValues(Place):
         self.live.data = memory.copy_(values) if fits else values
         self.live.requires_grad_(requires_grad).grad = gradient
         self._is_compared = True
+
+    def restore(self) -> None:
+        super().restore()
+        self._mark = self._marked()
+
+    def seems_unchanged(self) -> bool:
+        return self._sample is not None and self._marked() == self._mark and torch.equal(*self._sample)

@@ -60,6 +60,7 @@ class NodeStates:
         text = json.dumps(outline, separators=(",", ":")).encode()
         pieces: Pieces = [bytearray(len(text).to_bytes(8, "little") + text), *tensors]
         is_small = sum(each.nbytes for each in tensors) < LARGE_BYTES and all(each.is_cpu for each in tensors)
+        tensors.clear()
         self._write(node, [joined(pieces)] if is_small else pieces)
 
     def drop(self, name: str, device: torch.device) -> bool:

@@ -31,7 +31,7 @@ from kuiper.learner.batches import Batches
 from kuiper.learner.node_states import BorrowedStates, NodeStates
 from kuiper.learner.pool.workers import NeedsOneProcess
 from kuiper.learner.user_code import local_data
-from kuiper.learner.user_code.large_arrays import check_array
+from kuiper.learner.user_code.large_arrays import require_undone, warn_of_table
 from kuiper.learner.user_code.lent import Lent
 from kuiper.learner.user_code.messages import NodeMessages
 from kuiper.learner.user_code.round_batches import RoundBatches
@@ -168,6 +168,7 @@ class NodeCalls:
             changes = objects.changes(thorough=self._count <= SAMPLE_EVERY, undo=True)
             edited = local_data.take_edits()
         local_data.refuse_edits(edited)
+        require_undone(changes, objects)
         for function in self.functions.values():
             function.require_unchanged()
         if node is not None and stores:
@@ -182,7 +183,7 @@ class NodeCalls:
                 self.states.move(node, kept)
 
     def _current_objects(self, follows: bool = False) -> Objects:
-        if self._objects is None or (not follows and self._objects.changes(thorough=False)):
+        if self._objects is None or (not follows and self._objects.changes(thorough=False, between_calls=True)):
             self._objects = self.snapshot(self._module)  # An evaluation may have filled a cache.
             self._globals = self._globals or Globals(self.modules)
         return self._objects
@@ -253,7 +254,7 @@ class NodeCalls:
         for change in changes:
             if change.path[0] == MODEL and change.path[-1] in ("_parameters", "_modules"):
                 self._check_addition(change)
-            check_array(change, objects.places[change.path], node, nodes, self._module)
+            warn_of_table(change, objects.places[change.path], node, nodes, self._module)
             if not (self.is_checkpointed or change.name in self.temporary):
                 text = "stays with each node, but would be lost with its process or on resume"
                 warn_once(self._module, f"{change.name} {text}; to checkpoint it, let your function take `state`")

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from torch import nn
 
-from kuiper.boundary.objects import Change
+from kuiper.boundary.objects import Change, Objects
 from kuiper.boundary.places import ArrayValues, Place, TensorValues, Unrestorable
 from kuiper.errors import JobFailed
 from kuiper.tasks.notices import warn_once
@@ -13,11 +13,17 @@ _NOTABLE_BYTES = 100e6
 _REMEDY = "keep only the node's own part, in `state`"
 
 
-def check_array(change: Change, place: Place, node: int, nodes: int, module: nn.Module) -> None:
-    """Refuse a change to an array that is too large to copy, and warn of one that has a row for each of the `nodes`."""
+def require_undone(changes: list[Change], objects: Objects) -> None:
+    """Raise JobFailed if a call has changed an array that is too large to copy."""
+    for change in changes:
+        if isinstance(place := objects.places[change.path], Unrestorable):
+            size = f"{place.live.nbytes / 1e6:,.0f} MB"
+            raise JobFailed(f"a call changes {change.name}, which is too large to copy for each node ({size})", _REMEDY)
+
+
+def warn_of_table(change: Change, place: Place, node: int, nodes: int, module: nn.Module) -> None:
+    """Warn if a node has changed its own row of an array that has one for each of the `nodes`."""
     array = place.live
-    if isinstance(place, Unrestorable):
-        raise JobFailed(f"{change.name} is too large to copy for each node ({array.nbytes / 1e6:,.0f} MB)", _REMEDY)
     if not isinstance(place, ArrayValues | TensorValues) or array.shape[:1] != (nodes,) or nodes < 2:
         return
     if nodes * array.nbytes < _NOTABLE_BYTES:

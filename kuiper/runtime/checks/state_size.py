@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import logging
 import math
+import resource
 import shutil
 from collections.abc import Mapping
 from typing import Any
@@ -46,16 +47,19 @@ class StateSizeCheck:
             if is_first:
                 log.info("the state takes %s", str(size))
         elif shortage := self._shortage(size):
-            log.warning("the state takes %s, but %s", str(size), shortage)
+            logging.getLogger(__name__).warning("the state takes %s, but %s", str(size), shortage)
             self._checked = math.inf
         else:
             logging.getLogger("kuiper.inferred").info("the state takes %s", str(size))
 
     def _shortage(self, size: StateSize) -> str:
         device, folder = self._job.theta.device, self._job.recorder.metrics.path.parent
-        memory = torch.cuda.get_device_properties(device).total_memory if device.type == "cuda" else memory_limit()
-        if memory and size.memory > memory:
-            return f"{device} has only {size_text(memory)} of memory; lower client_state_memory"
+        if device.type == "cuda":
+            free = torch.cuda.get_device_properties(device).total_memory - torch.cuda.memory_allocated(device)
+        else:
+            free = (memory_limit() or math.inf) - 1024 * resource.getrusage(resource.RUSAGE_SELF).ru_maxrss
+        if size.memory > (memory := max(0, free) + self._job.checkpoints.states.in_memory):
+            return f"only {size_text(memory)} of memory is left for it on {device}; lower client_state_memory"
         room = shutil.disk_usage(folder).free + sum(each.stat().st_size for each in folder.glob("checkpoint/*.state*"))
         if size.disk > room:
             return f"{folder} has room for only {size_text(room)}; keep less for each node, or use a larger disk"

@@ -42,7 +42,7 @@ class Table:
 
 def job(function, clients=2, rounds=6, **arguments):
     return {"algorithm": {"fedavg": {"clients_per_round": 1, "overcommit": 1, "local_steps": 1}}, "selector": "round_robin",
-            "num_workers": clients, "rounds": rounds, "dataset": "synthetic", "model": "softmax", "batch_size": 2,
+            "num_workers": clients, "rounds": rounds, "eval_interval": 3, "dataset": "synthetic", "model": "softmax", "batch_size": 2,
             "local_update": {"_target_": f"{__name__}.{function.__name__}", **arguments}}
 
 
