@@ -114,7 +114,7 @@ def measure(variant: str, options: argparse.Namespace, folder: Path) -> str:
     if (reached := len(steps_of(job.process))) == conf["rounds"]:
         raise RuntimeError("the job ended before the stop; use more clients or larger states")
     lost, before, job.memory = reached - (newest_checkpoint(str(job.process)) or 0), job.memory, 0
-    manager("resume", job.id)
+    manager("resume", job.id, "-q")
     outcome = "equal" if job.digest() == expected else "DIFFERENT"
     disk = job.disk / (options.clients * options.megabytes * 1e6)
     cells = f"{before / 1e6:.0f} | {job.memory / 1e6:.0f} | {disk:.2f} | {seconds:.1f} | {lost}"
