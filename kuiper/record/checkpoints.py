@@ -57,8 +57,13 @@ class Timer:
         """Return the context in which the checkpoint of a step is written."""
         return nullcontext()
 
-    def admits(self, step: int, size: int, copied: int) -> bool:
-        """Return True if the job can afford an optional checkpoint that writes `size` bytes and copies `copied`."""
+    def admits(self, step: int, size: int, copied: int, spilled: int = 0) -> bool:
+        """Return True if the job can afford an optional checkpoint.
+
+        Args:
+            size, copied: the bytes that it writes, and those that it holds in memory until then.
+            spilled: the bytes of states that are only on disk. It keeps their files after the nodes have new ones.
+        """
         return True
 
     def skip(self, reason: str) -> None:
@@ -194,8 +199,10 @@ class CheckpointManager:
             values, tensors = part()
             copied = 0 if self.roles <= {role, *self._parts} else _size(tensors)
             parts = [tensors, *(earlier for other, (_, earlier) in self._parts.items() if other != role)]
-            unwritten = sum(version.size for each in parts for version in _versions_in(each) if version.file is None)
-            if self.timer.admits(step, unwritten + sum(map(_size, parts)), copied):
+            versions = [version for each in parts for version in _versions_in(each)]
+            unwritten = sum(each.size for each in versions if each.file is None)
+            spilled = sum(each.size for each in versions if each.pieces is None)
+            if self.timer.admits(step, unwritten + sum(map(_size, parts)), copied, spilled):
                 return self.give(role, step, values, tensors)
         except Exception as error:  # This includes state of the user's code that cannot be stored.
             self.timer.skip(error.message if isinstance(error, KuiperError) else repr(error))

@@ -200,13 +200,15 @@ class CheckpointTimer(Timer):
     def _absences(self) -> list[degraded.Absence]:
         return list((files.read(str(self.folder), degraded.FILE) or {}).get("absences", ()))
 
-    def admits(self, step: int, size: int, copied: int) -> bool:
+    def admits(self, step: int, size: int, copied: int, spilled: int = 0) -> bool:
         free, limit = shutil.disk_usage(self.folder).free, memory_limit() or math.inf
         seconds = size / BYTES_PER_SECOND
         if self._obstacle:
             self.skip(self._obstacle)
         elif size > _DISK_SHARE * free:
             self.skip(f"it needs {size / 1e6:,.1f} MB, and {self.folder} has only {free / 1e6:,.1f} MB free")
+        elif 2 * spilled > free and not self.is_stopping:  # The next states of these nodes must still fit.
+            self.skip(f"it keeps {spilled / 1e6:,.1f} MB of states, and only {free / 1e6:,.1f} MB of disk are free")
         elif copied > _MEMORY_SHARE * max(0, limit - 1024 * resource.getrusage(resource.RUSAGE_SELF).ru_maxrss):
             self.skip(f"it needs another {copied / 1e6:,.1f} MB of memory")
         elif self._has_estimate or self.is_stopping or self.policy.affords_first(seconds):

@@ -4,6 +4,7 @@ import os
 import random
 import shutil
 from pathlib import Path
+from types import SimpleNamespace
 
 import numpy as np
 import pytest
@@ -15,6 +16,9 @@ from kuiper.learner.node_states import NodeStates
 from kuiper.record import state_store
 from kuiper.record.checkpoint import NODES
 from kuiper.record.checkpoints import CheckpointManager, Timer
+from kuiper.runtime.checkpoint_policy import CheckpointPolicy
+from kuiper.runtime.checkpoint_timer import CheckpointTimer
+from kuiper.runtime.pulse import Pulse
 
 CPU, LARGE = torch.device("cpu"), 40_000
 
@@ -90,7 +94,7 @@ def test_a_checkpoint_writes_only_the_nodes_that_have_trained(limit, tmp_path):
 
 def test_the_timer_is_asked_for_the_unwritten_bytes(tmp_path):
     class Asked(Timer):
-        def admits(self, step, size, copied):
+        def admits(self, step, size, copied, spilled):
             asked.append((size // (4 * LARGE), copied))
             return True
 
@@ -101,6 +105,17 @@ def test_the_timer_is_asked_for_the_unwritten_bytes(tmp_path):
         nodes.manager.offer("work", step, nodes.part)
         nodes.manager.give("serve", step, {}, {})
     assert asked == [(10, 0), (3, 0)]
+
+
+@pytest.mark.parametrize("is_stopping", [False, True])
+def test_a_default_checkpoint_leaves_room_for_the_next_states_unless_the_job_stops(is_stopping, tmp_path, monkeypatch):
+    monkeypatch.setattr(shutil, "disk_usage", lambda _: SimpleNamespace(free=9 * 4 * LARGE))
+    nodes = Nodes(tmp_path, 0)
+    timer = nodes.manager.timer = CheckpointTimer(CheckpointPolicy(30, 30), tmp_path, Pulse(None), is_optional=True)
+    timer.is_stopping, nodes.manager.roles = is_stopping, frozenset({"work"})
+    nodes.train(range(10))
+    nodes.manager.offer("work", 1, nodes.part)
+    assert nodes.manager.undamaged() == [1] * is_stopping
 
 
 def test_small_states_share_files_whose_unused_space_is_bounded(tmp_path):
