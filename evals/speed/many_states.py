@@ -4,7 +4,7 @@
 
 A twentieth of the states fits `client_state_memory`. Once every client has trained, the job is stopped as a round ends.
 It is then resumed, and compared with an undisturbed run. With `--every-tenth`, it writes a checkpoint whenever a tenth
-of the clients has trained. The temporary folder needs 1.5 times the size of all states. Linux only.
+of the clients has trained. The temporary folder needs up to three times the size of all states. Linux only.
 """
 
 from __future__ import annotations

@@ -196,7 +196,7 @@ class StateStore:
             self.folder.mkdir(exist_ok=True)
             try:
                 with path.open("xb") as opened:
-                    for buffer in (buffer for each in versions for buffer in _buffers(each.pieces or ())):
+                    for buffer in map(Version.read, versions):
                         checksum = zlib.crc32(buffer, checksum)
                         opened.write(buffer)
                     with suppress(AttributeError, OSError):  # Linux starts to write now, so a stop has less to sync.
@@ -230,8 +230,7 @@ class StateStore:
 
 def byte_view(tensor: Tensor) -> memoryview:
     """Return the bytes of a tensor. They are its own memory if it is contiguous and on the CPU."""
-    dense = tensor.detach().cpu().resolve_conj().resolve_neg().contiguous()
-    return dense.as_strided((dense.numel(),), (1,)).view(torch.uint8).numpy().data
+    return tensor.detach().cpu().contiguous().reshape(-1).view(torch.uint8).numpy().data
 
 
 def read_into(target: memoryview, path: Path, offset: int) -> None:
@@ -244,7 +243,15 @@ def read_into(target: memoryview, path: Path, offset: int) -> None:
 
 def joined(pieces: Pieces) -> bytearray:
     """Return a copy of the bytes of a state."""
-    return bytearray().join(_buffers(pieces))
+    data, end = bytearray(_size(pieces)), 0
+    for each in pieces:
+        start = end + -end % 8
+        if not isinstance(each, Tensor):
+            end = start + len(each)
+            data[start:end] = each
+        elif (end := start + each.nbytes) > start:
+            torch.frombuffer(data, dtype=each.dtype, count=each.numel(), offset=start).view(each.shape).copy_(each)
+    return data
 
 
 def _size(pieces: Pieces) -> int:
@@ -252,16 +259,6 @@ def _size(pieces: Pieces) -> int:
     for each in pieces:
         size += -size % 8 + (each.nbytes if isinstance(each, Tensor) else len(each))
     return size
-
-
-def _buffers(pieces: Pieces) -> Iterator[bytes | bytearray | memoryview]:
-    padding = 0
-    for each in pieces:
-        # Memory that NumPy has seen can never be resized again, so it only gets a copy.
-        buffer = byte_view(each.to("cpu", copy=True)) if isinstance(each, Tensor) else each
-        yield bytes(padding)
-        yield buffer
-        padding = -len(buffer) % 8
 
 
 def _grouped(versions: Iterable[Version]) -> Iterator[list[Version]]:

@@ -44,7 +44,7 @@ def _tuples(value: Any) -> Any:
 
 
 class _Reader:
-    """Has a method `_read_...` for each kind of row. Those of mutable objects call `_begin` before they read parts."""
+    """Has a method `_read_...` for most kinds of row. Those of mutable objects call `_begin` before they read parts."""
 
     def __init__(
         self, rows: list[Any], places: list[Any], blocks: list[Tensor], objects: Objects, surroundings: Surroundings
@@ -68,6 +68,8 @@ class _Reader:
             return reference
         if (index := reference[0]) not in self._made:
             kind, *parts = self._rows[index]
+            if kind == "empty":  # Most rows of a module are.
+                return self._made.setdefault(index, _CLASSES[parts[0]]())
             self._open.append(index)
             self._made.setdefault(index, getattr(self, f"_read_{kind}")(*parts))  # A cycle may have made it meanwhile.
             self._open.pop()
@@ -99,9 +101,6 @@ class _Reader:
 
     def _read_named(self, module: str, name: str) -> Any:
         return self._required(names.find(module, name, self._objects.modules))
-
-    def _read_empty(self, kind: str) -> Any:
-        return _CLASSES[kind]()
 
     def _read_sequence(self, kind: str, items: list[Any]) -> Any:
         return _CLASSES[kind](self._get_all(items))
@@ -165,8 +164,9 @@ class _Reader:
         if isinstance(attributes, list):
             object.__setattr__(made, "__dict__", self._get(attributes))
         else:
+            own = vars(made) if attributes else {}
             for name, each in attributes.items():
-                vars(made)[name] = self._get(each)
+                own[name] = self._get(each)
         for name, each in slots.items():
             object.__setattr__(made, name, self._get(each))
         items = self._get_all(items)

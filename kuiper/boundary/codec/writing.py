@@ -1,4 +1,4 @@
-"""Converts changes to their stored form. Each kind of row has a method of the same name in `reading`."""
+"""Converts changes to their stored form. Each kind of row is read in `reading`."""
 
 from __future__ import annotations
 
@@ -74,7 +74,9 @@ class _Writer:
             self._keep_identities(ids)
         blocks, places = memory.pack(self._tensors)
         return {
-            "outline": json.dumps([entries, self._rows, places, list(self._lost)], separators=(",", ":")),
+            "outline": json.dumps(
+                [entries, self._rows, places, list(self._lost)], separators=(",", ":"), check_circular=False
+            ),
             "blocks": blocks,
             "next_hook": RemovableHandle.next_id if self._rows else 0,
             "lacking": [changes[index].name for index in sorted({*self._lacking, *self._lost})],
@@ -100,7 +102,7 @@ class _Writer:
             self._possible_ids.add(value)
             return value
         if seen := self._seen.get(id(value)):
-            return [seen[0]]
+            return (seen[0],)
         index = len(self._rows)
         self._seen[id(value)] = index, value, self._change
         self._rows.append(("lost",))
@@ -110,7 +112,7 @@ class _Writer:
         except _Unstorable:
             self._rows[index] = self._substitute(value)
         self._parents.pop()
-        return [index]
+        return (index,)  # Unlike lists, tuples of numbers cost the garbage collector nothing.
 
     def _refer_all(self, values: Iterable[Any]) -> list[Any]:
         return list(map(self._refer, values))
