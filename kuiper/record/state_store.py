@@ -17,11 +17,14 @@ from pathlib import Path
 import torch
 from torch import Tensor
 
+from kuiper._base.memory.allocator import release_free_memory
 from kuiper.agent.fetch import STATE_FILE
 from kuiper.record.atomic import as_record_error
 
 LARGE_BYTES, SHARED_FILE_BYTES = 1 << 17, 1 << 21
 """The size from which a state gets its own file, and the size at which a file of smaller states is full."""
+_TRIM_BYTES = 1 << 28
+"""States that pass through memory fragment the heap, so it is trimmed whenever so many bytes have gone to disk."""
 Pieces = Sequence[bytes | bytearray | Tensor]
 """The parts of a state. In a file, each begins at a multiple of 8 bytes from the first."""
 
@@ -81,7 +84,7 @@ class StateStore:
         self.folder, self.limit, self.in_memory = folder, limit, 0
         self._files: dict[str, StateFile] = {}
         self._waiting: dict[Version, None] = {}  # small versions beyond the limit, until they fill a file
-        self._waiting_bytes = 0
+        self._waiting_bytes = self._untrimmed = 0
         self._pinned: set[Version] = set()
         self._outdated: list[Version] = []  # pinned versions that were discarded
 
@@ -169,6 +172,10 @@ class StateStore:
                 self.folder.rmdir()
 
     def _spill(self, version: Version) -> None:
+        self._untrimmed += version.size
+        if self._untrimmed > _TRIM_BYTES:
+            self._untrimmed = 0
+            release_free_memory()
         if version.size >= LARGE_BYTES:
             self._write([version])
             version.pieces = None

@@ -32,6 +32,12 @@ def reusing_large_blocks() -> Iterator[None]:
         mallopt(_M_MMAP_THRESHOLD, usual)
 
 
+def release_free_memory() -> None:
+    """Return the free parts of the heap to the system."""
+    with suppress(OSError, AttributeError):  # only glibc has it
+        ctypes.CDLL(None).malloc_trim(0)
+
+
 @cache
 def _fixed_threshold() -> int | None:
     """Return the threshold that glibc read at the start. `os.environ` may have changed since."""

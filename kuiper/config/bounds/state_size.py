@@ -39,7 +39,8 @@ def state_size(config: Mapping[str, Any], hosted: int, per_node: int) -> StateSi
     disk = total - memory
     if registry.keeps_checkpoints(config) or config["job"].get("default_checkpoints"):
         changed = min(1, per_round * (conf["checkpoint_interval"] or 1) / conf["num_workers"])
-        disk = round(total * (1 + _KEPT_CHECKPOINTS * changed))
+        calls = per_round * (conf["rounds"] or math.inf)
+        disk = round(per_node * min(calls, nodes * (1 + _KEPT_CHECKPOINTS * changed)))
     return StateSize(nodes, per_node, total, memory, disk)
 
 

@@ -54,6 +54,7 @@ class StateSizeCheck:
 
     def _shortage(self, size: StateSize) -> str:
         device, folder = self._job.theta.device, self._job.recorder.metrics.path.parent
+        free: float
         if device.type == "cuda":
             free = torch.cuda.get_device_properties(device).total_memory - torch.cuda.memory_allocated(device)
         else:

@@ -13,6 +13,7 @@ from kuiper.cluster.commands.plan import plan
 from kuiper.config.load import load
 from kuiper.errors import KuiperError
 from kuiper.runtime.checks import state_size
+from tests.support import forked
 from tests.support.jobs import events, write_spec
 from tests.support.simulating import simulate, ungrouped
 
@@ -64,6 +65,13 @@ def test_states_in_memory_and_on_disk_survive_a_resume_and_a_fork(function, tmp_
         assert [each["train_calls"] for each in steps] == [1, 1, 2, 2, 3, 3]
         assert len(list(run_dir.glob("ps/checkpoint/*.state*"))) == 4
     assert steps[0]["train_address"] == steps[2]["train_address"]  # The state in memory was never copied.
+
+
+def test_a_pool_continues_from_states_in_memory_and_on_disk(tmp_path):
+    conf = job(in_state, 4, 3) | {"client_state_memory": 300_000, "pool": 2}
+    conf["algorithm"]["fedavg"]["clients_per_round"] = 4
+    run_dir = forked.follow(write_spec(tmp_path, "job", conf, 0, allow=[__name__]), simulate=True)
+    assert [each["train_calls"] for each in events(run_dir, "step")] == [1, 2, 3]
 
 
 def test_a_job_without_checkpoints_leaves_no_states_on_disk(tmp_path):
