@@ -17,7 +17,7 @@ from pathlib import Path
 import torch
 from torch import Tensor
 
-from kuiper._base.memory.allocator import release_free_memory
+from kuiper._base.memory.allocator import trim
 from kuiper.agent.fetch import STATE_FILE
 from kuiper.record.atomic import as_record_error
 
@@ -175,7 +175,7 @@ class StateStore:
         self._untrimmed += version.size
         if self._untrimmed > _TRIM_BYTES:
             self._untrimmed = 0
-            release_free_memory()
+            trim()
         if version.size >= LARGE_BYTES:
             self._write([version])
             version.pieces = None

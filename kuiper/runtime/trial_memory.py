@@ -7,7 +7,7 @@ from collections.abc import Iterator
 from contextlib import contextmanager, suppress
 from pathlib import Path
 
-from kuiper._base.memory.allocator import release_free_memory
+from kuiper._base.memory.allocator import trim
 
 
 class MemoryMeter:
@@ -23,7 +23,7 @@ class MemoryMeter:
     def resident(self) -> int:
         """Return the bytes in use, after the allocator has released free memory; 0 where the kernel does not tell."""
         gc.collect()
-        release_free_memory()
+        trim()
         return _status("VmRSS")
 
     @contextmanager
