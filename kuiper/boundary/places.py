@@ -42,6 +42,10 @@ class Place:
         """Return the new values by key. The key None stands for the whole object."""
         return {} if fingerprint(now := self.read(), set()) == fingerprint(self.saved, set()) else {None: now}
 
+    def seems_unchanged(self) -> bool:
+        """Return True if a cheap check finds no change since `restore`."""
+        return False
+
     def write(self, key: Any, value: Any) -> None:
         """Redo one change."""
 
@@ -53,6 +57,8 @@ class Unrestorable(Place):
     """An iterator or a very large tensor, whose changes can only be detected."""
 
     def read(self) -> Any:
+        if isinstance(self.live, np.ndarray):
+            return self.live.flat[:: self.live.size // _SAMPLED**2 | 1].tobytes()
         if not isinstance(self.live, Iterator):
             return getattr(self.live, "_version", 0)
         parts = [len(each) if type(each) is list else id(each) for each in gc.get_referents(self.live)]
@@ -272,6 +278,8 @@ class TensorValues(Place):
         is_due = thorough or self._is_compared or self._marked() != self._mark
         if not is_due and (self._sample is None or torch.equal(*self._sample)):
             return {}
+        if self._sample and live.data_ptr() == self._memory.data_ptr() and not same_values(*self._sample):
+            return {None: self.read()}
         is_same = live.requires_grad == requires_grad and same_values(live.detach(), values)
         return {} if is_same else {None: self.read()}
 
@@ -283,3 +291,10 @@ class TensorValues(Place):
         self.live.data = memory.copy_(values) if fits else values
         self.live.requires_grad_(requires_grad).grad = gradient
         self._is_compared = True
+
+    def restore(self) -> None:
+        super().restore()
+        self._mark = self._marked()
+
+    def seems_unchanged(self) -> bool:
+        return self._sample is not None and self._marked() == self._mark and torch.equal(*self._sample)

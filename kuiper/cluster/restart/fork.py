@@ -16,6 +16,7 @@ from kuiper._base.score.names import VALIDATION
 from kuiper.cluster.prepare.compose import composed
 from kuiper.cluster.progress import Progress, silent
 from kuiper.cluster.restart.stored_spec import whole_spec
+from kuiper.cluster.runs.fetch import holding_checkpoints
 from kuiper.cluster.runs.ledger import Job, config_of
 from kuiper.cluster.runs.run_state import PARENT, RunState
 from kuiper.cluster.submit import submit
@@ -69,7 +70,9 @@ def fork(
         raise Unreachable(f"{', '.join(sorted(state.unreachable))} cannot be reached", "fork when it is back")
     with tempfile.TemporaryDirectory(prefix=".fork-", dir=job.paths.log_path) as temporary:
         (folder := Path(temporary, PARENT)).mkdir()
-        parent = parent_record(state, old, new, step, folder)
+        with holding_checkpoints([job]) as held:  # A running parent would delete files during the copy.
+            state.is_held = sum(len(each) for each in held.values() if isinstance(each, dict)) == len(job.processes)
+            parent = parent_record(state, old, new, step, folder)
         changed = ", ".join(parent["changed"]) or "nothing"
         progress(f"{spec.job_name} starts from {unit} {parent['step']} of {job.run_id}; changed: {changed}")
         of_split = split_warnings(old["conf"], new["conf"], parent["changed"])
