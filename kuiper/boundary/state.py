@@ -20,6 +20,7 @@ from collections import Counter, OrderedDict, defaultdict, deque, namedtuple
 from collections.abc import Callable, Collection, Iterator, Mapping
 from functools import cache, partial
 from typing import Any
+from weakref import WeakSet
 
 import numpy as np
 import torch
@@ -55,6 +56,8 @@ _REMEDY = (
     "keep its state_dict()"
 )
 _USE_SETDEFAULT = "give the defaultdict int, float, list, dict or set as its default, or use a dict with setdefault"
+_cloned: WeakSet[torch.UntypedStorage] = WeakSet()
+"""The storages that `adopted` has allocated."""
 
 
 def flatten(tree: Any, name: str = "state", key: str = "", strict: bool = False) -> tuple[Any, list[Tensor]]:
@@ -92,8 +95,7 @@ def flatten(tree: Any, name: str = "state", key: str = "", strict: bool = False)
         if value is None or isinstance(value, int | float | str):
             return value
         if isinstance(value, np.ndarray) and value.dtype.name in DTYPES:
-            forward = value.copy() if any(stride < 0 for stride in value.strides) else value
-            tensors.append(torch.from_numpy(np.require(forward, value.dtype.name, ["C", "W"])))
+            tensors.append(_as_tensor(value))
             return ["numpy", value.dtype.name, list(value.shape)]
         head: list[Any] = [kind]
         if type(value) is defaultdict:
@@ -112,7 +114,19 @@ def flatten(tree: Any, name: str = "state", key: str = "", strict: bool = False)
             return head + [at(step, each) for step, item in value.items() for each in (step, item)]
         return head + [at(index, item) for index, item in enumerate(value)]
 
-    return outline(tree), tensors
+    try:
+        return outline(tree), tensors
+    finally:
+        tensors = []  # The recursive functions form a reference cycle, which would keep the list alive.
+
+
+def _as_tensor(array: np.ndarray) -> Tensor:
+    """Return an array as a contiguous tensor. The result of `tensor.numpy()` gets the storage of that tensor again."""
+    forward = array.copy() if any(stride < 0 for stride in array.strides) else array
+    tensor, base = torch.from_numpy(np.require(forward, array.dtype.name, ["C", "W"])), array.base
+    if isinstance(base, Tensor) and base.is_contiguous() and base.data_ptr() == tensor.data_ptr():
+        return base.detach() if (base.dtype, base.shape) == (tensor.dtype, tensor.shape) else tensor
+    return tensor
 
 
 def _stays_on_cpu(tensor: Tensor) -> bool:
@@ -164,6 +178,34 @@ def copied(tree: Any, device: torch.device, name: str = "state", key: str = "") 
     outline, tensors = flatten(tree, name, key)
     remaining = iter(tensors)
     return unflatten(outline, lambda *_: next(remaining).clone(memory_format=torch.contiguous_format), device)
+
+
+def adopted(outline: Any, tensors: list[Tensor], device: torch.device) -> Any:
+    """Return what `copied` would, but copy only the tensors whose memory something else can reach.
+
+    Args:
+        outline, tensors: the result of `flatten`, for a tree that the caller has dropped since. The list is emptied.
+    """
+    tensors.reverse()
+
+    def read(dtype: torch.dtype, shape: list[int]) -> Tensor:
+        if _is_sole_owner(tensor := tensors.pop()):
+            return tensor.view(-1).view(shape).detach()  # Dimensions of size 1 get the usual strides too.
+        tensor = tensor.clone(memory_format=torch.contiguous_format)
+        _cloned.add(tensor.untyped_storage())
+        return tensor
+
+    return unflatten(outline, read, device)
+
+
+def _is_sole_owner(tensor: Tensor) -> bool:
+    """Return True for an ordinary contiguous tensor that fills its storage, and shares it with no tensor or array."""
+    if type(tensor) is not Tensor or tensor.is_inference() or tensor.is_conj() or not tensor.is_contiguous():
+        return False
+    storage = tensor.untyped_storage()
+    is_allocated = storage.resizable() or storage in _cloned  # Otherwise it may wrap the memory of an array or a file.
+    users = torch._C._storage_Use_Count(storage._cdata) - 1  # `storage` itself counts too.
+    return is_allocated and users == 1 and storage.nbytes() == tensor.nbytes
 
 
 def version_of(tree: Any) -> object:

@@ -31,7 +31,7 @@ from kuiper.boundary.objects import MODEL, Objects
 from kuiper.boundary.owned import Owned
 from kuiper.boundary.sandbox import Flags
 from kuiper.boundary.seeding import seeded
-from kuiper.boundary.state import copied, decode, encode, leaves_by_path
+from kuiper.boundary.state import adopted, copied, decode, encode, flatten, leaves_by_path
 from kuiper.errors import JobFailed
 from kuiper.learner.flat import FlatModel
 from kuiper.learner.pool.tasks import Runner
@@ -207,7 +207,8 @@ class ServerCode:
         result = self._call(
             step, before, theta, clients, state=self.values, aggregate=aggregate, instead=self._updating
         )
-        self.values = copied(self.values, self._device, "state", SERVER_UPDATE)
+        flattened, self.values = flatten(self.values, "state", SERVER_UPDATE), {}
+        self.values = adopted(*flattened, self._device)
         return self._read_back(theta), result
 
     def rehearse(
