@@ -13,9 +13,9 @@ import numpy as np
 import torch
 
 from kuiper import aggregation
-from kuiper.aggregation.kernels import encoding
+from kuiper.aggregation.kernels import encoding, layouts
 from kuiper.aggregation.kernels.differences import add_differences
-from kuiper.aggregation.sums import partial_sum
+from kuiper.aggregation.sums import add_change, partial_sum
 from kuiper.attacks import optimal_alie
 from kuiper.compression import QSGD, RandomK, SignNorm, TopK
 
@@ -32,6 +32,9 @@ def compile_kernels() -> None:
     aggregation.make("krum", F)(rows_nd[:, :N])  # narrow rows have kernels of their own
     optimal_alie(rows_nd[F:], F, rule=aggregation.make("median", F))
     partial_sum(rows_nd, [1.0] * N)
+    weight = rows_nd[0].view(-1, 4, 2, 2)
+    last = layouts.copy(torch.empty_like(weight, memory_format=torch.channels_last), weight)
+    add_change(weight, last, 1.0, torch.zeros(D, dtype=torch.float64))
     flat, edge = np.zeros(1, np.float32), np.zeros(1, np.int64)
     add_differences(flat, flat, flat, (1, 1, 1), 1, edge, edge, flat, flat[0], flat)
     encoding.subtract(flat.copy(), flat)

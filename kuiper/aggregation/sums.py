@@ -9,8 +9,9 @@ import numpy as np
 import torch
 
 from kuiper._base.memory.buffers import empty, empty_like
-from kuiper._base.memory.pieces import Sink, spans
+from kuiper._base.memory.pieces import Sink, is_large, spans
 from kuiper.aggregation import kernels
+from kuiper.aggregation.kernels import layouts
 
 Rows = torch.Tensor | Sequence[torch.Tensor]
 """A matrix (m, d), or m vectors (d,)."""
@@ -60,11 +61,16 @@ def adding_to(total: torch.Tensor) -> Sink:
     return add
 
 
-def divided(total: torch.Tensor, divisor: float, dtype: torch.dtype) -> torch.Tensor:
-    """Return a float64 sum (d,) over a divisor, rounded to a dtype, without a float64 temporary of its size."""
-    mean = empty_like(total, dtype)
+def divided(total: torch.Tensor, divisor: float, dtype: torch.dtype, in_place: bool = False) -> torch.Tensor:
+    """Return a float64 sum (d,) over a divisor, rounded to a dtype. With `in_place`, it may overwrite a large sum."""
+    is_native = total.is_cpu and dtype in kernels.NATIVE and is_large(len(total))
+    mean = total.view(dtype)[: len(total)] if in_place and is_native else empty_like(total, dtype)
     for span in spans(len(total), total):
-        mean[span] = _divide(total[span].clone(), divisor)
+        if is_native:
+            with np.errstate(all="ignore"):  # NumPy rounds on the fly, without a temporary
+                np.divide(total[span].numpy(), divisor, out=mean[span].numpy())
+        else:
+            mean[span] = _divide(total[span].clone(), divisor)
     return mean
 
 
@@ -106,6 +112,17 @@ def partial_sum(rows_md: torch.Tensor, weights: Sequence[float], total: torch.Te
             torch.add(to_grid, term.copy_(row), alpha=weight, out=term)
             part.add_(term.sub_(to_grid))
     return total
+
+
+def add_change(new: torch.Tensor, old: torch.Tensor, weight: float, total: torch.Tensor) -> None:
+    """Add new - old to a `partial_sum` (d,) in one pass. They are vectors, or weights with `old` in channels_last."""
+    if layouts.has_kernel(new, old):
+        layouts.add_change_on_grid(new, old, weight, _TO_GRID, total)
+        return
+    if new.dim() == 4:
+        new, old = (each.movedim(1, -1).flatten() for each in (new, old))
+    for span in spans(len(total), total):
+        partial_sum((new[span] - old[span])[None], [weight], total[span])
 
 
 def finite_rows(rows_md: torch.Tensor) -> list[int]:

@@ -25,6 +25,8 @@ _RELATIVE, _ROUNDING = 1e-3, 1e-6
 """Two models are equal if they differ by less than these parts of the round's change and of their norm."""
 _MOST = 24
 """Checked rounds after which a function that changes the model only now and then is no longer watched in each."""
+_SKETCH = 4093
+"""Values of a sketch. It is a prime, so that the rows of a tensor do not line up with it."""
 _RATES = ("influence", *REJECTED)
 _FINDINGS = ("aggregates", "changes model", "leaves statistics", "does not repeat")
 
@@ -109,12 +111,13 @@ class ServerAudit:
         with self._recorder.train_clock.paused(), undoing:
             if repeats:
                 with suppress(Exception), exact_kernels(before.device):
-                    if not _same_outcome(call(stepped), call(stepped), before):
+                    if not _same_outcome(_condensed(call(stepped)), _condensed(call(stepped)), before):
                         self._found.add("does not repeat")
             if self._is_due(step):
                 with suppress(Exception), exact_kernels(before.device):
-                    self._with_step = None if before.is_cpu else call(stepped)  # The real call may round otherwise.
-                    self._without_step = call(before)
+                    # On a GPU, the real call may round otherwise.
+                    self._with_step = None if before.is_cpu else _condensed(call(stepped))
+                    self._without_step = _condensed(call(before))
                 self._verdicts[step] = 1
 
     def _is_due(self, step: int) -> bool:
@@ -148,7 +151,7 @@ class ServerAudit:
             self._found.add("changes model")
         if (other := self._without_step) is None:
             return
-        real, real_kept = self._with_step or (result, kept())
+        real, real_kept = self._with_step or _condensed((result, kept()))
         self._without_step = self._with_step = None
         if not self._is_changed or torch.equal(result[:count], before[:count]):  # Undoing a bad step is a use of it.
             self._verdicts[step] = 1 if self._is_changed else -1
@@ -199,6 +202,22 @@ class ServerAudit:
                 "that no checkpoint holds; keep in `state` all that must last from round to round"
             )
         return caveats
+
+
+def _condensed(outcome: Outcome) -> Outcome:
+    """Replace the kept tensors by sketches, so that a call's copy of the server's state is freed before the next."""
+    return outcome[0], {name: _sketch(each) for name, each in outcome[1].items()}
+
+
+def _sketch(tensor: Tensor) -> Tensor:
+    """Return a copy of a small tensor, and a fixed random projection of a large one, which roughly keeps distances."""
+    if tensor.layout is not torch.strided or (count := tensor.numel() // _SKETCH) < 2:
+        return tensor.clone()
+    rows, rest = tensor.flatten().float().nan_to_num(0.0, 0.0, 0.0).tensor_split([count * _SKETCH])
+    draws = torch.rand(count, generator=torch.Generator().manual_seed(0), device="cpu") - 0.5
+    factors = (draws + draws.sign() * 0.75).to(rows)
+    sketch = torch.cat([rows.view(count, -1).mul_(factors[:, None]).sum(0), rest])
+    return sketch if tensor.is_floating_point() else sketch.long()
 
 
 def _norm(values: Tensor) -> float:

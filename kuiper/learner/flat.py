@@ -18,11 +18,13 @@ from kuiper._base.kernel_settings import exact_kernels
 from kuiper._base.memory.pieces import Sink, is_aligned
 from kuiper._base.tensors import DerivedWeights, named_tensors, owner
 from kuiper._base.user_code import trial_calls
+from kuiper.aggregation.kernels.layouts import has_kernel
 from kuiper.boundary.guard import FrozenGuard
 from kuiper.boundary.seeding import seed_with_gpu
 from kuiper.compat.names import keeps_old_names
 from kuiper.data.source import to_device
 from kuiper.errors import JobFailed, SpecError
+from kuiper.learner.module.copies import copy_all
 from kuiper.learner.module.probe import Behaviour, changed_by, eager, probe, recording_calls
 from kuiper.learner.module.recurrent import keep_out_of_autocast, keep_weights_in_place
 from kuiper.learner.module.streaming import EarlyGradients
@@ -79,6 +81,8 @@ class FlatModel:
         theta: (size,) d trainable parameters, then b running buffers, then one unused place for each flag.
         parts: the parameters as views into it that autograd does not see.
         parameters: d.
+        bypassed: the parts of theta, by name, of large weights that the module holds in another memory format.
+        between: the other parts of theta.
         step: turns batches into gradients or updates.
         streams: True if gradients can be handed over during the backward pass.
         flags: number of flags at the end of a gradient: one per trainable tensor, or none.
@@ -228,6 +232,12 @@ class FlatModel:
         self._views = [(held[name], view) for name, view in views.items() if name not in self._copies]
         viewed = [name for name in views if name not in self._copies and name not in self.trainable]
         self._buffer_views = [(*owner(self.module, name), held[name], views[name]) for name in viewed]
+        self.bypassed: dict[str, slice] = {}
+        self.between = [slice(0, self.size)]
+        for name, (start, shape) in self.slices.items():
+            if name in self.trainable and has_kernel(held[name], views[name]):
+                span = self.bypassed[name] = slice(start, start + shape.numel())
+                self.between[-1:] = slice(self.between[-1].start, start), slice(span.stop, self.size)
 
     @property
     def size(self) -> int:
@@ -259,15 +269,21 @@ class FlatModel:
 
     def reset_statistics(self) -> None:
         """Reset the BatchNorm buffers that nodes do not keep, so that the user's function sees no other node's."""
-        for buffer, initial in self._initial_statistics:
-            buffer.copy_(initial)
+        copy_all(self._initial_statistics)
 
-    def load(self, theta: Tensor) -> None:
-        """Give the module the values theta (size,), and reset BatchNorm's counts of the batches of other nodes."""
-        self.theta.copy_(theta)
-        self.refresh()
-        for count, initial in self._counts:
-            count.copy_(initial)
+    def load(self, theta: Tensor, bypass: bool = False) -> None:
+        """Give the module the values theta (size,), and reset BatchNorm's counts of the batches of other nodes.
+
+        Args:
+            bypass: True to save a copy, and leave the `bypassed` parts of the model's own theta undefined.
+        """
+        if bypass and self.bypassed:
+            copy_all((self.theta[span], theta[span]) for span in self.between)
+            self._refresh(shaped_views(theta, {name: self.slices[name] for name in self.bypassed}))
+        else:
+            self.theta.copy_(theta)
+            self.refresh()
+        copy_all(self._counts)
 
     @contextmanager
     def scoring_at(self, node: int | None) -> Iterator[None]:
@@ -283,12 +299,17 @@ class FlatModel:
 
     def refresh(self, with_grad: bool = False) -> None:
         """Copy theta to those tensors of the module that are not views into it."""
+        self._refresh({}, with_grad)
+
+    def _refresh(self, sources: Mapping[str, Tensor], with_grad: bool = False) -> None:
         for name, (layer, attribute) in self._owners.items():  # forward may have assigned another tensor
             setattr(layer, attribute, self._copies[name][0])
-        for tensor, view in self._copies.values():
+        pairs = []
+        for name, (tensor, view) in self._copies.items():
             if tensor.grad_fn is not None:
                 tensor.detach_()
-            tensor.detach().copy_(view if tensor.is_floating_point() else view.round())
+            pairs.append((tensor.detach(), sources.get(name, view) if tensor.is_floating_point() else view.round()))
+        copy_all(pairs)
         self._derived.recompute(with_grad)
 
     def reattach(self) -> None:
@@ -300,8 +321,8 @@ class FlatModel:
             if tensor.data_ptr() != view.data_ptr():
                 tensor.data = view.copy_(tensor.detach())
 
-    def read_back(self, key: str = "local_update") -> None:
-        """Copy the module's tensors to theta, after the user's function with this spec key has changed them."""
+    def read_back(self, key: str = "local_update", bypass: bool = False) -> None:
+        """Copy the module's tensors to theta, after the user's function with this key has changed them. See `load`."""
         tensors = named_tensors(self.module)
         for name in self.slices:
             if name in self.trainable and tensors.get(name) is not self.trainable[name]:
@@ -311,8 +332,8 @@ class FlatModel:
                     key=key,
                 )
         self.reattach()
-        for name, (_, view) in self._copies.items():
-            view.copy_(tensors[name].detach())
+        skipped = self.bypassed if bypass else ()
+        copy_all((view, tensors[name].detach()) for name, (_, view) in self._copies.items() if name not in skipped)
         self._verify_trial()
 
     def _verify_trial(self) -> None:
@@ -407,8 +428,7 @@ class FlatModel:
         for parameter in self.trainable.values():
             parameter.grad = None
         if before is not None:
-            for name, (layer, attribute) in self._owners.items():
-                self._copies[name][1].copy_(getattr(layer, attribute).detach())
+            copy_all((self._copies[name][1], getattr(*place).detach()) for name, place in self._owners.items())
             gradients.append(before - self._buffers)
             self._buffers.copy_(before)
         return loss, gradients + flags

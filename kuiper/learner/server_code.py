@@ -18,8 +18,11 @@ from torch import Tensor, nn
 from torch.utils._pytree import tree_flatten
 
 from kuiper import random
+from kuiper._base.memory.buffers import empty_like
+from kuiper._base.memory.pieces import spans
 from kuiper._base.tensors import DerivedWeights, is_persistent, named_tensors, owner, same_values
 from kuiper._base.user_code import trial_calls
+from kuiper.aggregation.kernels import layouts
 from kuiper.boundary.calling import UserFunction
 from kuiper.boundary.codec.lost import Lost
 from kuiper.boundary.codec.reading import load
@@ -186,8 +189,9 @@ class ServerCode:
         weights = {}
         for name, total in shaped_views(update, self._slices).items():
             if not total.is_contiguous():  # The user's code expects the usual memory format.
-                offset, shape = self._slices[name]
-                total = update[offset : offset + shape.numel()].view(shape).copy_(total.contiguous())
+                last, total = total, total.movedim(1, -1).view(total.shape)
+                for span in spans(len(total), total, rows=total.shape[1:].numel()):
+                    layouts.copy(total[span], last[span].clone())
             weights[name] = self._converted(
                 name, total if total.is_cpu else total.clone()
             )  # GPU kernels need alignment.
@@ -309,7 +313,7 @@ class ServerCode:
 
     def _read_back(self, theta: Tensor) -> Tensor:
         """Return the shared values (d,) of the module, into which theta was loaded."""
-        tensors, theta = named_tensors(self.module), theta.clone()
+        tensors, theta = named_tensors(self.module), empty_like(theta).copy_(theta)
         for name, initial in self._initial.items():
             kind = "private" if name in self._private else "frozen" if name in self._model.frozen else ""
             if kind and not same_values(tensors[name], initial) and is_persistent(self.module, name):
@@ -323,7 +327,7 @@ class ServerCode:
                     f"it gave {name} the shape {list(now.shape)}", "keep the model's shapes", key="server_update"
                 )
             if now.dtype == view.dtype or not torch.equal(now, self._converted(name, view)):  # else it would round
-                view.copy_(now)
+                layouts.copy(view, now)
         return theta
 
 

@@ -17,7 +17,7 @@ Slices = Mapping[str, tuple[int, torch.Size]]
 
 def shaped_views(flat: Tensor, slices: Slices) -> dict[str, Tensor]:
     """Return each tensor as a view into a vector (size,), or into several vectors (k, size)."""
-    return {name: _from_flat(flat[..., at : at + shape.numel()], shape) for name, (at, shape) in slices.items()}
+    return {name: from_flat(flat[..., at : at + shape.numel()], shape) for name, (at, shape) in slices.items()}
 
 
 def to_flat(parameter: Tensor, lead: int) -> Tensor:
@@ -41,19 +41,15 @@ def reorder(flat: Tensor, shapes: Sequence[torch.Size], *, inverse: bool = False
     for shape in shapes:
         source, target = (each.narrow(-1, start, shape.numel()) for each in (flat, result))
         if inverse:
-            _from_flat(target, shape).copy_(source.view((*lead, *shape)))
+            from_flat(target, shape).copy_(source.view((*lead, *shape)))
         else:
-            target.view((*lead, *shape)).copy_(_from_flat(source, shape))
+            target.view((*lead, *shape)).copy_(from_flat(source, shape))
         start += shape.numel()
     return result
 
 
-def _copy_to_flat(tensor: Tensor, part: Tensor) -> None:
-    """Write a tensor to its part (numel,) of a flat vector. Unlike `to_flat`, this makes no temporary copy."""
-    _from_flat(part, tensor.shape).copy_(tensor)
-
-
-def _from_flat(part: Tensor, shape: torch.Size) -> Tensor:
+def from_flat(part: Tensor, shape: torch.Size) -> Tensor:
+    """Return a part (..., numel) of a flat vector as a view of this shape."""
     lead = part.shape[:-1]
     if len(shape) != 4:
         return part.view((*lead, *shape))

@@ -17,6 +17,7 @@ from typing import Any, cast
 import numpy as np
 
 from kuiper import registry
+from kuiper._base.memory.allocator import trim
 from kuiper._base.roles import WORKER
 from kuiper.agent.grace import grace_of
 from kuiper.agent.protocol import CHECKPOINT_PLAN, PULSE, UNRESUMABLE
@@ -266,6 +267,7 @@ class Process:
         self._algorithm = builder.algorithm(job, records=False)
         self.warm_up(self._algorithm)
         watch_attacks(self.conf, adversary, self._algorithm, self.recorder)
+        trim()  # The trials and checks have freed many tensors.
         gc.freeze()  # the garbage collector need not scan these objects again
         role = self.simulate if self.config["job"]["mode"] == "simulate" else self.deploy
         try:

@@ -2,11 +2,12 @@
 
 from __future__ import annotations
 
-import ctypes
 import gc
 from collections.abc import Iterator
 from contextlib import contextmanager, suppress
 from pathlib import Path
+
+from kuiper._base.memory.allocator import trim
 
 
 class MemoryMeter:
@@ -22,8 +23,7 @@ class MemoryMeter:
     def resident(self) -> int:
         """Return the bytes in use, after the allocator has released free memory; 0 where the kernel does not tell."""
         gc.collect()
-        with suppress(OSError, AttributeError):  # only glibc has it
-            ctypes.CDLL(None).malloc_trim(0)
+        trim()
         return _status("VmRSS")
 
     @contextmanager

@@ -1,17 +1,35 @@
-"""Let glibc reuse the large activations of an evaluation, instead of mapping and zeroing new pages for each."""
+"""Hints to glibc and Linux about large blocks of memory."""
 
 from __future__ import annotations
 
 import ctypes
+import mmap
 import re
 from collections.abc import Iterator
 from contextlib import contextmanager, suppress
 from functools import cache
 from pathlib import Path
 
+from torch import Tensor
+
+_LIBC = ctypes.CDLL(None)
 _M_MMAP_THRESHOLD = -3
 _LARGEST = 128 << 20
 """Half of the free memory that a job's processes keep (`KEEP_MEMORY`). Larger blocks would be given back anyway."""
+
+
+def advise(vector: Tensor, advice: str) -> None:
+    """Call `madvise` on the pages that lie wholly within a CPU vector, if the system has the advice of this name."""
+    skipped = -vector.data_ptr() % mmap.PAGESIZE
+    size = (vector.nbytes - skipped) // mmap.PAGESIZE * mmap.PAGESIZE
+    if size > 0 and hasattr(mmap, advice):
+        _LIBC.madvise(ctypes.c_void_p(vector.data_ptr() + skipped), ctypes.c_size_t(size), getattr(mmap, advice))
+
+
+def trim() -> None:
+    """Return the free memory of the heap to the system."""
+    if hasattr(_LIBC, "malloc_trim"):
+        _LIBC.malloc_trim(0)
 
 
 @contextmanager

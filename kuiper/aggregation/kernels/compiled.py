@@ -12,6 +12,7 @@ from __future__ import annotations
 import numpy as np
 
 from kuiper.aggregation.kernels.cache import njit
+from kuiper.aggregation.kernels.chunks import LANES
 from kuiper.aggregation.kernels.emit import fetch
 from kuiper.aggregation.kernels.memory import zeros
 from kuiper.aggregation.kernels.multiply import PANEL, TILE, panel
@@ -62,6 +63,37 @@ def add_on_grid(rows, weights, used, to_grid, total):
     """total[k] += sum over i of (to_grid[0] + weights[i] rows[i, k]) - to_grid[0]; used: 0..n-1."""
     for column in range(0, len(total), LONG):
         add_rows(ON_GRID, rows, column, weights, used, to_grid, total[column : column + LONG])
+
+
+@njit(**OPTIONS)
+def permute(rows, order, out):
+    """out = rows[:, order], for a multiple of LANES columns. Unsigned indices need no test for negative ones."""
+    for i in range(len(rows)):
+        row, result = rows[i], out[i]
+        for line in range(0, len(order), LANES):
+            fetch(rows, i + 1, line)
+            fetch(out, i + 1, line)
+            for k in range(LANES):
+                result[np.uint64(line + k)] = row[order[np.uint64(line + k)]]
+
+
+@njit(**OPTIONS)
+def add_change_on_grid(new, order, old, scratch, weights, used, to_grid, total):
+    """`add_on_grid` of new[i, order] - old[i] to each total[i], through a short row `scratch`. See `permute`."""
+    change = scratch[0]
+    for i in range(len(new)):
+        after, before = new[i], old[i]
+        for start in range(0, len(order), len(change)):
+            stop = min(start + len(change), len(order))
+            for line in range(start, stop, LANES):
+                fetch(new, i + 1, line)
+                fetch(old, i + 1, line)
+                fetch(total, i + 1, line)
+                fetch(total, i + 1, line + LANES // 2)
+                for k in range(LANES):
+                    column = np.uint64(line + k)
+                    change[np.uint64(line - start + k)] = after[order[column]] - before[column]
+            add_rows(ON_GRID, scratch, 0, weights, used, to_grid, total[i, start:stop])
 
 
 @njit(**OPTIONS)

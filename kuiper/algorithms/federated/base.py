@@ -191,6 +191,8 @@ class FederatedMethod(Clients):
 
     def server_step(self, theta: torch.Tensor, change: torch.Tensor, state: State) -> tuple[torch.Tensor, State]:
         """Return the model (d,) after a step along a change (d,), and the new state of the server's optimizer."""
+        if self.server_optimizer in (_AVERAGE, SplitOptimizer(_AVERAGE, self.job.learner.parameters)):
+            return torch.add(theta, change, out=empty_like(theta)), {}
         gradient = torch.neg(change, out=empty_like(change))
         if is_elementwise(self.server_optimizer):
             return self.server_optimizer.step(theta, gradient, state, out=empty_like(theta))

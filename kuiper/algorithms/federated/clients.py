@@ -19,6 +19,7 @@ import numpy as np
 import torch
 
 from kuiper._base.memory.buffers import empty
+from kuiper._base.memory.pieces import is_large
 from kuiper._base.roles import SERVER
 from kuiper.algorithms.attachments import attached
 from kuiper.algorithms.federated.client_states import ClientStates
@@ -32,6 +33,7 @@ from kuiper.boundary.messages import MAX_BYTES, check
 from kuiper.compression import ErrorFeedback
 from kuiper.errors import SpecError
 from kuiper.learner.engines.training import LocalTraining
+from kuiper.learner.engines.user import UpdateEngine
 from kuiper.learner.personal import PRIVATE, PersonalLearner
 from kuiper.link import EDGE, SUM, Channel, Gathered, Link, Request
 from kuiper.link.channel import ATTACHED, PASSES
@@ -254,6 +256,17 @@ class Clients(ServerAlgorithm):
         encoded = self.update.encoded(rows, request.nodes, request.step)
         return self.update.decoded(encoded, request.nodes, request.step, rows.device)
 
+    @cached_property
+    def _adding_engine(self) -> UpdateEngine | None:
+        """The engine, if it can add large updates straight from the module to their sum, since nothing reads them."""
+        job = self.job
+        if not (job.learner.model.step.facts.gives_update and job.theta.is_cpu and is_large(job.learner.size)):
+            return None
+        is_read = not type(self).__module__.startswith("kuiper.") or self._state_names or self._personal
+        is_changed = type(self.local_dp) is not LocalPrivacy or job.row_dtype is not torch.float32
+        engine = job.learner.pooled.engine
+        return engine if isinstance(engine, UpdateEngine) and not (is_read or is_changed) else None
+
     def summed(self, request: Request, states: ClientStates) -> Updates:
         """Return the weighted sum (1, d) float64 over what the clients of a request send, and their columns (k,)."""
         learner, step = self.job.learner, request.step
@@ -261,6 +274,11 @@ class Clients(ServerAlgorithm):
         parts: list[dict[str, np.ndarray]] = []
 
         def add(nodes: np.ndarray) -> None:  # a function, so that its rows are freed before the next are made
+            if len(nodes) == 1 and self._adding_engine:  # A pool may train larger blocks in other processes.
+                [weight] = self.weights(step, Gathered(nodes, total[:0], {"samples": learner.samples(nodes)}))
+                with self._adding_engine.adding_to(total[0], weight / self.unit_weight):
+                    parts.append(self.answer(replace(request, nodes=nodes), states)[1])
+                return
             rows, columns = self.answer(replace(request, nodes=nodes), states)
             weights = self.weights(step, Gathered(nodes, rows, columns)) / self.unit_weight
             learner.weighted_sum(rows.to(self.job.row_dtype), weights, total[0])

@@ -81,7 +81,8 @@ class FedAvg(FederatedMethod):
             return self.aggregate(step, updates, self._declared(len(updates.rows)))
         weights = weights / self.unit_weight
         total = updates.rows[0] if self.sums else self.job.learner.weighted_sum(updates.rows, weights)
-        return divided(total, weights.sum(), self.job.theta.dtype)
+        is_last_use = not self.sums or type(self).__module__.startswith("kuiper.")  # A subclass may read the sum again.
+        return divided(total, weights.sum(), self.job.theta.dtype, in_place=is_last_use)
 
     def correct(self, step: int, change: torch.Tensor, clients: int, state: State) -> tuple[torch.Tensor, State]:
         """Return the change (d,) of the model, and the server's new state, from the mean update of so many clients."""

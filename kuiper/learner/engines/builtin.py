@@ -28,9 +28,10 @@ from kuiper.errors import SpecError
 from kuiper.learner.batches import Batches
 from kuiper.learner.engines.training import Columns, LocalTraining, utilities
 from kuiper.learner.flat import FlatModel
+from kuiper.learner.module.copies import copy_all
 from kuiper.optim import SplitOptimizer
 from kuiper.optim.in_place import PiecewiseStep, is_elementwise, step_in_place
-from kuiper.optim.layout import _copy_to_flat, to_flat
+from kuiper.optim.layout import from_flat, to_flat
 from kuiper.tasks.chain import has_gradient_hook
 from kuiper.tasks.task import Gradients
 
@@ -52,7 +53,7 @@ class Sequential:
 
     def gradients(self, thetas: torch.Tensor, nodes: np.ndarray, number: int, rows: torch.Tensor) -> np.ndarray:
         model, losses = self.model, []
-        if is_large(model.size) and model.streams:
+        if is_split(model.theta) and model.streams:
             return self.stream(thetas, nodes, number, lambda index: into(rows[index]))
         for index, [batch] in enumerate(self._walks(nodes, range(number, number + 1))):
             if thetas.dim() == 2 or index == 0:
@@ -101,6 +102,7 @@ class Sequential:
         state = training.initial_state(theta, index)
         # A stateful optimiser has many operations: it is cheaper on all parameters at once.
         whole = model.keeps_statistics or bool(state) or not training.plain or isinstance(optimizer, SplitOptimizer)
+        whole = whole or (not theta.is_cpu and is_elementwise(optimizer))  # one kernel launch for all tensors
         for batch in walk:
             loss, gradients = model.gradients(*batch, each)
             losses.append(loss)
@@ -166,11 +168,11 @@ def first_pass(batches: Batches, nodes: np.ndarray, numbers: range) -> np.ndarra
 
 def join(gradients: Gradients, row: torch.Tensor) -> None:
     """Write the gradients of all parts to row (d,)."""
-    if not is_large(len(row)):
+    if row.is_cpu and not is_large(len(row)):
         torch.cat([each if each.dim() == 1 else to_flat(each, 0) for each in gradients], out=row)
         return
-    for gradient, part in zip(gradients, row.split([each.numel() for each in gradients]), strict=True):
-        _copy_to_flat(gradient, part)
+    parts = row.split([each.numel() for each in gradients])
+    copy_all((from_flat(part, each.shape), each.detach()) for part, each in zip(parts, gradients, strict=True))
 
 
 def on_cpu(losses: list[torch.Tensor]) -> np.ndarray:

@@ -10,6 +10,7 @@ from torch import Tensor, nn
 from kuiper._base.tensors import DerivedWeights, named_tensors, owner
 from kuiper.boundary.objects import Objects
 from kuiper.boundary.sandbox import Flags, Snapshot
+from kuiper.learner.module.copies import copy_all
 
 
 class GlobalModel:
@@ -42,9 +43,8 @@ class GlobalModel:
         self._snapshot.restore()
         for tensor in self._snapshot.tensors.values():
             tensor.grad = None
-        for layer, original, name in self._places:
-            if (own := getattr(layer, name)).shape == (values := getattr(original, name)).shape:  # A cache may grow.
-                own.detach().copy_(values.detach())
+        pairs = [(getattr(layer, name), getattr(original, name)) for layer, original, name in self._places]
+        copy_all((own.detach(), new.detach()) for own, new in pairs if own.shape == new.shape)  # A cache may grow.
         self._derived.recompute()
         return self.module
 

@@ -167,7 +167,7 @@ class ModelBuilder(DataBuilder):
         replaced = self.values.train_step == "lightning" and self.conf["optimizer"]["_target_"] != LIGHTNING_OPTIMIZER
         if replaced and defines(module, "configure_optimizers"):
             announce_once(module, "the spec's `optimizer` replaces configure_optimizers, including its schedulers")
-        built_in, own, size = self._channels_last, self.user_step, self.values.batch_size
+        built_in, own, size = self._is_built_in, self.user_step, self.values.batch_size
         if isinstance(own, UserUpdate):
             own.measures_work = WORK_RULE in self.config["job"]
             own.expect(own_step.batches_per_call(self.conf, data), self.values.fine_tune_steps, size)
@@ -182,7 +182,7 @@ class ModelBuilder(DataBuilder):
                 buffers=self.values.buffers != "reestimate",
                 precision=precision,
                 example=(*example, data.classes),
-                channels_last=built_in,
+                channels_last=self.channels_last(module, device),
                 running_buffers=self.values.running_buffers,
                 unused_parameters=self.values.unused_parameters,
                 accumulation=self.values.grad_accumulation,
@@ -214,8 +214,13 @@ class ModelBuilder(DataBuilder):
         elif not shape and kind_of(data.targets) == "classes":  # for the user's loss and metrics
             self._output_choice.expect(2, (1, 2) if data.classes == 2 else (data.classes,))
 
+    def channels_last(self, module: torch.nn.Module, device: torch.device | str) -> bool:
+        """Return True if convolutions use that memory format. On CUDA, every GroupNorm would convert it back."""
+        has_group_norm = any(isinstance(layer, torch.nn.GroupNorm) for layer in module.modules())
+        return self._is_built_in and not (has_group_norm and torch.device(device).type == "cuda")
+
     @property
-    def _channels_last(self) -> bool:
+    def _is_built_in(self) -> bool:
         """True if only kuiper's own code sees the model's tensors, so that their memory format is free."""
         target = self.conf["model"]["_target_"]
         return (

@@ -79,7 +79,7 @@ def plain_loop(
     module.to(batches.device)
     if builder.conf["precision"] != "float32":
         keep_out_of_autocast(module, on_gpu=batches.device.type != "cpu")
-    if builder._channels_last:
+    if builder.channels_last(module, batches.device):
         module.to(memory_format=torch.channels_last)  # type: ignore[call-overload]
     with eager(), exact_kernels(batches.device), restoring(module):
         loop = _Loop(builder, module, batches, node)
