@@ -34,6 +34,7 @@ def compile_kernels() -> None:
     partial_sum(rows_nd, [1.0] * N)
     weight = rows_nd[0].view(-1, 4, 2, 2)
     last = layouts.copy(torch.empty_like(weight, memory_format=torch.channels_last), weight)
+    layouts.copy(last, weight, minus=last)
     add_change(weight, last, 1.0, torch.zeros(D, dtype=torch.float64))
     flat, edge = np.zeros(1, np.float32), np.zeros(1, np.int64)
     add_differences(flat, flat, flat, (1, 1, 1), 1, edge, edge, flat, flat[0], flat)

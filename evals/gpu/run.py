@@ -16,7 +16,7 @@ from pathlib import Path
 import torch
 
 import kuiper
-from evals.gpu import beside, federated, jobs, rows, self_check, training
+from evals.gpu import beside, federated, jobs, operators, rows, self_check, training
 from evals.gpu.hosts import Hosts, private_texts, read_spec
 from evals.gpu.session import Session
 from kuiper.agent.survey import nvidia_driver
@@ -47,6 +47,7 @@ def benchmarks(session: Session, folder: Path) -> None:
     for name, measure in (
         ("NCCL on one GPU", jobs.refusal),
         ("self-check", self_check.measure),
+        ("operators", operators.measure),
         ("training", training.measure),
         ("federated rounds", federated.measure),
     ):

@@ -92,7 +92,7 @@ def measure(session: Session, folder: Path) -> None:
         "## Training",
         "",
         f"{workers} workers simulated in one process, the average, against one plain loop "
-        "of the same total batch; samples are on the device. Images a second; kuiper always keeps convolutions "
+        "of the same total batch; samples are on the device. Images a second; kuiper keeps these convolutions "
         "channels_last. The goal for ResNet-18 is 80% of the faster loop.",
         "",
         "| model | precision | engine | total batch | simulated | plain | plain, channels_last | of the faster |",

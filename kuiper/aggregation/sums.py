@@ -114,15 +114,21 @@ def partial_sum(rows_md: torch.Tensor, weights: Sequence[float], total: torch.Te
     return total
 
 
-def add_change(new: torch.Tensor, old: torch.Tensor, weight: float, total: torch.Tensor) -> None:
-    """Add new - old to a `partial_sum` (d,) in one pass. They are vectors, or weights with `old` in channels_last."""
+def add_change(new: torch.Tensor, old: torch.Tensor, weight: float, total: torch.Tensor, undo: bool = False) -> None:
+    """Add new - old to a `partial_sum` (d,) in one pass.
+
+    Args:
+        new, old: vectors, or convolution weights with `old` in channels_last.
+        undo: True to copy `old` to `new` as well.
+    """
     if layouts.has_kernel(new, old):
-        layouts.add_change_on_grid(new, old, weight, _TO_GRID, total)
+        layouts.add_change_on_grid(new, old, weight, _TO_GRID, total, undo)
         return
-    if new.dim() == 4:
-        new, old = (each.movedim(1, -1).flatten() for each in (new, old))
+    after, before = (each.movedim(1, -1).flatten() if each.dim() == 4 else each for each in (new, old))
     for span in spans(len(total), total):
-        partial_sum((new[span] - old[span])[None], [weight], total[span])
+        partial_sum((after[span] - before[span])[None], [weight], total[span])
+    if undo:
+        new.copy_(old)
 
 
 def finite_rows(rows_md: torch.Tensor) -> list[int]:

@@ -213,11 +213,14 @@ def _sketch(tensor: Tensor) -> Tensor:
     """Return a copy of a small tensor, and a fixed random projection of a large one, which roughly keeps distances."""
     if tensor.layout is not torch.strided or (count := tensor.numel() // _SKETCH) < 2:
         return tensor.clone()
-    rows, rest = tensor.flatten().float().nan_to_num(0.0, 0.0, 0.0).tensor_split([count * _SKETCH])
+    if not tensor.is_floating_point():
+        return tensor.new_zeros(()).expand(tensor.shape)  # Only its shape is compared.
+    values = tensor.flatten().float()
+    values = values if values.sum().isfinite() else values.nan_to_num(0.0, 0.0, 0.0)
+    rows, rest = values.tensor_split([count * _SKETCH])
     draws = torch.rand(count, generator=torch.Generator().manual_seed(0), device="cpu") - 0.5
-    factors = (draws + draws.sign() * 0.75).to(rows)
-    sketch = torch.cat([rows.view(count, -1).mul_(factors[:, None]).sum(0), rest])
-    return sketch if tensor.is_floating_point() else sketch.long()
+    factors = (draws + 0.75 * draws.sign()).to(rows)  # near 1 or -1, and all different, so that none cancel
+    return torch.cat([factors @ rows.view(count, -1), rest])
 
 
 def _norm(values: Tensor) -> float:

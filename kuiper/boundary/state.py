@@ -229,7 +229,7 @@ def encode(tree: Any, name: str = "state", key: str = "", strict: bool = False) 
     return data
 
 
-def decode(data: bytearray, device: torch.device) -> Any:
+def decode(data: bytearray | memoryview, device: torch.device) -> Any:
     """Return a copy of the tree that `encode` or an earlier release has stored."""
     if data[8:9] == b"{":
         tensors = load(bytes(data))
@@ -238,14 +238,14 @@ def decode(data: bytearray, device: torch.device) -> Any:
         return unflatten(outline, lambda *_: next(ordered), device)
     end = 8 + int.from_bytes(data[:8], "little")
     view = viewer(data, end)
-    return unflatten(json.loads(data[8:end]), lambda dtype, shape: view(dtype, shape).clone(), device)
+    return unflatten(json.loads(bytes(data[8:end])), lambda dtype, shape: view(dtype, shape).clone(), device)
 
 
 def _aligned(size: int) -> int:
     return -(-size // 8) * 8
 
 
-def viewer(data: bytearray | np.ndarray, offset: int) -> Callable[[torch.dtype, Any], Tensor]:
+def viewer(data: bytearray | memoryview | np.ndarray, offset: int) -> Callable[[torch.dtype, Any], Tensor]:
     """Return a function that returns views of consecutive tensors in `data`."""
 
     def view(dtype: torch.dtype, shape: Any) -> Tensor:

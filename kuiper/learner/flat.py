@@ -275,14 +275,13 @@ class FlatModel:
         """Give the module the values theta (size,), and reset BatchNorm's counts of the batches of other nodes.
 
         Args:
-            bypass: True to save a copy, and leave the `bypassed` parts of the model's own theta undefined.
+            bypass: True to leave the `bypassed` weights to the caller. Their parts of theta are then undefined.
         """
         if bypass and self.bypassed:
             copy_all((self.theta[span], theta[span]) for span in self.between)
-            self._refresh(shaped_views(theta, {name: self.slices[name] for name in self.bypassed}))
         else:
             self.theta.copy_(theta)
-            self.refresh()
+        self.refresh(bypass=bypass)
         copy_all(self._counts)
 
     @contextmanager
@@ -297,18 +296,16 @@ class FlatModel:
         finally:
             self.pool = pool
 
-    def refresh(self, with_grad: bool = False) -> None:
-        """Copy theta to those tensors of the module that are not views into it."""
-        self._refresh({}, with_grad)
-
-    def _refresh(self, sources: Mapping[str, Tensor], with_grad: bool = False) -> None:
+    def refresh(self, with_grad: bool = False, bypass: bool = False) -> None:
+        """Copy theta to those tensors of the module that are not views into it. See `load`."""
         for name, (layer, attribute) in self._owners.items():  # forward may have assigned another tensor
             setattr(layer, attribute, self._copies[name][0])
         pairs = []
         for name, (tensor, view) in self._copies.items():
             if tensor.grad_fn is not None:
                 tensor.detach_()
-            pairs.append((tensor.detach(), sources.get(name, view) if tensor.is_floating_point() else view.round()))
+            if not (bypass and name in self.bypassed):
+                pairs.append((tensor.detach(), view if tensor.is_floating_point() else view.round()))
         copy_all(pairs)
         self._derived.recompute(with_grad)
 

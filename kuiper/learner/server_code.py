@@ -131,7 +131,7 @@ class ServerCode:
 
     @state.setter
     def state(self, stored: dict[str, Tensor]) -> None:
-        self.values = decode(bytearray(stored["state"].cpu().numpy().data), self._device) if stored else {}
+        self.values = decode(stored["state"].cpu().numpy().data, self._device) if stored else {}
         if self.update_function is not None:
             self._updating.state = {name: each for name, each in stored.items() if name != "state"}
 
@@ -185,13 +185,15 @@ class ServerCode:
         """Return the weights theta + update, both (d,), by name. They may be written to the memory of the update."""
         assert self.update_function is not None
         may_keep = self.update_function.function.has_objects
-        update = update + theta if may_keep else update.add_(theta)  # The link reuses rows.
-        weights = {}
-        for name, total in shaped_views(update, self._slices).items():
-            if not total.is_contiguous():  # The user's code expects the usual memory format.
-                last, total = total, total.movedim(1, -1).view(total.shape)
-                for span in spans(len(total), total, rows=total.shape[1:].numel()):
-                    layouts.copy(total[span], last[span].clone())
+        totals = shaped_views(torch.empty_like(update) if may_keep else update, self._slices)  # The link reuses rows.
+        starts, changes, weights = shaped_views(theta, self._slices), shaped_views(update, self._slices), {}
+        for name, total in totals.items():
+            if total.is_contiguous():
+                torch.add(changes[name], starts[name], out=total)
+            else:  # The user's code expects the usual memory format.
+                total = total.movedim(1, -1).view(total.shape)
+                for span in spans(len(total), total, rows=2 * total.shape[1:].numel()):
+                    layouts.copy(total[span], changes[name][span] + starts[name][span])
             weights[name] = self._converted(
                 name, total if total.is_cpu else total.clone()
             )  # GPU kernels need alignment.
@@ -371,7 +373,7 @@ def _kept_tensors(values: Mapping[Any, Any], function: UserFunction | None) -> d
         for whole, each in leaves_by_path(leaf.state_dict() if isinstance(leaf, nn.Module) else leaf, path):
             if isinstance(each, Tensor | np.ndarray):
                 found["/".join(map(str, whole))] = (
-                    each.detach() if isinstance(each, Tensor) else torch.tensor(each.copy())
+                    each.detach() if isinstance(each, Tensor) else torch.from_numpy(each.copy())
                 )
     return found
 

@@ -197,6 +197,14 @@ def aggregating(model, clients, aggregate):
     model.load_state_dict({name: 0.9 * aggregate([each.weights[name] for each in clients]) for name in clients[0].weights})
 
 
+def remembering(model, clients, state, size, counts_calls=False):
+    state.update({each.id: each.weights for each in clients})
+    state.setdefault("table", torch.zeros(size)).add_(1)
+    if counts_calls:
+        CALLS.append(None)
+        state["table"][5] = 10 * (len(CALLS) % 2)
+
+
 def halving(model, clients, global_model):
     for parameter, before in zip(model.parameters(), global_model.parameters()):
         parameter.data.lerp_(before, 0.5)

@@ -66,34 +66,36 @@ def add_on_grid(rows, weights, used, to_grid, total):
 
 
 @njit(**OPTIONS)
-def permute(rows, order, out):
-    """out = rows[:, order], for a multiple of LANES columns. Unsigned indices need no test for negative ones."""
+def permute(rows, order, origin, out):
+    """out = rows[:, order], less `origin` unless that is None. The number of columns is a multiple of LANES."""
     for i in range(len(rows)):
         row, result = rows[i], out[i]
         for line in range(0, len(order), LANES):
             fetch(rows, i + 1, line)
             fetch(out, i + 1, line)
-            for k in range(LANES):
-                result[np.uint64(line + k)] = row[order[np.uint64(line + k)]]
+            if origin is not None:
+                fetch(origin, i + 1, line)
+            for lane in range(LANES):
+                k = np.uint64(line + lane)  # An unsigned index needs no test for negative values.
+                result[k] = row[order[k]] if origin is None else row[order[k]] - origin[i, k]
 
 
-@njit(**OPTIONS)
-def add_change_on_grid(new, order, old, scratch, weights, used, to_grid, total):
-    """`add_on_grid` of new[i, order] - old[i] to each total[i], through a short row `scratch`. See `permute`."""
-    change = scratch[0]
+@njit(**OPTIONS, fastmath={"contract"})
+def add_change_on_grid(new, order, old, weight, to_grid, total, undo):
+    """`add_on_grid` of new[:, order] - old to `total`; see `permute`. With `undo`, `new` gets the old values back."""
     for i in range(len(new)):
-        after, before = new[i], old[i]
-        for start in range(0, len(order), len(change)):
-            stop = min(start + len(change), len(order))
-            for line in range(start, stop, LANES):
-                fetch(new, i + 1, line)
-                fetch(old, i + 1, line)
-                fetch(total, i + 1, line)
-                fetch(total, i + 1, line + LANES // 2)
-                for k in range(LANES):
-                    column = np.uint64(line + k)
-                    change[np.uint64(line - start + k)] = after[order[column]] - before[column]
-            add_rows(ON_GRID, scratch, 0, weights, used, to_grid, total[i, start:stop])
+        after, before, sums = new[i], old[i], total[i]
+        for line in range(0, len(order), LANES):
+            fetch(new, i + 1, line)
+            fetch(old, i, line + BLOCK)
+            fetch(total, i, line + BLOCK)
+            fetch(total, i, line + BLOCK + LANES // 2)
+            for lane in range(LANES):
+                k = np.uint64(line + lane)
+                place, value = order[k], before[k]
+                sums[k] += (to_grid + weight * np.float64(after[place] - value)) - to_grid
+                if undo:
+                    after[place] = value
 
 
 @njit(**OPTIONS)

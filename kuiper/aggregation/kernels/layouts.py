@@ -11,7 +11,7 @@ from torch import Tensor
 
 from kuiper.aggregation.kernels.chunks import LANES
 
-_SMALLEST = 1 << 16
+_SMALLEST = 1 << 15
 
 
 def are_transposed(first: Tensor, second: Tensor) -> bool:
@@ -31,22 +31,25 @@ def has_kernel(first: Tensor, second: Tensor) -> bool:
     )
 
 
-def copy(target: Tensor, source: Tensor) -> Tensor:
-    """Do `target.copy_(source)`. The kernel is a third faster on one thread, which is not worth importing Numba."""
+def copy(target: Tensor, source: Tensor, minus: Tensor | None = None) -> Tensor:
+    """Do `target.copy_(source)`, or write the difference from a tensor with the memory format of the target.
+
+    The kernel is a third faster than PyTorch on one thread, which is not worth importing Numba.
+    """
     compiled = sys.modules.get("kuiper.aggregation.kernels.compiled")
     if not (has_kernel(target, source) and compiled and torch.get_num_threads() == 1):
-        return target.copy_(source)
-    compiled.permute(_filters(source), _order(source.shape, source.is_contiguous()), _filters(target))
+        return target.copy_(source) if minus is None else torch.sub(source, minus, out=target)
+    origin = None if minus is None else _filters(minus)
+    compiled.permute(_filters(source), _order(source.shape, source.is_contiguous()), origin, _filters(target))
     return target
 
 
-def add_change_on_grid(new: Tensor, old: Tensor, weight: float, to_grid: float, total: Tensor) -> None:
-    """Do `add_on_grid` with the row new - old, in the memory format of `old`. See `has_kernel`."""
+def add_change_on_grid(new: Tensor, old: Tensor, weight: float, to_grid: float, total: Tensor, undo: bool) -> None:
+    """Do `add_on_grid` with the row new - old, in the memory format of `old`. With `undo`, also copy `old` to `new`."""
     from kuiper.aggregation.kernels import compiled
 
     order, sums = _order(new.shape, new.is_contiguous()), total.view(len(new), -1).numpy()
-    terms = np.array([weight]), np.arange(1), np.array([to_grid])
-    compiled.add_change_on_grid(_filters(new), order, _filters(old), np.empty((1, 128), np.float32), *terms, sums)
+    compiled.add_change_on_grid(_filters(new), order, _filters(old), float(weight), to_grid, sums, undo)
 
 
 def _filters(weight: Tensor) -> np.ndarray:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import logging
 import math
 from abc import abstractmethod
@@ -280,6 +281,7 @@ class FederatedMethod(Clients):
         }
 
     async def _evaluate_step(self, server: Server) -> None:
+        await asyncio.sleep(0)  # Simulated clients finish their reply, which frees their updates and the old model.
         if self.job.own_server is not None:  # Scores use the messages that the next round would send.
             self.job.own_server.begin(server.step + 1, server.theta)
         if self._scoring is None:

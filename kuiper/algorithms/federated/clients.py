@@ -232,6 +232,8 @@ class Clients(ServerAlgorithm):
 
     def answer(self, request: Request, states: ClientStates) -> Updates:
         """Return what the clients of a request send."""
+        if self._adding_engine:
+            self._adding_engine.changes.release()
         own = states.of(request.nodes, self._state_names)
         with self.job.learner.model.messages.training(request.nodes, request.attached) as uploads:
             rows, columns = self.train(request.row, request.nodes, request.step, own)
@@ -276,7 +278,8 @@ class Clients(ServerAlgorithm):
         def add(nodes: np.ndarray) -> None:  # a function, so that its rows are freed before the next are made
             if len(nodes) == 1 and self._adding_engine:  # A pool may train larger blocks in other processes.
                 [weight] = self.weights(step, Gathered(nodes, total[:0], {"samples": learner.samples(nodes)}))
-                with self._adding_engine.adding_to(total[0], weight / self.unit_weight):
+                continues = len(parts) + 1 < len(blocks)
+                with self._adding_engine.changes.adding_to(total[0], weight / self.unit_weight, continues):
                     parts.append(self.answer(replace(request, nodes=nodes), states)[1])
                 return
             rows, columns = self.answer(replace(request, nodes=nodes), states)
@@ -286,7 +289,8 @@ class Clients(ServerAlgorithm):
 
         # A method of the user's may draw random numbers for a whole block.
         is_built_in = all(each.__module__.startswith("kuiper.") for each in (self.train, self.learn_from, self.answer))
-        for block in learner.blocks(len(request.nodes), widens=is_built_in):
+        blocks = list(learner.blocks(len(request.nodes), widens=is_built_in))
+        for block in blocks:
             add(request.nodes[block])
         return total, {name: np.concatenate([part[name] for part in parts]) for name in parts[0]}
 

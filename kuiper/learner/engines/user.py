@@ -2,27 +2,26 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator
-from contextlib import AbstractContextManager, contextmanager
+from collections.abc import Callable
+from contextlib import AbstractContextManager
 from typing import Any
 
 import numpy as np
 import torch
 
 from kuiper import random
-from kuiper._base.memory.allocator import advise
 from kuiper._base.score.undefined import warn_once
-from kuiper.aggregation.sums import add_change
 from kuiper.boundary.guard import WeightGuard
 from kuiper.errors import JobFailed, SpecError
 from kuiper.learner.batches import Batches
 from kuiper.learner.engines.builtin import Sequential, first_pass, join, on_cpu
+from kuiper.learner.engines.changes import Changes
 from kuiper.learner.engines.training import Columns, LocalTraining, utilities
 from kuiper.learner.flat import FlatModel
 from kuiper.learner.user_code.round_batches import RoundBatches
 from kuiper.learner.user_code.steps import UserStep, UserUpdate, autocast
 from kuiper.optim._nested import innermost, load_snapshot, snapshot
-from kuiper.optim.layout import from_flat, shaped_views
+from kuiper.optim.layout import shaped_views
 from kuiper.tasks._own_step import StepTask
 
 _RATE_IS_RESET = (
@@ -87,18 +86,10 @@ class UpdateEngine(StepEngine):
     """Trains each node with the user's `local_update`."""
 
     _step: UserUpdate
-    _sum: tuple[torch.Tensor, float] | None = None
 
-    @contextmanager
-    def adding_to(self, total: torch.Tensor, weight: float) -> Iterator[None]:
-        """Let `updates` add each change to a `partial_sum` (d,) within a block, and leave its rows unwritten."""
-        for span in self.model.bypassed.values():  # They are unused until the next evaluation.
-            advise(self.model.theta[span], "MADV_DONTNEED")
-        self._sum = total, weight
-        try:
-            yield
-        finally:
-            self._sum = None
+    def __init__(self, model: FlatModel, batches: Batches, step: UserUpdate) -> None:
+        super().__init__(model, batches, step)
+        self.changes = Changes(model)
 
     def gradients(self, thetas: torch.Tensor, nodes: np.ndarray, number: int, rows: torch.Tensor) -> np.ndarray:
         raise SpecError(
@@ -116,32 +107,17 @@ class UpdateEngine(StepEngine):
         keys = random.keys(self.batches.seed, "dropout", nodes, numbers[0]).tolist()
         for index, node in enumerate(nodes.tolist()):
             first = theta if theta.dim() == 1 else theta[index]
-            model.load(first, bypass=True)
+            self.changes.load(first)
             model.seed(keys[index])
             batches = RoundBatches.of_node(self.batches, node, self._step_of(numbers), numbers)
             with self._at_node(node, numbers, follows=index > 0) as kept:
                 losses.append(self._train_node(node, batches, first, training, index, kept))
-                model.read_back(bypass=True)
-                self._deliver(first, rows[index])
+                self.changes.read_back()
+            self.changes.deliver(first, rows[index])
         columns, samples = {"loss": on_cpu(losses)}, first_pass(self.batches, nodes, numbers)
         if not training.utility:
             return columns
         return columns | {"utility": utilities(samples * columns["loss"] ** 2, samples)}
-
-    def _deliver(self, first: torch.Tensor, row: torch.Tensor) -> None:
-        """Write the module's change from `first` (d,) to a row (d,), or add it to the sum."""
-        model = self.model
-        if not (model.bypassed or self._sum):
-            torch.sub(model.theta, first, out=row)
-            return
-        parts = [(span, model.trainable[name].detach().to(first)) for name, span in model.bypassed.items()]
-        for span, new in parts + [(span, model.theta[span]) for span in model.between]:
-            old = from_flat(first[span], new.shape)
-            if self._sum is None:
-                torch.sub(new, old, out=from_flat(row[span], new.shape))
-            else:
-                total, weight = self._sum
-                add_change(new, old, weight, total[span])
 
     def _train_node(
         self,

@@ -289,7 +289,7 @@ class _Trial:
             if learner.model.step.facts.gives_update:
                 for number in range(first, first + steps):
                     numbers = numbers_of(number, learner.trial_batches)
-                    theta = theta + learner.updates(theta, nodes, numbers.start, len(numbers), optimizer, 1.0)[0][0]
+                    theta = learner.updates(theta, nodes, numbers.start, len(numbers), optimizer, 1.0)[0][0].add_(theta)
             elif registry.is_federated(self._builder.conf):
                 theta = theta + learner.updates(theta, nodes, first, steps, optimizer, 1.0)[0][0]
             else:
