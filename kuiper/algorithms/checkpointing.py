@@ -15,6 +15,7 @@ from kuiper.boundary.state import decode, encode
 from kuiper.compat.configs import NEW_STATE
 from kuiper.errors import RecordError
 from kuiper.learner.node_states import NodeStates
+from kuiper.learner.server_code import ServerCode
 from kuiper.link import Link
 from kuiper.optim import State
 from kuiper.record.checkpoint import TensorRows
@@ -224,7 +225,7 @@ class Checkpointer:
             encoded = torch.frombuffer(encode(others, key="algorithm", strict=True), dtype=torch.uint8)
             state = {name: each for name, each in state.items() if name not in others} | {_VALUES: encoded}
         for prefix, part in parts_of(role, link.nodes).items():
-            copies = part.state if prefix == NODES else _copied(part.state)
+            copies = part.state if isinstance(part, NodeStates | ServerCode) else _copied(part.state)
             state = state | {f"{prefix}{name}": each for name, each in copies.items()}
         if role == "serve":
             for prefix, attack_state in self._attack_states(link.nodes):
