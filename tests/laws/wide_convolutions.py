@@ -27,12 +27,12 @@ class Update:
     def __call__(self, model, batches, node, state):
         for name, each in model.named_parameters():
             each.mul_(0.9 - node / 10).add_(state.get(name, each).flip(-1) / 8)
+        state.update(model.state_dict())
         if self.way == "assigns":
             model[4].weight.data, model[5].weight.data = model[5].weight.data, model[4].weight.data
             model[1].weight.data = self.own.add_(model[1].weight)
         if self.way == "channels_last":
             model[4].to(memory_format=torch.channels_last)
-        state.update(model.state_dict())
 
 
 def last_client(model, clients):

@@ -2,7 +2,6 @@
 
 import numpy as np
 import pytest
-import torch
 
 from evals.gpu.operators import CASES, counts
 from evals.gpu.training import samples, spec

@@ -9,11 +9,19 @@ from safetensors.torch import load_file
 from kuiper._base.memory.pieces import LARGE
 from kuiper.aggregation.sums import divided
 from tests.laws import wide_convolutions as mine
+from tests.support import forked
+from tests.support.jobs import write_spec
 from tests.support.simulating import simulate
 
 
 def own(name, **arguments):
     return {"_target_": f"{mine.__name__}.{name}", **arguments}
+
+
+def job(way):
+    return {"algorithm": {"fedavg": {"clients_per_round": 3, "overcommit": 1, "local_steps": 1}}, "num_workers": 3, "rounds": 3,
+            "eval_interval": 2, "batch_size": 2, "model": own("net"), "client_dataset": own("client_data"),
+            "local_update": own("Update", way=way), "self_check": False, "task": "classification"}
 
 
 def plain_rounds(way, wire, takes_last):
@@ -37,13 +45,17 @@ def plain_rounds(way, wire, takes_last):
     ("in place", {"server_update": own("last_client")}),
 ])
 def test_fedavg_has_the_bits_of_a_plain_loop(tmp_path, way, more):
-    conf = {"algorithm": {"fedavg": {"clients_per_round": 3, "overcommit": 1, "local_steps": 1}}, "num_workers": 3, "rounds": 3,
-            "eval_interval": 2, "batch_size": 2, "model": own("net"), "client_dataset": own("client_data"),
-            "local_update": own("Update", way=way), "self_check": False, "task": "classification"}
-    found = load_file(simulate(tmp_path, conf | more, allow=["tests.laws"]) / "ps/model.safetensors")
+    found = load_file(simulate(tmp_path, job(way) | more, allow=["tests.laws"]) / "ps/model.safetensors")
     assert sum(each.numel() for each in found.values()) > LARGE
     expected = plain_rounds(way, getattr(torch, more.get("row_dtype", "float32")), "server_update" in more)
     torch.testing.assert_close(found, expected, rtol=0, atol=0)
+
+
+@pytest.mark.parametrize("is_pool", [True, False])
+def test_a_pool_and_real_processes_have_these_bits_too(tmp_path, is_pool):
+    spec = write_spec(tmp_path, "job", job("in place"), 2, allow=["tests.laws"])
+    run_dir = forked.follow(spec, *["pool=2"] * is_pool, simulate=is_pool)
+    torch.testing.assert_close(load_file(run_dir / "ps/model.safetensors"), plain_rounds("in place", torch.float32, False), rtol=0, atol=0)
 
 
 @pytest.mark.parametrize("in_place", [False, True])
