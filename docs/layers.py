@@ -64,7 +64,7 @@ TABLE = {
     ),
     "learner": Layer(
         "Gradients, local training and evaluation",
-        "agent aggregation.kernels.layouts aggregation.sums attacks.adversary attacks.poisoning data identity.gpus models "
+        "agent aggregation.kernels aggregation.sums attacks.adversary attacks.poisoning data identity.gpus models "
         "optim record.atomic record.checkpoint record.plain results tasks",
     ),
     "record": Layer("Metrics, checkpoints and trackers", "agent files results"),

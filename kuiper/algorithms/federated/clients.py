@@ -10,7 +10,7 @@ import asyncio
 import math
 from abc import abstractmethod
 from collections.abc import Callable, Collection, Mapping
-from contextlib import closing
+from contextlib import AbstractContextManager, closing, nullcontext
 from dataclasses import replace
 from functools import cached_property, partial
 from typing import Any, TypeVar
@@ -276,15 +276,16 @@ class Clients(ServerAlgorithm):
         parts: list[dict[str, np.ndarray]] = []
 
         def add(nodes: np.ndarray) -> None:  # a function, so that its rows are freed before the next are made
+            adding: AbstractContextManager[None] | None = None
             if len(nodes) == 1 and self._adding_engine:  # A pool may train larger blocks in other processes.
                 [weight] = self.weights(step, Gathered(nodes, total[:0], {"samples": learner.samples(nodes)}))
                 continues = len(parts) + 1 < len(blocks)
-                with self._adding_engine.changes.adding_to(total[0], weight / self.unit_weight, continues):
-                    parts.append(self.answer(replace(request, nodes=nodes), states)[1])
-                return
-            rows, columns = self.answer(replace(request, nodes=nodes), states)
-            weights = self.weights(step, Gathered(nodes, rows, columns)) / self.unit_weight
-            learner.weighted_sum(rows.to(self.job.row_dtype), weights, total[0])
+                adding = self._adding_engine.changes.adding_to(total[0], weight / self.unit_weight, continues)
+            with adding or nullcontext():
+                rows, columns = self.answer(replace(request, nodes=nodes), states)
+            if adding is None:
+                weights = self.weights(step, Gathered(nodes, rows, columns)) / self.unit_weight
+                learner.weighted_sum(rows.to(self.job.row_dtype), weights, total[0])
             parts.append(columns)
 
         # A method of the user's may draw random numbers for a whole block.

@@ -10,10 +10,13 @@ from torch import Tensor
 
 from kuiper.aggregation.kernels import layouts
 
+_Groups = dict[tuple[object, ...], list[tuple[Tensor, Tensor]]]
+
 
 def copy_all(pairs: Iterable[tuple[Tensor, Tensor]]) -> None:
     """Do `target.copy_(source)` for pairs of tensors that need no gradient. On a GPU, few kernels copy them all."""
-    alike, transposed = defaultdict(list), defaultdict(list)
+    alike: _Groups = defaultdict(list)
+    transposed: _Groups = defaultdict(list)
     for target, source in pairs:
         if target.is_cpu:
             layouts.copy(target, source)
