@@ -8,6 +8,7 @@ from collections.abc import Sequence
 import numpy as np
 import torch
 
+from kuiper._base.memory.allocator import advise
 from kuiper._base.memory.buffers import empty, empty_like
 from kuiper._base.memory.pieces import Sink, is_large, spans
 from kuiper.aggregation import kernels
@@ -71,6 +72,8 @@ def divided(total: torch.Tensor, divisor: float, dtype: torch.dtype, in_place: b
                 np.divide(total[span].numpy(), divisor, out=mean[span].numpy())
         else:
             mean[span] = _divide(total[span].clone(), divisor)
+    if in_place and is_native:
+        advise(total.view(dtype)[len(total) :], "MADV_DONTNEED")  # That makes room for the new model.
     return mean
 
 

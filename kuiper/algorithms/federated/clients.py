@@ -18,7 +18,7 @@ from typing import Any, TypeVar
 import numpy as np
 import torch
 
-from kuiper._base.memory.buffers import empty
+from kuiper._base.memory.buffers import empty, release
 from kuiper._base.memory.pieces import is_large
 from kuiper._base.roles import SERVER
 from kuiper.algorithms.attachments import attached
@@ -272,7 +272,10 @@ class Clients(ServerAlgorithm):
     def summed(self, request: Request, states: ClientStates) -> Updates:
         """Return the weighted sum (1, d) float64 over what the clients of a request send, and their columns (k,)."""
         learner, step = self.job.learner, request.step
-        total = empty((1, learner.size), request.row, torch.float64).zero_()
+        total = empty((1, learner.size), request.row, torch.float64)
+        if self._adding_engine:
+            release()  # the previous model, whose memory no row will use
+        total.zero_()
         parts: list[dict[str, np.ndarray]] = []
 
         def add(nodes: np.ndarray) -> None:  # a function, so that its rows are freed before the next are made
