@@ -25,6 +25,7 @@ from torch import Tensor
 
 from kuiper import registry
 from kuiper._base.kernel_settings import exact_kernels
+from kuiper._base.memory.allocator import trim
 from kuiper._base.user_code import trial_calls
 from kuiper.attacks.adversary import Adversary
 from kuiper.boundary import functions
@@ -226,6 +227,7 @@ def _fresh(builder: Builder) -> Iterator[Builder]:
         for generation in (1, 2):  # A full collection takes a third of a second.
             if modules:
                 gc.collect(generation)
+        trim()
 
 
 @dataclass(frozen=True)
@@ -259,6 +261,7 @@ class _Trial:
         self._learner = Learner(builder.model(clean.data, str(clean.device)), clean.data, clean, builder.conf["engine"])
         self._optimizer: Optimizer = builder.optimizer(self._learner)
         self._theta = self._learner.model.theta.clone()
+        trim()  # Large vectors cannot reuse the memory that the trial calls have freed.
 
     def run(self, node: int, other: int, batches: Batches) -> _Result:
         model, count = self._learner.model, self._learner.trial_batches
