@@ -265,9 +265,10 @@ class Process:
             self.recorder.log.warning("%s", bypassed)
             self.recorder.set_caveats({BYPASSED: bypassed})
         self._algorithm = builder.algorithm(job, records=False)
+        trim()  # Trial calls free many tensors, and so does the warm-up.
         self.warm_up(self._algorithm)
+        trim()
         watch_attacks(self.conf, adversary, self._algorithm, self.recorder)
-        trim()  # The trials and checks have freed many tensors.
         gc.freeze()  # the garbage collector need not scan these objects again
         role = self.simulate if self.config["job"]["mode"] == "simulate" else self.deploy
         try:
