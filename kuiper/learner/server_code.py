@@ -17,8 +17,11 @@ import torch
 from torch import Tensor, nn
 from torch.utils._pytree import tree_flatten
 
+from kuiper._base.memory.buffers import empty_like
+from kuiper._base.memory.pieces import spans
 from kuiper._base.tensors import DerivedWeights, is_persistent, named_tensors, owner, same_values
 from kuiper._base.user_code import trial_calls
+from kuiper.aggregation.kernels import layouts
 from kuiper.boundary.calling import UserFunction
 from kuiper.boundary.functions import SERVER_MESSAGE, SERVER_SELECT, SERVER_UPDATE
 from kuiper.boundary.guard import FrozenGuard, is_sampled
@@ -26,7 +29,7 @@ from kuiper.boundary.loading import require_only
 from kuiper.boundary.objects import MODEL, Objects
 from kuiper.boundary.owned import Owned
 from kuiper.boundary.sandbox import Flags
-from kuiper.boundary.state import copied, decode, encode, leaves_by_path
+from kuiper.boundary.state import adopted, copied, decode, encode, flatten, leaves_by_path
 from kuiper.data.silos import Silos
 from kuiper.errors import JobFailed
 from kuiper.learner.flat import FlatModel
@@ -103,7 +106,7 @@ class ServerCode:
 
     @state.setter
     def state(self, stored: dict[str, Tensor]) -> None:
-        self.values = decode(bytearray(stored["state"].cpu().numpy().data), self._device) if stored else {}
+        self.values = decode(stored["state"].cpu().numpy().data, self._device) if stored else {}
         if self.update_function is not None:
             self._updating.state = {name: each for name, each in stored.items() if name != "state"}
 
@@ -205,12 +208,15 @@ class ServerCode:
         """Return the weights theta + update, both (d,), by name. They may be written to the memory of the update."""
         assert self.update_function is not None
         may_keep = self.update_function.function.has_objects
-        update = update + theta if may_keep else update.add_(theta)  # The link reuses rows.
-        weights = {}
-        for name, total in shaped_views(update, self._slices).items():
-            if not total.is_contiguous():  # The user's code expects the usual memory format.
-                offset, shape = self._slices[name]
-                total = update[offset : offset + shape.numel()].view(shape).copy_(total.contiguous())
+        totals = shaped_views(torch.empty_like(update) if may_keep else update, self._slices)  # The link reuses rows.
+        starts, changes, weights = shaped_views(theta, self._slices), shaped_views(update, self._slices), {}
+        for name, total in totals.items():
+            if total.is_contiguous():
+                torch.add(changes[name], starts[name], out=total)
+            else:  # The user's code expects the usual memory format.
+                total = total.movedim(1, -1).view(total.shape)
+                for span in spans(len(total), total, rows=2 * total.shape[1:].numel()):
+                    layouts.copy(total[span], changes[name][span] + starts[name][span])
             weights[name] = self._converted(
                 name, total if total.is_cpu else total.clone()
             )  # GPU kernels need alignment.
@@ -230,7 +236,8 @@ class ServerCode:
         result = self._call(
             step, before, theta, clients, state=self.values, aggregate=aggregate, instead=self._updating
         )
-        self.values = copied(self.values, self._device, "state", SERVER_UPDATE)
+        flattened, self.values = flatten(self.values, "state", SERVER_UPDATE), {}
+        self.values = adopted(*flattened, self._device)
         return self._read_back(theta), result
 
     def rehearse(
@@ -336,7 +343,7 @@ class ServerCode:
 
     def _read_back(self, theta: Tensor) -> Tensor:
         """Return the shared values (d,) of the module, into which theta was loaded."""
-        tensors, theta = named_tensors(self.module), theta.clone()
+        tensors, theta = named_tensors(self.module), empty_like(theta).copy_(theta)
         for name, initial in self._initial.items():
             kind = "private" if name in self._private else "frozen" if name in self._model.frozen else ""
             if kind and not same_values(tensors[name], initial) and is_persistent(self.module, name):
@@ -350,7 +357,7 @@ class ServerCode:
                     f"it gave {name} the shape {list(now.shape)}", "keep the model's shapes", key="server_update"
                 )
             if now.dtype == view.dtype or not torch.equal(now, self._converted(name, view)):  # else it would round
-                view.copy_(now)
+                layouts.copy(view, now)
         return theta
 
 
@@ -387,7 +394,7 @@ def _kept_tensors(values: Mapping[Any, Any], function: UserFunction | None) -> d
         for whole, each in leaves_by_path(leaf.state_dict() if isinstance(leaf, nn.Module) else leaf, path):
             if isinstance(each, Tensor | np.ndarray):
                 found["/".join(map(str, whole))] = (
-                    each.detach() if isinstance(each, Tensor) else torch.tensor(each.copy())
+                    each.detach() if isinstance(each, Tensor) else torch.from_numpy(each.copy())
                 )
     return found
 

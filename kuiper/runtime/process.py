@@ -17,6 +17,7 @@ from typing import Any, cast
 import numpy as np
 
 from kuiper import registry
+from kuiper._base.memory.allocator import trim
 from kuiper._base.roles import WORKER
 from kuiper.agent.grace import grace_of
 from kuiper.agent.protocol import CHECKPOINT_PLAN, PULSE, UNRESUMABLE
@@ -274,7 +275,9 @@ class Process:
         if self.rank == 0 and (bypassed := bypassed_scores(self.conf, learner)):
             self.recorder.log.warning("%s", bypassed)
             self.recorder.set_caveats({BYPASSED: bypassed})
+        trim()  # Trial calls free many tensors, and so does the warm-up.
         self.warm_up(self._algorithm)
+        trim()
         if job.in_process or self.placement.roles[self.rank] == WORKER:
             hosted = job.nodes if job.in_process else self.placement.blocks[self.rank]
             self._state_size = StateSizeCheck(self.config, self._algorithm, len(hosted))

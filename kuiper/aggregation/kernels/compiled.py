@@ -12,6 +12,7 @@ from __future__ import annotations
 import numpy as np
 
 from kuiper.aggregation.kernels.cache import njit
+from kuiper.aggregation.kernels.chunks import LANES
 from kuiper.aggregation.kernels.emit import fetch
 from kuiper.aggregation.kernels.memory import zeros
 from kuiper.aggregation.kernels.multiply import PANEL, TILE, panel
@@ -62,6 +63,39 @@ def add_on_grid(rows, weights, used, to_grid, total):
     """total[k] += sum over i of (to_grid[0] + weights[i] rows[i, k]) - to_grid[0]; used: 0..n-1."""
     for column in range(0, len(total), LONG):
         add_rows(ON_GRID, rows, column, weights, used, to_grid, total[column : column + LONG])
+
+
+@njit(**OPTIONS)
+def permute(rows, order, origin, out):
+    """out = rows[:, order], less `origin` unless that is None. The number of columns is a multiple of LANES."""
+    for i in range(len(rows)):
+        row, result = rows[i], out[i]
+        for line in range(0, len(order), LANES):
+            fetch(rows, i + 1, line)
+            fetch(out, i + 1, line)
+            if origin is not None:
+                fetch(origin, i + 1, line)
+            for lane in range(LANES):
+                k = np.uint64(line + lane)  # An unsigned index needs no test for negative values.
+                result[k] = row[order[k]] if origin is None else row[order[k]] - origin[i, k]
+
+
+@njit(**OPTIONS, fastmath={"contract"})
+def add_change_on_grid(new, order, old, weight, to_grid, total, undo):
+    """`add_on_grid` of new[:, order] - old to `total`; see `permute`. With `undo`, `new` gets the old values back."""
+    for i in range(len(new)):
+        after, before, sums = new[i], old[i], total[i]
+        for line in range(0, len(order), LANES):
+            fetch(new, i + 1, line)
+            fetch(old, i, line + BLOCK)
+            fetch(total, i, line + BLOCK)
+            fetch(total, i, line + BLOCK + LANES // 2)
+            for lane in range(LANES):
+                k = np.uint64(line + lane)
+                place, value = order[k], before[k]
+                sums[k] += (to_grid + weight * np.float64(after[place] - value)) - to_grid
+                if undo:
+                    after[place] = value
 
 
 @njit(**OPTIONS)

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import logging
 import math
 from abc import abstractmethod
@@ -206,6 +207,8 @@ class FederatedMethod(Clients):
 
     def server_step(self, theta: torch.Tensor, change: torch.Tensor, state: State) -> tuple[torch.Tensor, State]:
         """Return the model (d,) after a step along a change (d,), and the new state of the server's optimizer."""
+        if self.server_optimizer in (_AVERAGE, SplitOptimizer(_AVERAGE, self.job.learner.parameters)):
+            return torch.add(theta, change, out=empty_like(theta)), {}
         gradient = torch.neg(change, out=empty_like(change))
         if is_elementwise(self.server_optimizer):
             return self.server_optimizer.step(theta, gradient, state, out=empty_like(theta))
@@ -304,6 +307,7 @@ class FederatedMethod(Clients):
         }
 
     async def _evaluate_step(self, server: Server) -> None:
+        await asyncio.sleep(0)  # Simulated clients finish their reply, which frees their updates and the old model.
         if self.job.own_server is not None:  # Scores use the messages that the next round would send.
             self.job.own_server.begin(server.step + 1, server.theta)
         if self._scoring is None:

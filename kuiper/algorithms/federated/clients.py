@@ -10,6 +10,7 @@ import asyncio
 import math
 from abc import abstractmethod
 from collections.abc import Callable, Collection, Mapping
+from contextlib import AbstractContextManager, nullcontext
 from dataclasses import replace
 from functools import cached_property, partial
 from typing import Any, TypeVar
@@ -17,7 +18,8 @@ from typing import Any, TypeVar
 import numpy as np
 import torch
 
-from kuiper._base.memory.buffers import empty
+from kuiper._base.memory.buffers import empty, release
+from kuiper._base.memory.pieces import is_large
 from kuiper._base.roles import SERVER
 from kuiper.algorithms.attachments import attached
 from kuiper.algorithms.federated.client_states import ClientStates
@@ -32,6 +34,7 @@ from kuiper.boundary.messages import MAX_BYTES, check
 from kuiper.compression import ErrorFeedback
 from kuiper.errors import SpecError
 from kuiper.learner.engines.training import LocalTraining
+from kuiper.learner.engines.user import UpdateEngine
 from kuiper.learner.personal import PRIVATE, PersonalLearner
 from kuiper.link import EDGE, SUM, Channel, Gathered, Link, Request
 from kuiper.link.channel import ATTACHED, PASSES
@@ -264,6 +267,8 @@ class Clients(ServerAlgorithm):
 
     def answer(self, request: Request, states: ClientStates) -> Updates:
         """Return what the clients of a request send."""
+        if self._adding_engine:
+            self._adding_engine.changes.release()
         own = states.of(request.nodes, self._state_names)
         with self.job.learner.model.messages.training(request.nodes, request.attached) as uploads:
             rows, columns = self.train(request.row, request.nodes, request.step, own)
@@ -288,21 +293,43 @@ class Clients(ServerAlgorithm):
         encoded = self.update.encoded(rows, request.nodes, request.step)
         return self.update.decoded(encoded, request.nodes, request.step, rows.device)
 
+    @cached_property
+    def _adding_engine(self) -> UpdateEngine | None:
+        """The engine, if it can add large updates straight from the module to their sum, since nothing reads them."""
+        job = self.job
+        if not (job.learner.model.step.facts.gives_update and job.theta.is_cpu and is_large(job.learner.size)):
+            return None
+        is_read = not type(self).__module__.startswith("kuiper.") or self._state_names or self._personal
+        is_changed = type(self.local_dp) is not LocalPrivacy or job.row_dtype is not torch.float32
+        engine = job.learner.pooled.engine
+        return engine if isinstance(engine, UpdateEngine) and not (is_read or is_changed) else None
+
     def summed(self, request: Request, states: ClientStates) -> Updates:
         """Return the weighted sum (1, d) float64 over what the clients of a request send, and their columns (k,)."""
         learner, step = self.job.learner, request.step
-        total = empty((1, learner.size), request.row, torch.float64).zero_()
+        total = empty((1, learner.size), request.row, torch.float64)
+        if self._adding_engine:
+            release()  # the previous model, whose memory no row will use
+        total.zero_()
         parts: list[dict[str, np.ndarray]] = []
 
         def add(nodes: np.ndarray) -> None:  # a function, so that its rows are freed before the next are made
-            rows, columns = self._answer(replace(request, nodes=nodes), states)
-            weights = self.weights(step, Gathered(nodes, rows, columns)) / self.unit_weight
-            learner.weighted_sum(rows.to(self.job.row_dtype), weights, total[0])
+            adding: AbstractContextManager[None] | None = None
+            if len(nodes) == 1 and self._adding_engine:  # A pool may train larger blocks in other processes.
+                [weight] = self.weights(step, Gathered(nodes, total[:0], {"samples": learner.samples(nodes)}))
+                continues = len(parts) + 1 < len(blocks)
+                adding = self._adding_engine.changes.adding_to(total[0], weight / self.unit_weight, continues)
+            with adding or nullcontext():
+                rows, columns = self._answer(replace(request, nodes=nodes), states)
+            if adding is None:
+                weights = self.weights(step, Gathered(nodes, rows, columns)) / self.unit_weight
+                learner.weighted_sum(rows.to(self.job.row_dtype), weights, total[0])
             parts.append(columns)
 
         # A method of the user's may draw random numbers for a whole block.
         is_built_in = all(each.__module__.startswith("kuiper.") for each in (self.train, self.learn_from, self.answer))
-        for block in learner.blocks(len(request.nodes), widens=is_built_in):
+        blocks = list(learner.blocks(len(request.nodes), widens=is_built_in))
+        for block in blocks:
             add(request.nodes[block])
         return total, {name: np.concatenate([part[name] for part in parts]) for name in parts[0]}
 

@@ -15,6 +15,7 @@ from kuiper.boundary.guard import WeightGuard
 from kuiper.errors import JobFailed, SpecError
 from kuiper.learner.batches import Batches
 from kuiper.learner.engines.builtin import Sequential, first_pass, join, on_cpu
+from kuiper.learner.engines.changes import Changes
 from kuiper.learner.engines.training import Columns, LocalTraining, utilities
 from kuiper.learner.flat import FlatModel
 from kuiper.learner.user_code.round_batches import RoundBatches
@@ -86,6 +87,10 @@ class UpdateEngine(StepEngine):
 
     _step: UserUpdate
 
+    def __init__(self, model: FlatModel, batches: Batches, step: UserUpdate) -> None:
+        super().__init__(model, batches, step)
+        self.changes = Changes(model)
+
     def gradients(self, thetas: torch.Tensor, nodes: np.ndarray, number: int, rows: torch.Tensor) -> np.ndarray:
         raise SpecError(
             "the algorithm asks for a gradient, and this function gives a change of the weights",
@@ -102,13 +107,13 @@ class UpdateEngine(StepEngine):
         keys = random.keys(self.batches.seed, "dropout", nodes, numbers[0]).tolist()
         for index, node in enumerate(nodes.tolist()):
             first = theta if theta.dim() == 1 else theta[index]
-            model.load(first)
+            self.changes.load(first)
             model.seed(keys[index])
             batches = RoundBatches.of_node(self.batches, node, self._step_of(numbers), numbers)
             with self._at_node(node, numbers, follows=index > 0) as kept:
                 losses.append(self._train_node(node, batches, first, training, index, kept))
-                model.read_back()
-            torch.sub(model.theta, first, out=rows[index])
+                self.changes.read_back()
+            self.changes.deliver(first, rows[index])
         columns, samples = {"loss": on_cpu(losses)}, first_pass(self.batches, nodes, numbers)
         if not training.utility:
             return columns
