@@ -17,10 +17,12 @@ import sys
 from bdb import BdbQuit
 from collections.abc import Iterator
 from contextlib import contextmanager, suppress
+from functools import partial
 from pathlib import Path
 from typing import Any
 
 from kuiper._base import user_code
+from kuiper.agent.protocol import PULSE
 from kuiper.compat import formats
 from kuiper.compat.keys import fixed_pool
 from kuiper.errors import Cause, KuiperError, RecordError
@@ -101,7 +103,19 @@ def leave() -> None:
     os._exit(143)
 
 
+def _start_anew(arguments: list[str], folder: str, variables: dict[str, str]) -> None:
+    """Replace this process by a new interpreter, with the folder, environment and socket that it began with."""
+    if "KUIPER_LISTENER" in variables:
+        os.set_inheritable(int(variables["KUIPER_LISTENER"]), True)
+    if variables.get(PULSE):
+        Path(variables[PULSE]).unlink(missing_ok=True)
+    sys.stdout.flush()
+    os.chdir(folder)
+    os.execve(sys.executable, [sys.executable, "-m", "kuiper.run", *arguments], variables)
+
+
 def main() -> int:
+    start_anew = partial(_start_anew, sys.argv[1:], os.getcwd(), dict(os.environ))
     signal.signal(signal.SIGTERM, lambda *_: leave())
     run_dir, rank = Path(sys.argv[1]), int(sys.argv[2])
     config = read_config(run_dir)
@@ -132,6 +146,7 @@ def main() -> int:
         queued = "KUIPER_QUEUED" in os.environ
         with recording_used_files(folder, config["job"]):
             process = Process(config, run_dir, rank, listener, resume, attempt, cores, queued)
+            process.second_start.replace_process = start_anew
             signal.signal(signal.SIGTERM, lambda *_: process.terminate(leave))
             with process.recorder:
                 process.run()

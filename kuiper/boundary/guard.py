@@ -57,6 +57,14 @@ class WeightGuard:
         return bool(torch.dist(weights, before) > _ROUNDING * before.norm())
 
 
+class FrozenChanged(JobFailed):
+    """Training has changed the frozen tensor with the name `tensor`, or has given it a gradient."""
+
+    def __init__(self, message: str, remedy: str = "", *, key: str = "model", tensor: str = "") -> None:
+        super().__init__(message, remedy, key=key)
+        self.tensor = tensor
+
+
 class FrozenGuard:
     """Detects gradients of frozen parameters, which would be lost, and changes, which would leak between nodes.
 
@@ -85,8 +93,8 @@ class FrozenGuard:
     def check(self) -> None:
         """Raise JobFailed if one of the tensors has changed or received a gradient."""
         for name in self._with_gradient:
-            raise JobFailed(
-                f"{name} got a gradient, although it was frozen when the job was built", _UNFREEZE, key="model"
+            raise FrozenChanged(
+                f"{name} got a gradient, although it was frozen when the job was built", _UNFREEZE, tensor=name
             )
         if name := self._written() or self._checksums.changed(thoroughly=False):
             raise self._changed(name)
@@ -108,10 +116,10 @@ class FrozenGuard:
 
     def _changed(self, name: str) -> JobFailed:
         remedy = f"write `running_buffers: [{name}]`, so that it is kept for each node"
-        return JobFailed(
+        return FrozenChanged(
             f"{name} has changed, although it stayed constant when the job was built",
             f"{_UNFREEZE}; if it changes without gradients, {remedy}" if name in self._parameters else remedy,
-            key="model",
+            tensor=name,
         )
 
     def _written(self) -> str:

@@ -4,11 +4,22 @@ A run without `job.keeps_frozen` in config.yaml still does so when it is replaye
 a run's identity, because it changes the results of few jobs.
 """
 
-from collections.abc import Mapping
+from collections.abc import Iterable, Mapping
 from typing import Any
 
 KEEPS_FROZEN = "keeps_frozen"
-SENDS_REWRITTEN = "sends_rewritten"  # the entry of `job.parent` for a parent with the earlier rule
+SENDS_REWRITTEN = "sends_rewritten"
+"""The entry of `job.parent` for a parent with the earlier rule, and of the start event after a second start."""
+
+
+def sending_rewritten(config: Mapping[str, Any]) -> dict[str, Any]:
+    """Return a configuration with the earlier rule."""
+    return {**config, "job": {name: each for name, each in config["job"].items() if name != KEEPS_FROZEN}}
+
+
+def with_used_rule(config: dict[str, Any], start_events: Iterable[Mapping[str, Any]]) -> dict[str, Any]:
+    """Return a run's configuration with the rule that it has trained under."""
+    return sending_rewritten(config) if any(SENDS_REWRITTEN in each for each in start_events) else config
 
 
 def may_send_frozen(config: Mapping[str, Any]) -> bool:

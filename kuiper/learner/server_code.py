@@ -25,7 +25,7 @@ from kuiper.boundary.codec.lost import Lost
 from kuiper.boundary.codec.reading import load
 from kuiper.boundary.codec.writing import store
 from kuiper.boundary.functions import ON_SERVER, SERVER_MESSAGE, SERVER_UPDATE
-from kuiper.boundary.guard import FrozenGuard, is_sampled
+from kuiper.boundary.guard import FrozenChanged, FrozenGuard, is_sampled
 from kuiper.boundary.loading import require_only
 from kuiper.boundary.objects import MODEL, Objects
 from kuiper.boundary.owned import Owned
@@ -288,8 +288,9 @@ class ServerCode:
                 guard.accept_rewrites()
             guard.check()
             guard.check_all_values()
-        except JobFailed as error:
-            raise JobFailed(f"it changed a frozen parameter ({error.message})", _KEEP_IT, key="server_update") from None
+        except FrozenChanged as error:
+            message = f"it changed a frozen parameter ({error.message})"
+            raise FrozenChanged(message, _KEEP_IT, key="server_update", tensor=error.tensor) from None
 
     def _converted(self, name: str, values: Tensor) -> Tensor:
         dtype = self._dtypes[name]
@@ -312,9 +313,8 @@ class ServerCode:
         for name, initial in self._initial.items():
             kind = "private" if name in self._private else "frozen" if name in self._model.frozen else ""
             if kind and not same_values(tensors[name], initial) and is_persistent(self.module, name):
-                raise JobFailed(
-                    f"it changed {name}, a {kind} tensor that no client receives", _KEEP_IT, key="server_update"
-                )
+                message = f"it changed {name}, a {kind} tensor that no client receives"
+                raise FrozenChanged(message, _KEEP_IT, key="server_update", tensor=name)
         for name, view in shaped_views(theta, self._slices).items():
             now = tensors[name].detach()
             if now.shape != view.shape:

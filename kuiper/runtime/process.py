@@ -23,6 +23,7 @@ from kuiper.agent.protocol import CHECKPOINT_PLAN, PULSE, UNRESUMABLE
 from kuiper.algorithms.base import Algorithm, JobParts
 from kuiper.attacks.adversary import Adversary
 from kuiper.compat.keys import with_defaults
+from kuiper.compat.tensor_rule import SENDS_REWRITTEN, sending_rewritten
 from kuiper.config.bounds import client_data
 from kuiper.data.silos import ClientData
 from kuiper.errors import FINAL, QuorumLost
@@ -64,6 +65,7 @@ from kuiper.runtime.repeated import RepeatedErrors
 from kuiper.runtime.resume_check import ResumeCheck
 from kuiper.runtime.rollback import Rollback
 from kuiper.runtime.run_data import RunData
+from kuiper.runtime.second_start import SecondStart
 from kuiper.runtime.silos import Coordinator, Member
 from kuiper.runtime.start_plan import Start, plan_start
 from kuiper.runtime.stopping import Stopping
@@ -96,7 +98,10 @@ class Process:
         pool: Cores | None = None,
         queued: bool = False,
     ) -> None:
-        self.config = config
+        self.second_start = SecondStart(config, run_dir, rank)
+        if self.second_start.begins:
+            resume, attempt = False, 0
+        self.config = config = sending_rewritten(config) if self.second_start.sends_rewritten else config
         self.conf = with_defaults(config["conf"])
         self.plan = config["processes"]
         self.run_dir = run_dir
@@ -210,7 +215,7 @@ class Process:
             KuiperError: any problem, with a remedy.
         """
         try:
-            with self._errors.watched():
+            with self._errors.watched(), self.second_start.watching():
                 self._run()
         except BaseException:
             if self._stopping:  # A signal that has also reached helper processes and peers may have caused the error.
@@ -265,6 +270,8 @@ class Process:
             self.recorder.set_caveats({BYPASSED: bypassed})
         self._algorithm = builder.algorithm(job, records=False)
         self.warm_up(self._algorithm)
+        if not self._start.origin:  # The checkpoint of another run fixes which tensors are sent.
+            self.second_start.tensors = learner.model.rewritten
         watch_attacks(self.conf, adversary, self._algorithm, self.recorder)
         gc.freeze()  # the garbage collector need not scan these objects again
         role = self.simulate if self.config["job"]["mode"] == "simulate" else self.deploy
@@ -382,6 +389,10 @@ class Process:
             self._stopping.attach(mesh)
         else:  # A custom transport cannot carry the timer's messages, so it is never started.
             self._timer = None
+        if isinstance(mesh, Mesh) and self.second_start.replace_process:
+            self.second_start.attach(mesh)
+        else:
+            self.second_start.tensors = ()
         if self.has_server and self.conf["clock"] == "wall" and isinstance(mesh, Mesh):  # custom transports have none
             self._activity = WorkerActivity(mesh, self.placement, self.recorder.train_clock, algorithm.trains_ahead)
         side, data = self._joining.side, cast(ClientData, job.learner.data)
@@ -417,7 +428,7 @@ class Process:
             self.rollback.at_any_loss = self.rolls_back
             self._start_clocks(job)
             self._errors.needs_files = False
-            with self._errors.watched():
+            with self._errors.watched(), self.second_start.watching():
                 await (algorithm.serve(link) if serves else algorithm.work(link))
             await self._release_checkpoints(job, mesh)
             if self._start.recovers:  # a rollback needs every process: none leaves before rank 0 has finished
@@ -453,6 +464,7 @@ class Process:
             data=self.data.digests,
             settings=settings,
             **({} if self.builder.shortcuts else {"shortcuts": False}),
+            **({SENDS_REWRITTEN: True} if self.second_start.sends_rewritten else {}),
             **({"reestimated": True} if job.learner.model.reestimated else {}),
         )
 

@@ -14,6 +14,7 @@ from typing import Any
 import torch
 
 from kuiper import registry
+from kuiper.compat.tensor_rule import sending_rewritten
 from kuiper.config.bounds.fragments import synchronization_period
 from kuiper.record.metrics import read_metrics
 from kuiper.results.wandb_run import untracked
@@ -53,6 +54,8 @@ def first_round(config: Mapping[str, Any]) -> dict[str, int]:
             with process.recorder, compute_limit(ROUND_SECONDS):
                 process.run()
         except Exception as error:
+            if process.second_start.is_due:
+                return first_round(sending_rewritten(config))
             while isinstance(error, ExceptionGroup):
                 error = error.exceptions[0]
             if isinstance(error, TimeoutError):
@@ -86,8 +89,13 @@ def _from_first(config: Mapping[str, Any], taken: int, steps: int) -> tuple[floa
         Path(folder, here["name"]).mkdir()
         begun = time.time()
         process = Process(untracked({**config, "conf": conf | short, "processes": [here]}), Path(folder), 0)
-        with process.recorder:
-            process.run()
+        try:
+            with process.recorder:
+                process.run()
+        except Exception:
+            if process.second_start.is_due:
+                return _from_first(sending_rewritten(config), taken, steps)
+            raise
         events = list(read_metrics(process.recorder.metrics.path))
     lines, ended = [event for event in events if event["event"] == "step"], events[-1]["time"]
     of_step = (lines[-1]["time"] - lines[0]["time"]) / max(1, taken - 1)

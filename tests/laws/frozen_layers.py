@@ -45,7 +45,21 @@ CHANGING = {
     "after warm-up": after_warm_up,
 }
 """Each leaves the teacher's values as they are in the first call."""
-LINES = HARMLESS | CHANGING | {"once": lambda model, step: step == 3 and model.teacher.weight.mul_(0.5)}
+
+
+def unfreeze(model, step):
+    if step == 3:
+        model.teacher.weight.requires_grad_().square().sum().backward()
+        torch.optim.SGD([model.teacher.weight], 0.1).step()
+        model.teacher.requires_grad_(False).zero_grad()
+
+
+def halve_teacher(model, clients, step):
+    if step == 3:
+        model.teacher.weight.data.mul_(0.5)
+
+
+LINES = HARMLESS | CHANGING | {"unfrozen": unfreeze, "once": lambda model, step: step == 3 and model.teacher.weight.mul_(0.5)}
 
 
 def train_step(model, batch, step, lines):

@@ -124,15 +124,29 @@ def _train(job: Job, spec_folder: Path, log: TextIO, quiet: bool, is_command: bo
         stack.enter_context(interpreter.borrowed(variables | folders.take_resources(str(folder), plan)["secrets"]))
         if config["processes"][0]["device"] == "cpu":
             stack.enter_context(interpreter.gpus_hidden(from_libraries=is_command))
+        while True:
+            with _own_code(job, config, spec_folder):
+                process = simulation(config, job.run_dir)
+                try:
+                    return run_here(process, handlers)
+                except Exception:
+                    if not process.second_start.is_due:
+                        raise
+            handlers[1:] = [] if quiet else [_Console(job)]
+
+
+@contextmanager
+def _own_code(job: Job, config: Mapping[str, Any], spec_folder: Path) -> Iterator[None]:
+    """Have a block import the user's modules anew, and record the files that it uses."""
+    with ExitStack() as stack:
         if config["job"]["allow"]:
             code = files.read(str(job.paths.code))
             own = _originals(code, spec_folder)
             imports = [name for path in own.values() if path.suffix == ".py" for name, _, _ in imports_in(path)]
             loaded = {name.partition(".")[0] for name in (*config["job"]["allow"], *imports)}
             stack.enter_context(interpreter.fresh_modules(spec_folder, {*module_names(code), *loaded}))
-            stack.enter_context(recording_used_files(folder, config["job"], own, loaded))
-        process = simulation(config, job.run_dir)
-        run_here(process, handlers)
+            stack.enter_context(recording_used_files(_folder(job), config["job"], own, loaded))
+        yield
 
 
 def run_here(process: Process, handlers: Sequence[logging.Handler]) -> None:

@@ -27,6 +27,7 @@ from kuiper.cluster.runs.relocation import relocated_config
 from kuiper.cluster.runs.run_state import PARENT, RunState
 from kuiper.cluster.study.reuse import SHOWN
 from kuiper.compat.configs import upgraded_config
+from kuiper.compat.tensor_rule import with_used_rule
 from kuiper.config import targets
 from kuiper.config.artifact_manifest import REMOTE_CODE, edited_files
 from kuiper.errors import KuiperError, SpecError, UsageError
@@ -110,7 +111,7 @@ def replay(
         (folder / FIRST).mkdir()
         final = state.events("end")
         first = state.copy_checkpoint(min(step, final[-1]["step"] - 1) if final else step, config, folder)
-        config = untracked(_as_simulation(config, paths, on_gpu))
+        config = untracked(_as_simulation(with_used_rule(config, state.events("start")), paths, on_gpu))
         config["job"] |= {"allow": allowed, "spec_folder": str(beside)}
         config["job"]["replay"] = {"folder": temporary, "step": first} if first else None
         first = first or config["job"].get("parent", {}).get("step", 0)

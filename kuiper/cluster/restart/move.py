@@ -32,7 +32,9 @@ from kuiper.cluster.restart.earlier_run import REMEDY, record_of
 from kuiper.cluster.restart.stored_spec import setup_of
 from kuiper.cluster.runs import ledger
 from kuiper.cluster.runs.ledger import HostRun, Job, config_of
+from kuiper.cluster.runs.run_state import RunState
 from kuiper.cluster.runs.stop import end_old_processes
+from kuiper.compat.tensor_rule import with_used_rule
 from kuiper.config.bounds.processes import default_device
 from kuiper.errors import KuiperError, SpecError
 from kuiper.identity.code_digest import contents_of
@@ -154,6 +156,7 @@ def move(moves: Sequence[Move], choose: Choice, dead: Collection[str], progress:
 
 def _placed(config: dict[str, Any], move: Move) -> dict[str, Any]:
     """Return a configuration with new hosts. The first placement remains the run's identity."""
+    config = with_used_rule(config, RunState(move.job.run_dir).events("start"))
     device = default_device(config["conf"])
     processes = [
         {**process, "host": slot.host, "device": f"cuda:{slot.gpus[0]}" if slot.gpus else device}

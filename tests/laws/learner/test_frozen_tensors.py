@@ -3,6 +3,7 @@
 import pytest
 import torch
 
+import kuiper
 from kuiper.errors import JobFailed
 from tests.laws import frozen_layers, ways
 from tests.laws.own_jobs import weights
@@ -10,6 +11,7 @@ from tests.support import forked
 from tests.support.jobs import events, write_spec
 from tests.support.node_data import full_batches
 from tests.support.plain_loop import plain_loop
+from tests.support.resuming import forget_last_checkpoint
 from tests.support.simulating import simulate, ungrouped
 
 
@@ -71,10 +73,31 @@ def test_only_the_tensor_that_changes_later_is_sent_and_reported(line, key, usua
 
 
 def test_a_change_that_no_trial_shows_needs_running_buffers(tmp_path):
-    conf = step("own state", "once")
+    conf = step("once")
     with pytest.raises(JobFailed, match=r"running_buffers: \[teacher.weight\]"), ungrouped():
         run(tmp_path / "stopped", conf)
     torch.testing.assert_close(weights(run(tmp_path, conf | {"running_buffers": ["teacher.weight"]})), plain(conf))
+
+
+LATE = {"once": step("own state", "once"), "unfrozen": step("to", "unfrozen"), "server": step("to") | {"server_update": own("halve_teacher")}}
+
+
+@pytest.mark.parametrize(("change", "route"), [("once", "pool"), ("unfrozen", "processes"), ("server", "processes")])
+def test_a_job_begins_again_when_a_rewritten_tensor_changes(change, route, tmp_path):
+    conf = JOB | LATE[change] | {"checkpoint_interval": 2} | ({"pool": 2} if route == "pool" else {})
+    job = forked.Forked(write_spec(tmp_path, "job", conf, 2, allow=ALLOW), simulate=route == "pool")
+    torch.testing.assert_close(weights(job.succeeded()), plain(LATE[change]))
+    assert [each["step"] for each in events(job.run_dir, "step")] == [1, 2, 3, 4]
+    forget_last_checkpoint(job.run_dir)
+    job.resume()
+    torch.testing.assert_close(weights(job.run_dir), plain(LATE[change]))
+
+
+def test_a_job_in_this_process_begins_again_and_can_be_forked(tmp_path):
+    conf = JOB | LATE["once"] | {"checkpoint_interval": 2}
+    run_dir = kuiper.simulate(write_spec(tmp_path, "job", conf, 0, allow=ALLOW), in_process=True)[0].folder
+    torch.testing.assert_close(weights(run_dir), plain(LATE["once"]))
+    torch.testing.assert_close(weights(run(tmp_path / "fork", conf, parent=run_dir, from_step=2)), plain(LATE["once"]))
 
 
 @pytest.mark.parametrize("key", ["central_dp", "local_dp"])
