@@ -3,16 +3,15 @@
 from __future__ import annotations
 
 import zlib
-from collections import deque
-from collections.abc import Iterator, Mapping
+from collections.abc import Mapping
 from types import ModuleType
 from typing import Any
 
-import numpy as np
 import torch
 from torch import Tensor, nn
 
-from kuiper.boundary.kinds import GENERATORS, generator_state
+from kuiper.boundary.kinds import generator_state, is_iterator
+from kuiper.boundary.walk import Form, form_of, parts_of, table_of
 
 _OF_MODULE = frozenset(vars(nn.Module()))
 """The attributes in which a module holds its tensors, layers, hooks and mode."""
@@ -41,8 +40,8 @@ class Attributes:
 
 def attributes_of(instance: Any) -> dict[str, Any]:
     """Return the attributes of an instance. Those of a module include its own tensors and layers."""
-    found = dict(getattr(instance, "__dict__", {}))
-    found |= {name: getattr(instance, name) for name in getattr(instance, "__slots__", ()) if hasattr(instance, name)}
+    found = dict(table_of(instance) or {})
+    found.update(parts_of(instance) if form_of(instance) is Form.INSTANCE else ())
     if not isinstance(instance, nn.Module):
         return found
     tensors = (*instance.named_parameters(recurse=False), *instance.named_buffers(recurse=False))
@@ -53,25 +52,25 @@ def attributes_of(instance: Any) -> dict[str, Any]:
 
 def fingerprint(value: Any, seen: set[int], by_version: bool = False) -> Any:
     """Return a value that is equal for deep copies of an object, and changes whenever its contents do."""
-    if value is None or isinstance(value, int | float | str | bytes | np.generic):
+    if (form := form_of(value)) is Form.VALUE:
         return repr(value)
     if isinstance(value, Tensor):
         if by_version and not (value.is_cpu or value.is_inference()):
             return id(value), value._version
         dense = value.detach().to_dense().cpu().flatten().clone(memory_format=torch.contiguous_format)
         return value.shape, zlib.crc32(dense.view(torch.uint8).numpy().data)
-    if isinstance(value, np.ndarray):
+    if form is Form.ARRAY and not value.dtype.hasobject:
         return value.shape, zlib.crc32(value.tobytes())
-    if isinstance(value, GENERATORS):
+    if form is Form.GENERATOR:
         return fingerprint(generator_state(value), set())
-    if isinstance(value, Iterator) and not hasattr(value, "write"):
+    if is_iterator(value):
         return object()  # Its position cannot be read.
     if isinstance(value, type | ModuleType) or id(value) in seen or type(value).__module__ == "logging":
         return ""
     seen = seen | {id(value)}
     if isinstance(value, set | frozenset):
         return frozenset(map(repr, value))
-    if isinstance(value, list | tuple | deque):
-        return [fingerprint(each, seen, by_version) for each in value]
+    if form in (Form.CONTAINER, Form.ARRAY) and not isinstance(value, Mapping):
+        return [fingerprint(each, seen, by_version) for _, each in parts_of(value)]
     entries = value if isinstance(value, Mapping) else attributes_of(value)
     return [(fingerprint(name, seen), fingerprint(each, seen, by_version)) for name, each in entries.items()]

@@ -10,8 +10,8 @@ from collections import deque
 from collections.abc import Collection, Iterable, Iterator, Mapping
 from contextlib import contextmanager, suppress
 from functools import partial
-from itertools import chain
-from types import CellType, FunctionType, MethodType, ModuleType
+from itertools import chain, islice
+from types import FunctionType, ModuleType
 from typing import Any, Literal, NamedTuple
 
 import numpy as np
@@ -21,8 +21,9 @@ from torch.utils.data import DataLoader, Dataset
 
 from kuiper._base.tensors import storage_of
 from kuiper.boundary import places
-from kuiper.boundary.kinds import GENERATORS, TENSOR_HOOKS, VALUES, is_described, is_iterator, is_users_module, slots_of
+from kuiper.boundary.kinds import TENSOR_HOOKS, is_described, is_iterator, is_users_module, slots_of
 from kuiper.boundary.places import ABSENT, Entries, Items, Place, Unrestorable
+from kuiper.boundary.walk import Form, form_of, parts_of, table_of, walk
 
 log = logging.getLogger(__name__)
 
@@ -88,7 +89,8 @@ class Objects:
         self._aliases: dict[Keys, Keys] = {}
         self._ignores = {} if model is None else _managed_entries(model)
         self._loaded = set() if model is None else set(map(storage_of, chain(model.parameters(), model.buffers())))
-        self._search(roots)
+        self._room: dict[Keys, int] = {}  # by dataset
+        walk([((name,), each, Keys()) for name, each in roots.items()], self._search)
         self._tables, self._hooked, self._others = [], [], {}
         for path, place in self.places.items():
             if type(place) in (Entries, places.OrderedEntries, Items):
@@ -99,29 +101,25 @@ class Objects:
                 self._others[path] = place
         self._remember()
 
-    def _search(self, roots: Mapping[str, Any]) -> None:
-        waiting: deque[tuple[Keys, Any, Keys]] = deque(((name,), each, ()) for name, each in roots.items())
-        room: dict[Keys, int] = {}  # by dataset
-        while waiting:
-            path, value, dataset = waiting.popleft()
-            kind = type(value)
-            if issubclass(kind, VALUES):
-                continue
-            if id(value) in self.paths:
-                self._aliases[path] = self.paths[id(value)]
-                continue
-            self.by_path[path], self.paths[id(value)] = value, path
-            if issubclass(kind, Tensor | np.ndarray):
-                self.arrays[path] = value
-            if not dataset and Dataset in kind.__mro__:
-                dataset, room[path] = path, 0 if self._with_code else _MOST_IN_DATASET
-            if dataset:
-                if (size := _size_in_dataset(value)) > room[dataset]:
-                    self.opaque[path] = value
-                    continue
-                room[dataset] -= size
-            for key, each in self._visit(path, value):
-                waiting.append(((*path, key), each, dataset))
+    def _search(self, found: tuple[Keys, Any, Keys]) -> Iterable[tuple[Keys, Any, Keys]]:
+        """Note an object, which comes between its path and that of any dataset around it. Return its parts likewise."""
+        path, value, dataset = found
+        if (form := form_of(value)) is Form.VALUE:
+            return ()
+        if id(value) in self.paths:
+            self._aliases[path] = self.paths[id(value)]
+            return ()
+        self.by_path[path], self.paths[id(value)] = value, path
+        if form is Form.ARRAY:
+            self.arrays[path] = value
+        if not dataset and Dataset in type(value).__mro__:
+            dataset, self._room[path] = path, 0 if self._with_code else _MOST_IN_DATASET
+        if dataset:
+            if (size := _size_in_dataset(value)) > self._room[dataset]:
+                self.opaque[path] = value
+                return ()
+            self._room[dataset] -= size
+        return [((*path, key), each, dataset) for key, each in self._visit(path, value, form)]
 
     def _first_path(self, path: Keys) -> Keys:
         """Return the path under which an object was found, given any path that leads to it."""
@@ -171,21 +169,27 @@ class Objects:
             if place := self.places.get(self._first_path(path)):
                 place.write(key, value)
 
-    def _visit(self, path: Keys, value: Any) -> Iterable[tuple[Any, Any]]:
+    def _visit(self, path: Keys, value: Any, form: Form) -> Iterable[tuple[Any, Any]]:
         """Take the snapshot of one object, and return those that it holds, with their keys."""
         kind = type(value)
-        if issubclass(kind, dict | list | set | deque | tuple):
+        if form is Form.CONTAINER:
             has_attributes = kind.__module__ not in ("builtins", "collections") and kind.__dictoffset__
-            return chain(self._visit_container(path, value), [(None, vars(value))] if has_attributes else ())
-        if issubclass(kind, Tensor | np.ndarray):
+            return chain(self._visit_container(path, value), [(None, table_of(value))] if has_attributes else ())
+        if form is Form.ARRAY:
             try:
                 self._visit_array(path, value)
             except (RuntimeError, ValueError):  # A tensor that is lazy, or was made under `vmap`, has no values.
                 return ()
             return self._visit_hooks(path, value) if issubclass(kind, Tensor) else ()
-        if issubclass(kind, ModuleType | type | FunctionType | CellType | MethodType | partial):
-            return self._visit_code(path, value)
-        if issubclass(kind, GENERATORS):
+        if form is Form.DEFINITION:
+            return self._visit_definition(path, value)
+        if form is Form.CELL:
+            self.places[path] = places.Cell(value)
+            return parts_of(value)
+        if form is Form.BOUND:
+            is_kuipers = isinstance(value, partial) and str(getattr(value.func, "__module__", "")).startswith("kuiper.")
+            return islice(parts_of(value), 1 if is_kuipers else None)
+        if form is Form.GENERATOR:
             with suppress(NotImplementedError):  # SystemRandom has no state.
                 self.places[path] = places.GeneratorState(value)
         elif self._values == "checksum" and len(path) == 2 and path[0] != MODEL and _saves_itself(kind):
@@ -201,10 +205,10 @@ class Objects:
     def _visit_instance(self, path: Keys, value: Any) -> Iterator[tuple[Any, Any]]:
         kind: Any = type(value)
         if kind.__dictoffset__:
-            yield from self._entries(path, vars(value))
+            yield from self._entries(path, table_of(value))
         if slots_of(kind):
-            slots = self.places[(*path, _SLOTS)] = places.Slots(value)
-            yield from slots.saved.items()
+            self.places[(*path, _SLOTS)] = places.Slots(value)
+            yield from parts_of(value)
         yield "__class__", kind
 
     def _visit_container(self, path: Keys, value: Any) -> Iterable[tuple[Any, Any]]:
@@ -217,7 +221,7 @@ class Objects:
             return entries
         if not isinstance(value, tuple):
             self.places[path] = Items(value)
-        return enumerate(value) if self._is_searched(value) and not isinstance(value, set) else ()
+        return parts_of(value) if self._is_searched(value) and not isinstance(value, set) else ()
 
     def _is_searched(self, container: Collection[Any]) -> bool:
         return len(container) <= _LONGEST or self._values == "checksum"
@@ -227,11 +231,8 @@ class Objects:
         self.places[path] = Entries(table, ignores, owner if isinstance(owner, type) else None)
         if not (table and self._is_searched(table)):
             return ()
-        return [
-            (key if type(key) in (str, int) else (index,), each)
-            for index, (key, each) in enumerate(table.items())
-            if owner is None or not key.startswith("__")
-        ]
+        parts = parts_of(table)
+        return parts if owner is None else [(name, each) for name, each in parts if not name.startswith("__")]
 
     def _visit_array(self, path: Keys, value: Any) -> None:
         is_tensor = isinstance(value, Tensor)
@@ -249,20 +250,12 @@ class Objects:
 
     def _visit_hooks(self, path: Keys, tensor: Tensor) -> Iterator[tuple[Any, Any]]:
         if isinstance(tensor, nn.Parameter):
-            yield None, vars(tensor)
+            yield None, table_of(tensor)
         if tensor.requires_grad and tensor.is_leaf:
-            hooks = self.places[(*path, _HOOKS)] = places.TensorHooks(tensor)
-            yield from hooks.saved.items()
+            self.places[(*path, _HOOKS)] = places.TensorHooks(tensor)
+            yield from parts_of(tensor)
 
-    def _visit_code(self, path: Keys, value: Any) -> Iterable[tuple[Any, Any]]:
-        if isinstance(value, CellType):
-            self.places[path] = places.Cell(value)
-            return enumerate(self.places[path].saved)
-        if isinstance(value, MethodType):
-            return enumerate((value.__func__, value.__self__))
-        if isinstance(value, partial):
-            is_kuipers = str(getattr(value.func, "__module__", "")).startswith("kuiper.")
-            return enumerate([value.func] if is_kuipers else [value.func, value.args, value.keywords])
+    def _visit_definition(self, path: Keys, value: Any) -> Iterable[tuple[Any, Any]]:
         module = value.__name__ if isinstance(value, ModuleType) else value.__module__
         is_users = is_users_module(module, self.modules)
         if not (is_users and self._with_code):
@@ -272,10 +265,7 @@ class Objects:
                 is_wrapper = value.__globals__.get("__name__") != module
                 return () if is_wrapper else zip(value.__code__.co_freevars, value.__closure__ or (), strict=True)
             return ()
-        parts: list[Any] = [sys.modules.get(module)]
-        if isinstance(value, FunctionType):
-            parts += [value.__closure__, value.__defaults__, value.__kwdefaults__]
-        return [*self._entries(path, vars(value), value), *enumerate(parts)]
+        return [*self._entries(path, table_of(value), value), *parts_of(value)]
 
 
 def _size_in_dataset(value: Any) -> int:

@@ -24,7 +24,7 @@ from enum import Enum
 from functools import partial
 from itertools import accumulate
 from pathlib import Path, PurePath
-from types import BuiltinFunctionType, CodeType, FrameType, FunctionType, MappingProxyType, MethodType, ModuleType
+from types import BuiltinFunctionType, CodeType, FrameType, FunctionType, MappingProxyType, ModuleType
 from typing import Any, NamedTuple
 
 import numpy as np
@@ -33,7 +33,8 @@ from torch import Tensor, nn
 
 from kuiper._base.tensors import same_values, storage_of
 from kuiper._base.user_code import is_own
-from kuiper.boundary.kinds import GENERATORS, LIBRARIES, VALUES, generator_state
+from kuiper.boundary.kinds import LIBRARIES, VALUES, generator_state
+from kuiper.boundary.walk import Form, form_of, parts_of, table_of, walk
 
 _CONSTANT = (*VALUES, range, Enum, PurePath, re.Pattern, CodeType, FrameType)
 _CONTAINERS = (dict, list, tuple, set, frozenset, deque)
@@ -60,6 +61,9 @@ class _Found(NamedTuple):
     name: str
     is_data: bool
     is_watched: bool
+
+    def parts(self) -> Iterator[_Found]:
+        return (self._replace(value=each) for _, each in parts_of(self.value))
 
 
 class Watch:
@@ -179,28 +183,37 @@ class Watch:
         return package != "__main__" and isinstance(file, str) and is_own(Path(file))
 
     def _search(self, roots: Iterable[_Found]) -> None:
-        waiting = deque(roots)
-        while waiting and not self.obstacle:
-            found = waiting.popleft()
-            key = id(found.value)
-            is_known = key in self._seen and not (found.is_watched and key in self._unwatched)
-            if is_known or issubclass(type(found.value), _CONSTANT):
-                continue
-            self._seen[key] = found.value
-            (self._unwatched.discard if found.is_watched else self._unwatched.add)(key)
-            waiting.extend(self._visit(found))
-            if len(self._seen) > _MOST_OBJECTS:
-                self.obstacle = f"{found.name} holds too many objects to watch"
+        walk(roots, self._visit_once)
+
+    def _visit_once(self, found: _Found) -> Iterator[_Found]:
+        key = id(found.value)
+        is_known = key in self._seen and not (found.is_watched and key in self._unwatched)
+        if self.obstacle or is_known or issubclass(type(found.value), _CONSTANT):
+            return
+        self._seen[key] = found.value
+        (self._unwatched.discard if found.is_watched else self._unwatched.add)(key)
+        yield from self._visit(found)
+        if len(self._seen) > _MOST_OBJECTS:
+            self.obstacle = f"{found.name} holds too many objects to watch"
 
     def _visit(self, found: _Found) -> Iterator[_Found]:
         """Watch one object, and iterate over those that it refers to."""
         value, name, is_data, is_watched = found
-        kind = type(value)
-        if issubclass(kind, ModuleType | type | FunctionType):
+        kind, form = type(value), form_of(value)
+        if form is Form.DEFINITION:
             self._unwatched.discard(id(value))
-        if issubclass(kind, ModuleType | type | FunctionType | MethodType | BuiltinFunctionType | partial):
-            yield from self._visit_code(found)
-        elif issubclass(kind, Tensor | np.ndarray):
+            yield from self._visit_definition(found)
+        elif form is Form.BOUND:
+            is_users = isinstance(value, partial) and self._is_users(getattr(value.func, "__module__", None))
+            for part in found._replace(is_watched=is_watched or is_users).parts():
+                yield part._replace(name=f"{name}.") if type(part.value) is dict else part
+        elif form is Form.CELL:
+            if is_watched:
+                self.mark(name, lambda: list(parts_of(value)))
+            yield from found.parts()
+        elif issubclass(kind, BuiltinFunctionType):
+            yield found._replace(value=value.__self__)
+        elif form is Form.ARRAY:
             yield from self._visit_array(found)
         elif kind in _CONTAINERS:
             yield from self._items(found)
@@ -208,38 +221,25 @@ class Watch:
             parts = [vars(value).get(key) for key in ("handlers", "filters", "formatter", "buffer", "queue", "stream")]
             yield from (_Found(each, name, False, True) for each in parts if type(each) is not io.TextIOWrapper)
         elif _package(value) == "kuiper" and not issubclass(kind, nn.Module):
-            yield from (_Found(each, name, is_data, False) for each in getattr(value, "__dict__", {}).values())
+            yield from (_Found(each, name, is_data, False) for each in (table_of(value) or {}).values())
         elif is_watched or _package(value) not in sys.stdlib_module_names:
             self._unwatched.discard(id(value))
             yield from self._visit_instance(found._replace(is_watched=True))
 
-    def _visit_code(self, found: _Found) -> Iterator[_Found]:
-        value, name, _, is_watched = found
-        variables = _globals(value)
+    def _visit_definition(self, found: _Found) -> Iterator[_Found]:
+        value, variables = found.value, _globals(found.value)
         if is_users := self._is_users(variables.get("__name__"), variables.get("__file__")):
             yield _Found(variables, f"{variables.get('__name__')}.", False, True)
         if isinstance(value, ModuleType):
             return
-        if isinstance(value, partial):
-            is_watched = is_watched or self._is_users(getattr(value.func, "__module__", None))
-            yield from (found._replace(value=each, is_watched=is_watched) for each in (value.func, *value.args))
-            yield from self._items(found._replace(value=value.keywords, name=f"{name}.", is_watched=is_watched))
-        elif isinstance(value, MethodType | BuiltinFunctionType):
-            yield from (found._replace(value=each) for each in (value.__self__, getattr(value, "__func__", None)))
-        elif not (is_users or self._is_users(value.__module__)):  # A decorator may hold a function of the user's.
-            yield from (found._replace(value=each, is_watched=False) for each in _closure(value).values())
-        else:
+        if is_users or self._is_users(value.__module__):
             name = f"{value.__module__}.{value.__qualname__}"
             if isinstance(value, type):  # The first copy of an instance would add this cache to its class.
                 vars(copyreg)["_slotnames"](value)
-            yield _Found(sys.modules.get(value.__module__), name, False, True)
-            yield from self._items(_Found(vars(value), f"{name}.", found.is_data, True))
-            if isinstance(value, type):
-                parts: Iterable[Any] = value.__bases__
-            else:
-                self.mark(f"a variable in the closure of {name}", partial(_closure, value))
-                parts = (*_closure(value).values(), value.__defaults__, value.__kwdefaults__)
-            yield from (_Found(each, f"a variable of {name}", found.is_data, True) for each in parts)
+            yield from self._items(_Found(table_of(value), f"{name}.", found.is_data, True))
+            yield from _Found(value, f"a variable of {name}", found.is_data, True).parts()
+        elif isinstance(value, FunctionType):  # A decorator may hold a function of the user's.
+            yield found._replace(value=value.__closure__, is_watched=False)
 
     def _visit_array(self, found: _Found) -> Iterator[_Found]:
         value, name, is_data, is_watched = found
@@ -261,13 +261,14 @@ class Watch:
                 self.mark(name, lambda: (value.requires_grad, id(value.grad), is_counted and value._version))
                 self.obstacle = f"{name} is in shared memory" if storage_of(value) and value.is_shared() else ""
                 yield found._replace(value=value.grad)
+                yield from found.parts()
 
     def _visit_instance(self, found: _Found) -> Iterator[_Found]:
         value, name = found.value, found.name.removesuffix(".")
         kind = type(value)
         if id(value) in self._of_threads:
             self.threaded.append(value)
-        elif issubclass(kind, GENERATORS):
+        elif form_of(value) is Form.GENERATOR:
             self.mark(name, partial(generator_state, value))
             if issubclass(kind, np.random.Generator):
                 yield found._replace(value=getattr(value.bit_generator, "seed_seq", None))
@@ -288,9 +289,7 @@ class Watch:
         elif issubclass(kind, mmap.mmap):
             self.obstacle = "" if memoryview(value).readonly else f"{name} is a writable memory map"
         else:
-            attributes = None
-            with suppress(AttributeError):
-                attributes = object.__getattribute__(value, "__dict__")
+            if (attributes := table_of(value)) is not None:
                 yield found._replace(value=attributes, name=f"{name}.")
             if issubclass(kind, _CONTAINERS):
                 yield from self._items(found)
@@ -351,11 +350,6 @@ def _globals(code: Any) -> dict[str, Any]:
     if isinstance(code, type) and code.__module__ not in sys.modules:
         code = next((each for each in vars(code).values() if isinstance(each, FunctionType)), None)
     return vars(code) if isinstance(code, ModuleType) else code.__globals__ if isinstance(code, FunctionType) else {}
-
-
-def _closure(function: Any) -> dict[int, Any]:
-    cells = enumerate(function.__closure__ or ()) if isinstance(function, FunctionType) else ()
-    return {index: each for index, cell in cells for each in gc.get_referents(cell)}  # A cell may be empty.
 
 
 def _maps_file(array: np.ndarray) -> bool:

@@ -317,7 +317,7 @@ class FlatModel:
 
     def _verify_trial(self) -> None:
         """Raise JobFailed if training has contradicted what the trial step concluded about a tensor."""
-        if self.step.facts.key:
+        if self.step.facts.key or self.node_calls.mixes:
             self.guard.accept_rewrites()
         self.guard.check()
         if self.reestimated and (name := self.step.reads_statistics):

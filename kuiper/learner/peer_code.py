@@ -18,7 +18,6 @@ from kuiper.boundary.calling import UserFunction
 from kuiper.boundary.functions import PEER_UPDATE
 from kuiper.boundary.loading import require_only
 from kuiper.boundary.messages import EMPTY, pack, unpack
-from kuiper.boundary.sandbox import Flags
 from kuiper.boundary.seeding import seeded
 from kuiper.data.silos import ClientData
 from kuiper.errors import JobFailed
@@ -88,16 +87,13 @@ class PeerCode:
         neighbours = [self._neighbour(*each) for each in zip(*arrived, strict=True)]
         model.load(theta)
         model.reset_statistics()
-        flags, lenient = Flags(model.module), partial(require_only, frozenset(model.trainable))
+        lenient = partial(require_only, frozenset(model.trainable))
         with calls.at(node) as kept, seeded(int(random.keys(batches.seed, PEER_UPDATE, node, step)), gpu=True):
             arguments = calls.arguments(self.function, node, step, kept, batches)
-            try:  # A ScriptModule refuses the method of the instance.
-                with torch.enable_grad(), nn.Module.register_load_state_dict_post_hook(model.module, lenient):
-                    result = self.function.call(model.module.eval(), neighbours, **arguments)
-            finally:
-                flags.restore()
-                model.module.zero_grad()
-            model.guard.accept_rewrites()
+            # A ScriptModule refuses the method of the instance.
+            loading = nn.Module.register_load_state_dict_post_hook(model.module, lenient)
+            with calls.updating(), torch.enable_grad(), loading:
+                result = self.function.call(model.module.eval(), neighbours, **arguments)
             model.read_back(PEER_UPDATE)
         if (self._learner.engine == "batched" or model.written_out) and (name := calls.replaced_setting()):
             message = f"it changes {name}, and the built-in step computes all peers of this model alike"

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import copy
 import logging
-import sys
 import traceback
 from collections.abc import Callable, Collection, Iterable, Iterator, Mapping
 from contextlib import contextmanager
@@ -29,6 +28,7 @@ from kuiper.boundary.guard import FrozenChanged, FrozenGuard, is_sampled
 from kuiper.boundary.loading import require_only
 from kuiper.boundary.objects import MODEL, Objects
 from kuiper.boundary.owned import Owned
+from kuiper.boundary.references import References
 from kuiper.boundary.sandbox import Flags
 from kuiper.boundary.seeding import seeded
 from kuiper.boundary.state import copied, decode, encode, leaves_by_path
@@ -328,7 +328,7 @@ class ServerCode:
 
 def _references(module: nn.Module) -> int:
     """Return a number that grows when the user's code keeps a module, or one of its layers or tensors."""
-    return sum(map(sys.getrefcount, (*module.modules(), *module.parameters(), *module.buffers())))
+    return References(module, named_tensors(module).values()).count()
 
 
 @contextmanager

@@ -16,7 +16,8 @@ from kuiper.selection.selector import Selector, as_tensors, credible
 if TYPE_CHECKING:
     from torch import Tensor
 
-_OFFERED = ("step", "generator", "samples", "seconds", "utility")
+_KNOWN = ("samples", "seconds", "utility")
+_OFFERED = ("step", "generator", *_KNOWN)
 _STATELESS = "for a selector with state, name a subclass of kuiper.selection.Selector"
 
 
@@ -34,13 +35,16 @@ class FunctionSelector(Selector):
         self._takes = self._function.takes
         if "state" in self._takes:
             raise SpecError("it takes `state`, which a selector function does not get", _STATELESS, key="selector")
+        self._has_arguments = isinstance(self._function.function, partial) and self._function.has_objects
+        if self._has_arguments:
+            self._function.own()
         self._reads_utility = "utility" in self._takes
         self._known: dict[str, np.ndarray] = {}
         if self._takes & {"utility", "seconds"}:  # Only then do clients report after a round.
             vars(self)["update"] = self._learn
 
     def register(self, nodes: np.ndarray, samples: np.ndarray, seconds: np.ndarray) -> None:
-        self._known = {name: np.full(nodes.max() + 1, np.nan) for name in ("samples", "seconds", "utility")}
+        self._known = {name: np.full(nodes.max() + 1, np.nan) for name in _KNOWN}
         self._known["samples"][nodes], self._known["seconds"][nodes] = samples, seconds
 
     def select(self, round: int, count: int, available: np.ndarray, seed: int) -> np.ndarray:
@@ -67,8 +71,9 @@ class FunctionSelector(Selector):
 
     @property
     def state(self) -> dict[str, Tensor]:
-        return as_tensors(**self._known)
+        return as_tensors(**self._known) | (self._function.state if self._has_arguments else {})
 
     @state.setter
     def state(self, state: dict[str, Tensor]) -> None:
-        self._known |= {name: each.cpu().numpy().copy() for name, each in state.items()}
+        self._known |= {name: each.cpu().numpy().copy() for name, each in state.items() if name in _KNOWN}
+        self._function.state = {name: each for name, each in state.items() if name not in _KNOWN}

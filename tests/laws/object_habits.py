@@ -19,6 +19,7 @@ from torch.optim import SGD, Adam, lr_scheduler
 from torch.utils.data import DataLoader, Dataset
 
 SETTINGS = Namespace(lr=0.05)
+HISTORY = {}
 
 
 class Net(nn.Module):
@@ -190,6 +191,59 @@ class PastGlobalModels(Habit):
         return sum(energy(each.first).item() for each in self.past)
 
 
+class PastStateDicts(Habit):
+    past = ()
+
+    def step(self, model, given):
+        self.past = [*self.past, given.global_model.state_dict()][-3:]
+        return sum(each["last.bias"].norm() for each in self.past)
+
+
+class PastInGlobals(Habit):
+    def step(self, model, given):
+        HISTORY[self.calls] = given.global_model.state_dict()
+        return HISTORY[1]["last.bias"].norm()
+
+
+class Rebinding(Habit):
+    def __init__(self):
+        self.layer = constant_layer(2)
+
+    def start(self, model, given):
+        self.first = self.layer.weight.data
+
+    def step(self, model, given):
+        self.layer.weight.data = self.layer.weight.data * 0.5
+        return (self.first - self.layer.weight.data).sum()
+
+
+class AccumulatedGradient(Habit):
+    def __init__(self):
+        self.layer = constant_layer(2)
+
+    def step(self, model, given):
+        energy(self.layer).backward()
+        return self.layer.weight.grad.mean()
+
+
+class LateRow(Habit):
+    def __init__(self):
+        self.table = np.zeros(20_000)
+
+    def step(self, model, given):
+        self.table[7] += self.calls >= 5
+        return self.table[7]
+
+
+class MarkedTensor(Habit):
+    def __init__(self):
+        self.mask = torch.ones(2)
+
+    def step(self, model, given):
+        self.mask.age = getattr(self.mask, "age", 0) + 1
+        return self.mask.age
+
+
 class Loader(Habit):
     def start(self, model, given):
         self.loader = DataLoader(given.local_data, 2, shuffle=True, generator=torch.Generator().manual_seed(0))
@@ -266,6 +320,11 @@ def server_function(model, clients, global_model, owner):
 
 def aggregator_function(updates, f, owner):
     return updates.mean(0) * owner.factor(None)
+
+
+def selector_function(available, count, settings):
+    settings.first += 1
+    return np.roll(available, -settings.first)[:count]
 
 
 class Harmless:

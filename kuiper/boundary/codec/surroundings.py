@@ -8,8 +8,10 @@ from collections.abc import Collection
 from functools import cache
 from typing import Any
 
+from torch import Tensor
 from torch.utils.data import Dataset
 
+from kuiper._base.tensors import storage_of
 from kuiper.boundary.kinds import GENERATORS, is_iterator
 from kuiper.boundary.objects import Keys, Objects
 
@@ -70,3 +72,10 @@ class Globals:
         if misses != self._misses or self._latest.changes():
             self._misses, self._latest = misses, self._search(gc.get_referents(*self._caches))
         return self._latest.paths
+
+    def holds_any(self, parts: Collection[Any]) -> bool:
+        """Return True if one of some objects is `reachable`, or a tensor that shares its memory."""
+        if not set(map(id, parts)).isdisjoint(self.reachable()):
+            return True
+        memory = {storage_of(each) for each in parts if isinstance(each, Tensor)}
+        return any(isinstance(each, Tensor) and storage_of(each) in memory for each in self._latest.arrays.values())

@@ -24,7 +24,7 @@ from kuiper.boundary.guard import SAMPLE_EVERY
 from kuiper.boundary.objects import MODEL, Change, Objects, restoring_globals
 from kuiper.boundary.places import Entries, TensorHooks, TensorValues, Unrestorable
 from kuiper.boundary.plain_changes import from_plain, to_plain
-from kuiper.boundary.sandbox import sparing_created
+from kuiper.boundary.sandbox import Flags, sparing_created
 from kuiper.compat.attributes import load_changes
 from kuiper.errors import JobFailed
 from kuiper.learner.batches import Batches
@@ -96,7 +96,7 @@ class NodeCalls:
     def bind(self, module: nn.Module, classes: int) -> None:
         """Attach the module."""
         self._module, self.device, self._objects = module, next(module.parameters()).device, None
-        self._parameter_count = len(list(module.parameters()))
+        self._parameters, self.flags = list(module.parameters()), Flags(module)
         self._equal_counts = torch.ones(classes, dtype=torch.int64, device=self.device)
 
     def start(self, states: NodeStates, batches: Batches, last_step: int) -> None:
@@ -174,6 +174,20 @@ class NodeCalls:
                 kept[ATTRIBUTES] = self._stored(node, objects, self.last_changes, kept)
             if kept or had_state:
                 self.states.put(node, kept, self.device)
+
+    @contextmanager
+    def updating(self) -> Iterator[None]:
+        """Give the module its modes, `requires_grad` and device back after a call, and drop its gradients."""
+        try:
+            yield
+        finally:
+            self.flags.restore()
+            for parameter in self._parameters:
+                parameter.grad = None
+
+    def is_in_globals(self, parts: Collection[Any]) -> bool:
+        """Return True if the user's global variables hold one of some objects, or a view of one."""
+        return self._globals is not None and self._globals.holds_any(parts)
 
     def _current_objects(self, follows: bool = False) -> Objects:
         if self._objects is None or (not follows and self._objects.changes(thorough=False)):
@@ -265,7 +279,7 @@ class NodeCalls:
     def _check_addition(self, change: Change) -> None:
         """Report a new parameter or layer that displaces a shared parameter, as pruning does, or is never trained."""
         remedy = "create it in the model's __init__"
-        if len(list(self._module.parameters())) < self._parameter_count:
+        if len(list(self._module.parameters())) < len(self._parameters):
             raise JobFailed(f"a call creates {change.name} in place of a shared parameter", remedy, key=MODEL)
         added = change.value.parameters() if isinstance(change.value, nn.Module) else [change.value]
         if TRAIN_STEP in self.functions and any(getattr(each, "grad", None) is not None for each in added):

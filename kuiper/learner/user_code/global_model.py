@@ -9,6 +9,7 @@ from torch import Tensor, nn
 
 from kuiper._base.tensors import DerivedWeights, named_tensors, owner
 from kuiper.boundary.objects import Objects
+from kuiper.boundary.references import References
 from kuiper.boundary.sandbox import Flags, Snapshot
 
 
@@ -26,6 +27,7 @@ class GlobalModel:
         self._derived = DerivedWeights(self.module)
         originals = named_tensors(module)
         own = [name for name, each in named_tensors(self.module).items() if each is not originals[name]]
+        self.references, self._count = References(made, [getattr(*owner(made, name)) for name in own]), 0
         self._places = [(owner(self.module, name)[0], *owner(module, name)) for name in own]
 
     def give_away(self) -> None:
@@ -46,7 +48,12 @@ class GlobalModel:
             if (own := getattr(layer, name)).shape == (values := getattr(original, name)).shape:  # A cache may grow.
                 own.detach().copy_(values.detach())
         self._derived.recompute()
+        self._count = self.references.count() + 1  # The arguments of the call hold it.
         return self.module
+
+    def may_be_kept(self) -> bool:
+        """Return True if anything besides the arguments has come to refer to the copy since `current`."""
+        return self.references.count() > self._count
 
 
 def frozen_copy(module: nn.Module, original: nn.Module | None = None) -> nn.Module:

@@ -102,7 +102,7 @@ class UserStep(Step):
 
     def bind(self, module: nn.Module, classes: int, watch: bool = False) -> None:
         self._module, self._device = module, next(module.parameters()).device
-        self._flags, self._watch = Flags(module), EvalModeWatch(batch_norm_layers(module) if watch else {})
+        self._watch = EvalModeWatch(batch_norm_layers(module) if watch else {})
         self._tensors, self._parameters = list(named_tensors(module).values()), list(module.parameters())
         self._frozen = [each for each in self._parameters if not each.requires_grad]
         self.calls.bind(module, classes)
@@ -124,8 +124,10 @@ class UserStep(Step):
             self._arguments = self.calls.arguments(self.function, node, step, kept, batches)
             yield kept
             self._messages.send(node, self._arguments["upload"])
-        if self._global_model is not None and not self.calls.can_copy(node):  # Storing copies a kept `global_model`.
-            self._global_model.give_away()
+        if lent := self._global_model:  # Storing copies a `global_model` that the node has kept.
+            is_shared = lent.may_be_kept() and self.calls.is_in_globals(lent.references.parts)
+            if is_shared or not self.calls.can_copy(node):
+                lent.give_away()
 
     @contextmanager
     def without_state(self, is_trial: bool = True) -> Iterator[None]:
@@ -286,7 +288,7 @@ class UserStep(Step):
             if loss.requires_grad:
                 loss.backward()
         finally:
-            self._flags.restore()
+            self.calls.flags.restore()
             for parameter in self._frozen:
                 parameter.grad = None
         if state := self._arguments["state"]:
@@ -317,7 +319,7 @@ class UserStep(Step):
         """Call the function, and return its loss and its other numbers."""
         before = copy_weights(self._module) if self._may_return_weights else None
         result = self.function.call(module, given, **self._arguments)
-        self._flags.restore_devices()
+        self.calls.flags.restore_devices()
         self._may_return_weights = self.function.key == LOCAL_UPDATE and may_hold_weights(result)
         if isinstance(result, Tensor) and not result.dim() and result.device == self._device:
             return result, {}
@@ -426,16 +428,15 @@ class UserUpdate(UserStep):
         self._arguments["optimizer"] = optimizer
         loader = batches.in_loader_of(self._arguments["node"], self.calls.loaders)
         try:
-            if optimizer is None:
-                return self._train(loader)
-            with following_scheduler(optimizer, self.calls.schedulers, self.reuses_scheduler) as rates:
-                loss = self._train(loader)
+            with self.calls.updating():
+                if optimizer is None:
+                    return self._train(loader)
+                with following_scheduler(optimizer, self.calls.schedulers, self.reuses_scheduler) as rates:
+                    loss = self._train(loader)
             self.followed_scheduler = bool(rates)
             return loss
         finally:
             self._arguments["optimizer"] = None
-            self._flags.restore()
-            self._take_gradients()
 
     def _call(self, module: nn.Module, given: Any) -> tuple[Tensor | None, Mapping[str, Any]]:
         if not self.measures_work:

@@ -81,6 +81,26 @@ def test_a_pair_of_habits_equals_the_plain_loop_and_resumes(owner, first, second
     assert not warnings_in(caplog)
 
 
+@pytest.mark.parametrize("owner", ["Client", "Server"])
+@pytest.mark.parametrize("habit", ["PastStateDicts", "Rebinding", "AccumulatedGradient", "LateRow", "MarkedTensor"])
+def test_a_change_that_no_version_counter_shows_stays_with_its_owner(habit, owner, tmp_path):
+    conf = conf_of(owner, [habit])
+    assert_like_plain_loop(run(tmp_path, conf), conf)
+    assert_resumes(tmp_path, conf)
+
+
+def test_a_global_model_in_a_global_variable_is_not_overwritten(tmp_path):
+    conf = conf_of("Client", ["PastInGlobals"])
+    assert_like_plain_loop(run(tmp_path, conf), conf)
+
+
+def test_the_arguments_of_a_selector_resume(tmp_path):
+    selector = own("selector_function", settings=own("Namespace", first=0))
+    conf = BASE | {"algorithm": {"fedavg": COHORT | {"clients_per_round": 1}}, "selector": selector}
+    assert_resumes(run(tmp_path, conf), conf)
+    assert [each["clients"] for each in events(tmp_path, "step")] == [[step % 4] for step in range(1, ROUNDS + 1)]
+
+
 def test_objects_that_stay_alive_beside_an_unstorable_one_give_the_same_result(tmp_path):
     conf = conf_of("Client", [*HABITS["Client"], "UnusedIterator"])
     assert_like_plain_loop(run(tmp_path, conf), conf)
