@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import copy
 import logging
-import sys
 import traceback
 from collections.abc import Callable, Collection, Iterable, Iterator, Mapping
 from contextlib import AbstractContextManager, contextmanager, nullcontext
@@ -24,10 +23,11 @@ from kuiper._base.user_code import trial_calls
 from kuiper.aggregation.kernels import layouts
 from kuiper.boundary.calling import UserFunction
 from kuiper.boundary.functions import SERVER_MESSAGE, SERVER_SELECT, SERVER_UPDATE
-from kuiper.boundary.guard import FrozenGuard, is_sampled
+from kuiper.boundary.guard import FrozenChanged, FrozenGuard, is_sampled
 from kuiper.boundary.loading import require_only
 from kuiper.boundary.objects import MODEL, Objects
 from kuiper.boundary.owned import Owned
+from kuiper.boundary.references import References
 from kuiper.boundary.sandbox import Flags
 from kuiper.boundary.state import adopted, copied, decode, encode, flatten, leaves_by_path
 from kuiper.data.silos import Silos
@@ -323,8 +323,9 @@ class ServerCode:
                 guard.accept_rewrites()
             guard.check()
             guard.check_all_values()
-        except JobFailed as error:
-            raise JobFailed(f"it changed a frozen parameter ({error.message})", _KEEP_IT, key=key) from None
+        except FrozenChanged as error:
+            message = f"it changed a frozen parameter ({error.message})"
+            raise FrozenChanged(message, _KEEP_IT, key=key, tensor=error.tensor) from None
 
     def _converted(self, name: str, values: Tensor) -> Tensor:
         dtype = self._dtypes[name]
@@ -347,9 +348,8 @@ class ServerCode:
         for name, initial in self._initial.items():
             kind = "private" if name in self._private else "frozen" if name in self._model.frozen else ""
             if kind and not same_values(tensors[name], initial) and is_persistent(self.module, name):
-                raise JobFailed(
-                    f"it changed {name}, a {kind} tensor that no client receives", _KEEP_IT, key="server_update"
-                )
+                message = f"it changed {name}, a {kind} tensor that no client receives"
+                raise FrozenChanged(message, _KEEP_IT, key="server_update", tensor=name)
         for name, view in shaped_views(theta, self._slices).items():
             now = tensors[name].detach()
             if now.shape != view.shape:
@@ -363,7 +363,7 @@ class ServerCode:
 
 def _references(module: nn.Module) -> int:
     """Return a number that grows when the user's code keeps a module, or one of its layers or tensors."""
-    return sum(map(sys.getrefcount, (*module.modules(), *module.parameters(), *module.buffers())))
+    return References(module, named_tensors(module).values()).count()
 
 
 @contextmanager
