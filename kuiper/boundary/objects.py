@@ -159,11 +159,18 @@ class Objects:
         if between_calls:
             compared = {path: place for path, place in compared.items() if not place.seems_unchanged()}
         found = [Change(path, *each) for path, place in compared.items() for each in place.changes(thorough).items()]
-        for path in dict.fromkeys(each.path for each in found) if undo else ():
-            self.places[path].restore()
-        if not is_same and (undo or not found):
+        if not (is_same or found):
             self._remember()
+        if undo:
+            self.undo(found)
         return found
+
+    def undo(self, changes: Collection[Change]) -> None:
+        """Undo the result of `changes`."""
+        for path in dict.fromkeys(each.path for each in changes):
+            self.places[path].restore()
+        if changes:
+            self._remember()
 
     def restore(self) -> list[Change]:
         """Undo all changes, and return them."""
@@ -254,7 +261,7 @@ class Objects:
             self.places[path] = (places.TensorValues if is_tensor else places.ArrayValues)(value)
 
     def _visit_hooks(self, path: Keys, tensor: Tensor) -> Iterator[tuple[Any, Any]]:
-        if isinstance(tensor, nn.Parameter):
+        if type(tensor) is Tensor or isinstance(tensor, nn.Parameter):
             yield None, table_of(tensor)
         if tensor.requires_grad and tensor.is_leaf:
             self.places[(*path, _HOOKS)] = places.TensorHooks(tensor)

@@ -21,7 +21,7 @@ ABSENT = "(absent)"
 Ignores = Callable[[Any, Any, Any], bool]
 """(key, old value, new value) -> True if a change of an entry is left alone."""
 SMALL_BYTES = 1 << 16
-"""Arrays up to this size are compared in all values after each call."""
+"""Tensors up to this size are compared in all values after each call."""
 _SAMPLED = 64
 """Of a larger one, so many values are."""
 _ORDER = ("(order)",)
@@ -227,24 +227,24 @@ class Checksum(Place):
 
 
 class ArrayValues(Place):
-    """The values of a NumPy array. A large one is only sampled in most checks, until it has changed once."""
-
-    def __init__(self, live: Any) -> None:
-        super().__init__(live)
-        self._is_compared = live.nbytes <= SMALL_BYTES
+    """The values of a NumPy array. It has no version counter, so all of them are compared after each call."""
 
     def read(self) -> Any:
         return self.live.copy()
 
     def changes(self, thorough: bool) -> dict[Any, Any]:
         live, saved = self.live, self.saved
-        if not (thorough or self._is_compared):
-            live, saved = (each.flat[:: each.size // _SAMPLED | 1] for each in (live, saved))
-        differs = live.tobytes() != saved.tobytes()
-        return {None: self.read()} if differs else {}
+        if live.nbytes > SMALL_BYTES and live.dtype.kind in "biuf" and live.itemsize <= 8:
+            is_same = np.array_equal(*(each.view(f"u{each.itemsize}") for each in (live, saved)))
+        else:
+            is_same = live.tobytes() == saved.tobytes()
+        return {} if is_same else {None: self.read()}
+
+    def seems_unchanged(self) -> bool:
+        now, before = (each.flat[:: each.size // _SAMPLED | 1].tobytes() for each in (self.live, self.saved))
+        return bool(self.live.nbytes > SMALL_BYTES and now == before)
 
     def write(self, key: Any, value: Any) -> None:
-        self._is_compared = True
         np.copyto(self.live, value)
 
 
@@ -280,15 +280,17 @@ class TensorValues(Place):
             return {}
         if self._sample and live.data_ptr() == self._memory.data_ptr() and not same_values(*self._sample):
             return {None: self.read()}
-        is_same = live.requires_grad == requires_grad and same_values(live.detach(), values)
-        return {} if is_same else {None: self.read()}
+        if live.requires_grad == requires_grad and same_values(live.detach(), values):
+            return {}
+        has_moved = live.data_ptr() != self._memory.data_ptr()  # The user's code may still hold the old memory.
+        return {None: (*self.read(), has_moved)}
 
     def write(self, key: Any, value: Any) -> None:
-        (values, gradient, requires_grad, *_), memory = value, self._memory
+        (values, gradient, requires_grad, *has_moved), memory = value, self._memory
         fits = (values.shape, values.dtype) == (memory.shape, memory.dtype)
         if self.live.grad_fn is not None:
             self.live.detach_()
-        self.live.data = memory.copy_(values) if fits else values
+        self.live.data = memory.copy_(values) if fits and not any(has_moved) else values
         self.live.requires_grad_(requires_grad).grad = gradient
         self._is_compared = True
 

@@ -78,7 +78,7 @@ class Step:
         return model.task.loss(outputs, targets)
 
     def late_trial(self, inputs: Any, targets: Any) -> None:
-        """Make a call as after a warm-up, if calls depend on the step. The caller restores the module's tensors."""
+        """Make more calls, up to one after a warm-up, if they can differ. The caller restores the module's tensors."""
 
     def backward(self, model: Model, inputs: Any, targets: Any, each: list[Tensor] | None) -> Tensor:
         """Add the gradients of a batch to `.grad`, and return its loss. `each` gets the losses of its samples."""

@@ -24,7 +24,7 @@ def initial_conditions(algorithm: Algorithm, digests: Mapping[str, str], frozen:
     job, learner = algorithm.job, algorithm.job.learner
     batches, model, honest = learner.batches, learner.model, job.nodes[algorithm.honest(job.nodes)]
     honest = honest if len(honest) else job.nodes
-    sizes, noise = batches.sizes[honest], getattr(batches, "label_noise", {})
+    sizes, noise = batches.sizes[honest], batches.label_noise
     theta = learner.with_initial(job.theta) if isinstance(learner, PersonalLearner) else job.theta
     selector = getattr(algorithm, "selector", None)
     uses_utility = getattr(algorithm, "guided", False) and getattr(selector, "_reads_utility", True)

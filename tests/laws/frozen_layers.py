@@ -42,24 +42,25 @@ CHANGING = {
     "average": lambda model, step: model.teacher.weight.lerp_(model.head.weight.detach(), 0.5),
     "target network": lambda model, step: model.teacher.weight.copy_(model.head.weight.detach().clone()),
     "changed copy": lambda model, step: model.teacher.weight.copy_(model.teacher.weight.clone().mul_(0.5 if step == 3 else 1)),
+    "third call": lambda model, step: step == 3 and model.teacher.weight.mul_(0.5),
     "after warm-up": after_warm_up,
 }
 """Each leaves the teacher's values as they are in the first call."""
 
 
 def unfreeze(model, step):
-    if step == 3:
+    if step == 4:
         model.teacher.weight.requires_grad_().square().sum().backward()
         torch.optim.SGD([model.teacher.weight], 0.1).step()
         model.teacher.requires_grad_(False).zero_grad()
 
 
 def halve_teacher(model, clients, step):
-    if step == 3:
+    if step == 4:
         model.teacher.weight.data.mul_(0.5)
 
 
-LINES = HARMLESS | CHANGING | {"unfrozen": unfreeze, "once": lambda model, step: step == 3 and model.teacher.weight.mul_(0.5)}
+LINES = HARMLESS | CHANGING | {"unfrozen": unfreeze, "once": lambda model, step: step == 4 and model.teacher.weight.mul_(0.5)}
 
 
 def train_step(model, batch, step, lines):

@@ -327,6 +327,17 @@ def selector_function(available, count, settings):
     return np.roll(available, -settings.first)[:count]
 
 
+class AlsoInState:
+    def __init__(self):
+        self.count, self.history = torch.zeros(()), []
+
+    def __call__(self, model, batches, state):
+        train(model, batches, SGD(model.parameters(), 1 / (2 + float(state.get("count", 0)) + len(state.get("history", ())))))
+        self.count += 1
+        self.history.append(0)
+        state.update(count=self.count, history=self.history)
+
+
 class Harmless:
     def __init__(self, line):
         self.line = line

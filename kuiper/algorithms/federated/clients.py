@@ -299,6 +299,8 @@ class Clients(ServerAlgorithm):
         job = self.job
         if not (job.learner.model.step.facts.gives_update and job.theta.is_cpu and is_large(job.learner.size)):
             return None
+        if self._sent_weights.size:  # Adding an update also loads the weights of the next client, which then differ.
+            return None
         is_read = not type(self).__module__.startswith("kuiper.") or self._state_names or self._personal
         is_changed = type(self.local_dp) is not LocalPrivacy or job.row_dtype is not torch.float32
         engine = job.learner.pooled.engine

@@ -25,6 +25,8 @@ from kuiper.boundary.objects import MODEL, Change, Objects, restoring_globals
 from kuiper.boundary.places import Entries, TensorHooks, TensorValues
 from kuiper.boundary.plain_changes import from_plain, to_plain
 from kuiper.boundary.sandbox import Flags, sparing_created
+from kuiper.boundary.state import copied
+from kuiper.boundary.walk import Form, form_of
 from kuiper.compat.attributes import load_changes
 from kuiper.errors import JobFailed
 from kuiper.learner.batches import Batches
@@ -165,7 +167,12 @@ class NodeCalls:
             raise
         finally:
             self._is_entered, self._owner, self._has_scheduler = False, None, False
-            changes = objects.changes(thorough=self._count <= SAMPLE_EVERY, undo=True)
+            changes = objects.changes(thorough=self._count <= SAMPLE_EVERY)
+            try:
+                if changes and stores and kept.get("state") and _changes_data(changes, objects):
+                    kept["state"].update(copied(kept["state"], self.device, "state", next(iter(self.functions))))
+            finally:
+                objects.undo(changes)
             edited = local_data.take_edits()
         local_data.refuse_edits(edited)
         require_undone(changes, objects)
@@ -365,6 +372,11 @@ class NodeCalls:
     def borrow(self, states: BorrowedStates) -> None:
         """In a worker of the pool, continue from the result of `states.lend`."""
         self.states, self._is_forked = states, True
+
+
+def _changes_data(changes: list[Change], objects: Objects) -> bool:
+    """Return True for a change to a tensor or container. `state` may hold it too, and must not lose that change."""
+    return any(form_of(objects.by_path.get(each.path)) in (Form.ARRAY, Form.CONTAINER) for each in changes)
 
 
 def _without_resets(changes: list[Change], objects: Objects) -> list[Change]:

@@ -178,12 +178,12 @@ class UserStep(Step):
         return loss
 
     def late_trial(self, inputs: Any, targets: Any) -> None:
-        if "step" not in self.facts.takes:
+        if not (self.facts.takes & {"step", "node", "state"} or self.calls.last_changes):
             return
         copies, found = map(cloned, repeat(whole_batch(inputs, targets))), set(self._watch.found)
         with suppress(Exception), seeded(0, gpu=True), self.without_state():  # The job may never reach such a step.
-            for step in (1, _LATE_STEP):
-                with self.at_node(0, step):
+            for node, step in (0, 1), (0, 2), (0, 3), (1, 1), (0, _LATE_STEP):  # The self-check makes the first four.
+                with self.at_node(node, step):
                     self._trial_call(copies, self.facts.trial_batches)
         self._take_gradients()
         self._watch.found &= found

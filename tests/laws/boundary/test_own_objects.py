@@ -94,6 +94,11 @@ def test_a_global_model_in_a_global_variable_is_not_overwritten(tmp_path):
     assert_like_plain_loop(run(tmp_path, conf), conf)
 
 
+def test_state_keeps_the_values_of_an_attribute_that_was_changed_in_place(tmp_path):
+    conf = BASE | {"local_update": own("AlsoInState")}
+    assert_like_plain_loop(run(tmp_path, conf), conf)
+
+
 def test_the_arguments_of_a_selector_resume(tmp_path):
     selector = own("selector_function", settings=own("Namespace", first=0))
     conf = BASE | {"algorithm": {"fedavg": COHORT | {"clients_per_round": 1}}, "selector": selector}
