@@ -182,7 +182,7 @@ class UserStep(Step):
             return
         copies, found = map(cloned, repeat(whole_batch(inputs, targets))), set(self._watch.found)
         with suppress(Exception), seeded(0, gpu=True), self.without_state():  # The job may never reach such a step.
-            for node, step in (0, 1), (0, 2), (0, 3), (1, 1), (0, _LATE_STEP):  # The self-check makes the first four.
+            for node, step in (0, 1), (0, 2), (0, 3), (1, 1), (0, _LATE_STEP):  # The self-check goes up to step 3.
                 with self.at_node(node, step):
                     self._trial_call(copies, self.facts.trial_batches)
         self._take_gradients()

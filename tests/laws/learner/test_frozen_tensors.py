@@ -97,7 +97,8 @@ def test_a_job_in_this_process_begins_again_and_can_be_forked(tmp_path):
     conf = JOB | LATE["once"] | {"checkpoint_interval": 2}
     run_dir = kuiper.simulate(write_spec(tmp_path, "job", conf, 0, allow=ALLOW), in_process=True)[0].folder
     torch.testing.assert_close(weights(run_dir), plain(LATE["once"]))
-    torch.testing.assert_close(weights(run(tmp_path / "fork", conf, parent=run_dir, from_step=2)), plain(LATE["once"]))
+    [fork] = kuiper.fork(run_dir.name, from_step=2).wait()
+    torch.testing.assert_close(weights(fork.folder), plain(LATE["once"]))
 
 
 @pytest.mark.parametrize("key", ["central_dp", "local_dp"])
