@@ -5,7 +5,7 @@ from __future__ import annotations
 import math
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from dataclasses import dataclass
-from functools import cached_property
+from functools import cached_property, partial
 from itertools import combinations, product
 from pathlib import Path
 from typing import Any
@@ -69,10 +69,10 @@ def condition_notes(runs: Sequence[Measured]) -> list[Note]:
     batch, aggregation = ("batch_size", "grad_accumulation"), ("aggregator", "pre_aggregator")
     return [
         *(_digest_note(columns, "split", "training") or _digest_note(columns, "scored", "scored")),
-        *_note(UNEQUAL_DEFAULTS, columns, batch, lambda *pair: _default_work(*pair, known)),
+        *_note(UNEQUAL_DEFAULTS, columns, batch, partial(_default_work, runs=known)),
         *_note("different work", columns, batch, _work),
         *_note("different optimizers", columns, (), _optimizer),
-        *_note("different weighting", columns, aggregation, lambda *pair: _weights(*pair, known)),
+        *_note("different weighting", columns, aggregation, partial(_weights, runs=known)),
         *_note("different utilities", columns, ("selector",), _utility),
         *_initial_model_note(known),
     ]

@@ -189,7 +189,7 @@ def adopted(outline: Any, tensors: list[Tensor], device: torch.device) -> Any:
     tensors.reverse()
 
     def read(dtype: torch.dtype, shape: list[int]) -> Tensor:
-        if _is_sole_owner(tensor := tensors.pop()):
+        if is_sole_owner(tensor := tensors.pop()):
             return tensor.view(-1).view(shape).detach()  # Dimensions of size 1 get the usual strides too.
         tensor = tensor.clone(memory_format=torch.contiguous_format)
         _cloned.add(tensor.untyped_storage())
@@ -198,11 +198,13 @@ def adopted(outline: Any, tensors: list[Tensor], device: torch.device) -> Any:
     return unflatten(outline, read, device)
 
 
-def _is_sole_owner(tensor: Tensor) -> bool:
+def is_sole_owner(tensor: Tensor) -> bool:
     """Return True for an ordinary contiguous tensor that fills its storage, and shares it with no tensor or array."""
     if type(tensor) is not Tensor or tensor.is_inference() or tensor.is_conj() or not tensor.is_contiguous():
         return False
     storage = tensor.untyped_storage()
+    if tensor.is_neg() or (tensor.is_cpu and storage.is_shared()):
+        return False
     is_allocated = storage.resizable() or storage in _cloned  # Otherwise it may wrap the memory of an array or a file.
     users = torch._C._storage_Use_Count(storage._cdata) - 1  # `storage` itself counts too.
     return is_allocated and users == 1 and storage.nbytes() == tensor.nbytes

@@ -12,9 +12,21 @@ SENDS_REWRITTEN = "sends_rewritten"
 """The entry of `job.parent` for a parent with the earlier rule, and of the start event after a second start."""
 
 
+def inherited_rule(config: Mapping[str, Any]) -> dict[str, bool]:
+    """Return the entries of `job.parent` with which a fork keeps the rule of a run."""
+    if KEEPS_FROZEN not in config["job"]:
+        return {SENDS_REWRITTEN: True}
+    return {} if config["job"][KEEPS_FROZEN] else {KEEPS_FROZEN: False}
+
+
+def tensor_rule(parent: Mapping[str, Any]) -> dict[str, bool]:
+    """Return the entries of the `job` section for a new run, given its `job.parent` or {}."""
+    return {} if SENDS_REWRITTEN in parent else {KEEPS_FROZEN: parent.get(KEEPS_FROZEN, True)}
+
+
 def sending_rewritten(config: Mapping[str, Any]) -> dict[str, Any]:
-    """Return a configuration with the earlier rule."""
-    return {**config, "job": {name: each for name, each in config["job"].items() if name != KEEPS_FROZEN}}
+    """Return a configuration with the earlier rule. A missing entry would bring other earlier rules too."""
+    return {**config, "job": {**config["job"], KEEPS_FROZEN: False}}
 
 
 def with_used_rule(config: dict[str, Any], start_events: Iterable[Mapping[str, Any]]) -> dict[str, Any]:

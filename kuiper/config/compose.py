@@ -17,7 +17,7 @@ import yaml
 from kuiper import registry
 from kuiper.compat import formats
 from kuiper.compat.keys import RELEASED_SETTINGS, added_values, with_defaults, without_new_defaults
-from kuiper.compat.tensor_rule import KEEPS_FROZEN, SENDS_REWRITTEN
+from kuiper.compat.tensor_rule import tensor_rule
 from kuiper.compat.work_rule import work_rule
 from kuiper.config import advice, choices, inferred, inline, metadata, nested, pretrained, targets, trackers, tree, uses
 from kuiper.config.bounds import client_data, metrics, own_server, own_step
@@ -86,7 +86,7 @@ def compose(spec: Spec, simulate: bool = False, run_id: str | None = None) -> di
             **({SEED_REFERENCES: composer.seed_references} if composer.seed_references else {}),
             **({"parent": spec.parent} if spec.parent else {}),
             **work_rule(conf, spec.parent or {}),
-            **({} if SENDS_REWRITTEN in (spec.parent or {}) else {KEEPS_FROZEN: True}),
+            **tensor_rule(spec.parent or {}),
             **({"launcher": spec.launcher} if spec.launcher else {}),
             **composer.tracker_options,
             **({"settings": settings} if (settings := _new_settings(spec)) else {}),

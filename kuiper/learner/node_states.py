@@ -3,13 +3,13 @@
 from __future__ import annotations
 
 import json
-from collections.abc import Iterable, Mapping
+from collections.abc import Iterable
 from typing import Any
 
 import torch
 
 from kuiper.boundary.state import decode, flatten, unflatten
-from kuiper.record.checkpoint import StoredTensor, TensorRows
+from kuiper.record.checkpoint import TensorRows
 from kuiper.record.state_store import LARGE_BYTES, Pieces, StateStore, Version, joined
 
 
@@ -89,7 +89,7 @@ class NodeStates:
         return {str(node): TensorRows(torch.uint8, (1, each.size), [each]) for node, each in self._versions.items()}
 
     @state.setter
-    def state(self, stored: Mapping[str, StoredTensor]) -> None:
+    def state(self, stored: dict[str, Any]) -> None:
         for node, tensor in stored.items():
             self._discard(int(node))
             [self._versions[int(node)]] = tensor.add_to(self._store)

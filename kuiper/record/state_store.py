@@ -19,6 +19,7 @@ from torch import Tensor
 
 from kuiper._base.memory.allocator import trim
 from kuiper.agent.fetch import STATE_FILE
+from kuiper.boundary.state import is_sole_owner
 from kuiper.record.atomic import as_record_error
 
 LARGE_BYTES, SHARED_FILE_BYTES = 1 << 17, 1 << 21
@@ -285,13 +286,6 @@ def _grouped(versions: Iterable[Version]) -> Iterator[list[Version]]:
 
 def _unshared(tensor: Tensor) -> Tensor:
     """Return a tensor itself if it is like a new one and no other tensor or array uses its memory, or else a copy."""
-    count_users = getattr(torch._C, "_storage_Use_Count", None)
-    if count_users and tensor.nbytes >= LARGE_BYTES and type(tensor) is Tensor and tensor.is_contiguous():
-        storage, new = tensor.untyped_storage(), torch.empty(1)
-        new_storage = new.untyped_storage()
-        is_special = tensor.is_conj() or tensor.is_neg() or tensor.is_inference()
-        is_foreign = not storage.resizable() or (tensor.is_cpu and storage.is_shared())  # such as that of NumPy
-        is_alone = count_users(storage._cdata) == count_users(new_storage._cdata)
-        if is_alone and storage.nbytes() == tensor.nbytes and not (is_special or is_foreign):
-            return tensor.view(-1).view(tensor.shape)  # Dimensions of size 1 get the usual strides.
+    if tensor.nbytes >= LARGE_BYTES and is_sole_owner(tensor):
+        return tensor.view(-1).view(tensor.shape)  # Dimensions of size 1 get the usual strides.
     return tensor.clone(memory_format=torch.contiguous_format)

@@ -47,7 +47,7 @@ class OwnCohorts:
             return JobFailed(f"in round {step}, it returns {returned}", remedy, key=SERVER_SELECT)
 
         listed = _plain(result)
-        ids = list(map(_plain, listed)) if isinstance(listed, Iterable) else [None]
+        ids: list[Any] = list(map(_plain, listed)) if isinstance(listed, Iterable) else [None]
         if any(type(each) is not int for each in ids):
             raise fault(f"{result!r:.80}", "return a list, an array or a tensor of integer client ids")
         if not 1 <= len(ids) <= self._limit:

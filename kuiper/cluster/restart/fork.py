@@ -20,7 +20,7 @@ from kuiper.cluster.runs.fetch import holding_checkpoints
 from kuiper.cluster.runs.ledger import Job, config_of
 from kuiper.cluster.runs.run_state import PARENT, RunState
 from kuiper.cluster.submit import submit
-from kuiper.compat.tensor_rule import KEEPS_FROZEN, SENDS_REWRITTEN, with_used_rule
+from kuiper.compat.tensor_rule import inherited_rule, with_used_rule
 from kuiper.compat.work_rule import ONE_PASS, charges_one_pass
 from kuiper.config.bounds import privacy
 from kuiper.config.bounds.fragments import synchronization_period
@@ -103,7 +103,7 @@ def parent_record(
         "configuration": hashlib.sha256(configuration_key(old).encode()).hexdigest()[:20],
         "changed": changed,
         **({ONE_PASS: True} if charges_one_pass(old) else {}),
-        **({} if KEEPS_FROZEN in with_used_rule(old, state.events("start"))["job"] else {SENDS_REWRITTEN: True}),
+        **inherited_rule(with_used_rule(old, state.events("start"))),
         "byzantine": state.events("start")[0]["byzantine"],
         "spent": _spent(state, old, new, changed, found),
         "folder": str(folder),

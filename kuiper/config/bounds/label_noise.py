@@ -41,7 +41,7 @@ def _fault(noise: dict[str, Any], nodes: int) -> str:
     if isinstance(rate, list) and len(rate) != count:
         return f"has {len(rate)} rates for {count} noisy clients"
     match rate:
-        case {"beta": [a, b]} if len(rate) == 1:
+        case {"beta": [a, b], **others} if not others:
             is_valid = _fits(Key("float", above=0), a, b)
         case list():
             is_valid = _fits(_SHARE, *rate)

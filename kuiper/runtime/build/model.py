@@ -202,7 +202,7 @@ class ModelBuilder(DataBuilder):
                 _own=own,
                 _shortcuts=self.shortcuts,
                 _calls=self._node_calls,
-                _sends_rewritten=KEEPS_FROZEN not in self.config["job"],
+                _sends_rewritten=not self.config["job"].get(KEEPS_FROZEN),
             )
             model.messages.start(model.module)
         own_step.report_findings(model, self.values)

@@ -5,6 +5,7 @@ from __future__ import annotations
 import inspect
 import logging
 from collections.abc import Callable, Sequence
+from contextlib import suppress
 from copy import deepcopy
 from functools import partial
 from typing import Any
@@ -15,6 +16,7 @@ import torch
 from kuiper.attacks.adversary import OFFERED
 from kuiper.attacks.triggers import own_trigger
 from kuiper.boundary.calling import UserFunction, is_callable_class, is_users
+from kuiper.boundary.objects import restoring_globals
 from kuiper.boundary.seeding import global_states, set_global_states
 from kuiper.compression import Compressor
 from kuiper.compression.base import shapes_in_span
@@ -73,16 +75,20 @@ def compressor(conf: Conf, allow: Sequence[str], seed: int, shapes: list[torch.S
 def own_shards(
     make: Callable[[], UserFunction], name: str, labels: np.ndarray, nodes: int, rng: np.random.Generator
 ) -> list[np.ndarray]:
-    """Return the shards of the user's partition, with a warning if a second call gives others."""
-    states, splits = global_states(), []
-    for _ in range(2):
-        set_global_states(states)
-        shards = make()(labels.copy(), nodes, deepcopy(rng))  # It may sort its labels in place.
-        splits.append(checked_shards(shards, nodes, len(labels)))
-    if not all(map(np.array_equal, *splits)):
+    """Return the shards of the user's partition, with a warning if a trial call gives others."""
+    states, trial = global_states(), None
+
+    def split(function: UserFunction) -> list[np.ndarray]:
+        return checked_shards(function(labels.copy(), nodes, deepcopy(rng)), nodes, len(labels))  # It may sort labels.
+
+    with suppress(Exception), restoring_globals([name.rpartition(".")[0]], None, set()):
+        trial = split(make().copy())
+    set_global_states(states)
+    shards = split(make())
+    if trial is not None and not all(map(np.array_equal, trial, shards)):
         fault = "gives another split in each call, so processes and a resumed run may not get the same one"
         log.warning("partition: %s %s; draw only from its argument `rng`", name, fault)
-    return splits[0]
+    return shards
 
 
 def checked_shards(shards: Any, nodes: int, samples: int) -> list[np.ndarray]:

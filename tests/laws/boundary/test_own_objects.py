@@ -5,7 +5,7 @@ from contextlib import nullcontext
 import numpy as np
 import pytest
 
-from kuiper.errors import JobFailed
+from kuiper.errors import JobFailed, SpecError
 from tests.emulated_gpu import emulated_gpu
 from tests.laws import object_habits, ways
 from tests.support import forked
@@ -82,11 +82,18 @@ def test_a_pair_of_habits_equals_the_plain_loop_and_resumes(owner, first, second
 
 
 @pytest.mark.parametrize("owner", ["Client", "Server"])
-@pytest.mark.parametrize("habit", ["PastStateDicts", "Rebinding", "AccumulatedGradient", "LateRow", "MarkedTensor"])
+@pytest.mark.parametrize("habit", ["PastStateDicts", "Rebinding", "LateRow", "MarkedTensor"])
 def test_a_change_that_no_version_counter_shows_stays_with_its_owner(habit, owner, tmp_path):
     conf = conf_of(owner, [habit])
     assert_like_plain_loop(run(tmp_path, conf), conf)
     assert_resumes(tmp_path, conf)
+
+
+def test_gradients_that_accumulate_on_an_unchanged_tensor_work_on_a_server_and_are_refused_on_clients(tmp_path):
+    assert_like_plain_loop(run(tmp_path, conf := conf_of("Server", ["AccumulatedGradient"])), conf)
+    with pytest.raises(SpecError) as refused:
+        run(tmp_path / "clients", conf_of("Client", ["AccumulatedGradient"]))
+    assert refused.value.key == "self_check"
 
 
 def test_a_global_model_in_a_global_variable_is_not_overwritten(tmp_path):
