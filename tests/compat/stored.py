@@ -96,6 +96,8 @@ def key_paths(value: Any, path: str = "") -> set[str]:
 
 def lost_keys(version: str, name: str, answer: Any) -> set[str]:
     lost = set(expected(version)["json"][name].split(" | ")) - key_paths(answer) - {""}
+    # These keys name a model's tensors. Release 0.8.0 took frozen ones for running after `model.to(device)`.
+    lost = {path for path in lost if path.replace(".tensors.running.", ".tensors.frozen.") not in key_paths(answer)}
     # A job that was just started may have no evaluation yet, and one variable is set on x86 only.
     optional = (".evaluation.",) if name in ("submit", "resume", "retry", "fork") else (".env.ATEN_CPU_CAPABILITY",)
     return {path for path in lost if not any(part in path for part in optional)}
