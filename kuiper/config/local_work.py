@@ -24,7 +24,9 @@ def family(conf: Conf) -> str:
     algorithm = conf["algorithm"]
     if registry.is_federated(conf):
         return "federated"
-    return "diloco" if "outer_lr" in algorithm else "gossip" if algorithm.get("_own_models_") else "synchronous"
+    if "outer_lr" in algorithm:
+        return "outer steps"
+    return "gossip" if algorithm.get("_own_models_") else "synchronous"
 
 
 def planned_work(conf: Conf) -> tuple[str, float]:

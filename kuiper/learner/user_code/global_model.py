@@ -40,6 +40,11 @@ class GlobalModel:
 
     def current(self) -> nn.Module:
         """Return the copy, with the weights that the module has now."""
+        self._reload()
+        self._count = self.references.count() + 1  # The arguments of the call hold it.
+        return self.module
+
+    def _reload(self) -> None:
         self._flags.restore()
         self._attributes.changes(thorough=False, undo=True)
         self._snapshot.restore()
@@ -48,8 +53,6 @@ class GlobalModel:
         pairs = [(getattr(layer, name), getattr(original, name)) for layer, original, name in self._places]
         copy_all((own.detach(), new.detach()) for own, new in pairs if own.shape == new.shape)  # A cache may grow.
         self._derived.recompute()
-        self._count = self.references.count() + 1  # The arguments of the call hold it.
-        return self.module
 
     def may_be_kept(self) -> bool:
         """Return True if anything besides the arguments has come to refer to the copy since `current`."""

@@ -223,7 +223,7 @@ def test_what_peers_report_is_summed_and_each_in_its_column(tmp_path: Path) -> N
     record = Recorder(tmp_path, "ps", HEADER)
     job = SimpleNamespace(nodes=np.arange(2), servers=np.array([]), observer=2, byzantine=np.array([]), byzantine_servers=np.array([]), recorder=record, on_nan=None, steps=2, seed=1,
                           ending=Ending(), eval_interval=5, unit="step", theta=torch.zeros(2), learner=Toy(torch.zeros(2, 2)), trusted=None, peer_code=None,
-                          optimizer=SGD(), schedule=constant, senders=np.arange(2), f=0, eval_at_time=(), eval_at_bytes=(), rule=None, model_rule=None, checkpoints=SimpleNamespace(step=1, timer=Timer(), inherited=None, _interval=None, saved=lambda role: None, due=lambda *_: None))
+                          optimizer=SGD(), schedule=constant, senders=np.arange(2), f=0, eval_at_time=(), eval_at_bytes=(), rule=None, model_rule=None, checkpoints=SimpleNamespace(step=1, timer=Timer(), inherited=None, _interval=None, stored=lambda role: None, due=lambda *_: None))
     peers = AllReduce(job)
     peers.evaluates = lambda step: False
     asyncio.run(peers.serve(link))
