@@ -196,7 +196,8 @@ class Algorithm(ABC):
     @cached_property
     def _tally_columns(self) -> tuple[str, ...]:
         """The columns in which nodes report their training, if the user's code decides on it."""
-        is_own = self._can_tally and not type(self).__module__.startswith("kuiper.")
+        has_peer_update = self.job.peer_code is not None and self.job.peer_code.function is not None
+        is_own = self._can_tally and (has_peer_update or not type(self).__module__.startswith("kuiper."))
         return COLUMNS if is_own or self._training_step.facts.gives_update else ()
 
     def _tallied(self, nodes: np.ndarray, channel: Channel) -> dict[str, np.ndarray]:
@@ -291,7 +292,7 @@ class Algorithm(ABC):
         """Once it is built, let checkpoints hold what the user's subclass keeps on `self` or adds to its state."""
         if not type(self).__module__.startswith("kuiper."):
             self._subclass, self._checkpointer.keeps_undeclared = SubclassState(self), True
-            self._training_step.tally.is_on = self._can_tally and not self._training_step.facts.gives_update
+        self._training_step.tally.is_on = bool(self._tally_columns) and not self._training_step.facts.gives_update
 
     def _saved_parts(self, role: str, nodes: np.ndarray) -> Mapping[str, Stateful]:
         parts = self.stateful_parts(role, nodes)

@@ -45,6 +45,11 @@ class RoundConditions:
         self.usual: dict[str, Any] = {}
         sizes = self._sizes[self._is_honest]
         self.usual = self._changes(self._step._asdict(), samples=self._batch_size, nodes=len(sizes), held=_mean(sizes))
+        self.usual |= self.of_server(0)
+
+    def of_server(self, steps: float) -> dict[str, Any]:
+        """Return the training steps of a `server_update`."""
+        return self._changes({}, server_steps=steps)
 
     def of_nodes(self, nodes: np.ndarray) -> dict[str, Any]:
         """Return the number of honest nodes among those that counted (m,), and the mean of the samples they hold."""

@@ -130,6 +130,8 @@ class ServerAlgorithm(Algorithm):
         conditions = self._conditions(server.step, server.usable)
         if "samples" in server.usable.columns and self.job.learner.parameters:
             conditions["weighting"] = weighting(server.weights, server.usable.columns["samples"])
+        if self.job.own_server is not None:
+            conditions |= self.round_conditions.of_server(self.job.own_server.code.training_steps.get(server.step, 0))
         values = self._step_metrics(server) | measured | {"conditions": conditions}
         self.record_model(server.link, server.step, server.theta, loss=server.loss, **values)
         server.is_recorded = True

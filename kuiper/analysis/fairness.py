@@ -24,7 +24,7 @@ _SPLIT = (
     "client_dataset", "num_workers", "partition_among", "byzantine", "byzantine_data", "validation", "client_holdout",
     "client_test",
 )  # fmt: skip
-_METHOD = ("algorithm", "local_update", "train_step")
+_METHOD = ("algorithm", "local_update", "train_step", "peer_update")
 _MOST_VARIANTS = 8  # A search may have hundreds.
 _OPTIONS = {
     "optimizer": "", "momentum": "momentum ", "weight_decay": "weight decay ",
@@ -52,11 +52,15 @@ class Measured:
 
     @property
     def name(self) -> str:
-        return show(self.conf["local_update"] or self.conf["train_step"] or self.conf["algorithm"])
+        return show(self._own_loop or self.conf["train_step"] or self.conf["algorithm"])
+
+    @property
+    def _own_loop(self) -> Any:
+        return self.conf["local_update"] or self.conf.get("peer_update")
 
     @property
     def has_own_loop(self) -> bool:
-        return bool(self.conf["local_update"]) or not self.conf["algorithm"]["_target_"].startswith("kuiper.")
+        return bool(self._own_loop) or not self.conf["algorithm"]["_target_"].startswith("kuiper.")
 
     def values(self, *keys: str) -> str:
         return repr([self.conf.get(key) for key in keys])
@@ -91,7 +95,7 @@ def _pairs(column: Sequence[Measured], governing: Sequence[str]) -> Iterator[tup
     for group in _grouped(trained, lambda run: run.values(*governing)):
         variants = [runs[0] for runs in _grouped(group, lambda run: run.values(*_METHOD))]
         # The variants of one method, which only give it other arguments, are the experiment itself.
-        methods = _grouped(variants, lambda run: tuple(show(run.conf[key]) for key in _METHOD))
+        methods = _grouped(variants, lambda run: tuple(show(run.conf.get(key)) for key in _METHOD))
         for first, second in combinations(methods, 2):
             yield from product(first[:_MOST_VARIANTS], second[:_MOST_VARIANTS])
 
@@ -173,12 +177,16 @@ def _work(base: Measured, other: Measured) -> str:
     if "local_steps" in base.conf["algorithm"] and not base.has_own_loop and samples != 0:
         batch = base.conditions["batch_size"]
         key, value = "local_steps", float(math.ceil(samples / batch if math.isnan(steps) else steps))
+        if math.isnan(epochs) and plans[0][0] == "local_epochs":
+            epochs = steps * base_epochs / base_steps  # These give the baseline as many steps.
         if not other.has_own_loop:
             key, value = plans[1]
         elif epochs > 0 and (plans[0][0] == "local_epochs" or not (epochs % 1 or is_written(base.config, key))):
             key, value = "local_epochs", math.floor(round(100 * epochs, 6)) / 100 or epochs
         own_batch = other.conditions["batch_size"] or batch
         more = f" and batch_size: {own_batch:.0f}" if are_unequal(batch, own_batch) else ""
+        if (key, plans[0][0]) == ("local_steps", "local_epochs"):
+            more += " and algorithm.local_epochs: null"
         remedies.append(f"write algorithm.{key}: {value:g}{more} for {base.name} only")
     return f"{text} For equal work, {', or '.join(remedies)}." if remedies else text
 

@@ -25,6 +25,7 @@ _SCORED_ON = {
     "common": "common test set", "held_out": "each node's held-out samples", "test": "each node's test set",
     "train": "each node's training samples",
 }  # fmt: skip
+_EXTREMES = {"smallest": min, "largest": max}
 _COLUMNS_PER_PAGE = 7
 _NONE = "none"
 """A condition with this text in all rows is left out."""
@@ -38,7 +39,9 @@ def setup_table(runs: Runs) -> tuple[Grid, list[dict[str, Any]]]:
     for run in runs:
         rows.setdefault(tuple(runs.axis(run, axis) for axis in axes), []).append(run)
     rows = {key: _finished(rows[key]) for key in sorted(rows, key=lambda key: [*map(runs.position, axes, key)])}
-    means = [{name: _over_seeds([run.conditions[name] for run in row]) for name in NAMES} for row in rows.values()]
+    means = [
+        {name: _over_seeds(name, [run.conditions[name] for run in row]) for name in NAMES} for row in rows.values()
+    ]
     for name in _DIGESTS:
         for mean, letter in zip(means, _letters(list(rows.values()), name), strict=True):
             mean[name] = letter
@@ -83,11 +86,13 @@ def _finished(runs: list[Run]) -> list[Run]:
     return [run for run in runs if run.state in ("SUCCEEDED", "")] or runs
 
 
-def _over_seeds(values: Sequence[Any]) -> Any:
+def _over_seeds(name: str, values: Sequence[Any]) -> Any:
     if None in values:
         return None
     if len(distinct := dict.fromkeys(values)) == 1:
         return values[0]
+    if name in _EXTREMES:
+        return _EXTREMES[name](values)
     return " or ".join(distinct) if isinstance(values[0], str) else fmean(values)
 
 
@@ -101,7 +106,7 @@ def _letters(rows: Sequence[Sequence[Run]], name: str) -> Iterator[str | None]:
 
     for row in rows:
         own = {run.config["conf"].get("seed"): run.conditions[name] for run in row}
-        if None in own.values():
+        if None in own.values() or (name == "scored" and any(run.conditions["scored_samples"] is None for run in row)):
             yield None
             continue
         index = next((index for index, kind in enumerate(kinds) if agree(kind, own)), len(kinds))
@@ -143,7 +148,8 @@ def _texts(mean: dict[str, Any], row: Sequence[Run], unit: str) -> dict[str, str
         "weighting": with_function(text("weighting", str), "server_update", "then") if has_weights else _NONE,
         "utility": text("utility", str),
         **{f"local {name}": text(name) for name in ("samples", "steps", "epochs")},
-        "batch size": text("batch_size"),
+        "mean batch size": text("batch_size"),
+        "server training steps": text("server_steps", zero=_NONE),
         "optimizer": text("optimizer", str),
         "momentum": text("momentum", "{:.4g}".format),
         "weight decay": text("weight_decay"),
@@ -170,6 +176,7 @@ def _caption(shared: dict[str, str], different: Sequence[str], unit: str) -> Ite
     if any(name in different for name in _DIGESTS.values()):
         yield "Equal letters mean identical samples or weights within each seed."
     yield (
-        f"Local work is per honest node and {unit}. Samples held (with their "
-        "range) and the share of the main class are medians over nodes. Traffic is that of the server, or of all peers."
+        f"Local work is per honest node and {unit}, and counts only the node's own samples, without copies or other "
+        "data that a method adds to a batch. Samples held (with their extremes over all seeds) "
+        "and the share of the main class are medians over nodes. Traffic is that of the server, or of all peers."
     )

@@ -25,6 +25,8 @@ from kuiper.learner.learner import Learner
 from kuiper.learner.node_scores import NodeScorer
 from kuiper.learner.user_code.calls import ATTRIBUTES
 from kuiper.learner.user_code.results import read_result
+from kuiper.learner.user_code.round_batches import RoundBatches
+from kuiper.learner.user_code.work import WorkMeter
 from kuiper.optim.layout import shaped_views
 from kuiper.tasks.notices import warn_once
 
@@ -92,9 +94,13 @@ class PeerCode:
             arguments = calls.arguments(self.function, node, step, kept, batches)
             # A ScriptModule refuses the method of the instance.
             loading = nn.Module.register_load_state_dict_post_hook(model.module, lenient)
-            with calls.updating(), torch.enable_grad(), loading:
+            no_batches = RoundBatches(lambda: iter(()), 0, 0, tuple)
+            meter = WorkMeter(no_batches, "local_data" in self.function.takes)
+            with calls.updating(), torch.enable_grad(), loading, meter.watching():
                 result = self.function.call(model.module.eval(), neighbours, **arguments)
             model.read_back(PEER_UPDATE)
+        if meter.has_trained():
+            model.step.tally.add({node: meter.trained({})})
         if (self._learner.engine == "batched" or model.written_out) and (name := calls.replaced_setting()):
             message = f"it changes {name}, and the built-in step computes all peers of this model alike"
             raise JobFailed(message, "train with a `train_step` or a `local_update`", key=PEER_UPDATE)

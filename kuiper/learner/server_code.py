@@ -36,6 +36,7 @@ from kuiper.learner.flat import FlatModel
 from kuiper.learner.server_attributes import with_server_attributes
 from kuiper.learner.server_function import ServerFunction
 from kuiper.learner.user_code.global_model import frozen_copy
+from kuiper.learner.user_code.work import with_training_steps
 from kuiper.optim.layout import shaped_views
 
 log = logging.getLogger(__name__)
@@ -75,6 +76,7 @@ class ServerCode:
 
     Attributes:
         values: the `state` of the user's functions.
+        training_steps: those of the last `server_update`, by its round; NaN if they are unknown.
     """
 
     def __init__(
@@ -83,6 +85,7 @@ class ServerCode:
         self.message_function, self.update_function = functions.get(SERVER_MESSAGE), functions.get(SERVER_UPDATE)
         self.select_function, self._silos = functions.get(SERVER_SELECT), silos
         self.values: dict[str, Any] = {}
+        self.training_steps: dict[int, float] = {}
         self._model, self._private, self._device = model, private, model.theta.device
         self._watches_global_model = self._watches_message = True
         self._attributes: Owned | None = None
@@ -233,9 +236,9 @@ class ServerCode:
         Raises:
             JobFailed: the function has changed a private or frozen tensor.
         """
-        result = self._call(
-            step, before, theta, clients, state=self.values, aggregate=aggregate, instead=self._updating
-        )
+        call = partial(self._call, step, before, theta, clients, aggregate=aggregate, instead=self._updating)
+        result, steps = with_training_steps(lambda: call(state=self.values))
+        self.training_steps = {step: steps}
         flattened, self.values = flatten(self.values, "state", SERVER_UPDATE), {}
         self.values = adopted(*flattened, self._device)
         return self._read_back(theta), result

@@ -28,7 +28,8 @@ class Trained(NamedTuple):
     optimizer: str = ""
 
     def followed_by(self, later: Trained) -> Trained:
-        first, last = self if self.steps else later, later if later.steps else self
+        first = self if self.steps else later
+        last = later if later.steps and later.optimizer == first.optimizer else first
         samples, steps = self.samples + later.samples, self.steps + later.steps
         return first._replace(samples=samples, steps=steps, last_lr=last.last_lr)
 
@@ -58,7 +59,7 @@ def one_step(optimizer: Optimizer | torch.optim.Optimizer, lr_scale: float = 1.0
 
 
 class Tally:
-    """The training of each node since `take`. A `local_update` is always counted, and other steps only if `is_on`."""
+    """The training of each node since `take`. The user's loops are always counted, and other steps only if `is_on`."""
 
     def __init__(self) -> None:
         self.is_on = False

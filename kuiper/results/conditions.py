@@ -11,7 +11,7 @@ Conditions = dict[str, Any]
 NAMES = (
     "split", "smallest", "median", "largest", "main_class", "noisy_nodes", "label_noise",
     "scored", "scored_samples", "scored_on", "initial_model", "trained", "private", "frozen",
-    "nodes", "weighting", "utility", "samples", "steps", "epochs", "batch_size",
+    "nodes", "weighting", "utility", "samples", "steps", "epochs", "batch_size", "server_steps",
     "optimizer", "momentum", "weight_decay", "lr", "last_lr", "bytes_in", "bytes_out", "rounds", "candidates",
 )  # fmt: skip
 
@@ -45,6 +45,7 @@ def _over_rounds(rounds: Sequence[Mapping[str, Any]]) -> Conditions:
     nodes, samples, steps = sum(each["nodes"] for each in active), total("samples"), total("steps")
     stepped = [each for each in active if each.get("optimizer")] or [{}]
     weightings = {each.get("weighting") for each in active} or {None}
+    server_steps: list[Any] = [each.get("server_steps") for each in rounds]
     return {
         "nodes": nodes / len(rounds),
         "weighting": weightings.pop() if len(weightings) == 1 else "other",
@@ -52,6 +53,7 @@ def _over_rounds(rounds: Sequence[Mapping[str, Any]]) -> Conditions:
         "steps": _ratio(steps, nodes),
         "epochs": _ratio(samples, total("held")),
         "batch_size": _ratio(samples, steps),
+        "server_steps": None if None in server_steps else sum(server_steps) / len(rounds),
         "optimizer": " and ".join(dict.fromkeys(each.get("optimizer", "") for each in stepped)) or None,
         **{name: stepped[0].get(name) for name in ("momentum", "weight_decay", "lr")},
         "last_lr": stepped[-1].get("last_lr"),

@@ -28,6 +28,9 @@ def initial_conditions(algorithm: Algorithm, digests: Mapping[str, str], frozen:
     theta = learner.with_initial(job.theta) if isinstance(learner, PersonalLearner) else job.theta
     selector = getattr(algorithm, "selector", None)
     uses_utility = getattr(algorithm, "guided", False) and getattr(selector, "_reads_utility", True)
+    scored, own_metrics = _scored(algorithm, honest, digests), getattr(model.task, "_user_metrics", None)
+    if own_metrics is not None and own_metrics.evaluate is not None:
+        scored["scored_samples"] = None  # The function may score a part of its batches, or other data.
     return {
         "split": digest_of(digests.get("train"), batches.sizes, batches.samples.astype(np.int64, copy=False)),
         "smallest": int(sizes.min()),
@@ -36,7 +39,7 @@ def initial_conditions(algorithm: Algorithm, digests: Mapping[str, str], frozen:
         "main_class": _main_class(batches, honest),
         "noisy_nodes": len(noise),
         "label_noise": sum(noise.values()) / max(1, len(noise)),
-        **_scored(algorithm, honest, digests),
+        **scored,
         "initial_model": digest_of(digest(theta[: model.parameters]), frozen),
         "trained": model.parameters,
         "private": model.parameters - learner.parameters,

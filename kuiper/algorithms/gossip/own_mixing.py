@@ -147,7 +147,12 @@ class OwnMixing:
             return
 
         def mixed(task: Task) -> Any:
-            with calls.discarding(task.nodes), trial_calls(), exact_kernels(model.theta.device):
+            with (
+                calls.discarding(task.nodes),
+                trial_calls(),
+                exact_kernels(model.theta.device),
+                model.step.tally.paused(),
+            ):
                 return task.call()[0]
 
         with self._job.recorder.train_clock.paused(), calls.restoring_globals(model.module) as changed:

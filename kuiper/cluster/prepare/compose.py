@@ -35,7 +35,6 @@ def compose_checked(spec: Spec, simulate: bool, progress: Progress = silent) -> 
     """
     from kuiper.config.bounds import peer_rounds
     from kuiper.config.bounds.attack_share import share_warnings
-    from kuiper.config.bounds.own_step import unused_optimizer
     from kuiper.config.compose import compose  # Hydra: only those who compose pay for it
     from kuiper.config.warnings import warnings
 
@@ -46,7 +45,7 @@ def compose_checked(spec: Spec, simulate: bool, progress: Progress = silent) -> 
         raise InvalidSpec([*error.problems, *log_path_problems(spec, count)]) from error
     follow_copies(spec, config)
     preflight(spec, config)
-    of_own_code = [*unused_optimizer(spec, config["conf"]), *peer_rounds.warnings(spec, config["conf"])]
+    of_own_code = peer_rounds.warnings(spec, config["conf"])
     for line in [*warnings(config["conf"]), *of_own_code, *weights_fit(spec, config), *share_warnings(spec, config)]:
         progress(f"warning: {line}")
     return config
@@ -61,6 +60,7 @@ def composed(spec: Spec, simulate: bool = False, progress: Progress = silent) ->
         InvalidSpec: with every problem, and how many cells have it; or two cells are the same experiment.
     """
     from kuiper.cluster.prepare.differences import difference_warnings
+    from kuiper.config.bounds.own_step import unused_optimizers
     from kuiper.config.compose import compose
     from kuiper.config.unused import unused_values
 
@@ -90,7 +90,8 @@ def composed(spec: Spec, simulate: bool = False, progress: Progress = silent) ->
     _refuse_equal(both)
     reused = [one for one in spec.without(()).each() if one.cell and one.cell.name in spec.skip] if spec.skip else []
     compared = [*both, *((one, compose(one, simulate)) for one in reused)]
-    for line in [*unused_values(spec, compared), *([] if progress is silent else difference_warnings(compared))]:
+    unused = [*unused_optimizers(compared), *unused_values(spec, compared)]
+    for line in [*unused, *([] if progress is silent else difference_warnings(compared))]:
         once(f"warning: {line}")
     return both
 

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import re
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import replace
 from typing import Any
 
@@ -43,9 +43,21 @@ def unused_keys(spec: Spec, conf: Mapping[str, Any]) -> list[str]:
     return [key for key in is_unused if is_unused[key]]
 
 
-def unused_optimizer(spec: Spec, conf: Mapping[str, Any]) -> list[str]:
-    """Return a warning about the `unused_keys`, which a study's baseline may need."""
-    if not (keys := unused_keys(spec, conf)):
+def unused_optimizers(jobs: Sequence[tuple[Spec, Mapping[str, Any]]]) -> Iterator[str]:
+    """Yield `unused_optimizer` for some jobs. A function may ignore a baseline's optimizer, but not a varied one."""
+    confs = [(spec, config["conf"]) for spec, config in jobs]
+    used = {repr(conf["optimizer"]) for spec, conf in confs if "optimizer" not in unused_keys(spec, conf)}
+    given: dict[str, set[str]] = {}
+    for _, conf in confs:
+        given.setdefault(repr(conf.get("local_update")), set()).add(repr(conf["optimizer"]))
+    for spec, conf in confs:
+        own = given[repr(conf.get("local_update"))]
+        yield from unused_optimizer(spec, conf, is_for_baseline=len(own) == 1 and own <= used)
+
+
+def unused_optimizer(spec: Spec, conf: Mapping[str, Any], is_for_baseline: bool = False) -> list[str]:
+    """Return a warning about the `unused_keys`, except for an optimizer that the spec sets for a baseline."""
+    if not (keys := [key for key in unused_keys(spec, conf) if key != "optimizer" or not is_for_baseline]):
         return []
     return [
         f"{' and '.join(keys)} {'have' if keys[1:] else 'has'} no effect on the jobs with local_update "

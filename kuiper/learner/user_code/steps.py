@@ -401,6 +401,7 @@ class UserUpdate(UserStep):
         self.make_optimizer, self.max_norm, self.keeps_optimizer = make_optimizer, max_norm, False
         self._counts, self._batch_size = (1, 0), 1
         self._reads_dataset = self._may_be_idle = False
+        self._had_stepless_loop = self._counts_backward = False
         self.reuses_scheduler = self.followed_scheduler = False
 
     def expect(self, batches: int, fine_tune_batches: int, batch_size: int) -> None:
@@ -451,13 +452,14 @@ class UserUpdate(UserStep):
             self._arguments["optimizer"] = None
 
     def _call(self, module: nn.Module, given: Any) -> tuple[Tensor | None, Mapping[str, Any]]:
-        meter = WorkMeter(given, self._reads_dataset or "local_data" in self.facts.takes)
+        meter = WorkMeter(given, self._reads_dataset or "local_data" in self.facts.takes, self._counts_backward)
         with meter.watching():
             loss, numbers = super()._call(module, given)
         if self.measures_work:
             self._kept.work[self._arguments["node"]] = meter.work(numbers, self.charges_reads)
         self._trained, self._may_be_idle = meter.trained(numbers), meter.saw_nothing(numbers)
         self._reads_dataset |= given.has_read_dataset
+        self._had_stepless_loop |= meter.has_stepless_loop
         return loss, numbers
 
     def take_work(self, node: int) -> Work:
@@ -468,6 +470,7 @@ class UserUpdate(UserStep):
             return self._first_calls(partial(self._trial_call, batches, count))
 
         loss, facts = first_calls(train, self._module, *self._counts)
+        self._counts_backward = self._had_stepless_loop  # Only the trial decides, so that all processes count alike.
         if self._keeps_scheduler and "optimizer" in facts.takes:
             with suppress(Exception), self.without_state(is_trial=False):  # Training reports errors, if they recur.
                 for step in (1, 2):

@@ -1,9 +1,9 @@
-"""Measure how much a call of the user's `local_update` trains, for the virtual clock and the run's conditions."""
+"""Measure how much a call of the user's function trains, for the virtual clock and the run's conditions."""
 
 from __future__ import annotations
 
 import math
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from dataclasses import dataclass
 from typing import Any
@@ -42,15 +42,25 @@ class _Use:
 class WorkMeter:
     """Measures one call by the samples that it takes, and checks them against the steps of all its optimizers.
 
-    Samples count as trained on if autograd records an operation after they were taken, so a look at the labels is free.
+    Samples are charged if autograd records an operation after they were taken, so a look at the labels is free.
+    They count as trained on only if a backward pass or an optimizer step follows.
 
     Args:
         has_other_data: True to look for backward passes outside the loops over `batches`, too.
+        counts_backward: True to tell whether a loop without an optimizer step trains. Otherwise that is unknown.
+
+    Attributes:
+        has_stepless_loop: True if such a loop has computed with gradients on.
     """
 
-    def __init__(self, batches: RoundBatches, has_other_data: bool = False) -> None:
+    def __init__(self, batches: RoundBatches, has_other_data: bool = False, counts_backward: bool = False) -> None:
         self._batches, batches.on_pass = batches, self._on_pass
-        self._last_backward = _backward_id() if has_other_data else None
+        self._last_backward = _backward_id() if has_other_data or counts_backward else None
+        self._has_other_data, self.has_stepless_loop = has_other_data, False
+        self._forward_only = self._awaiting_backward = 0  # batches
+        self._stepped_samples = self._stepped_batches = self._since_step = 0  # of `local_data`
+        self._has_stepless_epoch = False
+        self._updates_at_pass = self._updates_at_read = 0
         self._open_loops = self._inside = self._outside = 0
         self._graph = self._graph_at_pass = _graph_position()
         self._has_graph = False
@@ -74,7 +84,7 @@ class WorkMeter:
 
     def _on_read(self, count: int, length: int) -> None:
         self._settle_reads()
-        self._length = length
+        self._length, self._updates_at_read, self._awaiting_backward = length, self._updates, 0
         if torch.is_grad_enabled():  # A whole pass without any training was a look.
             self._pending = count + (self._pending if self._pending != length else 0)
 
@@ -85,22 +95,42 @@ class WorkMeter:
                 self._own_samples + self._pending,
                 self._own_batches + bool(self._pending),
             )
+            if self._pending and self._updates != self._updates_at_read:
+                self._stepped_samples += self._pending
+                self._stepped_batches, self._since_step = self._stepped_batches + 1, 0
+            elif self._pending:
+                self._since_step += self._pending
+                self._has_stepless_epoch |= self._since_step >= self._length
             self._graph, self._pending, self._has_graph = graph, 0, True
 
     def _on_pass(self, change: int) -> None:
         """Account for what has happened since a loop over the batches last began or ended."""
         self._settle_reads()
+        drawn, backward = self._batches.drawn_with_gradients - self._drawn_at_pass, self._count_backward()
+        if not drawn and backward:  # The loop before has added up its losses.
+            self._forward_only -= self._awaiting_backward
+        self._awaiting_backward = 0
         if self._graph == self._graph_at_pass:
-            self._looked_at += self._batches.drawn_with_gradients - self._drawn_at_pass
-        if (before := self._last_backward) is not None:
-            self._last_backward = _backward_id()
-            if self._open_loops:
-                self._inside += self._last_backward - before - 1
-            else:
-                self._outside += self._last_backward - before - 1
+            self._looked_at += drawn
+        elif drawn and self._updates == self._updates_at_pass:
+            self.has_stepless_loop, self._awaiting_backward = True, 0 if backward else drawn
+            self._forward_only += self._awaiting_backward
+        self._updates_at_pass = self._updates
         self._open_loops += change
         self._drawn_at_pass, self._pending = self._batches.drawn_with_gradients, 0
         self._graph = self._graph_at_pass = _graph_position()
+
+    def _count_backward(self) -> int:
+        """Return the number of backward passes since the last count; 0 if they are not counted."""
+        if (before := self._last_backward) is None:
+            return 0
+        self._last_backward = _backward_id()
+        count = self._last_backward - before - 1
+        if self._open_loops:
+            self._inside += count
+        elif self._has_other_data:
+            self._outside += count
+        return count
 
     def _on_step(self, optimizer: torch.optim.Optimizer, *_: Any) -> None:
         """Count a step. A GAN's two optimizers, or a wrapper, make one update together."""
@@ -158,18 +188,49 @@ class WorkMeter:
             return Work(samples=passes * self._batches.samples_per_pass() + self._own_samples, epochs=epochs)
         return Work(max(1.0, passes) if self._has_more_steps(drawn) else passes, is_estimate=True)
 
+    def has_trained(self) -> bool:
+        """Return True if a call without batches has run a backward pass or, if these are not counted, an optimizer."""
+        return self._has_graph and bool(self._outside if self._has_other_data else self._uses)
+
+    def _trained_samples(self) -> float:
+        """Return the samples from both sources, without those that only had a forward pass; NaN if that is unclear."""
+        if self.has_stepless_loop and self._last_backward is None:
+            return math.nan
+        batches, own = self._batches, self._own_samples
+        drawn = batches.drawn_with_gradients - self._looked_at - self._forward_only
+        own_backward = self._outside + max(0, self._inside - drawn)
+        if self._has_stepless_epoch and self._stepped_batches and own_backward > self._stepped_batches:
+            return math.nan  # The further backward passes may belong to that epoch or, as with SAM, to the steps.
+        if self._own_batches > max(self._stepped_batches, own_backward):
+            if own_backward != self._stepped_batches or (own - self._stepped_samples) % self._length:
+                return math.nan
+            own = self._stepped_samples
+        if not (drawn or own):  # It has made a list first, or needs no gradients.
+            return (batches.drawn - self._forward_only) * batches.batch_size or math.nan
+        return drawn * batches.batch_size + own
+
     def trained(self, returned: Mapping[str, Any]) -> Trained:
         """Return the training of the call. Of several optimizers, it names the one with the most parameters."""
-        batches, samples = self._batches, math.nan
+        samples = math.nan
         if TRAINED_SAMPLES in returned:
             samples = largest([returned], TRAINED_SAMPLES)
         elif self._is_counted():
-            samples = (batches.drawn_with_gradients - self._looked_at) * batches.batch_size + self._own_samples
-            samples = samples or batches.drawn * batches.batch_size  # It has made a list first, or needs no gradients.
+            samples = self._trained_samples()
         if not self._uses:
-            return Trained(samples)
+            return Trained(samples, math.nan if samples else 0.0)
         use = max(self._uses.values(), key=_Use.size) if len(self._uses) > 1 else self._use
         return use.first_step._replace(samples=samples, steps=self._updates, last_lr=largest(use.last_groups, "lr"))
+
+
+def with_training_steps(call: Callable[[], Any]) -> tuple[Any, float]:
+    """Return the result of a call and its optimizer steps on backward passes; NaN if it has only the passes."""
+    first, start = _backward_id(), _graph_position()
+    positions: set[int] = set()  # Optimizers that step on the same loss make one step together.
+    with register_optimizer_step_post_hook(lambda *_: positions.add(_graph_position())):
+        result = call()
+    if _graph_position() == start or not (backward := _backward_id() - first - 1):
+        return result, 0.0
+    return result, min(len(positions - {start}), backward) or math.nan
 
 
 def _backward_id() -> int:

@@ -40,8 +40,8 @@ PEERS = {"algorithm": {"d_psgd": {"local_steps": 4}}, "topology": "ring", "steps
 DILOCO = {"algorithm": {"diloco": {"local_steps": 4}}, "steps": 8}
 
 
-def own(function, **arguments):
-    return {"local_update": {"_target_": f"{__name__}.{function}", **arguments}}
+def own(function, key="local_update", **arguments):
+    return {key: {"_target_": f"{__name__}.{function}", **arguments}}
 
 
 def loop(model, batches, optimizer, passes=1):
@@ -77,6 +77,61 @@ def in_turn(model, batches):
     weight, bias = model.parameters()
     loop(model, batches, torch.optim.Adam([bias]), 2)
     loop(model, batches, torch.optim.SGD([weight], 0.3))
+
+
+def losses(model, batches):
+    return sum(F.cross_entropy(model(x), y) for x, y in batches)
+
+
+def scoring(model, batches, optimizer, step, since=1):
+    if step >= since:
+        losses(model.eval(), batches)
+    loop(model.train(), batches, optimizer)
+    if step >= since:
+        losses(model.eval(), batches)
+
+
+def scoring_loader(model, batches, optimizer, local_data):
+    scoring(model, torch.utils.data.DataLoader(local_data, 8), optimizer, 1)
+
+
+def two_gradients(model, batches, optimizer, local_data):
+    losses(model, batches := torch.utils.data.DataLoader(local_data, 8))
+    for batch in batches:
+        losses(model, [batch]).backward()
+        loop(model, [batch], optimizer)
+
+
+def summed(model, batches, optimizer):
+    losses(model, batches).backward()
+    optimizer.step()
+
+
+def by_hand(model, batches):
+    for batch in batches:
+        for each, gradient in zip(model.parameters(), torch.autograd.grad(losses(model, [batch]), [*model.parameters()]), strict=True):
+            each.data -= 0.1 * gradient
+
+
+def peer(model, neighbours, local_data, passes=3):
+    losses(model, batches := torch.utils.data.DataLoader(local_data, 8))
+    if passes:
+        loop(model, batches, torch.optim.SGD(model.parameters(), 0.1), passes)
+
+
+def server(model, clients, passes=5, steps=True):
+    optimizer = torch.optim.SGD(model.parameters(), 0.1)
+    for index in range(passes + 1):
+        loss = next(model.parameters()).square().mean()
+        if index:
+            loss.backward()
+        if steps:
+            optimizer.step()
+
+
+def few(model, batches):
+    x, y = next(iter(batches))
+    return {"top_1": 100 * (model(x[:5]).argmax(1) == y[:5]).float().mean()}
 
 
 def unseeded(labels, nodes, rng):
@@ -120,6 +175,15 @@ def conditions(folder):
     (DILOCO, {"steps": 4, "rounds": 2, "optimizer": "AdamW", "weight_decay": 0.01}),
     (EPOCH | own("loader", size=16), {"samples": 32, "steps": 2, "batch_size": 16}),
     (EPOCH | own("cached"), {"samples": None, "epochs": None, "steps": 12}),
+    (PEERS | own("peer", "peer_update") | {"self_check": True, "steps": 4}, {"samples": 128, "steps": 16}),
+    (PEERS | own("peer", "peer_update") | own("loop"), {"samples": 128, "steps": 16}),
+    (PEERS | own("peer", "peer_update", passes=0) | {"algorithm": "d_psgd"}, {"samples": 8, "steps": 1}),
+    (EPOCH | own("scoring", since=2), {"samples": 32}), (EPOCH | own("scoring", since=3) | {"rounds": 3}, {"samples": None, "steps": 4}),
+    (EPOCH | own("summed"), {"samples": 32, "steps": 1}), (EPOCH | own("by_hand"), {"samples": 32, "steps": None}),
+    (EPOCH | own("server", "server_update") | {"self_check": True}, {"server_steps": 5, "steps": 4}),
+    (EPOCH | own("server", "server_update", passes=0), {"server_steps": 0}),
+    (EPOCH | own("server", "server_update", steps=False), {"server_steps": None}),
+    (EPOCH | own("few", "evaluate"), {"scored_samples": None}), (EPOCH | own("two_gradients"), {"samples": None, "steps": 4}),
     (EPOCH | own("in_turn"), {"epochs": 3, "batch_size": 8, "optimizer": "SGD", "lr": 0.3}),
     ({"algorithm": "all_reduce", "steps": 2, "optimizer": {"_target_": "torch.optim.RAdam", "lr": 0.2},
       "schedule": {"_target_": "torch.optim.lr_scheduler.ExponentialLR", "gamma": 0.5}}, {"nodes": 3, "optimizer": "RAdam", "lr": 0.2, "last_lr": 0.1}),
@@ -131,7 +195,8 @@ def test_a_run_measures_what_it_did(tmp_path, conf, expected):
     assert {name: found[name] for name in expected} == expected
 
 
-@pytest.mark.parametrize("conf", [EPOCH | own("varying"), PEERS | own("varying"), DILOCO | own("loader"), federated("twice", local_epochs=1)])
+@pytest.mark.parametrize("conf", [EPOCH | own("varying"), PEERS | own("varying"), DILOCO | own("loader"), federated("twice", local_epochs=1),
+                                  PEERS | own("peer", "peer_update") | {"model": "mlp"}, EPOCH | own("scoring") | own("server", "server_update")])
 def test_every_route_has_the_same_conditions(tmp_path, conf):
     half = conf.get("rounds", conf.get("steps")) // 2
     conf = conf | {"partition": "dirichlet", "checkpoint_interval": half, "eval_interval": half}
@@ -156,7 +221,11 @@ def test_measuring_adds_no_traffic_to_real_processes(tmp_path):
     (EPOCH, own("loop") | {"optimizer": "adam"}, "optimizer", None, ""), (EPOCH, {"validation": 0.1}, "split", None, ""),
     (federated(), federated("fednova"), "local steps", "unequal defaults", "algorithm.local_epochs: 1"),
     (EPOCH, own("loop", passes=5), "local epochs", "different work", "algorithm.local_epochs: 5"),
-    (EPOCH, own("loader", size=2), "batch size", "different work", "batch_size: 2"),
+    (EPOCH, own("scoring"), None, None, ""), (EPOCH, own("scoring_loader"), None, None, ""),
+    (EPOCH, own("server", "server_update"), "server training steps", None, ""), (EPOCH, own("few", "evaluate"), "scored set", None, ""),
+    (PEERS, own("peer", "peer_update"), "local steps", "different work", "algorithm.local_steps: 16"),
+    (EPOCH | {"clock": "wall"}, own("cached"), "local steps", "different work", "algorithm.local_epochs: 3"),
+    (EPOCH, own("loader", size=2), "mean batch size", "different work", "batch_size: 2"),
     (EPOCH, own("with_momentum"), "momentum", "different optimizers", "optimizer.momentum: 0.9"),
     (federated() | {"partition": "dirichlet"}, federated("scaffold"), "weighting", "different weighting", "algorithm.weighting: samples"),
     (EPOCH | {"selector": "oort"}, own("loop"), "utility", "different utilities", "local_update"),
@@ -179,6 +248,21 @@ def test_follow_gives_a_note_once_also_if_the_baseline_is_reused(tmp_path, monke
         path = write_spec(tmp_path, "job", BASE | EPOCH, 0, allow=["mine"], study={"grid": {"local_update": methods[:count], "seed": seeds}})
         assert called(monkeypatch, "submit", str(path), "--simulate", "--follow") == 0
         assert capsys.readouterr().err.count("5 epochs") == count - 1
+
+
+def test_the_samples_held_range_over_all_seeds(tmp_path):
+    runs = load_runs([run(tmp_path / str(seed), EPOCH | {"partition": "dirichlet", "seed": seed}) for seed in (1, 2)])
+    low, high = ({each.conditions[name] for each in runs} for name in ("smallest", "largest"))
+    shown = text(kuiper.table(compared(runs), value="setup"), "md")
+    assert len(low | high) > 2 and f"({min(low)} to {max(high)})" in shown and "own samples" in shown
+
+
+@pytest.mark.parametrize("baseline, grid, warns", [([None], {}, False), ([], {}, True), ([None], {"optimizer.lr": [0.1, 0.2]}, True)])
+def test_an_own_optimizer_beside_a_baseline_draws_no_warning(tmp_path, capsys, baseline, grid, warns):
+    (tmp_path / "own_sgd.py").write_text(inspect.getsource(with_momentum))
+    study = {"grid": {"local_update": [*baseline, {"_target_": "own_sgd.with_momentum"}], "seed": [1, 2]} | grid}
+    assert check(write_spec(tmp_path, "job", BASE | EPOCH | {"optimizer": "sgd"}, 0, allow=["own_sgd"], study=study), simulate=True) == 0
+    assert ("warning: optimizer" in capsys.readouterr().err) == warns
 
 
 def test_a_tuned_method_shows_its_candidates(tmp_path):
