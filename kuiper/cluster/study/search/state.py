@@ -116,6 +116,10 @@ class SearchState:
         rankings = [{indices[at]: result for at, result in ranking.items()} for ranking in found.rankings]
         return Standing(rankings, found.waiting, {indices[at]: count for at, count in found.counted.items()})
 
+    def missed_target(self, method: str) -> bool:
+        """Return True if the metric ranks a method's candidates because none reached the target in every run."""
+        return method in self._targets and self.scores[method] is self._metric
+
     def reported(self, method: str) -> list[str]:
         """Return the cells of a method's winner, or all its cells if it has no searched key; [] without a winner."""
         chosen = self.standings[method].chosen if method in self.standings else 0
@@ -237,7 +241,7 @@ class SearchState:
                 job = next(run[0] for run in self._runs_of(method) if watch.has_failed(*run))
                 said[-1] += f" See why: `kuiper logs {job.run_id} --errors`."
             if standing.chosen is not None and method in self._targets:
-                if self.scores[method] is self._metric:
+                if self.missed_target(method):
                     said.append(f"no candidate reached the target in every run, so its {self._metric.label} decided.")
                 elif not self._cost:
                     said.append(self._time_warning(method, standing.chosen))
