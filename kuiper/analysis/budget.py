@@ -6,7 +6,7 @@ from bisect import bisect_right
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass
 
-from kuiper._base.score.names import read_target
+from kuiper._base.score.names import read_target, server_primary
 from kuiper.analysis.cells import SEED
 from kuiper.analysis.clocks import TIMES, time_axis
 from kuiper.analysis.runs import Run, X
@@ -52,11 +52,12 @@ class Budget:
         notes: list[str] = []
         if any(map(self._is_inherited, runs)):
             notes.append("A fork has no score at a budget that its parent had already spent.")
-        if any(map(self._is_sparse, runs)):
+        if sparse := sum(map(self._is_sparse, runs)):
             amount = f"{self.amount:.12g}"
             setting = f"{KEYS[self.x]}: [{amount}]" if self.x in KEYS else f"eval_interval: {amount}"
-            remedy = "lower eval_interval" if self.x is X.TRAIN else f"set {setting}"
-            notes.append(Note(SPARSE, f"To evaluate every run at this budget, {remedy}."))
+            is_refused = self.x in KEYS and any(map(_refuses_budgets, runs))
+            remedy = "lower eval_interval" if self.x is X.TRAIN or is_refused else f"set {setting}"
+            notes.append(Note(SPARSE, f"To evaluate {sparse} of {len(runs)} runs closer to this budget, {remedy}."))
         return notes
 
     def _last(self, run: Run) -> int:
@@ -70,6 +71,13 @@ class Budget:
         if not 0 <= index < len(spent) - 1 or (following(run, self.x) or spent)[index] > self.amount:
             return False
         return spent[index] < NEAR * self.amount
+
+
+def _refuses_budgets(run: Run) -> bool:
+    """Return True if a run's scores do not come from one model, which `KEYS` need."""
+    conf = run.config["conf"]
+    is_personal = conf.get("algorithm", {}).get("_personal_") or "client_models" in (conf.get("scores") or ())
+    return bool(is_personal or server_primary(conf))
 
 
 def following(run: Run, x: X) -> tuple[float, ...]:

@@ -61,7 +61,8 @@ class Entry:
         unmeasured: seeds whose run has no evaluation within the budget of the table.
         degraded: seeds that are left out because their run lost nodes.
         degraded_included: seeds of `values` whose run lost nodes.
-        ended_early: seeds of `values` whose run was ended by `stop_at` or `patience`.
+        ended_early: seeds of `values` whose run was ended by `stop_at` or `patience`. For the cost of a target, the
+            seeds that these ended before they reached it.
         caveats: the labels of the caveats of each seed of `values` that has any.
         stopped: seeds whose run was stopped.
         not_reached: seeds whose run ended before it reached the target.
@@ -140,7 +141,9 @@ class Entry:
         said, total = [result.mark] if result.mark else [], self.total
         if self.degraded_included:
             said.append(DEGRADED if total == 1 else f"includes {self.degraded_included} {DEGRADED}")
-        if self.ended_early:
+        if self.ended_early and self.not_reached:
+            said.append(f"{self.ended_early} of them ended early")
+        elif self.ended_early:
             said.append("ended early" if self.ended_early == total else f"{self.ended_early} of {total} ended early")
         if self.untried and self.mean is not None:
             said.append(f"worst of only {len(self.worst_of)}")
@@ -211,8 +214,9 @@ def entries(
     made = {key: _entry(seeds, score, is_cost=bool(target)) for key, seeds in found.items()}
     for key, seed in {(key_of(runs.cell(run)), seed_of(run)) for run in runs if run.degraded}:
         made[key].degraded_included += seed in made[key].values
-    for key, seed in {(key_of(runs.cell(run)), seed_of(run)) for run in runs if run._ended_early and not target}:
-        made[key].ended_early += seed in made[key].values
+    early = [run for run in runs if (target.is_cut_short(run) if target else run._ended_early)]
+    for key, seed in {(key_of(runs.cell(run)), seed_of(run)) for run in early}:
+        made[key].ended_early += bool(target) or seed in made[key].values
     for run in runs:
         entry, seed = made[key_of(runs.cell(run))], seed_of(run)
         entry._cut_at_target |= not target and (run.early_end or {}).get("cause") == "stop_at"

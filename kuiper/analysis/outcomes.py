@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import math
 from collections.abc import Iterable, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from typing import Any
 
 from kuiper._base.score import Score
@@ -91,6 +91,40 @@ class Target:
             return [DIVERGED_LATER, *disturbed]
         shortfall = (self.value - self._values(run)[-1]) * (-1 if self.score.lower_is_better else 1)
         return [TARGET_LOST, *disturbed] if shortfall > TOLERANCE * abs(self.value) else disturbed
+
+    def is_cut_short(self, run: Run) -> bool:
+        """Return True if `stop_at` or `patience` ended a run before it reached the target."""
+        return run._ended_early and self.cost(run, X.ROUND) == UNREACHED
+
+    def notes(self, runs: Sequence[Run]) -> list[str]:
+        """Return the notes for a table of these runs' costs."""
+        notes = []
+        if causes := [run.early_end["cause"] for run in runs if run.early_end and self.is_cut_short(run)]:
+            keys = " or ".join(sorted(set(causes)))
+            notes.append(
+                f"{keys} ended {len(causes)} of {len(runs)} runs short of {self}, which they might have reached later. "
+                f"Choose an easier target, or run them again without {keys}."
+            )
+        if extra := sum(map(self._is_reached_at_budget, runs)):
+            notes.append(
+                f"{extra} of {len(runs)} runs reached the target at an extra evaluation for eval_at_time or "
+                f"eval_at_bytes, whose {runs[0].unit} can differ between runs."
+            )
+        return notes
+
+    def measure(self, run: Run) -> Run:
+        """Return a run with the target's metric as its values."""
+        if self.score.name == run.score.name:
+            return run
+        return replace(run, score=self.score, measured=self.score.label, values=tuple(self._values(run)), worst=())
+
+    def _is_reached_at_budget(self, run: Run) -> bool:
+        conf, index = run.config["conf"], self._first(run)
+        if not (index and (conf.get("eval_at_time") or conf.get("eval_at_bytes"))) or run._excluded:
+            return False
+        # A regular evaluation is the last one, or the first at or after a multiple of the interval.
+        before, own = (step // conf["eval_interval"] for step in run.rounds[index - 1 : index + 1])
+        return before == own and index in run._own and index < len(run.rounds) - 1
 
     def _values(self, run: Run) -> Sequence[float]:
         if self.score.name == run.score.name:

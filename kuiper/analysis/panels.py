@@ -9,9 +9,10 @@ from typing import TYPE_CHECKING
 
 from kuiper.analysis.bands import default_band, edges
 from kuiper.analysis.clocks import TIMES, time_marks
-from kuiper.analysis.curves import Curve
+from kuiper.analysis.curves import Curve, runs_of
+from kuiper.analysis.outcomes import Target, is_censored, result_of
 from kuiper.analysis.runs import X
-from kuiper.analysis.style import BROKE, ENDS, FAINT, GOES_ON, GREY, Size, blended, line_style
+from kuiper.analysis.style import BROKE, ENDS, FAINT, GOES_ON, GREY, INK, Size, blended, line_style
 from kuiper.analysis.units import scale
 from kuiper.results.caveats import counted_labels
 
@@ -41,6 +42,7 @@ class View:
         target: the value at which to draw a horizontal line.
         band: one of `BANDS`; None until `of` chooses the default.
         time: the time axis of the figure, which `of` sets; None if it has none.
+        marks_costs: mark each curve's mean cost on the target line. A mean curve may end before it gets there.
     """
 
     xlim: Limits = (None, None)
@@ -48,6 +50,7 @@ class View:
     target: float | None = None
     band: str | None = None
     time: X | None = None
+    marks_costs: bool = False
 
     def of(self, curves: Sequence[Curve], xs: Iterable[X]) -> View:
         """Complete the view for a figure with these curves and horizontal axes."""
@@ -83,6 +86,7 @@ def draw_panel(
     low, high = vertical or limits(curves, view, x)
     xs = [[at / divisor for at in curve.along(x)] for curve in curves]
     bold = size if len(curves) <= FEW else Size(size.width, size.font, 0.75 * size.line, 0.85 * size.marker, size.dpi)
+    last = max(at[-1] for at in xs)
     for index, curve, at in zip(styles or range(len(curves)), curves, xs, strict=True):
         visible = [view.shows(one) for one in curve.along(x)]
         _line(
@@ -97,8 +101,13 @@ def draw_panel(
             view.band,
             BAND if len(curves) <= FEW else BAND / 2,
         )
+        if view.marks_costs and view.target is not None:
+            costs = result_of(Target(curve.score, view.target).cost(run, x) for run in runs_of([curve]))
+            if costs.mean is not None and not is_censored(costs):
+                style = line_style(index) | {"markersize": 1.7 * size.marker, "markeredgecolor": INK}
+                axes.plot(costs.mean / divisor, view.target, **style, zorder=5, clip_on=False)
+                last = max(last, costs.mean / divisor)
     axes.set_xlabel(label)
-    last = max(at[-1] for at in xs)
     left, right = (None if limit is None else limit / divisor for limit in view.xlim)
     if x is X.BYTES and _bytes_are_apart(curves) and (left is None or left > 0):
         first = min(position for at in xs for position in at if position > 0)

@@ -430,14 +430,19 @@ def criterion(by: Score, for_attacker: bool = False) -> str:
     return f"{'divergence or ' if for_attacker else ''}the {lowest if by.lower_is_better else 'highest'} {by.label}"
 
 
-def choice_note(names: DisplayNames, key: str, by: str, per: Collection[str], on_validation: bool) -> Note:
+def choice_note(
+    names: DisplayNames, key: str, by: str, per: Collection[str], on_validation: bool, untuned: Sequence[str]
+) -> Note:
     """Return the sentences of a caption that say how a key was tuned.
 
     Args:
         per: the axes whose values each got a choice of their own.
+        untuned: the methods that had only one candidate.
     """
     how = f"by {by}" if on_validation else f"on the test set, by {by}: these scores are optimistic"
     subject = names.key(key) if names.key(key) != key else f"The {names.words(key)}"
+    if untuned:
+        how += f" (not tuned, with only one candidate: {'; '.join(untuned)})"
     text = f"{subject} was chosen for each {_each(names, per)} {how}. {_SAME_SEEDS}"
     return Note("tuning" if on_validation else "tuned on test set", text)
 

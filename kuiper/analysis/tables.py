@@ -9,7 +9,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
 from kuiper._base.score import REJECTED, Score
-from kuiper._base.score.names import has_direction
+from kuiper._base.score.names import VALIDATION, deciding_target, has_direction, stop_target
 from kuiper.analysis import formats
 from kuiper.analysis.budget import UNEQUAL_TIMES, Budget, largest_first
 from kuiper.analysis.cells import ATTACK, ATTACKERS, CONDITIONS, SEED, axis_names, joined
@@ -32,7 +32,7 @@ from kuiper.errors import UsageError
 from kuiper.record.atomic import write_bytes
 from kuiper.results.caveats import counted_labels
 from kuiper.results.display_names import DisplayNames
-from kuiper.results.notes import ADVICE, as_note
+from kuiper.results.notes import ADVICE, as_note, first_few
 
 if TYPE_CHECKING:
     import pandas
@@ -358,7 +358,9 @@ def table(
         notes.append("Cells beyond an aggregator's bound were skipped.")
     if any(entry.degraded for entry in found.values()):
         notes.append("Degraded runs lost nodes and are left out of the means.")
-    if (at == LAST or budget) and any(entry.ended_early for entry in found.values()):
+    if goal:
+        notes += goal.notes(runs)
+    elif (at == LAST or budget) and any(entry.ended_early for entry in found.values()):
         notes.append("Runs that ended early have the score of the evaluation at which stop_at or patience ended them.")
     if score.name in REJECTED and any(entry.unmeasured for entry in found.values()):
         notes.append("Not evaluated: the aggregator has no weights, as with median, or there are no such nodes.")
@@ -404,6 +406,12 @@ def _add_readout(made: Table, readout: Readout) -> None:
             made._unspent[at] = max(made._unspent[at] or 0.0, readout.unspent[run.folder])
         if gaps := {made.entry_name(*at): gap for at, gap in made._unspent.items() if gap}:
             made.notes.append(f"The evaluations precede the budget by up to {largest_first(gaps, budget.text)}.")
+        cut = [made.entry_name(*at) for at, entry in made.cells.items() if entry._cut_at_target]
+        if cut and made.row_values[1:]:
+            made.notes.append(
+                f"stop_at ended runs of {first_few(cut)} within the budget, so their column is not ranked. "
+                "Choose a smaller budget, or run without stop_at."
+            )
     made.notes += readout.notes
 
 
@@ -428,10 +436,23 @@ def with_worst(made: Table, worst: Table) -> Table:
 
 
 def target_of(runs: Runs, value: float | None = None) -> Target:
-    """Return a target of the runs' leading score; without a value, the default of `plot`."""
+    """Return a target of the runs' leading score; without a value, that of `stop_at`, or else nearly the best."""
     if value is None:
+        if stated := stated_target(runs):
+            return stated
         value = default_target(curves) if (curves := average(runs)) else 0.0
     return Target(runs.score, value)
+
+
+def stated_target(runs: Runs) -> Target | None:
+    """Return the target that `stop_at` sets for all runs. Of several, that of the primary metric comes first."""
+    primary, found = runs.score, set()
+    for stop_at in (run.config["conf"].get("stop_at") or {} for run in runs if run.rounds):
+        value = stop_target(stop_at, primary.name, primary)
+        by = next((name for name in stop_at if name.startswith(VALIDATION)), primary.name)
+        found.add(deciding_target(stop_at, by, primary) if value is None else (primary.name, value))
+    shared = found.pop() if len(found) == 1 else None
+    return Target(score_named(shared[0], primary), shared[1]) if shared else None
 
 
 def _add_speedups(made: Table, runs: Runs, baseline: Mapping[str, str]) -> None:

@@ -121,14 +121,22 @@ def choose(runs: Runs, tune: Mapping[str, Any] | None = None) -> tuple[Runs, lis
     notes += [Note("weak attack", line) for line in weakest_attack_warnings([over], name, lower, direction)]
     if lower is None and direction is None:
         notes.append(f"The direction of {name} is not known, so the highest was chosen; see `by: {{{name}: min}}`.")
-    for one in dict.fromkeys(map(method, [*map(runs.cell, runs), *runs.gaps])):
+    names, candidates = runs.display_names, dict[tuple[str, ...], set[str]]()
+    for cell in (*map(runs.cell, runs), *runs.gaps):
+        candidates.setdefault(method(cell), set()).add(cell[over])
+    untuned = [
+        ", ".join(f"{names.key(axis)} {names.value(axis, one[others.index(axis)])}" for axis in per)
+        for one, some in candidates.items()
+        if len(some) == 1 and not for_attacker
+    ]
+    for one in candidates:
         own = runs.having(
             [run for run in runs if method(runs.cell(run)) == one], [gap for gap in runs.gaps if method(gap) == one]
         )
         by, target = (score, None) if for_attacker else _criterion(own, score, runs.score, cost)
         on_validation = (target.score if target else score).name.startswith(VALIDATION)
         if len(own) and runs.axes[over][1:]:
-            notes.append(choice_note(runs.display_names, over, criterion(by, for_attacker), per, on_validation))
+            notes.append(choice_note(names, over, criterion(by, for_attacker), per, on_validation, untuned))
         ignored = _hopeless(own, over, worst_over, score) if worst_over and not for_attacker else ()
         judged = own.where({worst_over: [*{*own.axes[worst_over]} - {*ignored}]}) if worst_over else own
         scores = entries(judged, itemgetter(over), score, worst_over)
@@ -141,7 +149,7 @@ def choose(runs: Runs, tune: Mapping[str, Any] | None = None) -> tuple[Runs, lis
             chosen, decided = _strongest(own, over, worst_over, score)
         values = dict(zip(others, one, strict=True))
         choices.append(Choice(values, over, chosen, by, worst_over, tried, ignored, decided, for_attacker))
-        remarks += _remarks(choices[-1], judged, score, None if cost else target, runs.display_names)
+        remarks += _remarks(choices[-1], judged, score, None if cost else target, names)
         best = own.where({over: chosen})
         unchosen = [] if decided else [run for run in best if is_counted(run)]  # their scores are of an arbitrary value
         kept |= {run.folder for run in best} - {run.folder for run in unchosen}

@@ -52,7 +52,7 @@ def compose(
         name: of the report: the jobs.
         rows, columns: axes of the tables and figures; None: chosen by what differs.
         value: the score to tabulate, a column of `Runs.summary`; None: the leading score.
-        target: of the leading score, whose time is told; None: nearly the best.
+        target: of the leading score, whose time is told; None: that of `stop_at`, or else nearly the best.
         commands: that made the report.
         options: `baseline`, `std` and `at` of `table`.
 
@@ -84,10 +84,11 @@ def compose(
         shared_settings(whole),
     ]
     speedups = []
+    goal, draws_target = target_of(runs, target), target is not None or value in COSTS
     if baseline := options.pop("baseline", None):
         cost, value = (value, None) if value in (*COSTS, *UNITS) else (None, value)
         speedups = speedup_parts(runs, layout, cost, target=target, baseline=baseline, **options)
-        target = target if cost in UNITS else target_of(runs, target).value
+        draws_target |= cost not in UNITS
     sections = [
         Section("Speed-up", speedups),
         Section("Breakdown", _breakdown_parts(runs, value, **options) if len(begun) else []),
@@ -99,10 +100,8 @@ def compose(
         ),
         Section("Search", named(*search_parts(search, whole[0].unit)) if search else []),
         Section("Scores at equal steps, time and data", budget_grids(runs, layout, options.get("std", False))),
-        Section("Progress", curve_parts(begun, layout, target) if len(begun) else []),
-        Section(
-            "Time and data to a target", named(target_grid(runs, layout, target_of(runs, target))) if has_target else []
-        ),
+        Section("Progress", curve_parts(begun, layout, goal if draws_target else None) if len(begun) else []),
+        Section("Time and data to a target", named(target_grid(runs, layout, goal)) if has_target else []),
         Section("Nodes", named(participation_grid(begun), spread_grid(begun))),
         Section("Set-up", [setup_table(begun)[0]] if any(run.conditions["split"] for run in begun) else []),
         Section("Labels per node", partition_parts(runs)),

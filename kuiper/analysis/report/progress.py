@@ -53,8 +53,10 @@ class _Facet:
         return Panel([self.curves[name] for name in shown], x, title, [names[name] for name in shown])
 
 
-def curve_parts(runs: Runs, layout: Layout, target: float | None = None) -> list[Picture | str]:
-    """Return figures of the leading score: a panel for each column, a line for each row."""
+def curve_parts(runs: Runs, layout: Layout, target: Target | None = None) -> list[Picture | str]:
+    """Return figures of the target's metric or the leading score: a panel for each column, a line for each row."""
+    if target:
+        runs = runs.having([*map(target.measure, runs)], runs.gaps)
     parts: list[Picture | str] = []
     figures = [(_facets(part, layout), sentence(shared, runs.display_names)) for shared, part in layout.parts(runs)]
     lines = {name: curve for facets, _ in figures for facet in facets for name, curve in facet.curves.items()}
@@ -71,7 +73,7 @@ def curve_parts(runs: Runs, layout: Layout, target: float | None = None) -> list
 
 
 def _pictures(
-    name: str, before: str, facets: Sequence[_Facet], names: Mapping[str, int], layout: Layout, target: float | None
+    name: str, before: str, facets: Sequence[_Facet], names: Mapping[str, int], layout: Layout, target: Target | None
 ) -> Iterator[Picture]:
     """Yield one figure for each distinct horizontal axis, or for a single panel one figure with all of them."""
     curves = [curve for facet in facets for label, curve in facet.curves.items() if label in names]
@@ -98,8 +100,10 @@ def _pictures(
     if early := sum(run._ended_early for run in runs):
         marks += f" Runs that ended early: {early}; a mean ends with its shortest run."
     if target is not None:
-        marks += f" Horizontal line: the target, {Target(curves[0].score, target)}."
-    draw = partial(grid, names=[*names], view=View(target=target), styles=[*names.values()])
+        marks += f" Horizontal line: the target, {target}."
+        marks += " Outlined markers on it: the mean cost of reaching it, unless a seed fell short."
+    view = View(target=target.value, marks_costs=True) if target else View()
+    draw = partial(grid, names=[*names], view=view, styles=[*names.values()])
     notes = [note for note in collect(runs, {TIME, BYTES}) if SCORE not in note.affects]  # The tables have the others.
     measured = capitalised(curves[0].measured)
     if len(facets) == 1:
@@ -182,9 +186,10 @@ def target_grid(runs: Runs, layout: Layout, target: Target) -> Grid:
         rows.append([(text, False) for text in (*values, *texts)])
     kinds = {run.virtual for run in runs}
     clock = "clock" if len(kinds) > 1 else "simulated time" if True in kinds else "time"
-    better = "less" if runs.score.lower_is_better else "more"
+    better = "less" if target.score.lower_is_better else "more"
+    metric = f"test {runs.score.label}" if target.score == runs.score else target.score.label
     caption = (
-        f"First evaluation with a test {runs.score.label} of {runs.score.text(target.value)} or {better}: "
+        f"First evaluation with a {metric} of {target.score.text(target.value)} or {better}: "
         "means over the seeds, shown only if no seed fell short of it. The target may have been passed at any step "
         f"since the previous evaluation. {capitalised(time_text(runs, time))}."
     )
@@ -192,6 +197,9 @@ def target_grid(runs: Runs, layout: Layout, target: Target) -> Grid:
         [*axes, "reached by", f"{runs[0].unit}s", clock, "wall time", "data moved"],
         rows,
         caption,
-        [note for note in notes_on(runs) if note.level != ADVICE and note.code != UNEQUAL_TIMES],
+        [
+            *(note for note in notes_on(runs) if note.level != ADVICE and note.code != UNEQUAL_TIMES),
+            *target.notes(runs),
+        ],
         keys=len(axes),
     )

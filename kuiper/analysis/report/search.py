@@ -18,7 +18,10 @@ def search_parts(state: SearchState, unit: str) -> list[str | Grid]:
     worst = f", the worst over {search.worst_over}" if search.worst_over else ""
 
     def text(method: str, result: Result | None) -> str:
-        return "–" if result is None else result_text(result, state.scores[method])
+        own = state.scores[method]
+        if result and result.mean is not None and state.missed_target(method):
+            return f"not reached; {own.label} {result_text(result, own)}"
+        return "–" if result is None else result_text(result, own)
 
     def row(method: str, candidate: int | None, texts: list[str], bold: bool = False) -> Row:
         labels = {} if candidate is None else state.values(state.methods[method].cells[candidate])

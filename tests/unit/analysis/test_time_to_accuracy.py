@@ -8,6 +8,7 @@ import itertools
 import json
 import pickle
 import re
+from dataclasses import replace
 from pathlib import Path
 
 import matplotlib
@@ -18,7 +19,7 @@ from scipy import stats
 
 import kuiper
 from kuiper.analysis.report.content import compose
-from kuiper.analysis.report.document import Grid
+from kuiper.analysis.report.document import Grid, Picture
 from kuiper.analysis.report.page import page
 from kuiper.analysis.study import Runs
 from kuiper.analysis.tables import as_grid, text
@@ -149,6 +150,65 @@ def test_a_window_names_its_steps_and_reads_returned_numbers(tmp_path, value) ->
         assert re.findall(r"\d+%", json.dumps(made.notes)) == share
     within = kuiper.table(runs, value=value, at="time:7")
     assert within.records()[0]["mean"] == 6 and re.search(r"\n%.*eval_at_time: \[7\]", text(within, "latex"))
+
+
+def test_a_validation_target_decides_the_tables_and_the_figure(tmp_path) -> None:
+    job = JOB | {"validation": 0.15, "stop_at": {"validation_top_1": 75}}
+    folders = [[simulate(tmp_path / f"{name}{seed}", job | {"selector": name, "seed": seed}) for seed in (1, 2)] for name in ("random", "oort")]
+    rounds = [np.mean([pickled(folder)[-1]["round"] for folder in own]) for own in folders]
+    runs = kuiper.load(*folders[0], *folders[1])
+    assert [record["mean"] for record in kuiper.table(runs, baseline=BASELINE).records()] == rounds
+    parts = {section.title: section.parts[0] for section in compose(runs, "s", baseline=BASELINE).sections}
+    assert all("validation accuracy" in parts[title].caption for title in ("Speed-up", "Progress", "Time and data to a target"))
+    assert [float(row[2][0]) for row in parts["Time and data to a target"].rows] == rounds
+    line = parts["Progress"].draw(None).axes[0].lines[0]
+    assert line.get_ydata()[1] == pytest.approx(np.mean([pickled(folder)[1]["validation_top_1"] for folder in folders[0]]))
+
+
+def ended(runs: Runs, cause: str = "stop_at") -> Runs:
+    return runs.having([replace(run, early_end={"cause": cause, "reason": "", "step": run.rounds[-1], "steps": 20}) for run in runs])
+
+
+@pytest.mark.parametrize("cause", ["stop_at", "patience"])
+def test_a_seed_that_was_ended_below_the_target_is_explained(tmp_path, cause) -> None:
+    runs = ended(kuiper.load(written(tmp_path, [85], seed=1), written(tmp_path, [90], seed=2)), cause)
+    for target, count in ((86, 1), (80, 0)):
+        made = kuiper.table(runs, target=target)
+        assert made.records()[0]["ended_early"] == sum(cause in note for note in made.notes) == count
+
+
+def test_the_mean_cost_is_marked_beyond_the_end_of_a_curve(tmp_path) -> None:
+    scores = {("random", 1): [90], ("random", 2): [20, 30, 90], ("oort", 1): [90], ("oort", 2): [50]}
+    runs = ended(kuiper.load(*(written(tmp_path, each, selector=name, seed=seed) for (name, seed), each in scores.items())))
+    [picture] = [part for section in compose(runs, "s", target=80).sections for part in section.parts if isinstance(part, Picture)]
+    axes = picture.draw(None).axes[0]
+    [mark] = [line for line in axes.lines if len(line.get_xdata()) == 1]
+    assert mark.get_xydata().tolist() == [[4, 80]] and mark.get_color() == axes.lines[0].get_color() and axes.get_xlim()[1] > 4
+
+
+def test_a_method_with_one_candidate_is_named_as_not_tuned(tmp_path) -> None:
+    cells = [{"selector": name, "batch_size": size} for name, size in (("random", 1), ("oort", 1), ("oort", 2))]
+    loaded = kuiper.load(*(written(tmp_path, [90], **cell) for cell in cells))
+    runs = Runs(loaded, [{key: str(one) for key, one in cell.items()} for cell in cells], {"over": "batch_size"})
+    [note] = [note for note in kuiper.table(runs).notes if "not tuned" in note]
+    assert "random" in note and "oort" not in note
+
+
+def test_advice_at_a_budget_counts_the_runs_that_it_helps(tmp_path) -> None:
+    runs = ended(kuiper.load(written(tmp_path, [90], selector="oort"), written(tmp_path, [50, 60, 90], selector="random")))
+    for budget, advised, unranked in ((2, 0, 0), (4, 0, 1), (5, 1, 1), (9, 0, 1)):
+        notes = kuiper.table(runs, at=f"time:{budget}").notes
+        assert ["1 of 2" in note for note in notes if "eval_at_time" in note] == [True] * advised
+        assert sum("not ranked" in note and "oort" in note for note in notes) == unranked
+    runs[1].config["conf"]["scores"] = ["client_models"]
+    assert re.findall(r"eval_\w+", str(kuiper.table(runs, at="time:5").notes)) == ["eval_interval"]
+
+
+def test_a_cost_from_an_extra_evaluation_has_a_note(tmp_path) -> None:
+    runs = kuiper.load(written(tmp_path, [50, 60, 70], eval_interval=4, eval_at_time=[2.5]))
+    for target, steps in ((50, 2), (60, 4), (70, 6)):
+        made = kuiper.table(runs, target=target)
+        assert (made.records()[0]["mean"], "eval_at_time" in str(made.notes)) == (steps, steps == 2)
 
 
 def test_a_wrong_budget_is_refused(tmp_path) -> None:

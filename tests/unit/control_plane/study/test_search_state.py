@@ -5,6 +5,7 @@ from dataclasses import asdict
 
 import pytest
 
+from kuiper.analysis.report.search import search_parts
 from kuiper.cluster.restart.extend import extended
 from kuiper.cluster.runs import ledger, watch
 from kuiper.cluster.runs.studies import StudyRecord
@@ -128,6 +129,8 @@ def test_a_reused_run_that_was_trained_longer_decides_nothing(search):
 ])
 def test_with_a_target_the_fastest_candidate_wins_and_not_the_one_that_overshoots(search, stop_at, chosen, said):
     state = search({"state": "SUCCEEDED", "scores": {10: 90.5}, "early_end": AT_TARGET}, complete(89, 97), stop_at=stop_at)
+    shown, _ = search_parts(state, "step")[0].rows[0][-1]
+    assert (shown == "not reached; validation accuracy 97.00%") == (stop_at == {"validation_top_1": 99})
     doubts = [line for line in state.warnings() if "edge" not in line and (said or "target" in line)]
     assert state.standings[""].chosen == chosen and [said in line for line in doubts] == [True] * bool(said)
 
