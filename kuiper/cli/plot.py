@@ -123,6 +123,7 @@ def plot(
     from kuiper.analysis.runs import load_runs
     from kuiper.analysis.style import Width
     from kuiper.analysis.summary import compare
+    from kuiper.analysis.tables import stated_target
     from kuiper.analysis.tuning import load_chosen
     from kuiper.cluster.commands.locate import as_name, locate
     from kuiper.cluster.runs.active import is_server_left_alone
@@ -195,6 +196,8 @@ def plot(
                 note(f"{run.folder}{state} {why} the other seeds of {curve.label}: left out")
     for each in drawing.notes:
         note(f"note: {each}")
+    if not (y or target) and (stated := stated_target(with_axes)) and stated.score.name != score.name:
+        note(f"note: For the time to the target of stop_at, {stated}, add --y {stated.score.name}.")
     warned = [as_caution(each) for each in drawing.notes if each.runs]
     below = drawing.caption
     if as_json:
