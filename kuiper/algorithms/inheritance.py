@@ -98,6 +98,11 @@ class Inheritance:
             record["ending"] |= {"schedule": None} if self.changes("schedule*") else {}
         return record
 
+    def initial_model(self) -> Any:
+        """Return the digest of the model with which the inherited record begins; None before 0.9.0."""
+        start = next(each for each in read_metrics(self.folder / "metrics.jsonl") if each["event"] == "start")
+        return start.get("conditions", {}).get("initial_model")
+
     def set_model(self, theta: torch.Tensor) -> None:
         """Set the initial model (d,), which fresh state derives from, to that of the server or the mean of all nodes.
 

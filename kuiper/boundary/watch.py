@@ -209,7 +209,7 @@ class Watch:
                 yield part._replace(name=f"{name}.") if type(part.value) is dict else part
         elif form is Form.CELL:
             if is_watched:
-                self.mark(name, lambda: list(parts_of(value)))
+                self.mark(f"{name}, in its closure", lambda: list(parts_of(value)))
             yield from found.parts()
         elif issubclass(kind, BuiltinFunctionType):
             yield found._replace(value=value.__self__)

@@ -470,6 +470,8 @@ class Process:
         conditions = (
             {} if self.rank else initial_conditions(self._algorithm, self.data.digests, self.data.holding.frozen)
         )
+        if conditions and self._start.parent:
+            conditions["initial_model"] = self._start.parent.initial_model()
         self.recorder.start(
             steps=job.steps,
             unit=self.unit,
