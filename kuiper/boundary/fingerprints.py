@@ -13,6 +13,8 @@ from torch import Tensor, nn
 from kuiper.boundary.kinds import generator_state, is_iterator
 from kuiper.boundary.walk import Form, form_of, parts_of, table_of
 
+_PIECE = 1 << 16
+"""The values that are copied at once, so that they stay in the processor's cache."""
 _OF_MODULE = frozenset(vars(nn.Module()))
 """The attributes in which a module holds its tensors, layers, hooks and mode."""
 
@@ -57,8 +59,11 @@ def fingerprint(value: Any, seen: set[int], by_version: bool = False) -> Any:
     if isinstance(value, Tensor):
         if by_version and not (value.is_cpu or value.is_inference()):
             return id(value), value._version
-        dense = value.detach().to_dense().cpu().flatten().clone(memory_format=torch.contiguous_format)
-        return value.shape, zlib.crc32(dense.view(torch.uint8).numpy().data)
+        checksum = 0
+        for piece in value.detach().to_dense().cpu().flatten().split(_PIECE):
+            raw = piece.clone(memory_format=torch.contiguous_format).view(torch.uint8)
+            checksum = zlib.crc32(raw.numpy().data, checksum)
+        return value.shape, checksum
     if form is Form.ARRAY and not value.dtype.hasobject:
         return value.shape, zlib.crc32(value.tobytes())
     if form is Form.GENERATOR:
