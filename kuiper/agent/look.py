@@ -103,14 +103,20 @@ def _facts_of(folder: str, first_alive: Callable[[str], tuple[int, str] | None])
     facts["skipped_checkpoint"] = (read(folder, SKIPPED) or {}).get("reason", "")
     facts["unresumable"] = (read(folder, UNRESUMABLE) or {}).get("reason", "")
     facts["checkpoint_plan"] = read(folder, CHECKPOINT_PLAN) or CheckpointPlan()
-    with suppress(OSError):
-        newest = os.path.join(folder, CHECKPOINTS, "%s.checkpoint" % facts["checkpoint"])
-        facts["checkpoint_time"] = os.path.getmtime(newest)
+    facts["checkpoint_times"] = _checkpoint_times(os.path.join(folder, CHECKPOINTS))
     if not (proc_alive or agent_alive):
         with suppress(OSError):
             disk = os.statvfs(folder)
             facts["disk_full"] = disk.f_blocks > 0 and disk.f_bavail * disk.f_frsize < FULL_BYTES
     return facts
+
+
+def _checkpoint_times(folder: str) -> dict[str, float]:
+    times = {}
+    with suppress(OSError):  # The oldest may be deleted meanwhile, so it comes last.
+        for step in sorted(checkpoint_steps(os.listdir(folder)), reverse=True):
+            times[str(step)] = os.path.getmtime(os.path.join(folder, "%d.checkpoint" % step))
+    return times
 
 
 def checkpoint_steps(paths: Iterable[str]) -> set[int]:

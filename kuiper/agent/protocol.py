@@ -241,6 +241,7 @@ class CheckpointPlan(TypedDict, total=False):
 
     due: float  # when the next one is due, in unix seconds
     writers: list[int]  # the ranks that write a part of each
+    are_peers: bool  # a checkpoint is complete only if all writers have a part of that very step
     oldest: int | None  # the step of the oldest default checkpoint; they cease if nodes are lost after it
     waits: str  # what a stop waits for
     unsaved: str  # why a stop has given up on its checkpoint
@@ -263,7 +264,7 @@ class _OptionalFacts(TypedDict, total=False):
     skipped_checkpoint: str  # why
     unresumable: str  # why
     checkpoint_plan: CheckpointPlan
-    checkpoint_time: float  # when the newest was written
+    checkpoint_times: dict[str, float]  # when each was written, by step
     disk_full: bool  # of a process that is not alive and has not succeeded
     resumed: str  # of rank 0 after a restart: the last `resumed` line of metrics.jsonl
 

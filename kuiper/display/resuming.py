@@ -16,7 +16,7 @@ from kuiper.errors import KuiperError
 from kuiper.results.early_end import is_paused
 
 if TYPE_CHECKING:
-    from kuiper.cluster.runs.states import JobStatus, ProcessStatus
+    from kuiper.cluster.runs.states import JobStatus
 
 _SHOWN = 3
 
@@ -37,8 +37,9 @@ def resume_lines(jobs: Sequence[Job], statuses: Sequence[JobStatus]) -> Iterator
 
 
 def _checkpoint_text(job: Job, status: JobStatus) -> str:
-    unit, last, due_in = unit_of(job), _furthest_behind(status), status.processes[0].saving.due_in
-    text = f"a checkpoint of {unit} {last.checkpoint}, {span(last.saving.age)} old" if last else "no checkpoint"
+    unit, last, due_in = unit_of(job), _saved_step(status), status.processes[0].saving.due_in
+    age = max(one.saving.ages.get(last or 0, 0.0) for one in status.processes)
+    text = f"a checkpoint of {unit} {last}, {span(age)} old" if last else "no checkpoint"
     if last and _has_ceased(status):
         if job.found:
             return f"{text}; {_obstacle(status)}"
@@ -53,8 +54,8 @@ def _checkpoint_text(job: Job, status: JobStatus) -> str:
 
 
 def _resume_text(job: Job, status: JobStatus, name: str) -> str:
-    unit, first, last = unit_of(job), status.processes[0], _furthest_behind(status)
-    reached, saved = first.step or 0, last.checkpoint if last else None
+    unit, first = unit_of(job), status.processes[0]
+    reached, saved = first.step or 0, _saved_step(status)
     why = _obstacle(status) or first.saving.plan.get("unsaved") or _setting(job)
     if not why and first.saving.was_killed:
         why = "it was killed at the end of the grace period; `stop --grace` allows more time"
@@ -67,14 +68,20 @@ def _resume_text(job: Job, status: JobStatus, name: str) -> str:
     return f"{text}\n  {lost} not saved{why}" if reached > saved else text
 
 
-def _furthest_behind(status: JobStatus) -> ProcessStatus | None:
-    """Return the process whose newest checkpoint is that of the job; None if the job has none that can be resumed."""
-    writers = status.processes[0].saving.plan.get("writers", [0])
+def _saved_step(status: JobStatus) -> int | None:
+    """Return the step of the job's newest complete checkpoint; None if it has none that can be resumed."""
+    plan = status.processes[0].saving.plan
+    writers = plan.get("writers", [0])
     for rank, one in enumerate(status.processes):
         needs_one = one.skipped_checkpoint or (rank in writers and one.reached and one.began)
         if one.saving.unresumable or (one.checkpoint is None and (needs_one or rank == 0)):
             return None
-    return min(status.processes, key=lambda one: one.checkpoint or math.inf)
+    newest = min(one.checkpoint for one in status.processes if one.checkpoint is not None)
+    parts = [set(one.saving.ages) for rank, one in enumerate(status.processes) if rank in writers and one.saving.ages]
+    if plan.get("are_peers") and parts:
+        common = set.intersection(*parts)
+        return min(newest, max(common)) if common else None
+    return newest
 
 
 def _has_ceased(status: JobStatus) -> bool:

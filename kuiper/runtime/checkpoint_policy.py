@@ -25,11 +25,12 @@ class CheckpointPolicy:
         is_automatic: False if the spec has chosen the interval.
         estimate: the seconds that the first write is expected to take.
         longest: the seconds of the longest step.
+        lag: the seconds by which rank 0 ended its last step later than the peers.
     """
 
     def __init__(self, every: float, grace: float, is_automatic: bool = True) -> None:
         self.every, self.grace, self.is_automatic = every, grace, is_automatic
-        self.estimate = self.longest = 0.0
+        self.estimate = self.longest = self.lag = 0.0
         self._recent: deque[float] = deque(maxlen=2)
         self._writes: dict[int, deque[float]] = {}
         self.start()
@@ -86,7 +87,7 @@ class CheckpointPolicy:
     @property
     def has_long_steps(self) -> bool:
         """True if a stop could not count on finishing a step like the last, or the current one."""
-        return self.is_automatic and self.latest_seconds > _LONG_STEP * self.grace
+        return self.is_automatic and self.latest_seconds + self.lag > _LONG_STEP * self.grace
 
     @property
     def due_in(self) -> float:

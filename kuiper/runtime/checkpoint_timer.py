@@ -3,7 +3,8 @@
 A single server announces a step before it sends the next request, so its workers always learn of it in time. Peers and
 other servers may run ahead of rank 0, which therefore announces a step before it ends:
 
-- Without `recover`, nobody waits. A peer that has passed the step says so, and rank 0 chooses a later one.
+- Without `recover`, nobody waits. Peers report their slow steps, so that rank 0 can plan ahead of them while it
+  evaluates. A peer that has passed the announced step says so, and rank 0 replaces it by a later one.
 - With `recover`, peers go only as far as the *horizon*, the step up to which all checkpoints have been announced.
   Rank 0 keeps that a few seconds ahead of them.
 """
@@ -16,6 +17,7 @@ import shutil
 import threading
 import time
 from bisect import bisect_right
+from collections import deque
 from collections.abc import Callable, Iterator, Mapping
 from contextlib import contextmanager, suppress
 from pathlib import Path
@@ -28,7 +30,7 @@ from kuiper.agent.survey import memory_limit
 from kuiper.algorithms.base import Algorithm
 from kuiper.link.transport.mesh.peers import Mesh
 from kuiper.link.transport.signal import Signal
-from kuiper.record.checkpoints import CheckpointManager, Timer
+from kuiper.record.checkpoints import KEPT, CheckpointManager, Timer
 from kuiper.results import degraded
 from kuiper.runtime.checkpoint_policy import BYTES_PER_SECOND, CheckpointPolicy
 from kuiper.runtime.pulse import Pulse
@@ -39,7 +41,7 @@ _LEAD, _LONGEST_LEAD = 1.0, 150.0
 """Seconds from rank 0 to the horizon; up to the second number for peers that must not be held up by stragglers."""
 _DISK_SHARE, _MEMORY_SHARE = 0.1, 0.25
 """The most that one default checkpoint may take of the free space."""
-_PASSED, _ACCEPTED, _WRITING, _SKIPPED, _POSTPONED, _SUCCEEDED = range(-4, -10, -1)
+_REACHED, _PASSED, _ACCEPTED, _WRITING, _SKIPPED, _POSTPONED, _SUCCEEDED = range(-4, -11, -1)
 """Sent in place of a step by `Mesh.send_timing`: the last by rank 0, the others to it."""
 
 
@@ -75,7 +77,9 @@ class CheckpointTimer(Timer):
         self._told: frozenset[int] = frozenset()
         self._is_off = self._has_estimate = False
         self._obstacle = ""
-        self._written: dict[int, int] = {}
+        self._has_server = True
+        self._written: dict[int, deque[int]] = {}
+        self._ended_at: dict[int, float] = {}  # of the steps that peers have ended before rank 0
         self._accepted: set[tuple[int, int]] = set()
         self._published = CheckpointPlan()
 
@@ -83,10 +87,11 @@ class CheckpointTimer(Timer):
         """Exchange messages over a mesh, before it connects."""
         self._mesh, self.rank, mesh.on_timing = mesh, mesh.rank, self._received
         self._writers = {rank for rank, role in enumerate(mesh.roles) if role != WORKER or algorithm.stateful}
-        if SERVER not in mesh.roles or algorithm.several_quorums:
+        self._has_server = SERVER in mesh.roles
+        if not self._has_server or algorithm.several_quorums:
             self._lead = _LEAD
         skips_stragglers = conf.get("quorum") or conf.get("deadline") or conf["algorithm"].get("asynchronous")
-        if SERVER not in mesh.roles and skips_stragglers and conf["clock"] == "wall" and self.is_binding:
+        if not self._has_server and skips_stragglers and conf["clock"] == "wall" and self.is_binding:
             if self.policy.is_automatic:  # Each checkpoint makes these peers wait for their stragglers.
                 self.policy.every = 2 * _LONGEST_LEAD
             self._lead = max(_LEAD, min(self.policy.every / 2, _LONGEST_LEAD))
@@ -111,8 +116,11 @@ class CheckpointTimer(Timer):
             if step > self.reached:
                 self.reached, self.active_at = step, time.monotonic()
                 self.policy.finish_step()
+                self.policy.lag = self.active_at - self._ended_at.pop(step, self.active_at)
                 if self.rank == 0 and self.is_running:
                     self._plan(step)
+                elif self.rank and self._lead and not self.is_binding and self.policy.latest_seconds > _TICK:
+                    self._report(_REACHED, step)
                 if step == self._steps[-1]:
                     self.policy.begin_period()
             return self._steps[bisect_right(self._steps, step) - 1]
@@ -126,22 +134,28 @@ class CheckpointTimer(Timer):
     def _plan(self, step: int) -> None:
         """On rank 0, choose a checkpoint from this step on if one is due, and move the horizon."""
         if self.last_step == math.inf and ((is_stopping := self.is_stopping) or self.policy.due_in <= 0):
-            if self._steps[-1] < step:
+            # More checkpoints of peers that are ahead would displace the last one that rank 0 has too.
+            has_room = len(self._steps) - bisect_right(self._steps, self.reached) < KEPT - 1
+            are_peers_beyond = self._steps[-1] <= max(self._ended_at, default=-1)
+            if self._steps[-1] < step or (are_peers_beyond and has_room and not is_stopping):
                 self.policy.begin_period()
                 if not self.has_ceased():
                     self._announce(self._next_possible(step))
             if is_stopping:
-                self.last_step = max(step, self._steps[-1])
+                self.last_step = self._next_announced(step) or step
         if self._mesh and self._lead and self.is_binding:
             self._move_horizon(self._mesh)
 
+    def _next_announced(self, step: int) -> int | None:
+        """Return the first announced step from this one on, preferring those that no process has missed."""
+        later = self._steps[bisect_right(self._steps, step - 1) :]
+        return min(later, key=lambda each: each <= self._missed, default=None)
+
     def _next_possible(self, step: int) -> int:
-        """Return the first step from this one on at which all processes can write a checkpoint."""
-        if self._steps[-1] >= step:
-            return self._steps[-1]
+        """Return the first step from this one on of which all processes can still learn in time."""
         if self._lead and not self.is_binding:
             ahead = 0 if self.policy.latest_seconds > _NOTICE else _NOTICE * self.policy.rate
-            return max(step, self.reached + 1) + int(ahead)
+            return max(self._ended_at, default=self.reached) + 1 + int(ahead)
         return max(step, self._horizon + 1)
 
     def _announce(self, step: int) -> None:
@@ -174,7 +188,8 @@ class CheckpointTimer(Timer):
     @property
     def saved(self) -> int:
         """On rank 0, the newest step that all live processes with state have saved."""
-        return min(self._written.get(rank, self._first) for rank in self._live_writers())
+        written = [{self._first, *self._written.get(rank, ())} for rank in self._live_writers()]
+        return min(map(max, written)) if self._has_server else max(set.intersection(*written))  # Idle workers skip.
 
     def _live_writers(self) -> set[int]:
         return self._writers & {0, *(self._mesh.alive if self._mesh else ())}
@@ -185,7 +200,7 @@ class CheckpointTimer(Timer):
 
     def seconds_to_checkpoint(self) -> float:
         """Return the expected time until a later step can be saved."""
-        steps = self._next_possible(self.reached + 1) - self.reached
+        steps = (self._next_announced(self.reached + 1) or self._next_possible(self.reached + 1)) - self.reached
         return steps * self.policy.step_seconds - self.policy.in_step
 
     def has_ceased(self) -> bool:
@@ -269,10 +284,14 @@ class CheckpointTimer(Timer):
             return self.busy.add(rank)
         if kind == _ACCEPTED:
             return self._accepted.add((rank, value))
+        if kind == _REACHED:
+            if value > self.reached:
+                self._ended_at.setdefault(value, time.monotonic())
+            return None
         if kind == _PASSED:
             may_retry = self.is_optional or self._missed < 0  # A third try would displace the interval's checkpoints.
             if value >= self._steps[-1] and may_retry:
-                self._missed = self._steps[-1]
+                self._missed = self._steps.pop() if self._steps[-1] > self.reached else self._steps[-1]
                 self._announce(max(value, self.reached) + 1 + int(_NOTICE * self.policy.rate))
                 self.last_step = max(self.last_step, self._steps[-1])
             return None
@@ -282,7 +301,7 @@ class CheckpointTimer(Timer):
             self._missed, self.last_step = self._steps[-1], math.inf
             self.policy.add_write(rank, value / 1000)
         else:
-            self._written[rank] = kind
+            self._written.setdefault(rank, deque(maxlen=KEPT)).append(kind)
             self.policy.add_write(rank, value / 1000)
         self.active_at = time.monotonic()
         self.busy.discard(rank)
@@ -296,7 +315,7 @@ class CheckpointTimer(Timer):
         with self.lock, suppress(OSError):
             plan = self._published
             plan.update(news or {})
-            plan["writers"] = sorted(self._live_writers())
+            plan["writers"], plan["are_peers"] = sorted(self._live_writers()), not self._has_server
             if math.isfinite(self.policy.due_in):
                 plan["due"] = time.time() + self.policy.due_in
             if self.is_optional:

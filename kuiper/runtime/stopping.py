@@ -90,6 +90,7 @@ class Stopping:
     def _decide(self) -> bool:
         """On rank 0, choose what to wait for. Return False if no checkpoint can be reached."""
         timer = self._timer
+        allowed, is_firm = self._time_allowed()
         with timer.lock:
             seconds = timer.seconds_to_checkpoint()
             if seconds > PATIENCE and timer.saves_reached():
@@ -98,12 +99,14 @@ class Stopping:
                 return timer.saved < timer.reached
             if timer.has_ceased():
                 return False
-            if seconds > self._time_allowed()[0]:
+            if seconds > allowed:
                 timer.publish({"unsaved": f"the next checkpoint was {seconds:.0f} s away; `stop --grace` can wait"})
                 return False
             timer.publish({"waits": f"its {self._unit} to end, in about {max(seconds, 1):.0f} s, and for a checkpoint"})
-        if seconds > PATIENCE and "grace" not in (files.read(str(timer.folder), "stop") or {}):
-            self._save_model()  # A scheduler or a shutdown may leave less time than the grace period.
+        # A scheduler or a shutdown may leave less time than the grace period, and a busy disk may outlast a firm one.
+        may_be_killed = is_firm or "grace" not in (files.read(str(timer.folder), "stop") or {})
+        if may_be_killed and max(seconds, timer.policy.latest_seconds) > PATIENCE:
+            self._save_model()
         return True
 
     def _is_worth_waiting(self, began: float, grace: float) -> bool:

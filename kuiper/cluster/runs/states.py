@@ -65,13 +65,14 @@ class Saving:
     """Details of the checkpoints of a process.
 
     Attributes:
-        age, due_in: seconds since its newest checkpoint and, on rank 0, until the next one by time.
+        ages: seconds since each checkpoint was written, by step.
+        due_in: on rank 0, seconds until the next one by time.
         unresumable: why the user's code could not continue from one.
         was_killed: True if it was asked to end, and did not within its grace period.
     """
 
     plan: CheckpointPlan = field(default_factory=lambda: CheckpointPlan())
-    age: float = 0.0
+    ages: dict[int, float] = field(default_factory=dict)
     due_in: float | None = None
     unresumable: str = ""
     was_killed: bool = False
@@ -81,7 +82,7 @@ class Saving:
         plan, ended = facts.get("checkpoint_plan", {}), facts["exit.json"]
         return cls(
             plan,
-            age=max(0.0, now - facts.get("checkpoint_time", now)),
+            ages={int(step): max(0.0, now - then) for step, then in facts.get("checkpoint_times", {}).items()},
             due_in=plan["due"] - now if "due" in plan else None,
             unresumable=facts.get("unresumable", ""),
             was_killed=bool(ended and ended["reason"] != "failed" and ended.get("signal") == signal.SIGKILL),

@@ -136,6 +136,20 @@ def test_status_says_that_the_checkpoints_of_a_degraded_job_have_ceased(tmp_path
     assert f"from step {resumed['step']}" in said and f"steps {resumed['step'] + 1} to" in said and "ceased" in said
 
 
+def test_status_names_only_a_step_that_all_peers_have_saved(tmp_path):
+    conf = FAMILIES["gossip"] | {"model": "softmax", "schedule": "paced", "steps": 10**6, "eval_interval": 10**5, "checkpoint_interval": 5}
+    run_dir = Path(only(manager("submit", str(write_spec(tmp_path, "job", conf, 1)), "--json"))["run_dir"])
+    wait_for(lambda: len(list(run_dir.glob("*/checkpoint/*.checkpoint"))) >= 6)
+    succeed("stop", "job")
+    of_ps, of_peer = ({int(file.stem): file for file in run_dir.glob(f"{name}/checkpoint/*.checkpoint")} for name in ("ps", "worker_1"))
+    common, *later = sorted(of_ps.keys() & of_peer.keys())
+    for step in later:
+        of_peer[step].rename(of_peer[step].with_stem(str(step + 10**5)))
+    assert f"from step {common}\n" in succeed("status", "job")
+    of_peer[common].unlink()
+    assert "without a checkpoint" in succeed("status", "job")
+
+
 def test_no_resume_is_offered_for_code_that_cannot_be_resumed(tmp_path):
     Path("mine.py").write_text(UNRESUMABLE)
     conf = SMALL | {"algorithm": {"fedavg": {"clients_per_round": 2, "overcommit": 1}}, "rounds": 10**6, "schedule": "constant",

@@ -4,12 +4,15 @@ from __future__ import annotations
 
 import asyncio
 import json
+from concurrent.futures import Future
+from functools import partial
 from itertools import pairwise
 from pathlib import Path
 from types import SimpleNamespace
 
 import pytest
 
+from kuiper._base.roles import OBSERVER, WORKER
 from kuiper.runtime import checkpoint_policy, checkpoint_timer, pulse
 from kuiper.runtime.checkpoint_policy import CheckpointPolicy
 from kuiper.runtime.checkpoint_timer import CheckpointTimer
@@ -44,6 +47,57 @@ def test_the_time_between_checkpoints(clock, tmp_path, every, step_seconds, writ
             with timer.writing(step):
                 clock.now += write_seconds
     assert written[0] == first and {later - earlier for earlier, later in pairwise(written)} == {apart}
+
+
+@pytest.mark.parametrize(("step_seconds", "evaluation_seconds", "interval"), [
+    (90, 1, 1), (90, 95, 1), (40, 130, 1), (20, 19, 1), (10, 60, 1), (30, 400, 10),
+])
+def test_peers_that_are_ahead_of_the_evaluation_save_the_same_steps(clock, tmp_path, step_seconds, evaluation_seconds, interval):
+    timers = [CheckpointTimer(CheckpointPolicy(30, 30), tmp_path, Pulse(None), is_optional=True) for _ in range(2)]
+    meshes = [SimpleNamespace(rank=rank, roles=[OBSERVER, WORKER], alive=frozenset({1 - rank})) for rank in range(2)]
+    messages, written, gathered, done = [], ([], []), [0], Future()
+    for rank, mesh in enumerate(meshes):
+        mesh.send_timing = lambda *numbers, rank=rank: messages.append(partial(meshes[1 - rank].on_timing, rank, *numbers))
+        timers[rank].attach(mesh, {"algorithm": {}}, SimpleNamespace(stateful=True))
+
+    def end_step(rank, step):
+        if timers[rank].newest(step) == step:
+            with timers[rank].writing(step):
+                yield from range(3)
+            written[rank].append(step)
+
+    def observer():  # Each `yield` takes a tenth of a second.
+        for step in range(1, 25):
+            while timers[1].reached < step:
+                yield
+            gathered.append(step)
+            yield from range(10 * evaluation_seconds * (step % interval == 0))
+            yield from end_step(0, step)
+        done.set_result(None)
+
+    def peer():
+        for step in range(1, 25):
+            yield from range(10 * step_seconds)
+            while step % interval == 0 and gathered[-1] < step - interval:
+                yield
+            yield from end_step(1, step)
+
+    def sleep(seconds, roles=(observer(), peer())):  # noqa: B008
+        clock.now += seconds
+        for role in roles:
+            next(role, None)
+            while messages:
+                messages.pop(0)()
+        kept.append((timers[0].saved, max({*written[0][-3:]} & {*written[1][-3:]}, default=0)))
+        timers[0].is_running = not done.done()
+
+    clock.sleep, kept = sleep, []
+    for timer in reversed(timers):
+        timer.start(0, model_bytes=0)
+    done.result(timeout=120)
+    assert written[0] == written[1]
+    assert all(saved == common for saved, common in kept) and kept == sorted(kept)
+    assert interval > 1 or set(written[0]) >= set(range(3, 25))
 
 
 def test_a_phase_has_no_limit_until_it_has_been_completed(clock, tmp_path: Path):
