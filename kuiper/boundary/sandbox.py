@@ -2,8 +2,9 @@
 
 from __future__ import annotations
 
-from collections.abc import Collection, Iterator
+from collections.abc import Callable, Collection, Iterator
 from contextlib import ExitStack, contextmanager
+from functools import partial
 from typing import Any
 
 import torch
@@ -172,11 +173,32 @@ def _assign(name: str, values: list[tuple[Any, Any]]) -> None:
             setattr(owner, name, value)
 
 
+class _WatchedIterator(Iterator[Any]):
+    """Stands in for an iterator and reports its use, which cannot be undone."""
+
+    def __init__(self, iterator: Any, on_use: Callable[[], None]) -> None:
+        self._iterator, self._on_use = iterator, on_use
+
+    def __next__(self) -> Any:
+        self._on_use()
+        return next(self._iterator)
+
+    def __bool__(self) -> bool:
+        return bool(self._iterator)
+
+    def __len__(self) -> int:
+        return len(self._iterator)
+
+    def __getattr__(self, name: str) -> Any:
+        if name.startswith("__"):
+            raise AttributeError(name)
+        self._on_use()
+        return getattr(self._iterator, name)
+
+
 @contextmanager
 def sparing_created(changes: list[Change], constructed: Objects) -> Iterator[tuple[list[Change], list[str]]]:
     """Undo what a block does to the objects that a node has created, and of which no stored copy exists.
-
-    An iterator cannot be rewound, so the block may replace it but not use it.
 
     Yields:
         The changes to redo, and a list that afterwards names the objects whose changes could not be undone.
@@ -189,11 +211,11 @@ def sparing_created(changes: list[Change], constructed: Objects) -> Iterator[tup
     before = [fingerprint(each, set(constructed.paths)) for each in foreign]
     gradients = [(each, each.grad) for each in created.arrays.values() if isinstance(each, Tensor) and each.is_leaf]
     _assign("grad", [(each, gradient.clone()) for each, gradient in gradients if gradient is not None])
+    lasting: list[str] = []
     for table in (place.live for place in created.places.values() if isinstance(place.live, dict | list)):
         for key, each in list(table.items() if isinstance(table, dict) else enumerate(table)):
             if id(each) in iterators:
-                table[key] = Lost(names[id(each)], "a call for a score would advance this iterator for training too")
-    lasting: list[str] = []
+                table[key] = _WatchedIterator(each, partial(lasting.append, names[id(each)]))
     try:
         yield [each._replace(value=own[each.name]) for each, own in zip(changes, values, strict=True)], lasting
     finally:

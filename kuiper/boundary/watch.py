@@ -259,7 +259,8 @@ class Watch:
             if isinstance(value, Tensor) and value.is_leaf:
                 is_counted = not (value.is_inference() or id(value) in self._undone)
                 self.mark(name, lambda: (value.requires_grad, id(value.grad), is_counted and value._version))
-                self.obstacle = f"{name} is in shared memory" if storage_of(value) and value.is_shared() else ""
+                is_shared = value.is_cpu and storage_of(value) and value.is_shared()  # Every CUDA tensor says it is.
+                self.obstacle = f"{name} is in shared memory" if is_shared else ""
                 yield found._replace(value=value.grad)
                 yield from found.parts()
 

@@ -37,8 +37,16 @@ class Trained(NamedTuple):
 def largest(groups: Sequence[Mapping[str, Any]], name: str) -> float:
     """Return the largest value of an option in some parameter groups. Reading one from a GPU would make it wait."""
     values = [group.get(name, 0.0) for group in groups]
-    is_readable = all(isinstance(each, (float, Real)) or getattr(each, "is_cpu", False) for each in values)
-    return float(max(values)) if values and is_readable else math.nan
+    return float(max(values)) if values and all(map(_is_readable, values)) else math.nan
+
+
+def _is_readable(value: Any) -> bool:
+    return isinstance(value, (float, Real)) or (isinstance(value, torch.Tensor) and value.is_cpu and value.numel() == 1)
+
+
+def _first_beta(group: Mapping[str, Any]) -> Any:
+    betas = group.get("betas", group.get("beta1", 0.0))
+    return betas[0] if isinstance(betas, tuple | list) and betas else betas
 
 
 def one_step(optimizer: Optimizer | torch.optim.Optimizer, lr_scale: float = 1.0) -> Trained:
@@ -52,7 +60,7 @@ def one_step(optimizer: Optimizer | torch.optim.Optimizer, lr_scale: float = 1.0
         groups = optimizer.param_groups
     else:
         groups = [{**getattr(optimizer, "__dict__", {}), "lr": getattr(optimizer, "lr", None)}]
-    betas = [{"momentum": (group.get("betas") or [group.get("beta1", 0.0)])[0], **group} for group in groups]
+    betas = [{"momentum": _first_beta(group), **group} for group in groups]
     name = "Nesterov " * bool(groups[0].get("nesterov")) + type(optimizer).__name__
     lr = largest(groups, "lr") * lr_scale
     return Trained(0.0, 1.0, largest(betas, "momentum"), largest(groups, "weight_decay"), lr, lr, name)

@@ -148,6 +148,45 @@ class Views(Habit):
         return self.column.sum()
 
 
+class PartOfParameter(Habit):
+    def start(self, model, given):
+        self.table = nn.Parameter(torch.arange(6.0).view(2, 3) / 10)
+        self.column, self.optimizer = self.table[:, 1], SGD([self.table], 0.1)
+
+    def step(self, model, given):
+        self.optimizer.zero_grad()
+        self.column.square().sum().backward()
+        self.optimizer.step()
+        return self.table[1].sum().item()
+
+
+class TensorOptions(torch.optim.Optimizer):
+    def step(self):
+        for group in self.param_groups:
+            group["params"][0].data -= group["betas"] * group["lr"] * group["params"][0].grad
+
+
+def with_tensor_options(model, batches):
+    groups = [{"params": [each], "lr": torch.full_like(each, 0.1)} for each in model.last.parameters()]
+    train(model, batches, TensorOptions(groups, {"betas": 0.9}))
+
+
+def with_functional_gradients(model, batches):
+    def loss(weights, x, y):
+        return F.cross_entropy(torch.func.functional_call(model, weights, x) * model.constant.to(x.device), y)
+
+    for x, y in batches:
+        weights = {name: each.detach() for name, each in model.named_parameters() if each.requires_grad}
+        for name, each in torch.func.vmap(torch.func.grad(loss), (None, 0, 0))(weights, x, y).items():
+            weights[name] -= 0.3 * each.mean(0)
+
+
+class OtherBitGenerator:
+    def __call__(self, model, batches):
+        self.rng = getattr(self, "rng", None) or np.random.RandomState(np.random.PCG64(1))
+        train(model, batches, SGD(model.parameters(), self.rng.rand()))
+
+
 class LateTeacher(Habit):
     def __init__(self):
         self.teacher = constant_layer(5000).requires_grad_(False)

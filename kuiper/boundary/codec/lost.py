@@ -16,12 +16,12 @@ class LostValueUsed(JobFailed):
 class Lost:
     """Replaces a value that is not available. The user's code may overwrite it; any use stops the job."""
 
-    def __init__(self, name: str, reason: str = "the checkpoint could not hold it") -> None:
-        self._name, self._reason = name, reason
+    def __init__(self, name: str) -> None:
+        self._name = name
 
     def fail(self, *args: Any, **kwargs: Any) -> NoReturn:
         raise LostValueUsed(
-            f"{self._name} is needed from an earlier call, and {self._reason}",
+            f"{self._name} is needed from an earlier call, and the checkpoint could not hold it",
             f"{MAKE_STORABLE}; then submit the job again",
         )
 

@@ -200,6 +200,11 @@ class _Reader:
             setattr(made, name, self._get(each))
         return made
 
+    @torch.enable_grad()
+    def _read_part(self, base: Any, shape: list[int], stride: list[int], offset: int) -> Any:
+        base = self._get(base)
+        return base.as_strided(shape, stride, base.storage_offset() + offset)
+
     def _read_generator(self, index: int, detail: Any, state: Any) -> Any:
         kind: Any = kinds.GENERATORS[index]
         detail, state = self._get(detail), self._get(state)

@@ -22,6 +22,7 @@ from torch import Tensor, nn
 from torch.optim.lr_scheduler import LRScheduler
 from torch.utils.hooks import RemovableHandle
 
+from kuiper._base.tensors import storage_of
 from kuiper.boundary import kinds
 from kuiper.boundary.codec import memory, names
 from kuiper.boundary.codec.surroundings import Surroundings
@@ -50,6 +51,14 @@ def store(changes: Sequence[Change], objects: Objects, surroundings: Surrounding
         has_scheduler: True if the changes hold a new learning rate scheduler.
     """
     return _Writer(objects, surroundings or Surroundings()).write(changes)
+
+
+def _is_view_of_leaf(value: Any) -> bool:
+    """Return True for a view such as `parameter[0]`, which passes gradients on in any later call."""
+    if type(value) is not Tensor or (base := value._base) is None or not (base.is_leaf and base.requires_grad):
+        return False
+    is_alike = base.dtype == value.dtype and storage_of(base) == storage_of(value)
+    return is_alike and base.is_contiguous() and not value.is_leaf
 
 
 class _Writer:
@@ -226,6 +235,9 @@ class _Writer:
         dtype = str(tensor.dtype).removeprefix("torch.")
         if dtype not in DTYPES or tensor.is_meta or tensor.is_nested:
             raise _Unstorable
+        if not within and _is_view_of_leaf(value):
+            offset = value.storage_offset() - value._base.storage_offset()
+            return "part", self._refer(value._base), value.shape, value.stride(), offset
         if type(value) not in (Tensor, nn.Parameter, np.ndarray) or (within and getattr(value, "grad_fn", None)):
             self._lacking.add(self._change)  # Only its values are stored.
         view = (*within, tensor.stride()) if within else len(self._tensors), dtype, tensor.shape
@@ -246,6 +258,8 @@ class _Writer:
             detail = getattr(getattr(value.bit_generator, "seed_seq", None), "state", None)  # for `spawn`
             if type(value.bit_generator) not in names.BIT_GENERATORS.values():
                 raise _Unstorable
+        elif isinstance(value, np.random.RandomState) and value.get_state(legacy=False)["bit_generator"] != "MT19937":
+            raise _Unstorable
         return (
             "generator",
             kinds.GENERATORS.index(type(value)),

@@ -225,7 +225,8 @@ class _Observer(TorchFunctionMode):
             caller = frame.f_back.f_globals.get("__name__", "") if frame and frame.f_back else ""
             self.reads_values |= caller.partition(".")[0] not in _LIBRARIES
         result = function(*args, **(kwargs or {}))
-        if called in _COPIES and self._follows_copies and args and (origin := self._origin(args[0])):
+        is_copy = called in _COPIES and self._follows_copies and args
+        if is_copy and (origin := self._origin(args[0])) and storage_of(result):
             self._copies[result.untyped_storage()] = origin
         return result
 

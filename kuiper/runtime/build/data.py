@@ -19,7 +19,6 @@ from kuiper.attacks.adversary import Adversary
 from kuiper.attacks.triggers import white
 from kuiper.boundary.calling import UserFunction, is_users
 from kuiper.boundary.seeding import seed_globals, undoing_reseeds
-from kuiper.compat.data_rules import has_earlier_rules
 from kuiper.compat.keys import as_stored, data_seed, fixed_pool, with_defaults
 from kuiper.config.bounds.client_data import NO_TEST_SET
 from kuiper.config.instantiate import call, factory
@@ -148,7 +147,7 @@ class DataBuilder:
                 key="attack",
             )
         if adversary.acts_on == "labels" and is_users(self.conf["attack"]):
-            check_label_attack(adversary, data, device, self.values.self_check and not has_earlier_rules(self.config))
+            check_label_attack(adversary, data, device)
         shards = self.shards(data)
         if fraction := self.values.client_holdout:
             shards, held_out = split_shards(shards, fraction, self.data_seed)

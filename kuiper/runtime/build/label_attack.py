@@ -15,7 +15,6 @@ from torch import Tensor
 from kuiper import random
 from kuiper.attacks.adversary import Adversary
 from kuiper.data import Dataset
-from kuiper.errors import SpecError
 
 log = logging.getLogger(__name__)
 _VALUES = 4096  # enough to show noise at a rate of 0.2%
@@ -23,12 +22,8 @@ _FAULT = "the function is no fixed map of labels, so its result depends on how k
 _REMEDY = "use `label_noise` for random labels, or change them in a `local_update` that takes `byzantine`"
 
 
-def check_label_attack(adversary: Adversary, data: Dataset, device: str, refuses: bool) -> None:
-    """Warn if a label's replacement depends on its position or on the other labels of a call.
-
-    Raises:
-        SpecError: `refuses` is True and it depends on the position, as random draws do. Every call repeats these.
-    """
+def check_label_attack(adversary: Adversary, data: Dataset, device: str) -> None:
+    """Warn if a label's replacement depends on its position or on the other labels of a call."""
     trial, nodes = copy.copy(adversary), adversary.byzantine[:1]
     targets = data.targets[:_VALUES].to(device)
     if not targets.is_floating_point():
@@ -43,7 +38,5 @@ def check_label_attack(adversary: Adversary, data: Dataset, device: str, refuses
         return torch.allclose(attacked(labels)[positions], attacked(labels[positions]), atol=1e-5, equal_nan=True)
 
     ignores_order = agrees(random.permutation(0, "trial labels", 0, 0, count).tolist())
-    if refuses and not ignores_order:
-        raise SpecError(_FAULT, f"{_REMEDY}; `self_check: false` runs it anyway", key="attack")
     if not (ignores_order and agrees([0, 0])):
         log.warning("attack: %s; %s", _FAULT, _REMEDY)

@@ -90,12 +90,8 @@ def test_invalid_noise_is_refused(changes):
         batches_of(config_of(**changes))
 
 
-@pytest.mark.parametrize("name, is_refused, warns", [("random_labels", True, True), ("from_largest", False, True), ("drawn_map", False, False)])
-def test_an_attack_that_is_no_fixed_map_is_reported(name, is_refused, warns, caplog):
+@pytest.mark.parametrize("name, warns", [("random_labels", True), ("from_largest", True), ("drawn_map", False)])
+def test_an_attack_that_is_no_fixed_map_is_reported(name, warns, caplog):
     config = config_of(num_byzantine=1, attack=mine(name, _acts_on_="labels"))
-    if is_refused:
-        with pytest.raises(SpecError, match="fixed map"):
-            batches_of(config)
-        del config["job"]["keeps_frozen"]  # A run of an earlier release can still be replayed.
     batches_of(config)
     assert ("label_noise" in caplog.text) == warns

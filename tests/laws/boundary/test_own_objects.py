@@ -1,11 +1,12 @@
 """Clients, peers, servers and aggregators with pairs of habits equal a plain loop in which each has its own objects."""
 
 from contextlib import nullcontext
+from functools import partial
 
 import numpy as np
 import pytest
 
-from kuiper.errors import JobFailed, SpecError
+from kuiper.errors import SpecError
 from tests.emulated_gpu import emulated_gpu
 from tests.laws import object_habits, ways
 from tests.support import forked
@@ -61,7 +62,8 @@ def warnings_in(caplog):
 def assert_like_plain_loop(run_dir, conf):
     (x, y), test = (each.tensors for each in ways.data())
     graph = ring(4) if "peer_update" in conf else None
-    plain = plain_loop(object_habits.Net, full_batches(x, y, ways.in_order(y, 4, None)), conf, rounds=ROUNDS, lr=LR, graph=graph)
+    net = partial(object_habits.Net, conf["model"].get("frozen", False))
+    plain = plain_loop(net, full_batches(x, y, ways.in_order(y, 4, None)), conf, rounds=ROUNDS, lr=LR, graph=graph)
     expected = np.mean([owner.loss(test) for owner in (plain.nodes if graph else [plain.server])])
     assert last(run_dir, "loss") == pytest.approx([expected], abs=2e-6)
 
@@ -82,7 +84,7 @@ def test_a_pair_of_habits_equals_the_plain_loop_and_resumes(owner, first, second
 
 
 @pytest.mark.parametrize("owner", ["Client", "Server"])
-@pytest.mark.parametrize("habit", ["PastStateDicts", "Rebinding", "LateRow", "MarkedTensor"])
+@pytest.mark.parametrize("habit", ["PastStateDicts", "Rebinding", "LateRow", "MarkedTensor", "PartOfParameter"])
 def test_a_change_that_no_version_counter_shows_stays_with_its_owner(habit, owner, tmp_path):
     conf = conf_of(owner, [habit])
     assert_like_plain_loop(run(tmp_path, conf), conf)
@@ -94,6 +96,12 @@ def test_gradients_that_accumulate_on_an_unchanged_tensor_work_on_a_server_and_a
     with pytest.raises(SpecError) as refused:
         run(tmp_path / "clients", conf_of("Client", ["AccumulatedGradient"]))
     assert refused.value.key == "self_check"
+
+
+@pytest.mark.parametrize("name", ["with_tensor_options", "with_functional_gradients", "OtherBitGenerator"])
+def test_unusual_training_code_equals_the_plain_loop(name, tmp_path):
+    conf = BASE | {"local_update": own(name), "model": own("Net", frozen=True), "checkpoint_interval": None}
+    assert_like_plain_loop(run(tmp_path, conf), conf)
 
 
 def test_a_global_model_in_a_global_variable_is_not_overwritten(tmp_path):
@@ -149,9 +157,9 @@ def test_a_kept_loader_draws_the_same_transforms_whether_it_is_stored_or_alive(t
     assert last(stored, "digest") == last(alive, "digest")
 
 
-def test_fine_tuning_for_scores_may_not_advance_an_iterator(tmp_path):
-    with pytest.raises(JobFailed, match="habits.iterator"):
-        run(tmp_path, conf_of("Client", ["UsedIterator"]) | FINE_TUNED)
+def test_fine_tuning_for_scores_reports_an_iterator_that_it_advances(tmp_path, caplog):
+    run(tmp_path, conf_of("Client", ["UsedIterator"]) | FINE_TUNED)
+    assert "score changes local_update.habits.iterator" in caplog.text
 
 
 @pytest.mark.parametrize(("line", "gpu"), [("to", False), ("load", False), ("unused", False), ("hook", False), ("cpu", True)])
