@@ -1,6 +1,7 @@
 # Get the data first: python manager.py download cifar10
 # Decentralized CIFAR-10 as in Quasi-Global Momentum (Lin et al., ICML 2021): the DSGD command of its repository, with
 # ResNet-20 and GroupNorm on a ring. It needs a GPU. Unlike here, the authors' warm-up starts at a learning rate of 0.1.
+# They also initialise convolutions with He's normal distribution (fan-out), while this model has PyTorch's default.
 job_name: cifar10-decentralized
 ps_ip: localhost
 worker_ips: [localhost:1]

@@ -1,6 +1,7 @@
 # Get the data first: python manager.py download cifar10
 # Federated CIFAR-10 as in FedExP (Jhunjhunwala et al., ICLR 2023): the FedAvg command of its repository. It needs a GPU.
-# Unlike here, the authors draw one crop and flip per batch.
+# Unlike here, the authors draw one crop and flip per batch. Their ResNet also averages only the top-left 3 x 3 of its
+# last 4 x 4 feature map, while this one averages the whole map.
 job_name: cifar10-federated
 mode: simulate
 job_conf:
