@@ -110,13 +110,14 @@ def choices_table(group: str) -> str:
 
 
 def _shared_values(listed: Sequence[choices.Listed]) -> dict[str, str]:
-    """Return the allowed values of the parameters that at least five choices have in common."""
+    """Return the allowed values of the parameters that at least three choices have in common."""
     counts = Counter((one.name, one.values) for choice in listed for one in choice.parameters)
-    return dict(pair for pair, count in reversed(counts.most_common()) if count >= 5)
+    return dict(pair for pair, count in reversed(counts.most_common()) if count >= 3)
 
 
 def _parameter(parameter: choices.Parameter) -> str:
-    return f"`{parameter}`: {parameter.values}"
+    is_obvious = parameter.values == "true or false"  # The default shows that it is a flag.
+    return f"`{parameter}`" if is_obvious else f"`{parameter}`: {parameter.values}"
 
 
 def verbs_page() -> str:
