@@ -136,28 +136,11 @@ def test_the_reference_has_every_command_and_every_choice() -> None:
 @pytest.mark.timeout(1200)
 def test_the_examples_of_extending_are_checked_and_trained_with(clone: Path) -> None:
     fork_from_now_on(clone)
-    write_digits_as_mnist(clone / "data" / "MNIST" / "raw")
     for language, text in blocks("docs/extending.md"):
-        text = text.replace("python manager.py download mnist\n", "").replace("~/.cache/kuiper/data", str(clone / "data"))
         if language == "bash":
             paste(clone, language, text)
         elif named := re.match(r"# (own/\S+)\n", text):  # the first line names the file
             (clone / named[1]).parent.mkdir(parents=True, exist_ok=True)
             (clone / named[1]).write_text(text)
-    assert (clone / "logs" / "own").is_dir()
-    [run] = (clone / "logs" / "own-mnist").glob("2*")
+    run = min((clone / "logs" / "own").glob("2*"))
     assert events(run, "evaluation")[-1]["top_1"] > 80
-
-
-def write_digits_as_mnist(folder: Path) -> None:
-    """Write scikit-learn's digits in MNIST's size and file format, in place of a download."""
-    import numpy as np
-    from sklearn.datasets import load_digits
-
-    digits = load_digits()
-    images = np.pad(np.kron(digits.images * 15, np.ones((3, 3))), ((0, 0), (2, 2), (2, 2)))
-    folder.mkdir(parents=True)
-    for prefix, part in (("train", slice(1500)), ("t10k", slice(1500, None))):
-        for kind, values in (("images", images[part]), ("labels", digits.target[part])):
-            header = np.array([0x800 + values.ndim, *values.shape], ">i4").tobytes()
-            (folder / f"{prefix}-{kind}-idx{values.ndim}-ubyte").write_bytes(header + values.astype(np.uint8).tobytes())
