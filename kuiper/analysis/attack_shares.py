@@ -37,7 +37,7 @@ def share_notes(runs: Sequence[Run]) -> list[Note]:
                 f"Byzantine {role}s are {nominal:.1%} of the {role}s, but supplied {share:.1%} of the accepted "
                 f"messages in {seeds[0].config['job']['job_name']}"
             )
-    more = f"; the share also differs in {len(found) - 1} more" if found[1:] else ""
+    more = f"; the share also differs in {len(found) - 1} more of the configurations" if found[1:] else ""
     return [Note("attack share", f"{found[0]}{more}.", folders)] if found else []
 
 

@@ -93,7 +93,7 @@ class Breakdown:
             if values[1:] and axis not in (*self.rows, self.x, self.tables[0].worst_over, SEED):
                 said.append(f"The points also differ in {self.names.words(axis)}.")
         if self.runs.skipped:
-            said.append("Points beyond an aggregator's bound are skipped.")
+            said.append("Points with more attackers than their aggregator tolerates are skipped.")
         marked: dict[str, list[str]] = {}
         for (row, column), entry in entries:
             remark = entry.remark if _NUMBER.fullmatch(column) else "not a number"

@@ -62,7 +62,7 @@ def one_pass_notes(runs: Sequence[Run]) -> list[Note]:
     """Return a note on the runs whose virtual clock did not measure the work of their `local_update`."""
     older = [run.folder for run in runs if charges_one_pass(run.config)]
     text = (
-        f"In {len(older)} of {len(runs)} runs, the virtual clock charged local_update one pass over its batches, "
-        "as before kuiper 0.8.0. If it makes more or fewer, submit them again."
+        f"In {len(older)} of {len(runs)} runs, the virtual clock assumed that local_update makes one pass over "
+        "its batches, as before kuiper 0.8.0. If yours makes more or fewer passes, submit these runs again."
     )
     return [Note("one pass", text, older)] if older else []

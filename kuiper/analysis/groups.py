@@ -122,7 +122,7 @@ def fork_notes(runs: Iterable[Run]) -> list[Note]:
     forks = [run for run in runs if run.config["job"].get("parent")]
     names = dict.fromkeys(f"{run.config['job']['job_name']} of {_origin(run)}" for run in forks)
     text = (
-        f"Forks, which began with their parents' settings: {', '.join(names)}. "
+        f"These forks ran their first steps with their parents' settings: {', '.join(names)}. "
         "Best scores, rejection rates and reached targets count only after the fork."
     )
     return [Note("fork", text, (run.folder for run in forks))] if forks else []

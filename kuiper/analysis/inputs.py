@@ -70,5 +70,5 @@ def input_axes(runs: Sequence[Run]) -> list[dict[str, str]]:
 def input_notes(runs: Sequence[Run]) -> list[Note]:
     """Return a sentence that names the files that were read in different versions, if there are any."""
     names = ", ".join(PurePath(path).name for path in changed_inputs([input_versions(run) for run in runs]))
-    text = f"The runs read different versions of {names}, which share no mean."
+    text = f"The runs read different versions of {names}, so they are not averaged together."
     return [Note("different inputs", text, (run.folder for run in runs))] if names else []

@@ -21,11 +21,13 @@ def mismatch_notes(runs: Sequence[Run]) -> list[Note]:
     if any(map(is_other_data, different)):
         texts[_DATA] = f"The runs have different {differing_data(different)}: their scores do not compare."
     if len(units := dict.fromkeys(f"{run.unit}s" for run in runs)) > 1:
-        texts[_UNITS] = f"{' and '.join(units).capitalize()} share an axis: a round has many local steps."
+        texts[_UNITS] = f"{' and '.join(units).capitalize()} share an axis, although a round has many local steps."
     if len({run.virtual for run in runs}) > 1:
         texts[_CLOCKS] = "Some clocks are virtual and others wall clocks: their times do not compare."
     if "mode" in different:
-        texts[_MODES] = "A simulation counts a message for each node, and a real run may count one for each process."
+        texts[_MODES] = (
+            "Traffic may differ: a simulation counts one message per node, while a real run may count one per process."
+        )
     return [Note(code, text, (run.folder for run in runs)) for code, text in texts.items()]
 
 

@@ -108,7 +108,7 @@ class Target:
         if extra := sum(map(self._is_reached_at_budget, runs)):
             notes.append(
                 f"{extra} of {len(runs)} runs reached the target at an extra evaluation for eval_at_time or "
-                f"eval_at_bytes, whose {runs[0].unit} can differ between runs."
+                f"eval_at_bytes. Other runs may not have been evaluated at that {runs[0].unit}."
             )
         return notes
 

@@ -10,9 +10,7 @@ from kuiper.results.notes import Note
 
 Entries = Sequence[Mapping[str, Any]]
 RECORDED = ("epsilon", "noise_multiplier", "repeated_rounds")
-TUNING_NOT_COVERED = Note(
-    "tuning", "Epsilon is that of one run. It covers neither the other candidates nor the scores that chose it."
-)
+TUNING_NOT_COVERED = Note("tuning", "Epsilon is that of one run. It does not include the privacy cost of tuning.")
 _TEXTS = {
     "seed": "took noise and cohorts from the seed: epsilon does not hold against anyone who knows it",
     "system": "took noise and cohorts from the operating system, and cannot be reproduced",

@@ -112,7 +112,9 @@ def _describe_windows(windows: Sequence[tuple[int, int]], count: int, unit: str)
     spans, notes = first_few([f"{first} to {last}" for first, last in windows]), []
     share = max(((last - first) / last for first, last in windows), default=0.0)
     if share > LONG_WINDOW:
-        notes.append(f"The last {count} evaluations cover up to {share:.0%} of a run, so their mean is no final score.")
+        notes.append(
+            f"The last {count} evaluations cover up to {share:.0%} of a run, so their mean is not a final score."
+        )
     if windows[1:]:
         notes.append(f"The runs were averaged over different {unit}s.")
     return f"Scores are means of each run's last {count} evaluations ({unit}s {spans}).", notes

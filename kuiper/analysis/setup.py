@@ -176,7 +176,8 @@ def _caption(shared: dict[str, str], different: Sequence[str], unit: str) -> Ite
     if any(name in different for name in _DIGESTS.values()):
         yield "Equal letters mean identical samples or weights within each seed."
     yield (
-        f"Local work is per honest node and {unit}, and counts only the node's own samples, without copies or other "
-        "data that a method adds to a batch. Samples held (with their extremes over all seeds) "
-        "and the share of the main class are medians over nodes. Traffic is that of the server, or of all peers."
+        f"Local work is what one honest node does in one {unit}. It does not count samples that a method adds to a "
+        "batch. Samples held is the median size of a node's training set, with any range over nodes and seeds in "
+        "parentheses. The main class is a node's most frequent class, and its share is the median over nodes. "
+        "Traffic is measured at the server, or summed over all peers."
     )

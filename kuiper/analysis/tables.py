@@ -40,7 +40,7 @@ if TYPE_CHECKING:
 __all__ = ["Choice", "Entry", "Table", "choose", "save", "table", "text"]
 LIKE_BEST = "†"
 _TEST = (
-    f"{LIKE_BEST}: no significant difference from it (paired t-test over the seeds, or sign test if all"
+    f"{LIKE_BEST}: no significant difference from the best (paired t-test over the seeds, or sign test if all"
     " differences are equal; Holm-corrected, 5%)."
 )
 Position = tuple[str, str]
@@ -108,7 +108,7 @@ class Table:
         time = f" {self._time.capitalize()}." if self._time else ""
         readout = f" {self._readout}".rstrip()
         if self._worst_axis:
-            readout += f" The {self._names.words(self._worst_axis)} that diverged or has the worst mean is named."
+            readout += f" Entries name the {self._names.words(self._worst_axis)} that diverged or has the worst mean."
         said = f"{self.score.label[:1].upper()}{self.score.label[1:]}{unit}{worst}"
         if counts[-1] < 2:
             return f"{said}, one seed.{readout}{time}{speedup}{self._legend}"
@@ -352,10 +352,10 @@ def table(
         notes.append(f"Target lost: the last score misses the target by more than {TOLERANCE:.0%} of its value.")
     if worst_over and worst_over in runs._tuned_per:
         notes.append(
-            f"Each {runs.display_names.words(worst_over)} was tuned by itself, so the worst case is optimistic."
+            f"Each {runs.display_names.words(worst_over)} was tuned separately, so the worst case is optimistic."
         )
     if runs.skipped:
-        notes.append("Cells beyond an aggregator's bound were skipped.")
+        notes.append("Jobs with more attackers than their aggregator tolerates were skipped.")
     if any(entry.degraded for entry in found.values()):
         notes.append("Degraded runs lost nodes and are left out of the means.")
     if goal:
@@ -363,9 +363,12 @@ def table(
     elif (at == LAST or budget) and any(entry.ended_early for entry in found.values()):
         notes.append("Runs that ended early have the score of the evaluation at which stop_at or patience ended them.")
     if score.name in REJECTED and any(entry.unmeasured for entry in found.values()):
-        notes.append("Not evaluated: the aggregator has no weights, as with median, or there are no such nodes.")
+        notes.append(
+            "Not evaluated: the aggregator has no weights to show whom it rejects, as with median, "
+            "or the run has no nodes of the kind that this rate counts."
+        )
     if not (score.lower_is_better or has_direction(score.name, runs.score)):
-        notes.append(f"The direction of {score.name} is not known, so the highest value counts as the best.")
+        notes.append(f"It is not known whether a higher {score.name} is better; this table assumes so.")
     made = Table(
         rows, columns, [*row_parts], [*column_parts], score.name, score, found, notes, worst_over,
         _row_parts=row_parts, _column_parts=column_parts, _std=std, _names=runs.display_names,
@@ -405,7 +408,9 @@ def _add_readout(made: Table, readout: Readout) -> None:
             at = joined(cell, made.rows), joined(cell, made.columns)
             made._unspent[at] = max(made._unspent[at] or 0.0, readout.unspent[run.folder])
         if gaps := {made.entry_name(*at): gap for at, gap in made._unspent.items() if gap}:
-            made.notes.append(f"The evaluations precede the budget by up to {largest_first(gaps, budget.text)}.")
+            made.notes.append(
+                f"The scores were measured before the budget was spent, by up to {largest_first(gaps, budget.text)}."
+            )
         cut = [made.entry_name(*at) for at, entry in made.cells.items() if entry._cut_at_target]
         if cut and made.row_values[1:]:
             made.notes.append(
@@ -423,7 +428,7 @@ def worst_case_axis(runs: Runs) -> str | None:
 def with_worst(made: Table, worst: Table) -> Table:
     """Return a table with the worst case over its columns, the only column of `worst`, as its last column."""
     name = "worst of all" if "worst" in made.column_values else "worst"
-    note = f"The last column is the worst {made._names.words(made.columns)} of each seed, then the mean over the seeds."
+    note = f"The last column takes each seed's worst {made._names.words(made.columns)}, and averages over the seeds."
     return replace(
         made,
         column_values=[*made.column_values, name],

@@ -120,7 +120,7 @@ def choose(runs: Runs, tune: Mapping[str, Any] | None = None) -> tuple[Runs, lis
     remarks: list[str] = []
     notes += [Note("weak attack", line) for line in weakest_attack_warnings([over], name, lower, direction)]
     if lower is None and direction is None:
-        notes.append(f"The direction of {name} is not known, so the highest was chosen; see `by: {{{name}: min}}`.")
+        notes.append(f"The highest {name} was chosen. If lower is better, write `by: {{{name}: min}}`.")
     names, candidates = runs.display_names, dict[tuple[str, ...], set[str]]()
     for cell in (*map(runs.cell, runs), *runs.gaps):
         candidates.setdefault(method(cell), set()).add(cell[over])
@@ -254,7 +254,7 @@ def _remarks(choice: Choice, runs: Runs, score: Score, by_steps_to: Target | Non
         return []
     if choice.ignored and (axis := choice.worst_over):
         failing = " or ".join(names.value(axis, each) for each in choice.ignored)
-        said.append(f"no {over} learns under {names.key(axis)} {failing}, which did not count for the choice.")
+        said.append(f"tuning ignored {names.key(axis)} {failing}, under which the model did not learn at any {over}.")
     if not choice.decided:
         said.append(f"no {over} was chosen, because none has a complete seed.")
     elif not choice.tried[choice.chosen].count:

@@ -44,7 +44,10 @@ def participation_grid(runs: Runs) -> Grid | None:
         ]
         rows.append([*key, *cells])
     header = [*axes, "rounds", "clients that took part", "updates a client", "fewest / median / most", *MISSING]
-    caption = "Updates that counted, of each client over the whole run: means over the seeds; fewest to most over all."
+    caption = (
+        "Accepted updates per client over the whole run, averaged over the seeds. "
+        "The fewest, median and most are taken over the clients of all seeds."
+    )
     return Grid.plain(header, rows, caption, keys=len(axes))
 
 

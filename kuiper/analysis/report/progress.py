@@ -88,7 +88,7 @@ def _pictures(
     most = max(len(curve.runs) for curve in curves)
     seeds = f"mean of {most} seeds{BANDS[default_band(curves)]}" if most > 1 else "one seed"
     if any(len(curve.runs) != most for curve in curves):
-        seeds += ", of some lines fewer"
+        seeds += " (some lines have fewer seeds)"
     marks = " Cross: a run failed or diverged." if any(run.diverged is not None for run in runs) else ""
     if lost := sum(final(run) in LOST for curve in curves for run in curve.left_out):
         marks += f" Runs left out because they diverged, failed or were stopped: {lost}."

@@ -95,7 +95,7 @@ def choice_grid(runs: Runs, choices: Sequence[Choice]) -> Grid:
     counts = sorted({entry.count for choice in choices for entry in choice.tried.values()})
     caption = (
         f"The {names.words(first.over)} with {by}{worst}, mean over {counts[-1]} "
-        f"seed{'s' if counts[-1] != 1 else ''}; and what the other values gave. Bold: chosen."
+        f"seed{'s' if counts[-1] != 1 else ''}. The scores of all tried values follow. Bold: chosen."
     )
     header = [*differing, "chosen", *(names.value(first.over, value) for value in values)]
     return renamed(Grid(header, rows, caption, keys=len(differing)), names, differing)

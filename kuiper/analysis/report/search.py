@@ -45,11 +45,14 @@ def search_parts(state: SearchState, unit: str) -> list[str | Grid]:
     best = Grid([*header, score.label], chosen, f"Chosen values: those with {how}.", keys=len(methods))
     ends = [*(f"{unit} {rung}" for rung in search.rungs), "end", *(["runs"] if search.race else [])]
     legend = (
-        "Each score covers only the runs that the race needed." if search.race else "A dash: pruned, or no such key."
+        "Each score covers only the runs that the race needed."
+        if search.race
+        else "A dash means that the candidate was pruned, or that the method does not have that key."
     )
     every = Grid([*header, *ends], tried, f"All candidates, by {how}. Bold: chosen. {legend}", keys=len(methods))
     budget = (
-        f"All methods share {len(search.candidates)} candidates for the keys they have, drawn with seed {search.seed}."
+        f"All methods share {len(search.candidates)} candidates, drawn with seed {search.seed}. "
+        "Each method uses only the keys that apply to it."
     )
     return [best, f"{budget} In all, {state.cost()}.{_time(state)}", every]
 

@@ -85,7 +85,7 @@ def test_an_attack_that_defeats_every_value_does_not_choose(tmp_path: Path, atta
         return [(attacked if attack == "ipm" else (45, 92))[lr == "0.3"]]
 
     runs, [choice] = choose(study(tmp_path, ATTACKS, scores, {"over": "lr", "worst_over": "attack"}))
-    assert choice.chosen == chosen and any("did not count" in note for note in runs.notes) == (chosen == "0.3")
+    assert choice.chosen == chosen and any("tuning ignored" in note for note in runs.notes) == (chosen == "0.3")
 
 
 def test_a_method_without_a_complete_seed_shows_no_score(tmp_path: Path) -> None:

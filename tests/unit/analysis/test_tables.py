@@ -339,4 +339,4 @@ def test_a_direction_that_is_guessed_is_named(name: str, chosen: str, is_guessed
     tuned, [choice] = tuning.choose(runs, {"over": "lr", "by": name})
     assert choice.chosen == chosen
     for notes in (tuned.notes, tables.table(runs, "lr", value=name).notes):
-        assert any("direction of" in note for note in notes) == is_guessed
+        assert any("is better" in note for note in notes) == is_guessed
