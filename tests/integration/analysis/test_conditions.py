@@ -254,7 +254,7 @@ def test_the_samples_held_range_over_all_seeds(tmp_path):
     runs = load_runs([run(tmp_path / str(seed), EPOCH | {"partition": "dirichlet", "seed": seed}) for seed in (1, 2)])
     low, high = ({each.conditions[name] for each in runs} for name in ("smallest", "largest"))
     shown = text(kuiper.table(compared(runs), value="setup"), "md")
-    assert len(low | high) > 2 and f"({min(low)} to {max(high)})" in shown and "own samples" in shown
+    assert len(low | high) > 2 and f"({min(low)} to {max(high)})" in shown and "adds to a batch" in shown
 
 
 @pytest.mark.parametrize("baseline, grid, warns", [([None], {}, False), ([], {}, True), ([None], {"optimizer.lr": [0.1, 0.2]}, True)])

@@ -78,4 +78,4 @@ def test_a_private_search_spends_no_epsilon_on_a_pause_and_says_what_epsilon_cov
     succeed("submit", str(write_spec(tmp_path, "s", conf, 0, mode="simulate", study={"search": search})), "--follow")
     runs = load("s")
     assert events(runs[0].folder, "resumed") and json.loads((runs[0].folder / "ps" / "privacy.json").read_text())["rounds"] == 4
-    assert any("neither the other candidates" in note for note in runs.notes)
+    assert any("privacy cost of tuning" in note for note in runs.notes)
