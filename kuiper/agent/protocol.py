@@ -241,7 +241,7 @@ class CheckpointPlan(TypedDict, total=False):
 
     due: float  # when the next one is due, in unix seconds
     writers: list[int]  # the ranks that write a part of each
-    are_peers: bool  # a checkpoint is complete only if all writers have a part of that very step
+    same_step: bool  # a checkpoint is complete only if all writers have a part of that very step
     oldest: int | None  # the step of the oldest default checkpoint; they cease if nodes are lost after it
     waits: str  # what a stop waits for
     unsaved: str  # why a stop has given up on its checkpoint

@@ -78,7 +78,7 @@ def _saved_step(status: JobStatus) -> int | None:
             return None
     newest = min(one.checkpoint for one in status.processes if one.checkpoint is not None)
     parts = [set(one.saving.ages) for rank, one in enumerate(status.processes) if rank in writers and one.saving.ages]
-    if plan.get("are_peers") and parts:
+    if plan.get("same_step") and parts:
         common = set.intersection(*parts)
         return min(newest, max(common)) if common else None
     return newest

@@ -38,9 +38,11 @@ class Timer:
     Attributes:
         is_optional: True if the spec has not asked for these checkpoints, so that they must not affect the job.
         is_binding: True if peers wait for its choices, so that none can miss a step.
+        last_complete: while some process skips checkpoints, the last step that all have saved. It is not deleted.
     """
 
     is_optional = is_binding = False
+    last_complete: int | None = None
 
     def newest(self, step: int) -> int:
         """Note that a role has finished a step, and return the last chosen step up to it; 0 for none."""
@@ -173,7 +175,7 @@ class CheckpointManager:
                 {role: self._with_mark(values) for role, (values, _) in self._parts.items()},
                 {f"{role}.{name}": each for role, (_, state) in self._parts.items() for name, each in state.items()},
             )
-        for old in self._steps()[KEPT:]:
+        for old in sorted(self._steps(), key=lambda each: each != self.timer.last_complete)[KEPT:]:
             self._path(old).unlink()
 
     def _versions(self) -> list[Version]:

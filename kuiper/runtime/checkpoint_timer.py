@@ -41,8 +41,8 @@ _LEAD, _LONGEST_LEAD = 1.0, 150.0
 """Seconds from rank 0 to the horizon; up to the second number for peers that must not be held up by stragglers."""
 _DISK_SHARE, _MEMORY_SHARE = 0.1, 0.25
 """The most that one default checkpoint may take of the free space."""
-_REACHED, _PASSED, _ACCEPTED, _WRITING, _SKIPPED, _POSTPONED, _SUCCEEDED = range(-4, -11, -1)
-"""Sent in place of a step by `Mesh.send_timing`: the last by rank 0, the others to it."""
+_REACHED, _PASSED, _ACCEPTED, _WRITING, _SKIPPED, _POSTPONED, _KEEP, _SUCCEEDED = range(-4, -12, -1)
+"""Sent in place of a step by `Mesh.send_timing`: the last two by rank 0, the others to it."""
 
 
 class CheckpointTimer(Timer):
@@ -189,7 +189,14 @@ class CheckpointTimer(Timer):
     def saved(self) -> int:
         """On rank 0, the newest step that all live processes with state have saved."""
         written = [{self._first, *self._written.get(rank, ())} for rank in self._live_writers()]
-        return min(map(max, written)) if self._has_server else max(set.intersection(*written))  # Idle workers skip.
+        if self._needs_same_step:
+            return max(self.last_complete or 0, *set.intersection(*written))
+        return min(map(max, written))
+
+    @property
+    def _needs_same_step(self) -> bool:
+        """False if a process lacks a step only because it was an idle worker, whose part is not needed."""
+        return not self._has_server or self.last_complete is not None
 
     def _live_writers(self) -> set[int]:
         return self._writers & {0, *(self._mesh.alive if self._mesh else ())}
@@ -265,6 +272,8 @@ class CheckpointTimer(Timer):
                 self._take_report(rank, kind, value)
             elif kind == _SUCCEEDED:
                 self.is_obsolete = True
+            elif kind == _KEEP:
+                self.last_complete = value
             else:
                 self._take_announcement(kind, horizon=value)
 
@@ -296,17 +305,25 @@ class CheckpointTimer(Timer):
                 self.last_step = max(self.last_step, self._steps[-1])
             return None
         if kind == _SKIPPED:
-            self._missed, self._is_off = self._steps[-1], len(self._writers) > 1 or self.is_stopping
+            self._missed, self._is_off = self._steps[-1], self.is_stopping
+            self._keep(self.saved)
         elif kind == _POSTPONED:
             self._missed, self.last_step = self._steps[-1], math.inf
             self.policy.add_write(rank, value / 1000)
         else:
             self._written.setdefault(rank, deque(maxlen=KEPT)).append(kind)
+            if self.last_complete is not None and self.saved > self._missed:
+                self._keep(None)
             self.policy.add_write(rank, value / 1000)
         self.active_at = time.monotonic()
         self.busy.discard(rank)
         self.publish()
         self.on_report()
+
+    def _keep(self, step: int | None) -> None:
+        self.last_complete = step
+        if self._mesh:
+            self._mesh.send_timing(_KEEP, step or 0)
 
     def publish(self, news: CheckpointPlan | None = None) -> None:
         """On rank 0, write what `status` and `stop` say about checkpoints."""
@@ -315,7 +332,7 @@ class CheckpointTimer(Timer):
         with self.lock, suppress(OSError):
             plan = self._published
             plan.update(news or {})
-            plan["writers"], plan["are_peers"] = sorted(self._live_writers()), not self._has_server
+            plan["writers"], plan["same_step"] = sorted(self._live_writers()), self._needs_same_step
             if math.isfinite(self.policy.due_in):
                 plan["due"] = time.time() + self.policy.due_in
             if self.is_optional:

@@ -113,6 +113,32 @@ def test_a_checkpoint_that_cannot_be_written_changes_nothing(
     assert is_undisturbed(folder.parent, tmp_path, "momentum")
 
 
+# A checkpoint is due after every step. For some steps, the disk of the second worker is full.
+FULL_DISK = """
+import os, shutil, signal, sys, types
+from kuiper.runtime import checkpoint_policy
+
+def faulty(step, steps):
+    if sys.argv[0] == "kuiper.run" and sys.argv[-1] != "resume":
+        checkpoint_policy.SHARE = 1e9
+        shutil.disk_usage = lambda _: types.SimpleNamespace(free=0 if sys.argv[2] == "2" and 10 <= step < {until} else 1e12)
+        if step == 40 and sys.argv[2] == "0":
+            os.kill(os.getpid(), signal.SIGKILL)
+    return 1.0
+"""
+
+
+@pytest.mark.parametrize(("until", "saved"), [(20, range(38, 42)), (60, range(9, 12))])
+def test_a_worker_that_skips_checkpoints_neither_ends_nor_displaces_them(until, saved, tmp_path, monkeypatch):
+    monkeypatch.setattr(compose, "CHECKPOINT_SECONDS", 1e-9)
+    own_choice(tmp_path, "schedule", "faulty", FULL_DISK.format(until=until))
+    conf = JOBS["scaffold"] | {"algorithm": {"scaffold": {"clients_per_round": 4, "overcommit": 1.0, "local_steps": 1}}}
+    job = forked.Forked(write_spec(tmp_path, "job", conf | {"schedule": "faulty"}, 2, allow=["faulty"]))
+    job.resume()
+    assert events(job.run_dir, "resumed")[0]["step"] in saved
+    assert trajectory(job.run_dir)["evaluations"] == trajectory(simulate(tmp_path / "alone", conf))["evaluations"]
+
+
 def test_state_that_cannot_be_stored_draws_a_warning_only_on_resume(caplog: pytest.LogCaptureFixture, tmp_path: Path) -> None:
     class Holder:
         job = SimpleNamespace(checkpoints=CheckpointManager(timer=SimpleNamespace(is_optional=True)))
