@@ -55,7 +55,7 @@ class ModelWriter:
         exporter: of a pretrained model.
         preprocessing: of the dataset, which is saved beside the model.
         until_last: what becomes of the models of earlier evaluations if the last one is kept. The newest is held in
-            memory for `write_held` ('hold'), or written ('write'), or lost ('').
+            memory for `write_held` ('hold'), or written ('write').
     """
 
     def __init__(
@@ -66,7 +66,7 @@ class ModelWriter:
         score: Score = ACCURACY,
         exporter: Exporter | None = None,
         preprocessing: Mapping[str, Any] | None = None,
-        until_last: str = "",
+        until_last: str = "hold",
     ) -> None:
         self._folder = folder or Path()
         self.keep = keep
@@ -118,7 +118,7 @@ class ModelWriter:
                 _copy_model(self._folder, self._folder / _EARLIER_BEST)
             self._best = value
             about |= {"by": by, "best": value}
-        elif self.keep == "none" or not (last or (step and self._until_last)):
+        elif self.keep == "none" or not (last or step):
             return
         about["scores"] = {name: value for name, value in scores.items() if isinstance(value, int | float)}
         of_server = {name: _storable(each) for name, each in self.server_tensors().items()}
@@ -132,14 +132,13 @@ class ModelWriter:
             with suppress(RecordError):
                 self.write_held()
 
-    def write_held(self) -> bool:
-        """Write the newest model, as a run is stopped. Return False if a model is lost instead."""
+    def write_held(self) -> None:
+        """Write the newest model, as a run is stopped."""
         with self._lock:
             if self._held:
                 self._written_at = time.monotonic()
                 self._held()
                 self._held = None  # Not before: a signal handler that interrupts the write has to repeat it.
-        return self.keep != "last" or bool(self._until_last or self.step)
 
     def _write(self, state: dict[str, torch.Tensor], of_server: dict[str, torch.Tensor], about: dict[str, Any]) -> None:
         _write_tensors(self._folder / WEIGHTS, state)

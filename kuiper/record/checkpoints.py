@@ -27,7 +27,6 @@ from kuiper.record.state_store import StateStore, Version
 KEPT = 3
 SUFFIX = ".checkpoint"
 
-Part = tuple[Mapping[str, Any], Mapping[str, torch.Tensor]]
 StoredPart = tuple[Mapping[str, Any], Mapping[str, StoredTensor]]
 _Tensors = Mapping[str, torch.Tensor | TensorRows]
 
@@ -286,13 +285,8 @@ class CheckpointManager:
             self._saved[role] = values[role], named
         return values
 
-    def saved(self, role: str) -> Part | None:
-        """Hand over, once, the part that a role starts from: its tensors become the role's; None for a new role."""
-        part = self.stored(role)
-        return None if part is None else (part[0], {name: each.read() for name, each in part[1].items()})
-
     def stored(self, role: str) -> StoredPart | None:
-        """Hand over the same part with its tensors still on disk."""
+        """Hand over, once, the part that a role starts from, with its tensors still on disk; None for a new role."""
         return self._saved.pop(role, None)
 
     def _path(self, step: int) -> Path:

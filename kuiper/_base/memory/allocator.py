@@ -42,12 +42,11 @@ def reusing_large_blocks() -> Iterator[None]:
     if usual is None or usual >= _LARGEST:
         yield
         return
-    mallopt = ctypes.CDLL(None).mallopt
-    mallopt(_M_MMAP_THRESHOLD, _LARGEST)
+    _LIBC.mallopt(_M_MMAP_THRESHOLD, _LARGEST)
     try:
         yield
     finally:
-        mallopt(_M_MMAP_THRESHOLD, usual)
+        _LIBC.mallopt(_M_MMAP_THRESHOLD, usual)
 
 
 @cache
@@ -55,6 +54,6 @@ def _fixed_threshold() -> int | None:
     """Return the threshold that glibc read at the start. `os.environ` may have changed since."""
     with suppress(OSError):
         found = re.search(rb"(?:^|\0)MALLOC_MMAP_THRESHOLD_=(\d+)\0", Path("/proc/self/environ").read_bytes())
-        if found and hasattr(ctypes.CDLL(None), "mallopt"):
+        if found and hasattr(_LIBC, "mallopt"):
             return int(found[1])
     return None

@@ -41,12 +41,9 @@ class Exporter:
         """Tell whether a tensor of the state dict is saved; those of an adapter's base model are not."""
         return not self._adapter or in_adapter(name)
 
-    def write(self, folder: Path, weights: Mapping[str, Tensor] | None = None) -> None:
-        """Write the module with `weights`, which are copies of its saved tensors; by default of its current ones."""
+    def write(self, folder: Path, weights: Mapping[str, Tensor]) -> None:
+        """Write the module with `weights`, which are copies of its saved tensors."""
         module, preprocessor, prefix = self._module, self._preprocessor, ""
-        if weights is None:  # Trained tensors are views of one vector, which safetensors would take for tied weights.
-            saved = {name: each for name, each in module.state_dict().items() if self.saves(name)}
-            weights = {name: each.cpu().clone(memory_format=torch.contiguous_format) for name, each in saved.items()}
         if isinstance(module, MeanPooled):
             layer = {name: weights[f"classifier.{name}"] for name in module.classifier.state_dict()}
             save_file(layer, folder / CLASSIFIER)

@@ -133,16 +133,16 @@ def test_resume_takes_the_newest_undamaged_one_and_forgets_later_ones(tmp_path: 
     assert again.undamaged() == [4, 2] and len(said) == 1 and "of round 6:" in said[0] and "checksum" in said[0]
     again.resume(4)
     assert again.step == 4 and not path.exists()
-    values, tensors = again.saved("work")
-    assert values == {"of": "work"} and tensors["x"].tolist() == [4.0, 4.0]
+    values, tensors = again.stored("work")
+    assert values == {"of": "work"} and tensors["x"].read().tolist() == [4.0, 4.0]
     assert again.due("serve", 4) is None and again.due("serve", 6) == 6
 
     behind = manager(tmp_path, said)
     behind.resume(7)  # a process that was gone when the others kept step 7
-    assert behind.step == 7 and behind.saved("work")[1]["x"].tolist() == [4.0, 4.0] and "of round 4" in said[-1]
+    assert behind.step == 7 and behind.stored("work")[1]["x"].read().tolist() == [4.0, 4.0] and "of round 4" in said[-1]
     fresh = manager(tmp_path)
     fresh.resume(0)
-    assert fresh.saved("serve") is None and fresh.undamaged() == []
+    assert fresh.stored("serve") is None and fresh.undamaged() == []
 
 
 def evaluate_and_keep(kept: CheckpointManager, perf: list[dict], steps: range, score: float = 0.1) -> None:
