@@ -155,3 +155,10 @@ class PartlyDone(KuiperError):
 
 FINAL = (SpecError, ConflictError, JobFailed)
 """Errors after which a process is not started again."""
+
+
+def ungrouped(error: BaseException) -> BaseException:
+    """Return the first exception within nested exception groups, or the error itself if it is no group."""
+    while isinstance(error, BaseExceptionGroup):
+        error = error.exceptions[0]
+    return error

@@ -9,7 +9,7 @@ from pathlib import Path
 
 from kuiper._base import user_code
 from kuiper.boundary.functions import FUNCTIONS
-from kuiper.errors import Cause, JobFailed, KuiperError, RecordError
+from kuiper.errors import Cause, JobFailed, KuiperError, RecordError, ungrouped
 from kuiper.record.atomic import write_json
 from kuiper.record.metrics import read_metrics
 from kuiper.runtime.hardware_errors import hardware_cause
@@ -33,9 +33,7 @@ class RepeatedErrors:
             yield
         except (Exception, SystemExit) as raised:
             folder, self._folder = self._folder, None
-            error: BaseException = raised
-            while isinstance(error, BaseExceptionGroup):
-                error = error.exceptions[0]
+            error = ungrouped(raised)
             error = (isinstance(error, KuiperError) and error.__cause__) or error
             if self.needs_files and isinstance(error, FileNotFoundError) and user_code.own_frames(error):
                 remedy = "processes run in a folder of their own: give an absolute path, and put the file on every host"

@@ -15,6 +15,7 @@ from pathlib import Path
 from typing import Any
 
 from kuiper.boundary.guard import FrozenChanged
+from kuiper.errors import ungrouped
 from kuiper.files.records import read_json
 from kuiper.learner.saved import ABOUT, WEIGHTS
 from kuiper.link.transport.mesh.peers import Mesh
@@ -67,9 +68,7 @@ class SecondStart:
         try:
             yield
         except Exception as raised:
-            error = raised
-            while isinstance(error, ExceptionGroup):
-                error = error.exceptions[0]
+            error = ungrouped(raised)
             if isinstance(error, FrozenChanged) and error.tensor in self.tensors:
                 log.warning(
                     "model: the frozen tensor %s has changed, so the job begins again and sends every frozen tensor "

@@ -16,6 +16,7 @@ import torch
 from kuiper import registry
 from kuiper.compat.tensor_rule import sending_rewritten
 from kuiper.config.bounds.fragments import synchronization_period
+from kuiper.errors import ungrouped
 from kuiper.record.metrics import read_metrics
 from kuiper.results.wandb_run import untracked
 from kuiper.runtime.process import Process
@@ -53,11 +54,10 @@ def first_round(config: Mapping[str, Any]) -> dict[str, int]:
         try:
             with process.recorder, compute_limit(ROUND_SECONDS):
                 process.run()
-        except Exception as error:
+        except Exception as raised:
             if process.second_start.is_due:
                 return first_round(sending_rewritten(config))
-            while isinstance(error, ExceptionGroup):
-                error = error.exceptions[0]
+            error = ungrouped(raised)
             if isinstance(error, TimeoutError):
                 return {}
             raise error from error.__cause__

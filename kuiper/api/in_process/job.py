@@ -32,7 +32,7 @@ from kuiper.cluster.runs.states import parse_events
 from kuiper.cluster.submit import submit
 from kuiper.display.follow import Lines
 from kuiper.display.log_warnings import LogWarnings
-from kuiper.errors import UsageError
+from kuiper.errors import UsageError, ungrouped
 from kuiper.identity.used_files import recording_used_files
 from kuiper.record.log import bunyan_handler
 from kuiper.run import read_config, report_error
@@ -83,9 +83,7 @@ def run(job: Job, spec_folder: Path, quiet: bool = False, is_command: bool = Fal
         try:
             _train(job, spec_folder, log, quiet, is_command)
         except BaseException as error:
-            failure = error
-            while isinstance(failure, BaseExceptionGroup):
-                failure = failure.exceptions[0]
+            failure = ungrouped(error)
             if any(isinstance(cause, _Stopped | BdbQuit) for cause in causes(error)):
                 reason, code, failure = "stopped", -signal.SIGTERM, None
             elif isinstance(failure, KeyboardInterrupt):

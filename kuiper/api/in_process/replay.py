@@ -30,7 +30,7 @@ from kuiper.compat.configs import upgraded_config
 from kuiper.compat.tensor_rule import with_used_rule
 from kuiper.config import targets
 from kuiper.config.artifact_manifest import REMOTE_CODE, edited_files
-from kuiper.errors import KuiperError, SpecError, UsageError
+from kuiper.errors import KuiperError, SpecError, UsageError, ungrouped
 from kuiper.identity.environment import drift, environment
 from kuiper.results.degraded import absences
 from kuiper.results.wandb_run import untracked
@@ -135,8 +135,7 @@ def replay(
             run_here(simulation(config, folder), [comparison])
         except BaseException as error:
             if not any(isinstance(cause, PastTheRecord) for cause in causes(error)):
-                while isinstance(error, BaseExceptionGroup):
-                    error = error.exceptions[0]
+                error = ungrouped(error)
                 if not job or is_trusted or not (failure := _missing_input(config["conf"], error)):
                     raise error from error.__cause__
         if failure:  # Raised here, it has no traceback of the user's loader.
