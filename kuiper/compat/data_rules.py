@@ -7,7 +7,7 @@ run's identity: `kuiper.results.corrections` finds the affected runs.
 from collections.abc import Mapping
 from typing import Any
 
-from kuiper.compat.tensor_rule import KEEPS_FROZEN
+KEEPS_FROZEN = "keeps_frozen"
 
 
 def has_earlier_rules(config: Mapping[str, Any]) -> bool:

@@ -7,14 +7,15 @@ a run's identity, because it changes the results of few jobs.
 from collections.abc import Iterable, Mapping
 from typing import Any
 
-KEEPS_FROZEN = "keeps_frozen"
+from kuiper.compat.data_rules import KEEPS_FROZEN, has_earlier_rules
+
 SENDS_REWRITTEN = "sends_rewritten"
 """The entry of `job.parent` for a parent with the earlier rule, and of the start event after a second start."""
 
 
 def inherited_rule(config: Mapping[str, Any]) -> dict[str, bool]:
     """Return the entries of `job.parent` with which a fork keeps the rule of a run."""
-    if KEEPS_FROZEN not in config["job"]:
+    if has_earlier_rules(config):
         return {SENDS_REWRITTEN: True}
     return {} if config["job"][KEEPS_FROZEN] else {KEEPS_FROZEN: False}
 
@@ -37,7 +38,7 @@ def with_used_rule(config: dict[str, Any], start_events: Iterable[Mapping[str, A
 def may_send_frozen(config: Mapping[str, Any]) -> bool:
     """Return True for a run with the earlier rule, its own step, and a model that may have frozen tensors."""
     conf = config["conf"]
-    if KEEPS_FROZEN in config["job"] or not (conf.get("local_update") or conf.get("train_step")):
+    if not has_earlier_rules(config) or not (conf.get("local_update") or conf.get("train_step")):
         return False
     model = conf.get("model", {}).get("_target_", "")
     return not model.startswith("kuiper.") or "pretrained" in model

@@ -4,7 +4,7 @@ Before 0.8.0 it charged one pass per call. Runs that measure their work have `jo
 their identity. A run without it keeps the earlier rule when it is replayed, resumed or forked.
 
 Release 0.8.0 still charged one pass for training on `local_data`, and for an idle call. The correction changes few
-runs, so it is not part of the identity. Like the other rules of 0.9.0, it applies to runs with `job.keeps_frozen`.
+runs, so it is not part of the identity. See `has_earlier_rules` for the runs that lack it.
 """
 
 from __future__ import annotations
@@ -12,8 +12,8 @@ from __future__ import annotations
 from collections.abc import Mapping
 from typing import Any
 
+from kuiper.compat.data_rules import has_earlier_rules
 from kuiper.compat.keys import own_groups
-from kuiper.compat.tensor_rule import KEEPS_FROZEN
 
 WORK_RULE = "work_rule"
 ONE_PASS = "one_pass"
@@ -32,7 +32,7 @@ def charges_one_pass(config: Mapping[str, Any]) -> bool:
 
 def charges_reads(config: Mapping[str, Any]) -> bool:
     """Return True if a run is charged the samples of `local_data`, and nothing for an idle call."""
-    return WORK_RULE in config["job"] and KEEPS_FROZEN in config["job"]
+    return WORK_RULE in config["job"] and not has_earlier_rules(config)
 
 
 def has_outdated_work(config: Mapping[str, Any], caveats: Mapping[str, str]) -> bool:

@@ -9,8 +9,8 @@ import json
 from collections.abc import Mapping
 from typing import Any
 
+from kuiper.compat.data_rules import KEEPS_FROZEN
 from kuiper.compat.keys import ALWAYS_STORED, RELEASED_SETTINGS, comparable, fixed_pool, own_groups
-from kuiper.compat.tensor_rule import KEEPS_FROZEN
 from kuiper.compat.work_rule import WORK_RULE
 from kuiper.results.seed_references import SEED_REFERENCES, conf_of_all_seeds
 from kuiper.spec.schema import SETTINGS, VALUES

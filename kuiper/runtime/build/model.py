@@ -27,7 +27,7 @@ from kuiper.boundary.functions import (
     TRAIN_STEP,
 )
 from kuiper.boundary.seeding import seed_globals
-from kuiper.compat.tensor_rule import KEEPS_FROZEN
+from kuiper.compat.data_rules import KEEPS_FROZEN
 from kuiper.compat.work_rule import WORK_RULE, charges_reads
 from kuiper.config.bounds.ending import NEEDS_SERVER, private_reason
 from kuiper.config.bounds.own_step import LIGHTNING_OPTIMIZER, is_constant
