@@ -36,6 +36,11 @@ from kuiper.results.seeds import (
 )
 
 Key = TypeVar("Key", bound=Hashable)
+LIKE_BEST = "†"
+LIKE_BEST_LEGEND = (
+    f"{LIKE_BEST}: no significant difference from the best (paired t-test over the seeds, or sign test if all"
+    " differences are equal; Holm-corrected, 5%)."
+)
 UNITS = {"clock": "s", "train_clock": "s", "wall": "s", "bytes": "B"}
 """Of what a run spends."""
 _COUNTS = {

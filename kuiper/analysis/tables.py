@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator, Mapping, Sequence
+from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from functools import partial
 from pathlib import Path
@@ -15,7 +15,17 @@ from kuiper.analysis.budget import UNEQUAL_TIMES, Budget, largest_first
 from kuiper.analysis.cells import ATTACK, ATTACKERS, CONDITIONS, SEED, axis_names, joined
 from kuiper.analysis.clocks import TIMES, time_text
 from kuiper.analysis.curves import average
-from kuiper.analysis.entries import UNITS, Entry, axis_of, cost_named, entries, mark_best, score_named
+from kuiper.analysis.entries import (
+    LIKE_BEST,
+    LIKE_BEST_LEGEND,
+    UNITS,
+    Entry,
+    axis_of,
+    cost_named,
+    entries,
+    mark_best,
+    score_named,
+)
 from kuiper.analysis.formats import SECOND_LINE, Grid
 from kuiper.analysis.labels import label_on
 from kuiper.analysis.notes import quantities
@@ -23,6 +33,7 @@ from kuiper.analysis.outcomes import COSTS, TARGET_LOST, TOLERANCE, Target, pars
 from kuiper.analysis.readout import LAST, Readout, read_at
 from kuiper.analysis.runs import X
 from kuiper.analysis.setup import SETUP, for_page, setup_table
+from kuiper.analysis.speedup_grid import Means, SpeedupGrid
 from kuiper.analysis.speedups import FIELDS, Speedup, speedups
 from kuiper.analysis.study import Cell, Runs, notes_on
 from kuiper.analysis.summary import default_target
@@ -38,11 +49,6 @@ if TYPE_CHECKING:
     import pandas
 
 __all__ = ["Choice", "Entry", "Table", "choose", "save", "table", "text"]
-LIKE_BEST = "†"
-_TEST = (
-    f"{LIKE_BEST}: no significant difference from the best (paired t-test over the seeds, or sign test if all"
-    " differences are equal; Holm-corrected, 5%)."
-)
 Position = tuple[str, str]
 """The row and the column of an entry."""
 
@@ -128,7 +134,7 @@ class Table:
         untested = [self.entry_name(*at) for at, entry in others.items() if entry.p_value is None]
         said = " Bold: the best of its column."
         if len(untested) < len(others):
-            said += f" {_TEST}"
+            said += f" {LIKE_BEST_LEGEND}"
             said += f" Not tested: {'; '.join(untested)}." if untested else ""
         elif untested and any(entry.count > 1 for entry in self.cells.values()):
             said += " No significance test was possible."
@@ -507,57 +513,25 @@ def as_grid(made: Table) -> Grid:
 
 
 def _speedup_grid(steps: Table, times: Table) -> Grid:
-    """Return a row of costs and speed-ups per entry. Entries with one baseline are adjacent, and ranked together."""
-    groups: dict[int, list[Position]] = {}
-    for at in ((row, column) for column in steps.column_values for row in steps.row_values):
-        if at in steps.cells:
-            groups.setdefault(id(steps._bases.get(at) or steps.cells[at]), []).append(at)
-    rows = [row for group in groups.values() for row in _speedup_rows(steps, times, group)]
-    keys = [*map(steps._names.key, axis_names(steps.columns)), *map(steps._names.key, axis_names(steps.rows) or [""])]
-    units, _, target = steps.score.label.partition(" to ")
-    header = [*keys, units, f"time ({times._scale[1]})", units, f"time per {units.removesuffix('s')}", "time"]
-    above = [*[""] * len(keys), *["to target"] * 2, *["speed-up"] * 3]
-    baseline = ", ".join(steps._names.setting(*each) for each in steps._baseline.items())
-    seeds = max(entry.total for entry in steps.cells.values())
-    said = [f"Speed-up over {baseline} in reaching {target}, {f'{seeds} seeds' if seeds > 1 else 'one seed'}."]
-    if seeds > 1:
-        said.append("Speed-ups are geometric means over paired seeds, with 95% confidence intervals in parentheses.")
-        said.append(f"Other columns: mean ± {'standard deviation' if steps._std else '95% confidence interval'}.")
-    if scores := steps._scores:
-        header.append(scores.score.label + (f" ({scores.score.unit})" if scores.score.unit else ""))
-        above.append("")
-        said.append(scores._readout)
-    if steps._worst_axis:
-        said.append(f"The worst {steps._names.words(steps._worst_axis)} is taken separately for {units} and for time.")
-    said.append(f"{times._time.capitalize()}.")
-    if any(best for row in rows for _, best in row):
-        said.append(f"Bold: the best of its column{' among rows with the same baseline' if len(groups) > 1 else ''}.")
-    if any(LIKE_BEST in shown for row in rows for shown, _ in row):
-        said.append(_TEST)
-    return Grid(header, rows, " ".join(said), steps.notes, len(keys), above)
+    names, scores = steps._names, steps._scores
+    order = [(row, column) for column in steps.column_values for row in steps.row_values]
+    order = [at for at in order if at in steps.cells]
 
+    def means(made: Table, sentence: str = "") -> Means:
+        return Means([made.cells[at] for at in order], made.score, made._scale[1], partial(_marked, made), sentence)
 
-def _speedup_rows(steps: Table, times: Table, group: Sequence[Position]) -> Iterator[formats.Row]:
-    def ranked(column: Iterable[Entry], score: Score) -> list[Entry]:
-        copies = [replace(entry, best=False, p_value=None, speedup=None) for entry in column]
-        mark_best(copies, score)
-        return copies
-
-    def means(made: Table) -> formats.Row:
-        return [(_marked(made, entry), entry.best) for entry in ranked((made.cells[at] for at in group), made.score)]
-
-    def factors(column: Sequence[Speedup]) -> formats.Row:
-        ranks = ranked((speedup.logs for speedup in column), Score("speedup", "speed-up", lower_is_better=False))
-        return [
-            (speedup.text(steps._bases.get(at) is not steps.cells[at]) + LIKE_BEST * rank.like_best, rank.best)
-            for at, speedup, rank in zip(group, column, ranks, strict=True)
-        ]
-
-    columns = [means(steps), means(times), *map(factors, zip(*map(steps._speedups, group), strict=True))]
-    columns += [means(steps._scores)] if steps._scores else []
-    for index, (row, column) in enumerate(group):
-        names = [(name, False) for name in (*steps._column_text(column), *steps._row_text(row))]
-        yield [*names, *(texts[index] for texts in columns)]
+    return SpeedupGrid(
+        keys=[*map(names.key, axis_names(steps.columns)), *map(names.key, axis_names(steps.rows) or [""])],
+        names=[[*steps._column_text(column), *steps._row_text(row)] for row, column in order],
+        bases=[steps._bases.get(at) for at in order],
+        speedups=[steps._speedups(at) for at in order],
+        steps=means(steps),
+        times=means(times, f"{times._time.capitalize()}."),
+        scores=means(scores, scores._readout) if scores else None,
+        baseline=", ".join(names.setting(*each) for each in steps._baseline.items()),
+        worst_over=names.words(steps._worst_axis) if steps._worst_axis else "",
+        std=steps._std,
+    ).with_notes(steps.notes)
 
 
 def _marked(made: Table, entry: Entry) -> str:
