@@ -25,7 +25,7 @@ from kuiper._base import user_code
 from kuiper.agent.protocol import PULSE
 from kuiper.compat import formats
 from kuiper.compat.keys import fixed_pool
-from kuiper.errors import Cause, KuiperError, RecordError
+from kuiper.errors import Cause, KuiperError, RecordError, ungrouped
 from kuiper.files.yaml_text import parse
 from kuiper.identity.used_files import recording_used_files
 from kuiper.record.atomic import write_json, write_reserved_json
@@ -151,10 +151,7 @@ def main() -> int:
             with process.recorder:
                 process.run()
     except BaseExceptionGroup as group:
-        leaves = [group]
-        while isinstance(leaves[0], BaseExceptionGroup):
-            leaves = list(leaves[0].exceptions)
-        return report_error(leaves[0], folder, name, in_copy=True)
+        return report_error(ungrouped(group), folder, name, in_copy=True)
     except (Exception, SystemExit) as error:  # The user's code may call sys.exit.
         return report_error(error, folder, name, in_copy=True)
     return 0
