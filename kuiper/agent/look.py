@@ -19,6 +19,7 @@ from .protocol import (
     DESCRIPTION,
     INTERRUPTIONS,
     PRIVATE,
+    RESUME_CHECK,
     SKIPPED,
     STOPPED_ELSEWHERE,
     UNRESUMABLE,
@@ -102,6 +103,7 @@ def _facts_of(folder: str, first_alive: Callable[[str], tuple[int, str] | None])
         return facts
     facts["skipped_checkpoint"] = (read(folder, SKIPPED) or {}).get("reason", "")
     facts["unresumable"] = (read(folder, UNRESUMABLE) or {}).get("reason", "")
+    facts["resume_check"] = read(folder, RESUME_CHECK) or {}
     facts["checkpoint_plan"] = read(folder, CHECKPOINT_PLAN) or CheckpointPlan()
     facts["checkpoint_times"] = _checkpoint_times(os.path.join(folder, CHECKPOINTS))
     if not (proc_alive or agent_alive):

@@ -95,7 +95,7 @@ CANNOT_START = 127  # in exit.json: the process could not be started
 # Files in the folder of a process.
 FINISHED = "finished"  # written by a process of a job with `retry` once its record is complete
 WAITING = "waiting.json"  # written by the queue: why the process waits for a GPU
-RESUME_CHECK = "resume_check.json"  # {"doubt": why the user's code may keep state outside its checkpoints, or ""}
+RESUME_CHECK = "resume_check.json"  # {"doubt": why checkpoints may lack state, or ""; "change": one that they lack}
 INTERRUPTIONS = "interruptions.json"  # of rank 0: why Slurm has ended each start that is followed by another
 NO_GPU = "waiting for a GPU"  # the beginning of that reason
 SKIPPED = "skipped_checkpoint.json"  # why the process has not written its last default checkpoint
@@ -263,6 +263,7 @@ class _OptionalFacts(TypedDict, total=False):
     stopped_elsewhere: bool
     skipped_checkpoint: str  # why
     unresumable: str  # why
+    resume_check: dict[str, Any]
     checkpoint_plan: CheckpointPlan
     checkpoint_times: dict[str, float]  # when each was written, by step
     disk_full: bool  # of a process that is not alive and has not succeeded

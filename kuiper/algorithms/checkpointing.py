@@ -209,6 +209,7 @@ class Checkpointer:
                 about |= {"present": np.flatnonzero(self._counted).tolist(), "record": self._recording.recorder.state()}
             return about, self._tensors(role, link, state, parts_of)
 
+        checkpoints.reached = due
         with self._recording.recorder.phase("checkpoint"):
             if checkpoints.timer.is_optional and not (step == ending.last and ending.paused):
                 checkpoints.offer(role, due, part)

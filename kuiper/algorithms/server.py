@@ -150,6 +150,7 @@ class ServerAlgorithm(Algorithm):
         """Iterate over the requests to a block, and checkpoint its state, which the caller changes in place."""
         stateful = self.stateful
         async for request in link.requests(self.model, chunk_size):
+            self.job.checkpoints.reached = request.step
             if stateful:
                 self.keep("work", link, request.step - 1, state)
             if len(request.nodes):

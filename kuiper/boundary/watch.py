@@ -54,6 +54,10 @@ _COLUMNS = 1021
 """A prime, so that values which trade places are rarely in the same column."""
 
 
+class LogName(str):
+    """The name of an output file or a logger, whose changes do not affect training."""
+
+
 class _Found(NamedTuple):
     """An object, and the path by which it was reached. Containers that belong to kuiper are searched, not watched."""
 
@@ -146,18 +150,23 @@ class Watch:
 
     def changed(self) -> str:
         """Return the name of an object that has changed since the snapshot, or ""."""
+        return next(self.changes(), "")
+
+    def changes(self) -> Iterator[str]:
+        """Iterate over the names of all such objects."""
         for live, copy, key in self._ignored:
             copy[key] = live.get(key)
         if not _equal(self._live, self._copies):  # one comparison, which skips identical items
             for name, live, copy in zip(self._names, self._live, self._copies, strict=True):
                 if not (_equal(live, copy) or _same(live, copy)):
                     keys = [*live, *copy] if isinstance(copy, dict) and name.endswith(".") else []
-                    differing = (key for key in keys if not _same(live.get(key, self), copy.get(key, self)))
-                    return f"{name}{next(differing, '')}".removesuffix(".")
+                    differing = [key for key in keys if not _same(live.get(key, self), copy.get(key, self))]
+                    yield from (_name_of(live.get(key), f"{name}{key}") for key in differing)
+                    if not differing:
+                        yield type(name)(name.removesuffix("."))
         for name, read, first in self._marks:
             if not (_equal(now := read(), first) or _same(now, first)):
-                return name
-        return ""
+                yield name
 
     def _held_by_library_threads(self) -> set[int]:
         """Return the ids of the running threads whose class is a library's, and of the instances that they hold."""
@@ -219,6 +228,7 @@ class Watch:
             yield from self._items(found)
         elif issubclass(kind, logging.Filterer) and not self._is_users(kind.__module__):
             parts = [vars(value).get(key) for key in ("handlers", "filters", "formatter", "buffer", "queue", "stream")]
+            name = LogName(name)
             yield from (_Found(each, name, False, True) for each in parts if type(each) is not io.TextIOWrapper)
         elif _package(value) == "kuiper" and not issubclass(kind, nn.Module):
             yield from (_Found(each, name, is_data, False) for each in (table_of(value) or {}).values())
@@ -284,7 +294,7 @@ class Watch:
         elif kind in (staticmethod, classmethod):
             yield found._replace(value=value.__func__)
         elif issubclass(kind, io.IOBase):
-            self.mark(name, partial(_position, value))
+            self.mark(_name_of(value, name), partial(_position, value))
         elif issubclass(kind, Iterator):
             self.obstacle = f"{name} is an iterator, whose position each process would advance on its own"
         elif issubclass(kind, mmap.mmap):
@@ -329,6 +339,11 @@ class Watch:
                 self._copies.append([each.copy() if type(each) in (dict, list) else each for each in items])
             items = items[:: len(items) // most + 1]
         yield from (_Found(each, name, is_data, is_watched) for each in items)
+
+
+def _name_of(value: Any, name: str) -> str:
+    is_output = issubclass(type(value), io.IOBase) and (value.closed or value.writable())
+    return LogName(name) if is_output or issubclass(type(value), logging.Filterer) else name
 
 
 def _package(instance: Any) -> str:

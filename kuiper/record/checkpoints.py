@@ -83,6 +83,7 @@ class CheckpointManager:
 
     Attributes:
         step: the step that this process goes on from; 0 at the start of a run.
+        reached: the step of the latest checkpoint or request that this process has begun to work on.
         is_on: True if the spec asks for checkpoints, by steps or by time.
         roles: those of this process that have state; without any, nothing is written.
         states: holds the states of this process's nodes, and shares its files with the checkpoints.
@@ -97,7 +98,7 @@ class CheckpointManager:
         timer: Timer | None = None,
     ) -> None:
         self.timer, self.is_on = timer or Timer(), bool(interval or (timer and not timer.is_optional))
-        self.step = 0
+        self.step = self.reached = 0
         self.roles: frozenset[str] = frozenset()
         self._folder = folder
         self.history = History(folder or Path())

@@ -355,8 +355,8 @@ class Process:
         self.recorder.close_trackers()
         leave()
 
-    def _start_clocks(self, job: JobParts) -> None:
-        self._resume_check.start()
+    def _start_clocks(self, job: JobParts, rejoins: bool = False) -> None:
+        self._resume_check.start(job, rejoins)
         logged(None)  # drops the values of checks and warm-up calls
         self._pulse.start()
         if self._timer:
@@ -443,7 +443,7 @@ class Process:
                 if job.checkpoints.step and job.ending.watched:
                     await algorithm.share_verdict(link, job.checkpoints.step)
             self.rollback.at_any_loss = self.rolls_back
-            self._start_clocks(job)
+            self._start_clocks(job, rejoins=bool(mesh.returns))
             self._errors.needs_files = False
             with self._errors.watched(), self.second_start.watching():
                 await (algorithm.serve(link) if serves else algorithm.work(link))

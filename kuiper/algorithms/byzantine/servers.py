@@ -305,6 +305,7 @@ class ReplicatedServers(Algorithm):
         job, phase = self.job, self.job.recorder.phase
         answers = Answers(job.learner, job.f_servers + 1 if len(job.servers) > 1 else 0)  # liars push no honest one out
         async for request in link.requests(self.model, job.learner.chunk_size):
+            job.checkpoints.reached = request.step
             with phase("compute"):
                 rows, losses = answers.gradients(request)
                 job.learner.batches.adversary.note_models(request.nodes, request.row)

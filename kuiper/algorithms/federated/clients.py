@@ -235,6 +235,7 @@ class Clients(ServerAlgorithm):
         in_a_race = not job.counts_known and getattr(job.learner, "engine", None) == "sequential"
         chunk_size = len(job.nodes) if self.sums else 1 if in_a_race else job.learner.chunk_size
         async for request in link.requests(self.model, chunk_size):
+            job.checkpoints.reached = request.step
             if self.stateful:
                 self._checkpointer.save_sparse(link, request.step - 1, states, self._saved_parts)
             if not len(request.nodes):

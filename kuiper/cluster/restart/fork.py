@@ -13,6 +13,7 @@ from typing import Any
 
 from kuiper import registry
 from kuiper._base.score.names import VALIDATION
+from kuiper.agent.protocol import RESUME_CHECK
 from kuiper.cluster.prepare.compose import composed
 from kuiper.cluster.progress import Progress, silent
 from kuiper.cluster.restart.stored_spec import whole_spec
@@ -27,6 +28,7 @@ from kuiper.config.bounds.fragments import synchronization_period
 from kuiper.config.bounds.held_out import refuse_leaks, split_warnings
 from kuiper.errors import ConflictError, SpecError, Unreachable, UsageError
 from kuiper.identity.configuration import configuration_key, differing
+from kuiper.results.caveats import lost_at
 
 _OTHER_CLIENTS = (
     "num_workers", "seed", "data_seed", "dataset", "client_dataset", "partition", "validation", "client_holdout",
@@ -97,11 +99,13 @@ def parent_record(
     _refuse_changes(old, new, changed, found)
     validated = any(name.startswith(VALIDATION) for each in state.events("evaluation") for name in each)
     refuse_leaks(old["conf"], new["conf"], changed, validated)
+    lost = lost_at(found, (state.json(RESUME_CHECK, process) for process in state.folders))
     return {
         **names,
         "step": found,
         "configuration": hashlib.sha256(configuration_key(old).encode()).hexdigest()[:20],
         "changed": changed,
+        **({"unsaved_change": lost} if lost else {}),
         **({ONE_PASS: True} if charges_one_pass(old) else {}),
         **inherited_rule(with_used_rule(old, state.events("start"))),
         "byzantine": state.events("start")[0]["byzantine"],

@@ -69,6 +69,7 @@ class Saving:
         due_in: on rank 0, seconds until the next one by time.
         unresumable: why the user's code could not continue from one.
         was_killed: True if it was asked to end, and did not within its grace period.
+        resume_check: the content of resume_check.json.
     """
 
     plan: CheckpointPlan = field(default_factory=lambda: CheckpointPlan())
@@ -76,6 +77,7 @@ class Saving:
     due_in: float | None = None
     unresumable: str = ""
     was_killed: bool = False
+    resume_check: dict[str, Any] = field(default_factory=dict)
 
     @classmethod
     def of(cls, facts: ProcessFacts, now: float) -> Saving:
@@ -85,6 +87,7 @@ class Saving:
             ages={int(step): max(0.0, now - then) for step, then in facts.get("checkpoint_times", {}).items()},
             due_in=plan["due"] - now if "due" in plan else None,
             unresumable=facts.get("unresumable", ""),
+            resume_check=facts.get("resume_check", {}),
             was_killed=bool(ended and ended["reason"] != "failed" and ended.get("signal") == signal.SIGKILL),
         )
 
