@@ -13,6 +13,7 @@ from kuiper.display.called import as_called
 from kuiper.display.cells import is_study
 from kuiper.display.output import span
 from kuiper.errors import KuiperError
+from kuiper.results.caveats import lost_at
 from kuiper.results.early_end import is_paused
 
 if TYPE_CHECKING:
@@ -29,6 +30,7 @@ def resume_lines(jobs: Sequence[Job], statuses: Sequence[JobStatus]) -> Iterator
     for job, status in running[:_SHOWN]:
         yield as_called(f"{job.job_name} has {_checkpoint_text(job, status)}")
     pairs = [(job, status) for job, status in seen if _was_interrupted(status)]
+    pairs.sort(key=lambda pair: not _loss_warning(pair[1]))
     is_one_study = is_study(jobs) and len({job.job_name for job in jobs}) == len(jobs)  # Older runs need their ids.
     for job, status in pairs[:_SHOWN]:
         yield as_called(_resume_text(job, status, (is_one_study and study_of(jobs)) or job.run_id))
@@ -44,7 +46,7 @@ def _checkpoint_text(job: Job, status: JobStatus) -> str:
         if job.found:
             return f"{text}; {_obstacle(status)}"
         remedy = f"`kuiper stop {job.run_id}` now, then `kuiper resume {job.run_id}`"
-        return f"{text}; {_obstacle(status)}. To continue with all nodes: {remedy}"
+        return f"{text}; {_obstacle(status)}. To continue with all nodes: {remedy}{_loss_warning(status)}"
     if obstacle := _obstacle(status):
         return f"{text}; the next was skipped: {obstacle}" if last else f"{text}: {obstacle}"
     if due_in is None:
@@ -63,9 +65,14 @@ def _resume_text(job: Job, status: JobStatus, name: str) -> str:
     if saved is None:
         return f"{text} without a checkpoint{why}"
     where = f" in {job.found['submitter']}" if job.found else ""
-    text += f"; `kuiper resume {name}`{where} continues it from {unit} {saved}"
+    text += f"; `kuiper resume {name}`{where} continues it from {unit} {saved}{_loss_warning(status)}"
     lost = f"{unit} {reached} is" if reached == saved + 1 else f"{unit}s {saved + 1} to {reached} are"
     return f"{text}\n  {lost} not saved{why}" if reached > saved else text
+
+
+def _loss_warning(status: JobStatus) -> str:
+    lost = lost_at(_saved_step(status) or 0, (one.saving.resume_check for one in status.processes))
+    return f"\n  warning: {lost['what']}; the checkpoint lacks that, so the result may differ" if lost else ""
 
 
 def _saved_step(status: JobStatus) -> int | None:

@@ -6,7 +6,7 @@ import json
 from collections import Counter
 from collections.abc import Iterable, Mapping
 from pathlib import Path
-from typing import Any
+from typing import Any, TypedDict
 
 from kuiper.results.blank_statistics import POSSIBLY_WRONG, WRONG
 from kuiper.results.corrections import release_faults
@@ -19,19 +19,26 @@ UNCHANGED = "model unchanged"
 UNUSED, UNADAPTED, UNDEFENDED = "settings unused", "attack not adapted", "statistics undefended"
 BYPASSED, MISJUDGED = "evaluate bypassed", "cohorts estimated"
 WORK_ESTIMATED = "work estimated"
-ATTRIBUTES_LOST = "attributes lost"
+ATTRIBUTES_LOST, STATE_LOST = "attributes lost", "state lost"
 CLIENTS_DROPPED = "largest clients dropped"
 OLD_COPY = "old copy"
 CLIENTS_MIXED, LEAKED = "clients mixed", "scored on trained samples"
 LABELS = (
     *(CLIENTS_MIXED, LEAKED),
-    OLD_COPY,
+    *(OLD_COPY, STATE_LOST),
     *(MISSED, PARTLY_MISSED, NO_EFFECT, UNCHECKED, WRONG, POSSIBLY_WRONG, UNCHANGED),
     *(UNUSED, UNADAPTED, UNDEFENDED, BYPASSED, MISJUDGED, WORK_ESTIMATED, ATTRIBUTES_LOST, CLIENTS_DROPPED),
 )
 
 Caveats = dict[str, str]
 """Explanations by label."""
+
+
+class UnsavedChange(TypedDict):
+    """An observed change to the user's objects, which the checkpoints from `step` on lack."""
+
+    what: str
+    step: int
 
 
 class CaveatWarning(UserWarning):
@@ -56,6 +63,12 @@ def caveats_in(run_dir: Path) -> Caveats:
     folders = sorted((path.parent for path in run_dir.glob(f"*/{FILE}")), key=lambda one: (one.name != "ps", one))
     final = _read(run_dir / "job.json").get("final") or {}
     return joined([*map(recorded, folders), final.get("caveats", {}), release_faults(run_dir)])
+
+
+def lost_at(step: float, checks: Iterable[Mapping[str, Any]]) -> UnsavedChange | None:
+    """Return a change that the checkpoint of a step lacks, given the resume_check.json of some processes."""
+    changes = (check["change"] for check in checks if check.get("change"))
+    return next((change for change in changes if step and change["step"] <= step), None)
 
 
 def caveat_lines(caveats: Mapping[str, str]) -> list[str]:

@@ -2,13 +2,16 @@
 
 A resumed process builds the user's objects anew. That is correct if training has left them as they were built, and has
 left nothing on disk. Each process keeps its verdict in a file, which it updates before a checkpoint can depend on it.
+Any doubt keeps a study from continuing by itself. Only an observed change gives a run that continues a caveat.
 """
 
 from __future__ import annotations
 
 import json
+import math
 import mmap
 import os
+import re
 import stat
 import sys
 import time
@@ -20,14 +23,16 @@ from functools import partial
 from pathlib import Path
 from typing import Any
 
+from kuiper import registry
 from kuiper._base.user_code import is_own
 from kuiper.agent.protocol import RESUME_CHECK
 from kuiper.algorithms.parts import JobParts
 from kuiper.boundary.kinds import LIBRARIES
 from kuiper.boundary.seeding import global_states
-from kuiper.boundary.watch import Watch
+from kuiper.boundary.watch import LogName, Watch
 from kuiper.learner.pool.isolation import EFFECTS
 from kuiper.learner.task_context import TaskContext
+from kuiper.results.caveats import ATTRIBUTES_LOST, STATE_LOST, UnsavedChange, lost_at, recorded
 from kuiper.runtime.build import Builder
 
 _CHECKED_KEYS = frozenset({
@@ -42,16 +47,22 @@ _NATIVE_WRITERS = {
 }
 """These functions write files without an audit event."""
 _NATIVE_STORES = "h5py", "lmdb", "netCDF4", "tables"
+_INCONCLUSIVE = re.compile(r"the job's |attack$|attack\.|a setting of PyTorch|wandb\.config$")
+"""Watched names whose change proves no loss. The job's parts may save themselves, and libraries change settings."""
 _FREE_SECONDS, _TIME_SHARE = 2.0, 0.02
 """The check gives up once it has taken this much CPU time, plus this share of the process's age."""
 
 
 class ResumeCheck:
-    """The check of one process. It does nothing unless a study runs the user's code with default checkpoints."""
+    """The check of one process. It does nothing unless the job has checkpoints and runs the user's code."""
 
     def __init__(self, config: Mapping[str, Any], folder: Path) -> None:
         about = config["job"]
-        self._is_on = bool(about.get("series") and about.get("default_checkpoints") and about["allow"])
+        self._is_on = bool(about["allow"] and (about.get("default_checkpoints") or registry.keeps_checkpoints(config)))
+        self._watches_files = bool(about.get("series") and about.get("default_checkpoints"))
+        self._inherited: UnsavedChange | None = (about.get("parent") or {}).get("unsaved_change")
+        self._change: UnsavedChange | None = None
+        self._written, self._schedule_draws = "", False
         self._conf, self._allow, self._path = config["conf"], about["allow"], folder / RESUME_CHECK
         self._packages = {name.partition(".")[0] for name in self._allow} - LIBRARIES
         self._began, self._spent = time.time(), 0.0
@@ -65,7 +76,7 @@ class ResumeCheck:
         def checked(step: int, steps: int) -> float:
             before, factor = global_states(), schedule(step, steps)
             if global_states() != before:
-                self._note("the schedule draws random numbers")
+                self._schedule_draws = True
             return factor
 
         return replace(job, schedule=checked) if self._is_on and _has_own_target(self._conf["schedule"]) else job
@@ -79,6 +90,7 @@ class ResumeCheck:
                 self._generators, self._seeds = global_states(), job.learner.model.seeds
                 self._watch = self._snapshot(builder, earlier_modules)
                 stack.callback(setattr, self, "_watch", None)
+            if self._is_on and self._watches_files:
                 sys.addaudithook(self._audit)
                 for module, name in _NATIVE_WRITERS.items():
                     if writer := getattr(sys.modules.get(module), name, None):
@@ -88,6 +100,8 @@ class ResumeCheck:
 
     def _snapshot(self, builder: Builder, earlier_modules: Collection[str]) -> Watch:
         job = self._job
+        if not self._watches_files:
+            self._note("kuiper has not checked the files that your code uses")
         for key, value in self._conf.items():
             if key not in _CHECKED_KEYS and _has_own_target(value):
                 self._note(f"kuiper cannot check your {key}")
@@ -105,14 +119,22 @@ class ResumeCheck:
         self._note(watch.obstacle)
         return watch
 
-    def start(self) -> None:
-        """Begin to train. After a checkpoint, the verdict of the earlier attempts still applies."""
-        if self._watch and not self._job.checkpoints.step:
-            self._write("")
+    def start(self, job: JobParts, rejoins: bool) -> None:
+        """Begin to train, with a caveat if a change from an earlier attempt or a fork's parent is now lost."""
+        step, earlier = math.inf if rejoins else job.checkpoints.step, {"doubt": "an earlier attempt was not checked"}
+        with suppress(OSError, ValueError):
+            earlier = json.loads(self._path.read_bytes())
+        self._change = self._inherited or lost_at(step, [earlier])
+        text = ""
+        if self._change and ATTRIBUTES_LOST not in recorded(self._path.parent):
+            text = f"{self._change['what']}, and the run continued from a checkpoint without that; keep it in `state`"
+        job.recorder.set_caveats({STATE_LOST: text})
+        if self._is_on:
+            self._write(earlier["doubt"] if step else "")
 
     def on_phase(self, name: str, is_over: bool) -> None:
         """Check before each checkpoint. A worker that writes none checks in every step, before and after its reply."""
-        if self._watch is None:
+        if self._watch is None or self._change:
             return
         if self._job.checkpoints.roles:
             is_due = name == "checkpoint" and not is_over
@@ -121,19 +143,30 @@ class ResumeCheck:
         if is_due:
             began = time.thread_time()
             try:
-                doubt = next(filter(None, self._doubts(self._watch)), "")
+                if what := next(self._changes(self._watch), ""):
+                    self._change = {"what": what, "step": self._job.checkpoints.reached}
+                doubt = what or self._written or next(filter(None, self._doubts()), "")
             except Exception as error:  # The user's classes decide which. The check must not end the job.
                 doubt = f"your objects cannot be inspected ({type(error).__name__})"
             self._spent += time.thread_time() - began
-            if doubt:
-                self._watch = None
+            if self._spent > _FREE_SECONDS + _TIME_SHARE * (time.time() - self._began):
+                self._watch, doubt = None, doubt or "checking your objects would slow the job down"
+            if self._change or doubt != self._written:
                 self._write(doubt)
 
-    def _doubts(self, watch: Watch) -> Iterator[str]:
+    def _changes(self, watch: Watch) -> Iterator[str]:
+        """Describe the changes that checkpoints are known to lack, and note all others as doubts."""
+        calls = self._job.learner.model.node_calls
+        for name in filter(None, [calls.unsaved, *watch.changes()]):
+            self._note(text := f"{name} changes during training")
+            if not (isinstance(name, LogName) or name in calls.temporary or _INCONCLUSIVE.match(name)):
+                yield text
+        if self._schedule_draws:
+            yield "the schedule draws random numbers"
+
+    def _doubts(self) -> Iterator[str]:
         model = self._job.learner.model
         yield self._doubt[:].rstrip(b"\0").decode(errors="ignore")
-        if name := model.node_calls.unsaved or watch.changed():
-            yield f"{name} changes during training"
         if model.seeds == self._seeds or not model.seeds_all:
             first = int(model.seeds != self._seeds)  # The first generator is torch's.
             if global_states()[first:] != self._generators[first:]:
@@ -144,12 +177,10 @@ class ResumeCheck:
                 if self._is_users(getattr(sys.modules[name], "__dict__", {})):
                     yield f"{name} is imported during training"
         yield from (f"kuiper cannot see what {name} writes" for name in _NATIVE_STORES if name in sys.modules)
-        if self._spent > _FREE_SECONDS + _TIME_SHARE * (time.time() - self._began):
-            yield "checking your objects would slow the job down"
 
     def _audit(self, event: str, arguments: tuple[Any, ...]) -> None:
         """Note any write, since only a later step or the resumed process may read that file."""
-        if self._watch is None:
+        if self._watch is None or self._written:
             return
         if event in EFFECTS:
             self._note_call(EFFECTS[event])
@@ -184,8 +215,9 @@ class ResumeCheck:
             self._doubt[: len(text)] = text
 
     def _write(self, doubt: str) -> None:
+        self._written = doubt
         with suppress(OSError):  # In place, so that a full disk leaves an empty file and not the earlier verdict.
-            self._path.write_text(json.dumps({"doubt": doubt}))
+            self._path.write_text(json.dumps({"doubt": doubt, "change": self._change}))
 
 
 def _has_own_target(conf: Any) -> bool:

@@ -9,6 +9,7 @@ from typing import Any
 import pytest
 
 from kuiper.config import compose
+from kuiper.results.caveats import STATE_LOST, caveats_in
 from tests.support import forked
 from tests.support.faults import wait_for
 from tests.support.jobs import events, manager, only, trajectory, write_spec
@@ -27,7 +28,7 @@ def train(model, batch, step, memo=[]):
     if step == 3:  # Trial calls do not get here.
         {statement}
     time.sleep(0.02 * os.path.exists({folder!r} + "/.slow"))
-    return F.cross_entropy(model(batch[0]), batch[1])
+    return F.cross_entropy(model(batch[0]), batch[1]) / (1 + COUNT)
 
 def with_state(model, batch, state):
     state["calls"] = state.get("calls", 0) + 1
@@ -72,6 +73,8 @@ class Keeping:
         self.optimizer.zero_grad()
         model(torch.ones(2, 4)).square().mean().backward()
         self.optimizer.step()
+
+LOG, LOGGER = open(FILE.with_suffix(".log"), "a"), logging.getLogger("mine")
 
 class Optimizer(torch.optim.SGD):
     pass
@@ -133,13 +136,42 @@ def test_a_process_names_what_its_checkpoints_lack(case: str, tmp_path: Path, mo
     assert expected in "".join(doubts) and any(doubts) == bool(expected), doubts
 
 
+LOGS = "print(step, file=LOG); FILE.write_text('2'); LOGGER.addHandler(logging.FileHandler(FILE))"
+
+
+@pytest.mark.parametrize("statement, conf, processes, step, is_lost", [
+    ("COUNT = 1", {}, 0, 3, True), ("COUNT = 1", {}, 1, 3, True), ("COUNT = 1", {}, 0, 2, False), ("COUNT = 1", {}, 1, 2, False),
+    (LOGS, {}, 0, 3, False), (f"{LOGS}; TOTAL.add_(1); COUNT = 1", {}, 1, 3, True),
+    ("pass", {"optimizer": {"_target_": "mine.Optimizer", "lr": 0.1}}, 0, 3, False),
+])
+def test_a_run_continues_exactly_or_with_a_caveat(statement, conf, processes, step, is_lost, tmp_path: Path) -> None:
+    job = forked.Forked(spec_with(tmp_path, statement, conf | {"rounds": 4, "checkpoint_interval": 1}, processes), simulate=not processes)
+    whole = events(job.succeeded(), "evaluation")[-1]["loss"]
+    assert not caveats_in(job.run_dir)
+    for later in range(step + 1, 5):
+        (job.run_dir / f"ps/checkpoint/{later}.checkpoint").unlink()
+    job.resume()
+    assert (events(job.run_dir, "evaluation")[-1]["loss"] != whole) == is_lost
+    assert {label: "mine.COUNT" in text for label, text in caveats_in(job.run_dir).items()} == ({STATE_LOST: True} if is_lost else {})
+
+
+def test_a_rollback_and_a_fork_after_a_change_have_the_caveat(tmp_path: Path) -> None:
+    crash = "COUNT = 1\n    if step == 5 and COUNT: os.kill(os.getpid(), 9)"
+    spec = spec_with(tmp_path, crash, {"checkpoint_interval": 2}, mode="simulate", on_failure={"retry": 1})
+    assert list(only(manager("submit", str(spec), "--follow", "--json"))["caveats"]) == [STATE_LOST]
+    for step, expected in ((2, []), (4, [STATE_LOST])):
+        fork = only(manager("fork", "job", "--from-step", str(step), "-o", f"rounds={step + 1}", "--follow", "--json"))
+        assert list(fork["caveats"]) == expected
+
+
 def interrupted(folder: Path, statement: str, processes: int = 0, **keys: Any) -> tuple[str, dict[str, Any], int]:
     """Submit and stop a job. Return its spec, the job, and the round of its checkpoint."""
     (folder / ".slow").touch()
     spec = str(spec_with(folder, statement, {"rounds": 400, "eval_interval": 50}, processes, **keys))
     job = only(manager("submit", spec, "--json"))
     wait_for(lambda: Path(job["run_dir"], "ps", "metrics.jsonl").exists() and len(events(job["run_dir"], "step")) > 4)
-    manager("stop", "job")
+    for command in ("stop", "status"):
+        assert ("mine.COUNT" in manager(command, "job").stdout) == ("COUNT" in statement)
     return spec, job, only(manager("status", "job", "--json"))["processes"][0]["checkpoint"]
 
 
@@ -158,7 +190,7 @@ def test_an_unverified_run_begins_again_and_returns_to_its_study_if_resumed(chan
     if change == "code":
         (tmp_path / "mine.py").write_text(CODE.format(folder=str(tmp_path), statement="COUNT += 2"))
     said = manager("submit", spec, *(["-o", "batch_size=4"] if change == "settings" else [])).stderr
-    assert change or said.index("mine.COUNT") < said.index(f"resume {first['run_id']}") < said.index("localhost")
+    assert change or said.index("job/seed=1") < said.index("mine.COUNT") < said.index(f"resume {first['run_id']}") < said.index("localhost")
     second = only(manager("stop", "job", "--json"))
     assert second["run_id"] != first["run_id"]
     (tmp_path / ".slow").unlink()
@@ -166,6 +198,7 @@ def test_an_unverified_run_begins_again_and_returns_to_its_study_if_resumed(chan
     assert manager("wait", "job").returncode == (103 if change else 0)
     assert only(manager("status", "job", "--json"))["run_id"] == (second if change else first)["run_id"]
     assert "mine.COUNT" in Path(first["run_dir"], "ps", "resume_check.json").read_text()
+    assert list(caveats_in(Path(first["run_dir"]))) == [STATE_LOST]
 
 
 def test_a_single_job_names_its_checkpoint_before_it_begins_again(tmp_path: Path) -> None:
