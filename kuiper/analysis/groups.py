@@ -34,8 +34,8 @@ class _Identity:
         self.submitted_as = (job["first"], cell) if self.study and job.get("first") else None
         self.extended_to = run.config["job"].get("extended") and _length(run)
         self.inputs = input_versions(run)
-        self.is_outdated = bool(run.caveats.keys() & {WRONG, POSSIBLY_WRONG}) or may_send_frozen(run.config)
-        self.is_outdated |= has_outdated_work(run.config, run.caveats)
+        self.is_outdated = bool(run.caveats.keys() & {WRONG, POSSIBLY_WRONG})
+        self.is_outdated |= may_send_frozen(run.config, run.folder) or has_outdated_work(run.config, run.caveats)
 
     @cached_property
     def code(self) -> dict[str, Version]:

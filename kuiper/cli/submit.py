@@ -182,12 +182,14 @@ def _left(
     from kuiper.cluster.runs.studies import of_spec, save_labels
     from kuiper.cluster.runs.watch import observe
     from kuiper.cluster.study.reuse import CHANGED, Need, remaining, search
+    from kuiper.results.caveats import counted_labels
 
     found = search(composed(spec, spec.mode == "simulate"), accept_code)
     jobs = [one.job for one in found if one.need is Need.DONE and one.job]
     statuses = observe(jobs)
     if len(jobs) > SHOWN:
-        note(f"{len(jobs)} of {len(found)} jobs have already succeeded")
+        labels = counted_labels((status.caveats for status in statuses), len(jobs))
+        note("; ".join([f"{len(jobs)} of {len(found)} jobs have already succeeded", *labels]))
     for job, status in zip(jobs, statuses, strict=True) if len(jobs) <= SHOWN else ():
         diverged = "" if status.diverged is None else f"; it {divergence_text(status.diverged, unit_of(job))}"
         if not quiet or diverged or status.caveats:
@@ -195,9 +197,9 @@ def _left(
             note(f"{job.job_name} has already succeeded as {job.run_id} in {short(job.run_dir)}{diverged}{marks}")
     if degraded := sum(one.degraded for one in found):
         note(f"degraded runs are not reused: {'one job runs' if degraded == 1 else f'{degraded} jobs run'} again")
-    if wrong := sum(one.wrong for one in found):
+    for fault, wrong in Counter(one.fault for one in found if one.wrong).items():
         again = "one job runs" if wrong == 1 else f"{wrong} jobs run"
-        note(f"runs that kuiper 0.4.0 may have scored with blank BatchNorm statistics are not reused: {again} again")
+        note(f"{again} again, since an earlier result may be wrong: {fault}")
     if lost := [one for one in found if one.missing]:
         which = lost[0].spec.job_name + (f" and of {len(lost) - 1} more jobs" if len(lost) > 1 else "")
         note(f"the results of {which} are not here ({lost[0].missing}): {'they run' if lost[1:] else 'it runs'} again")

@@ -15,7 +15,7 @@ from kuiper.config.load import load
 
 
 @pytest.mark.parametrize("version", ["0.8.0"])
-@pytest.mark.parametrize("name, is_affected", [("frozen_to_device", True), ("train_step", False)])
+@pytest.mark.parametrize("name, is_affected", [("frozen_to_device", True), ("train_step", False), ("batchnorm_train_step", False)])
 def test_an_affected_run_is_neither_reused_nor_averaged(name: str, is_affected: bool, home: Path) -> None:
     ledger.register(home / "logs")
     [job], [(spec, config)] = ledger.find(name), composed(load(home / "specs" / f"{name}.yml"), simulate=True)
@@ -24,6 +24,7 @@ def test_an_affected_run_is_neither_reused_nor_averaged(name: str, is_affected: 
     job.save()
     [found] = search([(spec, config)], accept_code=True)
     assert (found.need, found.wrong) == (Need.AGAIN if is_affected else Need.DONE, is_affected)
+    assert ("frozen" in found.because) == is_affected and "BatchNorm" not in found.because
 
     newer = shutil.copytree(job.run_dir, home / "newer", ignore=shutil.ignore_patterns("job.json"))
     config["conf"]["seed"] = 2

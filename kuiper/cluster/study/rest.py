@@ -25,6 +25,7 @@ from kuiper.cluster.runs.watch import observe
 from kuiper.cluster.study.reuse import SHOWN, Finding
 from kuiper.cluster.submit import submit
 from kuiper.errors import SpecError
+from kuiper.results.notes import first_few
 from kuiper.spec.address import Address
 from kuiper.spec.hostnames import LOCAL
 
@@ -49,9 +50,10 @@ def submit_rest(
             progress(f"note: {job.job_name}{more} from the beginning, since {changed} changed after {job.run_id}")
         if own := {one.interrupted.run_id: one.doubt for one in found if one.interrupted and one.doubt and spec.study}:
             resumes = ", ".join(f"`kuiper resume {run_id}`" for run_id in own)
+            names = first_few([one.spec.job_name for one in found if one.doubt])
             progress(
-                "note: interrupted runs start from the beginning, since your code may keep state outside their "
-                f"checkpoints: {next(iter(own.values()))}; to continue them instead, run "
+                f"note: interrupted runs of {names} start from the beginning, since your code may keep state outside "
+                f"their checkpoints: {next(iter(own.values()))}; to continue them instead, run "
                 f"`kuiper stop {spec.job_name}`, {resumes}, and submit again when they have ended"
             )
         cells = {job.job_name.partition("/")[2]: job for job in continued}
@@ -64,7 +66,8 @@ def submit_rest(
         elif study := studies.of_spec(spec, reused):
             record_study(study, absolute(spec.log_path), progress, smoke=spec.smoke_test)
         if continued:
-            progress(f"note: interrupted runs continue; `kuiper retry {spec.job_name}` would start from the beginning")
+            names, retry = first_few([job.job_name for job in continued]), f"`kuiper retry {spec.job_name}`"
+            progress(f"note: interrupted runs of {names} continue; {retry} would start from the beginning")
             for job in continued if spec.launcher else ():  # `fork` takes the scheduler's options from setup.json.
                 if setup := read_json(job.paths.setup):
                     setup["spec"]["launcher"] = spec.document.data["launcher"]

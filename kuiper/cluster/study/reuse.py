@@ -38,6 +38,7 @@ from kuiper.compat.tensor_rule import may_send_frozen
 from kuiper.compat.work_rule import WORK_RULE, has_outdated_work
 from kuiper.errors import HostError, KuiperError
 from kuiper.files.user_paths import DEFAULT_ROOT
+from kuiper.identity.code_digest import NOT_THE_USERS
 from kuiper.identity.configuration import configuration_key, differing, placement
 from kuiper.identity.environment import drift, environment
 from kuiper.results.blank_statistics import POSSIBLY_WRONG, WRONG
@@ -54,6 +55,7 @@ _RESOURCES = "time", "memory", "cpus", "account", "qos"
 """Options of launcher.slurm that may differ between the attempts of a run."""
 
 _CHARGED_WORK = "the work that the virtual clock charges for local_update"
+_SENT_FROZEN = "before kuiper 0.9.0, your own step could make nodes send frozen tensors, if the model has any"
 
 
 class Need(StrEnum):
@@ -81,6 +83,7 @@ class Finding:
         degraded: the run lost nodes or their state, so it is never reused.
         missing: why the results of the run are neither here nor can be fetched; "" if they are here.
         wrong: a fault of its release may have made its scores wrong, so it is never reused.
+        fault: the description of that fault.
         interrupted: a run of this job that has ended early and has a checkpoint: the newest one that can be continued,
             or else the job's newest run.
         obstacles: the settings and files that have changed since, so that it cannot be continued.
@@ -102,6 +105,7 @@ class Finding:
     interrupted: Job | None = None
     obstacles: list[str] = field(default_factory=list)
     doubt: str = ""
+    fault: str = ""
 
     @property
     def resumable(self) -> Job | None:
@@ -118,7 +122,7 @@ class Finding:
         if self.degraded:
             return "the earlier run is degraded"
         if self.wrong:
-            return "a fault of its release may have made the earlier run's scores wrong"
+            return f"the earlier run's scores may be wrong: {self.fault}"
         if self.missing:
             return f"the earlier run's results are not here: {self.missing}"
         changed = [*self.keys, *(f"{name} ({how})" for name, how in (self.inputs | self.files).items())]
@@ -168,8 +172,11 @@ def search(
     def compared(one: Spec, config: Mapping[str, Any], job: Job) -> Finding:
         if job.run_id in degraded:
             return Finding(one, Need.AGAIN, job, degraded=True)
-        if job.run_id in wrong or (accept_code and may_send_frozen(config_of(job))):
-            return Finding(one, Need.AGAIN, job, wrong=True)
+        if job.run_id in wrong:
+            fault = caveats[job.run_id].get(WRONG) or caveats[job.run_id][POSSIBLY_WRONG]
+            return Finding(one, Need.AGAIN, job, wrong=True, fault=fault.removesuffix("; submit the spec again"))
+        if accept_code and may_send_frozen(config_of(job), job.run_dir):
+            return Finding(one, Need.AGAIN, job, wrong=True, fault=_SENT_FROZEN)
         if job.run_id in caveats and has_outdated_work(config_of(job), caveats[job.run_id]):
             return Finding(one, Need.AGAIN, job, keys=[_CHARGED_WORK])
         if job.run_id in missing:
@@ -183,11 +190,16 @@ def search(
         superseded = newest[job.job_name] is not job
         return Finding(one, Need.DONE, job, environment=_drift(job, here), seconds=_seconds(job), superseded=superseded)
 
+    def distance(finding: Finding) -> tuple[bool, bool]:
+        """Rank a run of today's code first, and then one for which only kuiper has changed."""
+        files = UsedCode(finding.job.run_dir).changes(now) if finding.job else {}
+        return any(not name.startswith(NOT_THE_USERS) for name in files), bool(files)
+
     found = []
     for one, config in jobs:
         earlier = [compared(one, config, job) for job in reversed(by_hash.get(spec_hash(one, config), []))]
-        if good := next((each for each in earlier if each.need is not Need.AGAIN), None):
-            found.append(good)
+        if good := [each for each in earlier if each.need is not Need.AGAIN]:
+            found.append(min(good, key=distance) if accept_code and good[1:] else good[0])
         elif spec_hash(one, config) in running:
             live = running[spec_hash(one, config)]
             found.append(Finding(one, Need.RUNNING, live, superseded=newest[live.job_name] is not live))
@@ -204,7 +216,7 @@ def search(
     def obstacles(one: Spec, config: Mapping[str, Any], job: Job, status: JobStatus) -> list[str]:
         if _hashes_today([job], [(one, config)]).get(job.run_id, job.spec_hash) != spec_hash(one, config):
             return _reasons(job, one, config)
-        if may_send_frozen(config_of(job)):
+        if may_send_frozen(config_of(job), job.run_dir):
             return ["the treatment of frozen tensors"]
         if has_outdated_work(config_of(job), status.caveats):
             return [_CHARGED_WORK]

@@ -47,6 +47,7 @@ def test_submit_continues_an_interrupted_job_unless_something_has_changed(change
         return
     assert list(first.parent.iterdir()) == [first] and [event["step"] for event in events(first, "resumed")] == [4]
     assert "continues from its checkpoints" in done.stderr and len(says("status", "rules")) == 2
+    assert "rules/seed=1 continue;" in done.stderr
     [again] = says("retry", first.name, "--follow")
     assert not events(again["run_dir"], "resumed") and trajectory(again["run_dir"]) == trajectory(first)
 
@@ -143,3 +144,16 @@ def test_two_steps_tell_the_bytes_of_all(conf: dict[str, Any], tmp_path: Path, m
     [job] = says("submit", str(write_spec(tmp_path, "whole", conf, 0)), "--simulate", "--follow")
     [run] = kuiper.load(job["run_dir"])
     assert len(tried) == 1 and one == other and one.bytes == run.moved[-1] > 0 and one.seconds > 0
+
+
+def test_accept_code_prefers_a_run_of_the_current_code_to_a_newer_one(tmp_path: Path) -> None:
+    conf = CONF | {"aggregator": {"_target_": "mine.mine"}}
+    path = str(write_spec(tmp_path, "rules", conf, 0, mode="simulate", allow=["mine"], study={"grid": {"seed": [1]}}))
+
+    def submitted(version: int, flag: str) -> str:
+        (tmp_path / "mine.py").write_text(f"{RULE}VERSION = {version}\n")
+        return says("submit", path, flag)[0]["run_id"]
+
+    older, newer = submitted(1, "--follow"), submitted(2, "--follow")
+    assert submitted(3, "--accept-code") == newer != older
+    assert submitted(1, "--accept-code") == says("status", "rules")[0]["run_id"] == older
