@@ -217,7 +217,9 @@ def half_width(values_rt: np.ndarray) -> np.ndarray:
     """
     runs = len(values_rt)
     quantile = stdtrit(runs - 1, (1 + CONFIDENCE) / 2)
-    return quantile * values_rt.std(axis=0, ddof=1) / np.sqrt(runs)
+    std_t = values_rt.std(axis=0, ddof=1)
+    is_rounding_t = std_t < 1e-12 * np.abs(values_rt).max(axis=0)
+    return quantile * np.where(is_rounding_t, 0.0, std_t) / np.sqrt(runs)
 
 
 def mean_and_half_width(values: Sequence[float]) -> tuple[float, float | None]:

@@ -120,7 +120,7 @@ class Entry:
     @property
     def std(self) -> float | None:
         """The sample standard deviation over the seeds; None where `half_width` is."""
-        return None if self.half_width is None else stdev(self.values.values())
+        return stdev(self.values.values()) if self.half_width else self.half_width
 
     @property
     def count(self) -> int:

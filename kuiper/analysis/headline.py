@@ -64,6 +64,7 @@ def headline(curves: Sequence[Curve], measured: str = "", view: View = WHOLE) ->
         facts.append(f"{early} of {len(runs)} runs ended early" if len(runs) > 1 else "ended early")
     if view.target is not None:
         facts.append(f"horizontal line: the target, {view.target:g} {curves[0].score.unit}".rstrip())
+        facts.append("outlined markers: mean cost of reaching it")
     if view.time:
         facts.append(time_text([curve.runs[0] for curve in curves], view.time))
     facts += [start_note(curves, view), marks_note(curves)]

@@ -39,10 +39,9 @@ class View:
 
     Attributes:
         xlim, ylim: the limits that the user has chosen.
-        target: the value at which to draw a horizontal line.
+        target: the value at which to draw a horizontal line, on which each curve's mean cost is marked.
         band: one of `BANDS`; None until `of` chooses the default.
         time: the time axis of the figure, which `of` sets; None if it has none.
-        marks_costs: mark each curve's mean cost on the target line. A mean curve may end before it gets there.
     """
 
     xlim: Limits = (None, None)
@@ -50,7 +49,6 @@ class View:
     target: float | None = None
     band: str | None = None
     time: X | None = None
-    marks_costs: bool = False
 
     def of(self, curves: Sequence[Curve], xs: Iterable[X]) -> View:
         """Complete the view for a figure with these curves and horizontal axes."""
@@ -101,9 +99,9 @@ def draw_panel(
             view.band,
             BAND if len(curves) <= FEW else BAND / 2,
         )
-        if view.marks_costs and view.target is not None:
+        if view.target is not None:
             costs = result_of(Target(curve.score, view.target).cost(run, x) for run in runs_of([curve]))
-            if costs.mean is not None and not is_censored(costs):
+            if costs.mean is not None and not is_censored(costs) and view.shows(costs.mean):
                 style = line_style(index) | {"markersize": 1.7 * size.marker, "markeredgecolor": INK}
                 axes.plot(costs.mean / divisor, view.target, **style, zorder=5, clip_on=False)
                 last = max(last, costs.mean / divisor)

@@ -38,7 +38,8 @@ def setup_table(runs: Runs) -> tuple[Grid, list[dict[str, Any]]]:
     rows: dict[tuple[str, ...], list[Run]] = {}
     for run in runs:
         rows.setdefault(tuple(runs.axis(run, axis) for axis in axes), []).append(run)
-    rows = {key: _finished(rows[key]) for key in sorted(rows, key=lambda key: [*map(runs.position, axes, key)])}
+    finished = {key: _finished(rows[key]) for key in sorted(rows, key=lambda key: [*map(runs.position, axes, key)])}
+    rows = {key: [run for run in row if run.conditions["rounds"] is not None] or row for key, row in finished.items()}
     means = [
         {name: _over_seeds(name, [run.conditions[name] for run in row]) for name in NAMES} for row in rows.values()
     ]
@@ -47,7 +48,7 @@ def setup_table(runs: Runs) -> tuple[Grid, list[dict[str, Any]]]:
             mean[name] = letter
 
     unit = "step" if all(run.unit == "step" and run.conditions["steps"] in (1, None) for run in runs) else "round"
-    texts = [_texts(mean, row, unit) for mean, row in zip(means, rows.values(), strict=True)]
+    texts = [_texts(mean, rows[key], len(finished[key]), unit) for mean, key in zip(means, rows, strict=True)]
     different = [name for name in texts[0] if len({each[name] for each in texts}) > 1]
     shared = {name: text for name, text in texts[0].items() if name not in different and text != _NONE}
     keys = [[*map(names.value, axes, key)] or ["all runs"] for key in rows]
@@ -114,7 +115,7 @@ def _letters(rows: Sequence[Sequence[Run]], name: str) -> Iterator[str | None]:
         yield chr(ord("A") + index % 26) + str(index // 26 or "")
 
 
-def _texts(mean: dict[str, Any], row: Sequence[Run], unit: str) -> dict[str, str]:
+def _texts(mean: dict[str, Any], row: Sequence[Run], seeds: int, unit: str) -> dict[str, str]:
     """Return the entries of a row by their headings. A few settings that change the score stand beside the rest."""
     conf, buffers = with_defaults(row[0].config["conf"]), row[0].inferred.get("buffers")
 
@@ -130,7 +131,7 @@ def _texts(mean: dict[str, Any], row: Sequence[Run], unit: str) -> dict[str, str
     low, high = text("smallest"), text("largest")
     has_weights = mean["weighting"] or mean["nodes"] is None
     return {
-        "seeds": str(len(row)),
+        "seeds": str(seeds) if seeds == len(row) else f"{seeds} ({len(row)} measured)",
         "nodes": show(conf["num_workers"] or _UNKNOWN),
         "attackers": show(conf["num_byzantine"] or None),
         **{heading: text(name, str) for name, heading in _DIGESTS.items()},

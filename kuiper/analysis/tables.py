@@ -409,11 +409,19 @@ def _add_readout(made: Table, readout: Readout) -> None:
     """Add the notes of `at`, and how far before a budget the scores of each entry were measured."""
     if budget := readout.budget:
         made._unspent = dict.fromkeys(made.cells)
+        gaps: dict[str, float] = {}
+        ends: dict[str, float] = {}
         for run in (run for run in readout.runs if run.folder in readout.unspent):
             cell = readout.runs.cell(run)
             at = joined(cell, made.rows), joined(cell, made.columns)
             made._unspent[at] = max(made._unspent[at] or 0.0, readout.unspent[run.folder])
-        if gaps := {made.entry_name(*at): gap for at, gap in made._unspent.items() if gap}:
+            if gap := readout.unspent[run.folder]:
+                name, end = made.entry_name(*at), run.along(budget.x)[-1]
+                amounts, amount = (ends, end) if end < budget.amount else (gaps, gap)
+                amounts[name] = max(amounts.get(name, 0.0), amount)
+        if ends:
+            made.notes.append(f"Runs ended within the budget, after at most {largest_first(ends, budget.text)}.")
+        if gaps:
             made.notes.append(
                 f"The scores were measured before the budget was spent, by up to {largest_first(gaps, budget.text)}."
             )

@@ -102,7 +102,7 @@ def _pictures(
     if target is not None:
         marks += f" Horizontal line: the target, {target}."
         marks += " Outlined markers on it: the mean cost of reaching it, unless a seed fell short."
-    view = View(target=target.value, marks_costs=True) if target else View()
+    view = View(target=target.value) if target else View()
     draw = partial(grid, names=[*names], view=view, styles=[*names.values()])
     notes = [note for note in collect(runs, {TIME, BYTES}) if SCORE not in note.affects]  # The tables have the others.
     measured = capitalised(curves[0].measured)

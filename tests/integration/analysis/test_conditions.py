@@ -279,6 +279,9 @@ def test_the_conditions_of_an_older_run_are_unknown(tmp_path):
     table = kuiper.table(compared(load_runs([old, new])), value="setup")
     assert set(conditions(old).values()) == {None} and not table.notes
     assert [row["epochs"] for row in table.records()] == [None, 1]
+    measured = run(tmp_path / "measured", EPOCH | own("loop", passes=5) | {"seed": 7})
+    table = kuiper.table(Runs(load_runs([old, measured]), [{"seed": "1"}, {"seed": "7"}]), value="setup")
+    assert [row["epochs"] for row in table.records()] == [5] and "2 (1 measured)" in text(table, "md")
 
 
 @pytest.mark.parametrize("name", [name for name, each in registry.table("algorithm").items() if each.get("_cohort_")])

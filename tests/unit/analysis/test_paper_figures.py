@@ -211,3 +211,19 @@ def test_a_rejection_rate_has_a_time_only_to_a_given_target(tmp_path: Path, monk
     words = ["plot", "job", "--y", share, "-o", "f.svg"]
     assert CliRunner().invoke(app, words).stdout.splitlines()[0].rstrip().endswith("rejected")
     assert "time to 40 %" in " ".join(CliRunner().invoke(app, [*words, "--target", "40"]).stdout.split())
+
+
+@pytest.mark.parametrize("target, is_cut, is_marked", [(80, False, True), (80, True, False), (93, False, False)])
+def test_the_mean_cost_is_marked_on_the_target_line(tmp_path: Path, target: int, is_cut: bool, is_marked: bool) -> None:
+    runs = kuiper.load(write(tmp_path / "a", RISING, seed=1), write(tmp_path / "b", [10.0, 20.0, 30.0, 85.0, 90.0], seed=2))
+    steps = runs[0].rounds
+    [axes] = kuiper.plot(runs, x="step", target=target, xlim=(0, steps[2]) if is_cut else None).axes
+    marks = [line.get_xdata()[0] for line in axes.lines if list(line.get_ydata()) == [target]]
+    assert marks == [(steps[2] + steps[3]) / 2] * is_marked
+
+
+@pytest.mark.parametrize("last, has_spread", [(1.35, False), (1.35 + 2e-16, False), (1.35 + 1e-7, True)])
+def test_rounding_errors_are_no_spread(tmp_path: Path, last: float, has_spread: bool) -> None:
+    runs = kuiper.load(*(write(tmp_path / str(seed), [1.0, score], seed=seed) for seed, score in enumerate([1.35, 1.35, last])))
+    [entry] = kuiper.table(runs).cells.values()
+    assert (entry.half_width > 0) == (entry.std > 0) == has_spread

@@ -233,3 +233,9 @@ def test_a_long_name_keeps_its_seed() -> None:
     for length in range(120, 160):
         name = folder_name(f"a={'x' * length},seed=12,lr=0.1")
         assert name.count("seed=12") == 1 and len(name) <= 150
+
+
+@pytest.mark.parametrize("at, has_ended", [("time:100", False), ("time:100h", True)])
+def test_a_run_that_ended_within_the_budget_was_not_measured_early(study, at, has_ended) -> None:
+    notes = " ".join(kuiper.table(kuiper.load(*study["random"]), at=at).notes)
+    assert ("ended within" in notes, "measured before" in notes) == (has_ended, not has_ended)
