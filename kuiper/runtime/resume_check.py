@@ -32,7 +32,7 @@ from kuiper.runtime.build import Builder
 
 _CHECKED_KEYS = frozenset({
     "model", "dataset", "client_dataset", "partition", "loss", "train_step", "local_update", "server_update",
-    "peer_update", "evaluate", "metrics", "schedule", "aggregator", "attack",
+    "peer_update", "evaluate", "metrics", "schedule", "aggregator", "attack", "server_select", "server_message",
 })  # fmt: skip
 """The user's code under any other key may get its objects only during training, where the check cannot reach them."""
 _NATIVE_WRITERS = {
@@ -100,6 +100,10 @@ class ResumeCheck:
         if job.own_server and (update := job.own_server.code.update_function):
             stored, roots["server_update"] = update.function.split_by_storage()
             managed += stored
+        if code := job.own_server and job.own_server.code:
+            roots |= {
+                each.key: each.function.function for each in (code.select_function, code.message_function) if each
+            }
         context = TaskContext(job.learner, job.optimizer, self._allow, earlier_modules, builder, job.peer_code)
         watch = context.watch_objects(roots, managed)
         self._note(watch.obstacle)

@@ -181,6 +181,12 @@ def with_functional_gradients(model, batches):
             weights[name] -= 0.3 * each.mean(0)
 
 
+def comparing_weights(model, batches, state):
+    is_own = state and torch.equal(model.last.weight, state["weight"])
+    train(model, batches, SGD(model.parameters(), 0.1 if is_own else 1.0))
+    state["weight"] = model.last.weight.detach().clone()
+
+
 class OtherBitGenerator:
     def __call__(self, model, batches):
         self.rng = getattr(self, "rng", None) or np.random.RandomState(np.random.PCG64(1))

@@ -13,6 +13,7 @@ from contextlib import contextmanager, suppress
 from copy import deepcopy
 from dataclasses import dataclass
 from functools import cached_property, partial
+from itertools import islice
 from typing import Any
 
 import numpy as np
@@ -31,6 +32,7 @@ from kuiper.errors import JobFailed, SpecError
 from kuiper.learner.batches import Augmentation, Batches
 
 _FETCHERS = "torch.utils.data._utils.fetch"
+_DEEPEST_READ = 12  # frames from a DataLoader, through the user's wrappers
 _ON_GPU = "give your DataLoader num_workers=0 and pin_memory=False"
 _LABELS, _TRANSFORMS = ("targets", "labels"), ("transform", "target_transform")
 _MAYBE_EDITED: set[LocalData] = set()
@@ -128,6 +130,18 @@ class LocalData(torch.utils.data.Dataset[Any]):
     def _require_cpu(self) -> None:
         if self._device.type != "cpu":
             raise RuntimeError(f"a node's samples are on the GPU, which workers cannot use; {_ON_GPU}")
+
+
+def reading_loop() -> tuple[Any, int]:
+    """During a read, return an object that lives as long as the loop over its DataLoader, and the size of the batch.
+
+    Without a DataLoader, that is None and 0.
+    """
+    for frame, _ in islice(traceback.walk_stack(sys._getframe()), _DEEPEST_READ):
+        if frame.f_globals.get("__name__") == _FETCHERS and frame.f_code.co_name == "fetch":
+            variables = frame.f_locals
+            return variables["self"], operator.length_hint(variables.get("possibly_batched_index"), 1)
+    return None, 0
 
 
 def _unpickled(pickled: bytes, length: int) -> LocalData:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import math
+import weakref
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from dataclasses import dataclass
@@ -15,7 +16,7 @@ from kuiper.boundary.facts import Work
 from kuiper.boundary.functions import LOCAL_UPDATE
 from kuiper.errors import SpecError
 from kuiper.learner.tally import Trained, largest, one_step
-from kuiper.learner.user_code.local_data import ON_READ
+from kuiper.learner.user_code.local_data import ON_READ, reading_loop
 from kuiper.learner.user_code.round_batches import RoundBatches
 
 TRAINED_SAMPLES = "trained_samples"
@@ -66,6 +67,8 @@ class WorkMeter:
         self._has_graph = False
         self._drawn_at_pass = self._looked_at = 0  # batches
         self._length = self._pending = self._own_samples = self._own_batches = 0  # of `local_data`
+        self._loop: weakref.ref[Any] | None = None  # the loop over a DataLoader that has read the pending samples
+        self._loop_batch = self._loop_samples = 0
         self._uses: dict[tuple[type, int], _Use] = {}
         self._optimizer: torch.optim.Optimizer | None = None  # the one that stepped last
         self._updates, self._batch_of_update = 0, -1
@@ -85,8 +88,21 @@ class WorkMeter:
     def _on_read(self, count: int, length: int) -> None:
         self._settle_reads()
         self._length, self._updates_at_read, self._awaiting_backward = length, self._updates, 0
-        if torch.is_grad_enabled():  # A whole pass without any training was a look.
-            self._pending = count + (self._pending if self._pending != length else 0)
+        if self._pending and self._was_a_look():
+            self._pending = 0
+        if torch.is_grad_enabled():
+            if not self._pending:
+                loop, self._loop_batch = reading_loop()
+                self._loop, self._loop_samples = loop and weakref.ref(loop), 0
+            if self._loop and self._loop():
+                self._loop_samples += count
+            self._pending += count
+
+    def _was_a_look(self) -> bool:
+        """Return True if the pending samples are a pass without training. A single batch may still be trained on."""
+        has_ended = self._loop is not None and self._loop() is None
+        was_long = self._loop_samples > min(self._loop_batch, self._length / 2)
+        return self._pending == self._length or (has_ended and was_long)
 
     def _settle_reads(self) -> None:
         """Count the pending samples of `local_data` as one batch, if the function has computed on them."""

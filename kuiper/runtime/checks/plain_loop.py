@@ -125,7 +125,10 @@ class _Loop:
         if self._updates:
             self._begin(number, numbers.start)
             batches = RoundBatches.of_node(self._batches, self._node, number, numbers)
+            before = [(each, each.detach().clone()) for each in self.trainable.values() if each.dtype == torch.float32]
             self._call(batches.in_loader_of(self._node, self._loaders))
+            for parameter, start in before:  # A server adds the update, and FedALA tests for that rounding.
+                parameter.data.copy_(parameter.data - start + start)
             return
         [batch], count = next(self._batches.walks(np.array([self._node]), numbers)), self._conf["grad_accumulation"]
         if number == 1 or not self._in_one_round:

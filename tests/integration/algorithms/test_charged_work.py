@@ -106,6 +106,15 @@ def epochs(model, batches, optimizer, local_data, way="plain"):
         loader = model.loader = getattr(model, "loader", loader)
     if way == "looks":
         assert {int(y) for _, y in local_data}
+    if way.startswith("partial look"):
+        for x, _ in torch.utils.data.DataLoader(Wrapped(local_data), int(way[-2:]), drop_last=True):
+            with torch.no_grad():
+                model(x)
+    if way == "three at once":
+        for _ in range(4):
+            parts = [next(iter(torch.utils.data.DataLoader(local_data, 8))) for _ in range(3)]
+            train(model, [[torch.cat(each) for each in zip(*parts, strict=True)]], optimizer)
+        return
     if way == "by hand":
         for x, y in (batch for _ in range(3) for batch in loader):
             for each, gradient in zip(model.parameters(), torch.autograd.grad(F.cross_entropy(model(x), y), model.parameters()), strict=True):
@@ -141,6 +150,7 @@ def recorded(run_dir, *names):
     ("cached", {}, 4, True), ("own_loader", {}, 4, False), ("own_loader", {"declared": 100}, 12.5, False),
     *(("epochs", {"way": way}, 12, False) for way in ("plain", "wrapped", "looks", "scores", "by hand", "kept")),
     ("epochs", {"way": "mixed"}, 16, False), ("epochs", {"way": "list"}, 4, True), ("idle", {}, 2, False), ("idle", {"shift": 1}, 4, True),
+    *(("epochs", {"way": way}, 12, False) for way in ("partial look 10", "partial look 20", "three at once")),
 ])
 def test_each_way_of_training_is_charged_or_gets_a_caveat(tmp_path, function, arguments, batches, is_estimate):
     simulate(tmp_path, job("fedavg", function, **arguments), allow=ALLOW)

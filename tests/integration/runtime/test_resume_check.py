@@ -64,6 +64,17 @@ def counting(gradients, f):
     SEEN.append(1)
     return gradients.mean(0)
 
+def select(available, seen=None):
+    seen and seen.append(1)
+    return available
+
+def message(model, seen=None):
+    seen and seen.append(1)
+    return dict(scale=1.0)
+
+def receiving(model, batches, received):
+    update(model, batches)
+
 class Keeping:
     optimizer = None
 
@@ -89,6 +100,7 @@ def spec_with(folder: Path, statement: str, conf: dict[str, Any], processes: int
 
 
 OWN_PARTS = {"model": {"_target_": "mine.net"}, "dataset": {"_target_": "mine.load"}, "optimizer": {"_target_": "torch.optim.Adam", "lr": 0.01}}
+RECEIVING = {"train_step": None, "local_update": {"_target_": "mine.receiving"}}
 CASES: dict[str, tuple[str, dict[str, Any], int, str]] = {
     "prints and draws": ("print(random.random()); logging.getLogger('mine').warning('x')", {}, 1, ""),
     "own parts": ("pass", OWN_PARTS | {"train_step": None}, 1, ""),
@@ -97,6 +109,9 @@ CASES: dict[str, tuple[str, dict[str, Any], int, str]] = {
     "local_update": ("pass", {"train_step": None, "local_update": {"_target_": "mine.update"}}, 0, ""),
     "kept optimizers": ("pass", {"train_step": None, "local_update": {"_target_": "mine.Keeping"}, "server_update": {"_target_": "mine.Keeping"}}, 1, ""),
     "saved attribute": ("model.calls = 1", {}, 0, ""),
+    "server functions": ("pass", RECEIVING | {"server_select": {"_target_": "mine.select"}, "server_message": {"_target_": "mine.message"}}, 0, ""),
+    "argument of server_select": ("pass", {"server_select": {"_target_": "mine.select", "seen": [0]}}, 0, "changes"),
+    "argument of server_message": ("pass", RECEIVING | {"server_message": {"_target_": "mine.message", "seen": [0]}}, 0, "changes"),
     "pool": ("pass", {"pool": 2}, 0, ""),
     "global in a worker": ("COUNT += 1", {}, 1, "mine.COUNT"),
     "global in a pool": ("SEEN.append(1)", {"pool": 2}, 0, "mine.SEEN"),

@@ -104,6 +104,11 @@ def test_unusual_training_code_equals_the_plain_loop(name, tmp_path):
     assert_like_plain_loop(run(tmp_path, conf), conf)
 
 
+def test_the_self_check_accepts_an_exact_comparison_with_the_last_weights(tmp_path):
+    conf = BASE | {"local_update": own("comparing_weights")}
+    assert_like_plain_loop(run(tmp_path, conf), conf)
+
+
 def test_a_global_model_in_a_global_variable_is_not_overwritten(tmp_path):
     conf = conf_of("Client", ["PastInGlobals"])
     assert_like_plain_loop(run(tmp_path, conf), conf)
