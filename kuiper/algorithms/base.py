@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from abc import ABC, abstractmethod
 from collections.abc import Collection, Iterator, Mapping
-from contextlib import contextmanager, suppress
+from contextlib import contextmanager, nullcontext, suppress
 from dataclasses import dataclass, replace
 from functools import cached_property
 from itertools import takewhile
@@ -432,13 +432,17 @@ class Algorithm(ABC):
 
     def evaluate_held(self, clock: float, step: int, held: State) -> None:
         """Evaluate what was given to `Budgets.hold` at a step."""
-        self._evaluator.evaluate(clock, step, held["models"])
+        parts = held["attached"].cpu().split(held["sizes"].tolist()) if "attached" in held else ()
+        own = self.job.own_server
+        with own.code.scoring_with([each.numpy() for each in parts]) if own else nullcontext():
+            self._evaluator.evaluate(clock, step, held["models"])
 
     def record_model(self, link: Link, step: int, theta: torch.Tensor, **values: Any) -> None:
         """Record a line for a step, after which the server holds the model theta (d,)."""
         self.record(link, step, **values)
-        if self._holds(step):
-            self.budgets.hold(theta)
+        if self.budgets and self._holds(step):
+            own = self.job.own_server
+            self.budgets.hold(theta, attached=own.code.packed_attributes() if own else ())
         if not finite_models(theta[None]).all():
             self.job.recorder.watch(step, fault="the model has values that are not finite")
 

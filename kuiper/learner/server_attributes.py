@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import base64
 from collections.abc import Callable, Iterable, Iterator
-from contextlib import AbstractContextManager, contextmanager, nullcontext
+from contextlib import AbstractContextManager, ExitStack, contextmanager, nullcontext
 from functools import partial
 
 import numpy as np
@@ -43,13 +43,19 @@ def with_server_attributes(model: FlatModel, of_server: Objects, silos: Silos | 
         with _applying(model, partial(load, stored)):
             yield
     else:
-        ask, attributes = silos.ask, _encoded(model, changes, of_server)
-        silos.ask = None if ask is None else partial(ask, attributes=attributes)  # type: ignore[call-arg]
-        try:
-            with with_sent_attributes(model, attributes):
-                yield
-        finally:
-            silos.ask = ask
+        with with_packed_attributes(model, packed_attributes(model, of_server), silos):
+            yield
+
+
+@contextmanager
+def with_packed_attributes(model: FlatModel, packed: Iterable[np.ndarray], silos: Silos | None) -> Iterator[None]:
+    """Like `with_server_attributes`, for a result of `packed_attributes`."""
+    attributes = [base64.b64encode(each.data).decode() for each in packed]
+    with with_sent_attributes(model, attributes), ExitStack() as stack:
+        if silos is not None and silos.ask is not None:
+            stack.callback(setattr, silos, "ask", silos.ask)
+            silos.ask = partial(silos.ask, attributes=attributes)  # type: ignore[call-arg]
+        yield
 
 
 def with_sent_attributes(model: FlatModel, attributes: Iterable[str]) -> AbstractContextManager[None]:
@@ -59,19 +65,19 @@ def with_sent_attributes(model: FlatModel, attributes: Iterable[str]) -> Abstrac
     return _applying(model, partial(from_plain, tree)) if tree else nullcontext()
 
 
-def _encoded(model: FlatModel, changes: list[Change], objects: Objects) -> list[str]:
-    """Return each change that a message can hold as text, and warn of the others."""
+def packed_attributes(model: FlatModel, objects: Objects) -> list[np.ndarray]:
+    """Return each change that a message can hold, and warn of the others."""
     encoded, room = [], _MAX_BYTES
-    for change in changes:
+    for change in objects.changes():
         try:
             data = pack({MODEL: {"change": to_plain([change], objects)[0]}}, SERVER_UPDATE)
         except (JobFailed, RecursionError):
             data = None
         if data is None or len(data) > room:
-            reason = f"with client_dataset, only up to {_MAX_BYTES >> 20} MiB of tensors, numbers and strings count"
+            reason = f"client_dataset and budgets allow only {_MAX_BYTES >> 20} MiB of tensors, numbers and strings"
             warn_once(model.module, f"server_update: scores are computed without {change.name}; {reason}")
         else:
-            encoded.append(base64.b64encode(data.data).decode())
+            encoded.append(data)
             room -= len(data)
     return encoded
 

@@ -33,7 +33,7 @@ from kuiper.boundary.state import adopted, copied, decode, encode, flatten, leav
 from kuiper.data.silos import Silos
 from kuiper.errors import JobFailed
 from kuiper.learner.flat import FlatModel
-from kuiper.learner.server_attributes import with_server_attributes
+from kuiper.learner.server_attributes import packed_attributes, with_packed_attributes, with_server_attributes
 from kuiper.learner.server_function import ServerFunction
 from kuiper.learner.user_code.global_model import frozen_copy
 from kuiper.learner.user_code.work import with_training_steps
@@ -125,6 +125,19 @@ class ServerCode:
         if self._attributes is None:
             return nullcontext()
         return with_server_attributes(self._model, self._attributes.objects, self._silos)
+
+    def packed_attributes(self) -> list[np.ndarray]:
+        """Return the attributes that `server_update` has set on its module, for a score in a later round."""
+        return packed_attributes(self._model, self._attributes.objects) if self._attributes else []
+
+    @contextmanager
+    def scoring_with(self, packed: list[np.ndarray]) -> Iterator[None]:
+        """Within a block, compute scores with the attributes of an earlier round."""
+        self._model.node_calls.scoring_server = partial(with_packed_attributes, self._model, packed, self._silos)
+        try:
+            yield
+        finally:
+            self._model.node_calls.scoring_server = self._scoring
 
     def trained(self) -> dict[str, Tensor]:
         """Return the tensors that the server holds beside the model, by paths such as `self/head/weight`."""

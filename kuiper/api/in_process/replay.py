@@ -195,7 +195,7 @@ def _caveats(
         yield f"it ran with another CPU or other libraries ({'; '.join(other)})"
     if on_gpu:
         yield "it ran on a GPU"
-    races = algorithm.get("asynchronous") or algorithm.get("overcommit", 1) > 1 or algorithm.get("_clock_") == "virtual"
+    races = algorithm.get("asynchronous") or registry.overcommit(conf) > 1 or algorithm.get("_clock_") == "virtual"
     timed = conf["quorum"] or conf["deadline"] or races or conf.get("selector", {}).get("_name_") == "oort"
     if conf["clock"] == "wall" and timed:
         yield WALL_CLOCK

@@ -32,7 +32,7 @@ def state_size(config: Mapping[str, Any], hosted: int, per_node: int) -> StateSi
     conf, algorithm = config["conf"], config["conf"]["algorithm"]
     per_round = conf["num_workers"]
     if cohort := algorithm.get("_cohort_"):
-        per_round = math.ceil(algorithm[cohort] * algorithm.get("overcommit", 1)) + algorithm.get("concurrency", 0)
+        per_round = math.ceil(algorithm[cohort] * registry.overcommit(conf)) + algorithm.get("concurrency", 0)
     nodes = min(hosted, per_round * (conf["rounds"] or hosted))
     total = nodes * per_node
     memory = int(min(total, conf.get("client_state_memory", math.inf)))

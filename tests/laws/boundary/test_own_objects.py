@@ -109,6 +109,14 @@ def test_the_self_check_accepts_an_exact_comparison_with_the_last_weights(tmp_pa
     assert_like_plain_loop(run(tmp_path, conf), conf)
 
 
+def test_a_score_at_a_budget_has_the_attributes_of_its_own_round(tmp_path):
+    conf = conf_of("Server", ["Temperature"])
+    every = run(tmp_path / "every", conf | {"eval_interval": 1})
+    first = events(every, "step")[0]
+    budget = run(tmp_path / "budget", conf | {"eval_at_bytes": [int(2.5 * (first["bytes_in"] + first["bytes_out"]))]})
+    assert [each["loss"] for each in events(budget, "evaluation")] == [events(every, "evaluation")[step]["loss"] for step in (0, 2, 3, 6)]
+
+
 def test_a_global_model_in_a_global_variable_is_not_overwritten(tmp_path):
     conf = conf_of("Client", ["PastInGlobals"])
     assert_like_plain_loop(run(tmp_path, conf), conf)
