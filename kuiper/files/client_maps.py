@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import math
+import pickle
 import re
 from collections import Counter
 from collections.abc import Collection, Iterator, Mapping
@@ -13,10 +14,11 @@ from pathlib import Path
 from typing import Any, NamedTuple
 
 from kuiper.files.cells import warn_of_similar
-from kuiper.files.index_lists import checked_lists, read_index_lists
+from kuiper.files.index_lists import WRITE_LISTS, find_lists, read_index_lists
 from kuiper.files.messages import FileError, for_key, warnings_to
-from kuiper.files.pickles import is_pickle, read_pickle
+from kuiper.files.pickles import is_pickle
 from kuiper.files.table import Columns, Table, read_batches
+from kuiper.files.text import open_bytes
 from kuiper.files.user_paths import in_full
 
 ALIASES = {
@@ -46,7 +48,11 @@ def map_batches(path: Path, with_paths: bool, optional: str = "") -> Iterator[Ta
     """Yield the column `client_id` of a client map, `sample_path` if asked, and the `optional` one if it is there."""
     names = _FEDSCALE[: 1 + with_paths]
     columns = Columns(names, (), ALIASES, [names], ignore_rest=True, unused=_FEDSCALE[len(names) :])
-    return read_batches(path, replace(columns, fallbacks={optional: _OPTIONAL[optional]} if optional else {}))
+    try:
+        yield from read_batches(path, replace(columns, fallbacks={optional: _OPTIONAL[optional]} if optional else {}))
+    except FileError as error:
+        error.remedy = f"{error.remedy}; or {WRITE_LISTS}"
+        raise
 
 
 def map_column(path: Path, name: str) -> list[str]:
@@ -67,7 +73,7 @@ def possible_index(path: Path) -> list[str]:
 
 def read_mapping(path: Path) -> dict[Any, Any] | None:
     """Return a client map as {client: [sample indices]} or Oort's {sample name: client}; None if it is a table."""
-    return read_index_lists(path) or (pickled_map(path) if is_pickle(path) else None)
+    return read_index_lists(path) or (_binary_map(path) if _is_binary(path) else None)
 
 
 def has_lists(mapping: Mapping[Any, Any]) -> bool:
@@ -75,18 +81,25 @@ def has_lists(mapping: Mapping[Any, Any]) -> bool:
     return any(isinstance(each, list | tuple | set) for each in mapping.values())
 
 
-def pickled_map(path: Path) -> dict[Any, Any]:
-    """Return a pickled client map in either form of `read_mapping`."""
-    content = read_pickle(path, "client map")
-    if isinstance(content, dict) and has_lists(content):
-        return checked_lists(list(content.items()), path)
-    if not isinstance(content, dict) or not all(isinstance(one, int | float | str) for one in content.values()):
-        raise FileError(
-            path,
-            "holds no {sample name: client number} or {client: [sample indices]}",
-            "docs/files.md shows the formats",
-        )
-    return content
+def _is_binary(path: Path) -> bool:
+    if path.is_file():
+        with open_bytes(path) as stream:
+            if stream.read(6).startswith((b"\x93NUMPY", b"PK\x03\x04")):
+                return True
+    return is_pickle(path)
+
+
+def _binary_map(path: Path) -> dict[Any, Any]:
+    from kuiper.files import saved_arrays  # It imports NumPy.
+
+    try:
+        with open_bytes(path) as stream:
+            content = saved_arrays.loads(stream.read())
+    except pickle.UnpicklingError as error:
+        raise FileError(path, f"is no client map: {error}", f"export a table as CSV, or {WRITE_LISTS}") from error
+    if isinstance(content, dict) and all(isinstance(one, int | float | str) for one in content.values()):
+        return content
+    return find_lists(content, path)
 
 
 def client_sizes(path: Path) -> Counter[Any]:

@@ -6,11 +6,16 @@ import io
 import pickle
 import pickletools
 import struct
-from collections.abc import Collection
+from collections.abc import Callable, Collection, Mapping
 from typing import Any
 
 
-def loads(data: bytes, scan: bool = True) -> Any:
+def loads(
+    data: bytes,
+    scan: bool = True,
+    stand_ins: Mapping[tuple[str, str], Any] | None = None,
+    persistent_load: Callable[[Any], Any] | None = None,
+) -> Any:
     """Return the content of a pickle that holds only dicts, lists, tuples, strings and numbers.
 
     An OrderedDict or a defaultdict is read as a dict, a NumPy number as Python's, and a NumPy vector as a list. No
@@ -18,6 +23,8 @@ def loads(data: bytes, scan: bool = True) -> Any:
 
     Args:
         scan: check first that it asks for no more memory than it needs, which takes ten times as long as reading it.
+        stand_ins: replacements for further classes and functions, by module and name.
+        persistent_load: returns data that is stored outside the pickle, as for `pickle.Unpickler`.
 
     Raises:
         pickle.UnpicklingError: it names any other class or function, is damaged, or is no pickle.
@@ -25,7 +32,9 @@ def loads(data: bytes, scan: bool = True) -> Any:
     try:
         if scan:
             _check_memo(data)
-        return _BuiltinsOnly(io.BytesIO(data), encoding="utf-8").load()
+        reader = _BuiltinsOnly(io.BytesIO(data), encoding="utf-8")
+        reader.stand_ins, reader.load_outside = {**_READ_AS, **(stand_ins or {})}, persistent_load
+        return reader.load()
     except Exception as error:  # pickle documents that damaged input may raise any exception
         raise pickle.UnpicklingError(str(error) or type(error).__name__) from error
 
@@ -41,9 +50,17 @@ def mentions(start: bytes, strings: Collection[str]) -> bool:
 class _BuiltinsOnly(pickle.Unpickler):
     """Plain containers and scalars have opcodes of their own; whatever else a pickle names is refused."""
 
+    stand_ins: Mapping[tuple[str, str], Any]
+    load_outside: Callable[[Any], Any] | None
+
+    def persistent_load(self, reference: Any) -> Any:
+        if self.load_outside is None:
+            raise pickle.UnpicklingError("it has a persistent id, which refers to data outside the file")
+        return self.load_outside(reference)
+
     def find_class(self, module: str, name: str) -> Any:
-        if (module, name) in _READ_AS:
-            return _READ_AS[module, name]
+        if (module, name) in self.stand_ins:
+            return self.stand_ins[module, name]
         raise pickle.UnpicklingError(f"it asks for {module}.{name}")
 
 

@@ -1,5 +1,6 @@
 """Client maps of the form {client: [sample indices]}."""
 
+import io
 import json
 import pickle
 from collections import defaultdict
@@ -15,9 +16,29 @@ from kuiper.files.client_maps import client_sizes
 from kuiper.runtime.build import Builder
 from tests.laws.own_jobs import configure
 
+
+def from_numpy(content):
+    np.save(stream := io.BytesIO(), content)
+    return stream.getvalue()
+
+
+def from_torch(content):
+    torch.save(content, stream := io.BytesIO())
+    return stream.getvalue()
+
+
+ROWS = [[4, 0, 2], [1, 3]]
 LISTS = {10: [1, 3], 9: [4, 0, 2]}
 ARRAYS = {np.int64(client): np.array(each, ">i4" if client == 9 else float) for client, each in LISTS.items()}
 FILES = {
+    "rows.json": json.dumps(ROWS, indent=1), "rows.txt": repr(list(map(np.array, ROWS))), "rows.pkl": pickle.dumps(ROWS),
+    "wrapped.json": json.dumps({"unit": "client", "clients": 2, "train": LISTS, "test": [[0], [1]], "class_counts": [[3, 0], [0, 2]]}),
+    "deep.txt": repr({"classes": [0, 1], "split": {"seed": None, "indices": ROWS}}), "users.json": json.dumps({"runs": [{}, {}], "user_groups": LISTS}),
+    "map.npy": from_numpy(ARRAYS), "rows.npy": from_numpy(np.array(list(map(np.array, ROWS)), object)),
+    "map.pt": from_torch({"alpha": np.float32(0.5), "map": ARRAYS, "unused": np.array([])}),
+    "views.pth": from_torch(torch.tensor([4, 0, 2, 1, 3]).split(3)),
+    "frame.json": json.dumps({"client_id": dict(enumerate([0, 1, 0, 1, 0]))}),
+    "lines.jsonl": "\n".join(json.dumps({"client_id": row % 2}) for row in range(5)),
     "map.json": json.dumps(LISTS), "indented": json.dumps(LISTS, indent=2), "wide.json": json.dumps(LISTS).encode("utf-16"),
     "map.txt": f"# a split\n{LISTS}\n", "sets.py": "{10: {1, 3}, 9: (4, 0, 2),}", "numpy.txt": repr(ARRAYS),
     "names.json": '{"b": [0, 2, 4], "a": [1, 3]}', "map.pkl": pickle.dumps(defaultdict(list, LISTS)),
@@ -41,7 +62,7 @@ def test_every_format_gives_the_same_clients(name, tmp_path, caplog):
 @pytest.mark.parametrize("content, says", [
     ("{0: [5]}", "index 5"), ("{0: [-1]}", "-1"), ("{0: [1.5]}", "1.5"), ("{0: [True]}", "(?i)true"), ("{0: [1], 1: 2}", "not a list"),
     ('{"0": [1], "0": [2]}', "twice"), ("{0: array([0, ..., 4])}", "indices"), ("{0: [1],\n1: [2", "map:2"),
-    ("{0: [print(1)]}", "print"), (pickle.dumps({0: [print]}), "print"), (pickle.dumps({0: np.eye(2)}), "shape"),
+    ("{0: [print(1)]}", "print"), (pickle.dumps({0: [print]}), "print"), (pickle.dumps({0: np.eye(2)}), "indices"),
 ], ids=lambda each: str(each)[:20])
 def test_anything_else_is_refused_and_not_run(content, says, tmp_path, capsys):
     with pytest.raises(SpecError, match=says):
@@ -59,3 +80,20 @@ def test_clients_may_share_samples(validation, tmp_path):
     held = data.validation_x.tolist() if validation else []
     for listed, shard in zip(lists, builder.shards(data), strict=True):
         assert data.train_x[shard].tolist() == [each for each in whole[listed].tolist() if each not in held]
+
+
+@pytest.mark.parametrize("content", [
+    '{"0": {"train": [0, 1], "test": [2]}, "1": {"train": [3], "test": [4]}}', '{"a": {"train": [0], "test": [1]}}',
+    json.dumps({"iid": LISTS, "skewed": LISTS}), json.dumps({"test": LISTS}), "[0, 1, 0, 1, 0]", "[]", "{}", "[0, 1]\n[2, 3]",
+    '[{"client": 0, "indices": [0, 1]}]', '{"a.png": 0}', from_numpy(np.arange(5)), from_numpy({0: [print]}), from_numpy(LISTS)[:150],
+    from_torch({0: [print]}), from_torch(torch.nn.Linear(2, 2).state_dict()), from_torch(LISTS)[:150],
+], ids=lambda each: str(len(each)))
+def test_the_error_for_another_form_shows_the_expected_one(content, tmp_path):
+    with pytest.raises(SpecError) as raised:
+        clients(tmp_path / "map.json", content)
+    assert "{0: [0, 2], 1: [1, 3]}" in raised.value.remedy
+
+
+@pytest.mark.parametrize("save", [from_numpy, pickle.dumps, lambda array: from_torch(torch.from_numpy(array))])
+def test_each_row_of_a_matrix_is_a_client(save, tmp_path):
+    assert clients(tmp_path / "map", save(np.array([[0, 1], [2, 3]]).T)) == [0, 1, 0, 1, -1]

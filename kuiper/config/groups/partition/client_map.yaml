@@ -8,7 +8,7 @@ _files_: {path: [.]}
 _types_: {path: str, max_samples: int}
 _bounds_: {min_samples: [1, null], max_samples: [1, null]}
 # a CSV of client_id,sample_path,label_name,label_id; a pickle {sample name: client number};
-# or {client: [sample indices]} as JSON, a Python literal or a pickle
+# or {client: [sample indices]} as JSON, a Python literal, a pickle, or from np.save or torch.save
 path: ???
 min_samples: 1
 max_samples: null
