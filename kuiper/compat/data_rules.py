@@ -1,4 +1,5 @@
 """Before 0.9.0, peers were validated on the whole validation set, and any function was accepted as an attack on labels.
+In `augment`, `Normalize` changed only the training images, and a nested `RandomErasing` acted before normalization.
 
 A run of such a release keeps these rules when it is replayed or forked. Like `tensor_rule`, they are not part of a
 run's identity: `kuiper.results.corrections` finds the affected runs.

@@ -14,7 +14,18 @@ from kuiper.results.peer_validation import validated_on_all_classes
 
 def release_faults(run_dir: Path) -> dict[str, str]:
     """Return the caveats that faults of its release give a run, by label."""
-    return validated_on_all_classes(run_dir) | _too_few_local_steps(run_dir) | blank_statistics(run_dir)
+    faults = validated_on_all_classes(run_dir) | _too_few_local_steps(run_dir) | blank_statistics(run_dir)
+    return faults | _normalized_only_for_training(run_dir)
+
+
+def _normalized_only_for_training(run_dir: Path) -> dict[str, str]:
+    """Before 0.9.0, and in forks of such runs, a `Normalize` in `augment` left the test images unchanged."""
+    config = stored_text(run_dir / "config.yaml")
+    built_in = r"(?m)^  dataset:\n(?:    .*\n)*?    _target_: kuiper\..*\n"
+    normalize = r"(?:    .*\n)*?    .*_target_: torchvision\.transforms\.(?:v2\.)?Normalize$"
+    if "\n  keeps_frozen:" in config or not re.search(built_in + normalize, config):
+        return {}
+    return {WRONG: "the Normalize in dataset.augment changed only the training images; submit the spec again"}
 
 
 def _too_few_local_steps(run_dir: Path) -> dict[str, str]:
