@@ -296,6 +296,9 @@ class _Composer:
             known.defaults["partition"] = "natural"
             absent = client_data.NO_TEST_SET
             self.chosen.setdefault("dataset", Choice(absent, self.location("client_dataset"), {"_target_": absent}))
+        data = self.chosen.get("dataset")
+        if data and data.is_inline and targets.returns_three(data.parameters["_target_"], self.spec.path.parent):
+            known.defaults["partition"] = "natural"  # The third item holds the clients' indices.
         named = values | {key: each.parameters for key, each in self.chosen.items() if each and each.is_inline}
         algorithm = self.chosen.get("algorithm")
         named["algorithm"] = registry.table("algorithm").get(algorithm.name, {}) if algorithm else {}

@@ -53,7 +53,27 @@ def factory(
     arguments = built(registry.target_parameters(group))
     if target.startswith("torch."):
         arguments = {name: each for name, each in arguments.items() if each is not None or _takes_none(found, name)}
-    return functools.partial(found, *built(group.get("_args_", [])), **arguments)
+    positional = built(group.get("_args_", []))
+    if target.startswith("torchvision.transforms."):
+        for index, name in enumerate(list(inspect.signature(found).parameters)[: len(positional)]):
+            positional[index] = _named_constant(name, positional[index])
+        arguments = {name: _named_constant(name, each) for name, each in arguments.items()}
+    return functools.partial(found, *positional, **arguments)
+
+
+def _named_constant(parameter: str, value: Any) -> Any:
+    """Convert an argument of a torchvision transform that names an enum member or a dtype, such as `bilinear`."""
+    if not isinstance(value, str) or parameter not in ("interpolation", "policy", "dtype"):
+        return value
+    torch, transforms = _import("torch"), _import("torchvision.transforms")
+    if parameter == "dtype":
+        known = {name: each for name, each in vars(torch).items() if isinstance(each, torch.dtype)}
+    else:
+        members = transforms.AutoAugmentPolicy if parameter == "policy" else transforms.InterpolationMode
+        known = {each.name.lower(): each for each in members}
+    if (name := value.rpartition(".")[2].lower().replace("-", "_")) not in known:
+        raise SpecError(f"the {parameter} of a transform is {value!r}", f"choose from {', '.join(known)}")
+    return known[name]
 
 
 def _takes_none(function: Callable[..., Any], name: str) -> bool:

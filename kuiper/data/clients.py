@@ -17,6 +17,7 @@ import numpy as np
 import torch
 
 from kuiper.data.dataset import Dataset
+from kuiper.data.groups import NOBODY, with_clients
 from kuiper.errors import SpecError
 from kuiper.files import numerals
 from kuiper.files.cells import warn_of_similar
@@ -30,15 +31,14 @@ from kuiper.files.client_maps import (
     possible_index,
     read_mapping,
 )
+from kuiper.files.index_lists import WRITE_LISTS
 from kuiper.files.messages import FileError, for_key, quote, warn
 from kuiper.files.user_paths import in_full
 
 log = logging.getLogger(__name__)
 
-NOBODY = -1
-"""Client of a sample that no client holds."""
 _LABEL_NOISE = 0.1  # A map with a larger share of other labels describes other samples.
-_FORMAT = "give a CSV (client_id,sample_path,label_name,label_id) or a pickle {sample name: client}"
+_FORMAT = f"give a CSV (client_id,sample_path) or a pickle {{sample name: client}}, or {WRITE_LISTS}"
 
 
 def natural(
@@ -135,18 +135,9 @@ def _with_lists(data: Dataset, lists: Mapping[str, list[int]], file: Path) -> Da
         if (largest := max(lists[client], default=0)) >= total:
             cause = f"gives client {quote(client)} the index {largest}, and the training set has {total} samples"
             raise FileError(file, cause, "count from 0; if it also splits the test set, write `client_test: pooled`")
-    samples = np.array([index for client in ids for index in lists[client]], np.int64)
-    owners = np.repeat(np.arange(len(ids)), [len(lists[client]) for client in ids])
-    clients, holders = np.full(total, NOBODY), None
-    clients[samples] = owners
-    used = int((clients != NOBODY).sum())
-    if used < total:
-        log.warning("%s: %d of %d training samples are not in it, and take no part", file, total - used, total)
-    if used < len(samples):
-        from scipy.sparse import csr_array
-
-        holders = csr_array((np.ones_like(samples), (samples, owners)), shape=(total, len(ids)))
-    return replace(data, train_clients=torch.from_numpy(clients), test_clients=None, _train_holders=holders)
+    if lost := total - len(set[int]().union(*lists.values())):
+        log.warning("%s: %d of %d training samples are not in it, and take no part", file, lost, total)
+    return with_clients(data, [np.array(lists[client], np.int64) for client in ids])
 
 
 def _rows_by_position(file: Path, count: int, total: int, pickled: bool) -> np.ndarray:
@@ -169,7 +160,8 @@ def _rows_by_position(file: Path, count: int, total: int, pickled: bool) -> np.n
         warn(file, f"{cause}; ignoring that column, so row i describes training sample i")
     if count != total or pickled:
         cause = f"has {count} samples, and the data set {total}, without names"
-        raise FileError(file, cause, f"give a CSV with a column {INDEX}, or a row for each training sample in order")
+        remedy = f"give a CSV with a column {INDEX}, or a row for each training sample in order; or {WRITE_LISTS}"
+        raise FileError(file, cause, remedy)
     if not cells and _is_shuffled(possible_index(file)):
         warn(
             file,

@@ -57,6 +57,7 @@ class Dataset:
         _train_holders: sparse (N, clients), how often each client holds a sample, if a client map lists samples more
             than once. `train_clients` then has one of the holders.
         _black: (channels, 1, 1), the normalized value of black, if an augmentation needs it.
+        _train_order: (N,) the position of each sample in its group, if the function returned (train, test, groups).
 
     Raises:
         SpecError: a tensor has the wrong dtype, shape or length, holds a value that is not finite or
@@ -84,6 +85,7 @@ class Dataset:
     _test_shards: Sequence[np.ndarray] | None = None
     _train_holders: Any = None
     _black: Tensor | None = None
+    _train_order: np.ndarray | None = None
 
     @classmethod
     def from_sources(

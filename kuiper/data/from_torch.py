@@ -14,20 +14,24 @@ from torch.utils import data as torch_data
 from kuiper.data.class_numbers import check_sources
 from kuiper.data.collate import Collator, Keys
 from kuiper.data.dataset import Dataset
+from kuiper.data.groups import with_groups
 from kuiper.data.progress import Progress
 from kuiper.data.sample_cache import CacheBudget
 from kuiper.data.source import are_classes, tensors_in
 from kuiper.data.torch_source import TorchSource, per_sample
 from kuiper.errors import SpecError
 
-_RETURN = "return (train, test), two map-style torch Datasets, or a kuiper.data.Dataset"
+_RETURN = (
+    "return (train, test), two map-style torch Datasets; (train, test, {client: indices}); or a kuiper.data.Dataset"
+)
 _SCANNED_AT_ONCE = 64
 
 
 def as_dataset(result: Any, **defaults: Any) -> Dataset:
-    """Convert the result of a dataset function: a Dataset, (train, test), or a dict of `from_torch`'s arguments.
+    """Convert the result of a dataset function.
 
     Args:
+        result: a Dataset, (train, test), (train, test, groups), or a dict of `from_torch`'s arguments.
         defaults: arguments of `from_torch` for a result that does not give them.
 
     Raises:
@@ -37,8 +41,11 @@ def as_dataset(result: Any, **defaults: Any) -> Dataset:
         return result
     if isinstance(result, tuple | list) and len(result) == 2:
         return from_torch(*result, **defaults)
+    if isinstance(result, tuple | list) and len(result) == 3:
+        return with_groups(from_torch(*result[:2], **defaults), result[2])
     if not isinstance(result, Mapping):
-        raise SpecError(f"the function returns {type(result).__name__}", _RETURN, key="dataset")
+        length = f" of {len(result)} items" if isinstance(result, tuple | list) else ""
+        raise SpecError(f"the function returns {type(result).__name__}{length}", _RETURN, key="dataset")
     known = [name for name in inspect.signature(from_torch).parameters if not name.startswith("_")]
     if not {"train", "test"} <= set(result) <= set(known):
         raise SpecError(

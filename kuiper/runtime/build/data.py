@@ -31,7 +31,7 @@ from kuiper.data.client_test import pooled, tested_on_held_out, with_matched_tes
 from kuiper.data.clients import with_client_map
 from kuiper.data.digest import digests, form
 from kuiper.data.from_torch import as_dataset, as_own_dataset
-from kuiper.data.image_transforms import with_transforms
+from kuiper.data.image_transforms import with_normalization, with_transforms
 from kuiper.data.label_noise import LabelNoise
 from kuiper.data.prefetch import with_prefetch
 from kuiper.data.preprocessing import compare_with_saved, read_preprocessing, reusable
@@ -117,7 +117,7 @@ class DataBuilder:
 
     def _batches(self, adversary: Adversary, device: str, data: Dataset) -> Batches:
         """Return the batches of all nodes on `device`."""
-        data = with_transforms(data, self._transform, self.preprocessor.image if self.preprocessor else None)
+        data = with_transforms(data, self._transform, self._preprocess, has_earlier_rules(self.config))
         # The processes of a pool use all cores already.
         data = with_prefetch(data, 0 if fixed_pool(self.conf) else self.values.loader_workers)
         resident = self.conf["dataset"].get("storage") == "memory"
@@ -178,6 +178,10 @@ class DataBuilder:
         noise = LabelNoise(self.values.label_noise, data, shards, self.data_seed) if self.values.label_noise else None
         return Batches(data, shards, batch_size, self.seed, adversary, device, data_seed=self.data_seed, noise=noise)
 
+    @property
+    def _preprocess(self) -> Callable[[Any], Tensor] | None:
+        return self.preprocessor.image if self.preprocessor else None
+
     def _transform(self, entry: Mapping[str, Any]) -> Any:
         make = factory({**entry, "_inline_": True}, self._allow)
         return make if entry.get("_partial_") else make()
@@ -205,7 +209,8 @@ class DataBuilder:
                 samples, clients = (each.repeat(held.data).astype(np.int64) for each in (held.row, held.col))
                 return [samples[part] for part in make()(clients, nodes, rng)]
             if partition["_target_"].startswith("kuiper."):
-                return list(make()(by.cpu().numpy().copy(), nodes, rng))
+                parts, order = list(make()(by.cpu().numpy().copy(), nodes, rng)), data._train_order
+                return parts if order is None else [part[order[part].argsort()] for part in parts]
             return own_shards(make, partition["_target_"], by.cpu().numpy(), nodes, rng)
 
         if self.values.partition_among == "all":
@@ -250,6 +255,14 @@ class DataBuilder:
         self.reading_advice = reading_advice(data, self.conf)
         partition = self.conf["partition"]
         file = not self.values.client_dataset and partition.get("_client_map_")
+        if data._train_order is not None and (file or not partition.get("_by_client_")):
+            if self.config["job"].get("default_partition"):  # The stored configuration must name the split in use.
+                raise SpecError(
+                    f"{self.conf['dataset']['_target_']} returns groups, which its source code does not show",
+                    "write `partition: natural` to use them, or end the function with `return train, test, groups`",
+                    key="partition",
+                )
+            data = replace(data, train_clients=None, _train_holders=None, _train_order=None)
         if self.values.client_test == "pooled":
             data = pooled(data, by_client=bool(partition.get("_by_client_")) and not file)
         return with_client_map(data, partition[file]) if file else data
@@ -276,6 +289,8 @@ class DataBuilder:
         make = self.seeded_factory(key)
         make = partial(make.func, *client, *make.args, **make.keywords)
         data = convert(call(group, make, {"seed": self.data_seed}, **extras), **defaults, _budget=self._cache_budget)
+        if not has_earlier_rules(self.config):
+            data = with_normalization(data, self._transform, self._preprocess)
         if (task := self.conf.get("task", {}).get("_target_")) in LEARNS_CLASSES:
             data = with_class_labels(data, binary=task.endswith("Binary"))
         if weights and not client:

@@ -24,6 +24,7 @@ from kuiper.compression.codec import CodecCompressor
 from kuiper.config import inline, signatures
 from kuiper.config.bounds import attackers
 from kuiper.config.instantiate import factory, offer
+from kuiper.data.groups import index_arrays
 from kuiper.errors import SpecError
 from kuiper.registry import Conf
 from kuiper.selection import Selector
@@ -96,12 +97,4 @@ def checked_shards(shards: Any, nodes: int, samples: int) -> list[np.ndarray]:
     if not hasattr(shards, "__len__") or len(shards) != nodes:
         found = f"{len(shards)} shards" if hasattr(shards, "__len__") else type(shards).__name__
         raise SpecError(f"gives {found} for {nodes} nodes", "return one array of indices per node", key="partition")
-    arrays = [np.asarray(shards[node]) for node in range(nodes)]
-    for index in (each for each in arrays if each.size):
-        if index.ndim != 1 or index.dtype.kind not in "iu" or not 0 <= index.min() <= index.max() < samples:
-            raise SpecError(
-                f"its indices are {index.dtype}, and not all of 0 to {samples - 1}",
-                "return indices of training samples, int64",
-                key="partition",
-            )
-    return [each.astype(np.int64) for each in arrays]
+    return index_arrays(shards, samples, "partition")

@@ -168,7 +168,7 @@ def test_check_refuses(conf, says):
     (ROUNDS | {"compressor": {"_target_": "torch.nn.Identity"}}, "compressor: its target returns Identity"),
     (DATA | {"algorithm": "choco", "steps": 2, "compressor": mine("Tripled")}, "needs a contraction"),
     (ROUNDS | {"partition": mine("one_shard")}, "partition: gives 1 shards for 7 nodes"),
-    (ROUNDS | {"partition": mine("growing", offset=-1)}, "not all of 0 to 95"),
+    (ROUNDS | {"partition": mine("growing", offset=-1)}, "index -1.* 0 to 95"),
     (ROUNDS | {"server_optimizer": mine("of_model")}, "server_optimizer: its target takes `model`"),
     (ROUNDS | {"server_optimizer": {"_target_": "torch.optim.LBFGS"}}, "(?s)server_optimizer: LBFGS needs a closure.*`server_update`"),
 ])

@@ -6,11 +6,13 @@ import torch
 
 from kuiper import random
 from kuiper.boundary.seeding import seeded
+from kuiper.config.compose import dump
 from kuiper.data import Dataset
 from kuiper.data.augment import cutout
 from kuiper.data.image_transforms import with_transforms
 from kuiper.errors import SpecError
 from kuiper.models._torchvision import import_torchvision
+from kuiper.results.corrections import release_faults
 from kuiper.runtime.build import Builder
 from tests.laws.own_jobs import configure
 
@@ -86,9 +88,59 @@ def test_black_follows_the_preprocessing_of_a_pretrained_model():
 
 
 @pytest.mark.parametrize("entry, says", [
-    (inline("Resize", size=16), r"\[3, 16, 16\]"), (inline("Normalize", mean=0, std=1), "normalizes"), (inline("ToTensor"), "converts"),
+    (inline("Resize", size=16), r"\[3, 16, 16\]"), (inline("Normalize", mean=0, std=1), "ToTensor"), (inline("AutoAugment", policy="cifar"), "cifar10"),
+    (inline("Normalize", mean=[0, 0], std=1), "channel"), (inline("Normalize", mean="(0.5,)", std=1), "numbers"),
     (inline("RandomRotation"), "degrees"), ({"_target_": "math.floor"}, "allow"), ({"cutout": 8}, "augment"), ("cutuot", "'cutout'"),
 ], ids=str)
 def test_a_wrong_entry_is_refused_before_training(entry, says, tmp_path):
     with pytest.raises(SpecError, match=says):
         batch(tmp_path, entry)
+
+
+STATISTICS = {"mean": [0.5, 0.4, 0.3], "std": [0.2, 0.25, 0.5]}
+END, PLAIN_END = [inline("ToTensor"), inline("Normalize", **STATISTICS)], [T.ToTensor(), T.Normalize(**STATISTICS)]
+PASTED = {
+    "plain": (END, PLAIN_END),
+    "crop": ([inline("Pad", padding=4), inline("RandomCrop", size=32), *END, inline("RandomErasing")],
+             [T.Pad(4), T.RandomCrop(32), *PLAIN_END, T.RandomErasing()]),
+    "enums": ([inline("AutoAugment", _args_=["AutoAugmentPolicy.CIFAR10"]), inline("RandomRotation", degrees=10, interpolation="bilinear"), *END],
+              [T.AutoAugment(T.AutoAugmentPolicy.CIFAR10), T.RandomRotation(10, T.InterpolationMode.BILINEAR), *PLAIN_END]),
+    "from arrays": ([inline("ToPILImage"), inline("ColorJitter", hue=0.2), *END], [T.ColorJitter(hue=0.2), *PLAIN_END]),
+    "twice": ([END[0], inline("RandomErasing"), inline("ToPILImage"), *END], [T.ToTensor(), T.RandomErasing(), T.ToPILImage(), *PLAIN_END]),
+    "floats": ([END[0], inline("v2.GaussianNoise")], [T.ToTensor(), T.v2.GaussianNoise(), lambda image: NORMALIZE(255 * image)]),
+    "v2": ([inline("v2.ToImage"), inline("v2.ToDtype", dtype="torch.float32", scale=True), inline("v2.Normalize", **STATISTICS)], PLAIN_END),
+}
+
+
+@pytest.mark.parametrize("composed", [False, True])
+@pytest.mark.parametrize("name", PASTED)
+def test_a_pasted_list_equals_torchvision_on_pil_images(name, composed, tmp_path):
+    entries, steps = PASTED[name]
+    found, raw = batch(tmp_path, *([inline("Compose", transforms=entries)] if composed else entries))
+    with seeded(int(random.keys(1, "augment transform", 1, 3, 0))):
+        assert_close(found, [T.Compose([T.ToPILImage(), *steps])(image) for image in raw])
+
+
+def test_erasing_is_the_same_within_compose(tmp_path):
+    erase = inline("RandomErasing", p=1, value="random")
+    assert torch.equal(batch(tmp_path, erase)[0], batch(tmp_path, inline("Compose", transforms=[erase]))[0])
+
+
+@pytest.mark.parametrize("storage", ["memory", "mmap"])
+@pytest.mark.parametrize("white", [1, 255])
+def test_normalize_replaces_the_normalization_of_both_sets(white, storage, tmp_path):
+    x, y = (PIXELS if white == 255 else PIXELS / 255).numpy(), np.arange(16) % 2
+    np.savez(tmp_path / "x.npz", x_train=x, y_train=y, x_test=x, y_test=y)
+    dataset = {"npz": {"path": str(tmp_path / "x.npz"), "augment": END if white == 255 else END[1:], "storage": storage}}
+    config = configure(tmp_path, {"dataset": dataset, "model": "softmax", "num_workers": 2})
+    builder = Builder(config)
+    data = builder.learner(builder.adversary(), "cpu").batches.data
+    for source in (data.train, data.test):
+        assert_close(source.take(np.arange(16))[0], list(PLAIN_END[1](PIXELS / 255)))
+    assert not data.augment and data._preprocessing["std"] == pytest.approx([white * each for each in STATISTICS["std"]])
+    (tmp_path / "config.yaml").write_text(dump(config))
+    assert not release_faults(tmp_path)
+    del config["job"]["keeps_frozen"]  # as in a run of 0.8.0
+    (tmp_path / "config.yaml").write_text(dump(config))
+    assert "Normalize" in str(release_faults(tmp_path))
+    assert_close(Builder(config).dataset().test.take(np.arange(16))[0], list(NORMALIZE(PIXELS.float())))

@@ -1,0 +1,75 @@
+"""Splits that the user's code returns: the result of a partition, and the third item of (train, test, groups)."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Mapping, Sequence, Set
+from dataclasses import replace
+from typing import Any
+
+import numpy as np
+import torch
+
+from kuiper.data.dataset import Dataset
+from kuiper.errors import SpecError
+
+NOBODY = -1
+"""Client of a sample that no client holds."""
+_REMEDY = "return the indices of each client's training samples, such as {0: [0, 2], 1: [1, 3]} or [[0, 2], [1, 3]]"
+
+
+def index_arrays(groups: Any, samples: int, key: str) -> list[np.ndarray]:
+    """Return one int64 array per client. Sets are sorted, and so are the keys of a dict: `c2` precedes `c10`.
+
+    Args:
+        samples: the size of the training set.
+        key: the spec key of the function, for errors.
+    """
+    clients = sorted(groups, key=_sort_key) if isinstance(groups, Mapping) else range(len(groups))
+    arrays = []
+    for client in clients:
+        group = groups[client]
+        try:
+            indices = np.asarray(sorted(group) if isinstance(group, Set) else group)
+            if indices.dtype == object:
+                indices = np.array(indices.tolist())
+        except (TypeError, ValueError) as error:
+            raise SpecError(f"client {client} has a {type(group).__name__} of non-indices", _REMEDY, key=key) from error
+        if indices.size and (indices.ndim != 1 or indices.dtype.kind not in "iuf"):
+            found = f"{type(group).__name__} ({indices.dtype}, shape {list(indices.shape)})"
+            raise SpecError(f"client {client} has a {found} in place of indices", _REMEDY, key=key)
+        # Indices that NumPy has appended to an empty array are floats.
+        if len(wrong := indices[(indices < 0) | (indices >= samples) | (indices != indices.round())]):
+            message = f"client {client} has the index {wrong[0]}, and indices are whole numbers from 0 to {samples - 1}"
+            raise SpecError(message, _REMEDY, key=key)
+        arrays.append(indices.astype(np.int64))
+    return arrays
+
+
+def _sort_key(client: Any) -> list[Any]:
+    return [int(part) if part.isdecimal() else part for part in re.split(r"(\d+)", str(client))]
+
+
+def with_clients(data: Dataset, groups: Sequence[np.ndarray]) -> Dataset:
+    """Return the dataset with one client for each array of indices. Clients may share samples."""
+    samples = np.concatenate(groups)
+    owners = np.repeat(np.arange(len(groups)), list(map(len, groups)))
+    clients, holders = np.full(len(data.train), NOBODY), None
+    clients[samples] = owners
+    if (clients != NOBODY).sum() < len(samples):
+        from scipy.sparse import csr_array
+
+        holders = csr_array((np.ones_like(samples), (samples, owners)), shape=(len(clients), len(groups)))
+    return replace(data, train_clients=torch.from_numpy(clients), test_clients=None, _train_holders=holders)
+
+
+def with_groups(data: Dataset, groups: Any) -> Dataset:
+    """Return the dataset with the clients that its function has returned, and with the order of their samples."""
+    if not isinstance(groups, Mapping | list | tuple | np.ndarray | torch.Tensor) or not len(groups):
+        remedy = f"{_REMEDY}; for a validation set, return a dict with train, test and validation"
+        raise SpecError(f"the third item, a {type(groups).__name__}, holds no groups", remedy, key="dataset")
+    arrays = index_arrays(groups, len(data.train), "dataset")
+    order = np.zeros(len(data.train), np.int64)
+    for indices in arrays:
+        order[indices] = np.arange(len(indices))
+    return replace(with_clients(data, arrays), _train_order=order)
