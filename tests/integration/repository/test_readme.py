@@ -19,7 +19,7 @@ from kuiper.spec.schema import FOLDERS
 from tests.support import fork_server
 from tests.support.copies import copy_repository
 from tests.support.jobs import ROOT, events
-from tests.support.pages import blocks, split_at_hosts
+from tests.support.pages import blocks
 
 CLONE = re.compile(r"^git clone .*\n", re.MULTILINE)
 SMALL_DEFENCE = "-o steps=4 -o study.search.trials=2 --set seed=1 --set num_byzantine=0,6 --set attack=optimal_ipm,label_flip"
@@ -56,23 +56,34 @@ def paste(folder: Path, language: str, text: str) -> str:
 @pytest.mark.docs
 @pytest.mark.timeout(1200)
 @pytest.mark.skipif(shutil.which("make") is None, reason="needs make")
-def test_the_readme_and_the_tutorial_run_as_pasted_and_in_order(clone: Path) -> None:
+def test_the_readme_and_the_pages_on_results_run_as_pasted_and_in_order(clone: Path) -> None:
     (language, install), *readme = blocks("README.md")
     paste(clone, language, CLONE.sub("", install).replace("make test", "make --dry-run test"))  # the copy is the clone
     fork_from_now_on(clone)
     simulated = [(language, text) for language, text in readme if language != "bash" or "--simulate" in text]
     assert "SUCCEEDED" in follow(clone, simulated)  # test_readme_job.py runs the commands that need hosts
-    (language, install), *tutorial = split_at_hosts("docs/tutorial.md")[0]
-    paste(clone, language, install.replace("make quickstart", "make --dry-run quickstart"))  # it ran above
-    printed = follow(clone, tutorial)
-    assert re.search(r"average.*not reached", printed) and not re.search(r"multi_krum.*not reached", printed)
     printed = follow(clone, blocks("docs/results.md"))
     assert re.search(r"quickstart seconds to 90%: \d", printed) and "quickstart-average seconds to 90%: None" in printed
     assert "offline-run-" in printed
     assert "SUCCEEDED" in follow(clone, blocks("docs/saving.md"))
     paste(clone, "python", "\n".join(text for _, text in blocks("docs/python.md")))
-    for name in ("logs/quickstart.png", "compare.png", "compare.html", "from-pickles.png", "my-plot.png"):
+    for name in ("logs/quickstart.png", "from-pickles.png", "my-plot.png"):
         assert (clone / name).is_file(), name
+
+
+@pytest.mark.docs
+@pytest.mark.timeout(1200)
+def test_the_tutorial_ports_its_script_and_ends_in_a_study(clone):
+    fork_from_now_on(clone)
+    small = "submit study.yml -o rounds=1 --set seed=1,2 --set local_update.lr=0.1,0.5"
+    steps = [(language, re.sub(r"(?m)^kuiper ", "python manager.py ", text.replace("submit study.yml", small)))
+             for language, text in blocks("docs/tutorial.md")]
+    original = float(re.search(r"accuracy ([\d.]+)%", follow(clone, steps))[1])
+    [run] = (clone / "logs" / "port").glob("2*")
+    ported = events(run, "evaluation")[-1]["top_1"]
+    assert ported == pytest.approx(87, abs=1.5) and original == pytest.approx(ported, abs=5)  # The script sets no seed.
+    assert all(word in (clone / "scores.md").read_text() for word in ("average", "median", "±"))
+    assert all((clone / name).is_file() for name in ("setup.md", "study.png", "paper/method.py"))
 
 
 @pytest.mark.docs
