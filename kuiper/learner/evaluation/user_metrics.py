@@ -6,7 +6,7 @@ import inspect
 from collections.abc import Callable, Collection, Iterator, Mapping, Sized
 from contextlib import ExitStack, contextmanager, suppress
 from dataclasses import dataclass, field, replace
-from functools import partial
+from functools import cached_property, partial
 from typing import Any
 
 import torch
@@ -21,6 +21,7 @@ from kuiper.data.source import Batch, cloned, tensors_in, to_device
 from kuiper.data.whole_batch import whole_batch
 from kuiper.errors import KuiperError, SpecError
 from kuiper.learner.evaluation.undefined_metrics import macro_averages, named_results, undefined_binary
+from kuiper.learner.user_code.local_data import uncollated
 from kuiper.learner.user_code.results import read_result
 from kuiper.tasks import Binary
 
@@ -28,14 +29,14 @@ _CERTAIN = 1e4  # a logit beyond those of any model
 
 
 class EvaluationBatches(LoaderLike):
-    """The batches that `evaluate` gets. Like a DataLoader, it can be iterated again and has a `dataset` with a length.
+    """The batches that `evaluate` gets. Like a DataLoader, it can be iterated again and has a map-style `dataset`.
 
     Args:
         read: starts a pass over the samples, in batches of `batch_size`.
     """
 
     def __init__(self, read: Callable[[], Iterator[Batch]], dataset: Sized, batch_size: int) -> None:
-        self._read, self.dataset, self.batch_size = read, dataset, batch_size
+        self._read, self.dataset, self.batch_size = read, _Samples(read, dataset), batch_size
 
     def samples_per_pass(self) -> int:
         return len(self.dataset)
@@ -45,6 +46,32 @@ class EvaluationBatches(LoaderLike):
 
     def __len__(self) -> int:
         return -(-len(self.dataset) // self.batch_size)
+
+
+class _Samples:
+    """The samples of some batches, for a test function with its own DataLoader. The first index reads them all."""
+
+    def __init__(self, read: Callable[[], Iterator[Batch]], source: Sized) -> None:
+        self._read, self._source = read, source
+
+    @cached_property
+    def _all(self) -> list[Any]:
+        batches = (uncollated(whole_batch(*cloned(batch)), len(tensors_in(batch)[0])) for batch in self._read())
+        samples = [sample for batch in batches for sample in batch]
+        if len(samples) != len(self):
+            raise SpecError("the batches cannot be split into samples", "iterate over `batches`", key=EVALUATE)
+        return samples
+
+    def __len__(self) -> int:
+        return len(self._source)
+
+    def __getitem__(self, index: Any) -> Any:
+        return self._all[index]
+
+    def __getattr__(self, name: str) -> Any:
+        if name.startswith("_"):
+            raise AttributeError(name)
+        return getattr(self._source, name)  # Earlier releases passed the source itself.
 
 
 class FunctionMetric:

@@ -198,7 +198,7 @@ class _Reader:
             batches = list(map(source.take, indices.reshape(count, -1), keys.tolist()))
         moved = ((to_device(inputs, self.device), to_device(targets, self.device)) for inputs, targets in batches)
         changed = map(self.change, moved, keys.tolist(), positions)
-        return [sample for batch in changed for sample in _rows(whole_batch(*batch), len(indices) // len(batches))]
+        return [sample for batch in changed for sample in uncollated(whole_batch(*batch), len(indices) // len(batches))]
 
 
 def of_node(batches: Batches, node: int, step: int, reads: int = 0) -> LocalData:
@@ -243,7 +243,7 @@ def stand_in(data: Dataset, nodes: int, example: Batch, device: str) -> LocalDat
     chosen = trainable[random.permutation(0, "trial data", 0, 0, len(trainable))[: math.ceil(len(trainable) / nodes)]]
 
     def repeats(positions: Sequence[int]) -> list[Any]:
-        samples = _rows(whole_batch(*to_device(cloned(example), device)), len(tensors_in(example)[0]))
+        samples = uncollated(whole_batch(*to_device(cloned(example), device)), len(tensors_in(example)[0]))
         return [samples[position % len(samples)] for position in positions]
 
     def labels() -> Any:
@@ -302,12 +302,12 @@ def explain_loader(error: Exception, device: torch.device) -> None:
         raise JobFailed("a node's samples are on the GPU already, so they cannot be pinned", _ON_GPU) from error
 
 
-def _rows(value: Any, count: int) -> Sequence[Any]:
+def uncollated(value: Any, count: int) -> Sequence[Any]:
     """Undo the default collation of `count` samples. A list of texts or numbers has one entry per sample."""
     if isinstance(value, Mapping):
-        columns = {key: _rows(each, count) for key, each in value.items()}
+        columns = {key: uncollated(each, count) for key, each in value.items()}
         return [{key: each[row] for key, each in columns.items()} for row in range(count)]
     if isinstance(value, tuple | list) and all(isinstance(each, Tensor | Mapping | tuple | list) for each in value):
-        rows = zip(*(_rows(each, count) for each in value), strict=False) if value else [()] * count
+        rows = zip(*(uncollated(each, count) for each in value), strict=False) if value else [()] * count
         return list(map(getattr(type(value), "_make", tuple), rows))
     return list(value)[:count] if isinstance(value, tuple | list) or getattr(value, "ndim", None) else [value] * count
