@@ -57,7 +57,7 @@ class Dataset:
         _train_holders: sparse (N, clients), how often each client holds a sample, if a client map lists samples more
             than once. `train_clients` then has one of the holders.
         _black: (channels, 1, 1), the normalized value of black, if an augmentation needs it.
-        _train_order: (N,) the position of each sample in its group, if the function returned (train, test, groups).
+        _train_order: (N,) the position of each sample in the last group that lists it (`kuiper.data.groups`).
 
     Raises:
         SpecError: a tensor has the wrong dtype, shape or length, holds a value that is not finite or

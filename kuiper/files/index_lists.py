@@ -55,10 +55,10 @@ def find_lists(content: Any, path: Path) -> dict[str, list[int]]:
     if len(maps) > 1:
         cause = f"has several entries that may be the map: {', '.join(list(maps)[:5])}"
         raise FileError(path, cause, f"keep only one, or {WRITE_LISTS}")
-    if not (pairs := _items(next(iter(maps.values()), content))):
-        raise FileError(path, f"holds no clients, but {quote(content)}", WRITE_LISTS)
+    if _is_flat(content):
+        raise FileError(path, f"holds no lists of indices, but {quote(content)}", WRITE_LISTS)
     lists: dict[str, list[int]] = {}
-    for client, indices in pairs:
+    for client, indices in _items(next(iter(maps.values()), content)):
         if str(client) in lists:
             raise FileError(path, f"lists client {quote(client)} twice", "give each client one list")
         if not isinstance(indices, _LIST):

@@ -207,11 +207,13 @@ class DataBuilder:
             if data._train_holders is not None:  # Each time that a sample is listed counts as a sample.
                 held = data._train_holders.tocoo()
                 samples, clients = (each.repeat(held.data).astype(np.int64) for each in (held.row, held.col))
-                return [samples[part] for part in make()(clients, nodes, rng)]
-            if partition["_target_"].startswith("kuiper."):
-                parts, order = list(make()(by.cpu().numpy().copy(), nodes, rng)), data._train_order
-                return parts if order is None else [part[order[part].argsort()] for part in parts]
-            return own_shards(make, partition["_target_"], by.cpu().numpy(), nodes, rng)
+                parts = [samples[part] for part in make()(clients, nodes, rng)]
+            elif partition["_target_"].startswith("kuiper."):
+                parts = list(make()(by.cpu().numpy().copy(), nodes, rng))
+            else:
+                return own_shards(make, partition["_target_"], by.cpu().numpy(), nodes, rng)
+            order = data._train_order
+            return parts if order is None else [part[order[part].argsort(kind="stable")] for part in parts]
 
         if self.values.partition_among == "all":
             return split(self.n)

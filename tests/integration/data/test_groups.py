@@ -1,6 +1,7 @@
 """Splits that a partition returns, or a dataset function as (train, test, groups)."""
 
 import shutil
+import sys
 
 import numpy as np
 import pytest
@@ -17,6 +18,12 @@ from tests.support.simulating import simulate
 
 JOB = {"algorithm": {"fedavg": {"local_steps": 1, "clients_per_round": 12, "overcommit": 1}}, "num_workers": 12, "rounds": 2,
        "model": "softmax", "batch_size": 2, "engine": "sequential", "optimizer": {"sgd": {"lr": 0.001}}}
+
+
+@pytest.fixture(autouse=True)
+def own_search_path(monkeypatch):
+    monkeypatch.setattr(sys, "path", list(sys.path))
+    monkeypatch.delitem(sys.modules, "own_groups", raising=False)
 
 
 def mine(name, **arguments):

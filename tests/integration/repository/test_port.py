@@ -28,6 +28,9 @@ def test_the_port_equals_the_script_if_both_draw_the_same(own_server, tmp_path, 
                 text = text.replace(old, new)
             (tmp_path / named[1]).write_text(re.sub(r"# (?=server_update:|evaluate:)", "", text) if own_server else text)
     monkeypatch.setattr(sys, "argv", ["fed.py"])
+    monkeypatch.syspath_prepend(tmp_path)
+    for name in ("fed", "port"):
+        monkeypatch.delitem(sys.modules, name, raising=False)
     np.random.seed(0)
     torch.manual_seed(0)
     script = runpy.run_path(str(tmp_path / "fed.py"), run_name="__main__")

@@ -1,5 +1,7 @@
 """Black padding, Cutout and inline transforms, against torchvision on the raw pixels."""
 
+from importlib import import_module
+
 import numpy as np
 import pytest
 import torch
@@ -17,6 +19,7 @@ from kuiper.runtime.build import Builder
 from tests.laws.own_jobs import configure
 
 T = import_torchvision().transforms
+import_module("torchvision.transforms.v2")
 PIXELS = torch.from_numpy(np.random.default_rng(0).integers(20, 256, (16, 3, 32, 32), np.uint8))
 NORMALIZE = T.Normalize(PIXELS.double().mean((0, 2, 3)), PIXELS.double().std((0, 2, 3), correction=0))
 
