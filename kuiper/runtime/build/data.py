@@ -19,6 +19,7 @@ from kuiper.attacks.adversary import Adversary
 from kuiper.attacks.triggers import white
 from kuiper.boundary.calling import UserFunction, is_users
 from kuiper.boundary.seeding import seed_globals, undoing_reseeds
+from kuiper.compat.data_rules import has_earlier_rules
 from kuiper.compat.keys import as_stored, data_seed, fixed_pool, with_defaults
 from kuiper.config.bounds.client_data import NO_TEST_SET
 from kuiper.config.instantiate import call, factory
