@@ -20,6 +20,7 @@ from kuiper.cluster.runs import ledger, studies, watch
 from kuiper.cluster.runs.ledger import Job
 from kuiper.cluster.runs.project import Project
 from kuiper.cluster.runs.start import end_defunct, rollback_on_failure, start_all
+from kuiper.cluster.runs.saved_step import saved_step
 from kuiper.cluster.runs.states import State
 from kuiper.results.early_end import HELD
 from kuiper.results.wandb_trial import Trial
@@ -119,8 +120,7 @@ def _mention_checkpoint(spec: Spec, config: Mapping[str, Any], progress: Progres
     if last is None or (last.final or {}).get("state") == State.SUCCEEDED:
         return
     [status] = watch.observe([last], detailed=True)
-    if status.processes[0].checkpoint and status.diverged is None:
-        step = min(one.checkpoint for one in status.processes if one.checkpoint)
+    if (step := saved_step(status)) and status.diverged is None:
         progress(
             f"note: {spec.job_name} starts from the beginning, although {last.run_id} has a checkpoint of "
             f"{ledger.unit_of(last)} {step}; to continue that run instead, run `kuiper stop {spec.job_name}`, "

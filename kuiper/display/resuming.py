@@ -8,6 +8,7 @@ from contextlib import suppress
 from typing import TYPE_CHECKING
 
 from kuiper.cluster.runs.ledger import Job, config_of, study_of, unit_of
+from kuiper.cluster.runs.saved_step import saved_step
 from kuiper.cluster.runs.states import State
 from kuiper.display.called import as_called
 from kuiper.display.cells import is_study
@@ -39,7 +40,7 @@ def resume_lines(jobs: Sequence[Job], statuses: Sequence[JobStatus]) -> Iterator
 
 
 def _checkpoint_text(job: Job, status: JobStatus) -> str:
-    unit, last, due_in = unit_of(job), _saved_step(status), status.processes[0].saving.due_in
+    unit, last, due_in = unit_of(job), saved_step(status), status.processes[0].saving.due_in
     age = max(one.saving.ages.get(last or 0, 0.0) for one in status.processes)
     text = f"a checkpoint of {unit} {last}, {span(age)} old" if last else "no checkpoint"
     if last and _has_ceased(status):
@@ -57,7 +58,7 @@ def _checkpoint_text(job: Job, status: JobStatus) -> str:
 
 def _resume_text(job: Job, status: JobStatus, name: str) -> str:
     unit, first = unit_of(job), status.processes[0]
-    reached, saved = first.step or 0, _saved_step(status)
+    reached, saved = first.step or 0, saved_step(status)
     why = _obstacle(status) or first.saving.plan.get("unsaved") or _setting(job)
     if not why and first.saving.was_killed:
         why = "it was killed at the end of the grace period; `stop --grace` allows more time"
@@ -71,24 +72,8 @@ def _resume_text(job: Job, status: JobStatus, name: str) -> str:
 
 
 def _loss_warning(status: JobStatus) -> str:
-    lost = lost_at(_saved_step(status) or 0, (one.saving.resume_check for one in status.processes))
+    lost = lost_at(saved_step(status) or 0, (one.saving.resume_check for one in status.processes))
     return f"\n  warning: {lost['what']}; the checkpoint lacks that, so the result may differ" if lost else ""
-
-
-def _saved_step(status: JobStatus) -> int | None:
-    """Return the step of the job's newest complete checkpoint; None if it has none that can be resumed."""
-    plan = status.processes[0].saving.plan
-    writers = plan.get("writers", [0])
-    for rank, one in enumerate(status.processes):
-        needs_one = one.skipped_checkpoint or (rank in writers and one.reached and one.began)
-        if one.saving.unresumable or (one.checkpoint is None and (needs_one or rank == 0)):
-            return None
-    newest = min(one.checkpoint for one in status.processes if one.checkpoint is not None)
-    parts = [set(one.saving.ages) for rank, one in enumerate(status.processes) if rank in writers and one.saving.ages]
-    if plan.get("same_step") and parts:
-        common = set.intersection(*parts)
-        return min(newest, max(common)) if common else None
-    return newest
 
 
 def _has_ceased(status: JobStatus) -> bool:
