@@ -19,8 +19,8 @@ from kuiper.cluster.progress import Progress, silent
 from kuiper.cluster.runs import ledger, studies, watch
 from kuiper.cluster.runs.ledger import Job
 from kuiper.cluster.runs.project import Project
-from kuiper.cluster.runs.start import end_defunct, rollback_on_failure, start_all
 from kuiper.cluster.runs.saved_step import saved_step
+from kuiper.cluster.runs.start import end_defunct, rollback_on_failure, start_all
 from kuiper.cluster.runs.states import State
 from kuiper.results.early_end import HELD
 from kuiper.results.wandb_trial import Trial
