@@ -168,8 +168,9 @@ def write_end(
         report = read(folder, "error.json") or {"cause": "error"}
         if "cause" in report:
             end["error_cause"], end["peers"] = report["cause"], report.get("peers", [])
-    if step := (read(folder, "model.json") or {}).get("step"):
-        end["model_step"] = step
+    if (model := read(folder, "model.json") or {}).get("step"):
+        end["model_step"] = model["step"]
+        end["model_identity"] = model.get("checksum") or model.get("scores")
     remove_unfinished(folder)
     persist(os.path.join(folder, "exit.json"), end, tries, sync=attempts > 0)
     for name in WRITTEN_LAST:

@@ -234,6 +234,7 @@ class Exit(_Exit, total=False):
     error_cause: str  # a value of kuiper.errors.Cause; missing if the job's code or agent is from before 0.5.0
     peers: list[str]  # the other processes that the error concerns
     model_step: int  # of the model that it has left
+    model_identity: object  # its checksum; its scores if the job's code is from before 0.9.0
 
 
 class CheckpointPlan(TypedDict, total=False):

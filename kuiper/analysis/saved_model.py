@@ -91,20 +91,21 @@ def load(folder: str | Path, allow: Sequence[str] = ()) -> torch.nn.Module:
 
 
 def _check_age(folder: Path, about: Mapping[str, Any]) -> None:
-    """Refuse a copy of a model that the run has replaced, and warn of a model that is older than the run's scores."""
+    """Refuse a copy of a model that the run has replaced, and warn of one from another step than the last scores."""
     try:
         events = read_metrics(folder / "metrics.jsonl")
     except RecordError:  # A model is usable without its record.
         return
     step, unit = about.get("step"), about.get("unit", "step")
-    for newer in filter(None, [*(event.get("model_step") for event in events), replaced_at(folder)]):
-        if newer != step:
-            raise RecordError(
-                f"{folder} has the model of step {step}, which the run replaced at step {newer}",
-                "`kuiper collect JOB` brings the newer one from its host",
-            )
+    others = (event["model_step"] for event in events if event.get("model_step") not in (None, step))
+    if newer := next(others, None) or replaced_at(folder):
+        when = "when it repeated that step" if newer == step else f"at step {newer}"
+        raise RecordError(
+            f"{folder} has the model of step {step}, which the run replaced {when}",
+            "`kuiper collect JOB` brings the newer one from its host",
+        )
     scored = max((event["step"] for event in events if event.get("event") == "evaluation"), default=0)
-    if about.get("saved") == "last" and step and scored > step:
+    if about.get("saved") == "last" and step and scored not in (0, step):
         text = f"{folder} has the model of {unit} {step}, but the run's last scores are of {unit} {scored}"
         warnings.warn(text, CaveatWarning, stacklevel=3)
 

@@ -10,6 +10,7 @@ import sys
 import tempfile
 import threading
 import time
+import zlib
 from collections.abc import Callable, Iterable, Mapping
 from contextlib import suppress
 from functools import partial
@@ -25,7 +26,7 @@ from kuiper.compat.names import moved_names
 from kuiper.errors import RecordError
 from kuiper.models.pretrained.export import Exporter
 from kuiper.models.state_file import is_dense, save_state
-from kuiper.record.atomic import REMEDY, replacing, write_json
+from kuiper.record.atomic import REMEDY, as_record_error, replacing, write_json
 from kuiper.record.plain import finite, plain
 from kuiper.results.preprocessing import PREPROCESSING
 
@@ -150,6 +151,7 @@ class ModelWriter:
         if self._preprocessing:
             write_json(self._folder / PREPROCESSING, self._preprocessing)
         self.step = about["step"]
+        about = {**about, "checksum": _checksum(self._folder / WEIGHTS)}
         write_json(self._folder / ABOUT, finite(plain({"format": FORMAT, **about})))
 
     def write_private(self, clients: Iterable[dict[str, torch.Tensor]]) -> None:
@@ -187,6 +189,15 @@ def _storable(tensor: torch.Tensor) -> torch.Tensor:
     """Return a dense copy that shares no memory. A complex number becomes a pair of real ones."""
     tensor = tensor.to_dense().to("cpu", memory_format=torch.contiguous_format, copy=True)
     return torch.view_as_real(tensor) if tensor.is_complex() else tensor
+
+
+def _checksum(path: Path) -> str:
+    """Return the CRC-32 of a file. It tells apart the models that two attempts have saved at the same step."""
+    checksum = 0
+    with as_record_error("read", path), path.open("rb") as file:
+        while piece := file.read(1 << 20):
+            checksum = zlib.crc32(piece, checksum)
+    return f"{checksum:08x}"
 
 
 def _copy_model(source: Path, folder: Path) -> None:
