@@ -18,7 +18,7 @@ from kuiper.cluster.hosts.host import Host
 from kuiper.cluster.hosts.parallel import in_parallel, on_host
 from kuiper.cluster.runs.checkpoint_files import checkpoint_name, states_of, stored_steps
 from kuiper.cluster.runs.collect import collect
-from kuiper.cluster.runs.ledger import Job
+from kuiper.cluster.runs.ledger import Job, config_of
 from kuiper.cluster.runs.states import State, parse_events
 from kuiper.errors import ConflictError, HostError
 from kuiper.results.degraded import absences_in, nodes_text
@@ -43,11 +43,13 @@ class _Remains:
         host: a host that has the folder of the process; None if it is gone.
         steps: of the undamaged checkpoints in that folder.
         copies: steps of the usable checkpoints on the submitter.
+        damaged: steps of the other checkpoints in that folder.
     """
 
     host: Host | None
     steps: set[int]
     copies: set[int]
+    damaged: Collection[int] = ()
 
 
 class Carrier:
@@ -82,7 +84,7 @@ class Carrier:
             copies = {step for step in copies if process.rank or step <= recorded}
             return _Remains(None if is_dead else host, set(), copies)
         steps = copies if folder == home.folder else _verified(host, folder)
-        return _Remains(host, steps, {step for step in copies if step <= max(stored)})
+        return _Remains(host, steps, {step for step in copies if step <= max(stored)}, stored - steps)
 
     def exact_step(self, refused: bool = False) -> float:
         """Return the newest step from which the run continues as if nothing had been lost; 0 if there is none.
@@ -104,6 +106,11 @@ class Carrier:
             steps &= {step for one in self._remains for step in one.copies - one.steps}
         return max((step for step in steps if step < before), default=0)
 
+    def whole_step(self) -> float:
+        """Return `exact_step`, or infinity if later checkpoints may be usable without an absent process."""
+        is_absent = any(one["back_at"] is None for one in absences_in(self._old.run_dir))
+        return math.inf if is_absent or "lost_state" in self._config["job"] else self.exact_step()
+
     def chosen_step(self, accept_loss: bool) -> tuple[float, list[int]]:
         """Return the step from which `resume` continues, and the ranks that have lost their state of that step.
 
@@ -113,6 +120,8 @@ class Carrier:
         gone = self._gone()
         first = self._remains[0]
         if first.host and not (gone and first.steps):  # nothing is lost that the run could continue from
+            if any(one.damaged for one in self._remains) and (step := self.whole_step()):
+                return step, []
             return math.inf if first.steps or not accept_loss else 0, []
         step = self.exact_step()
         if step or (self._old.seen.get("ps") == State.QUEUED and not self._old.resumes):
@@ -181,15 +190,41 @@ class Carrier:
                 history = [HISTORY] if remains.host.exists(old / HISTORY) else []
             names = [checkpoint_name(each) for each in remains.steps if each <= step]
             _copy_checkpoints([*names, *history], remains.host, old, host, folder)
-        if keeps_state and step in remains.copies - remains.steps:
-            names = [name for name in (HISTORY, checkpoint_name(step)) if (home / name).exists()]
-            _copy_checkpoints(names, LocalHost(), home, host, folder)
+        wanted = remains.damaged if math.isinf(step) else [step]
+        for lacking in (remains.copies - remains.steps).intersection(wanted) if keeps_state else ():
+            has_longer_history = any(lacking < each <= step for each in remains.steps)
+            history = [HISTORY] if (home / HISTORY).exists() and not has_longer_history else []
+            _copy_checkpoints([*history, checkpoint_name(lacking)], LocalHost(), home, host, folder)
         later = [checkpoint_name(each) for each in remains.steps | stored_steps(home) if each > step or not keeps_state]
         stale = [*later, *(() if step else OF_TRAINING)]
         stale += OF_ATTEMPT if folder != old else STATE_FILES
         _run(host, REMOVE, folder, *stale)
         if folder != home:
             _run(LocalHost(), REMOVE, home, *stale)
+
+
+def restore_checkpoints(job: Job) -> float | None:
+    """Replace the damaged or missing checkpoints of a job that has ended with the submitter's copies.
+
+    Returns:
+        The step from which it can continue. None if no damage was found, or only its processes can tell.
+    """
+    config = config_of(job)
+
+    def is_damaged(process: PlacedProcess) -> bool:
+        host, folder, home = job.host(process), job.at(process).folder, job.paths.process(process.name).folder
+        has_copy = home != folder and bool(stored_steps(home))
+        if not (has_copy or config["job"].get("recover")):
+            return False
+        stored = stored_steps(folder, host)
+        return stored != _verified(host, folder) if stored else has_copy
+
+    if not any(in_parallel(is_damaged, job.processes)):
+        return None
+    carrier = Carrier(job, job, config)
+    if step := carrier.whole_step():
+        carrier.carry(step)
+    return None if math.isinf(step) else step
 
 
 def _copy_checkpoints(names: Iterable[str], source: Host, old: Path, target: Host, new: Path) -> None:

@@ -55,6 +55,8 @@ from kuiper.spec import hostfile
 from kuiper.spec.job import Worker
 
 ATTEMPTS = 5
+TIME_TO_RESUME = 60.0
+"""Seconds for which the background watcher leaves a job alone after `stop --give-up`, so `resume` can name hosts."""
 NO_CHECKPOINT = "no checkpoint of it can be used"
 ON_PURPOSE = ("limits.duration", "diverged at")
 """Parts of the texts of errors, for programs written against earlier releases. Decisions read `Cause` instead."""
@@ -102,6 +104,7 @@ class Recovery:
         self._terminal = None if in_background else ledger.myself()
         self._abandoned: set[tuple[str, int]] = set()  # run id and number of resumes
         self._failed: set[str] = set()  # run ids
+        self._replace_at = {host: 0.0 for job in jobs for host in job.given_up}  # monotonic times
         self._tell: Callable[[str], None] = silent
         self._warn: Callable[[str], None] = silent
         self._caller, self._called_at = ThreadPoolExecutor(1), 0.0
@@ -112,7 +115,8 @@ class Recovery:
         self._tell, self._warn = tell, warn
         self.busy, watched = True, [job for job, _ in pairs]
         seen = self._observer.observe([pair for pair in pairs if self._is_open(*pair)], bool(self._memory.broken))
-        actions, self._memory = decide(seen, self._memory, self._limits)
+        ready = [run for run in seen.runs if not self._awaits_user(run.job)]
+        actions, self._memory = decide(replace(seen, runs=ready), self._memory, self._limits)
 
         for host in (host for host, access in seen.access.items() if access is Access.REFUSED):
             warn(login_refusal(self._observer.addresses[host]))
@@ -143,6 +147,16 @@ class Recovery:
     def _is_open(self, job: Job, status: JobStatus) -> bool:
         return (job.run_id, job.resumes) not in self._abandoned and is_open(job, status)
 
+    def _awaits_user(self, job: Job) -> bool:
+        """Return True if another command has just given up a host of the job, and may be followed by `resume`."""
+        now = time.monotonic()
+        hosts = [] if self._terminal else [one.host for one in job.processes if one.host in job.given_up]
+        for host in hosts:
+            if host not in self._replace_at:
+                self._replace_at[host] = now + TIME_TO_RESUME
+                self._tell(f"{host} was given up: it is replaced in {TIME_TO_RESUME:.0f} s, unless `resume` does that")
+        return any(now < self._replace_at[host] for host in hosts)
+
     def _record(self, job: Job, action: Wait | Abandon | None) -> None:
         """Show the note on a job, and bring its recovery.json up to date."""
         suspicion = self._memory.suspicions.get(job.run_id)
@@ -168,6 +182,7 @@ class Recovery:
         with names_locked({job.lock for job in jobs}):
             if not ledger.follow_moves(jobs):  # Otherwise another watcher may have been faster.
                 self._tell(f"{action.host} {action.reason}: giving it up")
+                self._replace_at[action.host] = 0.0
                 give_up([job for job in jobs if job.paths.setup.exists()], action.host)
 
     def _end_leftovers(self, pairs: Sequence[Seen]) -> None:

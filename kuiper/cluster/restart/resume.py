@@ -12,6 +12,7 @@ from kuiper.agent.protocol import SeriesPlace
 from kuiper.cluster.credentials import secret_values
 from kuiper.cluster.files import names_locked
 from kuiper.cluster.hosts.connect import connect
+from kuiper.cluster.hosts.parallel import in_parallel
 from kuiper.cluster.launchers.choice import launcher_of
 from kuiper.cluster.prepare.attempt import attempt_files
 from kuiper.cluster.prepare.code import Lease
@@ -20,6 +21,7 @@ from kuiper.cluster.prepare.run_dirs import refuse_duplicates
 from kuiper.cluster.prepare.run_files import File, series_files, write_files
 from kuiper.cluster.progress import Progress, silent
 from kuiper.cluster.restart.adopt import adopt
+from kuiper.cluster.restart.carry import restore_checkpoints
 from kuiper.cluster.restart.changes import UNCHANGED, Changes, changed_config
 from kuiper.cluster.restart.earlier_run import follow_project, prepare_again, read_orders, report_changes
 from kuiper.cluster.restart.extend import extended
@@ -59,6 +61,12 @@ def resume(jobs: Sequence[Job], progress: Progress = silent, changes: Changes = 
             are stopped.
     """
     jobs[0].require_own()
+    # No watcher may act between the move and the start. A watcher that restarts a job already holds this lock.
+    with names_locked(() if changes.is_recovery else {f"{job.lock}+recovery" for job in jobs}):
+        return _resume(jobs, progress, changes)
+
+
+def _resume(jobs: Sequence[Job], progress: Progress, changes: Changes) -> list[Job]:
     end_defunct(jobs, progress)
     longer = extended(jobs, changes.conf) if changes.conf else {}
     reopened = {*longer, *(_repairable(jobs) if changes.pause_at is None and not changes.is_recovery else ())}
@@ -71,10 +79,10 @@ def resume(jobs: Sequence[Job], progress: Progress = silent, changes: Changes = 
     stored = {job.run_id: config_of(job) for job, _ in found}
     configs = {job.run_id: changed_config(stored[job.run_id], changes) for job, _ in found}
     again = {job.run_id for job, status in found if _begins_again(status, several, stored[job.run_id])}
-    beginnings = [
-        f"{job.job_name} has no checkpoint: it begins again" if job.run_id in again
+    beginnings = {
+        job.run_id: f"{job.job_name} has no checkpoint: it begins again" if job.run_id in again
         else _start_point(job, status, configs[job.run_id], changes.accept_loss) for job, status in found
-    ]  # fmt: skip
+    }  # fmt: skip
     with names_locked({job.lock for job in jobs}):
         follow_project([job for job, _ in found], progress)
         adopt([job for job, _ in found], progress)
@@ -110,6 +118,14 @@ def resume(jobs: Sequence[Job], progress: Progress = silent, changes: Changes = 
             ledger.update(taken, final=None, failure=None, submit_limit="", submitter=myself())
             for job in taken:
                 job.paths.stopped.unlink(missing_ok=True)
+                (job.run_dir / "ps" / "exit.json").unlink(missing_ok=True)  # This copy names the earlier model.
+            checked = [] if changes.is_recovery or changes.is_automatic else taken
+            for job, step in zip(checked, in_parallel(restore_checkpoints, checked), strict=True):
+                if step:
+                    again.discard(job.run_id)
+                    beginnings[job.run_id] = f"{job.job_name} continues from its checkpoints of {unit_of(job)} {step}"
+                elif step == 0 and stored[job.run_id]["job"].get("recover"):
+                    beginnings[job.run_id] = f"{job.job_name} has no undamaged checkpoint: it begins again"
             files, places = _queued(taken)
         for job in taken:
             run = earlier[job.run_id]
@@ -127,7 +143,7 @@ def resume(jobs: Sequence[Job], progress: Progress = silent, changes: Changes = 
                 job, run.config, run.orders, run.hosts, secrets, code, resumes=resumes, keep_warm=changes.keep_warm
             )
         write_files(files, progress)
-        for beginning in beginnings[:SHOWN]:
+        for beginning in list(beginnings.values())[:SHOWN]:
             progress(beginning)
         if len(beginnings) > SHOWN:
             progress(f"and {len(beginnings) - SHOWN} more")
