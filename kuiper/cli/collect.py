@@ -68,7 +68,10 @@ def collect(
     missing = missing_results(observed, {})
     failures += [f"{one.job_name} has no results: {missing[one.run_id]}" for one in ended if one.run_id in missing]
     if checkpoints and (away := list(filter(is_remote, jobs))):
-        outcomes = fetch_checkpoints(list(zip(away, observe(away, detailed=True), strict=True)))
+        written: dict[Path, int] = {}
+        outcomes = fetch_checkpoints(list(zip(away, observe(away, detailed=True), strict=True)), written)
+        for one, each in found:
+            each.include(one, written)
         for one, outcome in zip(away, outcomes, strict=True):
             if isinstance(outcome, KuiperError):
                 failures.append(outcome.message)

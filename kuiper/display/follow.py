@@ -178,11 +178,13 @@ def follow(
     ended_at: float | None = None
     last = b""  # the end of a finished record, which is read again: a run that is trained longer rewrites it
     status: JobStatus | None = None
+    is_stale = job.resumes > 0  # The record is that of the earlier attempt until rank 0 cuts it at its checkpoint.
     conditions = ConditionNotices([job]) if job.series else None  # The rest of its study may have succeeded earlier.
     try:
         while True:
             if time.monotonic() - observed_at >= (FINAL_STATUS_INTERVAL if ended_at else STATUS_INTERVAL):
                 status, observed_at = watcher.refresh()[0], time.monotonic()
+                is_stale = is_stale and not (status.state.final or status.processes[0].has_stepped)
                 notices.tell(unreached([status]))
                 if status.stalled:
                     shown.show({"event": "stalled", "step": status.processes[0].step, "reason": status.reason})
@@ -190,6 +192,9 @@ def follow(
                     shown.warn(line)
                 for line in () if isinstance(shown, Silent) else warnings.new(whole=status.over):
                     shown.warn(line)
+            if is_stale:
+                time.sleep(READ_INTERVAL)
+                continue
             try:
                 data = job.host(job.processes[0]).get(job.at(job.processes[0]).metrics, offset - len(last))
             except HostError:  # not written yet, or out of reach

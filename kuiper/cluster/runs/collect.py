@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import hashlib
 import shutil
-from collections.abc import Collection
+from collections.abc import Collection, Mapping
 from dataclasses import dataclass, field
 from functools import partial
 from pathlib import Path
@@ -41,6 +41,13 @@ class Collected:
     files: list[Path] = field(default_factory=list)
     bytes: int = 0
     failure: str = ""
+
+    def include(self, job: Job, sizes: Mapping[Path, int]) -> None:
+        """Count those of some further copied files that belong to the job's processes on this host."""
+        folders = tuple(f"{job.paths.process(one.name).folder}/" for one in job.processes if one.host == self.host)
+        new = [path for path in sizes if str(path).startswith(folders) and path not in self.files]
+        self.files += new
+        self.bytes += sum(sizes[path] for path in new)
 
 
 def collect(job: Job) -> list[Collected]:

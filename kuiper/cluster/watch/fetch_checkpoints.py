@@ -27,8 +27,11 @@ _COMPANION = re.compile(rf"{re.escape(HISTORY)}|model\.json|[\w.-]+\.safetensors
 _INCOMING = ".incoming"
 
 
-def fetch_checkpoints(seen: Sequence[Seen]) -> list[int | KuiperError | None]:
+def fetch_checkpoints(seen: Sequence[Seen], written: dict[Path, int] | None = None) -> list[int | KuiperError | None]:
     """Copy the newest step that all processes have, for each job. The previous copy stays until the new one is whole.
+
+    Args:
+        written: receives the size of each copied file, by its path here.
 
     Returns:
         For each job the step of its copy, None if no checkpoint is complete now, or the error.
@@ -37,7 +40,7 @@ def fetch_checkpoints(seen: Sequence[Seen]) -> list[int | KuiperError | None]:
     with holding_checkpoints([job for job, _ in seen]) as held:
         for job, status in seen:  # one at a time, since each file passes through memory
             try:
-                outcomes.append(_fetch(job, status, held))
+                outcomes.append(_fetch(job, status, held, {} if written is None else written))
             except KuiperError as error:
                 outcomes.append(error)
             except OSError as error:
@@ -45,7 +48,9 @@ def fetch_checkpoints(seen: Sequence[Seen]) -> list[int | KuiperError | None]:
     return outcomes
 
 
-def _fetch(job: Job, status: JobStatus, held: Mapping[Address, dict[str, Any] | KuiperError]) -> int | None:
+def _fetch(
+    job: Job, status: JobStatus, held: Mapping[Address, dict[str, Any] | KuiperError], written: dict[Path, int]
+) -> int | None:
     names, away = {}, []
     for process in job.processes:
         if isinstance(answer := held[job.host_run(process).address], KuiperError):
@@ -69,17 +74,19 @@ def _fetch(job: Job, status: JobStatus, held: Mapping[Address, dict[str, Any] | 
     with names_locked({f"{job.lock}+recovery"}):  # A recovery may be reading the previous copy.
         if not is_current(job):
             return None
-        _replace_copy(folders, wanted, step)
+        _replace_copy(folders, wanted, step, written)
     return step
 
 
-def _replace_copy(folders: Mapping[str, Path], wanted: Mapping[str, Sequence[str]], step: int) -> None:
+def _replace_copy(
+    folders: Mapping[str, Path], wanted: Mapping[str, Sequence[str]], step: int, written: dict[Path, int]
+) -> None:
     """Move the downloaded files of each process into place, and remove its other checkpoints."""
     for own, folder in folders.items():
         make_folder(folder / CHECKPOINTS)
         for name in wanted[own]:
             if (downloaded := folder / _INCOMING / Path(name).name).exists():
-                downloaded.replace(folder / name)
+                written[folder / name] = downloaded.replace(folder / name).stat().st_size
         with suppress(OSError):
             (folder / _INCOMING).rmdir()
     for own, folder in folders.items():
