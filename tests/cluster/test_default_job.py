@@ -14,7 +14,9 @@ from pathlib import Path
 from typing import Any
 
 import pytest
+import torch
 import yaml
+from safetensors.torch import load_file
 
 import kuiper
 from kuiper.agent import processes
@@ -152,6 +154,26 @@ def test_the_model_of_an_earlier_stop_is_refused_until_the_new_one_is_collected(
         kuiper.load("job").model()
     run("collect", "job")
     assert kuiper.load("job").model()
+
+
+def test_a_repaired_run_shows_neither_the_degraded_model_nor_its_score(lab: Lab) -> None:
+    lab, server = few(lab), lab.hosts[0]
+    job = jobs.submit(portable_spec(lab, LONG | {"f": 3, "steps": 100, "worker_momentum": 0.9}))
+    jobs.trains(server, job, 2)
+    run("stop", "job")  # This leaves the checkpoint for the repair.
+    run("resume", "job")
+    jobs.trains(server, job, 2)
+    Ssh(lab).lose(job, "worker_2")
+    assert only(run("wait", "job", "--json"))["degraded"]
+    run("collect", "job")
+    degraded = kuiper.load("job").model().state_dict()
+    assert run("resume", "job", "--follow").stderr.count("100/100") == 1
+    with pytest.raises(RecordError, match="collect"):
+        kuiper.load("job").model()
+    run("collect", "job")
+    repaired = kuiper.load("job").model().state_dict()
+    for name, expected in load_file(jobs.there(server, job, "ps") / "model.safetensors").items():
+        assert torch.equal(repaired[name], expected) and not torch.equal(degraded[name], expected)
 
 
 def test_a_stop_on_the_servers_host_holds_against_the_watcher(lab: Lab) -> None:

@@ -22,7 +22,7 @@ import yaml
 from kuiper.agent import processes
 from kuiper.cluster.files import names_locked, records_locked
 from kuiper.cluster.runs import ledger
-from tests.cluster.jobs import LONG, few, spec, status, step, submit, there
+from tests.cluster.jobs import LONG, begin, few, spec, status, step, submit, there
 from tests.cluster.lab import Lab
 from tests.cluster.masters import open_master, ssh
 from tests.support import forked
@@ -246,3 +246,36 @@ def test_a_watcher_that_is_suspended_or_has_no_space_says_so_and_goes_on(lab: La
     assert done.returncode == 101 and "nothing can be recovered while" in done.stderr, done.stderr
     disk.ballast.unlink()
     assert scene.finish() == addresses(lab, 0, 1) and scene.log.count("recovering") == 1
+
+
+def test_resume_replaces_a_host_that_the_user_has_given_up_in_one_move(network: Lab, scene: Scene) -> None:
+    scene.start(network, recover=True)
+    dead, other = network.hosts[1], network.hosts[2]
+    wait_for(lambda: len(list(scene.run_dir.glob("*/checkpoint/4.checkpoint"))) == 2, SECONDS)
+    dead.stop()
+    scene.kill("worker_1")
+    assert manager("stop", "job", "--give-up", dead.address).returncode == 0
+    scene.logs("given up")  # The watcher is first.
+    resuming = begin("resume", "job", "-o", f"worker_ips=[{{host: {other.address}, port: {other.port}}}]")
+    wait_for(lambda: ledger.find("job")[0].moves, SECONDS)
+    with names_locked({"job+recovery"}):  # A watcher gets its turn only after the start.
+        [job] = ledger.find("job")
+        assert job.resumes == 1 and job.submitter is None
+    assert resuming.wait() == 0
+    assert scene.finish() == addresses(network, 0, 2) and ledger.find("job")[0].moves == 1
+
+
+@pytest.mark.parametrize("has_copy", [True, False])
+def test_resume_replaces_a_damaged_checkpoint_or_says_that_it_begins_again(has_copy: bool, lab: Lab, scene: Scene) -> None:
+    scene.start(lab)
+    assert manager("stop", "job").returncode == 0
+    wait_for(lambda: not processes.alive(scene.watcher), SECONDS)
+    for path in scene.run_dir.glob("*/checkpoint/*"):
+        path.unlink()
+    if has_copy:
+        assert manager("collect", "job", "--checkpoints").returncode == 0
+    (there(lab.hosts[1], scene.job, "worker_1") / "checkpoint" / "4.checkpoint").write_bytes(b"damaged")
+    said = manager("resume", "job").stderr
+    assert ("step 4" in said, "begins again" in said) == (has_copy, not has_copy), said
+    scene.finish()
+    assert [event["step"] for event in events(scene.run_dir, "resumed")] == [4] * has_copy

@@ -7,12 +7,14 @@ import json
 import shutil
 from dataclasses import replace
 from pathlib import Path
+from types import SimpleNamespace
 
 import pytest
 
 from kuiper.agent import fetch as agent
 from kuiper.cli import wait
 from kuiper.cluster.files import names_locked
+from kuiper.cluster.restart import recover
 from kuiper.cluster.runs import ledger, watch
 from kuiper.cluster.runs.fetch import fetch_records, update_copies_in
 from kuiper.cluster.runs.ledger import Job
@@ -20,6 +22,7 @@ from kuiper.cluster.runs.stop import give_up
 from kuiper.cluster.watch import fetcher
 from kuiper.cluster.watch.watcher import Watcher
 from kuiper.display.notices import HostNotices, unreached
+from kuiper.results.model_copy import replaced_at
 from tests.support.commands import called
 from tests.support.faults import wait_for
 from tests.support.folder_hosts import Reachable, end, folders_as_hosts, job_on  # noqa: F401
@@ -208,3 +211,31 @@ def test_a_copy_that_lacks_the_checkpoint_of_one_process_is_completed(tmp_path: 
     shutil.copytree(job.at(job.processes[0]).folder / "checkpoint", job.run_dir / "ps" / "checkpoint")  # an interrupted fetch
     Watcher([job], checkpoints=True).refresh()
     assert copies(job) == ["ps/10", "ps/evaluations", "worker_1/10"]
+
+
+def test_the_watcher_replaces_a_given_up_host_if_no_resume_follows(tmp_path, monkeypatch):
+    job, told, now = job_on(tmp_path, ["a"]), [], 1000.0
+    monkeypatch.setattr(recover, "time", SimpleNamespace(monotonic=lambda: now))
+    recovery = recover.Recovery([job], in_background=True)
+    give_up([job], "a")
+    (tmp_path / "a" / "gone").touch()
+    for pause, looks_for_host in ((0, False), (59, False), (2, True)):
+        now += pause
+        recovery.act([(job, *watch.observe([job], detailed=True))], told.append, told.append)
+        assert recovery.busy and any("--spare" in line for line in told) == looks_for_host
+
+
+@pytest.mark.parametrize(("copy", "on_host", "expected"), [
+    ({"checksum": "a"}, {"checksum": "a"}, None),
+    ({"checksum": "a"}, {"checksum": "b"}, 22),
+    ({"checksum": "a"}, {"checksum": "b", "step": 20}, 20),
+    ({}, {}, None),  # Code from before 0.9.0 writes no checksum.
+    ({}, {"scores": {"loss": 2.0}}, 22),
+])
+def test_a_model_can_be_replaced_without_a_later_step(copy, on_host, expected, tmp_path):
+    job, about = job_on(tmp_path, ["a"]), {"step": 22, "scores": {"loss": 1.0}}
+    (job.at(job.processes[0]).folder / "model.json").write_text(json.dumps(about | on_host))
+    end(job)
+    Watcher([job]).refresh()
+    (job.run_dir / "ps" / "model.json").write_text(json.dumps(about | copy))
+    assert replaced_at(job.run_dir / "ps") == expected

@@ -1,5 +1,6 @@
 """The state files of checkpoints are fetched, moved and forked with them. Folders stand in for hosts."""
 
+import json
 import shutil
 from dataclasses import replace
 from pathlib import Path
@@ -7,7 +8,8 @@ from pathlib import Path
 import pytest
 import torch
 
-from kuiper.cluster.restart.carry import Carrier
+from kuiper.cli.collect import collect
+from kuiper.cluster.restart.carry import Carrier, restore_checkpoints
 from kuiper.cluster.runs.fetch import holding_checkpoints
 from kuiper.cluster.runs.ledger import HostRun
 from kuiper.cluster.runs.run_state import RunState
@@ -83,3 +85,47 @@ def test_a_fork_copies_held_states_that_its_parent_has_deleted_meanwhile(tmp_pat
             running.save(step, 0, 1)
         assert state.copy_checkpoint(10, CONFIG, tmp_path) == 10
     assert last_steps(tmp_path / "ps.checkpoint") == [10, 10]
+
+
+@pytest.mark.parametrize(("lost", "conf", "step", "usable"), [
+    ("nothing", {}, None, [20, 10]),
+    ("*.state", {}, 10, [10]),
+    ("*", {}, 10, [10]),
+    ("*.state", {"quorum": 1}, 10, [10]),
+])
+def test_the_fetched_copy_replaces_files_that_a_host_has_lost(lost, conf, step, usable, tmp_path):
+    running = Running(tmp_path)
+    Watcher([running.job], checkpoints=True).refresh()
+    running.save(20, 1)
+    end(running.job)
+    running.job.paths.config.write_text(json.dumps(CONFIG | {"job": {}, "conf": conf}))
+    for path in running.there.glob(f"checkpoint/{lost}"):
+        path.unlink()
+    assert restore_checkpoints(running.job) == step
+    assert CheckpointManager(running.there / "checkpoint").undamaged() == usable
+    assert last_steps(running.there / "checkpoint" / "10.checkpoint") == [10, 10]
+
+
+@pytest.mark.parametrize("conf", [{}, {"quorum": 1}])
+def test_a_move_prefers_the_fetched_copy_to_an_older_checkpoint(conf, tmp_path):
+    running = Running(tmp_path)
+    running.save(20, 1)
+    Watcher([running.job], checkpoints=True).refresh()
+    (running.there / "checkpoint" / "20.checkpoint").write_bytes(b"damaged")
+    end(old := running.job)
+    host = HostRun(Address("b", base=str(tmp_path / "b")), str(tmp_path / "b" / "job"))
+    new = replace(old, processes=[replace(old.processes[0], host="b")], host_runs=[host])
+    carrier = Carrier(old, new, CONFIG | {"job": {}, "conf": conf})
+    carrier.carry(*carrier.chosen_step(accept_loss=False))
+    assert last_steps(tmp_path / "b/job/ps/checkpoint/20.checkpoint") == [10, 20]
+
+
+def test_collect_counts_the_checkpoints_that_it_copies(tmp_path, monkeypatch, capsys):
+    monkeypatch.chdir(tmp_path)
+    here = Running(tmp_path).job.run_dir / "ps"
+    collect("job", checkpoints=True, as_json=True)
+    [said] = json.loads(capsys.readouterr().out)
+    sizes = {str(path): path.stat().st_size for path in here.rglob("*") if path.is_file()}
+    assert sorted(said["files"]) == sorted(sizes) and said["bytes"] == sum(sizes.values()) > 400_000
+    collect("job", checkpoints=True, as_json=True)
+    assert json.loads(capsys.readouterr().out)[0]["bytes"] == 0
