@@ -30,7 +30,7 @@ from kuiper.compat.configs import upgraded_config
 from kuiper.compat.tensor_rule import with_used_rule
 from kuiper.config import targets
 from kuiper.config.artifact_manifest import REMOTE_CODE, edited_files
-from kuiper.errors import KuiperError, SpecError, UsageError
+from kuiper.errors import KuiperError, SpecError, UsageError, ungrouped
 from kuiper.identity.environment import drift, environment
 from kuiper.results.degraded import absences
 from kuiper.results.wandb_run import untracked
@@ -135,8 +135,7 @@ def replay(
             run_here(simulation(config, folder), [comparison])
         except BaseException as error:
             if not any(isinstance(cause, PastTheRecord) for cause in causes(error)):
-                while isinstance(error, BaseExceptionGroup):
-                    error = error.exceptions[0]
+                error = ungrouped(error)
                 if not job or is_trusted or not (failure := _missing_input(config["conf"], error)):
                     raise error from error.__cause__
         if failure:  # Raised here, it has no traceback of the user's loader.
@@ -196,7 +195,7 @@ def _caveats(
         yield f"it ran with another CPU or other libraries ({'; '.join(other)})"
     if on_gpu:
         yield "it ran on a GPU"
-    races = algorithm.get("asynchronous") or algorithm.get("overcommit", 1) > 1 or algorithm.get("_clock_") == "virtual"
+    races = algorithm.get("asynchronous") or registry.overcommit(conf) > 1 or algorithm.get("_clock_") == "virtual"
     timed = conf["quorum"] or conf["deadline"] or races or conf.get("selector", {}).get("_name_") == "oort"
     if conf["clock"] == "wall" and timed:
         yield WALL_CLOCK

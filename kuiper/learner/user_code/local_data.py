@@ -13,6 +13,7 @@ from contextlib import contextmanager, suppress
 from copy import deepcopy
 from dataclasses import dataclass
 from functools import cached_property, partial
+from itertools import islice
 from typing import Any
 
 import numpy as np
@@ -31,6 +32,7 @@ from kuiper.errors import JobFailed, SpecError
 from kuiper.learner.batches import Augmentation, Batches
 
 _FETCHERS = "torch.utils.data._utils.fetch"
+_DEEPEST_READ = 12  # frames from a DataLoader, through the user's wrappers
 _ON_GPU = "give your DataLoader num_workers=0 and pin_memory=False"
 _LABELS, _TRANSFORMS = ("targets", "labels"), ("transform", "target_transform")
 _MAYBE_EDITED: set[LocalData] = set()
@@ -130,6 +132,18 @@ class LocalData(torch.utils.data.Dataset[Any]):
             raise RuntimeError(f"a node's samples are on the GPU, which workers cannot use; {_ON_GPU}")
 
 
+def reading_loop() -> tuple[Any, int]:
+    """During a read, return an object that lives as long as the loop over its DataLoader, and the size of the batch.
+
+    Without a DataLoader, that is None and 0.
+    """
+    for frame, _ in islice(traceback.walk_stack(sys._getframe()), _DEEPEST_READ):
+        if frame.f_globals.get("__name__") == _FETCHERS and frame.f_code.co_name == "fetch":
+            variables = frame.f_locals
+            return variables["self"], operator.length_hint(variables.get("possibly_batched_index"), 1)
+    return None, 0
+
+
 def _unpickled(pickled: bytes, length: int) -> LocalData:
     reader, labels = pickle.loads(pickled)
     return LocalData(reader, length, "cpu", None if labels is None else partial(deepcopy, labels))
@@ -198,7 +212,7 @@ class _Reader:
             batches = list(map(source.take, indices.reshape(count, -1), keys.tolist()))
         moved = ((to_device(inputs, self.device), to_device(targets, self.device)) for inputs, targets in batches)
         changed = map(self.change, moved, keys.tolist(), positions)
-        return [sample for batch in changed for sample in _rows(whole_batch(*batch), len(indices) // len(batches))]
+        return [sample for batch in changed for sample in uncollated(whole_batch(*batch), len(indices) // len(batches))]
 
 
 def of_node(batches: Batches, node: int, step: int, reads: int = 0) -> LocalData:
@@ -243,7 +257,7 @@ def stand_in(data: Dataset, nodes: int, example: Batch, device: str) -> LocalDat
     chosen = trainable[random.permutation(0, "trial data", 0, 0, len(trainable))[: math.ceil(len(trainable) / nodes)]]
 
     def repeats(positions: Sequence[int]) -> list[Any]:
-        samples = _rows(whole_batch(*to_device(cloned(example), device)), len(tensors_in(example)[0]))
+        samples = uncollated(whole_batch(*to_device(cloned(example), device)), len(tensors_in(example)[0]))
         return [samples[position % len(samples)] for position in positions]
 
     def labels() -> Any:
@@ -302,12 +316,12 @@ def explain_loader(error: Exception, device: torch.device) -> None:
         raise JobFailed("a node's samples are on the GPU already, so they cannot be pinned", _ON_GPU) from error
 
 
-def _rows(value: Any, count: int) -> Sequence[Any]:
+def uncollated(value: Any, count: int) -> Sequence[Any]:
     """Undo the default collation of `count` samples. A list of texts or numbers has one entry per sample."""
     if isinstance(value, Mapping):
-        columns = {key: _rows(each, count) for key, each in value.items()}
+        columns = {key: uncollated(each, count) for key, each in value.items()}
         return [{key: each[row] for key, each in columns.items()} for row in range(count)]
     if isinstance(value, tuple | list) and all(isinstance(each, Tensor | Mapping | tuple | list) for each in value):
-        rows = zip(*(_rows(each, count) for each in value), strict=False) if value else [()] * count
+        rows = zip(*(uncollated(each, count) for each in value), strict=False) if value else [()] * count
         return list(map(getattr(type(value), "_make", tuple), rows))
     return list(value)[:count] if isinstance(value, tuple | list) or getattr(value, "ndim", None) else [value] * count
