@@ -38,6 +38,10 @@ _DESCRIBED = (
 )
 
 
+class Message:
+    """The base class of the messages that the user's functions receive, and may keep."""
+
+
 def is_users_module(name: str, allowed: Collection[str]) -> bool:
     """Return True for a Python module that is not installed, or that the spec names and that is no library."""
     if name in allowed and name.partition(".")[0] not in LIBRARIES:
@@ -54,7 +58,7 @@ def is_described(kind: type, allowed: Collection[str]) -> bool:
     """Return True for a class whose instances consist of their attributes, unlike files, loggers and locks."""
     package = kind.__module__.partition(".")[0]
     if package == "kuiper":
-        return issubclass(kind, nn.Module | torch.optim.Optimizer)
+        return issubclass(kind, nn.Module | torch.optim.Optimizer | Message)
     if issubclass(kind, _DESCRIBED) or is_users_module(kind.__module__, allowed):
         return True
     return package == "omegaconf" or hasattr(kind, "to_json_string") or is_dataclass(kind)  # configurations

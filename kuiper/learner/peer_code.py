@@ -16,6 +16,7 @@ from kuiper import random
 from kuiper._base.score.names import NUMBERS
 from kuiper.boundary.calling import UserFunction
 from kuiper.boundary.functions import PEER_UPDATE
+from kuiper.boundary.kinds import Message
 from kuiper.boundary.loading import require_only
 from kuiper.boundary.messages import EMPTY, pack, unpack
 from kuiper.boundary.seeding import seeded
@@ -32,7 +33,7 @@ from kuiper.tasks.notices import warn_once
 
 
 @dataclass(frozen=True)
-class Neighbour:
+class Neighbour(Message):
     """A neighbour's message, as `peer_update` gets it.
 
     Attributes:

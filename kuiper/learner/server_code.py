@@ -24,6 +24,7 @@ from kuiper.aggregation.kernels import layouts
 from kuiper.boundary.calling import UserFunction
 from kuiper.boundary.functions import SERVER_MESSAGE, SERVER_SELECT, SERVER_UPDATE
 from kuiper.boundary.guard import FrozenChanged, FrozenGuard, is_sampled
+from kuiper.boundary.kinds import Message
 from kuiper.boundary.loading import require_only
 from kuiper.boundary.objects import MODEL, Objects
 from kuiper.boundary.owned import Owned
@@ -47,7 +48,7 @@ _ONLY_READ = "change `state` in `server_update`, and only read it here"
 
 
 @dataclass(frozen=True)
-class Client:
+class Client(Message):
     """A client's answer, as `server_update` gets it.
 
     Attributes:

@@ -28,6 +28,7 @@ _BUILT_IN = (*CONTAINERS, Counter, tuple, frozenset, torch.Size, int, float, boo
 _LISTED = (
     *("torch.nn.", "torch.optim.", "torch.amp.", "torch.distributions.", "torch.utils.data._utils.collate."),
     *("torchvision.transforms.", "kuiper.models.", "kuiper.boundary.loading."),
+    *("torch.autograd.grad_mode.", "torch.utils._contextlib."),  # for functions under `@torch.no_grad()`
 )
 _OPERATORS = ("torch", "torch._C._nn", "math")
 
