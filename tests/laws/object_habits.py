@@ -15,7 +15,7 @@ import numpy as np
 import torch
 from torch import nn
 from torch.nn import functional as F
-from torch.optim import SGD, Adam, lr_scheduler
+from torch.optim import SGD, Adam, lr_scheduler, swa_utils
 from torch.utils.data import DataLoader, Dataset
 
 SETTINGS = Namespace(lr=0.05)
@@ -206,6 +206,15 @@ class ParkedCopy(Habit):
         return energy(before).item()
 
 
+class MovingAverage(Habit):
+    def start(self, model, given):
+        self.average = swa_utils.AveragedModel(model, multi_avg_fn=swa_utils.get_ema_multi_avg_fn(0.8))
+
+    def step(self, model, given):
+        self.average.update_parameters(model)
+        return energy(self.average).item()
+
+
 class Temperature(Habit):
     def step(self, model, given):
         model.temperature *= 0.9
@@ -364,6 +373,18 @@ def aggregator_function(updates, f, owner):
 def selector_function(available, count, settings):
     settings.first += 1
     return np.roll(available, -settings.first)[:count]
+
+
+class KeepsMessages:
+    """Moves the model towards the clients or neighbours of the round before."""
+
+    earlier = ()
+
+    def __call__(self, model, messages):
+        for message in self.earlier:
+            for name, each in model.named_parameters():
+                each.data.lerp_(message.weights[name], 0.1 / (1 + message.id))
+        self.earlier = messages
 
 
 class AlsoInState:

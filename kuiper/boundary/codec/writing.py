@@ -19,7 +19,7 @@ from typing import Any
 import numpy as np
 import torch
 from torch import Tensor, nn
-from torch.optim.lr_scheduler import LRScheduler
+from torch.optim import Optimizer
 from torch.utils.hooks import RemovableHandle
 
 from kuiper._base.tensors import storage_of
@@ -48,7 +48,7 @@ def store(changes: Sequence[Change], objects: Objects, surroundings: Surrounding
     Besides what `load` needs, it has these entries:
         lacking: the names of the changes for which a running job has to keep the objects themselves.
         lost: those among them that `load` replaces by a `Lost`, each with the class that cannot be stored.
-        has_scheduler: True if the changes hold a new learning rate scheduler.
+        may_hold_optimizer: True if the changes hold a new optimizer, or an object with unknown contents.
     """
     return _Writer(objects, surroundings or Surroundings()).write(changes)
 
@@ -90,7 +90,7 @@ class _Writer:
             "next_hook": RemovableHandle.next_id if self._rows else 0,
             "lacking": [changes[index].name for index in sorted({*self._lacking, *self._lost})],
             "lost": {changes[index].name: kind for index, kind in self._lost.items()},
-            "has_scheduler": any(issubclass(each, LRScheduler) for each in self._classes),
+            "may_hold_optimizer": bool(self._lost) or any(issubclass(each, Optimizer) for each in self._classes),
         }
 
     def _keep_identities(self, ids: set[int]) -> None:

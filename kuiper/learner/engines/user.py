@@ -18,9 +18,10 @@ from kuiper.learner.engines.builtin import Sequential, first_pass, join, on_cpu
 from kuiper.learner.engines.changes import Changes
 from kuiper.learner.engines.training import Columns, LocalTraining, utilities
 from kuiper.learner.flat import FlatModel
+from kuiper.learner.user_code.given_optimizer import GivenOptimizer
 from kuiper.learner.user_code.round_batches import RoundBatches
 from kuiper.learner.user_code.steps import UserStep, UserUpdate, autocast
-from kuiper.optim._nested import innermost, load_snapshot, snapshot
+from kuiper.optim._nested import load_snapshot, snapshot
 from kuiper.optim.layout import shaped_views
 from kuiper.tasks._own_step import StepTask
 
@@ -28,9 +29,13 @@ _RATE_IS_RESET = (
     "local_update has changed the lr of `optimizer`, but each call starts at the spec's rate again; to make the "
     "change last, use `schedule`, or set lr in every call before the first step"
 )
-_SCHEDULER_WINS = (
-    "local_update keeps a scheduler around `optimizer`, whose rate replaces that of the spec's `schedule`, "
-    "`fine_tune_lr` or `lr_scale`; use only one of them"
+_KEPT_RATE_WINS = (
+    "local_update keeps `optimizer` or a scheduler around it and changes its rate, which replaces that of the spec's "
+    "`schedule`, `fine_tune_lr` or `lr_scale`; use only one of them"
+)
+_GROUP_IS_RESET = (
+    "local_update has added a parameter group to `optimizer`, but the next call gets neither that group nor its state, "
+    "such as momentum; to keep them, give these parameters an optimizer of your own"
 )
 
 
@@ -135,8 +140,8 @@ class UpdateEngine(StepEngine):
             if adjusts:
                 raise _not_applied("it takes no `optimizer`")
             return own.update(batches, None, has_changed)
-        optimizer = own.make_optimizer(self.model.module)
-        rates = _LearningRates(optimizer)
+        given = own.given_optimizer()
+        optimizer, rates = given.optimizer, given.rates
         if "optimizer" in kept:
             load_snapshot(optimizer, kept["optimizer"])
         steps, add_terms = 0, self._terms(first, training, index) if adjusts else None
@@ -144,9 +149,9 @@ class UpdateEngine(StepEngine):
         def before_step(stepping: Any, args: tuple[Any, ...], kwargs: dict[str, Any]) -> None:
             nonlocal steps
             rates.read_factors()
-            if not steps and own.changed_rate.get(node) and not rates.are_changed:
+            if not steps and own.changed_rate.get(node) and not rates.are_changed and given.continued is None:
                 warn_once(self, "lr", _RATE_IS_RESET)
-            if len(scales) > 1:
+            if len(scales) > 1 and not rates.are_replaced:
                 rates.set(scales[min(steps, len(scales) - 1)])
             steps += 1
             if any(map(callable, (*args, *kwargs.values()))) and (own.max_norm is not None or not training.plain):
@@ -157,18 +162,28 @@ class UpdateEngine(StepEngine):
 
         rates.set(scales[0])
         rates.rebase(1.0, scales[0])
-        with innermost(optimizer).register_step_pre_hook(before_step):
-            loss = own.update(batches, optimizer, has_changed)
-        if own.followed_scheduler and set(scales) != {1.0}:
-            warn_once(self, "scheduler", _SCHEDULER_WINS)
+        given.before_step = before_step
+        loss = own.update(batches, given, has_changed)
+        if rates.are_replaced and set(scales) != {1.0}:
+            warn_once(self, "scheduler", _KEPT_RATE_WINS)
         if adjusts and not steps and self._has_changed(first):  # A GradScaler skips the steps that overflow.
             raise _not_applied("it did not call `optimizer.step()`")
         if own.keeps_optimizer:
             rates.read_factors()
             rates.rebase(scales[0], 1.0)
-            kept["optimizer"] = snapshot(optimizer)
-            own.changed_rate[node] = rates.are_changed and not own.followed_scheduler
+            kept["optimizer"] = snapshot(optimizer, rates.groups)
+            own.changed_rate[node] = rates.are_changed and given.continued is None
+            self._report_reset_groups(given, kept)
         return loss
+
+    def _report_reset_groups(self, given: GivenOptimizer, kept: dict[str, Any]) -> None:
+        """Warn if a call lacks a group that the last one added, or the state of such a group."""
+        added, before = given.optimizer.param_groups[given.rates.groups :], kept.pop("added_groups", 0)
+        has_state = any(given.optimizer.state.get(each) for group in added for each in group["params"])
+        if before and (has_state or len(added) < before):
+            warn_once(self, "group", _GROUP_IS_RESET)
+        if added:
+            kept["added_groups"] = len(added)
 
     def _has_changed(self, first: torch.Tensor) -> bool:
         """Return True if a trainable parameter differs from its value in the flat model `first`."""
@@ -206,40 +221,6 @@ def unscale(optimizer: Any) -> None:
             if parameter.grad is not None:
                 parameter.grad /= scale
         optimizer.grad_scale = None
-
-
-class _LearningRates:
-    """Applies the schedule during one call without undoing the user's changes of its learning rates.
-
-    Attributes:
-        factors: by which the user's function has changed the learning rate of each parameter group.
-    """
-
-    def __init__(self, optimizer: torch.optim.Optimizer) -> None:
-        self._optimizer, self._scale = optimizer, 1.0
-        self._initial = [group["lr"] for group in optimizer.param_groups]
-        self.factors = [1.0] * len(self._initial)
-
-    @property
-    def are_changed(self) -> bool:
-        return any(abs(factor - 1) > 1e-6 for factor in self.factors)
-
-    def set(self, scale: float) -> None:
-        self._scale = scale
-        for group, initial, factor in zip(self._optimizer.param_groups, self._initial, self.factors, strict=True):
-            group["lr"] = initial * scale * factor
-
-    def rebase(self, old_scale: float, new_scale: float) -> None:
-        """Rescale the `initial_lr` that a scheduler has copied from `lr`. The next call's scheduler starts from it."""
-        for group, initial in zip(self._optimizer.param_groups, self._initial, strict=True):
-            if group.get("initial_lr") == initial * old_scale:
-                group["initial_lr"] = initial * new_scale
-
-    def read_factors(self) -> None:
-        """Update `factors` with the changes since the last `set`."""
-        for index, (group, initial) in enumerate(zip(self._optimizer.param_groups, self._initial, strict=True)):
-            if (scheduled := initial * self._scale) and group["lr"] != scheduled * self.factors[index]:
-                self.factors[index] = float(group["lr"] / scheduled)
 
 
 def plain_steps(

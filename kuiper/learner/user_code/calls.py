@@ -11,7 +11,7 @@ from weakref import WeakValueDictionary
 
 import torch
 from torch import Tensor, nn
-from torch.optim.lr_scheduler import LRScheduler
+from torch.optim import Optimizer
 from torch.utils.hooks import RemovableHandle
 
 from kuiper.boundary.calling import UserFunction
@@ -21,12 +21,12 @@ from kuiper.boundary.codec.writing import Stored, store
 from kuiper.boundary.fingerprints import fingerprint
 from kuiper.boundary.functions import TRAIN_STEP
 from kuiper.boundary.guard import SAMPLE_EVERY
-from kuiper.boundary.objects import MODEL, Change, Objects, restoring_globals
+from kuiper.boundary.objects import MODEL, Change, Keys, Objects, restoring_globals
 from kuiper.boundary.places import Entries, TensorHooks, TensorValues
 from kuiper.boundary.plain_changes import from_plain, to_plain
 from kuiper.boundary.sandbox import Flags, sparing_created
 from kuiper.boundary.state import copied
-from kuiper.boundary.walk import Form, form_of
+from kuiper.boundary.walk import Form, form_of, table_of
 from kuiper.compat.attributes import load_changes
 from kuiper.errors import JobFailed
 from kuiper.learner.batches import Batches
@@ -89,7 +89,7 @@ class NodeCalls:
         self.loaders: WeakValueDictionary[int, RoundBatches] = WeakValueDictionary()
         self.scoring_server: Callable[[], AbstractContextManager[Any]] = nullcontext
         self._globals: Globals | None = None
-        self._has_scheduler = self._is_discarding = False
+        self._may_hold_optimizer = self._is_discarding = False
         self.trial_bytes = 0
         self._live: dict[int, list[Change]] = {}
         self._objects: Objects | None = None
@@ -166,7 +166,7 @@ class NodeCalls:
             local_data.explain_loader(error, self.device)
             raise
         finally:
-            self._is_entered, self._owner, self._has_scheduler = False, None, False
+            self._is_entered, self._owner, self._may_hold_optimizer = False, None, False
             changes = objects.changes(thorough=self._count <= SAMPLE_EVERY)
             try:
                 if changes and stores and kept.get("state") and _changes_data(changes, objects):
@@ -233,12 +233,16 @@ class NodeCalls:
             while (source := getattr(source, "__dict__", {}).get("dataset")) is not None:
                 yield source
 
-    def schedulers(self, module: nn.Module | None = None) -> list[LRScheduler]:
-        """Return the schedulers of the current node if it has kept any, or those of a plain loop with its module."""
-        if module is None and not self._has_scheduler:
-            return []
-        found = Objects(self._roots(self._module if module is None else module), modules=self.modules, values="none")
-        return [each for each in found.by_path.values() if isinstance(each, LRScheduler)]
+    def optimizers(self, module: nn.Module | None = None) -> dict[Keys, Optimizer]:
+        """Return the optimizers of the current node if it has kept any, or those of a plain loop with its module."""
+        if module is None and not self._may_hold_optimizer:
+            return {}
+        roots = self._roots(self._module if module is None else module)
+        found = Objects(roots, modules=self.modules, values="none").by_path
+        for path, holder in list(found.items()):  # The search leaves out aliases, and the objects of other libraries.
+            if (attributes := table_of(holder)) and form_of(holder) is not Form.DEFINITION:
+                found |= {(*path, name): each for name, each in attributes.items()}
+        return {path: each for path, each in found.items() if issubclass(type(each), Optimizer)}
 
     def _lent(self, node: int, kept: dict[str, Any]) -> Lent:
         assert self._globals is not None
@@ -247,7 +251,7 @@ class NodeCalls:
     @contextmanager
     def _redoing(self, node: int, objects: Objects, kept: dict[str, Any], stores: bool) -> Iterator[None]:
         """Put a node's changes in. Loaded objects are copies, but those that stay alive need protection from scores."""
-        self._has_scheduler = isinstance(kept[ATTRIBUTES], dict) and kept[ATTRIBUTES]["has_scheduler"]
+        self._may_hold_optimizer = isinstance(kept[ATTRIBUTES], dict) and kept[ATTRIBUTES]["may_hold_optimizer"]
         changes = self._take_changes(node, objects, kept)
         if stores or node not in self._live:
             objects.redo(changes)
@@ -332,9 +336,9 @@ class NodeCalls:
             found[change.name] = is_comparable and fingerprint([stored["outline"], stored["blocks"]], set())
         return found
 
-    def has_kept_scheduler(self, node: int) -> bool:
-        """Return True if a node's last call in this process has left a new scheduler."""
-        return bool(self.states.get(node, self.device).get(ATTRIBUTES, {}).get("has_scheduler"))
+    def may_hold_optimizer(self, node: int) -> bool:
+        """Return True if a node's last call in this process may have left a new optimizer."""
+        return bool(self.states.get(node, self.device).get(ATTRIBUTES, {}).get("may_hold_optimizer"))
 
     def replaced_setting(self) -> str:
         """Return a hook or an existing attribute of the module among the `last_changes`, or ""."""

@@ -32,8 +32,8 @@ from kuiper.learner.node_states import NodeStates
 from kuiper.learner.step import Model, Step
 from kuiper.learner.tally import Trained
 from kuiper.learner.user_code.calls import NodeCalls
+from kuiper.learner.user_code.given_optimizer import GivenOptimizer, Keeping
 from kuiper.learner.user_code.global_model import GlobalModel
-from kuiper.learner.user_code.kept_scheduler import following_scheduler
 from kuiper.learner.user_code.results import copy_weights, may_hold_weights, read_result
 from kuiper.learner.user_code.round_batches import RoundBatches
 from kuiper.learner.user_code.trial import first_calls, norms
@@ -87,7 +87,7 @@ class UserStep(Step):
         self.function, self.first_round_only = function, first_round_only
         self.facts = StepFacts(function.key, function.takes)
         self.calls, self._messages, self._precision = calls, calls.messages, precision
-        self._kept, self._keeps_unstorable, self._keeps_scheduler = _Kept(), False, False
+        self._kept, self._keeps_unstorable, self._may_hold_optimizer = _Kept(), False, False
         self._may_return_weights = function.key == LOCAL_UPDATE
         self._arguments: dict[str, Any] = {}
         self._discards_quietly = discards_quietly
@@ -259,7 +259,7 @@ class UserStep(Step):
             numbers = tuple(sorted(self._kept.numbers.get(0, ())))
             returns_loss = any(each is not None for each in losses)
             work, self._keeps_unstorable = self._kept.work.get(0), not self.calls.can_copy(0)
-            self._keeps_scheduler = self.calls.has_kept_scheduler(0)
+            self._may_hold_optimizer = self.calls.may_hold_optimizer(0)
         facts = replace(self.facts, numbers=numbers, returns_loss=returns_loss, keeps=keeps, work=work)
         return self._known(losses[-1]), facts
 
@@ -385,8 +385,7 @@ class UserUpdate(UserStep):
         keeps_optimizer: True if a node continues with the state of its optimizer.
         measures_work: True if the virtual clock charges what each call does. It is set before the trial.
         charges_reads: True if it also charges the samples of `local_data`, and nothing for an idle call.
-        reuses_scheduler: True if a second trial call has kept the first one's scheduler around `optimizer`.
-        followed_scheduler: True if a kept scheduler has set the rate of the last call.
+        keeping: what trial calls have done with the `optimizer` of an earlier call.
     """
 
     measures_work = charges_reads = False
@@ -402,7 +401,7 @@ class UserUpdate(UserStep):
         self._counts, self._batch_size = (1, 0), 1
         self._reads_dataset = self._may_be_idle = False
         self._had_stepless_loop = self._counts_backward = False
-        self.reuses_scheduler = self.followed_scheduler = False
+        self.keeping = Keeping()
 
     def expect(self, batches: int, fine_tune_batches: int, batch_size: int) -> None:
         """Before the trial, take the number of batches in a round and in a call that fine-tunes, and their size."""
@@ -420,8 +419,12 @@ class UserUpdate(UserStep):
     def states(self) -> NodeStates | None:
         return self.calls.states if self.keeps_optimizer else super().states
 
+    def given_optimizer(self) -> GivenOptimizer:
+        """Return a new optimizer for a call of the current node."""
+        return GivenOptimizer(self.make_optimizer(self._module), self.calls.optimizers, self.keeping)
+
     def update(
-        self, batches: RoundBatches, optimizer: torch.optim.Optimizer | None, has_changed: Callable[[], bool]
+        self, batches: RoundBatches, optimizer: GivenOptimizer | None, has_changed: Callable[[], bool]
     ) -> Tensor:
         """Train the module on a node's batches, and return the loss; 0 if the function returns none.
 
@@ -437,17 +440,12 @@ class UserUpdate(UserStep):
             self._warn_once(_REPEATS_FIRST_BATCH)
         return self._known(loss)
 
-    def _update(self, batches: RoundBatches, optimizer: torch.optim.Optimizer | None) -> Tensor | None:
-        self._arguments["optimizer"] = optimizer
+    def _update(self, batches: RoundBatches, optimizer: GivenOptimizer | None) -> Tensor | None:
+        self._arguments["optimizer"] = optimizer and optimizer.optimizer
         loader = batches.in_loader_of(self._arguments["node"], self.calls.loaders)
         try:
-            with self.calls.updating():
-                if optimizer is None:
-                    return self._train(loader)
-                with following_scheduler(optimizer, self.calls.schedulers, self.reuses_scheduler) as rates:
-                    loss = self._train(loader)
-            self.followed_scheduler = bool(rates)
-            return loss
+            with self.calls.updating(), optimizer.calling() if optimizer else nullcontext():
+                return self._train(loader)
         finally:
             self._arguments["optimizer"] = None
 
@@ -471,18 +469,21 @@ class UserUpdate(UserStep):
 
         loss, facts = first_calls(train, self._module, *self._counts)
         self._counts_backward = self._had_stepless_loop  # Only the trial decides, so that all processes count alike.
-        if self._keeps_scheduler and "optimizer" in facts.takes:
+        if self._may_hold_optimizer and "optimizer" in facts.takes:
             with suppress(Exception), self.without_state(is_trial=False):  # Training reports errors, if they recur.
                 for step in (1, 2):
                     with sandbox(self._module, draws=step), self.at_node(0, 1 if self.first_round_only else step):
-                        self._trial_call(batches, facts.trial_batches)
-                self.reuses_scheduler = self.followed_scheduler
+                        optimizer = self.given_optimizer()
+                        self._update(self._trial_batches(batches, facts.trial_batches), optimizer)
+                        self.keeping = optimizer.observed_keeping()
         return loss, facts
 
     def _trial_call(self, batches: Iterator[Any], count: int) -> Tensor | None:
-        optimizer = self.make_optimizer(self._module) if "optimizer" in self.facts.takes else None
-        given = RoundBatches(lambda: islice(batches, count), count, self._batch_size, self._messages.stand_in)
-        return self._update(given, optimizer)
+        optimizer = self.given_optimizer() if "optimizer" in self.facts.takes else None
+        return self._update(self._trial_batches(batches, count), optimizer)
+
+    def _trial_batches(self, batches: Iterator[Any], count: int) -> RoundBatches:
+        return RoundBatches(lambda: islice(batches, count), count, self._batch_size, self._messages.stand_in)
 
 
 def autocast(device: torch.device, precision: torch.dtype) -> AbstractContextManager[Any]:

@@ -59,11 +59,11 @@ def warnings_in(caplog):
     return [each.getMessage() for each in caplog.records if each.levelname == "WARNING"]
 
 
-def assert_like_plain_loop(run_dir, conf):
+def assert_like_plain_loop(run_dir, conf, **settings):
     (x, y), test = (each.tensors for each in ways.data())
     graph = ring(4) if "peer_update" in conf else None
     net = partial(object_habits.Net, conf["model"].get("frozen", False))
-    plain = plain_loop(net, full_batches(x, y, ways.in_order(y, 4, None)), conf, rounds=ROUNDS, lr=LR, graph=graph)
+    plain = plain_loop(net, full_batches(x, y, ways.in_order(y, 4, None)), conf, rounds=ROUNDS, lr=LR, graph=graph, **settings)
     expected = np.mean([owner.loss(test) for owner in (plain.nodes if graph else [plain.server])])
     assert last(run_dir, "loss") == pytest.approx([expected], abs=2e-6)
 
@@ -189,3 +189,52 @@ def test_only_a_kept_scheduler_carries_its_rate_over(since, renews, tmp_path, ca
 def test_a_kept_scheduler_beside_a_schedule_is_reported(tmp_path, caplog):
     run(tmp_path, BASE | {"local_update": own("AroundOptimizer", since=1, renews=False), "schedule": "cosine"})
     assert ["`schedule`" in each for each in warnings_in(caplog)] == [True]
+
+
+def optimizer_conf(name, since, peers, decay=1):
+    conf = (conf_of("Peer", []) if peers else BASE) | {"local_update": own(name, "optimizer_habits", since=since)}
+    return conf if decay == 1 else conf | {"schedule": {"exponential": {"factor": decay}}}
+
+
+@pytest.mark.parametrize(("since", "peers"), [(1, False), (3, False), (1, True)])
+@pytest.mark.parametrize(("name", "decay"), [("OwnScheduler", 1), ("SchedulerFirst", 1), ("Reloads", 1), ("SecondScheduler", 1), ("FirstOptimizer", 0.7)])
+def test_a_kept_optimizer_equals_a_plain_loop_with_one_optimizer(name, decay, since, peers, tmp_path, caplog):
+    conf = optimizer_conf(name, since, peers, decay)
+    assert_like_plain_loop(run(tmp_path, conf), conf, same_optimizer=True, decay=decay)
+    assert_resumes(tmp_path, conf)
+    assert not warnings_in(caplog)
+
+
+@pytest.mark.parametrize(("name", "decay"), [("LibraryScheduler", 1), ("FirstOptimizerWithGroup", 0.7)])
+def test_an_unstorable_scheduler_and_a_kept_group_have_their_effect(name, decay, tmp_path):
+    conf = optimizer_conf(name, 1, False, decay)
+    assert_like_plain_loop(run(tmp_path, conf), conf, same_optimizer=True, decay=decay)
+
+
+@pytest.mark.parametrize(("name", "since", "peers"), [("Assigns", 1, False), ("Assigns", 3, False), ("AssignsAtEnd", 1, False),
+                                                      ("AddsGroup", 1, False), ("AddsGroup", 1, True), ("AddsGroupWithRate", 1, False)])
+def test_an_optimizer_that_no_later_call_keeps_equals_a_new_one_in_each_round(name, since, peers, tmp_path, caplog):
+    conf = optimizer_conf(name, since, peers, 0.7)
+    assert_like_plain_loop(run(tmp_path, conf), conf, decay=0.7)
+    assert_resumes(tmp_path, conf)
+    assert not warnings_in(caplog)
+
+
+@pytest.mark.parametrize(("name", "momentum"), [("AddsGroupOnce", 0), ("AddsGroup", 0.9)])
+def test_a_peer_that_loses_an_added_group_or_its_momentum_is_reported(name, momentum, tmp_path, caplog):
+    run(tmp_path, optimizer_conf(name, 1, True) | {"optimizer": {"sgd": {"lr": LR, "momentum": momentum}}})
+    assert ["parameter group" in each for each in warnings_in(caplog)] == [True]
+
+
+def test_a_kept_optimizer_gets_clipping_and_the_terms_of_the_algorithm(tmp_path):
+    common = {"algorithm": {"fedprox": COHORT | {"local_steps": 2, "proximal_mu": 0.5}}, "clip_grad_norm": 0.1}
+    kept, new = (run(tmp_path / str(since), optimizer_conf("FirstOptimizer", since, False) | common) for since in (1, ROUNDS + 1))
+    assert last(kept, "digest") == last(new, "digest")
+
+
+@pytest.mark.parametrize("conf", [conf_of("Client", ["MovingAverage"]), conf_of("Server", ["MovingAverage"]), BASE | {"server_update": own("KeepsMessages")},
+                                  conf_of("Peer", []) | {"peer_update": own("KeepsMessages")}], ids=["client", "server", "clients", "neighbours"])
+def test_moving_averages_and_kept_messages_resume(conf, tmp_path, caplog):
+    assert_like_plain_loop(run(tmp_path, conf), conf)
+    assert_resumes(tmp_path, conf)
+    assert not warnings_in(caplog)
