@@ -24,13 +24,17 @@ def innermost(optimizer: Optimizer) -> Optimizer:
     return nested(optimizer)[-1]
 
 
-def snapshot(optimizer: Optimizer) -> list[dict[str, Any]]:
-    """Return views of the state. Unlike `state_dict()`, it includes wrapped optimizers and plain attributes."""
+def snapshot(optimizer: Optimizer, groups: int | None = None) -> list[dict[str, Any]]:
+    """Return views of the state. Unlike `state_dict()`, it includes wrapped optimizers and plain attributes.
+
+    Args:
+        groups: the number of parameter groups to include; None for all.
+    """
     return [
         {
-            "state": [dict(each.state.get(parameter, {})) for parameter in _parameters(each)],
+            "state": [dict(each.state.get(parameter, {})) for parameter in _parameters(each, groups)],
             "shared": {key: value for key, value in each.state.items() if isinstance(key, str)},
-            "groups": [{key: group[key] for key in group if key != "params"} for group in each.param_groups],
+            "groups": [{key: group[key] for key in group if key != "params"} for group in each.param_groups[:groups]],
             "attributes": {key: value for key, value in vars(each).items() if key not in _STANDARD and _is_data(value)},
             "generators": {key: one.get_state() for key, one in vars(each).items() if isinstance(one, torch.Generator)},
         }
@@ -50,8 +54,8 @@ def load_snapshot(optimizer: Optimizer, saved: list[dict[str, Any]]) -> None:
             vars(each)[key].set_state(state.cpu().clone())
 
 
-def _parameters(optimizer: Optimizer) -> list[torch.Tensor]:
-    return [parameter for group in optimizer.param_groups for parameter in group["params"]]
+def _parameters(optimizer: Optimizer, groups: int | None = None) -> list[torch.Tensor]:
+    return [parameter for group in optimizer.param_groups[:groups] for parameter in group["params"]]
 
 
 def _is_data(value: Any) -> bool:

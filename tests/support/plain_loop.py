@@ -77,7 +77,7 @@ class Owner:
     """A node or the server. Its functions share one `state`."""
 
     def __init__(self, model: nn.Module, code: Mapping[str, Any], names: Sequence[str]) -> None:
-        self.model, self.state = model, {}
+        self.model, self.state, self.optimizer = model, {}, None
         self.code = {key: instantiate(code[key]) for key in names if code.get(key)}
 
     def takes(self, key: str, name: str) -> bool:
@@ -111,6 +111,8 @@ class Federation:
         shares_model: False if clients neither receive nor send weights, as in `local_only`.
         byzantine: the attackers. An `attack` replaces their updates to the server, and takes its arguments by name.
         sign_flip: True if they negate the floating-point tensors that they send, in place of an `attack`.
+        decay: the factor by which that optimizer's rate falls in each round.
+        same_optimizer: True if a node is given the same optimizer in every round.
         results: the value that `server_update` has returned in each round.
     """
 
@@ -124,6 +126,8 @@ class Federation:
     shares_model: bool = True
     byzantine: Sequence[int] = ()
     sign_flip: bool = False
+    decay: float = 1.0
+    same_optimizer: bool = False
     results: list[Any] = field(default_factory=list, init=False)
 
     def run_peer_round(self, step: int) -> None:
@@ -167,7 +171,11 @@ class Federation:
         """Train a node for one round, and return the upload that it sends."""
         owner, first = self.nodes[node], (step - 1) * self.local_steps + 1
         batches = self.data.loader(node, range(first, first + self.local_steps))
-        optimizer = torch.optim.SGD(owner.model.parameters(), self.lr)
+        if self.same_optimizer and (optimizer := owner.optimizer):
+            for group in optimizer.param_groups:
+                group["lr"] *= self.decay
+        else:
+            optimizer = owner.optimizer = torch.optim.SGD(owner.model.parameters(), self.lr * self.decay ** (step - 1))
         offered = self._context(node, step) | {"received": received, "upload": {}}
         if owner.takes("local_update" if "local_update" in owner.code else "train_step", "global_model"):
             offered["global_model"] = _frozen_copy(owner.model)

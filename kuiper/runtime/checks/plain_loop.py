@@ -29,11 +29,11 @@ from kuiper.learner.module.probe import eager
 from kuiper.learner.module.recurrent import keep_out_of_autocast
 from kuiper.learner.module.tensors import TrainingModes
 from kuiper.learner.step import Step
+from kuiper.learner.user_code.given_optimizer import GivenOptimizer
 from kuiper.learner.user_code.global_model import frozen_copy
-from kuiper.learner.user_code.kept_scheduler import following_scheduler
 from kuiper.learner.user_code.round_batches import RoundBatches
 from kuiper.learner.user_code.steps import UserUpdate, autocast
-from kuiper.optim._nested import innermost
+from kuiper.optim._nested import load_snapshot, snapshot
 from kuiper.runtime.build import Builder
 from kuiper.runtime.build.model import offered
 from kuiper.runtime.build.torch_objects import is_torch_optimizer, plain_optimizers
@@ -114,6 +114,7 @@ class _Loop:
         self._updates = self._step is not None and self._step.facts.gives_update
         self._in_one_round = registry.is_federated(self._conf) and not self._updates
         self._optimizers: list[torch.optim.Optimizer] = []
+        self._groups = 0  # of the optimizer, before a `local_update` adds any
         self.unkept: list[tuple[Tensor, Tensor]] = []
         """Buffers that a node does not keep between its steps or rounds, with their initial values."""
         self._arguments: dict[str, Any] = {}
@@ -149,12 +150,12 @@ class _Loop:
         """Begin a step or a round: build what the node gets anew, and seed the generators."""
         own, group = self._step, self._conf["optimizer"]
         needed = "optimizer" in own.facts.takes if own and self._updates else is_torch_optimizer(group)
-        if needed and (step == 1 or registry.is_federated(self._conf)):
+        is_new, earlier = step == 1 or registry.is_federated(self._conf), self._optimizers
+        if needed and (is_new or (self._updates and len(earlier[0].param_groups) > self._groups)):
             self._optimizers = plain_optimizers(group, self._builder.config["job"]["allow"], self._module)
             self._arguments["optimizer"] = self._optimizers[0]
-            if self._updates:
-                innermost(self._optimizers[0]).register_step_pre_hook(lambda optimizer, *_: unscale(optimizer))
-                innermost(self._optimizers[0]).register_step_pre_hook(lambda *_: self._clip())
+            if not is_new:
+                load_snapshot(self._optimizers[0], snapshot(earlier[0], self._groups))
         for buffer, initial in self.unkept:
             buffer.copy_(initial)
         if own:
@@ -183,7 +184,7 @@ class _Loop:
     def _call(self, given: Any) -> None:
         assert self._step is not None
         flags = Flags(self._module)
-        with autocast(self._batches.device, getattr(torch, self._conf["precision"])), self._following_scheduler():
+        with autocast(self._batches.device, getattr(torch, self._conf["precision"])), self._giving_optimizer():
             result = self._step.function.call(self._module, given, **self._arguments)
         loss = result.get("loss") if isinstance(result, Mapping) else result
         if not self._updates and isinstance(loss, Tensor) and loss.requires_grad:
@@ -193,11 +194,16 @@ class _Loop:
         state = replace_tensors(self._arguments["state"], lambda each: each.detach() if each.grad_fn else each)
         self._arguments["state"] = copy.deepcopy(state)
 
-    def _following_scheduler(self) -> AbstractContextManager[Any]:
+    def _giving_optimizer(self) -> AbstractContextManager[Any]:
         if not (isinstance(step := self._step, UserUpdate) and self._optimizers):
             return nullcontext()
-        schedulers = partial(step.calls.schedulers, self._module)
-        return following_scheduler(self._optimizers[0], schedulers, step.reuses_scheduler)
+        given = GivenOptimizer(self._optimizers[0], partial(step.calls.optimizers, self._module), step.keeping)
+        given.before_step, self._groups = self._before_step, given.rates.groups
+        return given.calling()
+
+    def _before_step(self, optimizer: torch.optim.Optimizer, *_: Any) -> None:
+        unscale(optimizer)
+        self._clip()
 
     def _clip(self) -> None:
         if max_norm := self._conf["clip_grad_norm"]:

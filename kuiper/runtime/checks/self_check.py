@@ -40,6 +40,8 @@ from kuiper.learner.engines.poisoned import PoisonedBatches
 from kuiper.learner.flat import micro_batches
 from kuiper.learner.module.probe import eager
 from kuiper.learner.saved import WEIGHTS, ModelWriter
+from kuiper.learner.user_code.given_optimizer import Keeping
+from kuiper.learner.user_code.steps import UserUpdate
 from kuiper.models.state_file import load_state, restore
 from kuiper.optim import Optimizer
 from kuiper.runtime.build import Builder
@@ -154,6 +156,8 @@ def _compare(builder: Builder, batches: Batches) -> _Verdict:
         with _fresh(builder) as fresh:
             if nudge:  # Under autocast, the larger part of rounding is that of the lower precision.
                 fresh.conf = fresh.conf | {"precision": "float32"}
+            if isinstance(fresh.user_step, UserUpdate):  # It makes no trial calls of its own.
+                fresh.user_step.keeping = result.keeping
             return plain_loop(fresh, clean, node, result.calls, result.batches_per_call, result.scored, nudge)
 
     result = through_kuiper(shortcuts=True)
@@ -245,6 +249,7 @@ class _Result:
     calls: int
     batches_per_call: int
     primary: str
+    keeping: Keeping
 
     def leak(self, noise: Mapping[str, float] | None = None) -> str:
         return _first_difference(self.after, self.before, self.initial, _REPEATABILITY, 0.0, noise)
@@ -283,6 +288,7 @@ class _Trial:
             calls=steps,
             batches_per_call=count,
             primary=model.task.leading.name,
+            keeping=model.step.keeping if isinstance(model.step, UserUpdate) else Keeping(),
         )
 
     def _train(self, node: int, steps: int, first: int = 1, learner: Learner | None = None) -> Tensor:
