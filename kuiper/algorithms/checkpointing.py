@@ -33,7 +33,7 @@ class Stateful(Protocol):
     state: State
 
 
-class SparseState(Protocol):
+class SparseState(Stateful, Protocol):
     """State that is stored only for the nodes that have trained, see `kuiper.algorithms.federated.client_states`."""
 
     fresh: State
@@ -109,6 +109,7 @@ class Checkpointer:
 
         Older checkpoints have a row for every node. Rows that equal the fresh state are left out.
         """
+        parts_of = _with_untrained(parts_of, states)
         if source := self._recording.checkpoints.inherited:
             taken = set()
             for node, name, row in source.sparse(link.nodes, states.fresh, self._optimizer_of("work")):
@@ -171,7 +172,7 @@ class Checkpointer:
     def save_sparse(self, link: Link, step: int, states: SparseState, parts_of: PartsOf) -> None:
         """Hand in the state of the block's nodes that have trained, if a checkpoint is due."""
         if self._due("work", step) is not None:
-            nodes = states.trained(link.nodes)
+            nodes, parts_of = states.trained(link.nodes), _with_untrained(parts_of, states)
             self.save("work", link, step, states.rows(nodes), None, parts_of, trained=nodes.tolist())
 
     def _due(self, role: str, step: int) -> int | None:
@@ -252,6 +253,10 @@ class Checkpointer:
         own = {name.removeprefix(prefix): each for name, each in stored.items() if name.startswith(prefix)}
         device = "cpu" if prefix == SELECTOR else self._device
         return own if prefix == NODES else {name: each.read().to(device) for name, each in own.items()}
+
+
+def _with_untrained(parts_of: PartsOf, states: SparseState) -> PartsOf:
+    return lambda role, nodes: {**parts_of(role, nodes), "untrained clients' ": states}
 
 
 def _copied(state: Mapping[str, Any]) -> State:

@@ -36,6 +36,7 @@ _TEXT = frozenset([
     "data_set", "sample_mode", "gradient_policy", "task", "run_id", "settings", "conditions",
 ])  # fmt: skip
 _JOB = "series", "run_id", "mode", "task", "allow", "tolerate", "retry", "code", "extended", "pause_at", "work_rule"
+_PARENT = "job_name", "run_id", "step", "changed", "byzantine", "spent", "keeps_initial"
 _LEDGER = "series", "run_id", "mode", "created", "grace", "position", "seen", "smoke", "resumes"
 _FIELDS = {
     "environment.json": ("python", "cpu", "cores", "packages", "code", "device", "gpu"),
@@ -123,7 +124,7 @@ class RunRecords:
                 "file": str(ARTIFACT / staged_name(weights))
             }
         if parent := job.get("parent"):
-            kept["parent"] = some(parent, ("job_name", "run_id", "step", "changed", "byzantine", "spent")) | {
+            kept["parent"] = some(parent, _PARENT) | {
                 "configuration": aliases.numbered("parent", parent["configuration"]),  # a digest of paths and hosts
                 "folder": str(ARTIFACT / self.folder / PARENT),
             }

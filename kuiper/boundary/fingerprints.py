@@ -3,10 +3,11 @@
 from __future__ import annotations
 
 import zlib
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
 from types import ModuleType
 from typing import Any
 
+import numpy as np
 import torch
 from torch import Tensor, nn
 
@@ -17,6 +18,8 @@ _PIECE = 1 << 16
 """The values that are copied at once, so that they stay in the processor's cache."""
 _OF_MODULE = frozenset(vars(nn.Module()))
 """The attributes in which a module holds its tensors, layers, hooks and mode."""
+Known = Callable[[Any], Any] | None
+"""NumPy array -> its fingerprint if that is known without reading the array, or else None."""
 
 
 class Attributes:
@@ -26,17 +29,17 @@ class Attributes:
         self._fingerprints = {name: fingerprint(each, set()) for name, each in attributes_of(instance).items()}
         self._versions: Any = None
 
-    def changed(self, instance: Any) -> list[str]:
+    def changed(self, instance: Any, known: Known = None) -> list[str]:
         """Return the names of the attributes that have other values now, in the instance or in a copy of it."""
         return [
             name
             for name, each in attributes_of(instance).items()
-            if fingerprint(each, set()) != self._fingerprints.get(name)
+            if fingerprint(each, set(), known=known) != self._fingerprints.get(name)
         ]
 
-    def is_touched(self, instance: Any) -> bool:
+    def is_touched(self, instance: Any, known: Known = None) -> bool:
         """Return False if nothing has changed since the last call. Of GPU tensors, only version counters are read."""
-        before, self._versions = self._versions, fingerprint(instance, set(), by_version=True)
+        before, self._versions = self._versions, fingerprint(instance, set(), by_version=True, known=known)
         return bool(self._versions != before)
 
 
@@ -52,7 +55,7 @@ def attributes_of(instance: Any) -> dict[str, Any]:
     )
 
 
-def fingerprint(value: Any, seen: set[int], by_version: bool = False) -> Any:
+def fingerprint(value: Any, seen: set[int], by_version: bool = False, known: Known = None) -> Any:
     """Return a value that is equal for deep copies of an object, and changes whenever its contents do."""
     if (form := form_of(value)) is Form.VALUE:
         return repr(value)
@@ -65,7 +68,10 @@ def fingerprint(value: Any, seen: set[int], by_version: bool = False) -> Any:
             checksum = zlib.crc32(raw.numpy().data, checksum)
         return value.shape, checksum
     if form is Form.ARRAY and not value.dtype.hasobject:
-        return value.shape, zlib.crc32(value.tobytes())
+        if known and (found := known(value)):
+            return found
+        is_plain = type(value) is np.ndarray and value.flags.c_contiguous and value.dtype.kind in "biuf"
+        return value.shape, zlib.crc32(value.data if is_plain else value.tobytes())
     if form is Form.GENERATOR:
         return fingerprint(generator_state(value), set())
     if is_iterator(value):
@@ -76,6 +82,6 @@ def fingerprint(value: Any, seen: set[int], by_version: bool = False) -> Any:
     if isinstance(value, set | frozenset):
         return frozenset(map(repr, value))
     if form in (Form.CONTAINER, Form.ARRAY) and not isinstance(value, Mapping):
-        return [fingerprint(each, seen, by_version) for _, each in parts_of(value)]
+        return [fingerprint(each, seen, by_version, known) for _, each in parts_of(value)]
     entries = value if isinstance(value, Mapping) else attributes_of(value)
-    return [(fingerprint(name, seen), fingerprint(each, seen, by_version)) for name, each in entries.items()]
+    return [(fingerprint(name, seen), fingerprint(each, seen, by_version, known)) for name, each in entries.items()]

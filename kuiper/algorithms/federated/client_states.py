@@ -24,6 +24,18 @@ class ClientStates:
     def __init__(self, fresh: State, store: StateStore) -> None:
         self.fresh, self._store = {name: each[0] for name, each in fresh.items()}, store
         self._versions: dict[str, dict[int, Version]] = {name: {} for name in fresh}
+        self._inherited: State = {}
+
+    @property
+    def state(self) -> State:
+        """The tensors of `fresh` that a fork has set. Its checkpoints hold them, as its model does not give them."""
+        return self._inherited
+
+    @state.setter
+    def state(self, tensors: State) -> None:
+        for name, each in tensors.items():
+            if name in self.fresh and each.shape == self.fresh[name].shape:
+                self.fresh[name] = self._inherited[name] = each
 
     def of(self, nodes: np.ndarray, names: Collection[str] | None = None) -> State:
         """Return a copy of the state (m, ...) of some clients (m,): all of it, or the named tensors."""

@@ -102,6 +102,7 @@ def parent_record(
         "step": found,
         "configuration": hashlib.sha256(configuration_key(old).encode()).hexdigest()[:20],
         "changed": changed,
+        "keeps_initial": True,
         **({ONE_PASS: True} if charges_one_pass(old) else {}),
         **inherited_rule(with_used_rule(old, state.events("start"))),
         "byzantine": state.events("start")[0]["byzantine"],
