@@ -6,7 +6,7 @@ That run had the same processes as this one, or this one is a simulation, which 
 from __future__ import annotations
 
 import re
-from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
 from fnmatch import filter as matching
 from itertools import takewhile
 from pathlib import Path
@@ -32,6 +32,7 @@ _PARTS = {
     "root": (*_RULE, "optimizer*", "worker_momentum*"),
     "attack": ("attack*", "server_attack*", "*byzantine*", "algorithm.fragments"),
     "selector": ("selector*",),
+    "untrained": (),
     "budgets": ("eval_at_*",),
     "server_update": ("server_update*",),
     "server_message": ("server_message*",),
@@ -50,6 +51,13 @@ _PARTS = {
 _OTHER_PARTS = ("algorithm.*", "clock", "devices*", "availability*")
 _CLOCKS = ("sent at", "times")
 """State with one value for each node that a process's clock knows."""
+_LENGTHS = ("steps", "rounds", "epochs")
+_OUTSIDE_TRAINING = (
+    *_LENGTHS, "stop_at*", "patience*", "on_divergence", "eval*", "score*", "metrics*",
+    "primary_metric*", "predictions*", "fine_tune_*", "checkpoint_interval", "save_model*", "client_state_memory",
+    "self_check", "tracker*", "engine", "device", "threads", "loader_workers", "security", "silence", "ports*",
+)  # fmt: skip
+"""Patterns of the settings that cannot make any state of the training start fresh."""
 
 
 class Inheritance:
@@ -58,7 +66,8 @@ class Inheritance:
     Args:
         about: `job.parent` or `job.replay` of the resolved configuration. Its `folder` holds PROCESS.checkpoint of each
             process, and the records of the first. `changed` lists the settings that differ in this run, as `optimizer`
-            for another choice or `optimizer.lr`.
+            for another choice or `optimizer.lr`. Forks from before 0.9.0 lack `keeps_initial`: any change but that of
+            the length has replaced their initial model, also for clients that had not trained.
         is_fork: False for a replay.
     """
 
@@ -66,6 +75,12 @@ class Inheritance:
         self.folder = folder = Path(about["folder"])
         self.step: int = about["step"]
         self.is_fork, self._about, self._changed = is_fork, about, about.get("changed", ())
+        self._keeps_initial = about.get("keeps_initial", False)
+        if self._keeps_initial:
+            self._changed = [key for key in self._changed if key != "algorithm.evaluated_peers"]
+        harmless = self.changes(*(_OUTSIDE_TRAINING if self._keeps_initial else _LENGTHS))
+        self._replaces_model = set(self._changed) != set(harmless)
+        self._initial: torch.Tensor | None = None
         self._parts: dict[str, list[StoredPart]] = {"serve": [], "work": []}
         for values, tensors in map(verified, folder.glob(f"*{SUFFIX}")):
             for role in values:
@@ -106,13 +121,11 @@ class Inheritance:
     def set_model(self, theta: torch.Tensor) -> None:
         """Set the initial model (d,), which fresh state derives from, to that of the server or the mean of all nodes.
 
-        A fork that changes only the length keeps it, because clients that have not trained yet still begin with it.
+        A fork that trains as its parent does has no fresh state, and keeps the initial model.
 
         Raises:
             SpecError: the models differ in size.
         """
-        if set(self._changed) <= {"steps", "rounds", "epochs"}:
-            return
         size, rows = len(theta), list[torch.Tensor]()
         for role, parts in self._parts.items():
             for values, tensors in parts:
@@ -121,12 +134,31 @@ class Inheritance:
                 elif "thetas" in tensors:
                     models = zip(values["nodes"], tensors["thetas"].rows(), strict=False)
                     rows += [row for node, row in models if role == "serve" or node not in self._about["byzantine"]]
-        if not rows or len(rows[0]) != size:
+        if (len(rows[0]) != size) if rows else self._replaces_model:
             raise SpecError(
                 f"the model of this fork shares {size} values among nodes, which its parent's checkpoint does not have",
                 "keep the model's layers and its private tensors, or start a new run with `init_from`",
             )
+        if not self._replaces_model:
+            return
+        may_store_clients = self._invalid() or any("trained" in values for values, _ in self._parts["work"])
+        if self._keeps_initial and may_store_clients:
+            self._initial = theta.to("cpu", copy=True)
         theta.copy_(rows[0] if len(rows) == 1 else ordered_mean(torch.stack(rows)))
+
+    def untrained(self, theta: torch.Tensor, fresh_state: Callable[[], State]) -> State:
+        """Return the state of a client that has not trained, as far as `set_model(theta)` has affected it.
+
+        It derives from the initial model as in the parent, unless the state of all clients starts fresh.
+        """
+        if self._initial is None:
+            return {}
+        inherited, theta.data = theta.data, self._initial.to(theta.device)
+        before = fresh_state()
+        theta.data = inherited
+        after = fresh_state()
+        chosen = after if self._invalid() else before
+        return {name: each[0] for name, each in chosen.items() if not torch.equal(before[name], after[name])}
 
     def times(self, role: str, nodes: np.ndarray, count: int) -> np.ndarray:
         """Return the times of a block's link, which has `count` of them, or one time for all."""
@@ -158,7 +190,8 @@ class Inheritance:
             stored = [tensors[name] for _, tensors in parts if name in tensors]
             if stored and self._is_valid(name, optimizer) and (tensor := _joined(name, stored, like)) is not None:
                 found[name] = tensor
-        if any(_owner(name, optimizer) == "algorithm" for name in fresh.keys() - found.keys()):
+        has_fresh_state = any(_owner(name, optimizer) == "algorithm" for name in fresh.keys() - found.keys())
+        if has_fresh_state and (self._replaces_model or not self._keeps_initial):
             found.pop("thetas", None)  # a method's fresh state assumes that all peers begin with one model
         if self.is_fork:
             found.pop("asked", None)  # the parent's rounds enter epsilon with the parent's noise

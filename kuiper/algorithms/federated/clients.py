@@ -214,6 +214,8 @@ class Clients(ServerAlgorithm):
 
     async def work(self, link: Link) -> None:
         states = ClientStates(self.fresh_stored_state(), self.job.checkpoints.states)
+        if source := self.job.checkpoints.inherited:
+            states.state = source.untrained(self.job.theta, self.fresh_stored_state)
         if self.stateful:
             self._checkpointer.restore_sparse(link, states, self._saved_parts)
         training = self._answer_requests(link, states)
