@@ -18,7 +18,7 @@ from kuiper._base.tensors import storage_of
 from kuiper._base.user_code import call_user
 from kuiper.boundary.fingerprints import Attributes, attributes_of
 from kuiper.boundary.guard import SAMPLE_EVERY, is_sampled
-from kuiper.boundary.objects import MODEL, Objects
+from kuiper.boundary.objects import MODEL, Change, Objects
 from kuiper.boundary.old_instances import load_instance
 from kuiper.boundary.owned import ARGUMENTS, SELF, Owned, copy_objects
 from kuiper.boundary.places import StateDict
@@ -114,15 +114,25 @@ class UserFunction:
         """Return the names of the attributes that differ from those of a new instance."""
         return [] if self._attributes is None else self._attributes.changed(self.function)
 
-    def require_unchanged(self) -> None:
-        """Raise JobFailed if an instance that nodes share has changed."""
+    def require_unchanged(self, undone: Objects | None = None) -> None:
+        """Raise JobFailed if an instance that nodes share has changed.
+
+        Args:
+            undone: a snapshot with the instance under `key`, which has just compared and restored its NumPy arrays.
+        """
         if self._shared and self._attributes is not None:
             self._calls += 1
+            known = undone.saved_fingerprint if undone else None
             # The first calls compare all values, since a write through `.data` leaves the version counter as it is.
             is_due = is_sampled(self._calls) and (
-                self._calls <= SAMPLE_EVERY or self._attributes.is_touched(self.function)
+                self._calls <= SAMPLE_EVERY or self._attributes.is_touched(self.function, known)
             )
-            if is_due and (names := self.changed_attributes()):
+            if is_due and (names := self._attributes.changed(self.function, known)):
+                if undone:
+                    prefix = f"{self.key}.{names[0]}."
+                    parts = [path for path in undone.by_path if f"{Change(path, None, None).name}.".startswith(prefix)]
+                    if undone.opaque.keys().isdisjoint(parts):  # Then only its size can have hidden the change.
+                        undone.require_copied(parts)
                 message = f"it changed self.{names[0]}, which would carry over to unrelated calls of this one instance"
                 raise JobFailed(message, f"set attributes only in __init__; {self._shared}", key=self.key)
 

@@ -24,6 +24,7 @@ from kuiper.boundary import places
 from kuiper.boundary.kinds import TENSOR_HOOKS, is_described, is_iterator, is_users_module, slots_of
 from kuiper.boundary.places import ABSENT, Entries, Items, Place, Unrestorable
 from kuiper.boundary.walk import Form, form_of, parts_of, table_of, walk
+from kuiper.errors import JobFailed
 
 log = logging.getLogger(__name__)
 
@@ -133,6 +134,24 @@ class Objects:
     def find(self, path: Keys) -> Any:
         """Return the object that was at a path when the snapshot was taken, or None."""
         return self.by_path.get(self._first_path(path))
+
+    def saved_fingerprint(self, array: Any) -> Any:
+        """Return the fingerprint that a NumPy array has once its changes are undone, or None if it was not copied."""
+        place = self.places.get(self.paths.get(id(array), ()))
+        return place.saved_fingerprint if isinstance(place, places.ArrayValues) and type(array) is np.ndarray else None
+
+    def require_copied(self, changed: Iterable[Keys]) -> None:
+        """Raise JobFailed if one of some changed objects is too large for the snapshot to undo that."""
+        for path in changed:
+            value, name = self.by_path.get(path), Change(path, None, None).name
+            if isinstance(self.places.get(path), Unrestorable):
+                size = f"{value.nbytes / 1e6:,.0f} MB; the limit is {_COPIED_BYTES / 1e6:,.0f} MB for all arrays"
+            elif form_of(value) is Form.CONTAINER and not self._is_searched(value):
+                size = f"{len(value):,} items; the limit is {_LONGEST:,}"
+            else:
+                continue
+            message = f"a call changes {name}, which is too large to copy for each node ({size})"
+            raise JobFailed(message, "create it in `state` instead of __init__, with only the node's own part")
 
     def _remember(self) -> None:
         """Note the contents of all containers in flat lists, which take microseconds to compare."""

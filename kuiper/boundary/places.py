@@ -6,6 +6,7 @@ import gc
 import operator
 from collections import OrderedDict
 from collections.abc import Callable, Iterator
+from functools import cached_property
 from typing import Any
 
 import numpy as np
@@ -232,10 +233,16 @@ class ArrayValues(Place):
     def read(self) -> Any:
         return self.live.copy()
 
+    @cached_property
+    def saved_fingerprint(self) -> Any:
+        return fingerprint(self.saved, set())
+
     def changes(self, thorough: bool) -> dict[Any, Any]:
         live, saved = self.live, self.saved
         if live.nbytes > SMALL_BYTES and live.dtype.kind in "biuf" and live.itemsize <= 8:
-            is_same = np.array_equal(*(each.view(f"u{each.itemsize}") for each in (live, saved)))
+            count = 1 + (live.nbytes >> 20)  # The result for a small piece stays in the processor's cache.
+            pieces = (np.array_split(each.view(f"u{each.itemsize}"), count) for each in (live, saved))
+            is_same = all(map(np.array_equal, *pieces))
         else:
             is_same = live.tobytes() == saved.tobytes()
         return {} if is_same else {None: self.read()}

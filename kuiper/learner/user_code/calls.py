@@ -177,7 +177,7 @@ class NodeCalls:
         local_data.refuse_edits(edited)
         require_undone(changes, objects)
         for function in self.functions.values():
-            function.require_unchanged()
+            function.require_unchanged(objects)
         if node is not None and stores:
             self._live.pop(node, None)
             self.last_changes = changes and _without_resets(changes, objects)

@@ -6,7 +6,6 @@ from torch import nn
 
 from kuiper.boundary.objects import Change, Objects
 from kuiper.boundary.places import ArrayValues, Place, TensorValues, Unrestorable
-from kuiper.errors import JobFailed
 from kuiper.tasks.notices import warn_once
 
 _NOTABLE_BYTES = 100e6
@@ -15,10 +14,7 @@ _REMEDY = "keep only the node's own part, in `state`"
 
 def require_undone(changes: list[Change], objects: Objects) -> None:
     """Raise JobFailed if a call has changed an array that is too large to copy."""
-    for change in changes:
-        if isinstance(place := objects.places[change.path], Unrestorable):
-            size = f"{place.live.nbytes / 1e6:,.0f} MB"
-            raise JobFailed(f"a call changes {change.name}, which is too large to copy for each node ({size})", _REMEDY)
+    objects.require_copied(each.path for each in changes if isinstance(objects.places[each.path], Unrestorable))
 
 
 def warn_of_table(change: Change, place: Place, node: int, nodes: int, module: nn.Module) -> None:

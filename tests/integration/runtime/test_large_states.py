@@ -1,13 +1,14 @@
 """Jobs whose clients keep large states: their results wherever the states are, and what they say about the size."""
 
 import logging
+import zlib
 from types import SimpleNamespace
 
 import numpy as np
 import pytest
 import torch
 
-from kuiper.boundary import objects
+from kuiper.boundary import fingerprints, objects
 from kuiper.cli.memory import memory_lines
 from kuiper.cluster.commands.plan import plan
 from kuiper.config.load import load
@@ -98,6 +99,52 @@ def test_an_array_that_is_too_large_to_copy_is_refused_with_its_size(kind, tmp_p
     monkeypatch.setattr(objects, "_COPIED_BYTES", 1_000_000)
     with pytest.raises(KuiperError, match=r"\.rows.*1 MB"):
         run(tmp_path, job(Table, 100, 2, kind=kind))
+
+
+class Bank:
+    """Counts its calls from round `start` on, in one value that a sample of the array misses."""
+
+    def __init__(self, kind="numpy", start=1, in_state=False):
+        self.kind, self.start = kind, start
+        self.bank = None if in_state else self.new()
+
+    def new(self):
+        rows = np.zeros((10_001, 50), np.float32)
+        return {"numpy": rows, "torch": torch.tensor(rows)}[self.kind] if self.kind != "list" else [each.copy() for each in rows]
+
+    def __call__(self, model, batches, step, state):
+        bank = state.setdefault("bank", self.new()) if self.bank is None else self.bank
+        if step >= self.start:
+            bank[1237][3] += 1
+        next(model.parameters()).data.mul_(0.99)
+        return {"calls": float(bank[1237][3])}
+
+
+@pytest.mark.parametrize(("kind", "limit"), [("numpy", "2 MB.*1 MB"), ("torch", "2 MB.*1 MB"), ("list", "10,001.*10,000")])
+def test_a_change_of_one_value_beyond_a_limit_names_it_and_works_in_state(kind, limit, tmp_path, monkeypatch):
+    monkeypatch.setattr(objects, "_COPIED_BYTES", 1_000_000)
+    for start in (1, 2):
+        with pytest.raises(KuiperError, match=rf"\.bank.*{limit}") as raised:
+            run(tmp_path / str(start), job(Bank, 2, 3, kind=kind, start=start))
+        assert "`state`" in raised.value.remedy
+    run_dir = run(tmp_path / "state", job(Bank, 2, 3, kind=kind, in_state=True))
+    assert [each["train_calls"] for each in events(run_dir, "step")] == [1, 1, 2]
+
+
+def test_calls_compute_no_checksum_of_a_copied_array_and_a_late_change_is_found(tmp_path, monkeypatch):
+    sizes, passes = [], []
+
+    def crc32(data, *start):
+        sizes.append(memoryview(data).nbytes)
+        return zlib.crc32(data, *start)
+
+    monkeypatch.setattr(fingerprints, "zlib", SimpleNamespace(crc32=crc32))
+    for rounds in (3, 33):
+        run_dir = run(tmp_path / str(rounds), job(Bank, 2, rounds, start=30), recover=False)
+        passes.append(sizes.count(10_001 * 50 * 4))
+        sizes.clear()
+    assert passes[0] == passes[1] > 0
+    assert [each["train_calls"] for each in events(run_dir, "step")] == [0] * 29 + [1, 1, 2, 2]
 
 
 def test_plan_measures_the_built_in_state_and_that_of_the_user(tmp_path):
