@@ -105,6 +105,7 @@ def parent_record(
         "step": found,
         "configuration": hashlib.sha256(configuration_key(old).encode()).hexdigest()[:20],
         "changed": changed,
+        "keeps_initial": True,
         **({"unsaved_change": lost} if lost else {}),
         **({ONE_PASS: True} if charges_one_pass(old) else {}),
         **inherited_rule(with_used_rule(old, state.events("start"))),
