@@ -20,7 +20,7 @@ from typing import NamedTuple
 from .files import has, read, remove, say, write, write_bytes
 from .folders import Taken, owner, write_end
 from .look import newest_checkpoint, requested_checkpoint
-from .protocol import CLOSED, REQUEUES, TICKETS
+from .protocol import CLOSED, REQUEUES, RESUME_CHECK, TICKETS
 from .queue import Entry, Queue
 from .slurm import (
     REQUEUE,
@@ -128,7 +128,7 @@ class Allocation(Queue):
         if os.path.isdir(folder) and not has(folder, "exit.json"):
             end_unsupervised(folder, signal.SIGTERM in self.signals)
         if interrupted(folder) and not has(folder, "exit.json"):
-            checkpoint = requested_checkpoint(folder) or run.checkpoint
+            checkpoint = _usable_checkpoint(folder) or run.checkpoint
             had_all_the_time = run.is_first and signal.SIGUSR1 in self.signals
             if checkpoint != run.checkpoint or not had_all_the_time or preempted(self.job):
                 cause = "time limit" if signal.SIGUSR1 in self.signals else REQUEUE
@@ -142,9 +142,11 @@ class Allocation(Queue):
         remove(self._ticket(run_id))
 
     def _put_back(self, run_id: str, folder: str, secrets: dict[str, str] | None) -> None:
-        """Let a run wait again. It begins again, unless it has a checkpoint that its spec or a `resume` asked for."""
+        """Let a run wait again. It begins again, unless it has a usable checkpoint or has been resumed before."""
         was_resumed = RESUME in read(folder, "agent.json")["argv"]
-        checkpoint = newest_checkpoint(folder) if was_resumed else requested_checkpoint(folder)
+        checkpoint = newest_checkpoint(folder) if was_resumed else _usable_checkpoint(folder)
+        if checkpoint is None and newest_checkpoint(folder) is not None:
+            say("%s starts from the beginning: %s; `recover: true` would continue it" % (run_id, _doubt(folder)))
         renew([folder], {folder: secrets}, resume=checkpoint is not None)
         os.rename(self._ticket(run_id), os.path.join(self.tickets, run_id))
 
@@ -158,6 +160,18 @@ class Allocation(Queue):
             same = ["--user=%d" % os.getuid(), "--name=" + os.environ["SLURM_JOB_NAME"]]
             subprocess.call(["scancel", "--state=PENDING", *same])
         return True
+
+
+def _usable_checkpoint(folder: str) -> int | None:
+    """Return the step from which a run continues without its user, as in a study that is submitted again."""
+    return requested_checkpoint(folder) if _doubt(folder) else newest_checkpoint(folder)
+
+
+def _doubt(folder: str) -> str:
+    """Return why a run's checkpoints may lack state of the user's code. A run without such code has no verdict."""
+    if not has(folder, RESUME_CHECK):
+        return ""
+    return str((read(folder, RESUME_CHECK) or {}).get("doubt", "your code has not been checked"))
 
 
 def pack_command(words: list[str]) -> int:

@@ -180,7 +180,7 @@ class Order(TypedDict, total=False):
     hang: float | None  # seconds without progress after which the process is killed
     hang_factor: float  # the limit is at least so many times the longest computation of the process so far
     failures: Failures  # with it, `retry` counts the restarts since the last new checkpoint, beginning with these
-    default_checkpoints: bool  # the spec has asked for no checkpoints, so only its user continues from one
+    default_checkpoints: bool  # the spec has asked for no checkpoints, so they cause no restart or requeue
     final_codes: list[int]  # exit codes after which a restart is pointless
     log_bytes: int
     log_keep: int

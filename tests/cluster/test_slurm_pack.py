@@ -64,18 +64,21 @@ def test_many_jobs_finish_under_a_limit_of_4_submitted_jobs(count: int, accounte
 
 
 @pytest.mark.usefixtures("forked_jobs")
-@pytest.mark.parametrize("event", ["time limit", "preemption", "lost node"])
+@pytest.mark.parametrize("event", ["time limit", "default checkpoints", "preemption", "lost node"])
 def test_jobs_continue_bitwise_equal_in_a_requeued_allocation(event: str, slurm: SlurmLab, tmp_path: Path) -> None:
     conf, slow = {**PACED, "steps": 100, "eval_interval": 50}, tmp_path / "slow"
     conf["checkpoint_interval"] = 2 if event == "lost node" else 1000  # the others leave time to write one
-    path = spec(tmp_path, conf, 2, retry=int(event != "time limit"), pack=1)
+    at_limit = event not in ("preemption", "lost node")
+    if event == "default checkpoints":
+        del conf["checkpoint_interval"]
+    path = spec(tmp_path, conf, 2, retry=int(not at_limit), pack=1)
     local = write_spec(tmp_path, "local", {**conf, "seed": 1}, 0)
     own_choice(tmp_path, "schedule", "paced", SLOW.format(file=str(slow)))
     slow.touch()
     first, second = submit(path)
     wait_for(lambda: step(first) >= 4)
     [number] = allocations(slurm)
-    if event == "time limit":
+    if at_limit:
         slurm.run("scancel", "--signal=USR1", "--batch", number)  # as Slurm does before the limit
     elif event == "preemption":
         slurm.run("scontrol", "create", "PartitionName=urgent", "Nodes=ALL", "PriorityTier=2")
@@ -92,6 +95,20 @@ def test_jobs_continue_bitwise_equal_in_a_requeued_allocation(event: str, slurm:
     plain = submit(local, "--simulate")
     output("wait", "local")
     assert trajectory(first["run_dir"]) == trajectory(plain["run_dir"])
+
+
+@pytest.mark.usefixtures("forked_jobs")
+def test_a_default_checkpoint_that_lacks_a_global_is_left_to_the_user(slurm: SlurmLab, tmp_path: Path) -> None:
+    path = spec(tmp_path, {**TINY, "schedule": "paced", "steps": 1_000_000}, 2, pack=1)
+    counting = SLOW.format(file=str(path)).replace("    return", "    calls[0] += 1\n    return") + "calls = [0]\n"
+    own_choice(tmp_path, "schedule", "paced", counting)
+    first, _ = submit(path)
+    wait_for(lambda: step(first) >= 4)
+    slurm.run("scancel", "--signal=USR1", "--batch", *allocations(slurm))
+    wait_for(lambda: states() == ["FAILED", "QUEUED"])
+    shown = manager("status", "grid").stdout
+    assert "calls changes during training" in shown and f"resume {first['run_id']}" in shown
+    output("stop", "grid")
 
 
 @pytest.mark.usefixtures("forked_jobs")
