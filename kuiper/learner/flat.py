@@ -24,8 +24,9 @@ from kuiper.boundary.seeding import seed_with_gpu
 from kuiper.compat.names import keeps_old_names
 from kuiper.data.source import to_device
 from kuiper.errors import JobFailed, SpecError
+from kuiper.learner.module.call_order import recording_calls
 from kuiper.learner.module.copies import copy_all
-from kuiper.learner.module.probe import Behaviour, changed_by, eager, probe, recording_calls
+from kuiper.learner.module.probe import Behaviour, changed_by, eager, probe
 from kuiper.learner.module.recurrent import keep_out_of_autocast, keep_weights_in_place
 from kuiper.learner.module.streaming import EarlyGradients
 from kuiper.learner.module.tensors import (
@@ -139,6 +140,8 @@ class FlatModel:
             keep_out_of_autocast(module, on_gpu=self._device_type != "cpu")
         self.calls: list[str] = []
         """Names of the submodules, in the order in which the example called them."""
+        self.forward_calls: list[str] = []
+        """Those of a single forward pass."""
         self.behaviour = Behaviour() if example is None else self._probe(example, device, buffers)
         self.rewritten = frozenset[str]() if _sends_rewritten else self.behaviour.rewritten
         if self.rewritten:
@@ -189,11 +192,11 @@ class FlatModel:
 
         self.step.bind(self.module, classes, watch=not buffers)
         if key:
-            with torch.no_grad(), eager():
+            with torch.no_grad(), eager(), recording_calls(self.module, [], self.forward_calls):
                 self.task.check(self.task.forward(self.module.eval(), inputs), targets, classes)
             self._modes.apply()
 
-        with eager(), exact_kernels(torch.device(device)), recording_calls(self.module, self.calls):
+        with eager(), exact_kernels(torch.device(device)), recording_calls(self.module, self.calls, self.forward_calls):
             return probe(self.module, lambda batch: self.step.trial(self, batch, targets, classes), inputs, key)
 
     def _lay_out(

@@ -5,9 +5,8 @@ from __future__ import annotations
 import inspect
 import logging
 import sys
-import warnings
-from collections.abc import Callable, Iterator, Mapping
-from contextlib import AbstractContextManager, contextmanager, nullcontext
+from collections.abc import Callable, Mapping
+from contextlib import AbstractContextManager, nullcontext
 from dataclasses import dataclass
 from typing import Any
 from weakref import WeakKeyDictionary
@@ -50,20 +49,6 @@ class Behaviour:
     draws_outside_torch: bool = False
     writes_inputs: bool = False
     rewritten: frozenset[str] = frozenset()
-
-
-@contextmanager
-def recording_calls(module: nn.Module, order: list[str]) -> Iterator[None]:
-    """Append the name of each submodule to a list whenever it is called."""
-    names = {layer: name for name, layer in module.named_modules()}
-
-    def record(layer: nn.Module, inputs: Any) -> None:
-        if layer in names:
-            order.append(names[layer])
-
-    with nn.modules.module.register_module_forward_pre_hook(record), warnings.catch_warnings():
-        warnings.filterwarnings("ignore", ".*torch.compile.* global hooks")
-        yield
 
 
 def eager() -> AbstractContextManager[Any]:

@@ -33,6 +33,7 @@ from kuiper.data import Dataset
 from kuiper.devices.matching import for_clients
 from kuiper.errors import SpecError
 from kuiper.learner import Batches, FlatModel, Learner
+from kuiper.learner.module.call_order import in_forward_order
 from kuiper.learner.node_scores import NodeScoring
 from kuiper.learner.node_states import NodeStates
 from kuiper.learner.personal import ALL, PersonalLearner
@@ -224,7 +225,8 @@ class Builder(ServerBuilder):
             raise SpecError(
                 "only federated algorithms can have private tensors", "derive it from FedAvg", key="algorithm"
             )
-        options = algorithm.keywords | {"_calls_": model.calls, "_running_": list(model.statistics)}
+        calls = model.calls if has_earlier_rules(self.config) else in_forward_order(model.calls, model.forward_calls)
+        options = algorithm.keywords | {"_calls_": calls, "_running_": list(model.statistics)}
         names = list(method.private_tensors(model.module, options))
         return list(model.slices) if ALL in names else names
 

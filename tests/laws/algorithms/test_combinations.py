@@ -2,9 +2,12 @@
 
 from __future__ import annotations
 
+import copy
+
 import numpy as np
 import pytest
 from torch import nn
+from torch.utils.checkpoint import checkpoint
 
 from kuiper.analysis.report.budgets import common_budget
 from kuiper.analysis.runs import X
@@ -129,10 +132,33 @@ class HeadFirst(nn.Module):
         return self.classifier(self.attention(x, x, x)[0].mean(1))
 
 
+class Checkpointed(HeadFirst):
+    def forward(self, x):
+        x = checkpoint(self.embedding, x[:, 0], use_reentrant=False)
+        return self.classifier(self.attention(x, x, x)[0].mean(1))
+
+
+def train_then_extract_features(model, batches, optimizer, copies=False):
+    trained = copy.deepcopy(model) if copies else model
+    for x, y in batches:
+        nn.functional.cross_entropy(trained(x), y).backward()
+        for own, other in zip(model.parameters(), trained.parameters(), strict=True):
+            own.grad = other.grad
+        optimizer.step()
+    if not copies:
+        model.embedding(x[:, 0])
+
+
+FEATURES = {"_target_": f"{__name__}.train_then_extract_features"}
+
+
+@pytest.mark.parametrize("change", [
+    {}, {"model": {"_target_": f"{__name__}.Checkpointed"}}, {"local_update": FEATURES}, {"local_update": FEATURES | {"copies": True}},
+], ids=["plain", "checkpointed", "features", "copy"])
 @pytest.mark.parametrize("layers, expected", [(1, {"classifier"}), (2, {"classifier", "attention.out_proj"})])
-def test_the_head_of_fedper_is_last_in_the_forward_pass(layers, expected):
+def test_the_head_of_fedper_is_last_in_the_forward_pass(layers, expected, change):
     conf = personal("fedper") | {"algorithm": {"fedper": COHORT | {"private_layers": layers}},
-                                 "model": {"_target_": f"{__name__}.HeadFirst"}}
+                                 "model": {"_target_": f"{__name__}.HeadFirst"}} | change
     spec = {"job_name": "job", "mode": "simulate", "allow": [__name__], "job_conf": BASE | IMAGES | conf}
     builder = Builder(compose(load(spec)))
     private = builder.private_tensors(builder.model(builder.dataset(), "cpu"))

@@ -16,7 +16,7 @@ from kuiper.config.compose import compose
 from kuiper.config.instantiate import call, factory
 from kuiper.config.load import load
 from kuiper.errors import SpecError
-from kuiper.learner.module.probe import recording_calls
+from kuiper.learner.module.call_order import recording_calls
 from kuiper.models.state_file import load_state, save_state
 from kuiper.models.weights import load_weights
 from tests.support.jobs import events, trajectory, write_spec
@@ -177,7 +177,7 @@ def test_state_that_needs_pickle_is_refused_by_name(tmp_path):
 ])
 def test_a_parametrised_layer_is_one_layer_of_the_head(wrap):
     model, calls = nn.Sequential(nn.Linear(4, 4), wrap(nn.Linear(4, 4)), wrap(nn.Linear(4, 2))), []
-    with recording_calls(model, calls):
+    with recording_calls(model, calls, []):
         model(torch.ones(1, 4))
 
     def private(head=(), layers=1):
