@@ -33,8 +33,9 @@ def resume_lines(jobs: Sequence[Job], statuses: Sequence[JobStatus]) -> Iterator
     pairs = [(job, status) for job, status in seen if _was_interrupted(status)]
     pairs.sort(key=lambda pair: not _loss_warning(pair[1]))
     is_one_study = is_study(jobs) and len({job.job_name for job in jobs}) == len(jobs)  # Older runs need their ids.
+    by_name = is_one_study and not any(job.scheduled and not status.over for job, status in seen)
     for job, status in pairs[:_SHOWN]:
-        yield as_called(_resume_text(job, status, (is_one_study and study_of(jobs)) or job.run_id))
+        yield as_called(_resume_text(job, status, (by_name and study_of(jobs)) or job.run_id))
     if len(pairs) > _SHOWN:
         yield f"and {len(pairs) - _SHOWN} more jobs were interrupted"
 

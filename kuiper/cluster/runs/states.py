@@ -278,7 +278,7 @@ def process_status(name: str, host: str, facts: ProcessFacts, boot_id: str, now:
             reason = ", ".join(filter(None, [reason, f"continued from {unit} {resumed['step']}"]))
     if counts := Counter(facts.get("interruptions", {}).values()):
         each = ", ".join(what + f" ({count} times)" * (count > 1) for what, count in counts.items())
-        reason = "; ".join(filter(None, [reason, f"interrupted by Slurm: {each}"]))
+        reason = "; ".join(filter(None, [reason, "earlier " * state.final + f"interrupted by Slurm: {each}"]))
     started = proc.get("started", 0.0) if proc else 0.0
     since = {State.QUEUED: math.inf, State.STARTING: math.inf, State.RUNNING: started}.get(state, 0.0)
     status = ProcessStatus(

@@ -18,7 +18,6 @@ from kuiper.cluster.study.reuse import Need
 from kuiper.cluster.study.search.drive import advance, release
 from kuiper.cluster.study.search.state import SearchState
 from kuiper.cluster.submit import submit
-from kuiper.results.early_end import is_held
 
 if TYPE_CHECKING:
     from kuiper.spec.job import Spec
@@ -74,5 +73,6 @@ def needed_runs(spec: Spec, found: Sequence[reuse.Finding]) -> list[tuple[reuse.
 
 
 def _has_trained(found: reuse.Finding) -> bool:
-    """Return False for a run that a race has held and never needed."""
-    return found.job is not None and not is_held((found.job.final or {}).get("early_end"))
+    """Return False for a run that a race has held and never needed, or that has ended before its first score."""
+    final = found.job.final if found.job else {}
+    return final is None or bool(final.get("evaluation"))
