@@ -81,6 +81,16 @@ def decaying(model, batches, optimizer, step):
             optimizer.param_groups[0]["lr"] *= 0.5
 
 
+def annealing(model, batches, optimizer):
+    optimizer.param_groups[0]["lr"] = optimizer.defaults["lr"]
+    scheduler = torch.optim.lr_scheduler.CosineAnnealingLR(optimizer, 3)
+    for x, y in batches:
+        optimizer.zero_grad()
+        F.cross_entropy(model(x), y).backward()
+        optimizer.step()
+        scheduler.step()
+
+
 def with_scheduler(model, batches, optimizer):
     scheduler = torch.optim.lr_scheduler.LambdaLR(optimizer, lambda number: 0.5 ** (number + 1))
     for batch in batches:

@@ -149,7 +149,8 @@ class UpdateEngine(StepEngine):
         def before_step(stepping: Any, args: tuple[Any, ...], kwargs: dict[str, Any]) -> None:
             nonlocal steps
             rates.read_factors()
-            if not steps and own.changed_rate.get(node) and not rates.are_changed and given.continued is None:
+            is_reset = not steps and not rates.are_changed and optimizer.param_groups[0]["lr"] is unassigned
+            if is_reset and own.changed_rate.get(node) and given.continued is None:
                 warn_once(self, "lr", _RATE_IS_RESET)
             if len(scales) > 1 and not rates.are_replaced:
                 rates.set(scales[min(steps, len(scales) - 1)])
@@ -162,7 +163,7 @@ class UpdateEngine(StepEngine):
 
         rates.set(scales[0])
         rates.rebase(1.0, scales[0])
-        given.before_step = before_step
+        given.before_step, unassigned = before_step, optimizer.param_groups[0]["lr"]
         loss = own.update(batches, given, has_changed)
         if rates.are_replaced and set(scales) != {1.0}:
             warn_once(self, "scheduler", _KEPT_RATE_WINS)

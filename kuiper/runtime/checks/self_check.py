@@ -186,7 +186,10 @@ def _compare(builder: Builder, batches: Batches) -> _Verdict:
     if (differed := result.mismatch(expected, noise)) and (still := through_kuiper(False).mismatch(expected, noise)):
         remedy = "write the loop as a `local_update`, which kuiper runs as it is"
         if builder.values.local_update:
-            remedy = "keep what the function needs in its next call, such as a changed lr, in its `state` argument"
+            remedy = (
+                "keep what the function needs in its next call in its `state` argument; if it changes the lr, "
+                "assign that at the start of every call, for example from `optimizer.defaults`"
+            )
         raise SpecError(
             f"fails: after a node's first steps, {still} differs from that of a plain PyTorch loop",
             f"{remedy}; {_SKIP}",

@@ -168,6 +168,17 @@ def test_a_learning_rate_that_a_local_update_changes_lasts_for_that_call(conf, c
     assert caplog.text.count("each call starts at the spec's rate") == 1
 
 
+def test_a_rate_that_each_call_assigns_draws_no_warning(tmp_path, caplog):
+    diloco = {"local_steps": 3, "outer_lr": 1.0, "outer_momentum": 0.0}
+    conf = {"algorithm": {"diloco": diloco}, "model": own("mlp"), "local_update": own("annealing")}
+    plain = Plain(tmp_path, conf, mine.mlp)
+    optimizer = sgd(plain.model)
+    for numbers in ([1, 2, 3], [4, 5, 6]):
+        mine.annealing(plain.model, [batch for number in numbers for batch in plain.batches(number)], optimizer)
+    close(weights(run(tmp_path, conf)), plain.weights)
+    assert "each call starts" not in caplog.text
+
+
 def test_a_scheduler_that_a_local_update_builds_starts_from_the_scheduled_rate(tmp_path):
     conf = {"algorithm": "no_comm", "model": own("mlp"), "local_update": own("with_scheduler"), "schedule": {"exponential": {"factor": 0.7}}}
     plain = Plain(tmp_path, conf, mine.mlp)
