@@ -197,7 +197,7 @@ class WorkMeter:
         drawn, length = self._batches.drawn, len(self._batches)
         full = max(self._batches.drawn_with_gradients, min(drawn, length))
         passes = (full + (drawn - full) / 3) / length
-        if not (self._has_more_steps(drawn) or self._trains_elsewhere()):
+        if not (self._has_more_steps(drawn) or self._trains_elsewhere() or (charges_reads and self._own_samples)):
             return Work(passes)
         if charges_reads and self._is_counted():
             epochs = 0 if drawn or self._own_samples % self._length else self._own_samples // self._length

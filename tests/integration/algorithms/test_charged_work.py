@@ -88,6 +88,17 @@ def beside(model, batches, optimizer, passes):
         train(model, [(x, y)], optimizer)
 
 
+def zipped(model, batches, optimizer, local_data):
+    for pair in zip(batches, torch.utils.data.DataLoader(local_data, 8), strict=True):
+        train(model, [[torch.cat(each) for each in zip(*pair, strict=True)]], optimizer)
+
+
+def full_gradient(model, batches, optimizer, local_data):
+    for x, y in torch.utils.data.DataLoader(local_data, len(local_data)):
+        F.cross_entropy(model(x), y).backward()
+    train(model, batches, optimizer)
+
+
 class Wrapped(torch.utils.data.Dataset):
     def __init__(self, data):
         self.data = data
@@ -146,7 +157,7 @@ def recorded(run_dir, *names):
 @pytest.mark.parametrize("function, arguments, batches, is_estimate", [
     ("train", {"passes": 5}, 20, False), ("half", {}, 2, False), ("without_gradients", {}, 4, False), ("two_optimizers", {}, 4, False),
     ("with_forward_pass", {"before": True}, 4 + 4 / 3, False), ("with_forward_pass", {"before": False}, 4 + 4 / 3, False),
-    ("beside", {"passes": 0}, 4, False), ("beside", {"passes": 1}, 4, True),
+    ("beside", {"passes": 0}, 4, False), ("beside", {"passes": 1}, 4, True), ("zipped", {}, 8, False), ("full_gradient", {}, 8, False),
     ("cached", {}, 4, True), ("own_loader", {}, 4, False), ("own_loader", {"declared": 100}, 12.5, False),
     *(("epochs", {"way": way}, 12, False) for way in ("plain", "wrapped", "looks", "scores", "by hand", "kept")),
     ("epochs", {"way": "mixed"}, 16, False), ("epochs", {"way": "list"}, 4, True), ("idle", {}, 2, False), ("idle", {"shift": 1}, 4, True),
