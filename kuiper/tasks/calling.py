@@ -8,6 +8,7 @@ from functools import lru_cache
 from numbers import Real
 from typing import Any
 
+import numpy as np
 from torch import Tensor, nn
 from torch.utils._pytree import tree_map_only
 
@@ -72,7 +73,8 @@ def predictions(outputs: Any) -> Tensor:
 
 
 def is_number(value: Any) -> bool:
-    """Return True for a real number, or a tensor with one value."""
+    """Return True for a real number, also as a NumPy array without dimensions, or a tensor with one value."""
+    value = value[()] if isinstance(value, np.ndarray) else value
     return value.numel() == 1 if isinstance(value, Tensor) else isinstance(value, Real)
 
 

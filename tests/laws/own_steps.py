@@ -451,6 +451,15 @@ def update(model, batches, optimizer):
     return {"loss": torch.stack(losses).mean(), "size": len(y)}
 
 
+def reloading(model, batches, optimizer, state):
+    """Keeps its momentum through `state_dict()`, which also holds the learning rate. Its loss is a NumPy array."""
+    if state:
+        optimizer.load_state_dict(state["optimizer"])
+    loss = update(model, batches, optimizer)["loss"].detach().numpy()
+    state["optimizer"] = optimizer.state_dict()
+    return loss
+
+
 def scaling(model, batches, optimizer, scale, unscales=False, weight=1.0):
     """PyTorch's recipe for float16, in float32: a power of two as the scale then changes no result."""
     scaler = torch.amp.GradScaler("cpu", init_scale=scale, enabled=scale != 1)

@@ -30,7 +30,7 @@ _RATE_IS_RESET = (
     "change last, use `schedule`, or set lr in every call before the first step"
 )
 _KEPT_RATE_WINS = (
-    "local_update keeps `optimizer` or a scheduler around it and changes its rate, which replaces that of the spec's "
+    "local_update keeps `optimizer`, its state or a scheduler and changes its rate, which replaces that of the spec's "
     "`schedule`, `fine_tune_lr` or `lr_scale`; use only one of them"
 )
 _GROUP_IS_RESET = (

@@ -64,6 +64,10 @@ class GivenOptimizer:
         with ExitStack() as hooks:
             for each in self._all:
                 hooks.enter_context(innermost(each).register_step_pre_hook(self._on_step))
+                for part in nested(each):
+                    if hasattr(part, "_optimizer_state_dict_post_hooks"):  # A wrapper may skip Optimizer.__init__.
+                        hooks.enter_context(part.register_state_dict_post_hook(self._on_save))
+                        hooks.enter_context(part.register_load_state_dict_pre_hook(self._on_load))
             yield
         vars(self.optimizer)[_AGE] = 0
         for each in [self.optimizer] if self.continued is None else self._all:
@@ -76,6 +80,17 @@ class GivenOptimizer:
 
     def _earlier(self) -> dict[Keys, Optimizer]:
         return {path: each for path, each in self._held().items() if _AGE in vars(each) and each is not self.optimizer}
+
+    def _on_save(self, optimizer: Optimizer, saved: dict[str, Any]) -> None:
+        if self.rates.scale != 1:
+            saved["param_groups"][0][_SCALE] = self.rates.scale
+
+    def _on_load(self, optimizer: Optimizer, saved: dict[str, Any]) -> dict[str, Any]:
+        """Keep a loaded `state_dict()` from bringing back the scheduled rates of an earlier call."""
+        groups = list(map(dict, saved["param_groups"]))
+        if groups and (scale := groups[0].pop(_SCALE, 1.0)) != self.rates.scale:
+            self.rates.continue_from(scale, groups)
+        return saved | {"param_groups": groups}
 
     def _on_step(self, *arguments: Any) -> None:
         if self.continued is None and self._at_first_step is None and len(self._all) > 1:
@@ -98,7 +113,7 @@ class GivenOptimizer:
         """Take over the groups of an earlier optimizer, and repeat this call's changes in them."""
         self.continued, own = earlier, self.optimizer.param_groups
         self._share_groups(earlier)
-        self.rates.continue_from(vars(earlier)[_SCALE])
+        self.rates.continue_from(vars(earlier)[_SCALE], earlier.param_groups)
         for shared, group, before in zip(earlier.param_groups, own, self._options, strict=False):
             shared.update({key: value for key, value in group.items() if value is not before.get(key)})
         if len(own) > len(self._options):

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from typing import Any
+
 import torch
 
 
@@ -29,10 +31,10 @@ class LearningRates:
         for group, initial, factor in zip(self._optimizer.param_groups, self._initial, self.factors, strict=False):
             group["lr"] = initial * scale * factor
 
-    def continue_from(self, old_scale: float) -> None:
+    def continue_from(self, old_scale: float, groups: list[dict[str, Any]]) -> None:
         """Bring the groups of an earlier call to the current scale, unless the function has changed their rates."""
         self._include_added_groups()
-        for index, (group, initial) in enumerate(zip(self._optimizer.param_groups, self._initial, strict=False)):
+        for index, (group, initial) in enumerate(zip(groups, self._initial, strict=False)):
             if group["lr"] == initial * old_scale:
                 group["lr"] = initial * self.scale
             elif index < self.groups:

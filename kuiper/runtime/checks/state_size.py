@@ -42,10 +42,9 @@ class StateSizeCheck:
         if per_node <= _GROWTH * self._checked:
             return
         size = state_size(self._config, self._hosted, per_node)
-        is_first, self._checked = not self._checked, per_node
+        self._checked = per_node
         if size.total < _NOTABLE_BYTES:
-            if is_first:
-                log.info("the state takes %s", str(size))
+            log.info("the state takes %s", str(size))
         elif shortage := self._shortage(size):
             logging.getLogger(__name__).warning("the state takes %s, but %s", str(size), shortage)
             self._checked = math.inf

@@ -168,6 +168,23 @@ def test_a_learning_rate_that_a_local_update_changes_lasts_for_that_call(conf, c
     assert caplog.text.count("each call starts at the spec's rate") == 1
 
 
+@pytest.mark.parametrize("conf", [
+    {"algorithm": {"fedavg": {"clients_per_round": 1, "local_steps": 2}}, "steps": None, "rounds": 3},
+    {"algorithm": {"diloco": {"local_steps": 2, "outer_lr": 1.0, "outer_momentum": 0.0}}},
+], ids=["fedavg", "diloco"])
+def test_a_reloaded_optimizer_follows_the_schedule(conf, tmp_path, caplog):
+    conf = conf | {"model": own("mlp"), "local_update": own("reloading"), "schedule": {"exponential": {"factor": 0.7}}}
+    plain, losses = Plain(tmp_path, conf, mine.mlp), []
+    optimizer = sgd(plain.model)
+    for index in range(6):
+        optimizer.param_groups[0]["lr"] = 0.05 * 0.7 ** (index // 2 if "rounds" in conf else index)
+        losses.append(mine.update(plain.model, plain.batches(index + 1), optimizer)["loss"].item())
+    run_dir = run(tmp_path, conf)
+    close(weights(run_dir), plain.weights)
+    assert events(run_dir, "step")[-1]["loss"] == pytest.approx(sum(losses[-2:]) / 2, rel=1e-5)
+    assert "WARNING" not in caplog.text
+
+
 def test_a_rate_that_each_call_assigns_draws_no_warning(tmp_path, caplog):
     diloco = {"local_steps": 3, "outer_lr": 1.0, "outer_momentum": 0.0}
     conf = {"algorithm": {"diloco": diloco}, "model": own("mlp"), "local_update": own("annealing")}
