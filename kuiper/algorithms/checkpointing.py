@@ -160,7 +160,15 @@ class Checkpointer:
 
     def _fit_to_fork(self, states: NodeStates, source: Inheritance) -> list[str]:
         """Drop the state of the spec's optimizer if that has changed, and return its name. `state` itself stays."""
-        changed = source.changes("optimizer*", "schedule*", "train_step.*", "local_update.*")
+        arguments = source.changes("train_step.*", "local_update.*", "peer_update.*")
+        changed = [*source.changes("optimizer*", "schedule*"), *arguments]
+        if changed and (kept := states.kept_settings(with_floats=bool(arguments))):
+            self._recording.recorder.log.warning(
+                "nodes that have trained keep the parent's %s although this fork changes %s; to apply a new value to "
+                "these, assign it in every call, or start a new run with `init_from`",
+                ", ".join(kept[:3]),
+                ", ".join(changed),
+            )
         if changed and states.hold_optimizer():
             self._recording.recorder.log.warning(
                 "the nodes keep an optimizer in `state`, whose load_state_dict() restores the parent's learning rate "

@@ -8,9 +8,13 @@ from typing import Any
 
 import torch
 
+from kuiper.boundary.codec.writing import stored_floats
 from kuiper.boundary.state import decode, flatten, unflatten
 from kuiper.record.checkpoint import TensorRows
 from kuiper.record.state_store import LARGE_BYTES, Pieces, StateStore, Version, joined
+
+ATTRIBUTES = "attributes"
+"""The entry of a node's stored state that holds the result of `store`. Up to 0.8.0, it was a tuple."""
 
 
 class NodeStates:
@@ -82,6 +86,15 @@ class NodeStates:
             return isinstance(tree, list | tuple) and any(map(holds, tree))
 
         return any(holds(self.get(node, torch.device("cpu")).get("state")) for node in self._versions)
+
+    def kept_settings(self, with_floats: bool) -> list[str]:
+        """Name the attributes of some node that may have been derived from a setting: new optimizers and floats."""
+        for node in self._versions:
+            if isinstance(stored := self.get(node, torch.device("cpu")).get(ATTRIBUTES), dict):
+                floats = stored_floats(stored) if with_floats else []
+                if found := ["optimizers"] * stored["may_hold_optimizer"] + floats:
+                    return list(dict.fromkeys(found))
+        return []
 
     @property
     def state(self) -> dict[str, Any]:

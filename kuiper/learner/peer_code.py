@@ -24,7 +24,7 @@ from kuiper.data.silos import ClientData
 from kuiper.errors import JobFailed
 from kuiper.learner.learner import Learner
 from kuiper.learner.node_scores import NodeScorer
-from kuiper.learner.user_code.calls import ATTRIBUTES
+from kuiper.learner.node_states import ATTRIBUTES
 from kuiper.learner.user_code.results import read_result
 from kuiper.learner.user_code.round_batches import RoundBatches
 from kuiper.learner.user_code.work import WorkMeter

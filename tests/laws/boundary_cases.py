@@ -46,6 +46,22 @@ def counting_too(model, batches, optimizer, state):
     counting(model, batches, optimizer, state)
 
 
+class KeepsRate:
+    def __init__(self, lr, way):
+        self.lr, self.way, self.calls = lr, way, 0
+        self.own = torch.optim.SGD([torch.zeros(1)], lr)
+
+    def __call__(self, model, batches):
+        if self.way == "decayed":
+            self.lr *= 0.9
+        if self.way == "scheduled":
+            self.own.param_groups[0]["lr"] *= 0.9
+        if self.way == "created" and not self.calls:
+            self.own = torch.optim.SGD(model.parameters(), self.lr)
+        self.calls += 1
+        train(model, batches, torch.optim.SGD(model.parameters(), min(self.lr, self.own.param_groups[0]["lr"])))
+
+
 def writes_state(model, batches, state):
     state["seen"] = True
     return score(model, batches)

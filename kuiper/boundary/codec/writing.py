@@ -53,6 +53,12 @@ def store(changes: Sequence[Change], objects: Objects, surroundings: Surrounding
     return _Writer(objects, surroundings or Surroundings()).write(changes)
 
 
+def stored_floats(stored: Stored) -> list[str]:
+    """Return the names of the stored changes that assign a float to a name, such as a decayed learning rate."""
+    changes = (Change(tuple(path), key, value) for path, key, value in json.loads(stored["outline"])[0])
+    return [each.name for each in changes if isinstance(each.key, str) and isinstance(each.value, float)]
+
+
 def _is_view_of_leaf(value: Any) -> bool:
     """Return True for a view such as `parameter[0]`, which passes gradients on in any later call."""
     if type(value) is not Tensor or (base := value._base) is None or not (base.is_leaf and base.requires_grad):

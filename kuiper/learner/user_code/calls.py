@@ -30,7 +30,7 @@ from kuiper.boundary.walk import Form, form_of, table_of
 from kuiper.compat.attributes import load_changes
 from kuiper.errors import JobFailed
 from kuiper.learner.batches import Batches
-from kuiper.learner.node_states import BorrowedStates, NodeStates
+from kuiper.learner.node_states import ATTRIBUTES, BorrowedStates, NodeStates
 from kuiper.learner.pool.workers import NeedsOneProcess
 from kuiper.learner.user_code import local_data
 from kuiper.learner.user_code.large_arrays import require_undone, warn_of_table
@@ -39,9 +39,6 @@ from kuiper.learner.user_code.messages import NodeMessages
 from kuiper.learner.user_code.round_batches import RoundBatches
 from kuiper.record.atomic import write_json
 from kuiper.tasks.notices import warn_once
-
-ATTRIBUTES = "attributes"
-"""The entry of a node's stored state that holds the result of `store`. Up to 0.8.0, it was a tuple."""
 
 
 class NodeCalls:

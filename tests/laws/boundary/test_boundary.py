@@ -109,14 +109,25 @@ def test_a_compressor_may_not_keep_what_decode_needs(tmp_path):
     assert not found["problems"] and not found["warnings"]
 
 
-@pytest.mark.parametrize(("change", "keeps"), [({"optimizer": {"sgd": {"lr": 0.1}}}, True), ({"local_update": own("counting_too")}, False)])
-def test_a_fork_keeps_the_state_of_clients_unless_their_function_changes(change, keeps, tmp_path, capsys):
-    conf = {"local_update": own("counting"), "checkpoint_interval": 3}
+def fork(tmp_path, function, change):
+    conf = {"local_update": function, "checkpoint_interval": 3}
     old, new = configure(tmp_path / "parent", conf), configure(tmp_path / "fork", conf | {"rounds": 4} | change)
     (run_config(old, tmp_path / "parent") / "config.yaml").write_text(dump(old))
     (tmp_path / "inherited").mkdir()
     new["job"]["parent"] = parent_record(RunState(tmp_path / "parent"), old, new, None, tmp_path / "inherited")
-    forked = run_config(new, tmp_path / "fork")
+    return run_config(new, tmp_path / "fork")
+
+
+@pytest.mark.parametrize(("way", "kept"), [("constant", None), ("decayed", "local_update.lr"), ("scheduled", "local_update.own"), ("created", "optimizers")])
+def test_a_fork_names_the_attributes_that_hide_a_changed_argument(way, kept, tmp_path, capsys):
+    fork(tmp_path, own("KeepsRate", lr=0.1, way=way), {"local_update": own("KeepsRate", lr=0.01, way=way)})
+    said = capsys.readouterr().err
+    assert f"keep the parent's {kept}" in said if kept else "parent's" not in said
+
+
+@pytest.mark.parametrize(("change", "keeps"), [({"optimizer": {"sgd": {"lr": 0.1}}}, True), ({"local_update": own("counting_too")}, False)])
+def test_a_fork_keeps_the_state_of_clients_unless_their_function_changes(change, keeps, tmp_path, capsys):
+    forked = fork(tmp_path, own("counting"), change)
     assert mine.STARTS[-4:] == 4 * [3 * keeps] and bool(events(forked, "not_inherited")) != keeps
     assert ("restores the parent's learning rate" in capsys.readouterr().err) == keeps
 
