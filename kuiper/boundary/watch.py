@@ -21,7 +21,7 @@ from collections import OrderedDict, deque
 from collections.abc import Callable, Collection, Iterable, Iterator, Mapping
 from contextlib import suppress
 from enum import Enum
-from functools import partial
+from functools import cache, cached_property, partial
 from itertools import accumulate
 from pathlib import Path, PurePath
 from types import BuiltinFunctionType, CodeType, FrameType, FunctionType, MappingProxyType, ModuleType
@@ -39,7 +39,8 @@ from kuiper.boundary.walk import Form, form_of, parts_of, table_of, walk
 _CONSTANT = (*VALUES, range, Enum, PurePath, re.Pattern, CodeType, FrameType)
 _CONTAINERS = (dict, list, tuple, set, frozenset, deque)
 _PLAIN_SAMPLES = (*_CONSTANT, *_CONTAINERS, Tensor, np.ndarray)
-_OF_PYTHON = ("__builtins__", "__spec__", "__loader__", "__annotations__")
+_OF_PYTHON = ("__builtins__", "__spec__", "__loader__", "__annotations__", "__warningregistry__")
+_INCIDENTAL = (logging.Filterer, cached_property, type(cache(len)))
 _MOST_OBJECTS = 500_000
 _SAMPLED_ITEMS, _SAMPLED_INSTANCES = 64, 20_000
 """Of a dataset's long list, so many plain samples are searched, or so many instances, such as clients' datasets."""
@@ -54,8 +55,8 @@ _COLUMNS = 1021
 """A prime, so that values which trade places are rarely in the same column."""
 
 
-class LogName(str):
-    """The name of an output file or a logger, whose changes do not affect training."""
+class IncidentalName(str):
+    """The name of an output file, a logger or a cache, whose change is no sign of an effect on training."""
 
 
 class _Found(NamedTuple):
@@ -107,6 +108,7 @@ class Watch:
         self._live: list[Any] = []
         self._copies: list[Any] = []
         self._marks: list[tuple[str, Callable[[], Any], Any]] = []
+        self._classes: dict[int, type] = {}  # of instances, by the id of their attributes
         self._ignored_keys: dict[int, set[str]] = {}
         self._ignored: list[tuple[dict[str, Any], dict[str, Any], str]] = []
         for table, key in ignored:
@@ -161,7 +163,10 @@ class Watch:
                 if not (_equal(live, copy) or _same(live, copy)):
                     keys = [*live, *copy] if isinstance(copy, dict) and name.endswith(".") else []
                     differing = [key for key in keys if not _same(live.get(key, self), copy.get(key, self))]
-                    yield from (_name_of(live.get(key), f"{name}{key}") for key in differing)
+                    for key in differing:
+                        declared = None if key in copy else getattr(self._classes.get(id(live)), str(key), None)
+                        value = declared if isinstance(declared, cached_property) else live.get(key)
+                        yield _name_of(value, f"{name}{key}")
                     if not differing:
                         yield type(name)(name.removesuffix("."))
         for name, read, first in self._marks:
@@ -228,7 +233,7 @@ class Watch:
             yield from self._items(found)
         elif issubclass(kind, logging.Filterer) and not self._is_users(kind.__module__):
             parts = [vars(value).get(key) for key in ("handlers", "filters", "formatter", "buffer", "queue", "stream")]
-            name = LogName(name)
+            name = IncidentalName(name)
             yield from (_Found(each, name, False, True) for each in parts if type(each) is not io.TextIOWrapper)
         elif _package(value) == "kuiper" and not issubclass(kind, nn.Module):
             yield from (_Found(each, name, is_data, False) for each in (table_of(value) or {}).values())
@@ -239,6 +244,7 @@ class Watch:
     def _visit_definition(self, found: _Found) -> Iterator[_Found]:
         value, variables = found.value, _globals(found.value)
         if is_users := self._is_users(variables.get("__name__"), variables.get("__file__")):
+            variables.setdefault("__warningregistry__", {})  # The module's first warning would add it.
             yield _Found(variables, f"{variables.get('__name__')}.", False, True)
         if isinstance(value, ModuleType):
             return
@@ -301,13 +307,15 @@ class Watch:
             self.obstacle = "" if memoryview(value).readonly else f"{name} is a writable memory map"
         else:
             if (attributes := table_of(value)) is not None:
+                self._classes[id(attributes)] = kind
                 yield found._replace(value=attributes, name=f"{name}.")
             if issubclass(kind, _CONTAINERS):
                 yield from self._items(found)
             elif kind is bytearray or kind.__module__ == "array":
                 self.mark(name, partial(zlib.crc32, value))
             elif attributes is None or hasattr(kind, "__slots__") or kind.__module__ == "functools":
-                self.mark(name, partial(gc.get_referents, value))
+                self.mark(_name_of(value, name), partial(gc.get_referents, value))
+                found = found._replace(name=_name_of(value, found.name))
                 yield from (found._replace(value=each) for each in gc.get_referents(value))
             yield found._replace(value=kind)
 
@@ -343,7 +351,7 @@ class Watch:
 
 def _name_of(value: Any, name: str) -> str:
     is_output = issubclass(type(value), io.IOBase) and (value.closed or value.writable())
-    return LogName(name) if is_output or issubclass(type(value), logging.Filterer) else name
+    return IncidentalName(name) if is_output or issubclass(type(value), _INCIDENTAL) else name
 
 
 def _package(instance: Any) -> str:

@@ -29,7 +29,7 @@ from kuiper.agent.protocol import RESUME_CHECK
 from kuiper.algorithms.parts import JobParts
 from kuiper.boundary.kinds import LIBRARIES
 from kuiper.boundary.seeding import global_states
-from kuiper.boundary.watch import LogName, Watch
+from kuiper.boundary.watch import IncidentalName, Watch
 from kuiper.learner.pool.isolation import EFFECTS
 from kuiper.learner.task_context import TaskContext
 from kuiper.results.caveats import ATTRIBUTES_LOST, STATE_LOST, UnsavedChange, lost_at, recorded
@@ -163,7 +163,7 @@ class ResumeCheck:
         calls = self._job.learner.model.node_calls
         for name in filter(None, [calls.unsaved, *watch.changes()]):
             self._note(text := f"{name} changes during training")
-            if not (isinstance(name, LogName) or name in calls.temporary or _INCONCLUSIVE.match(name)):
+            if not (isinstance(name, IncidentalName) or name in calls.temporary or _INCONCLUSIVE.match(name)):
                 yield text
         if self._schedule_draws:
             yield "the schedule draws random numbers"

@@ -15,7 +15,7 @@ from tests.support.faults import wait_for
 from tests.support.jobs import events, manager, only, trajectory, write_spec
 
 CODE = """
-import itertools, logging, os, pathlib, random, time
+import functools, itertools, logging, os, pathlib, random, time, warnings
 import numpy as np, safetensors.torch, torch
 from torch.nn import functional as F
 
@@ -87,6 +87,11 @@ class Keeping:
 
 LOG, LOGGER = open(FILE.with_suffix(".log"), "a"), logging.getLogger("mine")
 
+class Graph:
+    degree = functools.cached_property(lambda self: 2)
+
+GRAPH, double = Graph(), functools.lru_cache(lambda step: 2 * step)
+
 class Optimizer(torch.optim.SGD):
     pass
 """
@@ -105,7 +110,7 @@ def spec_with(folder: Path, statement: str, conf: dict[str, Any], processes: int
 OWN_PARTS = {"model": {"_target_": "mine.net"}, "dataset": {"_target_": "mine.load"}, "optimizer": {"_target_": "torch.optim.Adam", "lr": 0.01}}
 RECEIVING = {"train_step": None, "local_update": {"_target_": "mine.receiving"}}
 CASES: dict[str, tuple[str, dict[str, Any], int, str]] = {
-    "prints and draws": ("print(random.random()); logging.getLogger('mine').warning('x')", {}, 1, ""),
+    "prints and draws": ("print(random.random()); logging.getLogger('mine').warning('x'); warnings.warn('x')", {}, 1, ""),
     "own parts": ("pass", OWN_PARTS | {"train_step": None}, 1, ""),
     "own parts in gossip": ("pass", OWN_PARTS | {"algorithm": "d_psgd", "topology": "ring", "num_workers": 3, "rounds": None, "steps": 6}, 0, ""),
     "state": ("pass", {"train_step": {"_target_": "mine.with_state"}}, 0, ""),
@@ -123,6 +128,7 @@ CASES: dict[str, tuple[str, dict[str, Any], int, str]] = {
     "default argument": ("memo.append(1)", {}, 0, "mine.train"),
     "unsaved attribute": ("model.calls = 1", {}, 1, "model.calls"),
     "unstorable attribute": ("model.calls = itertools.count()", {}, 0, "model.calls"),
+    "cache": ("double(step)", {}, 0, "mine.double"),
     "late import": ("import late", {}, 0, "late is imported"),
     "write": ("FILE.write_text('2')", {}, 0, "mine.py:13 writes"),
     "torch.save": ("torch.save(TOTAL, FILE)", {}, 0, "mine.py:13 writes"),
@@ -157,6 +163,7 @@ LOGS = "print(step, file=LOG); FILE.write_text('2'); LOGGER.addHandler(logging.F
 @pytest.mark.parametrize("statement, conf, processes, step, is_lost", [
     ("COUNT = 1", {}, 0, 3, True), ("COUNT = 1", {}, 1, 3, True), ("COUNT = 1", {}, 0, 2, False), ("COUNT = 1", {}, 1, 2, False),
     (LOGS, {}, 0, 3, False), (f"{LOGS}; TOTAL.add_(1); COUNT = 1", {}, 1, 3, True),
+    ("GRAPH.degree; double(step); warnings.warn('x')", {}, 0, 3, False), ("GRAPH.degree; double(step); COUNT = 1", {}, 0, 3, True),
     ("pass", {"optimizer": {"_target_": "mine.Optimizer", "lr": 0.1}}, 0, 3, False),
 ])
 def test_a_run_continues_exactly_or_with_a_caveat(statement, conf, processes, step, is_lost, tmp_path: Path) -> None:
