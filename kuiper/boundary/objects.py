@@ -186,9 +186,9 @@ class Objects:
 
     def undo(self, changes: Collection[Change]) -> None:
         """Undo the result of `changes`."""
-        for path in dict.fromkeys(each.path for each in changes):
-            self.places[path].restore()
         if changes:
+            for path in dict.fromkeys(each.path for each in changes):
+                self.places[path].restore()
             self._remember()
 
     def restore(self) -> list[Change]:

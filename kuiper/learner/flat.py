@@ -272,7 +272,8 @@ class FlatModel:
 
     def reset_statistics(self) -> None:
         """Reset the BatchNorm buffers that nodes do not keep, so that the user's function sees no other node's."""
-        copy_all(self._initial_statistics)
+        if self._initial_statistics:
+            copy_all(self._initial_statistics)
 
     def load(self, theta: Tensor, bypass: bool = False) -> None:
         """Give the module the values theta (size,), and reset BatchNorm's counts of the batches of other nodes.
@@ -285,7 +286,8 @@ class FlatModel:
         else:
             self.theta.copy_(theta)
         self.refresh(bypass=bypass)
-        copy_all(self._counts)
+        if self._counts:
+            copy_all(self._counts)
 
     @contextmanager
     def scoring_at(self, node: int | None) -> Iterator[None]:
