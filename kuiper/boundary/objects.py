@@ -143,7 +143,8 @@ class Objects:
     def require_copied(self, changed: Iterable[Keys]) -> None:
         """Raise JobFailed if one of some changed objects is too large for the snapshot to undo that."""
         for path in changed:
-            value, name = self.by_path.get(path), Change(path, None, None).name
+            value: Any = self.by_path.get(path)
+            name = Change(path, None, None).name
             if isinstance(self.places.get(path), Unrestorable):
                 size = f"{value.nbytes / 1e6:,.0f} MB; the limit is {_COPIED_BYTES / 1e6:,.0f} MB for all arrays"
             elif form_of(value) is Form.CONTAINER and not self._is_searched(value):
