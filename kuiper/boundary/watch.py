@@ -137,6 +137,8 @@ class Watch:
             is_used = id(thread) in self._seen and id(thread) not in self._unwatched
             if (is_used and id(thread) not in self._of_threads) or self._is_users(getattr(started, "__module__", None)):
                 self.obstacle = f"your code uses the thread {thread.name}"
+        for key in self._unwatched:  # These belong to kuiper, which may free them, as it does a server's `state`.
+            del self._seen[key]
 
     def mark(self, name: str, read: Callable[[], Any]) -> None:
         """Also watch the result of a function."""
