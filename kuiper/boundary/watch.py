@@ -137,8 +137,8 @@ class Watch:
             is_used = id(thread) in self._seen and id(thread) not in self._unwatched
             if (is_used and id(thread) not in self._of_threads) or self._is_users(getattr(started, "__module__", None)):
                 self.obstacle = f"your code uses the thread {thread.name}"
-        for key in self._unwatched:  # These belong to kuiper, which may free them, as it does a server's `state`.
-            del self._seen[key]
+        for unwatched in self._unwatched:  # These belong to kuiper, which may free them, as it does a server's `state`.
+            del self._seen[unwatched]
 
     def mark(self, name: str, read: Callable[[], Any]) -> None:
         """Also watch the result of a function."""
@@ -394,11 +394,12 @@ def _position(file: io.IOBase) -> int | None:
 
 
 def _bits(array: Tensor | np.ndarray) -> np.ndarray:
-    """Return an array on the same memory; an empty one for a tensor that is sparse, quantized or made under vmap."""
+    """Return an array on the same memory; an empty one for a GPU tensor, or a sparse, quantized or vmapped one."""
     if not isinstance(array, Tensor):
         return array
     with suppress(RuntimeError, TypeError):
-        return array.detach().view(getattr(torch, f"int{8 * min(8, array.element_size())}")).numpy()
+        if array.is_cpu:
+            return array.detach().view(getattr(torch, f"int{8 * min(8, array.element_size())}")).numpy()
     return np.empty(0)
 
 
