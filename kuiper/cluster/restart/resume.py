@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import time
 from collections.abc import Collection, Mapping, Sequence
+from contextlib import ExitStack
 from dataclasses import replace
 from typing import Any
 
@@ -62,11 +63,12 @@ def resume(jobs: Sequence[Job], progress: Progress = silent, changes: Changes = 
     """
     jobs[0].require_own()
     # No watcher may act between the move and the start. A watcher that restarts a job already holds this lock.
-    with names_locked(() if changes.is_recovery else {f"{job.lock}+recovery" for job in jobs}):
-        return _resume(jobs, progress, changes)
+    with ExitStack() as recovery_lock:
+        recovery_lock.enter_context(names_locked({f"{job.lock}+recovery" for job in jobs if not changes.is_recovery}))
+        return _resume(jobs, progress, changes, recovery_lock)
 
 
-def _resume(jobs: Sequence[Job], progress: Progress, changes: Changes) -> list[Job]:
+def _resume(jobs: Sequence[Job], progress: Progress, changes: Changes, recovery_lock: ExitStack) -> list[Job]:
     end_defunct(jobs, progress)
     longer = extended(jobs, changes.conf) if changes.conf else {}
     reopened = {*longer, *(_repairable(jobs) if changes.pause_at is None and not changes.is_recovery else ())}
@@ -147,6 +149,7 @@ def _resume(jobs: Sequence[Job], progress: Progress, changes: Changes) -> list[J
             progress(beginning)
         if len(beginnings) > SHOWN:
             progress(f"and {len(beginnings) - SHOWN} more")
+        recovery_lock.close()  # The ledger names this submitter now, so another `resume` is refused and need not wait.
         start_all(
             taken,
             [configs[job.run_id] for job in taken],
