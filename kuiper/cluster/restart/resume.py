@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import time
 from collections.abc import Collection, Mapping, Sequence
-from contextlib import ExitStack
 from dataclasses import replace
 from typing import Any
 
@@ -63,12 +62,12 @@ def resume(jobs: Sequence[Job], progress: Progress = silent, changes: Changes = 
     """
     jobs[0].require_own()
     # No watcher may act between the move and the start. A watcher that restarts a job already holds this lock.
-    with ExitStack() as recovery_lock:
-        recovery_lock.enter_context(names_locked({f"{job.lock}+recovery" for job in jobs if not changes.is_recovery}))
-        return _resume(jobs, progress, changes, recovery_lock)
+    idle = [job for job in jobs if not ledger.is_alive(job.submitter)]  # The others are refused without waiting.
+    with names_locked(() if changes.is_recovery else {f"{job.lock}+recovery" for job in idle}):
+        return _resume(jobs, progress, changes)
 
 
-def _resume(jobs: Sequence[Job], progress: Progress, changes: Changes, recovery_lock: ExitStack) -> list[Job]:
+def _resume(jobs: Sequence[Job], progress: Progress, changes: Changes) -> list[Job]:
     end_defunct(jobs, progress)
     longer = extended(jobs, changes.conf) if changes.conf else {}
     reopened = {*longer, *(_repairable(jobs) if changes.pause_at is None and not changes.is_recovery else ())}
@@ -149,7 +148,6 @@ def _resume(jobs: Sequence[Job], progress: Progress, changes: Changes, recovery_
             progress(beginning)
         if len(beginnings) > SHOWN:
             progress(f"and {len(beginnings) - SHOWN} more")
-        recovery_lock.close()  # The ledger names this submitter now, so another `resume` is refused and need not wait.
         start_all(
             taken,
             [configs[job.run_id] for job in taken],
