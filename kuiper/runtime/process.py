@@ -231,8 +231,8 @@ class Process:
             self._save_model()
             raise
         finally:
-            if self._timer:
-                self._timer.close()
+            if self._stopping:
+                self._stopping.close()
             if os.getpid() == self._pid:
                 self.checkpoints.states.close()
 

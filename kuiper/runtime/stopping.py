@@ -7,13 +7,12 @@ process stops the job. Otherwise, it ends only the process that gets it.
 from __future__ import annotations
 
 import math
-import os
-import signal
 import threading
 import time
 from collections.abc import Callable
 from contextlib import suppress
 
+from kuiper._base.termination import TerminationRequest
 from kuiper.agent import files
 from kuiper.agent.grace import STOPPING, grace_of
 from kuiper.link.transport.attendance import LEFT
@@ -45,6 +44,7 @@ class Stopping:
         self._mesh: Mesh | None = None
         self._began: float | None = None
         self._follows = self._has_lost_peer = False
+        self._request = TerminationRequest()
 
     def attach(self, mesh: Mesh) -> None:
         """Exchange messages over a mesh, to which the timer is attached already."""
@@ -54,6 +54,7 @@ class Stopping:
 
     def begin(self) -> bool:
         """Handle SIGTERM. Return False if the process should end now."""
+        self._request.withdraw()
         if not self._timer.is_running:
             return False
         if self._began is None:  # The rest needs a thread, because the signal may have interrupted a message.
@@ -144,7 +145,7 @@ class Stopping:
                 self._follows = self._timer.is_stopping = True
             elif self._began is None and self._timer.is_binding:
                 self._mesh.send_timing(_STOP, 0)  # The main thread may be slow to handle the signal.
-                os.kill(os.getpid(), signal.SIGTERM)
+                self._request.send()
         elif self._on_other_timing:
             self._on_other_timing(rank, kind, value)
 
@@ -163,4 +164,9 @@ class Stopping:
             if self._began is not None and self._timer.is_running:
                 self._timer.close()
                 self._report_progress()
-                signal.pthread_kill(threading.main_thread().ident or 0, signal.SIGTERM)
+                self._request.send()
+
+    def close(self) -> None:
+        """Close the timer, and send no more signals."""
+        self._timer.close()
+        self._request.withdraw()

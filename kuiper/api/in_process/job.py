@@ -18,6 +18,7 @@ from dataclasses import replace
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, TextIO
 
+from kuiper._base.termination import TerminationRequest
 from kuiper.agent import files, folders, processes
 from kuiper.agent.files import first_error
 from kuiper.agent.grace import grace_of, is_still_saving
@@ -195,7 +196,7 @@ def _stoppable(folder: Path, terminate: Callable[[Callable[[], None]], None]) ->
         yield
         return
     timers: list[threading.Timer] = []
-    main, is_late = threading.get_ident(), threading.Event()
+    request, is_late = TerminationRequest(), threading.Event()
 
     def leave() -> None:
         raise _Stopped
@@ -205,10 +206,11 @@ def _stoppable(folder: Path, terminate: Callable[[Callable[[], None]], None]) ->
             pass
         if not timers[0].finished.is_set():
             is_late.set()
-            signal.pthread_kill(main, signal.SIGTERM)
+            request.send()
 
     def on_term(*_: object) -> None:
         if is_late.is_set():
+            request.withdraw()
             leave()
         if not timers:
             timers.append(threading.Timer(grace_of(str(folder))[0], enforce))
