@@ -70,7 +70,10 @@ def write_files(root: Path) -> None:
     np.savez(path("CIFAR10/cifar10_jpeg.npz"), **cifar)
     lines("devices.csv", "computation,communication", *(f"{300 if i == 4 else 1 + i % 4},{10**6 + 10**5 * i}" for i in range(CLIENTS)))
     lines("availability.csv", "client,active,inactive,finish_time", *(f"{i},{0.03 * (i == 2)},900,1000" for i in range(CLIENTS)))
-    samples = {"speech": sorted(clip.name for clip in root.glob("speech/train/*"))} | {count: range(count) for count in (SIZES["train"], *SHIPPED.values())}
+    # A map names the samples in their dataset's order, because a copy without names is matched by row.
+    named = {"google_speech": "speech/train/*", "image_folder": "images/train/*/*"}
+    samples = {name: [file.name for file in sorted(root.glob(pattern))] for name, pattern in named.items()}
+    samples |= {count: range(count) for count in (SIZES["train"], *SHIPPED.values())}
     for nodes in range(WORKERS - 1, MOST_WORKERS + 1):
         for name, ids in samples.items():
             lines(f"clients_{name}_{nodes}.csv", "client_id,sample_path", *(f"{i // 2 % nodes},{each}" for i, each in enumerate(ids)))

@@ -204,7 +204,8 @@ def _with_sizes(job: Job) -> Job:
         conf["compressor"][job.declared("compressor")["_name_"]]["error_feedback"] = False
     if job.has("partition=client_map"):
         owners = n - job.has("partition_among=honest")
-        conf["partition"] = {"client_map": {"path": f"ROOT/clients_{'speech' if job.dataset == 'google_speech' else job.samples}_{owners}.csv"}}
+        samples = job.dataset if job.dataset in ("google_speech", "image_folder") else job.samples
+        conf["partition"] = {"client_map": {"path": f"ROOT/clients_{samples}_{owners}.csv"}}
     if job.has("topology=file"):
         conf["topology"] = {"file": {"path": f"ROOT/graph_{n}.txt"}}
     if "above_minus_third" in declared.get("_graph_", ()) and "topology" in conf and not job.has("topology=own"):

@@ -59,9 +59,9 @@ def test_cells_outlive_the_process_that_they_are_forked_from(tmp_path: Path) -> 
     agents = [pid_of(job, "agent.lock") for job in jobs[:2]]
     [warm] = {parent_of(pid) for pid in agents}
     assert b"kuiper.warm" in Path(f"/proc/{warm}/cmdline").read_bytes()
-    for job, agent in zip(jobs, agents, strict=False):  # each is found by its own marker, as one that began cold
-        assert {who["pid"] for who in processes.marked(KUIPER_RUN=job.run_id, KUIPER_PROCESS="ps")} == {
-            agent, pid_of(job, "proc.json")}
+    # Each is found by its own marker, as one that began cold. A starting job also has brief children, such as `uname`.
+    expected = [{agent, pid_of(job, "proc.json")} for job, agent in zip(jobs, agents, strict=False)]
+    wait_for(lambda: expected == [{who["pid"] for who in processes.marked(KUIPER_RUN=job.run_id, KUIPER_PROCESS="ps")} for job in jobs[:2]])
     os.kill(warm, signal.SIGKILL)
     os.kill(pid_of(jobs[0], "proc.json"), signal.SIGKILL)
     gate.unlink()
