@@ -71,7 +71,7 @@ def write_files(root: Path) -> None:
     lines("devices.csv", "computation,communication", *(f"{300 if i == 4 else 1 + i % 4},{10**6 + 10**5 * i}" for i in range(CLIENTS)))
     lines("availability.csv", "client,active,inactive,finish_time", *(f"{i},{0.03 * (i == 2)},900,1000" for i in range(CLIENTS)))
     # A map names the samples in their dataset's order, because a copy without names is matched by row.
-    named = {"google_speech": "speech/train/*", "image_folder": "images/train/*/*"}
+    named = {"speech": "speech/train/*", "images": "images/train/*/*"}
     samples = {name: [file.name for file in sorted(root.glob(pattern))] for name, pattern in named.items()}
     samples |= {count: range(count) for count in (SIZES["train"], *SHIPPED.values())}
     for nodes in range(WORKERS - 1, MOST_WORKERS + 1):

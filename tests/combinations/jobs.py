@@ -204,7 +204,7 @@ def _with_sizes(job: Job) -> Job:
         conf["compressor"][job.declared("compressor")["_name_"]]["error_feedback"] = False
     if job.has("partition=client_map"):
         owners = n - job.has("partition_among=honest")
-        samples = job.dataset if job.dataset in ("google_speech", "image_folder") else job.samples
+        samples = {"google_speech": "speech", "image_folder": "images"}.get(job.dataset, job.samples)
         conf["partition"] = {"client_map": {"path": f"ROOT/clients_{samples}_{owners}.csv"}}
     if job.has("topology=file"):
         conf["topology"] = {"file": {"path": f"ROOT/graph_{n}.txt"}}
