@@ -30,6 +30,7 @@ from typing import Any
 import torch
 
 from kuiper.agent.fetch import is_intact_state
+from kuiper.boundary.state import DTYPES
 from kuiper.compat import formats
 from kuiper.errors import RecordError
 from kuiper.record.atomic import as_record_error, replacing
@@ -42,10 +43,6 @@ _MAGIC = _PREFIX + bytes([formats.VERSIONS["checkpoint"]])
 _READABLE = tuple(_PREFIX + bytes([version]) for version in range(1, _MAGIC[-1] + 1))
 _LENGTH = struct.Struct("<Q")
 _START = len(_MAGIC) + hashlib.sha256().digest_size
-_DTYPES = {
-    name: getattr(torch, name)
-    for name in ("float64", "float32", "float16", "bfloat16", "int64", "int32", "uint8", "bool")
-}
 _REMEDY = "delete it: the checkpoint before it is used"
 _READ_BYTES = 1 << 22
 
@@ -99,7 +96,7 @@ def save(path: Path, values: Mapping[str, Any], tensors: Mapping[str, torch.Tens
 
     Args:
         values: plain builtins; floats come back with the same bits.
-        tensors: of any shape and device, of a dtype that torch has a fixed size for. `TensorRows` must be on
+        tensors: of any shape and device, with one of `DTYPES`. `TensorRows` must be on
             disk, see `StateStore.saving`.
 
     Raises:
@@ -114,7 +111,9 @@ def save(path: Path, values: Mapping[str, Any], tensors: Mapping[str, torch.Tens
     listed = []
     for name, each in tensors.items():
         places = [list(map(place, each.versions))] if isinstance(each, TensorRows) else []
-        listed.append([name, str(each.dtype).removeprefix("torch."), list(each.shape), *places])
+        if (dtype := str(each.dtype).removeprefix("torch.")) not in DTYPES:
+            raise RecordError(f"a checkpoint cannot hold {name}, of dtype {dtype}", f"use one of {', '.join(DTYPES)}")
+        listed.append([name, dtype, list(each.shape), *places])
     header = json.dumps({"values": values, "tensors": listed, "files": list(files)}).encode()
     pieces = [each for each in tensors.values() if not isinstance(each, TensorRows)]
     digest = hashlib.sha256()
@@ -188,8 +187,8 @@ def _places(path: Path, offset: int, size: int, listed: list[list[Any]], files: 
         places = [(files[index], int(start)) for index, start in chain(*rows)]
         if not all(type(side) is int and 0 <= side < 2**63 for side in shape) or (rows and len(places) != shape[0]):
             raise ValueError(f"{name} has the shape {shape}")
-        tensors[str(name)] = StoredTensor(_DTYPES[kind], tuple(shape), path, offset, places)
-        offset += 0 if rows else math.prod(shape) * _DTYPES[kind].itemsize
+        tensors[str(name)] = StoredTensor(DTYPES[kind], tuple(shape), path, offset, places)
+        offset += 0 if rows else math.prod(shape) * DTYPES[kind].itemsize
         if offset > size:
             raise ValueError(f"{name} ends after byte {offset} of {size}")
     if offset != size:

@@ -11,6 +11,7 @@ from pathlib import Path
 import pytest
 import torch
 
+from kuiper.boundary.state import DTYPES
 from kuiper.errors import RecordError
 from kuiper.record.checkpoint import load, save
 from kuiper.record.checkpoints import KEPT, CheckpointManager
@@ -42,6 +43,20 @@ def test_what_is_saved_comes_back_bit_for_bit(tmp_path: Path) -> None:
     for name, tensor in TENSORS.items():
         assert (tensors[name].dtype, tensors[name].shape) == (tensor.dtype, tensor.shape)
         assert bits(tensors[name]) == bits(tensor)
+
+
+def test_every_dtype_of_a_state_comes_back(tmp_path: Path) -> None:
+    tensors = {name: torch.arange(3).to(dtype) for name, dtype in DTYPES.items()}
+    save(tmp_path / "5.checkpoint", {}, tensors)
+    loaded = load(tmp_path / "5.checkpoint")[1]
+    assert {"int8", "int16", "complex64"} <= loaded.keys()
+    assert [(each.dtype, bits(each)) for each in loaded.values()] == [(each.dtype, bits(each)) for each in tensors.values()]
+
+
+def test_a_dtype_that_could_not_be_read_is_refused_when_it_is_saved(tmp_path: Path) -> None:
+    with pytest.raises(RecordError, match="signs.*float8_e5m2fnuz"):
+        save(tmp_path / "5.checkpoint", {}, {"signs": torch.zeros(3, dtype=torch.float8_e5m2fnuz)})
+    assert not list(tmp_path.iterdir())
 
 
 def test_damage_at_any_byte_and_a_cut_anywhere_are_seen(tmp_path: Path) -> None:
