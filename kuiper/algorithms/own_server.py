@@ -251,7 +251,7 @@ class OwnServer:
         """Return the aggregate of tensors of one shape; in float32 if they are integers."""
         tensors, rule = list(tensors), self._rule.copy()
         if not tensors or not all(isinstance(each, Tensor) and each.shape == tensors[0].shape for each in tensors):
-            kinds = {str(list(each.shape)) if isinstance(each, Tensor) else type(each).__name__ for each in tensors}
+            kinds = set(map(_shape_or_type, tensors))
             raise JobFailed(
                 f"`aggregate` takes tensors of one shape, and got {', '.join(sorted(kinds)) or 'none'}",
                 "call it once for each name, with that tensor of each client",
@@ -275,6 +275,12 @@ class OwnServer:
             raise _unsuitable(rule, "keeps state between calls")
         self.audit.note_aggregate()
         return result.reshape(tensors[0].shape)
+
+
+def _shape_or_type(value: Any) -> str:
+    if isinstance(value, Tensor):
+        return str(list(value.shape))
+    return "dict" if isinstance(value, dict) else type(value).__name__
 
 
 def _unsuitable(rule: Rule, reason: str) -> SpecError:

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Collection, Mapping
 from functools import partial
 
 import torch
@@ -104,11 +104,15 @@ class FrozenGuard:
         if name := self._checksums.changed(thoroughly=True):
             raise self._changed(name)
 
-    def accept_rewrites(self) -> None:
-        """Judge the writes so far only by their values, since `load_state_dict` writes to every tensor."""
+    def accept_rewrites(self, verified: Collection[str] = ()) -> None:
+        """Judge the writes so far only by their values, since `load_state_dict` writes to every tensor.
+
+        Args:
+            verified: the tensors whose values another guard has checked.
+        """
         rewritten = False
         for index, (name, layer, attribute, tensor, version) in enumerate(self._watched):
-            if tensor._version != version and (name in self._values or name in self._checksums):
+            if tensor._version != version and (name in self._values or name in self._checksums or name in verified):
                 self._watched[index] = name, layer, attribute, tensor, tensor._version
                 rewritten = True
         if rewritten:

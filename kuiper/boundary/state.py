@@ -28,6 +28,7 @@ from safetensors.torch import load
 from torch import Tensor
 
 from kuiper._base.tensors import storage_of
+from kuiper.boundary.client_weights import ClientWeights
 from kuiper.errors import JobFailed
 
 _PLAIN_DTYPES = ("float64", "float32", "float16", "bfloat16", "int64", "int32", "uint8", "bool")
@@ -85,6 +86,8 @@ def flatten(tree: Any, name: str = "state", key: str = "", strict: bool = False)
         return found
 
     def outline(value: Any) -> Any:
+        if type(value) is ClientWeights:
+            value = dict(value)
         kind = type(value).__name__
         if isinstance(value, Tensor) and value.layout is torch.strided and value.dtype in _DTYPE_NAMES:
             tensors.append(value.detach())

@@ -22,10 +22,11 @@ from kuiper._base.tensors import DerivedWeights, is_persistent, named_tensors, o
 from kuiper._base.user_code import trial_calls
 from kuiper.aggregation.kernels import layouts
 from kuiper.boundary.calling import UserFunction
+from kuiper.boundary.client_weights import ClientWeights, ServerTensors, is_rounded, state_dict_of
 from kuiper.boundary.functions import SERVER_MESSAGE, SERVER_SELECT, SERVER_UPDATE
 from kuiper.boundary.guard import FrozenChanged, FrozenGuard, is_sampled
 from kuiper.boundary.kinds import Message
-from kuiper.boundary.loading import require_only
+from kuiper.boundary.loading import require_only, watch_tied_tensors
 from kuiper.boundary.objects import MODEL, Objects
 from kuiper.boundary.owned import Owned
 from kuiper.boundary.references import References
@@ -42,7 +43,6 @@ from kuiper.optim.layout import shaped_views
 
 log = logging.getLogger(__name__)
 
-Tensors = dict[str, Tensor]
 _KEEP_IT = "change only shared tensors, and keep others in `state`; `kuiper check SPEC --build` lists the kinds"
 _ONLY_READ = "change `state` in `server_update`, and only read it here"
 
@@ -61,9 +61,16 @@ class Client(Message):
     id: int
     samples: int
     upload: dict[Any, Any]
-    weights: Tensors
+    weights: ClientWeights
     seconds: float
     staleness: int = 0
+
+    def state_dict(self) -> dict[str, Any]:
+        """Return the client's model with all keys of `model.state_dict()`, in their order.
+
+        Tensors that do not travel are copies of the server's.
+        """
+        return state_dict_of(self.weights)
 
 
 class ServerCode:
@@ -204,11 +211,12 @@ class ServerCode:
                 found = f"has the shape {list(values.shape)}" if isinstance(values, Tensor) else "is no tensor"
                 remedy = f"send a tensor of shape {list(original.shape)}, and return other values as the message"
                 raise JobFailed(f"`send[{given!r}]` {found}", remedy, key=SERVER_MESSAGE)
-            if same_values(values.detach().to(original), original):
+            values = values.detach()
+            if same_values(values.to(original), original):
                 continue
             if name in views:
-                views[name].copy_(values.detach())
-            elif not name.endswith("num_batches_tracked"):
+                views[name].copy_(values)
+            elif not (name.endswith("num_batches_tracked") or is_rounded(values.to(original), original)):
                 remedy = "leave it out, or return it in the message; `kuiper check SPEC --build` lists the kinds"
                 raise JobFailed(f"`send` changes {given}, which is not a shared tensor", remedy, key=SERVER_MESSAGE)
         return sent
@@ -219,14 +227,21 @@ class ServerCode:
         module = self._model.module
         first = {id(each): name for name, each in named_tensors(module).items()}
         named = (*module.named_parameters(remove_duplicate=False), *module.named_buffers(remove_duplicate=False))
-        return {name: first[id(each)] for name, each in named}
+        entries = module.state_dict(keep_vars=True).items()  # A hook may rename them.
+        return {name: first[id(each)] for name, each in (*named, *entries) if id(each) in first}
 
-    def weights(self, theta: Tensor, update: Tensor) -> Tensors:
+    @cached_property
+    def _tensors(self) -> ServerTensors:
+        frozen = {name: self._model.frozen[name] for name in self._frozen}
+        return ServerTensors(self.module, self._names, self._initial, frozen)
+
+    def weights(self, theta: Tensor, update: Tensor) -> ClientWeights:
         """Return the weights theta + update, both (d,), by name. They may be written to the memory of the update."""
         assert self.update_function is not None
         may_keep = self.update_function.function.has_objects
         totals = shaped_views(torch.empty_like(update) if may_keep else update, self._slices)  # The link reuses rows.
-        starts, changes, weights = shaped_views(theta, self._slices), shaped_views(update, self._slices), {}
+        starts, changes = shaped_views(theta, self._slices), shaped_views(update, self._slices)
+        weights = ClientWeights()
         for name, total in totals.items():
             if total.is_contiguous():
                 torch.add(changes[name], starts[name], out=total)
@@ -277,7 +292,7 @@ class ServerCode:
         if "global_model" in function.function.takes:
             earlier = self._load(self._global_model, before, trains=False)
         flags, references = Flags(module), 0 if earlier is None else _references(earlier)
-        with self._guarding_frozen_parameters(SERVER_UPDATE), _explaining_loads():
+        with self._guarding_frozen_parameters(SERVER_UPDATE), self._tensors.serving(), _explaining_loads():
             result = function(module, clients, step=step, global_model=earlier, **more)
             flags.restore_devices()
         if earlier is not None and _references(earlier) > references:
@@ -323,6 +338,7 @@ class ServerCode:
                 setattr(*owner(module, name), nn.Parameter(each.clone(), requires_grad=False))
         if self._slices:
             module.register_load_state_dict_post_hook(partial(require_only, frozenset(self._slices)))
+        watch_tied_tensors(module, self._names)
         return module
 
     @cached_property
@@ -336,10 +352,10 @@ class ServerCode:
         for name in self._frozen:
             self._model.frozen[name].requires_grad_(False)
         try:
-            if self._model.step.facts.key:  # Only then do the clients, which share these tensors, accept them too.
-                guard.accept_rewrites()
+            guard.accept_rewrites()
             guard.check()
             guard.check_all_values()
+            self._model.guard.accept_rewrites(verified=self._frozen)  # The clients share these tensors.
         except FrozenChanged as error:
             message = f"it changed a frozen parameter ({error.message})"
             raise FrozenChanged(message, _KEEP_IT, key=key, tensor=error.tensor) from None
@@ -364,7 +380,7 @@ class ServerCode:
         tensors, theta = named_tensors(self.module), empty_like(theta).copy_(theta)
         for name, initial in self._initial.items():
             kind = "private" if name in self._private else "frozen" if name in self._model.frozen else ""
-            if kind and not same_values(tensors[name], initial) and is_persistent(self.module, name):
+            if kind and not self._tensors.is_unchanged(tensors[name], initial) and is_persistent(self.module, name):
                 message = f"it changed {name}, a {kind} tensor that no client receives"
                 raise FrozenChanged(message, _KEEP_IT, key="server_update", tensor=name)
         for name, view in shaped_views(theta, self._slices).items():
@@ -394,8 +410,8 @@ def _explaining_loads() -> Iterator[None]:
             raise
         raise JobFailed(
             " ".join(str(error).split())[:300],
-            "`client.weights` has only the tensors that clients share, and none under local_only: load it into "
-            "copy.deepcopy(model) or pass strict=False, and send other tensors in `upload`",
+            "`client.weights` has only the tensors that clients share, and none under local_only: use "
+            "`client.state_dict()` or load into copy.deepcopy(model), and send other tensors in `upload`",
             key=SERVER_UPDATE,
         ) from error
 
