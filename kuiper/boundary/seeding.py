@@ -13,6 +13,9 @@ import torch
 
 _BLOCKS = 1 << 14
 """A Mersenne Twister that has moved by more than so many blocks, about 10 million draws, counts as reseeded."""
+_Twister = ctypes.c_char * (4 * 625)
+"""The words of a Mersenne Twister and its position."""
+_PYTHON_TWISTER = _Twister.from_address(id(random.random.__self__) + object.__basicsize__)  # type: ignore[attr-defined]
 
 
 def seed_globals(key: int) -> None:
@@ -62,7 +65,7 @@ class SampleSeeds:
 
     def __init__(self) -> None:
         self._seeded = 0  # items of `global_states`
-        self._twister, self._of_numpy = b"", tuple[Any, ...]()
+        self._memory, self._of_others = b"", tuple[Any, ...]()
 
     def read(self, read: Callable[[int], Any], indices: Sequence[int], keys: Sequence[int]) -> list[Any]:
         before, samples = self._states(), []
@@ -73,6 +76,8 @@ class SampleSeeds:
                 torch.default_generator.manual_seed(key & 0x7FFFFFFFFFFFFFFF)
             samples.append(read(index))
         after = () if self._seeded > 1 else self._states()
+        if after == before:
+            return samples
         used = len(before) if after[1:] != before[1:] else int(after[0] != before[0])
         set_global_states(before[:used])
         if used <= self._seeded:
@@ -81,14 +86,23 @@ class SampleSeeds:
         return self.read(read, indices, keys)
 
     def _states(self) -> tuple[object, ...]:
-        """Return `global_states`. NumPy's slow `get_state` is skipped while its generator's memory is unchanged."""
-        generator = np.random.get_bit_generator()  # type: ignore[attr-defined]
-        twister = ctypes.string_at(generator.ctypes.state_address, 4 * 625 * isinstance(generator, np.random.MT19937))
-        if self._seeded > 1 or not twister or twister != self._twister:
-            self._of_numpy = global_states()[1:3]
-            _, (_, has_spare_normal, _) = self._of_numpy  # Drawing that one leaves the memory as it is.
-            self._twister = b"" if has_spare_normal else twister
-        return torch.get_rng_state().numpy().tobytes(), *self._of_numpy, random.getstate()
+        """Return `global_states`. Those of NumPy and `random` are slow to get, and are reused until they change."""
+        memory = _twister_memory()
+        if self._seeded > 1 or not memory or memory != self._memory:
+            self._of_others = global_states()[1:]
+            _, (_, numpy_has_spare, _), (_, _, python_spare) = self._of_others
+            has_spare_normal = numpy_has_spare or python_spare is not None  # Drawing it leaves the memory as it is.
+            self._memory = b"" if has_spare_normal else memory
+        of_torch = torch.default_generator.get_state()
+        return ctypes.string_at(of_torch.data_ptr(), of_torch.nbytes), *self._of_others
+
+
+def _twister_memory() -> bytes:
+    """Return the memory of the global generators of NumPy and `random`; b"" if NumPy's is no Mersenne Twister."""
+    generator = np.random.get_bit_generator()  # type: ignore[attr-defined]
+    if not isinstance(generator, np.random.MT19937):
+        return b""
+    return _Twister.from_address(generator.ctypes.state_address).raw + _PYTHON_TWISTER.raw
 
 
 def seed_with_gpu(key: int) -> None:

@@ -69,14 +69,29 @@ class TorchSource(Source):
         """Return what `take` gives for each sample alone with its key: as one batch if possible, or else one each."""
         if not self._only_stacks or self._has_getitems:
             return [self.take(index[None], key) for index, key in zip(indices, keys.tolist(), strict=True)]
+        if batch := self.take_fixed(indices):
+            return [batch]
+        samples = self._samples(indices, keys)
+        return [self.collate(samples)] if _are_alike(samples) else [self.collate([each]) for each in samples]
+
+    def take_fixed(self, indices: np.ndarray) -> Batch | None:
+        """Return the samples if they can be read as a whole batch without a random draw, and None otherwise."""
         if self._in_whole_batches and not self._may_draw:
             with suppress(Unsupported):
                 items, generator = read_batch(self.dataset, indices, 0)
                 if generator is None:
-                    return [cast(Collator, self.collate).separate(items, len(indices))]
+                    return cast(Collator, self.collate).separate(items, len(indices))
             self._may_draw = True
-        samples = self._samples(indices, keys)
-        return [self.collate(samples)] if _are_alike(samples) else [self.collate([each]) for each in samples]
+        return None
+
+    @property
+    def has_own_samples(self) -> bool:
+        """True if the user's functions get the Dataset's samples, with nothing but their items turned into tensors."""
+        return self._only_stacks and not self._has_getitems and cast(Collator, self.collate)._whole
+
+    def own_sample(self, index: int, key: int) -> Any:
+        """Return one sample as the Dataset gives it with a key. It may share the Dataset's memory."""
+        return self._seeds.read(self._sample, (index,), (key,))[0] if self._cache is None else self._cache[index]
 
     def take_uncollated(self, indices: np.ndarray, keys: np.ndarray) -> list[Any]:
         """Return the Dataset's own samples, or [] unless `default_collate` treats them as kuiper does."""

@@ -170,7 +170,7 @@ class NodeCalls:
                     kept["state"].update(copied(kept["state"], self.device, "state", next(iter(self.functions))))
             finally:
                 objects.undo(changes)
-            edited = local_data.take_edits()
+            edited = local_data.end_call()
         local_data.refuse_edits(edited)
         require_undone(changes, objects)
         for function in self.functions.values():

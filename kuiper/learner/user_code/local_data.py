@@ -25,6 +25,7 @@ from kuiper import random
 from kuiper.data import Dataset
 from kuiper.data.label_noise import NoisyShard
 from kuiper.data.silos import ClientData
+from kuiper.data.single_samples import collated_copy, stacked_samples
 from kuiper.data.source import Batch, Source, cloned, tensors_in, to_device
 from kuiper.data.torch_source import TorchSource
 from kuiper.data.whole_batch import whole_batch
@@ -37,6 +38,11 @@ _ON_GPU = "give your DataLoader num_workers=0 and pin_memory=False"
 _LABELS, _TRANSFORMS = ("targets", "labels"), ("transform", "target_transform")
 _MAYBE_EDITED: set[LocalData] = set()
 _POSITIONS: list[dict[int, tuple[_Reader, int]]] = []
+_SINGLE_READS: dict[_Reader, int] = {}
+_STACKED: dict[_Reader, tuple[Tensor, ...]] = {}
+"""The shards that the current call reads one sample at a time."""
+_SAMPLES_PER_READ = 64
+"""About so many samples of a batch cost as much as a single read."""
 ON_READ: list[Callable[[int, int], None]] = []
 """Functions that get the number of samples of each read, and the length of their set."""
 
@@ -96,7 +102,15 @@ class LocalData(torch.utils.data.Dataset[Any]):
     def __getitem__(self, index: Any) -> Any:
         if isinstance(index, slice):
             return self.__getitems__(range(self._length)[index])
-        return self.__getitems__([index])[0]
+        reader = self._read
+        if type(reader) is not _Reader or not reader.is_unchanged or reader.one_by_one:
+            return self.__getitems__([index])[0]
+        if not self.was_read:
+            self.was_read = True
+        position = range(self._length)[operator.index(index)]
+        for count in ON_READ:
+            count(1, self._length)
+        return reader.single(position)
 
     def __getitems__(self, indices: Sequence[Any]) -> list[Any]:
         if torch.utils.data.get_worker_info() is not None:
@@ -160,8 +174,10 @@ def rewinding() -> Iterator[None]:
             reader.reads, reader.next_keys = reads, ()
 
 
-def take_edits() -> list[str]:
-    """Return the labels and transforms that the user's code has changed since the last call. Samples ignore them."""
+def end_call() -> list[str]:
+    """Free the samples that a call has stacked. Return the labels and transforms that it has changed in vain."""
+    _SINGLE_READS.clear()
+    _STACKED.clear()
     touched = list(_MAYBE_EDITED)
     _MAYBE_EDITED.clear()
     return [name for data in touched for name in data._edited()]
@@ -173,7 +189,7 @@ def refuse_edits(names: Sequence[str]) -> None:
         raise JobFailed(f"a call changes `{names[0]}` of a node's dataset, which its samples ignore", remedy)
 
 
-@dataclass
+@dataclass(eq=False)
 class _Reader:
     """Reads the samples of a shard without padding. Each read has a new key for its random transforms.
 
@@ -195,15 +211,9 @@ class _Reader:
     next_keys: Any = ()
 
     def __call__(self, positions: Sequence[int], copies: bool = True) -> list[Any]:
-        for noted in _POSITIONS:
-            noted.setdefault(id(self), (self, self.reads))
         source, indices = self.source, self.shard[list(positions)]
         count = 1 if source.independent and not self.one_by_one else len(indices)
-        if len(self.next_keys) < count:  # Hundreds take hardly longer than one.
-            self.next_keys = self.keys(np.arange(self.reads, self.reads + count + 512))
-        keys, self.next_keys, self.reads = self.next_keys[:count], self.next_keys[count:], self.reads + count
-        if worker := torch.utils.data.get_worker_info():  # In each epoch, every worker counts from the same number.
-            keys = random.keys(worker.seed, "loader worker", keys)
+        keys = self._take_keys(count)
         if isinstance(source, TorchSource) and not self.one_by_one:
             if self.is_unchanged and not copies and (samples := source.take_uncollated(indices, keys)):
                 return samples
@@ -213,6 +223,39 @@ class _Reader:
         moved = ((to_device(inputs, self.device), to_device(targets, self.device)) for inputs, targets in batches)
         changed = map(self.change, moved, keys.tolist(), positions)
         return [sample for batch in changed for sample in uncollated(whole_batch(*batch), len(indices) // len(batches))]
+
+    def single(self, position: int) -> Any:
+        """Return `self([position])[0]` at a lower cost, for a reader that changes nothing."""
+        if stacked := _STACKED.get(self) or self._stack_if_worthwhile():
+            self._advance(1)
+            self.next_keys = ()
+            return tuple([torch.select_copy(each, 0, position) for each in stacked])
+        source = self.source
+        if not (isinstance(source, TorchSource) and source.has_own_samples):
+            return self([position])[0]
+        sample = source.own_sample(self.shard.item(position), self._take_keys(1).item())
+        return collated_copy(sample) or uncollated(whole_batch(*source.collate([sample])), 1)[0]
+
+    def _stack_if_worthwhile(self) -> tuple[Tensor, ...]:
+        """Count a single read. Once those of a call have cost as much as reading the whole shard, try that."""
+        count = _SINGLE_READS[self] = _SINGLE_READS.get(self, 0) + 1
+        if count != 1 + len(self.shard) // _SAMPLES_PER_READ:
+            return ()
+        return _STACKED.setdefault(self, stacked_samples(self.source, self.shard))
+
+    def _take_keys(self, count: int) -> np.ndarray:
+        if len(self.next_keys) < count:  # Hundreds take hardly longer than one.
+            self.next_keys = self.keys(np.arange(self.reads, self.reads + count + 512))
+        keys, self.next_keys = self.next_keys[:count], self.next_keys[count:]
+        self._advance(count)
+        if worker := torch.utils.data.get_worker_info():  # In each epoch, every worker counts from the same number.
+            keys = random.keys(worker.seed, "loader worker", keys)
+        return keys
+
+    def _advance(self, count: int) -> None:
+        for noted in _POSITIONS:
+            noted.setdefault(id(self), (self, self.reads))
+        self.reads += count
 
 
 def of_node(batches: Batches, node: int, step: int, reads: int = 0) -> LocalData:
@@ -267,7 +310,9 @@ def stand_in(data: Dataset, nodes: int, example: Batch, device: str) -> LocalDat
 
     masking = partial(_augmented, Augmentation.of(data, 0)._replace(names=()), 0)
     is_private = isinstance(data, ClientData)
-    read = repeats if is_private else _Reader(*data.train.unwrapped(chosen), device, np.zeros_like, masking)
+    is_unchanged = torch.device(device).type == "cpu" and not data.masked
+    reader = partial(_Reader, device=device, keys=np.zeros_like, change=masking, is_unchanged=is_unchanged)
+    read = repeats if is_private else reader(*data.train.unwrapped(chosen))
     return LocalData(read, len(chosen), device, None if data.train.labels is None else labels)
 
 

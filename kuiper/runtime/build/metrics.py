@@ -34,7 +34,7 @@ from kuiper.learner import FlatModel
 from kuiper.learner.evaluation.evaluate import EVALUATION_KEY
 from kuiper.learner.evaluation.user_metrics import EvaluationBatches, FunctionMetric, UserMetrics
 from kuiper.learner.user_code.calls import NodeCalls
-from kuiper.learner.user_code.local_data import refuse_edits, take_edits
+from kuiper.learner.user_code.local_data import refuse_edits, end_call
 from kuiper.runtime.build import inferred
 from kuiper.tasks import Binary, Task
 from kuiper.tasks.notices import warn_once
@@ -109,7 +109,7 @@ class OwnEvaluate:
         offered = self._calls.scoring_arguments(self._function)
         before = version_of(offered["state"])
         result = self._function.call(module, batches, **offered)
-        refuse_edits(take_edits())
+        refuse_edits(end_call())
         if version_of(offered["state"]) != before:
             warn_once(module, "evaluate: its changes to `state` are dropped; make them in train_step or local_update")
         if self._objects.changes(thorough=False) and (names := self._function.changed_attributes()):
