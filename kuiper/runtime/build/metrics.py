@@ -34,7 +34,7 @@ from kuiper.learner import FlatModel
 from kuiper.learner.evaluation.evaluate import EVALUATION_KEY
 from kuiper.learner.evaluation.user_metrics import EvaluationBatches, FunctionMetric, UserMetrics
 from kuiper.learner.user_code.calls import NodeCalls
-from kuiper.learner.user_code.local_data import refuse_edits, end_call
+from kuiper.learner.user_code.local_data import end_call, refuse_edits
 from kuiper.runtime.build import inferred
 from kuiper.tasks import Binary, Task
 from kuiper.tasks.notices import warn_once
