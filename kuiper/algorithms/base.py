@@ -77,6 +77,8 @@ class Algorithm(ABC):
     _subclass: SubclassState | None = None
     keeps_poison = False
     """True if nodes train their own models, so that a poisoned step also alters all their later messages."""
+    keeps_optimizer_state = True
+    """True if built-in steps continue with the optimizer's state from an earlier step or round."""
     _can_tally = False
     """True if nodes can report what they have trained in a round, see `kuiper.algorithms.conditions`."""
 
@@ -191,7 +193,7 @@ class Algorithm(ABC):
 
     @cached_property
     def round_conditions(self) -> RoundConditions:
-        return RoundConditions(self.job)
+        return RoundConditions(self.job, self.keeps_optimizer_state)
 
     @cached_property
     def _tally_columns(self) -> tuple[str, ...]:
@@ -293,6 +295,7 @@ class Algorithm(ABC):
         if not type(self).__module__.startswith("kuiper."):
             self._subclass, self._checkpointer.keeps_undeclared = SubclassState(self), True
         self._training_step.tally.is_on = bool(self._tally_columns) and not self._training_step.facts.gives_update
+        self._training_step.tally.continues = self.keeps_optimizer_state
 
     def _saved_parts(self, role: str, nodes: np.ndarray) -> Mapping[str, Stateful]:
         parts = self.stateful_parts(role, nodes)

@@ -15,13 +15,14 @@ from typing import Any
 import numpy as np
 
 from kuiper.algorithms.parts import JobParts
-from kuiper.learner.tally import Trained, one_step
+from kuiper.learner.tally import KEPT, RESET, STATELESS, Trained, one_step
 from kuiper.link.channel import UNCOUNTED
 
 _NUMBERS = Trained._fields[:-1]
 _NAME = struct.Struct("<6I")  # Columns hold numbers, so the optimizer's name travels in pieces of four bytes.
 COLUMNS = tuple(f"{UNCOUNTED}{name}" for name in (*_NUMBERS, *range(6)))
 _UNKNOWN = Trained(math.nan, math.nan)
+_STATES = {STATELESS: "none", RESET: "reset", KEPT: "kept"}
 
 
 def as_columns(counts: Mapping[int, Trained], nodes: np.ndarray) -> dict[str, np.ndarray]:
@@ -34,14 +35,17 @@ def as_columns(counts: Mapping[int, Trained], nodes: np.ndarray) -> dict[str, np
 class RoundConditions:
     """Describes the rounds of a job.
 
+    Args:
+        keeps_optimizer_state: True if built-in steps continue with the optimizer's state from the round before.
+
     Attributes:
         usual: one step of every honest node. The `start` event holds it, and a `step` event only what differs from it.
     """
 
-    def __init__(self, job: JobParts) -> None:
+    def __init__(self, job: JobParts, keeps_optimizer_state: bool) -> None:
         self._batch_size, self._sizes = job.learner.batch_size, job.learner.samples(job.nodes)
         self._is_honest = ~np.isin(job.nodes, job.byzantine)
-        self._step, self._everyone = one_step(job.optimizer), job.nodes.tobytes()
+        self._step, self._everyone = one_step(job.optimizer, continues=keeps_optimizer_state), job.nodes.tobytes()
         self.usual: dict[str, Any] = {}
         sizes = self._sizes[self._is_honest]
         self.usual = self._changes(self._step._asdict(), samples=self._batch_size, nodes=len(sizes), held=_mean(sizes))
@@ -75,10 +79,14 @@ class RoundConditions:
             return self._changes(_UNKNOWN._asdict(), samples=samples, steps=0 if samples == 0 else math.nan)
         options = dict(zip(_NUMBERS, (stepped.sum(1) / stepped.shape[1]).tolist(), strict=False))
         name = _decoded(*stepped[len(_NUMBERS) :, 0].tolist())
-        return self._changes(options, samples=samples, steps=steps, optimizer=name)
+        state = stepped[_NUMBERS.index("optimizer_state")].max()  # A node's first round cannot continue another.
+        return self._changes(options, samples=samples, steps=steps, optimizer=name, optimizer_state=state)
 
     def _changes(self, values: dict[str, Any], **more: Any) -> dict[str, Any]:
-        rounded = ((name, _rounded(value)) for name, value in (values | more).items())
+        rounded = (
+            (name, _STATES.get(value) if name == "optimizer_state" else _rounded(value))
+            for name, value in (values | more).items()
+        )
         return {name: value for name, value in rounded if value != self.usual.get(name)}
 
 

@@ -28,8 +28,9 @@ _METHOD = ("algorithm", "local_update", "train_step", "peer_update")
 _MOST_VARIANTS = 8  # A search may have hundreds.
 _OPTIONS = {
     "optimizer": "", "momentum": "momentum ", "weight_decay": "weight decay ",
-    "lr": "learning rate ", "last_lr": "final learning rate ",
+    "lr": "learning rate ", "last_lr": "final learning rate ", "optimizer_state": "",
 }  # fmt: skip
+_STATES = {"kept": "optimizer state that lasts between rounds", "reset": "a new optimizer state in each round"}
 
 
 @dataclass
@@ -199,7 +200,8 @@ def _optimizer(base: Measured, other: Measured) -> str:
         lr = options.pop("lr", None)
         length = run.values("steps", "rounds", "epochs"), run.conditions["rounds"]
         rate = lr, options.get("groups"), options["_name_"], run.values("schedule"), length[0]
-        return {"lr": rate, "last_lr": (rate, length)}.get(name, options)
+        state = options, run.conf["algorithm"].get("momentum", "kept")
+        return {"lr": rate, "last_lr": (rate, length), "optimizer_state": state}.get(name, options)
 
     def is_meant(name: str) -> bool:
         return governing(base, name) != governing(other, name) and (name == "last_lr" or not of_lightning)
@@ -207,6 +209,8 @@ def _optimizer(base: Measured, other: Measured) -> str:
     def is_unexplained(name: str) -> bool:
         values = [run.conditions[name] for run in (base, other)]
         if None in values or show(values[0]) == show(values[1]) or is_meant(name):
+            return False
+        if name == "optimizer_state" and "none" in values:  # The class or the momentum differs.
             return False
         if name == "last_lr" and (
             "Plateau" in base.values("schedule") or base.conditions["lr"] != other.conditions["lr"]
@@ -216,16 +220,27 @@ def _optimizer(base: Measured, other: Measured) -> str:
 
     if not (other.has_own_loop or of_lightning) or not (names := list(filter(is_unexplained, _OPTIONS))):
         return ""
-    usual, own = (", ".join(_OPTIONS[name] + show(run.conditions[name]) for name in names) for run in (base, other))
+    usual, own = (", ".join(_option(name, run.conditions[name]) for name in names) for run in (base, other))
     remedy = (
         "use the optimizer argument unchanged" if other.conf["local_update"] else "use the job's optimizer unchanged"
     )
     if of_lightning:
         remedy = "set optimizer in job_conf, which replaces configure_optimizers"
-    elif not base.has_own_loop and {*names} <= base.conf["optimizer"].keys():
-        lines = " and ".join(f"optimizer.{name}: {show(other.conditions[name])}" for name in names)
+    elif not base.has_own_loop and all(keys := [_key_of(name, base) for name in names]):
+        lines = " and ".join(f"{key}: {show(other.conditions[name])}" for key, name in zip(keys, names, strict=True))
         remedy += f", or write {lines} for {base.name}"
     return f"{other.name} trains with {own}; {base.name} with {usual}. For equal optimizers, {remedy}."
+
+
+def _option(name: str, value: Any) -> str:
+    return _STATES[value] if name == "optimizer_state" else _OPTIONS[name] + show(value)
+
+
+def _key_of(name: str, run: Measured) -> str:
+    """Return the key that sets a condition of a built-in method's optimizer, or "" if it has none."""
+    if name == "optimizer_state":
+        return "algorithm.momentum" if run.conf["algorithm"].get("momentum") in ("kept", "mixed", "reset") else ""
+    return f"optimizer.{name}" if name in run.conf["optimizer"] else ""
 
 
 def _is_on_axis(run: Measured, value: Any) -> bool:

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable, Iterator, Sequence
 from dataclasses import replace
 from statistics import fmean
-from typing import Any
+from typing import Any, NamedTuple
 
 from kuiper.analysis.cells import SEED
 from kuiper.analysis.formats import Grid, markdown
@@ -26,13 +26,28 @@ _SCORED_ON = {
     "train": "each node's training samples",
 }  # fmt: skip
 _EXTREMES = {"smallest": min, "largest": max}
+_BESIDE_WORKERS = {"momentum": "optimizer momentum"}
 _COLUMNS_PER_PAGE = 7
 _NONE = "none"
 """A condition with this text in all rows is left out."""
 
 
-def setup_table(runs: Runs) -> tuple[Grid, list[dict[str, Any]]]:
-    """Return the table of some runs, and the conditions of each row in full precision."""
+class Setup(NamedTuple):
+    """The set-up of some runs.
+
+    Attributes:
+        shown: `by_method`, or a list of the shared conditions if none differs.
+        by_method: a row for each method, and a column for each condition that differs.
+        records: the conditions of each method in full precision.
+    """
+
+    shown: Grid
+    by_method: Grid
+    records: list[dict[str, Any]]
+
+
+def setup_table(runs: Runs) -> Setup:
+    """Return the set-up of some runs."""
     runs = runs.without_chosen()
     axes, names = [axis for axis, values in runs.axes.items() if axis != SEED and values[1:]], runs.display_names
     rows: dict[tuple[str, ...], list[Run]] = {}
@@ -49,6 +64,8 @@ def setup_table(runs: Runs) -> tuple[Grid, list[dict[str, Any]]]:
 
     unit = "step" if all(run.unit == "step" and run.conditions["steps"] in (1, None) for run in runs) else "round"
     texts = [_texts(mean, rows[key], len(finished[key]), unit) for mean, key in zip(means, rows, strict=True)]
+    if any(each["worker momentum"] != _NONE for each in texts):
+        texts = [{_BESIDE_WORKERS.get(name, name): text for name, text in each.items()} for each in texts]
     different = [name for name in texts[0] if len({each[name] for each in texts}) > 1]
     shared = {name: text for name, text in texts[0].items() if name not in different and text != _NONE}
     keys = [[*map(names.value, axes, key)] or ["all runs"] for key in rows]
@@ -61,7 +78,15 @@ def setup_table(runs: Runs) -> tuple[Grid, list[dict[str, Any]]]:
         keys=len(keys[0]),
     )
     columns = [f"job_conf.{axis}" if axis in NAMES else axis for axis in axes]
-    return grid, [dict(zip(columns, key, strict=True)) | mean for key, mean in zip(rows, means, strict=True)]
+    records = [dict(zip(columns, key, strict=True)) | mean for key, mean in zip(rows, means, strict=True)]
+    return Setup(grid if different else replace(_listed(shared, unit), notes=grid.notes), grid, records)
+
+
+def _listed(shared: dict[str, str], unit: str) -> Grid:
+    """Return a table with a row for each known condition, all of which the runs share."""
+    known = {name: text for name, text in shared.items() if text != _UNKNOWN and name not in _DIGESTS.values()}
+    others = {name: text for name, text in shared.items() if name not in known}
+    return Grid.plain(["condition", "shared by all"], known.items(), " ".join(_caption(others, (), unit)))
 
 
 def for_page(grid: Grid) -> Grid:
@@ -75,7 +100,7 @@ def for_page(grid: Grid) -> Grid:
 def anonymous_setup(name: str, clean: Callable[[str], str]) -> str:
     """Return the table of a job or study as Markdown for an artifact, without the notes, which may name hosts."""
     try:
-        grid, _ = setup_table(choose(load_chosen([name]))[0])
+        grid = setup_table(choose(load_chosen([name]))[0]).shown
     except KuiperError:  # An artifact may hold failed runs.
         return "These runs have no results.\n"
     rows = ([clean(text) for text, _ in row] for row in grid.rows)
@@ -153,6 +178,8 @@ def _texts(mean: dict[str, Any], row: Sequence[Run], seeds: int, unit: str) -> d
         "server training steps": text("server_steps", zero=_NONE),
         "optimizer": text("optimizer", str),
         "momentum": text("momentum", "{:.4g}".format),
+        "worker momentum": _worker_momentum(conf.get("worker_momentum")),
+        f"optimizer state between {unit}s": text("optimizer_state", str),
         "weight decay": text("weight_decay"),
         "learning rate": " to ".join(dict.fromkeys([text("lr"), text("last_lr")])),
         "gradient clipping": show(conf["clip_grad_norm"]),
@@ -160,6 +187,12 @@ def _texts(mean: dict[str, Any], row: Sequence[Run], seeds: int, unit: str) -> d
         f"sent per {unit}": text("bytes_out", size),
         "tuning candidates": text("candidates"),
     }
+
+
+def _worker_momentum(choice: Any) -> str:
+    """Return the kind of the workers' momentum and its beta, such as "0.9 (damped)"."""
+    beta = choice.get("beta") if isinstance(choice, dict) else None
+    return show(choice) if beta is None else f"{show(beta)} ({show(choice)})"
 
 
 def _transform_name(entry: Any) -> str:

@@ -225,9 +225,9 @@ class _SetupTable(Table):
     """The conditions of each configuration. It has no `cells`; `records` has its values."""
 
     def __init__(self, runs: Runs) -> None:
-        self.grid, self._records = setup_table(choose(runs)[0])
-        header, keys = self.grid.header, self.grid.keys
-        names = [", ".join(text for text, _ in row[:keys]) for row in self.grid.rows]
+        self.grid, by_method, self._records = setup_table(choose(runs)[0])
+        header, keys = by_method.header, by_method.keys
+        names = [", ".join(text for text, _ in row[:keys]) for row in by_method.rows]
         super().__init__(",".join(header[:keys]), "", names, [*header[keys:]], SETUP, runs[0].score)
         self.notes = [*self.grid.notes]
 

@@ -15,6 +15,9 @@ from kuiper.optim import Optimizer, SplitOptimizer
 from kuiper.optim._nested import innermost
 from kuiper.optim.torch_optimizer import TorchOptimizer
 
+STATELESS, RESET, KEPT = 0.0, 1.0, 2.0
+"""An optimizer has no state, begins a round with a new one, or continues with that of an earlier round."""
+
 
 class Trained(NamedTuple):
     """Some training of one node. `lr` and `last_lr` belong to its first and last step. NaN means unknown."""
@@ -25,6 +28,7 @@ class Trained(NamedTuple):
     weight_decay: float = math.nan
     lr: float = math.nan
     last_lr: float = math.nan
+    optimizer_state: float = math.nan
     optimizer: str = ""
 
     def followed_by(self, later: Trained) -> Trained:
@@ -49,13 +53,42 @@ def _first_beta(group: Mapping[str, Any]) -> Any:
     return betas[0] if isinstance(betas, tuple | list) and betas else betas
 
 
-def one_step(optimizer: Optimizer | torch.optim.Optimizer, lr_scale: float = 1.0) -> Trained:
-    """Describe a step of one of kuiper's or torch's optimizers. Adam's beta1 counts as its momentum."""
+def has_history(optimizer: torch.optim.Optimizer) -> bool:
+    """Return True if an optimizer's state comes from earlier steps. A new Adagrad has state, but no history."""
+    for state in _parameter_states(optimizer):
+        values = [state["step"]] if "step" in state else state.values()
+        if any(each.any() if isinstance(each, torch.Tensor) else each for each in values):
+            return True
+    return False
+
+
+def _parameter_states(optimizer: torch.optim.Optimizer) -> Iterator[Mapping[str, Any]]:
+    return (each for each in getattr(optimizer, "state", {}).values() if isinstance(each, Mapping))
+
+
+def _has_state(optimizer: Optimizer | torch.optim.Optimizer) -> bool | None:
+    """Return True if an optimizer has state, which one of torch shows only after a step; None if that is unknown."""
+    if isinstance(optimizer, TorchOptimizer):
+        return optimizer.keeps_state
+    if isinstance(optimizer, torch.optim.Optimizer):
+        if any(each is not None for state in _parameter_states(optimizer) for each in state.values()):
+            return True
+        return False if isinstance(optimizer, torch.optim.SGD) else None  # Others may use attributes of their own.
+    return bool(optimizer.init(torch.zeros(1))) if type(optimizer).__module__.startswith("kuiper.") else None
+
+
+def one_step(optimizer: Optimizer | torch.optim.Optimizer, lr_scale: float = 1.0, continues: bool = False) -> Trained:
+    """Describe a step of one of kuiper's or torch's optimizers. Adam's beta1 counts as its momentum.
+
+    Args:
+        continues: True if the round begins with the optimizer's state from an earlier one.
+    """
     if isinstance(optimizer, SplitOptimizer):
-        return one_step(optimizer.optimizer, lr_scale)
+        return one_step(optimizer.optimizer, lr_scale, continues)
+    state = {None: math.nan, False: STATELESS, True: KEPT if continues else RESET}[_has_state(optimizer)]
     if isinstance(optimizer, TorchOptimizer):
         lr = float(max(optimizer.learning_rates)) * lr_scale
-        return one_step(innermost(optimizer.main_optimizer))._replace(lr=lr, last_lr=lr)
+        return one_step(innermost(optimizer.main_optimizer))._replace(lr=lr, last_lr=lr, optimizer_state=state)
     if isinstance(optimizer, torch.optim.Optimizer):
         groups = optimizer.param_groups
     else:
@@ -63,14 +96,18 @@ def one_step(optimizer: Optimizer | torch.optim.Optimizer, lr_scale: float = 1.0
     betas = [{"momentum": _first_beta(group), **group} for group in groups]
     name = "Nesterov " * bool(groups[0].get("nesterov")) + type(optimizer).__name__
     lr = largest(groups, "lr") * lr_scale
-    return Trained(0.0, 1.0, largest(betas, "momentum"), largest(groups, "weight_decay"), lr, lr, name)
+    return Trained(0.0, 1.0, largest(betas, "momentum"), largest(groups, "weight_decay"), lr, lr, state, name)
 
 
 class Tally:
-    """The training of each node since `take`. The user's loops are always counted, and other steps only if `is_on`."""
+    """The training of each node since `take`. The user's loops are always counted, and other steps only if `is_on`.
+
+    Attributes:
+        continues: True if those other steps continue with the optimizer's state from the round before.
+    """
 
     def __init__(self) -> None:
-        self.is_on = False
+        self.is_on = self.continues = False
         self._nodes: dict[int, Trained] = {}
 
     def add(self, by_node: Mapping[int, Trained]) -> None:
@@ -82,7 +119,7 @@ class Tally:
     ) -> None:
         """Add the same samples and steps to some nodes (k,)."""
         if self.is_on:
-            trained = Trained() if optimizer is None else one_step(optimizer, lr_scale)
+            trained = Trained() if optimizer is None else one_step(optimizer, lr_scale, self.continues)
             self.add(dict.fromkeys(nodes.tolist(), trained._replace(samples=samples, steps=steps)))
 
     def take(self) -> dict[int, Trained]:

@@ -110,6 +110,11 @@ class TorchOptimizer:
         """The optimizer of the default parameter group."""
         return self._optimizers[0]
 
+    @property
+    def keeps_state(self) -> bool:
+        """True if a step depends on earlier ones, as with momentum."""
+        return any(self._templates.values())
+
     def _construct(self) -> list[torch.optim.Optimizer]:
         """Return new optimizers. A constructor that draws random numbers gets the same ones each time."""
         with torch.random.fork_rng(devices=[]):
@@ -314,11 +319,6 @@ class TorchOptimizer:
 
 class ServerTorchOptimizer(TorchOptimizer):
     """The optimizer of a federated server, whose `state` also has entries that belong to the algorithm."""
-
-    @property
-    def keeps_state(self) -> bool:
-        """True if a step depends on earlier ones, as with momentum."""
-        return any(self._templates.values())
 
     def step(
         self,

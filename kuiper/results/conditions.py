@@ -13,6 +13,7 @@ NAMES = (
     "scored", "scored_samples", "scored_on", "initial_model", "trained", "private", "frozen",
     "nodes", "weighting", "utility", "samples", "steps", "epochs", "batch_size", "server_steps",
     "optimizer", "momentum", "weight_decay", "lr", "last_lr", "bytes_in", "bytes_out", "rounds", "candidates",
+    "optimizer_state",
 )  # fmt: skip
 
 
@@ -57,7 +58,17 @@ def _over_rounds(rounds: Sequence[Mapping[str, Any]]) -> Conditions:
         "optimizer": " and ".join(dict.fromkeys(each.get("optimizer", "") for each in stepped)) or None,
         **{name: stepped[0].get(name) for name in ("momentum", "weight_decay", "lr")},
         "last_lr": stepped[-1].get("last_lr"),
+        "optimizer_state": _optimizer_state([each.get("optimizer_state") for each in stepped]),
     }
+
+
+def _optimizer_state(rounds: Sequence[str | None]) -> str | None:
+    """Return "kept" if any round has continued with an optimizer's state. A single round cannot show that."""
+    if set(rounds) == {"none"}:
+        return "none"
+    if None in rounds or len(rounds) < 2:
+        return None
+    return "kept" if "kept" in rounds else "reset"
 
 
 def _ratio(amount: float | None, per: float | None) -> float | None:

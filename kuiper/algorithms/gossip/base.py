@@ -88,6 +88,7 @@ class GossipMethod(PeerAlgorithm):
         self.period = period
         self.probability = probability
         self.momentum = momentum
+        self.keeps_optimizer_state = momentum != RESET or period > 1 or probability < 1
         if local_steps or local_epochs:
             self.rounds = steps_per_round(job.learner, job.nodes, local_steps or 1, local_epochs)
         if self.remembers:

@@ -10,12 +10,12 @@ from dataclasses import dataclass
 from typing import Any
 
 import torch
-from torch.optim.optimizer import register_optimizer_step_post_hook
+from torch.optim.optimizer import register_optimizer_step_post_hook, register_optimizer_step_pre_hook
 
 from kuiper.boundary.facts import Work
 from kuiper.boundary.functions import LOCAL_UPDATE
 from kuiper.errors import SpecError
-from kuiper.learner.tally import Trained, largest, one_step
+from kuiper.learner.tally import Trained, has_history, largest, one_step
 from kuiper.learner.user_code.local_data import ON_READ, reading_loop
 from kuiper.learner.user_code.round_batches import RoundBatches
 
@@ -71,6 +71,7 @@ class WorkMeter:
         self._loop_batch = self._loop_samples = 0
         self._uses: dict[tuple[type, int], _Use] = {}
         self._optimizer: torch.optim.Optimizer | None = None  # the one that stepped last
+        self._had_history: dict[tuple[type, int], bool] = {}  # before the first step of each
         self._updates, self._batch_of_update = 0, -1
 
     @contextmanager
@@ -78,7 +79,7 @@ class WorkMeter:
         """Measure the call within a block."""
         ON_READ.append(self._on_read)
         try:
-            with register_optimizer_step_post_hook(self._on_step):
+            with register_optimizer_step_pre_hook(self._before_step), register_optimizer_step_post_hook(self._on_step):
                 yield
         finally:
             ON_READ.pop()
@@ -148,6 +149,10 @@ class WorkMeter:
             self._outside += count
         return count
 
+    def _before_step(self, optimizer: torch.optim.Optimizer, *_: Any) -> None:
+        if optimizer is not self._optimizer and (key := _identity(optimizer)) not in self._had_history:
+            self._had_history[key] = has_history(optimizer)
+
     def _on_step(self, optimizer: torch.optim.Optimizer, *_: Any) -> None:
         """Count a step. A GAN's two optimizers, or a wrapper, make one update together."""
         if optimizer is not self._optimizer:
@@ -159,11 +164,9 @@ class WorkMeter:
         use.last_groups = list(map(dict, optimizer.param_groups))
 
     def _use_of(self, optimizer: torch.optim.Optimizer) -> _Use:
-        """Identify an optimizer by its class and first parameter, since a function may build one for each step."""
-        parameters = [each for group in optimizer.param_groups for each in group["params"]]
-        key = type(optimizer), id(next(iter(parameters), None))
-        if key not in self._uses:
-            self._uses[key] = _Use(parameters, one_step(optimizer))
+        if (key := _identity(optimizer)) not in self._uses:
+            parameters = [each for group in optimizer.param_groups for each in group["params"]]
+            self._uses[key] = _Use(parameters, one_step(optimizer, continues=self._had_history.get(key, False)))
         return self._uses[key]
 
     def _has_more_steps(self, batches: int) -> bool:
@@ -236,6 +239,11 @@ class WorkMeter:
             return Trained(samples, math.nan if samples else 0.0)
         use = max(self._uses.values(), key=_Use.size) if len(self._uses) > 1 else self._use
         return use.first_step._replace(samples=samples, steps=self._updates, last_lr=largest(use.last_groups, "lr"))
+
+
+def _identity(optimizer: torch.optim.Optimizer) -> tuple[type, int]:
+    """Identify an optimizer by its class and first parameter, since a function may build one for each step."""
+    return type(optimizer), id(next((each for group in optimizer.param_groups for each in group["params"]), None))
 
 
 def with_training_steps(call: Callable[[], Any]) -> tuple[Any, float]:

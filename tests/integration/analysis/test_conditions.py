@@ -38,6 +38,8 @@ def federated(name="fedavg", **options):
 EPOCH = federated(local_epochs=1)
 PEERS = {"algorithm": {"d_psgd": {"local_steps": 4}}, "topology": "ring", "steps": 2}
 DILOCO = {"algorithm": {"diloco": {"local_steps": 4}}, "steps": 8}
+MOMENTUM = {"optimizer": {"sgd": {"lr": 0.1, "momentum": 0.9}}}
+RESETTING = PEERS | {"algorithm": {"d_psgd": {"local_steps": 4, "momentum": "reset"}}}
 
 
 def own(function, key="local_update", **arguments):
@@ -71,6 +73,16 @@ def varying(model, batches, node, step):
 
 def with_momentum(model, batches):
     loop(model, batches, torch.optim.SGD(model.parameters(), 0.1, momentum=0.9))
+
+
+def carrying(model, batches, state, kind="SGD", keeps=True, zeroes=False):
+    optimizer = getattr(torch.optim, kind)(model.parameters(), 0.1, **{"momentum": 0.9} if kind == "SGD" else {})
+    if state and keeps:
+        optimizer.load_state_dict(state["optimizer"])
+    for each in optimizer.state.values() if zeroes else ():
+        each["momentum_buffer"].zero_()
+    loop(model, batches, optimizer)
+    state["optimizer"] = optimizer.state_dict()
 
 
 def in_turn(model, batches):
@@ -144,6 +156,10 @@ class Twice(FedAvg):
         return super().train(row, nodes, step, own, **terms)
 
 
+class Keeping(FedAvg):
+    keeps_optimizer_state = True
+
+
 class TwoSteps(DPSGD):
     async def step(self, block, x, state):
         return await block.mixed(block.descended(block.descended(x))), state
@@ -151,7 +167,7 @@ class TwoSteps(DPSGD):
 
 def spec(folder, conf, processes=0, **keys):
     (groups := folder / "groups/algorithm").mkdir(parents=True, exist_ok=True)
-    for name, parent in (("Twice", "fedavg"), ("TwoSteps", "d_psgd")):
+    for name, parent in (("Twice", "fedavg"), ("Keeping", "fedavg"), ("TwoSteps", "d_psgd")):
         (groups / f"{name.lower()}.yaml").write_text(f"defaults: [{parent}, _self_]\n_target_: {__name__}.{name}\n")
     return write_spec(folder, "job", BASE | conf, processes, allow=ALLOW, **keys)
 
@@ -195,7 +211,21 @@ def test_a_run_measures_what_it_did(tmp_path, conf, expected):
     assert {name: found[name] for name in expected} == expected
 
 
-@pytest.mark.parametrize("conf", [EPOCH | own("varying"), PEERS | own("varying"), DILOCO | own("loader"), federated("twice", local_epochs=1),
+@pytest.mark.parametrize("conf, expected", [
+    (EPOCH, "reset"), (EPOCH | own("loop"), "reset"), (federated("twice"), "reset"), (EPOCH | own("carrying"), "kept"),
+    (federated("keeping"), "kept"), (federated("keeping") | own("loop"), "kept"), (federated("keeping") | own("with_momentum"), "reset"),
+    (EPOCH | own("carrying", zeroes=True), "reset"), (EPOCH | own("carrying", kind="Adagrad"), "kept"),
+    (EPOCH | own("carrying", kind="Adagrad", keeps=False), "reset"), (EPOCH | own("by_hand"), None),
+    (PEERS, "kept"), (PEERS | own("loop"), "kept"), (PEERS | own("with_momentum"), "reset"), (PEERS | {"steps": 1}, None),
+    (RESETTING, "reset"), (RESETTING | own("loop"), "reset"), (RESETTING | own("peer", "peer_update", passes=0), "reset"),
+    (DILOCO, "kept"), (DILOCO | own("loop"), "kept"), (PEERS | {"optimizer": {"_target_": "torch.optim.RAdam", "lr": 0.1}}, "kept"),
+    (PEERS | {"optimizer": "sgd"}, "none"), (PEERS | {"optimizer": "sgd"} | own("loop"), "none"),
+])
+def test_a_run_measures_whether_the_optimizers_state_lasts(tmp_path, conf, expected):
+    assert conditions(run(tmp_path, MOMENTUM | conf))["optimizer_state"] == expected
+
+
+@pytest.mark.parametrize("conf", [EPOCH | own("carrying"), EPOCH | own("varying"), PEERS | own("varying"), DILOCO | own("loader"), federated("twice", local_epochs=1),
                                   PEERS | own("peer", "peer_update") | {"model": "mlp"}, EPOCH | own("scoring") | own("server", "server_update")])
 def test_every_route_has_the_same_conditions(tmp_path, conf):
     half = conf.get("rounds", conf.get("steps")) // 2
@@ -227,6 +257,11 @@ def test_measuring_adds_no_traffic_to_real_processes(tmp_path):
     (EPOCH | {"clock": "wall"}, own("cached"), "local steps", "different work", "algorithm.local_epochs: 3"),
     (EPOCH, own("loader", size=2), "mean batch size", "different work", "batch_size: 2"),
     (EPOCH, own("with_momentum"), "momentum", "different optimizers", "optimizer.momentum: 0.9"),
+    (PEERS | MOMENTUM, own("with_momentum"), "optimizer state between rounds", "different optimizers", "algorithm.momentum: reset"),
+    (EPOCH | MOMENTUM, own("carrying"), "optimizer state between rounds", "different optimizers", "lasts between rounds"),
+    (RESETTING | MOMENTUM, own("with_momentum"), None, None, ""), (PEERS | MOMENTUM, own("loop"), None, None, ""),
+    (PEERS | MOMENTUM, RESETTING | own("loop"), "optimizer state between rounds", None, ""),
+    ({"algorithm": "parameter_server", "steps": 2}, {"worker_momentum": 0.9}, "worker momentum", None, ""),
     (federated() | {"partition": "dirichlet"}, federated("scaffold"), "weighting", "different weighting", "algorithm.weighting: samples"),
     (EPOCH | {"selector": "oort"}, own("loop"), "utility", "different utilities", "local_update"),
     (EPOCH | {"partition": {"_target_": f"{__name__}.unseeded"}}, own("loop"), "split", "different samples", "partition"),
@@ -248,6 +283,15 @@ def test_follow_gives_a_note_once_also_if_the_baseline_is_reused(tmp_path, monke
         path = write_spec(tmp_path, "job", BASE | EPOCH, 0, allow=["mine"], study={"grid": {"local_update": methods[:count], "seed": seeds}})
         assert called(monkeypatch, "submit", str(path), "--simulate", "--follow") == 0
         assert capsys.readouterr().err.count("5 epochs") == count - 1
+
+
+def test_a_setup_without_differences_lists_the_shared_conditions_with_the_workers_momentum(tmp_path):
+    shared = {"algorithm": "parameter_server", "steps": 2, "worker_momentum": 0.9}
+    runs = compared(load_runs([run(tmp_path / name, shared | {"aggregator": name}) for name in ("average", "median")]))
+    table = kuiper.table(runs, value="setup")
+    listed = dict(map(str.strip, line.split("|")[1:3]) for line in text(table, "md").splitlines() if line.startswith("|"))
+    assert (listed["worker momentum"], listed["optimizer momentum"], listed["nodes"]) == ("0.9 (damped)", "0", "3")
+    assert "momentum" not in listed and table.row_values == ["average", "median"] and "0.9 (damped)" in text(table, "latex")
 
 
 def test_the_samples_held_range_over_all_seeds(tmp_path):
