@@ -81,7 +81,9 @@ TABLE = {
     "optim privacy selection": Layer("Optimizers; differential privacy; client selection"),
     "tasks": Layer("Losses and metrics", "data"),
     "topology": Layer("Graphs and mixing matrices", "files registry"),
-    "identity": Layer("Digests of code and configurations; certificates", "results.seed_references spec"),
+    "identity": Layer(
+        "Digests of code and configurations; certificates", "results.corrections results.seed_references spec"
+    ),
     "registry": Layer("The table of choices", "files.yaml_text"),
     "results": Layer("Notes, caveats and other facts about runs", "files"),
     "agent": Layer("The program on each host"),

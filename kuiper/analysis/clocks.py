@@ -7,7 +7,7 @@ from collections.abc import Iterable, Sequence
 
 from kuiper.analysis.labels import differing_keys
 from kuiper.analysis.runs import Run, X
-from kuiper.compat.work_rule import charges_one_pass
+from kuiper.results.corrections import MEASURED_WORK, StoredRun
 from kuiper.results.disturbances import MOVE, STALL, affecting, disturbances_text
 from kuiper.results.notes import Note
 
@@ -60,9 +60,9 @@ def disturbance_notes(runs: Iterable[Run]) -> list[Note]:
 
 def one_pass_notes(runs: Sequence[Run]) -> list[Note]:
     """Return a note on the runs whose virtual clock did not measure the work of their `local_update`."""
-    older = [run.folder for run in runs if charges_one_pass(run.config)]
+    older = [run.folder for run in runs if MEASURED_WORK.detect(StoredRun(run.folder, run.config))]
     text = (
-        f"In {len(older)} of {len(runs)} runs, the virtual clock assumed that local_update makes one pass over "
-        "its batches, as before kuiper 0.8.0. If yours makes more or fewer passes, submit these runs again."
+        f"In {len(older)} of {len(runs)} runs, {MEASURED_WORK.sentence}. "
+        "If yours makes more or fewer passes, submit these runs again."
     )
     return [Note("one pass", text, older)] if older else []

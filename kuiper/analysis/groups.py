@@ -14,10 +14,8 @@ from kuiper.analysis.labels import FUNCTIONS, show
 from kuiper.analysis.runs import Run, read_json
 from kuiper.cluster.prepare.used_code import UsedCode, Version
 from kuiper.compat.keys import with_defaults
-from kuiper.compat.tensor_rule import may_send_frozen
-from kuiper.compat.work_rule import has_outdated_work
 from kuiper.identity.configuration import configuration_key, placement
-from kuiper.results.blank_statistics import POSSIBLY_WRONG, WRONG
+from kuiper.results.corrections import StoredRun, faults_of
 from kuiper.results.notes import Note, first_few
 from kuiper.results.settings import hidden_differences
 from kuiper.spec.job_conf import LENGTHS
@@ -34,8 +32,7 @@ class _Identity:
         self.submitted_as = (job["first"], cell) if self.study and job.get("first") else None
         self.extended_to = run.config["job"].get("extended") and _length(run)
         self.inputs = input_versions(run)
-        self.is_outdated = bool(run.caveats.keys() & {WRONG, POSSIBLY_WRONG})
-        self.is_outdated |= may_send_frozen(run.config, run.folder) or has_outdated_work(run.config, run.caveats)
+        self.faults = [fault.correction for fault in faults_of(StoredRun(run.folder, run.config, run.caveats))]
 
     @cached_property
     def code(self) -> dict[str, Version]:
@@ -53,7 +50,7 @@ class _Identity:
         together = self.submitted_as and self.submitted_as == other.submitted_as
         if together and self.extended_to == other.extended_to:  # settings may refer to ${seed}
             return True
-        if self.is_outdated != other.is_outdated:
+        if self.faults != other.faults:
             return False
         of_one_study = self.study and self.study == other.study  # it mixes code only with --accept-code
         return self.key == other.key and bool(of_one_study or not self.changes(other))

@@ -35,7 +35,10 @@ _TEXT = frozenset([
     "kind", "device", "role", "name", "nodes_set", "epsilon_covers", "randomness", "momentum", "statistics",
     "data_set", "sample_mode", "gradient_policy", "task", "run_id", "settings", "conditions",
 ])  # fmt: skip
-_JOB = "series", "run_id", "mode", "task", "allow", "tolerate", "retry", "code", "extended", "pause_at", "work_rule"
+_JOB = (
+    "series", "run_id", "mode", "task", "allow", "tolerate", "retry", "code", "extended", "pause_at",
+    "rules", "work_rule",
+)  # fmt: skip
 _PARENT = "job_name", "run_id", "step", "changed", "byzantine", "spent", "keeps_initial"
 _LEDGER = "series", "run_id", "mode", "created", "grace", "position", "seen", "smoke", "resumes"
 _FIELDS = {

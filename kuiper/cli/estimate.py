@@ -12,7 +12,7 @@ from typing import Any, NamedTuple
 from kuiper import registry
 from kuiper.cluster.prepare.compose import compose_checked
 from kuiper.cluster.prepare.trial_build import build_once
-from kuiper.cluster.study.reuse import Finding, Need
+from kuiper.cluster.study.finding import Finding, Need
 from kuiper.errors import RecordError
 from kuiper.record.perf import load_perf
 

@@ -119,7 +119,8 @@ def _needs(spec: Spec, accept_code: bool, measure: bool) -> tuple[list[dict[str,
     """Return each job's need to run, its cause and an estimate of time and bytes; and the reused runs by cell."""
     from kuiper.cli.estimate import estimates
     from kuiper.cluster.prepare.compose import composed
-    from kuiper.cluster.study.reuse import Finding, Need, remaining, search
+    from kuiper.cluster.study.finding import Finding, Need
+    from kuiper.cluster.study.reuse import remaining, search
     from kuiper.cluster.study.search.submit import needed_runs
 
     jobs = composed(spec, spec.mode == "simulate")
@@ -138,7 +139,7 @@ def _print_cells(spec: Spec, jobs: Sequence[Mapping[str, Any]], reused: Mapping[
     """Print the need of each job of a study to run, and the earlier jobs that have left its grid."""
     from kuiper.cluster.paths import absolute
     from kuiper.cluster.runs.studies import left_grid, of_spec
-    from kuiper.cluster.study.reuse import Need
+    from kuiper.cluster.study.finding import Need
     from kuiper.display.fitted_table import FittedTable
 
     counts = Counter(job["need"] for job in jobs)
@@ -154,7 +155,7 @@ def _print_cells(spec: Spec, jobs: Sequence[Mapping[str, Any]], reused: Mapping[
 def _total(jobs: Sequence[Mapping[str, Any]]) -> str:
     """Return time and bytes of the jobs that would start, each for its `share`, and the estimates' sources."""
     from kuiper.analysis.units import duration, size
-    from kuiper.cluster.study.reuse import Need
+    from kuiper.cluster.study.finding import Need
 
     starting = [job for job in jobs if job["estimate"] or job["need"] in (Need.NEW, Need.AGAIN)]
     left = [job["estimate"] for job in starting]

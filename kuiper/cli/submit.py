@@ -36,7 +36,7 @@ SHOWN = 5
 
 if TYPE_CHECKING:
     from kuiper.cluster.runs.ledger import Job
-    from kuiper.cluster.study.reuse import Finding
+    from kuiper.cluster.study.finding import Finding
     from kuiper.cluster.watch.watcher import Watcher
     from kuiper.display.devices import DeviceWarnings
     from kuiper.display.log_warnings import LogWarnings
@@ -181,7 +181,9 @@ def _left(
     from kuiper.cluster.runs.ledger import unit_of
     from kuiper.cluster.runs.studies import of_spec, save_labels
     from kuiper.cluster.runs.watch import observe
-    from kuiper.cluster.study.reuse import CHANGED, Need, remaining, search
+    from kuiper.cluster.study.finding import Need
+    from kuiper.cluster.study.input_files import CHANGED
+    from kuiper.cluster.study.reuse import remaining, search
     from kuiper.results.caveats import counted_labels
 
     found = search(composed(spec, spec.mode == "simulate"), accept_code)

@@ -59,7 +59,7 @@ MODULES: dict[str, str] = {
     "kuiper.data.download": "kuiper.data.datasets.download",
     "kuiper.data.image_folder": "kuiper.data.datasets.image_folder",
     "kuiper.files.attack_shares": "kuiper.results.attack_shares",
-    "kuiper.files.blank_statistics": "kuiper.results.blank_statistics",
+    "kuiper.files.blank_statistics": "kuiper.results.corrections",
     "kuiper.files.caveats": "kuiper.results.caveats",
     "kuiper.files.corrections": "kuiper.results.corrections",
     "kuiper.files.degraded": "kuiper.results.degraded",

@@ -17,8 +17,6 @@ import yaml
 from kuiper import registry
 from kuiper.compat import formats
 from kuiper.compat.keys import RELEASED_SETTINGS, added_values, with_defaults, without_new_defaults
-from kuiper.compat.tensor_rule import tensor_rule
-from kuiper.compat.work_rule import work_rule
 from kuiper.config import advice, choices, inferred, inline, metadata, nested, pretrained, targets, trackers, tree, uses
 from kuiper.config.bounds import client_data, metrics, own_server, own_step
 from kuiper.config.bounds.cross_check import cross_check
@@ -32,6 +30,10 @@ from kuiper.config.references import References
 from kuiper.config.signatures import call_of
 from kuiper.config.weights_origin import weights_origin
 from kuiper.errors import SpecError
+from kuiper.results.corrections import CURRENT_RULES
+from kuiper.results.corrections.rules import RULES
+from kuiper.results.corrections.tensor_rule import tensor_rule
+from kuiper.results.corrections.work_rule import work_rule
 from kuiper.results.seed_references import PLACEHOLDER, SEED_REFERENCES, find_references
 from kuiper.results.wandb_run import with_variables
 from kuiper.spec import schema
@@ -85,6 +87,7 @@ def compose(spec: Spec, simulate: bool = False, run_id: str | None = None) -> di
             **({"default_partition": True} if "partition" in composer.unset else {}),
             **({SEED_REFERENCES: composer.seed_references} if composer.seed_references else {}),
             **({"parent": spec.parent} if spec.parent else {}),
+            RULES: (spec.parent or {}).get(RULES, CURRENT_RULES),
             **work_rule(conf, spec.parent or {}),
             **tensor_rule(spec.parent or {}),
             **({"launcher": spec.launcher} if spec.launcher else {}),

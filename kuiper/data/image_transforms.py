@@ -80,7 +80,7 @@ def with_transforms(data: Dataset, build: Build, preprocess: Preprocess, earlier
     Args:
         build: instantiates a mapping with a `_target_`.
         preprocess: that of a pretrained model, which has replaced the dataset's normalization.
-        earlier_rules: see `kuiper.compat.data_rules`.
+        earlier_rules: True for a run without the correction `IMAGE_TRANSFORMS` of `kuiper.results.corrections`.
 
     Raises:
         SpecError: a transform cannot be built, or fails on some training images.

@@ -9,9 +9,9 @@ import json
 from collections.abc import Mapping
 from typing import Any
 
-from kuiper.compat.data_rules import KEEPS_FROZEN
 from kuiper.compat.keys import ALWAYS_STORED, RELEASED_SETTINGS, comparable, fixed_pool, own_groups
-from kuiper.compat.work_rule import WORK_RULE
+from kuiper.results.corrections.rules import KEEPS_FROZEN, RULES
+from kuiper.results.corrections.work_rule import WORK_RULE
 from kuiper.results.seed_references import SEED_REFERENCES, conf_of_all_seeds
 from kuiper.spec.schema import SETTINGS, VALUES
 
@@ -33,6 +33,7 @@ def hashed_sections(config: Mapping[str, Any]) -> tuple[dict[str, Any], dict[str
         *_LABELS,
         *_REMARKS,
         KEEPS_FROZEN,
+        RULES,
         "settings",
         *(name for name in RELEASED_SETTINGS & SETTINGS.keys() if not SETTINGS[name].identity),
     }

@@ -8,8 +8,7 @@ from collections.abc import Iterable, Mapping
 from pathlib import Path
 from typing import Any, TypedDict
 
-from kuiper.results.blank_statistics import POSSIBLY_WRONG, WRONG
-from kuiper.results.corrections import release_faults
+from kuiper.results.corrections import POSSIBLY_WRONG, WRONG, release_faults
 
 FILE = "caveats.json"
 """A process keeps {"caveats": {label: explanation}} there."""
@@ -22,10 +21,11 @@ WORK_ESTIMATED = "work estimated"
 ATTRIBUTES_LOST, STATE_LOST = "attributes lost", "state lost"
 CLIENTS_DROPPED = "largest clients dropped"
 OLD_COPY = "old copy"
+NEGATIVE_VARIANCE = "negative variance"
 CLIENTS_MIXED, LEAKED = "clients mixed", "scored on trained samples"
 LABELS = (
     *(CLIENTS_MIXED, LEAKED),
-    *(OLD_COPY, STATE_LOST),
+    *(OLD_COPY, STATE_LOST, NEGATIVE_VARIANCE),
     *(MISSED, PARTLY_MISSED, NO_EFFECT, UNCHECKED, WRONG, POSSIBLY_WRONG, UNCHANGED),
     *(UNUSED, UNADAPTED, UNDEFENDED, BYPASSED, MISJUDGED, WORK_ESTIMATED, ATTRIBUTES_LOST, CLIENTS_DROPPED),
 )

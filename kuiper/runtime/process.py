@@ -24,7 +24,6 @@ from kuiper.agent.protocol import CHECKPOINT_PLAN, PULSE, UNRESUMABLE
 from kuiper.algorithms.base import Algorithm, JobParts
 from kuiper.attacks.adversary import Adversary
 from kuiper.compat.keys import with_defaults
-from kuiper.compat.tensor_rule import SENDS_REWRITTEN, sending_rewritten
 from kuiper.config.bounds import client_data
 from kuiper.data.silos import ClientData
 from kuiper.errors import FINAL, QuorumLost
@@ -44,6 +43,7 @@ from kuiper.record.inputs import recording_inputs
 from kuiper.record.trackers.user_log import capturing_wandb, logged
 from kuiper.record.train_clock import TrainClock
 from kuiper.results.caveats import BYPASSED, NO_EFFECT, UNCHECKED
+from kuiper.results.corrections.tensor_rule import SENDS_REWRITTEN, sending_rewritten
 from kuiper.results.starting import announce
 from kuiper.results.wandb_run import trackers_of_job
 from kuiper.runtime.agreement import Agreement

@@ -14,10 +14,10 @@ from typing import Any
 import torch
 
 from kuiper import registry
-from kuiper.compat.tensor_rule import sending_rewritten
 from kuiper.config.bounds.fragments import synchronization_period
 from kuiper.errors import ungrouped
 from kuiper.record.metrics import read_metrics
+from kuiper.results.corrections.tensor_rule import sending_rewritten
 from kuiper.results.wandb_run import untracked
 from kuiper.runtime.process import Process
 

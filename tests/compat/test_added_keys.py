@@ -15,7 +15,8 @@ from kuiper.analysis.cells import cells
 from kuiper.analysis.curves import load_curves
 from kuiper.cluster.prepare.compose import composed, spec_hash
 from kuiper.cluster.runs import ledger
-from kuiper.cluster.study.reuse import Need, search
+from kuiper.cluster.study.finding import Need
+from kuiper.cluster.study.reuse import search
 from kuiper.compat.keys import RELEASED_SETTINGS, with_defaults
 from kuiper.config.compose import compose, dump
 from kuiper.config.load import load

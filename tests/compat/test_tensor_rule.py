@@ -9,7 +9,8 @@ import kuiper
 from kuiper.analysis.groups import by_configuration
 from kuiper.cluster.prepare.compose import composed, spec_hash
 from kuiper.cluster.runs import ledger
-from kuiper.cluster.study.reuse import Need, search
+from kuiper.cluster.study.finding import Need
+from kuiper.cluster.study.reuse import search
 from kuiper.config.compose import dump
 from kuiper.config.load import load
 

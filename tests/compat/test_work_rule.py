@@ -6,7 +6,8 @@ import pytest
 
 from kuiper.cluster.prepare.compose import composed, spec_hash
 from kuiper.cluster.runs import ledger
-from kuiper.cluster.study.reuse import Need, search
+from kuiper.cluster.study.finding import Need
+from kuiper.cluster.study.reuse import search
 from kuiper.config.load import load
 from kuiper.identity.configuration import configuration_key
 

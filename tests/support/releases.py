@@ -10,7 +10,9 @@ import pytest
 
 from kuiper.compat.configs import OLD_METADATA
 from kuiper.compat.names import ARGUMENTS
+from kuiper.config.compose import dump
 from kuiper.record import load_perf
+from kuiper.run import read_config
 from tests.compat.stored import RELEASES, expected
 
 SIMULATED = ["byzantine", "synchronous", "federated"]
@@ -22,6 +24,15 @@ def assert_released_result(version: str, run_dir: Path) -> None:
     released = (expected(version)["evaluations"] | expected(version).get("project", {}))[perf["job_name"]]
     for key in ("round", "loss", "top_1: "):
         assert [entry[key] for entry in perf["perf"].values()] == pytest.approx(released[key], rel=1e-5)
+
+
+def as_made_by(version: str, run_dir: Path) -> None:
+    """Give a run of today's code the version of a release up to 0.9.0, and that release's entries in config.yaml."""
+    config = read_config(run_dir)
+    del config["job"]["rules"]
+    config["job"] |= {"keeps_frozen": True} if version == "0.9.0" else {}
+    (run_dir / "config.yaml").write_text(dump(config))
+    (run_dir / "environment.json").write_text(json.dumps({"packages": {"kuiper": version}}))
 
 
 SUPERSEDED = {

@@ -25,13 +25,15 @@ from kuiper.cluster.runs import ledger
 from kuiper.cluster.runs.ledger import Job
 from kuiper.cluster.runs.relocation import relocated_config
 from kuiper.cluster.runs.run_state import PARENT, RunState
-from kuiper.cluster.study.reuse import SHOWN
+from kuiper.cluster.study.finding import SHOWN
 from kuiper.compat.configs import upgraded_config
-from kuiper.compat.tensor_rule import with_used_rule
 from kuiper.config import targets
 from kuiper.config.artifact_manifest import REMOTE_CODE, edited_files
 from kuiper.errors import KuiperError, SpecError, UsageError, ungrouped
 from kuiper.identity.environment import drift, environment
+from kuiper.results.corrections import StoredRun, faults_of
+from kuiper.results.corrections.rules import release
+from kuiper.results.corrections.tensor_rule import with_used_rule
 from kuiper.results.degraded import absences
 from kuiper.results.wandb_run import untracked
 from kuiper.run import read_config
@@ -104,7 +106,7 @@ def replay(
     now = pack_again(record_of(job), folder_of_code, allowed, paths.log_path) if job else pack(folder_of_code, allowed)
     edited = sorted(UsedCode(paths.folder).changes(now))
     original = config
-    caveats = list(_caveats(config, state, found, on_gpu, edited))
+    caveats = [*_corrections(StoredRun(paths.folder, config)), *_caveats(config, state, found, on_gpu, edited)]
 
     with tempfile.TemporaryDirectory(prefix="kuiper-replay-") as temporary, ExitStack() as stack:
         folder = Path(temporary)
@@ -181,6 +183,13 @@ def _as_simulation(config: Mapping[str, Any], paths: RunPaths, on_gpu: bool) -> 
         job["parent"] = job["parent"] | {"folder": str(paths.folder / PARENT)}
     here = PlacedProcess(FIRST, "localhost", device="auto" if on_gpu else "cpu")
     return {**config, "job": job, "conf": conf, "processes": [here.record()]}
+
+
+def _corrections(run: StoredRun) -> list[str]:
+    """Name the corrections that affect a run, and that only its replay will have."""
+    corrections = [fault.correction for fault in faults_of(run) if not fault.correction.is_kept]
+    newer = [each for each in corrections if release(each.release) > release(run.version)]
+    return [f"kuiper {each.release} corrected {each.subject}" for each in newer]
 
 
 def _caveats(

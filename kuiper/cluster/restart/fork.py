@@ -21,14 +21,16 @@ from kuiper.cluster.runs.fetch import holding_checkpoints
 from kuiper.cluster.runs.ledger import Job, config_of
 from kuiper.cluster.runs.run_state import PARENT, RunState
 from kuiper.cluster.submit import submit
-from kuiper.compat.tensor_rule import inherited_rule, with_used_rule
-from kuiper.compat.work_rule import ONE_PASS, charges_one_pass
 from kuiper.config.bounds import privacy
 from kuiper.config.bounds.fragments import synchronization_period
 from kuiper.config.bounds.held_out import refuse_leaks, split_warnings
 from kuiper.errors import ConflictError, SpecError, Unreachable, UsageError
 from kuiper.identity.configuration import configuration_key, differing
-from kuiper.results.caveats import lost_at
+from kuiper.results.caveats import caveat_lines, lost_at
+from kuiper.results.corrections import StoredRun, release_faults, rules_of_fork
+from kuiper.results.corrections.rules import RULES
+from kuiper.results.corrections.tensor_rule import tensor_rule, with_used_rule
+from kuiper.results.corrections.work_rule import ONE_PASS, charges_one_pass
 
 _OTHER_CLIENTS = (
     "num_workers", "seed", "data_seed", "dataset", "client_dataset", "partition", "validation", "client_holdout",
@@ -78,7 +80,8 @@ def fork(
         changed = ", ".join(parent["changed"]) or "nothing"
         progress(f"{spec.job_name} starts from {unit} {parent['step']} of {job.run_id}; changed: {changed}")
         of_split = split_warnings(old["conf"], new["conf"], parent["changed"])
-        for line in (*privacy.inherited_warnings(new["conf"], parent), *of_split):
+        inherited = [f"the fork has its parent's {line}" for line in caveat_lines(release_faults(job.run_dir))]
+        for line in (*inherited, *privacy.inherited_warnings(new["conf"], parent), *of_split):
             progress(f"warning: {line}")
         [forked] = submit(replace(spec, parent=parent), spec.mode == "simulate", progress)
         shutil.move(folder, forked.run_dir / PARENT)  # for a replay
@@ -108,7 +111,8 @@ def parent_record(
         "keeps_initial": True,
         **({"unsaved_change": lost} if lost else {}),
         **({ONE_PASS: True} if charges_one_pass(old) else {}),
-        **inherited_rule(with_used_rule(old, state.events("start"))),
+        **tensor_rule(with_used_rule(old, state.events("start"))["job"]),
+        RULES: rules_of_fork(StoredRun(state.run_dir, old)),
         "byzantine": state.events("start")[0]["byzantine"],
         "spent": _spent(state, old, new, changed, found),
         "folder": str(folder),

@@ -34,10 +34,10 @@ from kuiper.cluster.runs import ledger
 from kuiper.cluster.runs.ledger import HostRun, Job, config_of
 from kuiper.cluster.runs.run_state import RunState
 from kuiper.cluster.runs.stop import end_old_processes
-from kuiper.compat.tensor_rule import with_used_rule
 from kuiper.config.bounds.processes import default_device
 from kuiper.errors import KuiperError, SpecError
 from kuiper.identity.code_digest import contents_of
+from kuiper.results.corrections.tensor_rule import with_used_rule
 from kuiper.results.early_end import is_held
 from kuiper.spec.address import Address
 from kuiper.spec.hostnames import LOCAL

@@ -35,6 +35,8 @@ from kuiper.cluster.runs.start import end_defunct, rollback_on_failure, start_al
 from kuiper.cluster.runs.states import INTERRUPTED, JobStatus, State
 from kuiper.cluster.runs.stop import end_old_processes, withdraw_stops
 from kuiper.errors import ConflictError, JobFailed, JobStopped, SpecError, Unreachable
+from kuiper.results.caveats import caveat_lines
+from kuiper.results.corrections import release_faults
 
 SHOWN = 5
 """Number of jobs whose starting point is printed."""
@@ -148,6 +150,8 @@ def _resume(jobs: Sequence[Job], progress: Progress, changes: Changes) -> list[J
             progress(beginning)
         if len(beginnings) > SHOWN:
             progress(f"and {len(beginnings) - SHOWN} more")
+        for line in dict.fromkeys(line for job in taken for line in caveat_lines(release_faults(job.run_dir))):
+            progress(f"warning: a resumed run keeps its release's code, and its {line}")
         start_all(
             taken,
             [configs[job.run_id] for job in taken],

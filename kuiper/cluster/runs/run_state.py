@@ -37,6 +37,7 @@ class RunState:
     """
 
     def __init__(self, run_dir: Path, job: Job | None = None) -> None:
+        self.run_dir = run_dir
         here = connect(Address(LOCAL))
         names = [process.name for process in job.processes] if job else [path.name for path in run_dir.glob("*/")]
         self.folders: dict[str, tuple[Host, Path]] = {name: (here, run_dir / name) for name in (FIRST, *names)}

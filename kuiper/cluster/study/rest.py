@@ -22,7 +22,7 @@ from kuiper.cluster.runs import ledger, studies
 from kuiper.cluster.runs.ledger import Job
 from kuiper.cluster.runs.states import State
 from kuiper.cluster.runs.watch import observe
-from kuiper.cluster.study.reuse import SHOWN, Finding
+from kuiper.cluster.study.finding import SHOWN, Finding
 from kuiper.cluster.submit import submit
 from kuiper.errors import SpecError
 from kuiper.results.notes import first_few

@@ -22,7 +22,6 @@ from kuiper.algorithms.federated import FederatedMethod
 from kuiper.algorithms.parts import Aggregation, AttackState, JobParts, Messaging, Nodes, Recording, Training
 from kuiper.attacks.adversary import Adversary
 from kuiper.attacks.poisoning import window
-from kuiper.compat.data_rules import has_earlier_rules
 from kuiper.compat.keys import with_defaults
 from kuiper.compression import Compressor, SplitCompressor
 from kuiper.config import inferred
@@ -46,6 +45,7 @@ from kuiper.privacy.gaussian import Gaussian
 from kuiper.record import Recorder
 from kuiper.record.checkpoints import CheckpointManager
 from kuiper.record.ending import Ending
+from kuiper.results.corrections import PEER_VALIDATION, PRIVATE_HEAD
 from kuiper.runtime.build import own_parts, torch_objects
 from kuiper.runtime.build.schedule_report import reported
 from kuiper.runtime.build.server import ServerBuilder
@@ -225,7 +225,8 @@ class Builder(ServerBuilder):
             raise SpecError(
                 "only federated algorithms can have private tensors", "derive it from FedAvg", key="algorithm"
             )
-        calls = model.calls if has_earlier_rules(self.config) else in_forward_order(model.calls, model.forward_calls)
+        by_last_call = PRIVATE_HEAD.is_missing_from(self.config)
+        calls = model.calls if by_last_call else in_forward_order(model.calls, model.forward_calls)
         options = algorithm.keywords | {"_calls_": calls, "_running_": list(model.statistics)}
         names = list(method.private_tensors(model.module, options))
         return list(model.slices) if ALL in names else names
@@ -298,7 +299,7 @@ class Builder(ServerBuilder):
                 self.values.fine_tune_steps,
                 self.values.fine_tune_lr,
                 "client_models" in self.values.scores,
-                validates_peers=self.scores_held_out and has_peers and not has_earlier_rules(self.config),
+                validates_peers=self.scores_held_out and has_peers and not PEER_VALIDATION.is_missing_from(self.config),
             ),
             client_state_memory=self.values.client_state_memory,
             unit=registry.unit(self.conf),

@@ -19,7 +19,6 @@ from kuiper.attacks.adversary import Adversary
 from kuiper.attacks.triggers import white
 from kuiper.boundary.calling import UserFunction, is_users
 from kuiper.boundary.seeding import seed_globals, undoing_reseeds
-from kuiper.compat.data_rules import has_earlier_rules
 from kuiper.compat.keys import as_stored, data_seed, fixed_pool, with_defaults
 from kuiper.config.bounds.client_data import NO_TEST_SET
 from kuiper.config.instantiate import call, factory
@@ -44,6 +43,7 @@ from kuiper.files.messages import for_key
 from kuiper.learner import Batches
 from kuiper.models.pretrained.model import PRETRAINED
 from kuiper.models.pretrained.preprocessor import Preprocessor
+from kuiper.results.corrections import IMAGE_TRANSFORMS, NORMALIZATION
 from kuiper.runtime.build import inferred
 from kuiper.runtime.build.label_attack import check_label_attack
 from kuiper.runtime.build.own_parts import own_shards
@@ -117,7 +117,7 @@ class DataBuilder:
 
     def _batches(self, adversary: Adversary, device: str, data: Dataset) -> Batches:
         """Return the batches of all nodes on `device`."""
-        data = with_transforms(data, self._transform, self._preprocess, has_earlier_rules(self.config))
+        data = with_transforms(data, self._transform, self._preprocess, IMAGE_TRANSFORMS.is_missing_from(self.config))
         # The processes of a pool use all cores already.
         data = with_prefetch(data, 0 if fixed_pool(self.conf) else self.values.loader_workers)
         resident = self.conf["dataset"].get("storage") == "memory"
@@ -291,7 +291,7 @@ class DataBuilder:
         make = self.seeded_factory(key)
         make = partial(make.func, *client, *make.args, **make.keywords)
         data = convert(call(group, make, {"seed": self.data_seed}, **extras), **defaults, _budget=self._cache_budget)
-        if not has_earlier_rules(self.config):
+        if not NORMALIZATION.is_missing_from(self.config):
             data = with_normalization(data, self._transform, self._preprocess)
         if (task := self.conf.get("task", {}).get("_target_")) in LEARNS_CLASSES:
             data = with_class_labels(data, binary=task.endswith("Binary"))

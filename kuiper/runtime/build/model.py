@@ -27,8 +27,6 @@ from kuiper.boundary.functions import (
     TRAIN_STEP,
 )
 from kuiper.boundary.seeding import seed_globals
-from kuiper.compat.data_rules import KEEPS_FROZEN
-from kuiper.compat.work_rule import WORK_RULE, charges_reads
 from kuiper.config.bounds.ending import NEEDS_SERVER, private_reason
 from kuiper.config.bounds.own_step import LIGHTNING_OPTIMIZER, is_constant
 from kuiper.config.bounds.peer_rounds import round_key
@@ -55,6 +53,9 @@ from kuiper.optim import SGD, Optimizer, SplitOptimizer
 from kuiper.optim.model_optimizer import ModelOptimizer
 from kuiper.optim.torch_optimizer import learning_rates
 from kuiper.optim.torch_schedule import Plateau
+from kuiper.results.corrections import CHARGED_READS, FROZEN_TENSORS
+from kuiper.results.corrections.rules import KEEPS_FROZEN
+from kuiper.results.corrections.work_rule import WORK_RULE
 from kuiper.runtime.build import inferred, own_step, torch_objects
 from kuiper.runtime.build.data import DataBuilder
 from kuiper.runtime.build.metrics import OwnEvaluate, lead_by_trial, server_score, with_metrics
@@ -181,11 +182,13 @@ class ModelBuilder(DataBuilder):
             announce_once(module, "the spec's `optimizer` replaces configure_optimizers, including its schedulers")
         built_in, own, size = self._is_built_in, self.user_step, self.values.batch_size
         if isinstance(own, UserUpdate):
-            own.measures_work, own.charges_reads = WORK_RULE in self.config["job"], charges_reads(self.config)
+            own.measures_work = WORK_RULE in self.config["job"]
+            own.charges_reads = own.measures_work and not CHARGED_READS.is_missing_from(self.config)
             own.expect(own_step.batches_per_call(self.conf, data), self.values.fine_tune_steps, size)
         has_own_loss = own is not None or isinstance(self.conf["loss"], Mapping)
         example = own_step.mixed_batch(data, size) if has_own_loss else data._first_batch(2 if built_in else size)
         self._messages.stand_in = cache(partial(local_data.stand_in, data, self.n, cloned(example), device))
+        keeps_frozen = self.config["job"].get(KEEPS_FROZEN, not FROZEN_TENSORS.is_missing_from(self.config))
         with _explaining_batch(self.conf, example), self._node_calls.restoring_globals(module):
             model = FlatModel(
                 module,
@@ -202,7 +205,7 @@ class ModelBuilder(DataBuilder):
                 _own=own,
                 _shortcuts=self.shortcuts,
                 _calls=self._node_calls,
-                _sends_rewritten=not self.config["job"].get(KEEPS_FROZEN),
+                _sends_rewritten=not keeps_frozen,
             )
             model.messages.start(model.module)
         own_step.report_findings(model, self.values)

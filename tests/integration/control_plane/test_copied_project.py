@@ -18,7 +18,8 @@ from kuiper.api.in_process import job as in_process
 from kuiper.cluster.prepare import code
 from kuiper.cluster.prepare.compose import composed
 from kuiper.cluster.prepare.used_code import stale_notes
-from kuiper.cluster.study.reuse import Need, search
+from kuiper.cluster.study.finding import Need
+from kuiper.cluster.study.reuse import search
 from kuiper.config.load import load
 from tests.support.jobs import manager
 from tests.support.projects import CONF, files_in, method, new_project, says

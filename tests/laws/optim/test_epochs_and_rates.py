@@ -1,6 +1,5 @@
 """Epochs and schedules mean what they mean in PyTorch, and a learning rate of 0 does no harm."""
 
-import json
 import math
 
 import numpy as np
@@ -21,6 +20,7 @@ from kuiper.runtime.trial import trial
 from tests.reference.federated import train
 from tests.reference.simulation import BASE, LR, N, Simulation
 from tests.support.jobs import write_spec
+from tests.support.releases import as_made_by
 from tests.support.simulating import simulate
 
 
@@ -74,14 +74,14 @@ def test_repeated_samples_take_no_virtual_time(tmp_path):
 ])
 def test_older_runs_with_too_few_steps_are_marked(release, epochs, conf, expected, tmp_path):
     Simulation(tmp_path, fedavg(local_epochs=epochs) | {"partition": "iid"} | conf)
-    (tmp_path / "environment.json").write_text(json.dumps({"packages": {"kuiper": release}}))
+    as_made_by(release, tmp_path)
     assert list(caveats_in(tmp_path)) == expected
 
 
 @pytest.mark.filterwarnings("ignore::kuiper.results.caveats.CaveatWarning")
 def test_a_marked_run_is_not_averaged_with_corrected_ones(tmp_path):
     folders = [simulate(tmp_path / str(seed), BASE | fedavg(local_epochs=5) | {"batch_size": 50, "seed": seed}) for seed in range(3)]
-    (folders[0] / "environment.json").write_text(json.dumps({"packages": {"kuiper": "0.5.0"}}))
+    as_made_by("0.5.0", folders[0])
     groups = by_configuration(list(kuiper.load(*folders)))
     assert sorted([run.config["conf"]["seed"] for run in group] for group in groups) == [[0], [1, 2]]
 

@@ -14,7 +14,7 @@ from kuiper.cluster.runs import ledger, studies, watch
 from kuiper.cluster.runs.ledger import Job
 from kuiper.cluster.runs.project import Project
 from kuiper.cluster.study import reuse
-from kuiper.cluster.study.reuse import Need
+from kuiper.cluster.study.finding import Finding, Need
 from kuiper.cluster.study.search.drive import advance, release
 from kuiper.cluster.study.search.state import SearchState
 from kuiper.cluster.submit import submit
@@ -59,7 +59,7 @@ def submit_search(spec: Spec, progress: Progress = silent, accept_code: bool = F
     return ledger.find(spec.job_name, project)
 
 
-def needed_runs(spec: Spec, found: Sequence[reuse.Finding]) -> list[tuple[reuse.Finding, float]]:
+def needed_runs(spec: Spec, found: Sequence[Finding]) -> list[tuple[Finding, float]]:
     """Pair each finding with the share of a full run that the search needs of it. A held run it needs counts as new."""
     record = studies.of_spec(spec, reuse.remaining(spec, found)[1])
     assert record
@@ -72,7 +72,7 @@ def needed_runs(spec: Spec, found: Sequence[reuse.Finding]) -> list[tuple[reuse.
     return pairs
 
 
-def _has_trained(found: reuse.Finding) -> bool:
+def _has_trained(found: Finding) -> bool:
     """Return False for a run that a race has held and never needed, or that has ended before its first score."""
     final = found.job.final if found.job else {}
     return final is None or bool(final.get("evaluation"))

@@ -1,0 +1,173 @@
+"""The table of results that a release has corrected, and the questions that commands ask it about a stored run.
+
+A new correction is one row of `TABLE`, with a function in `detectors`, and one test. It keeps no earlier behaviour.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Mapping
+from dataclasses import dataclass
+from pathlib import Path
+from typing import Any, Literal
+
+from kuiper.results.corrections import detectors
+from kuiper.results.corrections.detectors import Affected
+from kuiper.results.corrections.rules import release, rules_of, version_text
+from kuiper.results.corrections.stored_run import StoredRun
+
+WRONG, POSSIBLY_WRONG = "wrong scores", "possibly wrong scores"
+"""The labels of the caveats of affected runs."""
+
+
+@dataclass(frozen=True)
+class Correction:
+    """A change of results.
+
+    Attributes:
+        release: the first one that has it.
+        subject: what has changed, as a noun phrase.
+        sentence: what went wrong in an affected run. It may contain {own_step}.
+        detect: tells whether a run that lacks the correction is affected.
+        condition: completes "if ..." before the sentence, for a run that is possibly affected.
+        affects: the results that may differ.
+        is_marked: False if an affected run gets no caveat, because most such runs are right or have one already.
+        is_kept: True if forks and replays of earlier runs keep the earlier behaviour. No new row sets this.
+    """
+
+    release: str
+    subject: str
+    sentence: str
+    detect: Callable[[StoredRun], Affected]
+    condition: str = ""
+    affects: Literal["scores", "time"] = "scores"
+    is_marked: bool = True
+    is_kept: bool = False
+
+    def is_missing_from(self, config: Mapping[str, Any]) -> bool:
+        """Return True if a resolved configuration runs under the rules from before this correction."""
+        return rules_of(config) < release(self.release)
+
+
+# The code asks for these rows by name, because it still has their earlier behaviour.
+MEASURED_WORK = Correction(
+    "0.8.0",
+    "the work that the virtual clock charges for local_update",
+    "the virtual clock assumed that local_update makes one pass over its batches, as before kuiper 0.8.0",
+    detectors.one_pass,
+    affects="time",
+    is_marked=False,
+    is_kept=True,
+)
+FROZEN_TENSORS = Correction(
+    "0.9.0",
+    "the treatment of frozen tensors",
+    "before kuiper 0.9.0, your own step could make nodes send frozen tensors, if the model has any",
+    detectors.sent_frozen_tensors,
+    is_marked=False,
+    is_kept=True,
+)
+CHARGED_READS = Correction(
+    "0.9.0",
+    MEASURED_WORK.subject,
+    "the virtual clock charged one pass for training on local_data, and for an idle call",
+    detectors.estimated_work,
+    affects="time",
+    is_marked=False,
+    is_kept=True,
+)
+NORMALIZATION = Correction(
+    "0.9.0",
+    "the treatment of Normalize in dataset.augment",
+    "the Normalize in dataset.augment changed only the training images",
+    detectors.normalized_only_for_training,
+    is_kept=True,
+)
+IMAGE_TRANSFORMS = Correction(
+    "0.9.0",
+    "the order of the transforms in dataset.augment",
+    "a nested RandomErasing acted before normalization",
+    detectors.unrecognised,
+    is_kept=True,
+)
+PRIVATE_HEAD = Correction(
+    "0.9.0",
+    "the layers that fedper keeps private",
+    "fedper took the layer that the training step called last for the head",
+    detectors.unrecognised,
+    is_kept=True,
+)
+PEER_VALIDATION = Correction(
+    "0.9.0",
+    "the validation of peers",
+    "its peers were not validated in their own class proportions, which affects `validation_...` and whatever was "
+    "tuned or stopped by it",
+    detectors.peers_validated_on_all_classes,
+    is_kept=True,
+)
+
+TABLE = (
+    Correction(
+        "0.5.0",
+        "the BatchNorm statistics with which the model is scored",
+        "kuiper 0.4.0 scored and saved it with blank BatchNorm statistics because of its {own_step}",
+        detectors.blank_statistics,
+        condition="the model has BatchNorm",
+    ),
+    Correction(
+        "0.6.0",
+        "the number of local steps",
+        "before 0.6.0, kuiper took fewer steps than local_epochs on clients with less than one batch",
+        detectors.too_few_local_steps,
+        condition="a client was that small",
+    ),
+    MEASURED_WORK,
+    FROZEN_TENSORS,
+    CHARGED_READS,
+    NORMALIZATION,
+    IMAGE_TRANSFORMS,
+    PRIVATE_HEAD,
+    PEER_VALIDATION,
+)
+
+CURRENT_RULES = "0.10.0"
+"""The marker of a new run. It is never older than a row of the table."""
+
+
+@dataclass(frozen=True)
+class Fault:
+    """A correction that a stored run lacks and is, or may be, affected by."""
+
+    correction: Correction
+    is_certain: bool
+    sentence: str
+
+
+def faults_of(run: StoredRun, only_marked: bool = False) -> list[Fault]:
+    """Return the faults of a run, in the order of the table."""
+    faults = []
+    for row in TABLE:
+        if run.rules >= release(row.release) or (only_marked and not row.is_marked):
+            continue
+        if affected := row.detect(run):
+            sentence = row.sentence.format(own_step=detectors.own_step(run))
+            if affected is Affected.POSSIBLY and row.condition:
+                sentence = f"if {row.condition}, {sentence}"
+            faults.append(Fault(row, affected is Affected.YES, sentence))
+    return faults
+
+
+def release_faults(run_dir: Path) -> dict[str, str]:
+    """Return the caveats that its faults give a run, by label."""
+    sentences: dict[str, list[str]] = {}
+    for fault in faults_of(StoredRun(run_dir), only_marked=True):
+        sentences.setdefault(WRONG if fault.is_certain else POSSIBLY_WRONG, []).append(fault.sentence)
+    return {label: "; ".join([*each, "submit the spec again"]) for label, each in sentences.items()}
+
+
+def rules_of_fork(parent: StoredRun) -> str:
+    """Return the marker of a fork. It has the faults of its parent's steps, and any earlier behaviour that is kept."""
+    if faults_of(parent):
+        return version_text(parent.rules)
+    if any(row.is_kept and row.is_missing_from(parent.config) for row in TABLE):
+        return version_text(rules_of(parent.config))
+    return CURRENT_RULES
