@@ -11,7 +11,6 @@ from typing import Any, cast
 import torch
 from torch import Tensor, nn
 from torch.nn import functional
-from torch.overrides import TorchFunctionMode
 from torch.utils._pytree import tree_map_only
 
 from kuiper.data import IGNORED
@@ -20,7 +19,9 @@ from kuiper.data.whole_batch import model_inputs, whole_batch
 from kuiper.errors import SpecError
 from kuiper.tasks.calling import Substituted, call_module
 from kuiper.tasks.custom import Custom
+from kuiper.tasks.ignored_targets import IgnoredTargets
 from kuiper.tasks.language import Language, counted_targets
+from kuiper.tasks.segmentation import Segmentation
 from kuiper.tasks.shared_forward import SharedForward
 from kuiper.tasks.task import Task
 
@@ -44,19 +45,6 @@ class _Call:
         if self.outputs is None:
             self.outputs = call_module(self.module, cloned(self.inputs))  # The step needs them unchanged.
         return self._predictions(self.outputs)
-
-
-class _IgnoredTokens(TorchFunctionMode):
-    """Collects the `ignore_index` of the cross entropies that are computed, also of those inside the model."""
-
-    def __init__(self, found: set[int]) -> None:
-        super().__init__()
-        self._found = found
-
-    def __torch_function__(self, function: Any, types: Any, args: Any = (), kwargs: Any = None) -> Any:
-        if function in (functional.cross_entropy, functional.nll_loss):
-            self._found.add(kwargs["ignore_index"])
-        return function(*args, **(kwargs or {}))
 
 
 class StepTask(Task):
@@ -122,7 +110,7 @@ class StepTask(Task):
         def predict(inputs: Any) -> Tensor:
             return self._predictions(self.forward(outputs.module, inputs), targets)
 
-        with _IgnoredTokens(self._ignored):
+        with IgnoredTargets(self._ignored):
             self._task.check(predict(outputs.inputs), targets, classes)
             if isinstance(self._task, Language) and self._test_loss is not None:
                 self._call_step(self._test_loss, outputs.module, *cloned((outputs.inputs, targets)))
@@ -138,7 +126,12 @@ class StepTask(Task):
 
     def _sums(self, outputs: Any, targets: Any) -> dict[str, Any]:
         sums: dict[str, Any] = {}
-        loss = self._loss_with_predictions(outputs, targets)
+        if isinstance(self._task, Segmentation) and (test_loss := self._test_loss) is not None:
+            with self._task.following_loss():  # So the step must run before the task's scores.
+                if (loss := self._loss_with_predictions(outputs, targets)) is None:
+                    loss = test_loss(outputs.module, whole_batch(*cloned((outputs.inputs, targets))))
+        else:
+            loss = self._loss_with_predictions(outputs, targets)
         if self._task is not None:
             logits, scored = self._predictions(outputs, targets), self.scored_targets(targets)
             if isinstance(self._task, Language):

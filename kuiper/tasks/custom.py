@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import logging
 from collections.abc import Callable, Mapping
-from contextlib import suppress
+from contextlib import nullcontext, suppress
 from functools import partial
 from typing import Any
 
@@ -18,6 +18,7 @@ from kuiper._base.user_code import call_user
 from kuiper.errors import SpecError
 from kuiper.tasks.calling import call_module, select
 from kuiper.tasks.language import Language, counted_targets
+from kuiper.tasks.segmentation import Segmentation
 from kuiper.tasks.task import Task
 
 log = logging.getLogger(__name__)
@@ -74,7 +75,8 @@ class Custom(Task):
             outputs = self.predictions_in(outputs)
             if self._task is not None:
                 outputs, targets = self._task.torch_loss_arguments(outputs, targets)
-        return call_user("loss", self._loss, outputs, targets)
+        with self._task.following_loss(self._loss) if isinstance(self._task, Segmentation) else nullcontext():
+            return call_user("loss", self._loss, outputs, targets)
 
     def losses(self, outputs: Any, targets: Any) -> Tensor:
         """Return the loss of each sample, or the batch loss for all if it has no value for a single sample."""

@@ -2,8 +2,10 @@
 
 from __future__ import annotations
 
+import logging
 import math
-from collections.abc import Mapping
+from collections.abc import Iterator, Mapping
+from contextlib import contextmanager
 from typing import Any
 
 import torch
@@ -13,7 +15,10 @@ from torch.nn import functional
 from kuiper._base.score import Score
 from kuiper.data import IGNORED
 from kuiper.errors import SpecError
+from kuiper.tasks.ignored_targets import IgnoredTargets, declared_ignored
 from kuiper.tasks.task import PredictionTask
+
+log = logging.getLogger("kuiper.inferred")
 
 
 class Segmentation(PredictionTask):
@@ -23,13 +28,29 @@ class Segmentation(PredictionTask):
     the predictions; top_1, the percentage of correct positions; and the mean cross entropy.
 
     Args:
-        ignore_index: the target of positions that do not count.
+        ignore_index: the target of positions that do not count. With the default, those that the user's loss ignores
+            do not count either.
     """
 
     leading = Score("mean_iou", "mean IoU", "%")
+    _ignored_by_loss: list[int] | None = None
 
     def __init__(self, ignore_index: int = IGNORED) -> None:
         self._ignored = ignore_index
+
+    @contextmanager
+    def following_loss(self, loss: Any = None) -> Iterator[None]:
+        """Take the ignored targets from the first call of the user's loss in a block, unless the task has its own."""
+        if self._ignored != IGNORED or self._ignored_by_loss is not None:
+            yield
+            return
+        try:
+            with IgnoredTargets(found := declared_ignored(loss)):
+                yield
+        finally:  # A step that calls `backward` fails in an evaluation, after it has computed its loss.
+            self._ignored_by_loss = sorted(found - {IGNORED})
+            for index in self._ignored_by_loss:
+                log.info("task: the scores leave out the target %d, which is the ignore_index of the loss", index)
 
     def output_shape(self, targets: Tensor, classes: int) -> tuple[int, ...]:
         if not isinstance(targets, Tensor) or targets.is_floating_point() or targets.dim() < 2:
@@ -54,6 +75,8 @@ class Segmentation(PredictionTask):
         return self._by_position(outputs, targets).sum() / (targets.long() != self._ignored).sum().clamp(min=1)
 
     def sums(self, outputs: Tensor, targets: Tensor) -> dict[str, Any]:
+        for index in self._ignored_by_loss or ():
+            targets = targets.long().masked_fill(targets.long() == index, IGNORED)
         classes, counted = outputs.shape[1], targets.long() != self._ignored
         loss = self._by_position(outputs, targets).sum(dtype=torch.float64).item()
         pairs = (targets.long() * classes + outputs.argmax(1))[counted]
@@ -70,4 +93,14 @@ class Segmentation(PredictionTask):
         }
 
     def _by_position(self, outputs: Tensor, targets: Tensor) -> Tensor:
-        return functional.cross_entropy(outputs, targets.long(), ignore_index=self._ignored, reduction="none")
+        targets, classes = targets.long(), outputs.shape[1]
+        try:
+            return functional.cross_entropy(outputs, targets, ignore_index=self._ignored, reduction="none")
+        except IndexError as error:
+            if not len(outside := targets[(targets != self._ignored) & ((targets < 0) | (targets >= classes))]):
+                raise
+            raise SpecError(
+                f"a mask has the target {int(outside[0])}, and the model predicts {classes} classes",
+                f"if it means unlabelled, write `task: {{segmentation: {{ignore_index: {int(outside[0])}}}}}`",
+                key="task",
+            ) from error

@@ -1,0 +1,91 @@
+"""Segmentation leaves out the pixels that the user's loss ignores. The model is perfect on all others."""
+
+import pytest
+import torch
+from torch import nn
+from torch.nn import functional as F
+from torch.utils.data import TensorDataset
+
+from kuiper.errors import KuiperError
+from tests.support.jobs import events
+from tests.support.simulating import simulate
+
+
+def data(void):
+    """Three classes that the inputs reveal. The first of each mask's four rows is unlabelled."""
+    y = torch.randint(0, 3, (40, 4, 4))
+    x = F.one_hot(y, 3).permute(0, 3, 1, 2).float()
+    y[:, 0] = void
+    return TensorDataset(x[:30], y[:30]), TensorDataset(x[30:], y[30:])
+
+
+def perfect():
+    layer = nn.Conv2d(3, 4, 1, bias=False)
+    layer.weight.data = 5 * torch.eye(4, 3)[..., None, None]
+    return layer
+
+
+def hidden(outputs, targets, void):
+    return F.cross_entropy(outputs, targets, ignore_index=void)
+
+
+class Masked(nn.Module):
+    def __init__(self, void):
+        super().__init__()
+        self.ignore_index = void
+
+    def forward(self, outputs, targets):
+        counted = targets != self.ignore_index
+        return -(outputs.softmax(1).gather(1, (targets * counted)[:, None])[:, 0] * counted).mean()
+
+
+def step(model, batch, void):
+    return hidden(model(batch[0]), batch[1], void)
+
+
+def backward_step(model, batch, void):
+    (loss := step(model, batch, void)).backward()
+    return loss.detach()
+
+
+def own(name, **arguments):
+    return {"_target_": f"{__name__}.{name}", **arguments}
+
+
+def cross_entropy(index):
+    return {"loss": {"_target_": "torch.nn.CrossEntropyLoss", "ignore_index": index}}
+
+
+def run(folder, void, conf):
+    base = {"algorithm": "parameter_server", "num_workers": 2, "steps": 2, "batch_size": 4, "dataset": own("data", void=void),
+            "model": own("perfect"), "task": "segmentation", "self_check": True}
+    return simulate(folder, base | conf, allow=[__name__])
+
+
+LOSSES = {
+    "module": cross_entropy,
+    "function": lambda void: {"loss": own("hidden", void=void)},
+    "attribute": lambda void: {"loss": own("Masked", void=void)},
+    "train_step": lambda void: {"train_step": own("step", void=void)},
+    "backward": lambda void: {"train_step": own("backward_step", void=void)},
+}
+
+
+@pytest.mark.parametrize("void", [3, 255])
+@pytest.mark.parametrize("loss", LOSSES)
+def test_a_perfect_model_scores_100(tmp_path, caplog, loss, void):
+    caplog.set_level("INFO", "kuiper.inferred")
+    scores = events(run(tmp_path, void, LOSSES[loss](void)), "evaluation")
+    assert {(each["mean_iou"], each["top_1"]) for each in scores} == {(100, 100)}
+    assert not [each for each in caplog.records if each.levelname == "WARNING"]
+    assert f"leave out the target {void}" in caplog.text
+
+
+def test_the_tasks_own_index_takes_precedence(tmp_path):
+    run_dir = run(tmp_path, 3, cross_entropy(3) | {"task": {"segmentation": {"ignore_index": 255}}})
+    assert events(run_dir, "evaluation")[-1]["top_1"] == 75
+
+
+def test_a_target_beyond_the_classes_names_ignore_index(tmp_path):
+    with pytest.raises(KuiperError, match="(?s)target 255.*4 classes.*ignore_index: 255"):
+        run(tmp_path, 255, {})
