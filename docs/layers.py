@@ -55,6 +55,7 @@ TABLE = {
     "runtime": Layer(
         "Builds, checks, runs and recovers a job",
         "agent algorithms config.bounds config.inferred config.instantiate config.sizes config.targets files identity "
+        "config.arguments config.scoring "
         f"config.inline config.signatures learner link record registry results spec.job_conf {COMPONENTS}",
     ),
     "algorithms": Layer(

@@ -5,7 +5,6 @@ from __future__ import annotations
 import hashlib
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
-from functools import cached_property
 from typing import Any
 
 import numpy as np
@@ -18,7 +17,8 @@ from kuiper.aggregation.sums import ordered_mean
 from kuiper.algorithms.parts import JobParts, Nodes, Recording, Training
 from kuiper.data.silos import ClientData
 from kuiper.learner.client_scorer import ClientScorer
-from kuiper.learner.node_scores import NodeScorer
+from kuiper.learner.node_scores import NodeScorer, mean_validation
+from kuiper.results.scoring_plan import TRAINING
 
 
 @dataclass(frozen=True)
@@ -90,7 +90,7 @@ class Evaluator:
             else:
                 own, validation = self._scores_of_peers(scorer, list(map(int, owners)), models, reported)
                 of_nodes = validation | scorer.summary([own[node] for node in scorer.nodes.tolist()])
-                if self.recording.node_scoring.held_out:  # The primary metric is that on the peers' own samples.
+                if self.recording.node_scoring.plan.client_mean:
                     values = [np.nan if np.isinf(own.get(node, np.nan)) else own.get(node, np.nan) for node in owners]
                     worst = of_nodes["nodes_worst"]
         scores = mean_of_defined(each) | of_nodes
@@ -136,12 +136,10 @@ class Evaluator:
             return self.node_scorer().of_shared(theta)
         return {**self.training.learner.model.task.leading.spread(values), "nodes_set": "test"}
 
-    @cached_property
+    @property
     def _scores_own_samples(self) -> bool:
         """True if a peer is scored on its held-out samples or on its own test set, and not on the common one."""
-        if not self.recording.scores_nodes:
-            return False
-        return self.recording.node_scoring.held_out or self.node_scorer().part == "test"
+        return self.recording.scores_nodes and self.recording.node_scoring.plan.client_samples != TRAINING
 
     def scorer_of_peers(self, owners: Any) -> NodeScorer | None:
         """Return the scorer of the peers with these ids; None unless they are scored on samples of their own."""
@@ -159,7 +157,7 @@ class Evaluator:
             each = scorer.each(scorer.of_peer, (models[owners.index(node)] for node in rest), np.array(rest, np.int64))
             known |= zip(rest, each, strict=True)
         own = dict.fromkeys(scorer.nodes.tolist(), np.nan) | {node: score for node, (score, _) in known.items()}
-        return own, mean_of_defined([validation for _, validation in known.values()] or [{}])
+        return own, mean_validation([validation for _, validation in known.values()])
 
     def node_scorer(self, nodes: np.ndarray | None = None) -> NodeScorer:
         """Return the scorer of some nodes, by default of all honest ones."""

@@ -40,7 +40,6 @@ class OwnServer:
     Args:
         rule: the spec's pre-aggregators and aggregator, for `aggregate`.
         tolerated: returns the f for so many clients.
-        scores_at_clients: True if scores need what only the process of a client has.
         scales_weights: True if the attack boosts the change of the weights.
         optimizer_has_state: tells that of the server's optimizer.
         sent: the layout of the attachments of a request.
@@ -60,7 +59,6 @@ class OwnServer:
         rule: Rule,
         tolerated: Callable[[int], int],
         audit: ServerAudit,
-        scores_at_clients: bool,
         scales_weights: bool,
         optimizer_has_state: Callable[[], bool],
         sent: SentWeights,
@@ -69,7 +67,7 @@ class OwnServer:
         self.sent, self.scores = sent, {primary: math.nan} if primary else {}
         self._sends = bool(code.message_function and "send" in code.message_function.takes)
         self._starts: dict[int, Tensor] = {}
-        self.code, self.audit, self.scores_at_clients = code, audit, scores_at_clients
+        self.code, self.audit = code, audit
         self.sizes = AnswerSizes(8 + messages.trial_upload if messages.trial_upload else 0)
         self._messages, self._rule, self._tolerated = messages, rule, tolerated
         self._byzantine, self._attack = adversary.byzantine, UploadAttack(adversary, rule)

@@ -75,7 +75,9 @@ class Budget:
 
 def _refuses_budgets(run: Run) -> bool:
     """Return True if a run's scores do not come from one model, which `KEYS` need."""
-    conf = run.config["conf"]
+    if (plan := run._scoring) is not None:
+        return plan.at_clients or bool(plan.server_metric)
+    conf = run.config["conf"]  # a run before 0.10.0
     is_personal = conf.get("algorithm", {}).get("_personal_") or "client_models" in (conf.get("scores") or ())
     return bool(is_personal or server_primary(conf))
 

@@ -9,7 +9,7 @@ from dataclasses import dataclass
 from itertools import accumulate
 from typing import Any
 
-from kuiper._base.score import ATTACK_SUCCESS, REJECTED, Score
+from kuiper._base.score import ATTACK_SUCCESS, CLIENT_MEANS, REJECTED, SERVER, Score
 from kuiper._base.score.names import (
     NODE_COUNTS,
     NODES,
@@ -104,6 +104,24 @@ def series(
     return Series(score, label, tuple(step for step, _ in entries), values)
 
 
+def shared_primary(runs: Sequence[tuple[Score, Mapping[str, Any]]]) -> Score | None:
+    """Return a metric that can replace the different primary metrics of some runs, given their last evaluations.
+
+    That is the mean over clients if all have it, and otherwise the metric of the server's model. None means that they
+    need none, that they have different tasks, or that a spec has asked for the mean over clients and others lack it.
+    """
+    scores = {score for score, _ in runs}
+    means = [score for score, _ in runs if score.name in CLIENT_MEANS]
+    if len(scores) < 2 or len({score._per_model() for score, _ in runs}) > 1:
+        return None
+    if not all(mean._is_optional and mean == means[0] for mean in means):
+        return None
+    if means and len({last.get("nodes_set") for _, last in runs}) == 1:
+        return means[0]
+    is_servers = not means or any(mean._common_model == SERVER for mean in means)
+    return runs[0][0].of_server() if is_servers else runs[0][0]._per_model()
+
+
 def mean_rejections(events: Sequence[Mapping[str, Any]]) -> dict[str, float]:
     """Return the shares of attackers and of honest nodes rejected, as means over the steps that record them."""
     found = {name: [each[name] for each in events if _is_number(each.get(name))] for name in REJECTED}
@@ -127,6 +145,8 @@ def describe(name: str, leading: Score, central_dp: bool = False) -> tuple[Score
     if name == leading.name:
         return leading, f"test {leading.label}"
     plain = name.removeprefix(VALIDATION).removeprefix(TRAINING)
+    if leading.name not in CLIENT_MEANS:  # The other numbers need not be those of the server's model.
+        leading = leading._per_model()
     of_nodes = name == "worst" or (name.startswith(NODES) and name not in NODE_COUNTS)
     same = plain == leading.name or summarizes_primary(name)
     unit = leading.unit if same else "%" if plain in PERCENT else "s" if name in SECONDS else ""

@@ -18,7 +18,8 @@ from kuiper.analysis.study import Runs
 from kuiper.errors import UsageError
 from kuiper.files.numerals import parse_bytes
 from kuiper.record.metrics import read_metrics
-from kuiper.results.notes import first_few
+from kuiper.results.notes import Note, first_few
+from kuiper.results.scoring_plan import NO_OWNERS
 from kuiper.results.seeds import UNMEASURED
 from kuiper.spec.validation import seconds
 
@@ -71,6 +72,7 @@ def read_at(runs: Runs, metric: str, at: str | Budget) -> Readout:
         chosen = [*map(_best, complete, criteria)]
         labels = " or ".join(dict.fromkeys(each.label for each in criteria))
         text = f"Scores are from each run's evaluation with the best {labels}."
+        notes += unowned_validation(complete)
     else:
         count = int(at.partition(":")[2])
         chosen = [_last(run, count) for run in complete]
@@ -120,6 +122,12 @@ def _describe_windows(windows: Sequence[tuple[int, int]], count: int, unit: str)
     return f"Scores are means of each run's last {count} evaluations ({unit}s {spans}).", notes
 
 
+def unowned_validation(runs: Sequence[Run]) -> list[Note]:
+    """Return a note if some of the runs validate their clients' own models on samples without owners."""
+    found = [run.folder for run in runs if run._scoring and run._scoring.lacks_owners]
+    return [Note("unowned validation", f"Validation decided, but {NO_OWNERS}.", found)] if found else []
+
+
 def _last(run: Run, count: int) -> list[int]:
     trained = [index for index in run._own if run.rounds[index] > 0]
     if len(trained) < count:
@@ -141,12 +149,12 @@ def _best(run: Run, by: Score) -> list[int]:
 def _validation_score(run: Run) -> Score:
     """Return the primary metric on the validation set. For a mean over clients, it is the metric that they average."""
     last, primary = run.evaluations[-1], run.score
-    name, label = VALIDATION + primary.name, primary.label
-    if primary.name in CLIENT_MEANS and "task" in run.config["conf"]:
+    metric = primary._per_model()
+    name, label = VALIDATION + metric.name, metric.label
+    if metric.name in CLIENT_MEANS and "task" in run.config["conf"]:  # a run before 0.10.0
         from kuiper.config.bounds.metrics import primary_name
 
         name = VALIDATION + primary_name(run.config["conf"])
-        label = label.removeprefix(f"{CLIENT_MEANS[primary.name]} ")
     if name in last:
         return replace(primary, name=name, label=f"validation {label}")
     if f"{VALIDATION}loss" in last:  # The task is the user's, and only the job knew its metric.

@@ -16,7 +16,7 @@ import yaml
 from kuiper import registry
 from kuiper._base.score import ACCURACY, CLIENT_MEANS, Score
 from kuiper.analysis.labels import labels
-from kuiper.analysis.measures import Series, mean_rejections, series, traffic
+from kuiper.analysis.measures import Series, mean_rejections, series, shared_primary, traffic
 from kuiper.analysis.privacy import privacy_by_round
 from kuiper.cluster.prepare.edits import Edits
 from kuiper.cluster.runs.fetch import update_copies_in
@@ -37,6 +37,7 @@ from kuiper.results.degraded import Absence, absences_in
 from kuiper.results.display_names import FILE, DisplayNames
 from kuiper.results.disturbances import Disturbance, disturbances, train_clock_of
 from kuiper.results.early_end import EarlyEnd, early_end_in, is_paused
+from kuiper.results.scoring_plan import ScoringPlan
 from kuiper.results.settings import Settings, recorded
 
 if TYPE_CHECKING:
@@ -140,6 +141,8 @@ class Run:
     inferred: Settings = field(default_factory=dict, repr=False, compare=False, kw_only=True)
     conditions: Conditions = field(default_factory=unknown, repr=False, compare=False, kw_only=True)
     step_numbers: dict[str, Any] = field(default_factory=dict, repr=False, compare=False)
+    _primary: Score = field(default=ACCURACY, repr=False, compare=False, kw_only=True)
+    _scoring: ScoringPlan | None = field(default=None, repr=False, compare=False, kw_only=True)
     _last_evaluation: Mapping[str, Any] | None = field(default=None, repr=False, compare=False)  # with the digest
     _edited_data: Sequence[str] = field(default=(), repr=False, compare=False)
     _edited_artifact: Sequence[str] = field(default=(), repr=False, compare=False)
@@ -233,6 +236,8 @@ def load_runs(
             lacking[folder] = error
     if not runs and lacking:
         raise next(iter(lacking.values()))
+    if shared := shared_primary([(run._primary, run.evaluations[-1]) for run in runs if run.evaluations]):
+        runs = [_load(run.folder, run.state, measure, without_evaluation, shared) for run in runs]
     runs = [_as_old_copy(run, old[run.folder]) if run.folder in old else run for run in runs]
     edits = Edits()
     runs = [
@@ -254,9 +259,11 @@ def _as_old_copy(run: Run, text: str) -> Run:
     return replace(run, state=state, caveats={**run.caveats, OLD_COPY: text})
 
 
-def _load(folder: Path, state: str | None, measure: str | None, without_evaluation: bool) -> Run:
+def _load(
+    folder: Path, state: str | None, measure: str | None, without_evaluation: bool, primary: Score | None = None
+) -> Run:
     if folder.is_file():
-        return _load_file(folder, measure)
+        return _load_file(folder, measure, primary)
     config, perf = relocated_config(folder, _read_config(folder / "config.yaml")), folder / "ps" / "training_perf"
     metrics = folder / "ps" / "metrics.jsonl"
     stored = None if without_evaluation and not perf.exists() else load_perf(perf)
@@ -269,7 +276,9 @@ def _load(folder: Path, state: str | None, measure: str | None, without_evaluati
     )
     early_end, state = early_end_in(events), _state(folder) if state is None else state
     state = "STOPPED" if is_paused(early_end) and state in ("SUCCEEDED", "") else state
-    run = _run(folder, config, score, evaluations, events, virtual, state, _diverged(events, evaluations), measure)
+    run = _run(
+        folder, config, primary or score, evaluations, events, virtual, state, _diverged(events, evaluations), measure
+    )
     job_folder = folder.absolute().parent.parent if config["job"].get("cell") else folder.absolute().parent
     names = recorded_names(job_folder) or DisplayNames(config["job"].get("settings", {}).get("labels", {}))
     run = replace(
@@ -293,7 +302,7 @@ def recorded_names(job_folder: Path) -> DisplayNames | None:
     return DisplayNames(labels) if isinstance(labels, dict) else None
 
 
-def _load_file(path: Path, measure: str | None) -> Run:
+def _load_file(path: Path, measure: str | None, primary: Score | None) -> Run:
     """Load a training_perf alone, this version's or one of Oort's or FedScale's, whose clocks are virtual."""
     if path.suffix in (".yml", ".yaml"):
         raise RecordError(f"{path} is a spec, and holds no results", "give its `job_name` instead")
@@ -308,7 +317,7 @@ def _load_file(path: Path, measure: str | None) -> Run:
     diverged = perf.get("diverged") if isinstance(perf.get("diverged"), int) else _diverged((), evaluations)
     job |= {"seed_references": perf["seed_references"]} if "seed_references" in perf else {}
     config = {"job": job, "conf": conf}
-    run = _run(path, config, score, evaluations, (), conf.get("clock") == "virtual", "", diverged, measure)
+    run = _run(path, config, primary or score, evaluations, (), conf.get("clock") == "virtual", "", diverged, measure)
     beside = absences_in(path.parent.parent) if path.parent.name == "ps" else []  # earlier releases have no such key
     caveats = caveats_in(path.parent.parent) if path.parent.name == "ps" else {}
     run = replace(run, caveats=caveats or perf.get("caveats", {}), disturbances=tuple(perf.get("disturbances", ())))
@@ -374,6 +383,8 @@ def _run(
         _rejections=mean_rejections([each for each in events if each.get("step", 0) > forked_at(config)]),
         _last_evaluation=next((event for event in reversed(events) if event.get("event") == "evaluation"), None),
         _training_loss=last.get("loss"),
+        _primary=score,
+        _scoring=ScoringPlan.recorded(begun),
         inferred=recorded(begun),
         conditions=conditions_in(events, forked_at(config)),
         is_reestimated=bool(begun.get("reestimated")),

@@ -97,10 +97,10 @@ def choose(runs: Runs, tune: Mapping[str, Any] | None = None) -> tuple[Runs, lis
     over, worst_over = tune["over"], tune.get("worst_over")
     for axis in filter(None, (over, worst_over)):
         runs.check_axis(axis)
-    name, lower = named_metric(tune.get("by")) or (VALIDATION + runs.score.name, None)
+    name, lower = named_metric(tune.get("by")) or (VALIDATION + runs.score._per_model().name, None)
     cost = name if name in TUNING_COSTS else None
     if cost:  # The primary metric decides if no value reaches the target.
-        name, lower = VALIDATION + runs.score.name, None
+        name, lower = VALIDATION + runs.score._per_model().name, None
         name = name if all(name in run.evaluations[-1] for run in runs if run.evaluations) else runs.score.name
     score = score_named(name, runs.score)
     direction = score.lower_is_better if score.lower_is_better or has_direction(name, runs.score) else None

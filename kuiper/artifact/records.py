@@ -33,7 +33,7 @@ Files = dict[str, bytes | Path]
 _TEXT = frozenset([
     "event", "unit", "algorithm", "model", "dataset", "data", "digest", "score", "non_finite", "early_end", "cause",
     "kind", "device", "role", "name", "nodes_set", "epsilon_covers", "randomness", "momentum", "statistics",
-    "data_set", "sample_mode", "gradient_policy", "task", "run_id", "settings", "conditions",
+    "data_set", "sample_mode", "gradient_policy", "task", "run_id", "settings", "conditions", "scoring",
 ])  # fmt: skip
 _JOB = (
     "series", "run_id", "mode", "task", "allow", "tolerate", "retry", "code", "extended", "pause_at",

@@ -10,6 +10,8 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
 from kuiper import registry
+from kuiper._base.score import ACCURACY, Score
+from kuiper._base.score.names import label_of
 from kuiper.compat.keys import with_defaults
 from kuiper.display.called import as_called
 from kuiper.display.output import error_json, note, print_json
@@ -126,7 +128,7 @@ def check(
             )
             more += [_tensor_line(kind, sizes) for kind, sizes in built["tensors"].items() if sizes]
         more += [f"  inferred   {line}" for line in built.get("inferred", ())]
-        print("\n".join(summary(configs[0], settings, shape=built.get("shape")) + more))
+        print("\n".join(summary(configs[0], settings, built.get("shape"), built.get("score")) + more))
     return 0
 
 
@@ -144,7 +146,7 @@ def _draw_labels(counts: dict[str, Any] | None, output: Path) -> Path:
 
 
 def _data(conf: dict[str, Any]) -> str:
-    from kuiper.config.bounds.client_data import NO_TEST_SET
+    from kuiper.config.scoring import NO_TEST_SET
     from kuiper.config.sizes import has_client_datasets
 
     if not has_client_datasets(conf):
@@ -166,7 +168,24 @@ def _network_note(conf: dict[str, Any], shape: Sequence[int] | None) -> str:
     return ""
 
 
-def summary(config: dict[str, Any], settings: Settings | None = None, shape: Sequence[int] | None = None) -> list[str]:
+def _expected_score(conf: dict[str, Any], folder: Path) -> str:
+    """Describe the scoring plan of a job that has not been built."""
+    from kuiper.config.bounds.metrics import primary_name
+    from kuiper.config.scoring import expected_plan
+
+    plan, name = expected_plan(conf, folder), primary_name(conf)
+    text = plan.describe(ACCURACY if name == ACCURACY.name else Score(name, label_of(name)))
+    expects_test_sets = plan.client_mean and not plan.is_required
+    is_open = expects_test_sets or not conf["algorithm"]["_target_"].startswith("kuiper.")
+    return f"{text} (expected; --build confirms it)" if is_open else text
+
+
+def summary(
+    config: dict[str, Any],
+    settings: Settings | None = None,
+    shape: Sequence[int] | None = None,
+    score: str | None = None,
+) -> list[str]:
     """A resolved configuration in a few lines for a person."""
     from kuiper.config import inferred
     from kuiper.config.bounds import privacy, schedule
@@ -200,6 +219,7 @@ def summary(config: dict[str, Any], settings: Settings | None = None, shape: Seq
         ("model", f"{_call(conf['model'])}, {_call(trained_by)}, {conf['engine']} engine{_network_note(conf, shape)}"),
         ("optimizer", f"{_call(conf['optimizer'])}, schedule {_call(conf['schedule'])}"),
         *schedule.summary_rows(conf),
+        ("score", score or _expected_score(values, Path(job["spec_folder"]))),
     ]
     explained = {label: settings[key] for key, label in _SETTINGS.items() if key in settings}
     rows += [(label, str(each)) for label, each in explained.items() if each.reason and each.matters is not False]

@@ -18,7 +18,7 @@ from kuiper import registry
 from kuiper.compat import formats
 from kuiper.compat.keys import RELEASED_SETTINGS, added_values, with_defaults, without_new_defaults
 from kuiper.config import advice, choices, inferred, inline, metadata, nested, pretrained, targets, trackers, tree, uses
-from kuiper.config.bounds import client_data, metrics, own_server, own_step
+from kuiper.config.bounds import metrics, own_server, own_step
 from kuiper.config.bounds.cross_check import cross_check
 from kuiper.config.bounds.processes import default_device
 from kuiper.config.bounds.rows import declared
@@ -27,6 +27,7 @@ from kuiper.config.choices import Catalogue, Choice
 from kuiper.config.metadata import CARRIED, MISSING
 from kuiper.config.named_files import declare_own_files, resolve_named_files, resolve_paths
 from kuiper.config.references import References
+from kuiper.config.scoring import NO_TEST_SET
 from kuiper.config.signatures import call_of
 from kuiper.config.weights_origin import weights_origin
 from kuiper.errors import SpecError
@@ -297,7 +298,7 @@ class _Composer:
         own_data = self.chosen.get("client_dataset")
         if (own_data and own_data.is_inline) or values.get("client_dataset") is not None:
             known.defaults["partition"] = "natural"
-            absent = client_data.NO_TEST_SET
+            absent = NO_TEST_SET
             self.chosen.setdefault("dataset", Choice(absent, self.location("client_dataset"), {"_target_": absent}))
         data = self.chosen.get("dataset")
         if data and data.is_inline and targets.returns_three(data.parameters["_target_"], self.spec.path.parent):
@@ -560,7 +561,7 @@ class _Composer:
         written = self.choice("algorithm").parameters
         if written.get("local_steps") and not written.get("local_epochs") and self._defaults_to_epochs:
             conf["algorithm"]["local_epochs"] = None
-        if conf["dataset"]["_target_"] == client_data.NO_TEST_SET:  # plots and tables show this name
+        if conf["dataset"]["_target_"] == NO_TEST_SET:  # plots and tables show this name
             conf["dataset"]["_name_"] = conf["client_dataset"]["_name_"]
         resolve_named_files(conf["dataset"], self.spec.path.parent)
         if registry.uses(conf["algorithm"], "servers"):

@@ -18,11 +18,13 @@ from kuiper.config import inline, sizes, targets
 from kuiper.config.bounds import attack_share, metrics
 from kuiper.config.bounds.own_server import READING_MODELS
 from kuiper.config.bounds.peer_rounds import round_key
-from kuiper.config.bounds.personal import scores_held_out
+from kuiper.config.scoring import expected_plan
 from kuiper.registry import Conf
+from kuiper.results.scoring_plan import EVALUATED, FINE_TUNED, PRIVATE, SENT, ScoringPlan
 from kuiper.results.settings import Setting, Settings
 
 _POOLED = "the global model is scored with statistics from all nodes' pooled training samples"
+_OWN_MODEL_KEYS = {PRIVATE: "algorithm", FINE_TUNED: "fine_tune_steps", EVALUATED: "evaluate", SENT: "server_message"}
 
 
 @dataclass(frozen=True)
@@ -38,6 +40,7 @@ class Facts:
     has_unequal_clients: bool | None
     takes_global_model: bool
     takes_samples: bool
+    scoring: ScoringPlan
     reads_statistics: str = ""
 
 
@@ -50,6 +53,7 @@ def read_facts(config: Conf) -> Facts:
         has_unequal_clients=_has_unequal_clients(conf),
         takes_global_model=takes_global_model(conf, folder),
         takes_samples=any("samples" in targets.required_of_rule(each, folder) for each in rules),
+        scoring=expected_plan(conf, folder),
     )
 
 
@@ -62,7 +66,7 @@ def settings(config: Conf, facts: Facts | None = None) -> Settings:
         _weighting(conf, facts),
         _overcommit(conf),
         _task(conf),
-        _primary_metric(conf),
+        _primary_metric(conf, facts.scoring),
         _engine(conf),
         _timing({**config, "conf": conf}),
     ]
@@ -173,15 +177,15 @@ def _task(conf: Conf) -> Setting | None:
     return default if default.value == value else Setting("task", value)
 
 
-def _primary_metric(conf: Conf) -> Setting | None:
+def _primary_metric(conf: Conf, plan: ScoringPlan) -> Setting | None:
     """Return the primary metric of a job whose clients have their own test sets, and whose spec names none."""
-    key, algorithm = "primary_metric", conf["algorithm"]
+    key = "primary_metric"
     if conf.get(key) or not conf["partition"].get("_by_client_"):
         return None
-    if not scores_held_out(conf):
+    if not plan.client_mean:
         return Setting(key, "the score of the global model")
-    cause = "algorithm" if algorithm.get("_personal_") else "fine_tune_steps" if conf.get("fine_tune_steps") else ""
-    return Setting(key, "nodes_mean", "each client's own model is scored", cause)
+    cause = _OWN_MODEL_KEYS.get(plan.own_models, "")
+    return Setting(key, plan.client_mean, "each client's own model is scored", cause)
 
 
 def _engine(conf: Conf) -> Setting:

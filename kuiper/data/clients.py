@@ -9,15 +9,13 @@ import logging
 import unicodedata
 from collections import Counter
 from collections.abc import Mapping
-from dataclasses import replace
 from pathlib import Path
 from typing import Any
 
 import numpy as np
-import torch
 
 from kuiper.data.dataset import Dataset
-from kuiper.data.groups import NOBODY, with_clients
+from kuiper.data.groups import NOBODY, with_clients, with_train_clients
 from kuiper.errors import SpecError
 from kuiper.files import numerals
 from kuiper.files.cells import warn_of_similar
@@ -125,7 +123,7 @@ def with_client_map(data: Dataset, path: str) -> Dataset:
         )
     if lost:
         log.warning("%s: %d of %d training samples are not in it, and take no part", file, lost, total)
-    return replace(data, train_clients=torch.from_numpy(clients), test_clients=None)
+    return with_train_clients(data, clients)
 
 
 def _with_lists(data: Dataset, lists: Mapping[str, list[int]], file: Path) -> Dataset:

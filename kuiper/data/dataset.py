@@ -58,6 +58,8 @@ class Dataset:
             than once. `train_clients` then has one of the holders.
         _black: (channels, 1, 1), the normalized value of black, if an augmentation needs it.
         _train_order: (N,) the position of each sample in the last group that lists it (`kuiper.data.groups`).
+        _validation_owners: int64 (2, P), pairs of a validation sample and a client that it belongs to, numbered as in
+            train_clients; None where that is not known.
 
     Raises:
         SpecError: a tensor has the wrong dtype, shape or length, holds a value that is not finite or
@@ -86,6 +88,7 @@ class Dataset:
     _train_holders: Any = None
     _black: Tensor | None = None
     _train_order: np.ndarray | None = None
+    _validation_owners: np.ndarray | None = None
 
     @classmethod
     def from_sources(

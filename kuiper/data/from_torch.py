@@ -152,7 +152,7 @@ def from_torch(
         tokens=found_tokens if tokens is None else tokens,
         names=names if len(names) == classes else (),
         train_weights=_weights(train),
-        **_number_clients(clients["train"], clients["test"]),
+        **_number_clients(clients["train"], clients["test"], clients.get("validation")),
     )
 
 
@@ -266,13 +266,18 @@ def _class_names(dataset: Any) -> tuple[str, ...]:
     return tuple(str(name) for name in sorted(numbers, key=numbers.__getitem__))
 
 
-def _number_clients(train: np.ndarray | None, test: np.ndarray | None) -> dict[str, Any]:
-    """Number clients from 0 in the sorted order of their ids; a test client without training samples gets -1."""
+def _number_clients(train: np.ndarray | None, test: np.ndarray | None, validation: np.ndarray | None) -> dict[str, Any]:
+    """Number clients from 0 in the sorted order of their ids; a client without training samples gets -1."""
     if train is None:
         return {}
     ids, numbers = np.unique(train, return_inverse=True)
     number_of = {client: number for number, client in enumerate(ids.tolist())}
+
+    def numbered(clients: np.ndarray) -> list[int]:
+        return [number_of.get(client, -1) for client in clients.tolist()]
+
     return {
         "train_clients": torch.from_numpy(numbers),
-        "test_clients": None if test is None else torch.tensor([number_of.get(one, -1) for one in test.tolist()]),
+        "test_clients": None if test is None else torch.tensor(numbered(test)),
+        "_validation_owners": None if validation is None else np.array([range(len(validation)), numbered(validation)]),
     }

@@ -60,7 +60,12 @@ def with_clients(data: Dataset, groups: Sequence[np.ndarray]) -> Dataset:
         from scipy.sparse import csr_array
 
         holders = csr_array((np.ones_like(samples), (samples, owners)), shape=(len(clients), len(groups)))
-    return replace(data, train_clients=torch.from_numpy(clients), test_clients=None, _train_holders=holders)
+    return replace(with_train_clients(data, clients), _train_holders=holders)
+
+
+def with_train_clients(data: Dataset, clients: np.ndarray) -> Dataset:
+    """Return the dataset with other clients (N,), to which none of its test and validation samples belong."""
+    return replace(data, train_clients=torch.from_numpy(clients), test_clients=None, _validation_owners=None)
 
 
 def with_groups(data: Dataset, groups: Any) -> Dataset:

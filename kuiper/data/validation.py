@@ -59,7 +59,15 @@ def hold_out(data: Dataset, fraction: float, seed: int, client_sizes: tuple[int,
         **{name: _select(each, stays) for name, each in training.items()},
         validation_x=x,
         validation_y=y,
+        _validation_owners=_owners(data, held),
     )
+
+
+def _owners(data: Dataset, held: np.ndarray) -> np.ndarray | None:
+    """Return the pairs (2, P) of a position in `held` and a client that holds this training sample."""
+    if data._train_holders is not None:
+        return np.stack(data._train_holders[held].nonzero()).astype(np.int64)
+    return None if data.train_clients is None else np.stack([np.arange(len(held)), data.train_clients.numpy()[held]])
 
 
 def _can_spare(clients: np.ndarray, least: int, most: int | None) -> np.ndarray:

@@ -11,7 +11,7 @@ from dataclasses import asdict
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, NoReturn
 
-from kuiper._base.score import ATTACK_SUCCESS, CLIENT_MEANS, Score
+from kuiper._base.score import ATTACK_SUCCESS, CLIENT_MEANS, CLIENTS, PEERS, SERVER, Score
 from kuiper._base.score.names import label_of, name_fault
 from kuiper.display.called import all_as_called, as_called
 from kuiper.results.degraded import degraded_text
@@ -27,6 +27,8 @@ if TYPE_CHECKING:
 COLOURS = {"SUCCEEDED": "green", "RUNNING": "cyan", "FAILED": "red", "LOST": "red", "STOPPED": "yellow"}
 LINE_INTERVAL = 30.0
 """Minimum seconds between two progress lines in a file or pipe."""
+_HOLDERS = {SERVER: "server ", PEERS: "common ", CLIENTS: "common "}
+"""The word that tells the test metrics from a mean over the clients' own samples."""
 _NOT_LISTED = ("loss", "top_1", "top_5", "r2")
 _MOST_LISTED = 4  # metrics beside the primary one, in a line about an evaluation
 
@@ -198,16 +200,20 @@ def evaluation_text(evaluation: Mapping[str, Any], unit: str = "step") -> str:
     """One line about an evaluation: its primary metric, the user's metrics and its loss, and any divergence."""
     score = Score.of(evaluation)
     average = "average model" + " on the test set" * (score.name in CLIENT_MEANS)
-    names = {score.name: score.label, "worst": "worst node", "average_model": average}
+    of_server = (
+        {score._averaged: score.of_server().label} if score._is_optional and score._common_model == SERVER else {}
+    )
+    names = {score.name: score.label, **of_server, "worst": "worst node", "average_model": average}
     parts = [
         f"{label} {score.text(evaluation[key])}" for key, label in names.items() if evaluation.get(key) is not None
     ]
     others = [key for key, value in evaluation.items() if isinstance(value, float) and not name_fault(key)]
-    others = [key for key in others if key not in (score.name, *_NOT_LISTED)]
-    parts += [f"{label_of(key)} {evaluation[key]:.4g}" for key in others[:_MOST_LISTED]]
+    others = [key for key in others if key not in (*names, *_NOT_LISTED)]
+    holder = _HOLDERS.get(score._common_model, "")
+    parts += [f"{holder}{label_of(key)} {evaluation[key]:.4g}" for key in others[:_MOST_LISTED]]
     parts.append(_attack_text(evaluation))
     if evaluation.get("consensus_distance") is not None:
         parts.append(f"RMS distance to consensus {evaluation['consensus_distance'] ** 0.5:.3g}")
     pattern = "{:.4f}" if abs(evaluation.get("loss") or 0) < 1e6 else "{:.4g}"
-    parts += [loss_text(evaluation, pattern, "test loss"), divergence_text(evaluation.get("diverged"), unit)]
+    parts += [loss_text(evaluation, pattern, f"{holder}test loss"), divergence_text(evaluation.get("diverged"), unit)]
     return ", ".join(filter(None, parts))

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import logging
 import math
-from collections.abc import Callable, Iterable
-from dataclasses import dataclass
+from collections.abc import Callable, Iterable, Sequence
+from dataclasses import dataclass, field
 from functools import cached_property, partial
 from itertools import repeat
 from typing import Any
@@ -13,18 +13,26 @@ from typing import Any
 import numpy as np
 import torch
 
+from kuiper._base.score import PEERS
 from kuiper._base.score.undefined import has_diverged, mean_of_defined, warn_once
 from kuiper.data import Dataset, Source
 from kuiper.data.silos import ClientData
 from kuiper.errors import SpecError
 from kuiper.learner.evaluation.client_scores import NODE_SCORES
 from kuiper.learner.evaluation.evaluate import evaluate, evaluate_nodes, evaluate_validation, trusted_batches
-from kuiper.learner.evaluation.local_samples import NODES, local_samples, validation_samples, warn_of_unscored
+from kuiper.learner.evaluation.local_samples import (
+    NODES,
+    local_samples,
+    matched_validation_samples,
+    own_validation_samples,
+    warn_of_unscored,
+)
 from kuiper.learner.evaluation.score_threads import scoring_pool
 from kuiper.learner.learner import Learner
 from kuiper.learner.personal import PersonalLearner
 from kuiper.learner.pool.tasks import Task
 from kuiper.optim import Optimizer
+from kuiper.results.scoring_plan import MATCHED, OWN, ScoringPlan
 
 log = logging.getLogger(__name__)
 
@@ -34,20 +42,22 @@ class NodeScoring:
     """The settings of scores per node.
 
     Attributes:
-        held_out: True if scores must come from samples that nodes do not train on.
+        plan: which model is scored on which samples.
         most_nodes: that are scored.
         fine_tune_steps: that a copy of the model takes on a node's training samples before it is scored.
         fine_tune_lr: of these steps; None for the optimizer's initial learning rate.
-        client_models: True to evaluate each client's own model on the whole test set too.
-        validates_peers: True to validate each peer's model in the peer's own class proportions.
     """
 
-    held_out: bool = False
+    plan: ScoringPlan = field(default_factory=ScoringPlan)
     most_nodes: int = NODES
     fine_tune_steps: int = 0
     fine_tune_lr: float | None = None
-    client_models: bool = False
-    validates_peers: bool = False
+
+
+def mean_validation(each: Sequence[dict[str, Any]]) -> dict[str, Any]:
+    """Return the mean of the nodes' validation scores. A node without any is counted in `NAME_left_out`."""
+    undefined = {name: math.nan for scores in each for name in scores}
+    return mean_of_defined([undefined | scores for scores in each])
 
 
 class NodeScorer:
@@ -73,7 +83,7 @@ class NodeScorer:
         if self.part != "train":
             return
         remedy = "write `client_holdout: 0.25` to hold out a quarter of each client's samples"
-        if self._settings.held_out:
+        if self._settings.plan.is_required:
             raise SpecError("is 0, and the clients of this dataset have no test samples", remedy, key="client_holdout")
         log.warning("scores: nodes are scored on samples that they train on; %s", remedy)
 
@@ -81,14 +91,14 @@ class NodeScorer:
         """Return the `summary` of nodes that all have the server's model theta (d,)."""
         model = self._learner.with_initial(theta) if isinstance(self._learner, PersonalLearner) else theta
         if self._settings.fine_tune_steps:
-            scores, validation = zip(*self.each(self.with_validation, repeat(model)), strict=True)
-            return mean_of_defined(validation) | self.summary(list(scores))
-        of_peers = {}
-        if self._settings.validates_peers and self._validation:
-            of_peers = mean_of_defined([scores for _, scores in self.each(self.with_validation, repeat(model))])
+            scores, each = zip(*self.each(self.with_validation, repeat(model)), strict=True)
+            return mean_validation(each) | self.summary(list(scores))
+        plan, validation = self._settings.plan, {}
+        if plan.validation == OWN or (plan.validation == MATCHED and plan.common_model == PEERS):
+            validation = mean_validation([scores for _, scores in self.each(self.with_validation, repeat(model))])
         if self._whole.model.messages.read_in_scoring:
-            return of_peers | self.summary(self.each(self._of_server_model, repeat(model)))
-        return of_peers | self.summary(self._evaluate(model, self._whole.trusted, list(self._samples.values())))
+            return validation | self.summary(self.each(self._of_server_model, repeat(model)))
+        return validation | self.summary(self._evaluate(model, self._whole.trusted, list(self._samples.values())))
 
     def each(
         self, score: Callable[[torch.Tensor, int], Any], models: Iterable[torch.Tensor], nodes: np.ndarray | None = None
@@ -108,7 +118,7 @@ class NodeScorer:
 
     def with_validation(self, model: torch.Tensor, node: int) -> tuple[float, dict[str, Any]]:
         """Return `of_own`, and the same model's scores on the node's part of the validation set, if there is one."""
-        if not self._validation:
+        if node not in self._validation:
             return self.of_own(model, node), {}
         with self._whole.model.scoring_at(None):
             model, trusted, whole = self._fine_tuned(model, node), self._own_batches(node), self._whole
@@ -117,8 +127,10 @@ class NodeScorer:
             return self._evaluate_node(model, trusted, node), validation
 
     def of_peer(self, model: torch.Tensor, node: int) -> tuple[float, dict[str, Any]]:
-        """Return `with_validation`, without its validation scores unless the job `validates_peers`."""
-        return self.with_validation(model, node) if self._settings.validates_peers else (self.of_own(model, node), {})
+        """Return `with_validation`, without its validation scores if peers are validated on the whole set."""
+        if self._settings.plan.validation in (OWN, MATCHED):
+            return self.with_validation(model, node)
+        return self.of_own(model, node), {}
 
     def validation_names(self, model: torch.Tensor) -> list[str]:
         """Return the names of the scores of `with_validation`, given any whole model."""
@@ -130,7 +142,9 @@ class NodeScorer:
         data = self._whole.data
         if isinstance(data, ClientData) or data.validation is None:  # Such clients lack the server's samples.
             return {}
-        return validation_samples(data.validation, self._whole.batches, self.nodes)
+        if self._settings.plan.validation == OWN:
+            return own_validation_samples(self._whole.batches, self.nodes)
+        return matched_validation_samples(data.validation, self._whole.batches, self.nodes)
 
     def _evaluate_node(self, model: torch.Tensor, trusted: list[torch.Tensor], node: int) -> float:
         with self._whole.model.messages.scoring(node):

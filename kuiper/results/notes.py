@@ -64,6 +64,7 @@ KINDS = dict.fromkeys(LABELS, Kind(level=WARNING)) | {
     "identical": Kind({SCORE}, ADVICE),
     "tuning": Kind(),
     "tuned on test set": Kind(level=WARNING),
+    "unowned validation": Kind({SCORE}, WARNING),
     "weak attack": Kind(level=WARNING),
     "tuning range": Kind(level=ADVICE),
     "other": Kind(),

@@ -61,10 +61,11 @@ def _main_class(batches: Batches, nodes: np.ndarray) -> float | None:
 def _scored(algorithm: Algorithm, nodes: np.ndarray, digests: Mapping[str, str]) -> dict[str, Any]:
     """Describe the samples from which the primary metric comes."""
     job, data = algorithm.job, algorithm.job.learner.data
-    if not job.node_scoring.held_out and (not isinstance(data, ClientData) or data.has_test_set):
+    plan = job.node_scoring.plan
+    if not plan.client_mean and plan.has_common_set:
         return {"scored": digests.get("test"), "scored_samples": len(data.test), "scored_on": "common"}
     nodes = algorithm.observed(0) if isinstance(algorithm, PeerAlgorithm) and job.own_models else nodes
-    most = job.node_scoring.most_nodes if job.node_scoring.held_out else len(nodes)
+    most = job.node_scoring.most_nodes if plan.client_mean else len(nodes)
     part, indices, _ = local_samples(data, job.learner.batches, nodes, most)
     return {
         "scored": digest_of(*digests.values(), part, *indices.values()),

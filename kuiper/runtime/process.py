@@ -11,6 +11,7 @@ import socket
 import sys
 from collections.abc import Callable, Mapping
 from contextlib import ExitStack
+from dataclasses import asdict
 from pathlib import Path
 from typing import Any, cast
 
@@ -48,7 +49,7 @@ from kuiper.results.starting import announce
 from kuiper.results.wandb_run import trackers_of_job
 from kuiper.runtime.agreement import Agreement
 from kuiper.runtime.build import Builder
-from kuiper.runtime.build.inferred import announce_statistics, used_settings
+from kuiper.runtime.build.inferred import announce_statistics, used_settings, warn_of_unowned_validation
 from kuiper.runtime.checkpoint_policy import CheckpointPolicy
 from kuiper.runtime.checkpoint_timer import CheckpointTimer
 from kuiper.runtime.checks.attack_watch import attack_without_effect, watch_attacks
@@ -256,12 +257,12 @@ class Process:
         if reason := learner.model.step.facts.unresumable:
             write_json(self.folder / UNRESUMABLE, {"reason": reason})
         self.recorder.reading_advice = builder.reading_advice
-        self.recorder.set_primary_metric(builder.leading)
         if self.rank == 0:
             write_label_counts(builder, learner, self.folder)
             self.recorder.set_caveats(report_data_use(builder, learner.data))
         saved = self._saved = builder.model_writer(learner.data, self.folder, learner.model.module)
         job = builder.job(adversary, learner, self.recorder, self.checkpoints, saved)
+        self.recorder.set_primary_metric(builder.primary_metric(job.node_scoring.plan))
         job = self._resume_check.with_checked_schedule(job)
         if self._start.parent:
             self._start.parent.set_model(job.theta)
@@ -467,6 +468,8 @@ class Process:
         """Write the first line of the record."""
         conf, settings = self.conf, used_settings(self.config, job)
         announce_statistics(settings)
+        if self.rank == 0:
+            warn_of_unowned_validation(job)
         conditions = (
             {} if self.rank else initial_conditions(self._algorithm, self.data.digests, self.data.holding.frozen)
         )
@@ -485,6 +488,7 @@ class Process:
             byzantine=job.byzantine.tolist(),
             data=self.data.digests,
             settings=settings,
+            scoring=asdict(job.node_scoring.plan),
             **({"conditions": conditions} if conditions else {}),
             **({} if self.builder.shortcuts else {"shortcuts": False}),
             **({SENDS_REWRITTEN: True} if self.second_start.sends_rewritten else {}),

@@ -350,6 +350,7 @@ class _Trial:
         with Recorder(self.folder, "trial") as recorder:
             job = self.builder.job(adversary, learner, recorder, CheckpointManager())
             self.built["settings"] = inferred.used_settings(self.config, job)
+            self.built["score"] = job.node_scoring.plan.describe(learner.model.task.leading)
             algorithm = self.algorithm = self.builder.algorithm(job, records=False)
             self.attempt("algorithm", lambda: (algorithm.channels, algorithm.stateful))  # these build its state
             if job.compressor is not None and self.conf["compressor"].get("_inline_"):

@@ -7,6 +7,11 @@ from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import asdict, dataclass, field, replace
 from typing import Any
 
+SERVER, PEERS, CLIENTS = "server", "peers", "clients"
+"""The holders of the models that a metric describes."""
+_OPTIONAL = ("directions", "averaged", "common_model", "is_optional")
+"""Keys of a record for the private fields of `Score`. It has those that are set."""
+
 
 @dataclass(frozen=True)
 class Score:
@@ -25,6 +30,12 @@ class Score:
     lower_is_better: bool = False
     _directions: Mapping[str, bool] = field(default_factory=dict, compare=False, repr=False)
     """`lower_is_better` of the user's metrics, by name, where the job knows it. Only a primary metric has them."""
+    _averaged: str = field(default="", compare=False, repr=False)
+    """The name of the metric that a mean over clients averages."""
+    _common_model: str = field(default="", compare=False, repr=False)
+    """The holder of the model that the test metrics beside a mean over clients describe."""
+    _is_optional: bool = field(default=False, compare=False, repr=False)
+    """True if the averaged metric is reported too, and may replace the mean over clients in a comparison."""
 
     @classmethod
     def of(cls, record: Mapping[str, Any]) -> Score:
@@ -33,15 +44,15 @@ class Score:
         if not isinstance(said, Mapping):
             return ACCURACY
         try:
-            return cls(**{"_directions" if key == "directions" else key: value for key, value in said.items()})
+            return cls(**{f"_{key}" if key in _OPTIONAL else key: value for key, value in said.items()})
         except TypeError:  # fields of a later version
             return ACCURACY
 
     def as_dict(self) -> dict[str, Any]:
         """Return the score as a record names it."""
         fields = asdict(self)
-        directions = fields.pop("_directions")
-        return fields | {"directions": directions} if directions else fields
+        optional = {key: fields.pop(f"_{key}") for key in _OPTIONAL}
+        return fields | {key: value for key, value in optional.items() if value}
 
     def reaches(self, value: float, target: float) -> bool:
         """Return True if a value is as good as a target, or better; never for one that is not a number."""
@@ -78,6 +89,16 @@ class Score:
     def of_clients(self, name: str = "nodes_mean") -> Score:
         """Return the score that is the mean of this one over clients, each on its own held-out samples."""
         return replace(self, name=name, label=f"{CLIENT_MEANS[name]} {self.label}")
+
+    def of_server(self) -> Score:
+        """Return the metric of the server's model, with a label that tells it from that of the clients' models."""
+        metric = self._per_model()
+        return replace(metric, label=f"{SERVER} {metric.label}")
+
+    def _per_model(self) -> Score:
+        """Return the metric of a single model, with a label that names no holder."""
+        label = self.label.removeprefix(f"{CLIENT_MEANS.get(self.name, SERVER)} ")
+        return Score(self._averaged or self.name, label, self.unit, self.lower_is_better, self._directions)
 
     def text(self, value: float) -> str:
         """Return a value with its unit: 91.25%, or 12.31."""

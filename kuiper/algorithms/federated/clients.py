@@ -125,12 +125,11 @@ class Clients(ServerAlgorithm):
 
     def _client_scoring(self) -> ClientScoring | None:
         learner, overridden = self.job.learner, type(self).personal_model is not Clients.personal_model
-        own_server = self.job.own_server
-        if not (overridden or isinstance(learner, PersonalLearner) or (own_server and own_server.scores_at_clients)):
+        if not (self.job.node_scoring.plan.at_clients or overridden or isinstance(learner, PersonalLearner)):
             return None
         names = tuple(learner.model.slices) if overridden else learner.private
         personal = self._personal or PersonalLearner(learner)
-        return ClientScoring(personal, self._evaluator, self.personal_model, names, own_server)
+        return ClientScoring(personal, self._evaluator, self.personal_model, names, self.job.own_server)
 
     @cached_property
     def _personal(self) -> PersonalLearner | None:

@@ -14,6 +14,7 @@ import numpy as np
 import torch
 
 from kuiper._base.roles import SERVER, WORKER
+from kuiper._base.score import CLIENTS
 from kuiper._base.score.undefined import mean_of_defined
 from kuiper.algorithms.evaluation import Evaluator, digest
 from kuiper.algorithms.federated.client_states import ClientStates
@@ -39,8 +40,7 @@ _POLL_SECONDS = 1.0
 class ClientScoring:
     """Both ends of the evaluation. The honest clients that `local_samples` chooses are scored.
 
-    Each is scored on its own samples, and the server's model on the test set. The clients' models take its place there
-    if the job asks for that, or if clients have only training samples. They always do on the validation set.
+    Each is scored on its own samples and validated. The test set scores the `common_model` of the scoring plan.
 
     Args:
         names: of the tensors in which the model of a client differs from the server's.
@@ -60,8 +60,8 @@ class ClientScoring:
     ) -> None:
         nodes, recording = evaluator.nodes, evaluator.recording
         self._scorer = evaluator.node_scorer()
-        self._tests_clients = recording.node_scoring.client_models or self._scorer.part == "train"
-        self._tests_clients &= not isinstance(learner.data, ClientData)  # such clients lack the server's test set
+        plan = recording.node_scoring.plan
+        self._tests_clients = plan.common_model == CLIENTS and plan.has_common_set
         unsupported = {
             "eval_at_time": recording.eval_at_time,
             "eval_at_bytes": recording.eval_at_bytes,

@@ -23,10 +23,9 @@ from kuiper._base.score.names import (
     summarizes_primary,
     task_primary,
 )
-from kuiper.config.bounds.client_data import NO_TEST_SET
 from kuiper.config.bounds.metrics import unknown_metric
-from kuiper.config.bounds.personal import scores_held_out
 from kuiper.config.bounds.privacy import mechanism
+from kuiper.config.scoring import NO_TEST_SET, expected_plan
 from kuiper.results.phases import PHASES
 from kuiper.spec.job import Spec
 from kuiper.spec.problems import Report
@@ -116,7 +115,7 @@ def check(conf: dict[str, Any], spec: Spec, simulate: bool, report: Report) -> N
         if reason := private_reason(conf, name):
             remedy = "leave it out; `stop_at` may watch epsilon, or a score on a test set that belongs to no client"
             report(key, f"{said}, which central_dp does not allow: {reason}", remedy)
-        elif remedy := _unrecorded(conf, name):
+        elif remedy := _unrecorded(conf, name, spec):
             report(key, f"{said}, which this job does not record", remedy)
         elif must_fall(conf, name) is None and key != "stop_at":
             remedy = f"write `primary_metric: {{{conf['primary_metric']}: min}}`, or `max`"
@@ -126,7 +125,7 @@ def check(conf: dict[str, Any], spec: Spec, simulate: bool, report: Report) -> N
             report(key, f"{said}, whose direction is not stated", remedy)
 
 
-def _unrecorded(conf: Mapping[str, Any], name: str) -> str:
+def _unrecorded(conf: Mapping[str, Any], name: str, spec: Spec) -> str:
     """Return a remedy if the job certainly lacks a metric. The run itself checks the rest at its first evaluation."""
     plain = name.removeprefix(VALIDATION)
     own_data = conf["dataset"].get("_inline_") or not conf["dataset"]["_target_"].startswith("kuiper.")
@@ -134,7 +133,7 @@ def _unrecorded(conf: Mapping[str, Any], name: str) -> str:
         return "write `validation: 0.1` in job_conf"
     if plain in _OF_ATTACKS and not conf["num_byzantine"] and plain != ATTACK_SUCCESS.name:
         return "it needs Byzantine workers"
-    if name in _OF_NODES and not ("nodes" in conf["scores"] or scores_held_out(conf)):
+    if name in _OF_NODES and not expected_plan(conf, spec.path.parent).scores_clients:
         return "write `scores: [nodes]` in job_conf"
     if name == "epsilon" and not mechanism(conf) and conf.get("local_dp", {}).get("_name_", "none") == "none":
         return "it needs central_dp or local_dp"

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Collection, Iterator, Mapping
+from collections.abc import Iterator
 from typing import Any
 
 from kuiper import registry
@@ -17,22 +17,19 @@ from kuiper.boundary.functions import (
     SERVER_SELECT,
     SERVER_UPDATE,
 )
-from kuiper.config import inline, targets
+from kuiper.config import inline
+from kuiper.config.arguments import ARGUMENTS, Takes, named_arguments, scoring_reads, sends_own_weights
 from kuiper.config.bounds import privacy
 from kuiper.config.bounds.own_step import offered_parameters
-from kuiper.config.bounds.personal import needing_one_model, scores_held_out
+from kuiper.config.scoring import expected_facts, needing_one_model, scoring_plan
 from kuiper.registry import Conf
+from kuiper.results.scoring_plan import ScoringPlan
 from kuiper.spec.job import Spec
 from kuiper.spec.problems import Report
 
 KEYS = tuple(ON_SERVER)
 READING_MODELS = EXCHANGING
 """The functions that get a model outside training and evaluation, where re-estimated statistics are blank."""
-ARGUMENTS = {key: each.with_messages for key, each in ON_NODES.items() if each.with_messages}
-"""The arguments that depend on the server's functions, by the key of the function that may take them."""
-ARGUMENTS[SERVER_MESSAGE] = ("client", "send")
-Takes = Mapping[str, Collection[str]]
-"""Those of `ARGUMENTS` that the job's functions take."""
 _LOCAL_ONLY = "kuiper.algorithms.federated.private_layers.LocalOnly"
 
 
@@ -54,19 +51,7 @@ def allow_for_uploads(algorithm: dict[str, Any], update: Conf, spec: Spec) -> No
         algorithm["_attacks_"] = [*dict.fromkeys([*algorithm["_attacks_"], "rows", "gather"])]
 
 
-def sends_own_weights(takes: Takes) -> bool:
-    """Return True if `server_message` may give each client other weights."""
-    return {"client", "send"} <= set(takes[SERVER_MESSAGE])
-
-
-def scoring_reads(conf: Conf, takes: Takes) -> set[str]:
-    """Return the arguments on which a score depends: those of `evaluate`, and of a step that fine-tunes or scores."""
-    steps = conf["fine_tune_steps"] or (conf["train_step"] and not conf["evaluate"])
-    in_steps = {*takes["local_update"], *takes["train_step"]} & {"received"} if steps else set()
-    return {*takes["evaluate"], *in_steps}
-
-
-def refusals(conf: Conf, takes: Takes) -> Iterator[tuple[str, str, str]]:
+def refusals(conf: Conf, takes: Takes, plan: ScoringPlan) -> Iterator[tuple[str, str, str]]:
     """Yield the key, message and remedy of each setting that cannot go with the server's functions and messages."""
     algorithm, reads = conf["algorithm"], scoring_reads(conf, takes)
     used = [(key, "is set") for key in KEYS if conf[key]]
@@ -85,7 +70,7 @@ def refusals(conf: Conf, takes: Takes) -> Iterator[tuple[str, str, str]]:
     if conf[SERVER_SELECT]:
         yield from _against_select(conf)
     if "send" in takes[SERVER_MESSAGE]:
-        yield from _against_send(conf, takes)
+        yield from _against_send(conf, takes, plan)
     if conf["server_update"] and privacy.mechanism(conf):
         yield "server_update", "is set, and it would see single updates, which central_dp must hide", "leave out one"
     if "upload" in takes["local_update"]:
@@ -94,9 +79,7 @@ def refusals(conf: Conf, takes: Takes) -> Iterator[tuple[str, str, str]]:
     if "received" in {*takes["local_update"], *takes["train_step"]} and "root" in rule.get("_context_", ()):
         message = f"is {rule['_name_']}, and the server gets no `received` to train on root data with"
         yield "aggregator", message, "choose another aggregator"
-    is_scored = (
-        {"nodes", "client_models"} & set(conf["scores"]) or scores_held_out(conf, reads) or conf["client_dataset"]
-    )
+    is_scored = plan.scores_clients or "client_models" in conf["scores"] or conf["client_dataset"]
     if (names := sorted(reads - {"received"})) and not (is_scored or has_peers(algorithm)):
         message = f"takes `{names[0]}`, and no client is scored on its own data"
         yield "evaluate", message, "write `client_holdout: 0.25` or `scores: [client_models]`, or remove that argument"
@@ -133,13 +116,13 @@ def _against_select(conf: Conf) -> Iterator[tuple[str, str, str]]:
         yield SERVER_SELECT, "is set, and central_dp must sample every client independently", "leave out one"
 
 
-def _against_send(conf: Conf, takes: Takes) -> Iterator[tuple[str, str, str]]:
+def _against_send(conf: Conf, takes: Takes, plan: ScoringPlan) -> Iterator[tuple[str, str, str]]:
     if shares_no_weights(conf["algorithm"]):
         yield SERVER_MESSAGE, "takes `send`, and no weights travel under local_only", "write `algorithm: fedavg`"
     if _takes_scale(conf):
         message = "takes `scale`, and with the `send` of server_message, `model + scale * update` is no client's model"
         yield "aggregator", message, "choose another aggregator, or use `client.weights` in a server_update"
-    if sends_own_weights(takes) and ("nodes" in conf["scores"] or scores_held_out(conf)):
+    if sends_own_weights(takes) and plan.scores_clients:
         for key, said in needing_one_model(conf).items():
             yield key, f"{said}, and with `send` each client is scored with its own weights", "leave it out"
 
@@ -195,20 +178,10 @@ def check(conf: dict[str, Any], spec: Spec, simulate: bool, report: Report) -> N
             report(*refusal)
     if not (any(conf[key] for key in (*KEYS, *EXCHANGING)) or "client_models" in conf["scores"]):
         return
-    named = {key: _named_arguments(conf, key, spec) for key in ARGUMENTS}
+    named = {key: named_arguments(conf, key, spec.path.parent) for key in ARGUMENTS}
     is_hidden = None in (named[EVALUATE], named[SERVER_MESSAGE])
-    for key, message, remedy in refusals(conf, {key: names or set() for key, names in named.items()}):
+    takes = {key: names or set() for key, names in named.items()}
+    for key, message, remedy in refusals(conf, takes, scoring_plan(conf, expected_facts(conf, takes))):
         if not (key == "scores" and is_hidden):
             is_unsupported = key in FUNCTIONS and _unsupported(conf["algorithm"], key)
             report(key, message, remedy, *([f"{key}=null"] if is_unsupported else []))
-
-
-def _named_arguments(conf: Conf, key: str, spec: Spec) -> set[str] | None:
-    """Return those of `ARGUMENTS` that a function takes; None if the user's files do not show its signature."""
-    if not inline.is_inline(conf[key]):
-        return set()
-    if (names := offered_parameters(conf[key], spec)) is None:
-        return None
-    required = targets.required_of_rule(conf[key], spec.path.parent, len(FUNCTIONS[key].positional))
-    replacing_defaults = names - set(FUNCTIONS[key].if_required) if any(conf[each] for each in EXCHANGING) else set()
-    return set(ARGUMENTS[key]) & (required | replacing_defaults)

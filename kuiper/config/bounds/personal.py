@@ -2,35 +2,12 @@
 
 from __future__ import annotations
 
-from collections.abc import Collection, Mapping
 from typing import Any
 
-from kuiper import registry
 from kuiper._base.score.names import client_mean
+from kuiper.config.scoring import needing_one_model, requires_client_mean
 from kuiper.spec.job import Spec
 from kuiper.spec.problems import Report
-
-_BUDGETS = ("eval_at_time", "eval_at_bytes")
-
-
-def scores_held_out(conf: Mapping[str, Any], reads: Collection[str] = ()) -> bool:
-    """Return True if a job's primary metric is the mean over its clients' own held-out samples or test sets.
-
-    Args:
-        reads: the optional arguments that `evaluate` takes. One that belongs to a node chooses the test sets of natural
-            clients, unless a job with a server already scores its clients beside the server's model.
-    """
-    if _sets_samples_aside(conf) or conf.get("fine_tune_steps") or conf["algorithm"].get("_personal_"):
-        return True
-    if client_mean(conf):
-        return True
-    if not (set(reads) - {"received"} and conf["partition"].get("_by_client_")):
-        return False
-    return not (registry.has_server(conf["algorithm"]) and ("nodes" in conf["scores"] or conf["client_dataset"]))
-
-
-def _sets_samples_aside(conf: Mapping[str, Any]) -> bool:
-    return bool(conf.get("client_holdout")) or conf.get("client_test") in ("matched", "pooled")
 
 
 def client_test(conf: dict[str, Any], spec: Spec, simulate: bool, report: Report) -> None:
@@ -46,7 +23,8 @@ def client_test(conf: dict[str, Any], spec: Spec, simulate: bool, report: Report
 
 def held_out(conf: dict[str, Any], spec: Spec, simulate: bool, report: Report) -> None:
     """Check that clients can have samples that they do not train on. Only the data tells if natural clients do."""
-    if scores_held_out(conf) and not (_sets_samples_aside(conf) or conf["partition"].get("_by_client_")):
+    has_samples = conf["client_holdout"] or conf["client_test"] or conf["partition"].get("_by_client_")
+    if requires_client_mean(conf) and not has_samples:
         method = "fine-tuning" if conf["fine_tune_steps"] else client_mean(conf) or conf["algorithm"]["_name_"]
         report(
             "client_holdout",
@@ -54,7 +32,7 @@ def held_out(conf: dict[str, Any], spec: Spec, simulate: bool, report: Report) -
             "write `client_holdout: 0.25` to hold out a quarter of each client's samples, or `client_test: matched`",
             "client_holdout=0.25",
         )
-    if scores_held_out(conf) and conf["allow_different_data"]:
+    if requires_client_mean(conf) and conf["allow_different_data"]:
         message = "is true, and all processes must agree on the samples that clients hold out"
         report("allow_different_data", message, "give every process the same dataset")
     if conf["fine_tune_lr"] is not None and not conf["fine_tune_steps"]:
@@ -74,13 +52,3 @@ def own_models(conf: dict[str, Any], spec: Spec, simulate: bool, report: Report)
     if personal or ("client_models" in conf["scores"] and algorithm["_target_"].startswith("kuiper.")):
         for key, said in needing_one_model(conf).items():
             report(key, f"{said}, and the server of {name} does not have the clients' models", "leave it out")
-
-
-def needing_one_model(conf: Mapping[str, Any]) -> dict[str, str]:
-    """Return the settings that cannot go with a scored model per client, each with a phrase for its value."""
-    refused = {key: "is set" for key in _BUDGETS if conf[key]}
-    if conf["save_model"] == "best":
-        refused["save_model"] = "is best"
-    if "client_models" in conf["scores"] and {"per_class", "confusion"} & set(conf["scores"]):
-        refused["scores"] = "has client_models and a score by class"
-    return refused

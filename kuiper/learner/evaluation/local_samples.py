@@ -59,7 +59,16 @@ def local_samples(data: Dataset, batches: Batches, nodes: np.ndarray, most_nodes
     return LocalSamples(part, chosen, (ends - starts)[scored])
 
 
-def validation_samples(validation: Source, batches: Batches, nodes: np.ndarray) -> dict[int, Source]:
+def own_validation_samples(batches: Batches, nodes: np.ndarray) -> dict[int, Source]:
+    """Return the validation samples that belong to each of nodes (k,). A node without any has no entry."""
+    data = batches.data
+    assert data.validation is not None and data._validation_owners is not None and batches.clients is not None
+    samples, clients = data._validation_owners
+    indices = {node: samples[clients == batches.clients[node]] for node in nodes.tolist()}
+    return {node: data.validation.subset(own) for node, own in indices.items() if len(own)}
+
+
+def matched_validation_samples(validation: Source, batches: Batches, nodes: np.ndarray) -> dict[int, Source]:
     """Choose validation samples for each of nodes (k,), in the class proportions of its training samples.
 
     The samples are evenly spaced and may repeat. Together, the nodes get four times as many as the set has, though
@@ -90,6 +99,17 @@ def warn_of_unscored(batches: Batches, nodes: np.ndarray) -> int:
     return len(lacking)
 
 
+def has_test_samples(batches: Batches, nodes: np.ndarray) -> bool:
+    """Return True if any of nodes (n,) has samples to be scored on that it does not train on."""
+    return _ranges(batches.data, batches, nodes)[0] != "train"
+
+
+def has_validation_samples(batches: Batches, nodes: np.ndarray) -> bool:
+    """Return True if a validation sample belongs to any of nodes (n,)."""
+    owners, clients = batches.data._validation_owners, batches.clients
+    return owners is not None and clients is not None and bool(np.isin(clients[nodes], owners[1]).any())
+
+
 def _ranges(data: Dataset, batches: Batches, nodes: np.ndarray) -> tuple[str, np.ndarray, np.ndarray, np.ndarray]:
     """Return the kind of samples, the start and end (n,) of each node's in a list of indices, and that list."""
     for part, shards in (("held_out", data.held_out), ("test", data._test_shards)):
@@ -100,8 +120,7 @@ def _ranges(data: Dataset, batches: Batches, nodes: np.ndarray) -> tuple[str, np
         bounds = np.cumsum([0, *(report["test"] for report in data.silos.reports)])
         if bounds[-1]:
             return "test", bounds[nodes], bounds[nodes + 1], np.arange(bounds[-1])
-    owners = None if data.train_clients is None else batches.owners(data.train_clients.cpu().numpy())
-    if owners is not None and data.test_clients is not None:
+    if (owners := batches.clients) is not None and data.test_clients is not None:
         clients = data.test_clients.cpu().numpy()
         by_client = np.argsort(clients, kind="stable")
         first, last = (np.searchsorted(clients[by_client], owners[nodes], side) for side in ("left", "right"))

@@ -19,6 +19,7 @@ from kuiper.aggregation.split import SplitRule
 from kuiper.algorithms.base import Algorithm
 from kuiper.algorithms.evaluation import Evaluator
 from kuiper.algorithms.federated import FederatedMethod
+from kuiper.algorithms.federated.clients import Clients
 from kuiper.algorithms.parts import Aggregation, AttackState, JobParts, Messaging, Nodes, Recording, Training
 from kuiper.attacks.adversary import Adversary
 from kuiper.attacks.poisoning import window
@@ -28,10 +29,12 @@ from kuiper.config import inferred
 from kuiper.config.bounds import step_needs
 from kuiper.config.bounds.own_server import shares_no_weights
 from kuiper.config.instantiate import factory
+from kuiper.config.scoring import scoring_plan
 from kuiper.data import Dataset
 from kuiper.devices.matching import for_clients
 from kuiper.errors import SpecError
 from kuiper.learner import Batches, FlatModel, Learner
+from kuiper.learner.evaluation.local_samples import has_test_samples, has_validation_samples
 from kuiper.learner.module.call_order import in_forward_order
 from kuiper.learner.node_scores import NodeScoring
 from kuiper.learner.node_states import NodeStates
@@ -46,6 +49,7 @@ from kuiper.record import Recorder
 from kuiper.record.checkpoints import CheckpointManager
 from kuiper.record.ending import Ending
 from kuiper.results.corrections import PEER_VALIDATION, PRIVATE_HEAD
+from kuiper.results.scoring_plan import ScoringPlan
 from kuiper.runtime.build import own_parts, torch_objects
 from kuiper.runtime.build.schedule_report import reported
 from kuiper.runtime.build.server import ServerBuilder
@@ -194,8 +198,9 @@ class Builder(ServerBuilder):
         servers.rule = self.model_rule(learner, adversary.rule)
         training = self.training(learner)
         recorder._ending = self._ending(training)
-        recording = self.recording(recorder, checkpoints, saved or ModelWriter())
-        peer_code = self.peer_code(learner)
+        plan = self._scoring_plan(learner)
+        recording = self.recording(recorder, checkpoints, saved or ModelWriter(), plan)
+        peer_code = self.peer_code(learner, plan)
         own_server = None if peer_code else self.own_server(adversary, training, recording)
         job = JobParts.of(
             self.nodes(adversary),
@@ -205,9 +210,24 @@ class Builder(ServerBuilder):
             recording,
             AttackState(adversary.states, servers.states, adversary.rules, servers.rules),
         )
-        if job.scores_nodes and (job.node_scoring.held_out or not job.own_models):
+        if plan.client_mean or (plan.scores_clients and not job.own_models):
             Evaluator.of(job).node_scorer().check()
         return job
+
+    def _scoring_plan(self, learner: Learner) -> ScoringPlan:
+        """Return the plan with the facts that only the algorithm's class and the data can tell."""
+        batches, method = learner.batches, self.factory("algorithm").func
+        honest = np.setdiff1d(np.arange(self.n), batches.adversary.byzantine)
+        has_personal_model = getattr(method, "personal_model", Clients.personal_model) is not Clients.personal_model
+        facts = replace(
+            self._scoring_facts,
+            keeps_tensors=has_personal_model or isinstance(learner, PersonalLearner),
+            has_test_owners=has_test_samples(batches, honest),
+            has_validation=learner.data.validation is not None,
+            has_validation_owners=has_validation_samples(batches, honest),
+            validates_peers=not PEER_VALIDATION.is_missing_from(self.config),
+        )
+        return scoring_plan(self.conf, facts)
 
     def _ending(self, training: Training) -> Ending:
         values, pause_at = self.values, self.config["job"].get("pause_at")
@@ -284,22 +304,19 @@ class Builder(ServerBuilder):
         averages = rule is not None and inferred.averages(self.conf)
         return Aggregation(rule, averages, registry.trusted(group) if group else None, self.values.on_nan, model_rule)
 
-    def recording(self, recorder: Recorder, checkpoints: CheckpointManager, saved: ModelWriter) -> Recording:
-        has_peers = bool(self.conf["algorithm"].get("_own_models_"))
+    def recording(
+        self, recorder: Recorder, checkpoints: CheckpointManager, saved: ModelWriter, plan: ScoringPlan | None = None
+    ) -> Recording:
+        plan = plan or scoring_plan(self.conf, self._scoring_facts)
         return Recording(
             recorder=recorder,
             eval_interval=self.values.eval_interval,
             checkpoints=checkpoints,
             saved=saved,
             ending=recorder._ending,
-            scores_nodes="nodes" in self.values.scores or self.scores_held_out,
+            scores_nodes=plan.scores_clients,
             node_scoring=NodeScoring(
-                self.scores_held_out,
-                self.values.scored_clients,
-                self.values.fine_tune_steps,
-                self.values.fine_tune_lr,
-                "client_models" in self.values.scores,
-                validates_peers=self.scores_held_out and has_peers and not PEER_VALIDATION.is_missing_from(self.config),
+                plan, self.values.scored_clients, self.values.fine_tune_steps, self.values.fine_tune_lr
             ),
             client_state_memory=self.values.client_state_memory,
             unit=registry.unit(self.conf),

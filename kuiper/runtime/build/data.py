@@ -20,8 +20,8 @@ from kuiper.attacks.triggers import white
 from kuiper.boundary.calling import UserFunction, is_users
 from kuiper.boundary.seeding import seed_globals, undoing_reseeds
 from kuiper.compat.keys import as_stored, data_seed, fixed_pool, with_defaults
-from kuiper.config.bounds.client_data import NO_TEST_SET
 from kuiper.config.instantiate import call, factory
+from kuiper.config.scoring import NO_TEST_SET
 from kuiper.config.targets import mentioned
 from kuiper.data import Dataset, hold_out
 from kuiper.data.class_labels import LEARNS_CLASSES, apparent_classes, with_class_labels
@@ -149,7 +149,7 @@ class DataBuilder:
             )
         if adversary.acts_on == "labels" and is_users(self.conf["attack"]):
             check_label_attack(adversary, data, device)
-        shards = self.shards(data)
+        shards, clients = self._partition(data)
         if fraction := self.values.client_holdout:
             shards, held_out = split_shards(shards, fraction, self.data_seed)
             data = replace(data, held_out=held_out)
@@ -176,7 +176,17 @@ class DataBuilder:
             )
         batch_size = self.values.batch_size * self.values.grad_accumulation
         noise = LabelNoise(self.values.label_noise, data, shards, self.data_seed) if self.values.label_noise else None
-        return Batches(data, shards, batch_size, self.seed, adversary, device, data_seed=self.data_seed, noise=noise)
+        return Batches(
+            data,
+            shards,
+            batch_size,
+            self.seed,
+            adversary,
+            device,
+            data_seed=self.data_seed,
+            noise=noise,
+            clients=clients,
+        )
 
     @property
     def _preprocess(self) -> Callable[[Any], Tensor] | None:
@@ -188,8 +198,12 @@ class DataBuilder:
 
     def shards(self, data: Dataset) -> list[np.ndarray]:
         """Indices of the training samples of each node."""
+        return self._partition(data)[0]
+
+    def _partition(self, data: Dataset) -> tuple[list[np.ndarray], np.ndarray | None]:
+        """Return the shards, and the client (n,) of each node if the partition goes by client."""
         if isinstance(data, ClientData):
-            return np.split(np.arange(len(data.train)), data.silos.bounds[1:-1])
+            return np.split(np.arange(len(data.train)), data.silos.bounds[1:-1]), None
         partition = self.conf["partition"]
         by = data.train_clients if partition.get("_by_client_") else self._classes_to_split(data)
         if by is None:
@@ -203,26 +217,27 @@ class DataBuilder:
         # The global generators were seeded with the dataset.
         make = partial(UserFunction, "partition", self.seeded_factory("partition"), seed=self.data_seed)
 
-        def split(nodes: int) -> list[np.ndarray]:
+        def split(nodes: int) -> tuple[list[np.ndarray], np.ndarray | None]:
             if data._train_holders is not None:  # Each time that a sample is listed counts as a sample.
                 held = data._train_holders.tocoo()
-                samples, clients = (each.repeat(held.data).astype(np.int64) for each in (held.row, held.col))
-                parts = [samples[part] for part in make()(clients, nodes, rng)]
+                samples, labels = (each.repeat(held.data).astype(np.int64) for each in (held.row, held.col))
             elif partition["_target_"].startswith("kuiper."):
-                parts = list(make()(by.cpu().numpy().copy(), nodes, rng))
+                samples, labels = np.arange(len(by)), by.cpu().numpy()
             else:
-                return own_shards(make, partition["_target_"], by.cpu().numpy(), nodes, rng)
-            order = data._train_order
-            return parts if order is None else [part[order[part].argsort(kind="stable")] for part in parts]
+                return own_shards(make, partition["_target_"], by.cpu().numpy(), nodes, rng), None
+            places = list(make()(labels.copy(), nodes, rng))
+            clients = np.array([labels[each[0]] for each in places]) if partition.get("_by_client_") else None
+            parts, order = [samples[each] for each in places], data._train_order
+            return parts if order is None else [part[order[part].argsort(kind="stable")] for part in parts], clients
 
         if self.values.partition_among == "all":
             return split(self.n)
         byzantine = self.byzantine()
         honest = np.setdiff1d(np.arange(self.n), byzantine)
-        parts = split(len(honest))
+        parts, clients = split(len(honest))
         owner_n = np.empty(self.n, np.int64)
         owner_n[honest], owner_n[byzantine] = np.arange(len(honest)), np.arange(len(byzantine)) % len(honest)
-        return [parts[owner] for owner in owner_n]
+        return [parts[owner] for owner in owner_n], None if clients is None else clients[owner_n]
 
     def _classes_to_split(self, data: Dataset) -> Tensor:
         """Return the classes that the partition gets, also if the task, such as `custom`, has not made any."""

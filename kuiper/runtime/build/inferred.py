@@ -13,7 +13,7 @@ from typing import Any
 import numpy as np
 from torch.nn.modules.batchnorm import _BatchNorm
 
-from kuiper._base.score.names import is_maximized, is_minimized, server_primary
+from kuiper._base.score.names import VALIDATION, is_maximized, is_minimized, server_primary
 from kuiper._base.tensors import owner
 from kuiper.algorithms.parts import JobParts
 from kuiper.boundary.objects import MODEL
@@ -21,6 +21,7 @@ from kuiper.config.inferred import Facts, settings
 from kuiper.data import Dataset
 from kuiper.data.silos import ClientData
 from kuiper.learner.user_code.calls import NodeCalls
+from kuiper.results.scoring_plan import FINE_TUNED, NO_OWNERS, TRAINING, ScoringPlan
 from kuiper.results.settings import as_record
 from kuiper.tasks import Task
 
@@ -48,6 +49,7 @@ def used_settings(config: Mapping[str, Any], job: JobParts) -> list[dict[str, An
         has_unequal_clients=are_unequal(job.learner.samples(job.nodes), config["conf"]["partition"]),
         takes_global_model="global_model" in step.takes,
         takes_samples="samples" in getattr(job.rule, "requires", ()),
+        scoring=job.node_scoring.plan,
         reads_statistics=step.reads_statistics and ("server_message" if model.messages.read_statistics else step.key),
     )
     return as_record(settings(config, facts))
@@ -60,17 +62,25 @@ def announce_statistics(used: list[dict[str, Any]]) -> None:
             log.info("BatchNorm: %s; `buffers: aggregate` uses the nodes' running statistics", each["reason"])
 
 
+def warn_of_unowned_validation(job: JobParts) -> None:
+    """Warn if the job selects by validation scores that may not describe the clients' own data."""
+    keys = [key for name, key in job.ending.watched.items() if name.startswith(VALIDATION)]
+    keys += ["save_model"] if job.saved.keep == "best" else []
+    if keys and job.node_scoring.plan.lacks_owners:
+        log.warning("%s: %s", keys[0], NO_OWNERS)
+
+
 def are_unequal(sizes: np.ndarray, partition: Mapping[str, Any]) -> bool:
     """Return True if the nodes' sample counts differ by more than the remainders of an equal split."""
     pieces = max(2, partition.get("shards_per_node", 1)) if partition.get("_even_") else 1
     return bool(np.ptp(sizes) > pieces)
 
 
-def announce_unscored_attribute(conf: Mapping[str, Any], calls: NodeCalls) -> None:
+def announce_unscored_attribute(conf: Mapping[str, Any], calls: NodeCalls, plan: ScoringPlan) -> None:
     """Say that clients are scored with the server's model, if a trial call has set an attribute of the module."""
     algorithm, names = conf["algorithm"], [each.name for each in calls.last_changes if each.path[0] == MODEL]
-    has_own_models = algorithm.get("_personal_") or conf["fine_tune_steps"] or "kuiper." not in algorithm["_target_"]
-    if names and algorithm.get("_cohort_") and not has_own_models:
+    has_attributes = plan.at_clients or plan.own_models == FINE_TUNED or "kuiper." not in algorithm["_target_"]
+    if names and algorithm.get("_cohort_") and plan.client_samples != TRAINING and not has_attributes:
         text = "clients are scored with the server's model, without their %s; an `evaluate` that takes `state` has it"
         log.info(text, names[0])
 

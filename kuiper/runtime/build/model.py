@@ -5,6 +5,7 @@ from __future__ import annotations
 import math
 from collections.abc import Callable, Iterator, Mapping
 from contextlib import contextmanager
+from dataclasses import replace
 from functools import cache, cached_property, partial
 from pathlib import Path
 from typing import Any
@@ -14,7 +15,7 @@ import torch
 from kuiper import random, registry
 from kuiper._base.memory.pieces import is_large
 from kuiper._base.score import Score
-from kuiper._base.score.names import client_mean, server_primary, task_primary
+from kuiper._base.score.names import server_primary, task_primary
 from kuiper._base.user_code import failed_key, suggest
 from kuiper.agent.survey import memory_limit
 from kuiper.boundary.calling import UserFunction
@@ -27,12 +28,13 @@ from kuiper.boundary.functions import (
     TRAIN_STEP,
 )
 from kuiper.boundary.seeding import seed_globals
+from kuiper.config.arguments import ARGUMENTS, Takes
 from kuiper.config.bounds.ending import NEEDS_SERVER, private_reason
 from kuiper.config.bounds.own_step import LIGHTNING_OPTIMIZER, is_constant
 from kuiper.config.bounds.peer_rounds import round_key
-from kuiper.config.bounds.personal import scores_held_out
 from kuiper.config.bounds.schedule import step_every, stretched
 from kuiper.config.instantiate import call, factory, offer
+from kuiper.config.scoring import ScoringFacts, expected_facts, scoring_plan
 from kuiper.config.targets import mentioned
 from kuiper.data import Dataset
 from kuiper.data.preprocessing import preprocessing_of
@@ -56,6 +58,7 @@ from kuiper.optim.torch_schedule import Plateau
 from kuiper.results.corrections import CHARGED_READS, FROZEN_TENSORS
 from kuiper.results.corrections.rules import KEEPS_FROZEN
 from kuiper.results.corrections.work_rule import WORK_RULE
+from kuiper.results.scoring_plan import ScoringPlan
 from kuiper.runtime.build import inferred, own_step, torch_objects
 from kuiper.runtime.build.data import DataBuilder
 from kuiper.runtime.build.metrics import OwnEvaluate, lead_by_trial, server_score, with_metrics
@@ -121,9 +124,19 @@ class ModelBuilder(DataBuilder):
         return own_step.node_function(PEER_UPDATE, target, self.conf)
 
     @property
-    def scores_held_out(self) -> bool:
-        """True if the primary metric is the mean over the nodes' own samples."""
-        return scores_held_out(self.conf, self._evaluate.takes if self._evaluate else ())
+    def _takes(self) -> Takes:
+        takes: dict[str, set[str]] = {key: set() for key in ARGUMENTS}
+        if (step := self.user_step) is not None:
+            takes[step.facts.key] = set(ARGUMENTS[step.facts.key]) & step.facts.takes
+        if message := self._server_functions.get(SERVER_MESSAGE):
+            takes[SERVER_MESSAGE] = set(ARGUMENTS[SERVER_MESSAGE]) & message.takes
+        return takes | ({"evaluate": set(self._evaluate.takes)} if self._evaluate else {})
+
+    @property
+    def _scoring_facts(self) -> ScoringFacts:
+        """The facts of the scoring plan that are known without the data and the algorithm."""
+        of_server = server_score(self.task, self.conf)
+        return replace(expected_facts(self.conf, self._takes), server_metric=of_server.name if of_server else "")
 
     @cached_property
     def task(self) -> Task:
@@ -155,10 +168,12 @@ class ModelBuilder(DataBuilder):
 
     @property
     def leading(self) -> Score:
-        """The primary metric of the job's records."""
-        mean = client_mean(self.conf) or "nodes_mean"
-        is_mean = self.scores_held_out and server_score(self.task, self.conf) is None
-        return self.task.leading.of_clients(mean) if is_mean else self._deciding_score
+        """The primary metric that is expected before the data is loaded."""
+        return self.primary_metric(scoring_plan(self.conf, self._scoring_facts))
+
+    def primary_metric(self, plan: ScoringPlan) -> Score:
+        """Return the primary metric of the job's records."""
+        return server_score(self.task, self.conf) or plan.primary(self.task.leading)
 
     @property
     def _deciding_score(self) -> Score:
@@ -216,8 +231,7 @@ class ModelBuilder(DataBuilder):
             with self._node_calls.restoring_globals(module):
                 lead_by_trial(model, own_step.mixed_batch(data, size), size, self.conf)
         inferred.announce_scoring(self.conf, self.task, data)
-        if self.scores_held_out and not (self._evaluate and "state" in self._evaluate.takes):
-            inferred.announce_unscored_attribute(self.conf, self._node_calls)
+        inferred.announce_unscored_attribute(self.conf, self._node_calls, scoring_plan(self.conf, self._scoring_facts))
         return model
 
     def _expect_predictions(self, data: Dataset) -> None:

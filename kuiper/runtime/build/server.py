@@ -15,6 +15,7 @@ from kuiper.algorithms.sent_weights import SentWeights
 from kuiper.algorithms.server_audit import AuditedJob, ServerAudit
 from kuiper.attacks.adversary import Adversary
 from kuiper.boundary.functions import SERVER_MESSAGE
+from kuiper.config.arguments import Takes, scoring_reads, sends_own_weights
 from kuiper.config.bounds import own_server as bounds
 from kuiper.config.bounds.peer_rounds import accepts_peer_update
 from kuiper.config.bounds.step_needs import lineage_of
@@ -24,6 +25,7 @@ from kuiper.errors import SpecError
 from kuiper.learner import Learner
 from kuiper.learner.peer_code import PeerCode
 from kuiper.learner.server_code import ServerCode
+from kuiper.results.scoring_plan import ScoringPlan
 from kuiper.runtime.build import torch_objects
 from kuiper.runtime.build.metrics import server_score
 from kuiper.runtime.build.model import ModelBuilder
@@ -56,8 +58,8 @@ class ServerBuilder(ModelBuilder):
         Raises:
             SpecError: another setting cannot go with them.
         """
-        conf, learner, messages, takes = self.conf, training.learner, self._messages, self._takes()
-        for key, text, remedy in bounds.refusals(conf, takes):
+        conf, learner, messages, takes = self.conf, training.learner, self._messages, self._takes
+        for key, text, remedy in bounds.refusals(conf, takes, recording.node_scoring.plan):
             raise SpecError(text, remedy, key=key)
         if not (self._server_functions or any(takes.values())):
             return None
@@ -65,10 +67,9 @@ class ServerBuilder(ModelBuilder):
             raise SpecError(
                 "is not derived from FedAvg, which calls the server's functions", "derive it", key="algorithm"
             )
-        reads = bounds.scoring_reads(conf, takes)
+        reads = scoring_reads(conf, takes)
         messages.per_client, messages.read_in_scoring = "client" in takes[SERVER_MESSAGE], bool(reads)
-        sent = SentWeights(learner.size if bounds.sends_own_weights(takes) else 0)
-        scores_sent = bool(sent.size) and (recording.scores_nodes or recording.node_scoring.client_models)
+        sent = SentWeights(learner.size if sends_own_weights(takes) else 0)
         silos = learner.data.silos if isinstance(learner.data, ClientData) else None
         primary = server_score(learner.model.task, conf)
         for key, text, remedy in bounds.against_server_primary(conf) if primary else ():
@@ -81,7 +82,6 @@ class ServerBuilder(ModelBuilder):
             Rule(aggregator, self.values.pre_aggregator, self.f, self.seed, partial(factory, allow=self._allow)),
             partial(registry.cohort_f, self.f, self.n),
             ServerAudit(self._audited(method, adversary, training), recording.recorder),
-            scores_at_clients="state" in reads or ("received" in reads and silos is not None) or scores_sent,
             scales_weights=conf["attack"].get("boost") not in (None, 1),
             optimizer_has_state=partial(self._server_optimizer_has_state, training),
             sent=sent,
@@ -92,16 +92,16 @@ class ServerBuilder(ModelBuilder):
             self._report_unused(takes, training)
         return server
 
-    def peer_code(self, learner: Learner) -> PeerCode | None:
+    def peer_code(self, learner: Learner, plan: ScoringPlan) -> PeerCode | None:
         """Return the user's code that needs the model of a peer; None for a job without any.
 
         Raises:
             SpecError: another setting cannot go with it.
         """
-        conf, function, takes = self.conf, self._peer_update, self._takes()
+        conf, function, takes = self.conf, self._peer_update, self._takes
         if not (function or (bounds.has_peers(conf["algorithm"]) and (self.user_step or any(takes.values())))):
             return None
-        for key, text, remedy in bounds.refusals(conf, takes):
+        for key, text, remedy in bounds.refusals(conf, takes, plan):
             raise SpecError(text, remedy, key=key)
         if function and not accepts_peer_update(lineage_of(self.factory("algorithm").func)):
             raise SpecError("is set, and the algorithm does not call it", "write `algorithm: d_psgd`", key=function.key)
@@ -146,15 +146,7 @@ class ServerBuilder(ModelBuilder):
             self_check=self.values.self_check,
         )
 
-    def _takes(self) -> bounds.Takes:
-        takes: dict[str, set[str]] = {key: set() for key in bounds.ARGUMENTS}
-        if (step := self.user_step) is not None:
-            takes[step.facts.key] = set(bounds.ARGUMENTS[step.facts.key]) & step.facts.takes
-        if message := self._server_functions.get(SERVER_MESSAGE):
-            takes[SERVER_MESSAGE] = set(bounds.ARGUMENTS[SERVER_MESSAGE]) & message.takes
-        return takes | ({"evaluate": set(self._evaluate.takes)} if self._evaluate else {})
-
-    def _report_unused(self, takes: bounds.Takes, training: Training) -> None:
+    def _report_unused(self, takes: Takes, training: Training) -> None:
         """Warn of messages that nothing reads, and of a server that gets blank statistics."""
         conf, readers = self.conf, [key for key, names in takes.items() if "received" in names]
         if conf["server_message"] and not readers and "send" not in takes[SERVER_MESSAGE]:

@@ -75,7 +75,7 @@ class SearchState:
         name, lower = named_metric(self.search.by) or ("", None)
         primary, self._cost = Score.of(self._evaluation), _COSTS.get(name)
         if self._cost:  # The primary metric decides if no candidate reaches the target.
-            name, lower = VALIDATION + primary.name, None
+            name, lower = VALIDATION + primary._per_model().name, None
             name = name if name in self._evaluation else primary.name
         self.score = self._metric = _score(name, lower, primary)
         self.scores: dict[str, Score] = {}
@@ -388,6 +388,7 @@ def _last_step(status: JobStatus) -> int:
 def _score(name: str, lower: bool | None, primary: Score) -> Score:
     """Return the metric that `by` names, with the direction that the spec or else the run gives it."""
     plain = name.removeprefix(VALIDATION)
+    primary = primary if name == primary.name else primary._per_model()
     label, unit = (primary.label, primary.unit) if plain == primary.name else (label_of(plain), "")
     samples = "test" if plain == name else "validation"
     return Score(name, f"{samples} {label}", unit, lower_is_better(name, primary) if lower is None else lower)

@@ -1,0 +1,45 @@
+"""The arguments of the user's functions that belong to a node or carry a message. Imports no torch."""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Mapping
+from pathlib import Path
+
+from kuiper.boundary.functions import EVALUATE, EXCHANGING, FUNCTIONS, ON_NODES, SERVER_MESSAGE
+from kuiper.config import inline, targets
+from kuiper.registry import Conf
+
+ARGUMENTS = {key: each.with_messages for key, each in ON_NODES.items() if each.with_messages}
+"""The arguments that depend on the server's functions, by the key of the function that may take them."""
+ARGUMENTS[SERVER_MESSAGE] = ("client", "send")
+Takes = Mapping[str, Collection[str]]
+"""Those of `ARGUMENTS` that the job's functions take."""
+
+
+def named_arguments(conf: Conf, key: str, folder: Path) -> set[str] | None:
+    """Return those of `ARGUMENTS` that a function takes; None if the user's files do not show its signature."""
+    if not inline.is_inline(function := conf.get(key)):
+        return set()
+    if (names := targets.parameters(function.get("_target_"), folder)) is None:
+        return None
+    required = targets.required_of_rule(function, folder, len(FUNCTIONS[key].positional))
+    replacing_defaults = names - function.keys() - set(FUNCTIONS[key].if_required)
+    known = FUNCTIONS[key].optional if key == EVALUATE else ARGUMENTS[key]
+    return set(known) & (required | replacing_defaults if any(map(conf.get, EXCHANGING)) else required)
+
+
+def read_takes(conf: Conf, folder: Path) -> Takes:
+    """Return the arguments that the signatures in the user's files show."""
+    return {key: named_arguments(conf, key, folder) or set() for key in ARGUMENTS}
+
+
+def sends_own_weights(takes: Takes) -> bool:
+    """Return True if `server_message` may give each client other weights."""
+    return {"client", "send"} <= set(takes[SERVER_MESSAGE])
+
+
+def scoring_reads(conf: Conf, takes: Takes) -> set[str]:
+    """Return the arguments on which a score depends: those of `evaluate`, and of a step that fine-tunes or scores."""
+    steps = conf["fine_tune_steps"] or (conf["train_step"] and not conf["evaluate"])
+    in_steps = {*takes["local_update"], *takes["train_step"]} & {"received"} if steps else set()
+    return {*takes["evaluate"], *in_steps}
