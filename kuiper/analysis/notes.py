@@ -18,6 +18,7 @@ from kuiper.analysis.privacy import privacy_notes
 from kuiper.analysis.runs import Run
 from kuiper.results.identical import identical_results
 from kuiper.results.notes import BYTES, SCORE, TIME, Note
+from kuiper.results.scoring_plan import NO_OWNERS
 
 Cell = Mapping[str, str]
 
@@ -63,6 +64,12 @@ def _identical_notes(runs: Sequence[Run], cells: Sequence[Cell]) -> list[Note]:
     evaluations = [run._last_evaluation if run.state == "SUCCEEDED" else None for run in runs]
     texts = identical_results(zip(cells, evaluations, strict=False))
     return [Note("identical", text, (run.folder for run in runs)) for text in texts]
+
+
+def unowned_validation(runs: Iterable[Run]) -> list[Note]:
+    """Return the note for a selection by validation, if own models were validated on samples without owners."""
+    is_affected = any(run._scoring and run._scoring.lacks_owners for run in runs)
+    return [Note("unowned validation", f"Validation decided, but {NO_OWNERS}.")] if is_affected else []
 
 
 def quantities(*names: str) -> set[str]:

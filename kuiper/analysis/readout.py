@@ -12,14 +12,14 @@ from kuiper._base.score import CLIENT_MEANS, Score
 from kuiper._base.score.names import TRAINING_LOSS, VALIDATION
 from kuiper.analysis.budget import Budget, budget_clock
 from kuiper.analysis.measures import names
+from kuiper.analysis.notes import unowned_validation
 from kuiper.analysis.outcomes import is_counted
 from kuiper.analysis.runs import Run, X
 from kuiper.analysis.study import Runs
 from kuiper.errors import UsageError
 from kuiper.files.numerals import parse_bytes
 from kuiper.record.metrics import read_metrics
-from kuiper.results.notes import Note, first_few
-from kuiper.results.scoring_plan import NO_OWNERS
+from kuiper.results.notes import first_few
 from kuiper.results.seeds import UNMEASURED
 from kuiper.spec.validation import seconds
 
@@ -120,12 +120,6 @@ def _describe_windows(windows: Sequence[tuple[int, int]], count: int, unit: str)
     if windows[1:]:
         notes.append(f"The runs were averaged over different {unit}s.")
     return f"Scores are means of each run's last {count} evaluations ({unit}s {spans}).", notes
-
-
-def unowned_validation(runs: Sequence[Run]) -> list[Note]:
-    """Return a note if some of the runs validate their clients' own models on samples without owners."""
-    found = [run.folder for run in runs if run._scoring and run._scoring.lacks_owners]
-    return [Note("unowned validation", f"Validation decided, but {NO_OWNERS}.", found)] if found else []
 
 
 def _last(run: Run, count: int) -> list[int]:

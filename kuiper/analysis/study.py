@@ -21,7 +21,7 @@ from kuiper.analysis.groups import by_configuration, distinctions, length_axes
 from kuiper.analysis.history import earlier_runs
 from kuiper.analysis.inputs import input_axes
 from kuiper.analysis.labels import ENGINE, differing_keys, label_on, show
-from kuiper.analysis.notes import MethodsNote, collect, narrowed
+from kuiper.analysis.notes import MethodsNote, collect, narrowed, unowned_validation
 from kuiper.analysis.privacy import TUNING_NOT_COVERED
 from kuiper.analysis.runs import Run, chosen_among, load_runs, read_json, recorded_names
 from kuiper.cluster.runs.fetch import update_copies, update_copies_in
@@ -389,7 +389,7 @@ def _at_chosen_values(runs: Sequence[Run], study: Mapping[str, Any], search: Sea
 
     cells = [without(whole.cell(run)) for run in whole]
     gaps = [without(gap) if has_winner(gap) else Untuned(without(gap)) for gap in whole.gaps]
-    notes = _search_notes(search, whole.display_names)
+    notes = [*_search_notes(search, whole.display_names), *unowned_validation(whole)]
     if any(run.epsilons for run in whole):
         notes.append(TUNING_NOT_COVERED)
     chosen = Runs(whole, cells, None, gaps, notes, whole.axes)

@@ -22,7 +22,7 @@ from kuiper._base.score.names import (
 from kuiper.analysis.cells import SEED
 from kuiper.analysis.entries import Entry, cost_named, entries, score_named
 from kuiper.analysis.labels import labels
-from kuiper.analysis.notes import MethodsNote
+from kuiper.analysis.notes import MethodsNote, unowned_validation
 from kuiper.analysis.outcomes import Target, is_counted
 from kuiper.analysis.privacy import TUNING_NOT_COVERED
 from kuiper.analysis.runs import Run, chosen_among
@@ -160,6 +160,8 @@ def choose(runs: Runs, tune: Mapping[str, Any] | None = None) -> tuple[Runs, lis
         )
     left = [run for run in runs if run.folder in kept]
     notes += remarks
+    if runs.axes[over][1:] and score.name.startswith(VALIDATION):
+        notes += unowned_validation(left)
     if runs.axes[over][1:] and any(run.epsilons for run in left):
         notes.append(TUNING_NOT_COVERED)
     cells = [without(runs.cell(run)) for run in left]

@@ -65,12 +65,11 @@ class Batches:
         device: that batches are moved to; None for the device of the samples.
         data_seed: chooses the nodes and samples that are scored; None for `seed`.
         noise: replaces training labels, before any attack.
-        clients: (n,) the client of the dataset that the partition has given each node; None to find it in `shards`.
+        clients: (n,) the client of the dataset that the partition has given each node, if it goes by client.
 
     Attributes:
         samples: (N,) int64, indices of the training samples of node 0, then of node 1, and so on.
         starts, sizes: (n,) int64, of each node's part of `samples`.
-        clients: as above; None unless each node is one client.
         label_noise: the share of replaced labels at each noisy node, by node id.
     """
 
@@ -97,8 +96,6 @@ class Batches:
         self.sizes = np.array([len(shard) for shard in shards])
         self.starts = np.cumsum(self.sizes) - self.sizes
         self.samples = np.concatenate(shards)
-        if clients is None and data.train_clients is not None:
-            clients = self.owners(data.train_clients.cpu().numpy())
         self.clients = clients
         self._orders = np.empty_like(self.samples)  # each shard in the order of its epoch
         self._epochs = np.full(len(shards), -1)  # that `_orders` holds of each node

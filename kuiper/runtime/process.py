@@ -469,7 +469,7 @@ class Process:
         conf, settings = self.conf, used_settings(self.config, job)
         announce_statistics(settings)
         if self.rank == 0:
-            warn_of_unowned_validation(job)
+            warn_of_unowned_validation(self.config, job)
         conditions = (
             {} if self.rank else initial_conditions(self._algorithm, self.data.digests, self.data.holding.frozen)
         )

@@ -61,10 +61,10 @@ def local_samples(data: Dataset, batches: Batches, nodes: np.ndarray, most_nodes
 
 def own_validation_samples(batches: Batches, nodes: np.ndarray) -> dict[int, Source]:
     """Return the validation samples that belong to each of nodes (k,). A node without any has no entry."""
-    data = batches.data
-    assert data.validation is not None and data._validation_owners is not None and batches.clients is not None
+    data, of_nodes = batches.data, _clients(batches.data, batches)
+    assert data.validation is not None and data._validation_owners is not None and of_nodes is not None
     samples, clients = data._validation_owners
-    indices = {node: samples[clients == batches.clients[node]] for node in nodes.tolist()}
+    indices = {node: samples[clients == of_nodes[node]] for node in nodes.tolist()}
     return {node: data.validation.subset(own) for node, own in indices.items() if len(own)}
 
 
@@ -106,8 +106,15 @@ def has_test_samples(batches: Batches, nodes: np.ndarray) -> bool:
 
 def has_validation_samples(batches: Batches, nodes: np.ndarray) -> bool:
     """Return True if a validation sample belongs to any of nodes (n,)."""
-    owners, clients = batches.data._validation_owners, batches.clients
+    owners, clients = batches.data._validation_owners, _clients(batches.data, batches)
     return owners is not None and clients is not None and bool(np.isin(clients[nodes], owners[1]).any())
+
+
+def _clients(data: Dataset, batches: Batches) -> np.ndarray | None:
+    """Return the client (n,) that each node is. A partition that ignores clients may still give each node one."""
+    if batches.clients is not None or data.train_clients is None:
+        return batches.clients
+    return batches.owners(data.train_clients.cpu().numpy())
 
 
 def _ranges(data: Dataset, batches: Batches, nodes: np.ndarray) -> tuple[str, np.ndarray, np.ndarray, np.ndarray]:
@@ -120,7 +127,7 @@ def _ranges(data: Dataset, batches: Batches, nodes: np.ndarray) -> tuple[str, np
         bounds = np.cumsum([0, *(report["test"] for report in data.silos.reports)])
         if bounds[-1]:
             return "test", bounds[nodes], bounds[nodes + 1], np.arange(bounds[-1])
-    if (owners := batches.clients) is not None and data.test_clients is not None:
+    if (owners := _clients(data, batches)) is not None and data.test_clients is not None:
         clients = data.test_clients.cpu().numpy()
         by_client = np.argsort(clients, kind="stable")
         first, last = (np.searchsorted(clients[by_client], owners[nodes], side) for side in ("left", "right"))

@@ -23,6 +23,7 @@ from kuiper.data.silos import ClientData
 from kuiper.learner.user_code.calls import NodeCalls
 from kuiper.results.scoring_plan import FINE_TUNED, NO_OWNERS, TRAINING, ScoringPlan
 from kuiper.results.settings import as_record
+from kuiper.results.wandb_trial import trial_of
 from kuiper.tasks import Task
 
 _MAJORITY = 0.6  # share of the training samples; a smaller one is about balanced
@@ -62,10 +63,11 @@ def announce_statistics(used: list[dict[str, Any]]) -> None:
             log.info("BatchNorm: %s; `buffers: aggregate` uses the nodes' running statistics", each["reason"])
 
 
-def warn_of_unowned_validation(job: JobParts) -> None:
+def warn_of_unowned_validation(config: Mapping[str, Any], job: JobParts) -> None:
     """Warn if the job selects by validation scores that may not describe the clients' own data."""
     keys = [key for name, key in job.ending.watched.items() if name.startswith(VALIDATION)]
     keys += ["save_model"] if job.saved.keep == "best" else []
+    keys += ["wandb sweep"] if trial_of(config) else []
     if keys and job.node_scoring.plan.lacks_owners:
         log.warning("%s: %s", keys[0], NO_OWNERS)
 
