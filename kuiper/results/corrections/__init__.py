@@ -10,7 +10,7 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Any, Literal
 
-from kuiper.results.corrections import detectors
+from kuiper.results.corrections import detectors, own_models
 from kuiper.results.corrections.detectors import Affected
 from kuiper.results.corrections.rules import release, rules_of, version_text
 from kuiper.results.corrections.stored_run import StoredRun
@@ -127,6 +127,21 @@ TABLE = (
     IMAGE_TRANSFORMS,
     PRIVATE_HEAD,
     PEER_VALIDATION,
+    Correction(
+        "0.10.0",
+        "the model that the primary metric describes",
+        "its primary metric is that of the server's model",
+        own_models.led_with_server,
+        condition="its clients have their own models and test sets",
+    ),
+    Correction(
+        "0.10.0",
+        "the samples on which own models are validated",
+        "each own model was validated on the samples of all clients, which affects `validation_...` and whatever "
+        "was tuned or stopped by it",
+        own_models.validated_on_other_clients,
+        condition="its validation samples belong to clients",
+    ),
 )
 
 CURRENT_RULES = "0.10.0"
