@@ -12,6 +12,7 @@ from typing import Any, Literal
 
 from kuiper.results.corrections import detectors, own_models
 from kuiper.results.corrections.detectors import Affected
+from kuiper.results.corrections.ignored_pixels import scored_ignored_pixels
 from kuiper.results.corrections.rules import release, rules_of, version_text
 from kuiper.results.corrections.stored_run import StoredRun
 
@@ -127,6 +128,13 @@ TABLE = (
     IMAGE_TRANSFORMS,
     PRIVATE_HEAD,
     PEER_VALIDATION,
+    Correction(
+        "0.10.0",
+        "the pixels that segmentation scores",
+        "before kuiper 0.10.0, mean IoU and accuracy counted the pixels that the loss ignores",
+        scored_ignored_pixels,
+        condition="your code gives its loss an ignore_index",
+    ),
     Correction(
         "0.10.0",
         "the model that the primary metric describes",

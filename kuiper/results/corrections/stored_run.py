@@ -85,12 +85,20 @@ class StoredRun:
         """The version of kuiper that made it, or "". Until a remote run is fetched, only its code has that."""
         if found := re.search(r'"kuiper": "(.+?)"', self.text("environment.json")):
             return found[1]
-        if digest := re.search(r'"digest": "(\w+)"', self.text("code.json")):
-            for folder in self.folder.parents:
-                package = _text(folder / ".code" / digest[1] / "kuiper" / "__init__.py")
-                if found := re.search(r'__version__ = "(.+?)"', package):
-                    return found[1]
+        for code in self._code_folders():
+            if found := re.search(r'__version__ = "(.+?)"', _text(code / "kuiper" / "__init__.py")):
+                return found[1]
         return ""
+
+    def _code_folders(self) -> list[Path]:
+        """Return the places where the copy of its code may be."""
+        digest = re.search(r'"digest": "(\w+)"', self.text("code.json"))
+        return [folder / ".code" / digest[1] for folder in self.folder.parents] if digest else []
+
+    def own_sources(self) -> list[str]:
+        """Return the texts of the user's Python files in the copy of its code; [] if there is none."""
+        parts = (part for code in self._code_folders() for part in code.glob("*") if part.name != "kuiper")
+        return [_text(path) for part in parts for path in part.rglob("*.py")]
 
     def events(self, kind: str) -> Iterator[dict[str, Any]]:
         """Yield the events of one kind in its record, up to the first damaged one."""

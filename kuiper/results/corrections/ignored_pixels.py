@@ -1,0 +1,23 @@
+"""Detect segmentation runs whose scores counted the pixels that their loss ignores."""
+
+from __future__ import annotations
+
+import re
+
+from kuiper.results.corrections.detectors import NO, POSSIBLY, Affected, yes_if
+from kuiper.results.corrections.stored_run import StoredRun
+
+_MAY_IGNORE_A_CLASS = re.compile(r"ignore_index\b(?!\s*=\s*(255\b|-))")
+
+
+def scored_ignored_pixels(run: StoredRun) -> Affected:
+    """Only an index among the classes gave wrong scores. A pixel with another one, such as 255, stopped the job."""
+    if not run.mentions("segmentation") or run.choice("task").get("ignore_index") != -100:
+        return NO
+    loss = run.choice("loss")
+    if isinstance(index := loss.get("ignore_index"), int):
+        return yes_if(0 <= index < 255)
+    if not run.conf.get("train_step") and loss.get("_target_", "torch.").startswith("torch."):
+        return NO
+    sources = run.own_sources()
+    return POSSIBLY if not sources or any(map(_MAY_IGNORE_A_CLASS.search, sources)) else NO
