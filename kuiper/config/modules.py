@@ -150,7 +150,7 @@ def _unimportable(module: Path, folder: Path, seen: dict[Path, bool]) -> tuple[s
         for dotted in wanted:
             file, rest = find(dotted.split("."), folder)
             warn_if_hidden(dotted, folder)
-            if file is None and not importable(dotted):
+            if file is None and not (importable(dotted) or _is_code_folder(dotted, folder)):
                 missing = f"{location} imports {dotted!r}, which is neither installed here nor beside the spec"
                 if not any(seen.values()):
                     return missing, "install it, or correct the name"
@@ -174,6 +174,11 @@ def _unimportable(module: Path, folder: Path, seen: dict[Path, bool]) -> tuple[s
                 if found[0]:
                     return found
     return "", ""
+
+
+def _is_code_folder(dotted: str, folder: Path) -> bool:
+    """Return True for a folder with modules beside the spec. Python imports it even without `__init__.py`."""
+    return any(folder.joinpath(*dotted.split(".")).rglob("*.py"))
 
 
 def warn_if_hidden(dotted: str, folder: Path) -> None:

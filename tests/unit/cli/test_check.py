@@ -160,6 +160,7 @@ MODULES: dict[str, tuple[str, str]] = {
     "import no_such_module\ndef rule(rows, f, scale): ...\n": ("mine.py:1 imports 'no_such_module'", "install it"),
     "from kuiper.data import Datasett\ndef rule(rows, f, scale): ...\n": ("'Datasett' from kuiper.data", "'Dataset'?"),
     "import kuiper.dat\ndef rule(rows, f, scale): ...\n": ("there is no 'dat' in kuiper", "correct"),
+    "from groups import nets\ndef rule(rows, f, scale): ...\n": ("mine.py:1 imports 'groups'", "install it"),  # no code
     "import helper\ndef rule(rows, f, scale): ...\n": ("helper.py:2 imports 'nowhere'", "install it"),
     "from .helper import x\ndef rule(rows, f, scale): ...\n": ("beside the spec there is none", "from module"),
     "class rule:\n    def __init__(self, rows): ...\n": ("takes no parameter 'scale'", "known: rows"),
@@ -185,6 +186,12 @@ def test_a_function_of_ones_own_that_cannot_be_called(write: Write, module: str)
 ])
 def test_a_function_that_may_well_be_called(write: Write, module: str) -> None:
     compose(load(write({"aggregator": "mine"}, {**RULE, "mine.py": module, "helper.py": "def rule(r, f, scale): ...\n"})))
+
+
+@pytest.mark.parametrize("line", ["from parts import nets", "import parts", "from parts.more import layers", "import parts.nets"])
+def test_a_folder_without_an_init_file_can_be_imported(write: Write, line: str) -> None:
+    files = {"mine.py": f"{line}\ndef rule(rows, f, scale): ...\n", "parts/nets.py": "", "parts/more/layers.py": ""}
+    compose(load(write({"aggregator": "mine"}, {**RULE, **files})))
 
 
 OTHERS = {
