@@ -128,13 +128,16 @@ class UserFunction:
                 self._calls <= SAMPLE_EVERY or self._attributes.is_touched(self.function, known)
             )
             if is_due and (names := self._attributes.changed(self.function, known)):
+                remedy = f"set attributes only in __init__; {self._shared}"
                 if undone:
                     prefix = f"{self.key}.{names[0]}."
                     parts = [path for path in undone.by_path if f"{Change(path, None, None).name}.".startswith(prefix)]
                     if undone.opaque.keys().isdisjoint(parts):  # Then only its size can have hidden the change.
                         undone.require_copied(parts)
+                    else:
+                        remedy = f"create self.{names[0]} in the first call, not in __init__, so that each node has one"
                 message = f"it changed self.{names[0]}, which would carry over to unrelated calls of this one instance"
-                raise JobFailed(message, f"set attributes only in __init__; {self._shared}", key=self.key)
+                raise JobFailed(message, remedy, key=self.key)
 
     def call_seeded(self, draws: int, /, *args: Any, **offered: Any) -> Any:
         """Call it with the global generators seeded by a key of `kuiper.random.keys`, and restore them afterwards."""
@@ -176,30 +179,46 @@ class UserFunction:
         saving_themselves = [each.live for each in objects.places.values() if isinstance(each, StateDict)]
         return [self.function], [*objects.opaque.values(), *saving_themselves]
 
-    def own(self, model: nn.Module | None = None) -> Owned:
-        """Before the first call, begin to track the changes that `state` holds, including those to a module."""
+    def own(
+        self, model: nn.Module | None = None, values: dict[Any, Any] | None = None, owns_model: bool = True
+    ) -> Owned:
+        """Before the first call, begin to track the changes that `state` holds, including those to a module.
+
+        Args:
+            values: the `state` that its calls get, if that is not the attribute `values`.
+            owns_model: see `Owned`.
+        """
         roots: dict[str, Any] = {} if model is None else {MODEL: model}
         if self._attributes is None:
             roots[ARGUMENTS] = self._arguments()
         elif not _saves_itself(self.function):
             roots[SELF] = self.function
-        self._owned = Owned(roots, self._modules)
+        self._owned = Owned(roots, self._modules, (), self.values if values is None else values, owns_model)
         return self._owned
 
-    def copy(self, convert: Callable[[Tensor], Tensor] | None = None, shared: Iterable[Any] = ()) -> UserFunction:
+    def copy(
+        self,
+        convert: Callable[[Tensor], Tensor] | None = None,
+        shared: Iterable[Any] = (),
+        values: dict[Any, Any] | None = None,
+    ) -> UserFunction:
         """Return a function that continues from the same state on its own, for calls that no checkpoint follows.
 
         Args:
             convert: replaces the tensors in it.
             shared: objects that are not copied.
+            values: see `own`. The copy has them as its attribute.
         """
         has_objects, other = self.has_objects, copy.copy(self)
-        other.values, other._shared, other._owned = copy.deepcopy(self.values), "", None
+        other._shared, other._owned, values = "", None, self.values if values is None else values
         if self._attributes is not None:
-            other.function = copy_objects(self.function, self._modules, shared)
+            other.function, other.values = copy_objects((self.function, values), self._modules, shared)
         elif has_objects:
-            arguments = copy_objects(self._arguments(), self._modules, shared, copies_opaque=False)
+            kept = self._arguments(), values
+            arguments, other.values = copy_objects(kept, self._modules, shared, copies_opaque=False)
             other.function = partial(self.function, **arguments)
+        else:
+            other.values = copy.deepcopy(values)
         if convert is not None:
             replace_tensors(other._kept(), lambda each: each if isinstance(each, nn.Parameter) else convert(each))
         return other
@@ -257,7 +276,8 @@ class UserFunction:
     def state(self, tensors: Mapping[str, Tensor]) -> None:
         encoded = {name: tensors[name] for name in (_SELF, _OBJECTS) if name in tensors}
         trees = {name: decode(bytearray(each.cpu().numpy().data), each.device) for name, each in encoded.items()}
-        self.values = from_tensors({name: each for name, each in tensors.items() if name not in trees})
+        self.values.clear()
+        self.values.update(from_tensors({name: each for name, each in tensors.items() if name not in trees}))
         if _OBJECTS in trees:
             (self._owned or self.own()).load(trees[_OBJECTS])
         if _SELF in trees and _saves_itself(self.function):

@@ -36,6 +36,7 @@ _DESCRIBED = (
     *(nn.Module, torch.optim.Optimizer, LRScheduler, torch.amp.GradScaler, RemovableHandle),
     *(Dataset, DataLoader, Sampler, Namespace, SimpleNamespace),
 )
+_LOGGERS = ("logging.", "tqdm.", "torch.utils.tensorboard.", "tensorboardX.", "wandb.", "unittest.mock.")
 
 
 class Message:
@@ -62,6 +63,11 @@ def is_described(kind: type, allowed: Collection[str]) -> bool:
     if issubclass(kind, _DESCRIBED) or is_users_module(kind.__module__, allowed):
         return True
     return package == "omegaconf" or hasattr(kind, "to_json_string") or is_dataclass(kind)  # configurations
+
+
+def is_logger(kind: type) -> bool:
+    """Return True for a library's logger, progress bar or mock. All owners share it, and its changes are ignored."""
+    return f"{kind.__module__}.".startswith(_LOGGERS)
 
 
 def is_iterator(value: Any) -> bool:

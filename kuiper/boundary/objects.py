@@ -36,7 +36,9 @@ _TABLES = ("_modules", "_parameters", "_buffers")
 _LONGEST, _COPIED_BYTES = 10_000, 1 << 28
 """The items of a longer container are not searched, and arrays beyond this total size are not copied."""
 _MOST_IN_DATASET = 256
-"""So many objects of a dataset are searched. The others, and its large arrays, are taken to be constant samples."""
+"""So many small objects of a dataset are searched."""
+_LARGE_IN_DATASETS, _COPIED_IN_DATASETS = 16, 1 << 22
+"""So many larger parts of datasets are watched, and copied up to this total size. The rest is taken to be constant."""
 _SLOTS, _HOOKS = ("slots",), ("hooks",)
 _hook_tables = operator.attrgetter(*TENSOR_HOOKS)
 
@@ -69,6 +71,7 @@ class Objects:
         by_path, paths: the objects that were found, and their paths by `id`.
         arrays: the tensors and arrays among them.
         opaque: those among them whose changes the snapshot does not see.
+        weights: the paths of the model's parameters and buffers, and of their views.
     """
 
     def __init__(
@@ -80,6 +83,7 @@ class Objects:
         skipped: Iterable[Any] = (),
         values: Literal["copy", "checksum", "none"] = "copy",
     ) -> None:
+        self.roots = roots
         self.by_path: dict[Keys, Any] = {}
         self.paths: dict[int, Keys] = {id(each): () for each in skipped}
         self.places: dict[Keys, Place] = {}
@@ -87,10 +91,14 @@ class Objects:
         self.modules, self._values = modules, values
         self.arrays: dict[Keys, Any] = {}
         self.opaque: dict[Keys, Any] = {}
+        self.weights: list[Keys] = []
         self._aliases: dict[Keys, Keys] = {}
         self._ignores = {} if model is None else _managed_entries(model)
         self._loaded = set() if model is None else set(map(storage_of, chain(model.parameters(), model.buffers())))
         self._room: dict[Keys, int] = {}  # by dataset
+        self._shared: list[tuple[Keys, places.SharedSamples]] = []  # each after its dataset
+        self._large_parts = 0 if with_code else _LARGE_IN_DATASETS
+        self._free_in_datasets = _COPIED_IN_DATASETS if values == "copy" else _COPIED_BYTES
         walk([((name,), each, Keys()) for name, each in roots.items()], self._search)
         self._tables, self._hooked, self._others = [], [], {}
         for path, place in self.places.items():
@@ -116,11 +124,27 @@ class Objects:
         if not dataset and Dataset in type(value).__mro__:
             dataset, self._room[path] = path, 0 if self._with_code else _MOST_IN_DATASET
         if dataset:
-            if (size := _size_in_dataset(value)) > self._room[dataset]:
+            if (size := _size_in_dataset(value)) <= self._room[dataset]:
+                self._room[dataset] -= size
+            elif not self._admit_large(path, value, dataset):
                 self.opaque[path] = value
                 return ()
-            self._room[dataset] -= size
         return [((*path, key), each, dataset) for key, each in self._visit(path, value, form)]
+
+    def _admit_large(self, path: Keys, value: Any, dataset: Keys) -> bool:
+        """Return True if a large part of a dataset is treated like any other array. Otherwise, it may be guarded."""
+        is_array = type(value) is np.ndarray or (type(value) is Tensor and value.layout is torch.strided)
+        is_small = _size_in_dataset(value) <= _MOST_IN_DATASET
+        if is_small or not (self._large_parts and (is_array or form_of(value) is Form.CONTAINER)):
+            return False
+        self._large_parts -= 1
+        if is_array and value.nbytes <= self._free_in_datasets:
+            self._free_in_datasets -= value.nbytes
+            return True
+        if self._values == "copy":
+            self.places[path] = samples = places.SharedSamples(value)
+            self._shared.append((dataset, samples))
+        return False
 
     def _first_path(self, path: Keys) -> Keys:
         """Return the path under which an object was found, given any path that leads to it."""
@@ -145,6 +169,12 @@ class Objects:
         for path in changed:
             value: Any = self.by_path.get(path)
             name = Change(path, None, None).name
+            if isinstance(self.places.get(path), places.SharedSamples):
+                raise JobFailed(
+                    f"a call overwrites samples in {name}, a part of a Dataset that is too large to copy for each node",
+                    "create the Dataset in the first call of a callable class and keep it on `self`, or keep its "
+                    "tensors in `state`",
+                )
             if isinstance(self.places.get(path), Unrestorable):
                 size = f"{value.nbytes / 1e6:,.0f} MB; the limit is {_COPIED_BYTES / 1e6:,.0f} MB for all arrays"
             elif form_of(value) is Form.CONTAINER and not self._is_searched(value):
@@ -153,6 +183,15 @@ class Objects:
                 continue
             message = f"a call changes {name}, which is too large to copy for each node ({size})"
             raise JobFailed(message, "create it in `state` instead of __init__, with only the node's own part")
+
+    def beside_caches(self, changes: Collection[Change]) -> set[Keys]:
+        """Return the paths of the changes to datasets that have a shared part which calls have written to."""
+        found: set[Keys] = set()
+        for dataset, samples in self._shared:
+            paths = {each.path for each in changes if each.path[: len(dataset)] == dataset}
+            if paths and samples.is_filled():
+                found |= paths
+        return found
 
     def _remember(self) -> None:
         """Note the contents of all containers in flat lists, which take microseconds to compare."""
@@ -270,7 +309,9 @@ class Objects:
         is_tensor = isinstance(value, Tensor)
         if isinstance(value, np.memmap) or (is_tensor and (value.layout is not torch.strided or not value.is_leaf)):
             self.opaque[path] = value
-        elif self._values == "none" or (is_tensor and storage_of(value) in self._loaded):
+        elif is_tensor and storage_of(value) in self._loaded:
+            self.weights.append(path)
+        elif self._values == "none":
             return
         elif self._values == "checksum":
             self.places[path] = places.Checksum(value)

@@ -11,28 +11,39 @@ from typing import Any
 import torch
 from torch import Tensor, nn
 
+from kuiper._base.tensors import storage_of
 from kuiper.boundary.codec.lost import Lost
 from kuiper.boundary.codec.reading import load, scheduled_step
+from kuiper.boundary.codec.surroundings import Surroundings
 from kuiper.boundary.codec.writing import Stored, store
 from kuiper.boundary.fingerprints import fingerprint
-from kuiper.boundary.kinds import is_users_module
+from kuiper.boundary.kinds import is_logger, is_users_module
+from kuiper.boundary.links import find_links, restore_links
 from kuiper.boundary.objects import MODEL, Change, Keys, Objects
 
 SELF, ARGUMENTS = "self", "arguments"
 
 
-class Owned:
+class Owned(Surroundings):
     """Finds and stores the changes since construction, without a copy of any tensor.
 
     Args:
         roots: any of an instance under SELF, a function's arguments under ARGUMENTS, and a module under MODEL.
         modules, skipped: see `Objects`.
+        state: the owner's `state`. The caller stores it, and loads it in place before `load`.
+        owns_model: False if another owner stores the changes to the module.
     """
 
-    def __init__(self, roots: Mapping[str, Any], modules: Collection[str], skipped: Iterable[Any] = ()) -> None:
+    def __init__(
+        self,
+        roots: Mapping[str, Any],
+        modules: Collection[str],
+        skipped: Iterable[Any] = (),
+        state: dict[Any, Any] | None = None,
+        owns_model: bool = True,
+    ) -> None:
         self.objects = objects = Objects(roots, roots.get(MODEL), modules, skipped=skipped, values="checksum")
-        for path in objects.arrays.keys() - objects.places.keys():  # The module gets new memory for each call.
-            del objects.arrays[path]
+        self._state, self._owns_model = {} if state is None else state, owns_model
         self._opaque = {
             path: fingerprint(each, set()) for path, each in objects.opaque.items() if self._is_needed(path)
         }
@@ -42,10 +53,21 @@ class Owned:
         holders = (self.objects.by_path.get(path[:length]) for length in range(2, len(path) + 1))
         return path[0] == SELF and not any(isinstance(each, nn.Module) for each in holders)
 
+    def name(self, value: Any) -> tuple[Any, ...] | None:
+        return ("state",) if value is self._state else None
+
+    def find(self, name: tuple[Any, ...]) -> Any:
+        return self._state
+
+    def links(self) -> list[Change]:
+        """Return the parts of `state` that the objects also hold."""
+        return find_links(self._state, self.objects, self.objects.roots.values()) if self._state else []
+
     def store(self) -> tuple[Stored | None, dict[str, str]]:
         """Return the stored changes or None, and a message for each attribute that a resumed run would lack."""
-        changes = self.objects.changes()
-        stored = store(changes, self.objects)
+        changes = [each for each in self.objects.changes() if self._owns_model or each.path[0] != MODEL]
+        changes += self.links()
+        stored = store(changes, self.objects, self)
         needed = {each.name for each in changes if self._is_needed(each.path)}
         lost = {name: kind for name, kind in stored["lost"].items() if name in needed}
         for path, before in self._opaque.items():
@@ -56,7 +78,8 @@ class Owned:
 
     def load(self, stored: Stored, skips_lost: bool = False) -> None:
         """Apply stored changes. With `skips_lost`, an attribute that was not stored keeps its initial value."""
-        changes = load(stored, self.objects)
+        changes = load(stored, self.objects, self)
+        restore_links(self._state, changes)
         self.objects.redo(each for each in changes if not (skips_lost and isinstance(each.value, Lost)))
 
 
@@ -64,13 +87,15 @@ def copy_objects(root: Any, modules: Collection[str], shared: Iterable[Any] = ()
     """Return a deep copy that also has its own closures, and all attributes of its optimizers.
 
     Args:
-        shared: objects that are not copied.
+        shared: objects that are not copied. Nor are the views of tensors among them.
         copies_opaque: False to share the objects that kuiper cannot describe, such as files and large datasets.
     """
     memo = {id(each): each for each in shared}
+    storages = {storage_of(each) for each in memo.values() if isinstance(each, Tensor)} - {0}
     objects = Objects({SELF: root}, modules=modules, skipped=memo.values(), values="none")
     memo |= {id(each): each for each in objects.opaque.values() if not copies_opaque or _is_uncopyable(each)}
     found = objects.by_path.values()
+    memo |= {id(each): each for each in found if isinstance(each, Tensor) and storage_of(each) in storages}
     cells = [each for each in found if type(each) is CellType]
     optimizers = [each for each in found if isinstance(each, torch.optim.Optimizer)]
     memo |= {id(each): CellType() for each in cells} | {id(each): object.__new__(type(each)) for each in optimizers}
@@ -92,5 +117,5 @@ def copy_objects(root: Any, modules: Collection[str], shared: Iterable[Any] = ()
 
 
 def _is_uncopyable(value: Any) -> bool:
-    """Return True for a file, a lock or an imported module."""
-    return type(value).__module__ in ("_io", "_thread") or type(value) is type(copy)
+    """Return True for a file, a lock, a logger or an imported module."""
+    return type(value).__module__ in ("_io", "_thread") or is_logger(type(value)) or type(value) is type(copy)

@@ -3,10 +3,12 @@
 from __future__ import annotations
 
 import gc
+import math
 import operator
-from collections import OrderedDict
+from collections import OrderedDict, deque
 from collections.abc import Callable, Iterator
 from functools import cached_property
+from itertools import islice
 from typing import Any
 
 import numpy as np
@@ -25,6 +27,8 @@ SMALL_BYTES = 1 << 16
 """Tensors up to this size are compared in all values after each call."""
 _SAMPLED = 64
 """Of a larger one, so many values are."""
+_SAMPLED_IN_DATASET, _SAMPLED_ITEMS = 1024, 4
+"""Of a dataset's large array, so many first values are compared, and as many others. Of a list, so many items are."""
 _ORDER = ("(order)",)
 """The key of a change to the order of a dict."""
 
@@ -64,6 +68,53 @@ class Unrestorable(Place):
             return getattr(self.live, "_version", 0)
         parts = [len(each) if type(each) is list else id(each) for each in gc.get_referents(self.live)]
         return repr(self.live), operator.length_hint(self.live), getattr(self.live, "_num_yielded", 0), parts
+
+
+class SharedSamples(Unrestorable):
+    """A large array or container of a dataset. Nodes share it, so they may fill it as a cache, but not overwrite it.
+
+    A change is a new length of a list, or a second change to one of a few sampled values.
+    """
+
+    def __init__(self, live: Any) -> None:
+        super().__init__(live)
+        self._last, self._length, self._version = self.saved, len(live), getattr(live, "_version", 0)
+        self._first_marks = self._marks()
+
+    def _marks(self) -> Any:
+        if isinstance(live := self.live, Tensor | np.ndarray):
+            return getattr(live, "_version", 0)
+        return len(live), list(map(id, islice(_values(live), 0, None, len(live) // _SAMPLED_IN_DATASET | 1)))
+
+    def is_filled(self) -> bool:
+        """Return True if a sample shows that calls have written to it."""
+        return bool((self._last != self.saved).any() or self._marks() != self._first_marks)
+
+    def read(self) -> np.ndarray:
+        live = self.live
+        if not isinstance(live, Tensor | np.ndarray):
+            first = islice(_values(live), _SAMPLED_ITEMS)
+            return np.resize([hash(repr(fingerprint(each, set(), by_version=True))) for each in first], _SAMPLED_ITEMS)
+        size = math.prod(live.shape)
+        positions = np.r_[: min(size, _SAMPLED_IN_DATASET), : size : size // _SAMPLED_IN_DATASET | 1]
+        if isinstance(live, np.ndarray):
+            return np.nan_to_num(live.flat[positions])
+        return live.detach().take(torch.as_tensor(positions, device=live.device)).cpu().double().nan_to_num().numpy()
+
+    def changes(self, thorough: bool) -> dict[Any, Any]:
+        live = self.live
+        if isinstance(live, Tensor) and live._version == self._version and not thorough:
+            return {}
+        last, self._last, self._version = self._last, self.read(), getattr(live, "_version", 0)
+        is_resized = isinstance(live, list | deque) and len(live) != self._length
+        return {None: None} if is_resized or ((last != self.saved) & (last != self._last)).any() else {}
+
+    def seems_unchanged(self) -> bool:
+        return True
+
+
+def _values(container: Any) -> Any:
+    return container.values() if isinstance(container, dict) else container
 
 
 class GeneratorState(Place):

@@ -316,11 +316,13 @@ def replace_tensors(tree: Any, replace: Callable[[Tensor], Tensor]) -> Any:
     return tree
 
 
-def leaves_by_path(tree: Any, path: tuple[Any, ...] = ()) -> Iterator[tuple[tuple[Any, ...], Any]]:
-    """Iterate over the keys and indices that lead to each leaf of a tree, and that leaf."""
-    if isinstance(tree, Mapping | list | tuple | deque):
+def leaves_by_path(
+    tree: Any, path: tuple[Any, ...] = (), stop: Callable[[Any], bool] | None = None
+) -> Iterator[tuple[tuple[Any, ...], Any]]:
+    """Iterate over the keys and indices that lead to each leaf of a tree, and that leaf. `stop` adds other leaves."""
+    if isinstance(tree, Mapping | list | tuple | deque) and not (stop and stop(tree)):
         for step, value in tree.items() if isinstance(tree, Mapping) else enumerate(tree):
-            yield from leaves_by_path(value, (*path, step))
+            yield from leaves_by_path(value, (*path, step), stop)
     else:
         yield path, tree
 

@@ -33,7 +33,7 @@ from torch import Tensor, nn
 
 from kuiper._base.tensors import same_values, storage_of
 from kuiper._base.user_code import is_own
-from kuiper.boundary.kinds import LIBRARIES, VALUES, generator_state
+from kuiper.boundary.kinds import LIBRARIES, VALUES, generator_state, is_logger
 from kuiper.boundary.walk import Form, form_of, parts_of, table_of, walk
 
 _CONSTANT = (*VALUES, range, Enum, PurePath, re.Pattern, CodeType, FrameType)
@@ -105,6 +105,7 @@ class Watch:
         self.addresses: dict[int, str] = {}
         self._allowed = {name.partition(".")[0] for name in allow}
         self._names: list[str] = []
+        self._loggers: list[str] = []  # the prefixes of the names of their parts
         self._live: list[Any] = []
         self._copies: list[Any] = []
         self._marks: list[tuple[str, Callable[[], Any], Any]] = []
@@ -158,6 +159,10 @@ class Watch:
 
     def changes(self) -> Iterator[str]:
         """Iterate over the names of all such objects."""
+        loggers = tuple(self._loggers)
+        return (IncidentalName(name) if f"{name}.".startswith(loggers) else name for name in self._changed_names())
+
+    def _changed_names(self) -> Iterator[str]:
         for live, copy, key in self._ignored:
             copy[key] = live.get(key)
         if not _equal(self._live, self._copies):  # one comparison, which skips identical items
@@ -310,6 +315,7 @@ class Watch:
         else:
             if (attributes := table_of(value)) is not None:
                 self._classes[id(attributes)] = kind
+                self._loggers += [f"{name}."] if is_logger(kind) else []
                 yield found._replace(value=attributes, name=f"{name}.")
             if issubclass(kind, _CONTAINERS):
                 yield from self._items(found)

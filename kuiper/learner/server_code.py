@@ -26,12 +26,13 @@ from kuiper.boundary.client_weights import ClientWeights, ServerTensors, is_roun
 from kuiper.boundary.functions import SERVER_MESSAGE, SERVER_SELECT, SERVER_UPDATE
 from kuiper.boundary.guard import FrozenChanged, FrozenGuard, is_sampled
 from kuiper.boundary.kinds import Message
+from kuiper.boundary.links import restore_links
 from kuiper.boundary.loading import require_only, watch_tied_tensors
 from kuiper.boundary.objects import MODEL, Objects
 from kuiper.boundary.owned import Owned
 from kuiper.boundary.references import References
 from kuiper.boundary.sandbox import Flags
-from kuiper.boundary.state import adopted, copied, decode, encode, flatten, leaves_by_path
+from kuiper.boundary.state import adopted, decode, encode, flatten, leaves_by_path
 from kuiper.data.silos import Silos
 from kuiper.errors import JobFailed
 from kuiper.learner.flat import FlatModel
@@ -97,6 +98,9 @@ class ServerCode:
         self._model, self._private, self._device = model, private, model.theta.device
         self._watches_global_model = self._watches_message = True
         self._attributes: Owned | None = None
+        self._memory: dict[str, Tensor] = {}  # of the module; it lasts, so that a kept `state_dict()` stays a view
+        if self.message_function is not None:
+            self.message_function.own = lambda function: function.own(self.module, owns_model=False)
         model.node_calls.scoring_server = self._scoring
         self.restoring_globals = partial(model.node_calls.restoring_globals, model.module)
         self._slices, offset = {}, 0
@@ -117,7 +121,8 @@ class ServerCode:
 
     @state.setter
     def state(self, stored: dict[str, Tensor]) -> None:
-        self.values = decode(stored["state"].cpu().numpy().data, self._device) if stored else {}
+        self.values.clear()
+        self.values.update(decode(stored["state"].cpu().numpy().data, self._device) if stored else {})
         if self.update_function is not None:
             self._updating.state = {name: each for name, each in stored.items() if name != "state"}
 
@@ -126,7 +131,9 @@ class ServerCode:
         """The `server_update`. Its objects and its module are tracked from the first use on."""
         assert self.update_function is not None
         self._attributes = Owned({MODEL: self.module}, self._model.node_calls.modules)
-        self.update_function.function.own(self.module)
+        for path in self._attributes.objects.weights:  # The modules that compute scores have another memory layout.
+            del self._attributes.objects.arrays[path]
+        self._owned = self.update_function.function.own(self.module, self.values)
         return self.update_function.function
 
     def _scoring(self) -> AbstractContextManager[None]:
@@ -181,6 +188,7 @@ class ServerCode:
                     self._report_unsent(theta)
                 yield message, self._with_sent(theta, send) if send else theta
                 of_module.restore()
+                self._attach_memory()
 
     @contextmanager
     def _only_reading(self, key: str) -> Iterator[None]:
@@ -268,23 +276,29 @@ class ServerCode:
         call = partial(self._call, step, before, theta, clients, aggregate=aggregate, instead=self._updating)
         result, steps = with_training_steps(lambda: call(state=self.values))
         self.training_steps = {step: steps}
-        flattened, self.values = flatten(self.values, "state", SERVER_UPDATE), {}
-        self.values = adopted(*flattened, self._device)
-        return self._read_back(theta), result
+        theta = self._read_back(theta)
+        self._replace_lost_memory()
+        links, flattened = self._owned.links(), flatten(self.values, "state", SERVER_UPDATE)
+        self.values.clear()
+        self.values.update(adopted(*flattened, self._device))
+        restore_links(self.values, links)
+        return theta, result
 
     def rehearse(
         self, step: int, before: Tensor, theta: Tensor, clients: list[Client], aggregate: Callable[..., Tensor]
     ) -> tuple[Tensor, dict[str, Tensor]]:
         """Do `update` on copies of the function, its state and the clients. Return the model, and what is `trained`."""
-        original, values = self._updating, copied(self.values, self._device)
+        original = self._updating
         of_module = Objects({MODEL: self.module}, self.module, self._model.node_calls.modules)
-        function, clients = original.copy(shared=of_module.by_path.values()), copy.deepcopy(clients)
+        function = original.copy(shared=of_module.by_path.values(), values=self.values)
+        values, clients = function.values, copy.deepcopy(clients)
         try:
             with trial_calls():
                 self._call(step, before, theta, clients, state=values, aggregate=aggregate, instead=function)
             return self._read_back(theta), _kept_tensors(values, function)
         finally:
             of_module.restore()
+            self._attach_memory()
 
     def _call(self, step: int, before: Tensor, theta: Tensor, clients: list[Client], **more: Any) -> Any:
         function, module, earlier = self.update_function, self._load(self.module, theta), None
@@ -324,7 +338,24 @@ class ServerCode:
         module = self._copy()
         for name, parameter in module.named_parameters():
             parameter.requires_grad_(name in self._model.trainable)
+        for name, tensor in named_tensors(module).items():
+            if name not in self._frozen and _is_dense(tensor):
+                tensor.data = self._memory[name] = tensor.data.clone(memory_format=torch.contiguous_format)
         return module
+
+    def _attach_memory(self) -> None:
+        """Undo assignments to `.data` of the module's tensors."""
+        tensors = named_tensors(self.module)
+        for name, memory in self._memory.items():
+            tensors[name].data = memory
+
+    def _replace_lost_memory(self) -> None:
+        """Give new memory to tensors whose `.data` a call has assigned. It may still hold the old or the new values."""
+        tensors = named_tensors(self.module)
+        for name, memory in self._memory.items():
+            if (now := tensors[name].data).data_ptr() != memory.data_ptr():
+                self._memory[name] = torch.empty_like(memory).copy_(now if now.shape == memory.shape else memory)
+        self._attach_memory()
 
     @cached_property
     def _global_model(self) -> nn.Module:
@@ -368,8 +399,12 @@ class ServerCode:
         """Give a module the shared values theta (d,) and the initial values of all else, in eval mode."""
         tensors = named_tensors(module)
         shared = {name: self._converted(name, view) for name, view in shaped_views(theta, self._slices).items()}
-        for name, values in (self._initial | shared).items():  # New memory: the user's code may have assigned `.data`.
-            tensors[name].data = values.clone(memory_format=torch.contiguous_format) if _is_dense(values) else values
+        for name, values in (self._initial | shared).items():
+            if module is self.module and name in self._memory:
+                values = self._memory[name].copy_(values)
+            elif _is_dense(values):
+                values = values.clone(memory_format=torch.contiguous_format)
+            tensors[name].data = values
         for name in self._model.trainable:
             tensors[name].requires_grad_(trains).grad = None
         DerivedWeights(module).recompute()

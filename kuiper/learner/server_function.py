@@ -13,7 +13,7 @@ from torch import Tensor, nn
 from kuiper import random
 from kuiper._base.score.undefined import warn_once
 from kuiper.boundary.calling import UserFunction
-from kuiper.boundary.functions import ON_SERVER, SERVER_UPDATE
+from kuiper.boundary.functions import ON_SERVER
 from kuiper.boundary.objects import Change, Objects
 from kuiper.boundary.sandbox import sparing_created
 from kuiper.boundary.seeding import seeded
@@ -21,10 +21,15 @@ from kuiper.learner.user_code.global_model import frozen_copy
 
 
 class ServerFunction:
-    """The function for a key of `ON_SERVER`. It is built on first use, since its arguments may be data sets."""
+    """The function for a key of `ON_SERVER`. It is built on first use, since its arguments may be data sets.
+
+    Attributes:
+        own: begins to track the objects of the function once it is built.
+    """
 
     def __init__(self, key: str, build: Callable[[], partial[Any]], seed: int) -> None:
         self.key, self._build, self._seed = key, build, seed
+        self.own: Callable[[UserFunction], Any] = UserFunction.own
 
     def _new_function(self) -> UserFunction:
         with seeded(int(random.keys(self._seed, f"arguments of {self.key}"))):
@@ -35,8 +40,7 @@ class ServerFunction:
     @cached_property
     def function(self) -> UserFunction:
         function = self._new_function()
-        if self.key != SERVER_UPDATE:  # That one also owns the server's module, see `ServerCode`.
-            function.own()
+        self.own(function)
         return function
 
     @cached_property

@@ -21,6 +21,7 @@ from kuiper.boundary.codec.writing import Stored, store
 from kuiper.boundary.fingerprints import fingerprint
 from kuiper.boundary.functions import TRAIN_STEP
 from kuiper.boundary.guard import SAMPLE_EVERY
+from kuiper.boundary.links import find_links, restore_links
 from kuiper.boundary.objects import MODEL, Change, Keys, Objects, restoring_globals
 from kuiper.boundary.places import Entries, TensorHooks, TensorValues
 from kuiper.boundary.plain_changes import from_plain, to_plain
@@ -166,6 +167,7 @@ class NodeCalls:
             self._is_entered, self._owner, self._may_hold_optimizer = False, None, False
             changes = objects.changes(thorough=self._count <= SAMPLE_EVERY)
             try:
+                links = self._links(kept, changes, objects) if stores else []
                 if changes and stores and kept.get("state") and _changes_data(changes, objects):
                     kept["state"].update(copied(kept["state"], self.device, "state", next(iter(self.functions))))
             finally:
@@ -178,13 +180,19 @@ class NodeCalls:
         if node is not None and stores:
             self._live.pop(node, None)
             self.last_changes = changes and _without_resets(changes, objects)
-            if self.last_changes:
-                kept[ATTRIBUTES] = self._stored(node, objects, self.last_changes, kept)
-            del changes  # The store copies every tensor to which something still refers.
+            if self.last_changes or links:
+                kept[ATTRIBUTES] = self._stored(node, objects, self.last_changes, links, kept)
+            del changes, links  # The store copies every tensor to which something still refers.
             if not self._is_discarding:
                 self.last_changes = [each._replace(value=None) for each in self.last_changes]
             if kept or had_state:
                 self.states.move(node, kept)
+
+    def _links(self, kept: dict[str, Any], changes: list[Change], objects: Objects) -> list[Change]:
+        """Return the parts of a node's `state` that its other objects also hold."""
+        if not (kept.get("state") and (changes or any(each.has_objects for each in self.functions.values()))):
+            return []
+        return find_links(kept["state"], objects, (each.value for each in changes))
 
     @contextmanager
     def updating(self) -> Iterator[None]:
@@ -252,10 +260,12 @@ class NodeCalls:
         changes = self._take_changes(node, objects, kept)
         if stores or node not in self._live:
             objects.redo(changes)
+            restore_links(kept.get("state", {}), changes)
             yield
             return
         with sparing_created(changes, objects) as (spared, lasting), local_data.rewinding():
             objects.redo(spared)
+            restore_links(kept.get("state", {}), spared)
             yield
         for name in lasting:
             warn_once(
@@ -271,7 +281,9 @@ class NodeCalls:
         changes = load_changes(stored[0], objects) if is_old else load(stored, objects, self._lent(node, kept))
         return [] if lacking and self.temporary.issuperset(each.name for each in changes) else changes
 
-    def _stored(self, node: int, objects: Objects, changes: list[Change], kept: dict[str, Any]) -> Stored:
+    def _stored(
+        self, node: int, objects: Objects, changes: list[Change], links: list[Change], kept: dict[str, Any]
+    ) -> Stored:
         nodes = len(self.batches.sizes) if self.batches else 0
         for change in changes:
             if change.path[0] == MODEL and change.path[-1] in ("_parameters", "_modules"):
@@ -283,7 +295,11 @@ class NodeCalls:
             if not self.is_checkpointed and self.unsaved_file is not None:  # Trials cannot prove that it is temporary.
                 write_json(self.unsaved_file, {"name": change.name})
                 self.unsaved_file = None
-        stored = store(changes, objects, self._lent(node, kept))
+        changes = [*changes, *links]
+        # What a node notes about a shared cache holds only in this process, since no checkpoint has the cache.
+        local = objects.beside_caches(changes)
+        stored = store([each for each in changes if each.path not in local], objects, self._lent(node, kept))
+        stored["lacking"] += [each.name for each in changes if each.path in local]
         self._require_storable(lacking := stored["lacking"])
         if lacking:
             self._live[node] = changes

@@ -17,6 +17,8 @@ from torch.utils._pytree import tree_map_only
 from kuiper import random, registry
 from kuiper._base.kernel_settings import exact_kernels
 from kuiper._base.tensors import DerivedWeights, named_tensors
+from kuiper.boundary.links import find_links, restore_links
+from kuiper.boundary.objects import Objects
 from kuiper.boundary.sandbox import Flags, sandbox
 from kuiper.boundary.seeding import seed_with_gpu
 from kuiper.boundary.state import replace_tensors
@@ -88,7 +90,7 @@ def plain_loop(
         layers = [module.get_submodule(name) for name in like.reestimated]
         loop.unkept = [(each, each.clone()) for layer in layers for each in layer.buffers()]
         counts = {name: each.clone() for name, each in module.named_buffers() if name.endswith("num_batches_tracked")}
-        objects = step.calls.snapshot(module) if (step := builder.user_step) else None
+        objects = loop.objects = step.calls.snapshot(module) if (step := builder.user_step) else None
         for number in range(1, calls + 1):
             loop.step(number, numbers_of(number, batches_per_call))
             if objects and step and (number == calls or step.first_round_only):
@@ -117,6 +119,7 @@ class _Loop:
         self._groups = 0  # of the optimizer, before a `local_update` adds any
         self.unkept: list[tuple[Tensor, Tensor]] = []
         """Buffers that a node does not keep between its steps or rounds, with their initial values."""
+        self.objects: Objects | None = None
         self._arguments: dict[str, Any] = {}
         self._loaders: dict[int, RoundBatches] = {}
 
@@ -195,7 +198,10 @@ class _Loop:
             loss.backward()
         flags.restore()
         state = replace_tensors(self._arguments["state"], lambda each: each.detach() if each.grad_fn else each)
-        self._arguments["state"] = copy.deepcopy(state)
+        if state and self.objects is not None:
+            links = find_links(state, self.objects, self.objects.roots.values())
+            state.update(copy.deepcopy(state))
+            restore_links(state, links)
 
     def _giving_optimizer(self) -> AbstractContextManager[Any]:
         if not (isinstance(step := self._step, UserUpdate) and self._optimizers):

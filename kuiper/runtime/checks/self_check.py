@@ -180,7 +180,8 @@ def _compare(builder: Builder, batches: Batches) -> _Verdict:
         raise SpecError(
             f"fails: a node's step changes {name} differently after another node has trained",
             "the loss, the step, the optimizer or the model keeps state that nodes would share; "
-            f"keep it in a buffer of the model, or in the `state` argument of a `train_step`; {_SKIP}",
+            "keep it in a buffer of the model, or in the `state` argument of a `train_step`; "
+            f"create an object of a library in the first call of a callable class, and keep it on `self`; {_SKIP}",
             key="self_check",
         )
     if (differed := result.mismatch(expected, noise)) and (still := through_kuiper(False).mismatch(expected, noise)):

@@ -2,11 +2,13 @@
 
 from contextlib import nullcontext
 from functools import partial
+from itertools import product
 
 import numpy as np
 import pytest
 
-from kuiper.errors import SpecError
+from kuiper.errors import JobFailed, SpecError
+from kuiper.results.caveats import recorded
 from tests.emulated_gpu import emulated_gpu
 from tests.laws import object_habits, ways
 from tests.support import forked
@@ -251,3 +253,95 @@ def test_moving_averages_and_kept_messages_resume(conf, tmp_path, caplog):
     assert_like_plain_loop(run(tmp_path, conf), conf)
     assert_resumes(tmp_path, conf)
     assert not warnings_in(caplog)
+
+
+def shared(name, **arguments):
+    return own(name, "shared_habits", **arguments)
+
+
+def assert_right_and_quiet(folder, conf, caplog, plain=None):
+    assert_like_plain_loop(run(folder, conf), plain or conf)
+    assert_resumes(folder, conf)
+    assert not warnings_in(caplog) and not recorded(folder / "ps")
+
+
+OWNER_KEYS = {"Client": "local_update", "Server": "server_update", "Aggregator": "aggregator"}
+LINKED = ["OptimizerOverState", "StateDictOfOwnLayer", "ConstructedInState", "WholeState"]
+
+
+@pytest.mark.parametrize(("owner", "habit"), list(product(OWNER_KEYS, LINKED)))
+def test_state_and_attributes_keep_what_they_share(owner, habit, tmp_path, caplog):
+    assert_right_and_quiet(tmp_path, BASE | {OWNER_KEYS[owner]: shared(owner, habit=habit)}, caplog)
+
+
+@pytest.mark.parametrize("name", ["ClientWithIterator", "PersonalBias"])
+def test_an_optimizer_over_state_works_beside_other_habits(name, tmp_path):
+    conf = BASE | {"local_update": shared(name)}
+    assert_like_plain_loop(run(tmp_path, conf), conf)
+    assert_resumes(tmp_path, conf)
+
+
+@pytest.mark.parametrize("route", ["pool", "processes", "gpu"])
+def test_an_optimizer_over_state_on_other_routes(route, tmp_path):
+    conf = BASE | {OWNER_KEYS[owner]: shared(owner, habit="OptimizerOverState") for owner in ("Client", "Server")}
+    if route == "gpu":
+        with emulated_gpu():
+            assert_resumes(run_dir := run(tmp_path, conf), conf)
+    else:
+        spec = write_spec(tmp_path, "job", conf | ({"pool": 2} if route == "pool" else {}), 2 * (route != "pool"), allow=["tests.laws"])
+        run_dir = forked.Forked(spec, simulate=route == "pool").succeeded()
+    assert_like_plain_loop(run_dir, conf)
+
+
+@pytest.mark.parametrize("name", ["Extrapolates", "LeavesOldMemory"])
+def test_a_state_dict_that_the_server_keeps_is_a_view(name, tmp_path, caplog):
+    assert_right_and_quiet(tmp_path, BASE | {"server_update": shared(name)}, caplog)
+
+
+def test_a_state_dict_that_server_message_keeps_is_a_view(tmp_path):
+    conf = BASE | {"server_message": shared("SendsView"), "local_update": shared("uses_message")}
+    assert_like_plain_loop(run(tmp_path, conf), conf | {"server_message": lambda model: {"bias": model.last.bias.detach()}})
+    assert_resumes(tmp_path, conf)
+
+
+LARGE = {"tensor": 300_000, "array": 300_000, "list": 1000}
+"""The rows from which nodes share a buffer."""
+
+
+@pytest.mark.parametrize(("key", "rows", "kind"), [("local_update", 10_000, "tensor"), ("local_update", 10_000, "array"),
+                                                   ("server_update", 10_000, "tensor"), ("server_update", 300_000, "array")])
+def test_each_owner_has_its_own_dataset_from_the_arguments(key, rows, kind, tmp_path, caplog):
+    function = "replays" if key == "local_update" else "server_replays"
+    assert_right_and_quiet(tmp_path, BASE | {key: shared(function, buffer=shared("Buffer", rows=rows, kind=kind))}, caplog)
+
+
+@pytest.mark.parametrize("kind", LARGE)
+def test_clients_may_not_overwrite_a_large_dataset_and_the_remedy_works(kind, tmp_path, caplog):
+    with pytest.raises(JobFailed, match=r"overwrites samples in local_update\.buffer\.x") as refused:
+        run(tmp_path / "refused", BASE | {"local_update": shared("replays", buffer=shared("Buffer", rows=LARGE[kind], kind=kind))})
+    assert "first call" in refused.value.remedy
+    assert_right_and_quiet(tmp_path / "own", BASE | {"local_update": shared("CreatesBuffer", rows=LARGE[kind], kind=kind)}, caplog)
+
+
+@pytest.mark.parametrize(("kind", "rows"), [*LARGE.items(), ("tensor", 10_000)])
+def test_a_dataset_that_only_caches_runs_and_resumes(kind, rows, tmp_path, caplog):
+    conf = BASE | {"local_update": shared("reads", public=shared("Cache", rows=rows, kind=kind))}
+    assert_like_plain_loop(run(tmp_path, conf), conf)
+    assert not warnings_in(caplog)
+    assert_resumes(tmp_path, conf)
+
+
+@pytest.mark.parametrize("owner", OWNER_KEYS)
+def test_loggers_from_init_change_nothing(owner, tmp_path, caplog):
+    conf = BASE | {OWNER_KEYS[owner]: shared(f"Logging{owner}", folder=str(tmp_path / "board"))}
+    assert_right_and_quiet(tmp_path / "run", conf, caplog, plain=BASE)
+
+
+@pytest.mark.parametrize("code", [shared("Scales", early=True), shared("scales", scaler={"_target_": "tests.laws.shared_habits.new_scaler"})],
+                         ids=["attribute", "argument"])
+def test_the_remedy_for_an_object_of_a_library_works(code, tmp_path):
+    with pytest.raises((JobFailed, SpecError)) as refused:
+        run(tmp_path / "refused", BASE | {"local_update": code})
+    assert "first call" in refused.value.remedy
+    conf = BASE | {"local_update": shared("Scales", early=False)}
+    assert_like_plain_loop(run(tmp_path / "own", conf), conf)
