@@ -39,6 +39,7 @@ class StepFacts:
         returns_loss: False if it returned no loss.
         reads_statistics: a BatchNorm layer without running statistics that it called in eval mode, or "".
         trial_batches: the number of batches that a `local_update` gets in a trial call.
+        short_lengths: of a `local_data` that holds a few of its largest batches; empty if none is much shorter.
         can_fine_tune: False if it does not train on as few batches as fine-tuning has.
         keeps: an attribute that a node needs in its next call, such as "self.calls", or "".
         keeps_for_statistics: True if that attribute affects only buffers, such as BatchNorm statistics.
@@ -57,6 +58,7 @@ class StepFacts:
     work: Work | None = None
     keeps_for_statistics: bool = False
     unresumable: str = ""
+    short_lengths: tuple[int, ...] = ()
 
     @property
     def gives_update(self) -> bool:

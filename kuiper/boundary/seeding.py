@@ -4,8 +4,10 @@ from __future__ import annotations
 
 import ctypes
 import random
+import sys
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager
+from functools import cache
 from typing import Any
 
 import numpy as np
@@ -15,7 +17,6 @@ _BLOCKS = 1 << 14
 """A Mersenne Twister that has moved by more than so many blocks, about 10 million draws, counts as reseeded."""
 _Twister = ctypes.c_char * (4 * 625)
 """The words of a Mersenne Twister and its position."""
-_PYTHON_TWISTER = _Twister.from_address(id(random.random.__self__) + object.__basicsize__)  # type: ignore[attr-defined]
 
 
 def seed_globals(key: int) -> None:
@@ -98,11 +99,22 @@ class SampleSeeds:
 
 
 def _twister_memory() -> bytes:
-    """Return the memory of the global generators of NumPy and `random`; b"" if NumPy's is no Mersenne Twister."""
-    generator = np.random.get_bit_generator()  # type: ignore[attr-defined]
-    if not isinstance(generator, np.random.MT19937):
+    """Return the memory of the global generators of NumPy and `random`; b"" if that of either cannot be read."""
+    generator, of_python = np.random.get_bit_generator(), _python_twister()  # type: ignore[attr-defined]
+    if of_python is None or not isinstance(generator, np.random.MT19937):
         return b""
-    return _Twister.from_address(generator.ctypes.state_address).raw + _PYTHON_TWISTER.raw
+    return _Twister.from_address(generator.ctypes.state_address).raw + of_python.raw
+
+
+@cache
+def _python_twister() -> ctypes.Array[ctypes.c_char] | None:
+    """Return a view of the memory of `random`'s generator, if that is laid out as in CPython 3.11."""
+    generator, header = getattr(random.getstate, "__self__", None), object.__basicsize__
+    is_known = sys.implementation.name == "cpython" and type(generator) is random.Random
+    if not is_known or random.Random.__basicsize__ < header + ctypes.sizeof(_Twister):
+        return None
+    memory, (*words, position) = _Twister.from_address(id(generator) + header), random.getstate()[1]
+    return memory if memory.raw == np.array([position, *words], np.uint32).tobytes() else None
 
 
 def seed_with_gpu(key: int) -> None:

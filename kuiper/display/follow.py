@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import math
 import time
 from collections import deque
 from collections.abc import Iterator
@@ -27,6 +28,7 @@ from kuiper.display.output import (
     score_text,
 )
 from kuiper.errors import HostError
+from kuiper.results.starting import TRYING
 
 if TYPE_CHECKING:
     from rich.console import Console, RenderableType
@@ -131,6 +133,25 @@ class Bar:
         self.progress.stop()
 
 
+class LongTrials:
+    """Says once what a job is doing while its trial calls take more than ten seconds."""
+
+    SECONDS = 10.0
+
+    def __init__(self) -> None:
+        self._since: float | None = None
+
+    def new(self, status: JobStatus) -> list[str]:
+        trying = [each for each in status.processes if each.starting.startswith(TRYING)]
+        if not trying:
+            return []
+        self._since = self._since or time.monotonic()
+        if time.monotonic() - self._since < self.SECONDS:
+            return []
+        self._since = math.inf
+        return [f"{trying[0].name} is {trying[0].starting}; training starts afterwards"]
+
+
 def view(quiet: bool) -> View:
     """Return the view that fits standard error: nothing, lines, or a bar."""
     if quiet:
@@ -176,6 +197,7 @@ def follow(
     warnings = warnings or LogWarnings(job)
     offset, rest, observed_at, notices = 0, b"", 0.0, HostNotices([job])
     ended_at: float | None = None
+    trials = LongTrials()
     last = b""  # the end of a finished record, which is read again: a run that is trained longer rewrites it
     status: JobStatus | None = None
     is_stale = job.resumes > 0  # The record is that of the earlier attempt until rank 0 cuts it at its checkpoint.
@@ -188,6 +210,8 @@ def follow(
                 notices.tell(unreached([status]))
                 if status.stalled:
                     shown.show({"event": "stalled", "step": status.processes[0].step, "reason": status.reason})
+                for line in trials.new(status):
+                    shown.warn(line)
                 for line in devices.new([job], [status]) + (conditions.new([job], [status]) if conditions else []):
                     shown.warn(line)
                 for line in () if isinstance(shown, Silent) else warnings.new(whole=status.over):

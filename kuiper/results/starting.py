@@ -9,6 +9,8 @@ from pathlib import Path
 
 WAITING = "waiting"
 """The first word of the activity of a process that is ready."""
+TRYING = "building the model and making trial calls"
+"""The first words of the activity of a process that tries the user's training function."""
 
 
 def announce(folder: Path, doing: str | None) -> None:

@@ -13,6 +13,7 @@ from kuiper.learner.device import configure_kernels
 from kuiper.learner.module.tensors import frozen_digest
 from kuiper.record.atomic import write_json
 from kuiper.record.labels import LABELS
+from kuiper.results.starting import TRYING, announce
 from kuiper.runtime.build import Builder
 from kuiper.runtime.build.label_counts import label_counts
 from kuiper.runtime.checks.self_check import checked_learner
@@ -27,9 +28,17 @@ def configure_torch(builder: Builder, device: str) -> None:
         configure_kernels(builder.values.tf32, builder.values.cudnn_benchmark, builder.values.deterministic)
 
 
-def build_learner(builder: Builder, adversary: Adversary, device: str, trains: bool, data: RunData) -> Learner:
+def build_learner(
+    builder: Builder, adversary: Adversary, device: str, trains: bool, data: RunData, folder: Path
+) -> Learner:
     """Build the learner, with the self-check if the process trains, and note its data and frozen weights in `data`."""
-    learner = checked_learner(builder, adversary, device) if trains else builder.learner(adversary, device)
+    dataset = builder.dataset()
+    if key := builder.user_step and builder.user_step.facts.key:
+        announce(folder, f"{TRYING} of your {key}")
+    if trains:
+        learner = checked_learner(builder, adversary, device, dataset, folder)
+    else:
+        learner = builder.learner(adversary, device, dataset)
     data.hold(builder.digests, builder.form, frozen_digest(learner.model.module, learner.model.frozen))
     data.hold_split(split_digest(learner.batches.samples, learner.batches.starts))
     return learner

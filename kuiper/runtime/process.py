@@ -33,6 +33,7 @@ from kuiper.identity.environment import environment
 from kuiper.learner.client_scorer import ClientScorer
 from kuiper.learner.device import device_of, fallback_warning, name_of
 from kuiper.learner.saved import ModelWriter
+from kuiper.learner.user_code.short_data import succeeds_on_short_data
 from kuiper.link import Link
 from kuiper.link.build import local_links
 from kuiper.link.placement import Placement
@@ -253,7 +254,7 @@ class Process:
                 self.recorder.log.warning("%s", line)
         with recording_inputs(self.config, self.rank, self.folder):
             adversary = self._adversary = builder.adversary()
-            learner = build_learner(builder, adversary, self.device, self._trains, self.data)
+            learner = build_learner(builder, adversary, self.device, self._trains, self.data, self.folder)
         if reason := learner.model.step.facts.unresumable:
             write_json(self.folder / UNRESUMABLE, {"reason": reason})
         self.recorder.reading_advice = builder.reading_advice
@@ -335,8 +336,14 @@ class Process:
         """Make the first calls, which import and compile, before the job's clock starts."""
         if self._trains and len(algorithm.job.learner.batches.hosted):
             model = algorithm.job.learner.model
-            with model.node_calls.restoring_globals(model.module):
-                algorithm.warm_up_rows()
+
+            def train() -> bool:
+                with model.node_calls.restoring_globals(model.module):
+                    algorithm.warm_up_rows()
+                return True
+
+            if not succeeds_on_short_data(train, model.step.facts.short_lengths):
+                train()
         if self.rank == 0:
             algorithm.warm_up()
         if self.conf["clock"] == "wall":

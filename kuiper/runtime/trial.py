@@ -150,9 +150,9 @@ class _Trial:
         data = self.attempt("dataset", self.dataset)
         if data is None:
             return
-        self.attempt("partition", lambda: builder.shards(data))
+        largest_shard = self.attempt("partition", lambda: max(map(len, builder.shards(data))))
         report_data_use(builder, data)
-        self.attempt("model", lambda: self.builder.model(data, "cpu"))
+        self.attempt("model", lambda: self.builder.model(data, "cpu", largest_shard))
         if self.problems:
             return
         learner = self.attempt("engine", lambda: checked_learner(builder, adversary, "cpu", data))

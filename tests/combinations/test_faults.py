@@ -60,7 +60,7 @@ FAULTS = {
 
 @pytest.mark.parametrize("fault", FAULTS, ids=lambda fault: fault.__name__)
 def test_a_planted_fault_is_found(root, monkeypatch, fault):
-    monkeypatch.setattr(self_check, "_check", lambda *arguments: (True, ""))  # it would refuse some of these jobs first
+    monkeypatch.setattr(self_check, "_check", lambda *arguments: self_check.Verdict())  # it would refuse some of these jobs first
     owner, name, needed = FAULTS[fault]
     monkeypatch.setattr(owner, name, fault(getattr(owner, name)))
     assert any(next(breaches(job_of(ids), root), None) for ids in sorted(stored(), key=len) if needed <= set(ids))

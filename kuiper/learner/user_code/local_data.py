@@ -12,7 +12,7 @@ from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import contextmanager, suppress
 from copy import deepcopy
 from dataclasses import dataclass
-from functools import cached_property, partial
+from functools import cache, cached_property, partial
 from itertools import islice
 from typing import Any
 
@@ -26,7 +26,7 @@ from kuiper.data import Dataset
 from kuiper.data.label_noise import NoisyShard
 from kuiper.data.silos import ClientData
 from kuiper.data.single_samples import collated_copy, stacked_samples
-from kuiper.data.source import Batch, Source, cloned, tensors_in, to_device
+from kuiper.data.source import Batch, Source, cloned, probe_indices, tensors_in, to_device
 from kuiper.data.torch_source import TorchSource
 from kuiper.data.whole_batch import whole_batch
 from kuiper.errors import JobFailed, SpecError
@@ -38,6 +38,7 @@ _ON_GPU = "give your DataLoader num_workers=0 and pin_memory=False"
 _LABELS, _TRANSFORMS = ("targets", "labels"), ("transform", "target_transform")
 _MAYBE_EDITED: set[LocalData] = set()
 _POSITIONS: list[dict[int, tuple[_Reader, int]]] = []
+_LIMITS: list[int] = []
 _SINGLE_READS: dict[_Reader, int] = {}
 _STACKED: dict[_Reader, tuple[Tensor, ...]] = {}
 """The shards that the current call reads one sample at a time."""
@@ -174,6 +175,16 @@ def rewinding() -> Iterator[None]:
             reader.reads, reader.next_keys = reads, ()
 
 
+@contextmanager
+def at_most(samples: int) -> Iterator[None]:
+    """Limit the length of the sets that are made in a block, which is for trial calls."""
+    _LIMITS.append(samples)
+    try:
+        yield
+    finally:
+        _LIMITS.pop()
+
+
 def end_call() -> list[str]:
     """Free the samples that a call has stacked. Return the labels and transforms that it has changed in vain."""
     _SINGLE_READS.clear()
@@ -262,6 +273,8 @@ def of_node(batches: Batches, node: int, step: int, reads: int = 0) -> LocalData
     """Return a node's samples as it trains on them in a step: with random transforms, and after attacks on data."""
     data, poisoning, adversary = batches.data, batches.poisoning, batches.adversary
     indices = batches.samples[batches.starts[node] :][: batches.sizes[node]]
+    kept = probe_indices(len(indices), min(_LIMITS)) if _LIMITS else slice(None)
+    indices = indices[kept]
     source, shard = data.train.unwrapped(indices)
     is_poisoned = np.zeros(len(shard), bool)
     if poisoning is not None and node in poisoning.triggers and step in poisoning.steps:
@@ -273,7 +286,7 @@ def of_node(batches: Batches, node: int, step: int, reads: int = 0) -> LocalData
         return poisoning.poisoned(node, *batch) if poisoning and is_poisoned[position] else batch
 
     def labels() -> Any:
-        found = _labels(batches, node).cpu().numpy()
+        found = _labels(batches, node).cpu().numpy()[kept]
         found = np.where(is_poisoned, poisoning.target, found) if poisoning else found
         return found if isinstance(data, ClientData) else _like_targets(source, found)  # as in the trial calls
 
@@ -291,13 +304,20 @@ def of_node(batches: Batches, node: int, step: int, reads: int = 0) -> LocalData
     )
 
 
-def stand_in(data: Dataset, nodes: int, example: Batch, device: str) -> LocalData:
-    """Return as many random training samples as an average node has, for calls that belong to no node, such as trials.
+def stand_ins(data: Dataset, nodes: int, example: Batch, device: str) -> Callable[[], LocalData]:
+    """Return a function that gives the `local_data` of calls that belong to no node, such as trials.
 
-    Where clients keep their data, they are repeats of the synthetic batch `example`.
+    These are random training samples, as many as an equal share of the set has, unless `at_most` allows fewer. Where
+    clients keep their data, they are repeats of the synthetic batch `example`.
     """
+    of_length = cache(partial(_stand_in, data, example, device))
+    share = cache(lambda: math.ceil(len(data.trainable) / nodes))
+    return lambda: of_length(min([share(), *_LIMITS]))
+
+
+def _stand_in(data: Dataset, example: Batch, device: str, length: int) -> LocalData:
     trainable = data.trainable
-    chosen = trainable[random.permutation(0, "trial data", 0, 0, len(trainable))[: math.ceil(len(trainable) / nodes)]]
+    chosen = trainable[random.permutation(0, "trial data", 0, 0, len(trainable))[:length]]
 
     def repeats(positions: Sequence[int]) -> list[Any]:
         samples = uncollated(whole_batch(*to_device(cloned(example), device)), len(tensors_in(example)[0]))

@@ -36,6 +36,7 @@ from kuiper.learner.user_code.given_optimizer import GivenOptimizer, Keeping
 from kuiper.learner.user_code.global_model import GlobalModel
 from kuiper.learner.user_code.results import copy_weights, may_hold_weights, read_result
 from kuiper.learner.user_code.round_batches import RoundBatches
+from kuiper.learner.user_code.short_data import BatchWatch
 from kuiper.learner.user_code.trial import first_calls, norms
 from kuiper.learner.user_code.work import WorkMeter
 from kuiper.results.notes import first_few
@@ -467,7 +468,10 @@ class UserUpdate(UserStep):
         def train(count: int) -> tuple[Tensor, StepFacts]:
             return self._first_calls(partial(self._trial_call, batches, count))
 
-        loss, facts = first_calls(train, self._module, *self._counts)
+        watch = BatchWatch()
+        with watch.watching():
+            loss, facts = first_calls(train, self._module, *self._counts)
+        facts = replace(facts, short_lengths=watch.short_lengths())
         self._counts_backward = self._had_stepless_loop  # Only the trial decides, so that all processes count alike.
         if self._may_hold_optimizer and "optimizer" in facts.takes:
             with suppress(Exception), self.without_state(is_trial=False):  # Training reports errors, if they recur.

@@ -136,7 +136,8 @@ class Builder(ServerBuilder):
     def _learner(self, batches: Batches, device: str) -> Learner:
         data, adversary = batches.data, batches.adversary
         by_class = [name for name in self.values.scores if name not in ("nodes", "client_models")]
-        learner = Learner(self.model(data, device), data, batches, self.values.engine, by_class)
+        model = self.model(data, device, int(batches.sizes.max()))
+        learner = Learner(model, data, batches, self.values.engine, by_class)
         self._inform(adversary, learner)
         return learner
 

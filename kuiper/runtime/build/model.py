@@ -3,10 +3,11 @@
 from __future__ import annotations
 
 import math
+import sys
 from collections.abc import Callable, Iterator, Mapping
 from contextlib import contextmanager
 from dataclasses import replace
-from functools import cache, cached_property, partial
+from functools import cached_property, partial
 from pathlib import Path
 from typing import Any
 
@@ -180,7 +181,8 @@ class ModelBuilder(DataBuilder):
         """The metric that chooses the best model and ends a run early."""
         return server_score(self.task, self.conf) or self.task.leading
 
-    def model(self, data: Dataset, device: str) -> FlatModel:
+    def model(self, data: Dataset, device: str, largest_shard: int | None = None) -> FlatModel:
+        """Build the model and make its trial calls, with no more samples than the largest node has."""
         precision = getattr(torch, self.values.precision)
         needs_bfloat16 = precision is torch.bfloat16 and str(device) != "cpu"
         if needs_bfloat16 and not torch.cuda.is_bf16_supported(including_emulation=False):
@@ -196,15 +198,20 @@ class ModelBuilder(DataBuilder):
         if replaced and defines(module, "configure_optimizers"):
             announce_once(module, "the spec's `optimizer` replaces configure_optimizers, including its schedulers")
         built_in, own, size = self._is_built_in, self.user_step, self.values.batch_size
+        most = largest_shard if largest_shard and not own_step.trial_decides_cohort(self.config, own) else sys.maxsize
         if isinstance(own, UserUpdate):
             own.measures_work = WORK_RULE in self.config["job"]
             own.charges_reads = own.measures_work and not CHARGED_READS.is_missing_from(self.config)
-            own.expect(own_step.batches_per_call(self.conf, data), self.values.fine_tune_steps, size)
+            own.expect(own_step.batches_per_call(self.conf, data, most), self.values.fine_tune_steps, size)
         has_own_loss = own is not None or isinstance(self.conf["loss"], Mapping)
         example = own_step.mixed_batch(data, size) if has_own_loss else data._first_batch(2 if built_in else size)
-        self._messages.stand_in = cache(partial(local_data.stand_in, data, self.n, cloned(example), device))
+        self._messages.stand_in = local_data.stand_ins(data, self.n, cloned(example), device)
         keeps_frozen = self.config["job"].get(KEEPS_FROZEN, not FROZEN_TENSORS.is_missing_from(self.config))
-        with _explaining_batch(self.conf, example), self._node_calls.restoring_globals(module):
+        with (
+            _explaining_batch(self.conf, example),
+            self._node_calls.restoring_globals(module),
+            local_data.at_most(most),
+        ):
             model = FlatModel(
                 module,
                 self.task,

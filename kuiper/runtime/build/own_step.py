@@ -15,6 +15,7 @@ from kuiper import random, registry
 from kuiper._base.score.names import NUMBERS
 from kuiper.boundary.calling import UserFunction
 from kuiper.boundary.functions import EXCHANGING, LOCAL_UPDATE, ON_NODES, TRAIN_STEP
+from kuiper.compat.keys import with_defaults
 from kuiper.config.bounds.peer_rounds import round_key
 from kuiper.data import Dataset
 from kuiper.data.masking import hide
@@ -25,6 +26,7 @@ from kuiper.learner import FlatModel
 from kuiper.learner.user_code.calls import NodeCalls
 from kuiper.learner.user_code.steps import UserStep, UserUpdate
 from kuiper.learner.user_code.work import TRAINED_SAMPLES
+from kuiper.results.corrections.work_rule import WORK_RULE
 from kuiper.results.notes import first_few
 from kuiper.runtime.build import inferred
 from kuiper.runtime.build.torch_objects import own_function, plain_optimizers
@@ -83,11 +85,30 @@ def mixed_batch(data: Dataset, size: int) -> Batch:
     return inputs, targets
 
 
-def batches_per_call(conf: Mapping[str, Any], data: Dataset) -> int:
-    """Return the number of batches that a `local_update` gets. With `local_epochs`, it is that of an average client."""
+def trial_decides_cohort(config: Mapping[str, Any], step: UserStep | None) -> bool:
+    """Return True if the work or the upload of a trial call may decide whose updates count.
+
+    A server that does not wait for all clients chooses among them by estimates, which begin with these values.
+    """
+    conf = with_defaults(config["conf"])
+    algorithm = conf["algorithm"]
+    if not (step and (WORK_RULE in config["job"] or "upload" in step.facts.takes) and registry.has_server(algorithm)):
+        return False
+    asks_more = registry.overcommit(conf) > 1 and algorithm.get("clients_per_round") != conf["num_workers"]
+    is_asynchronous = algorithm.get("asynchronous") or "concurrency" in algorithm
+    may_go_offline = conf.get("availability", {}).get("_name_", "always") != "always"
+    is_unknown = not algorithm["_target_"].startswith("kuiper.")
+    return bool(asks_more or conf["quorum"] or conf["deadline"] or is_asynchronous or may_go_offline or is_unknown)
+
+
+def batches_per_call(conf: Mapping[str, Any], data: Dataset, most: int) -> int:
+    """Return the number of batches that a `local_update` gets in a trial call.
+
+    With `local_epochs`, it is that of a client with an equal share of the samples, or with `most` if that is less.
+    """
     algorithm = conf["algorithm"]
     if epochs := algorithm.get("local_epochs"):
-        samples = len(data.train) * (1 - conf["client_holdout"]) / conf["num_workers"]
+        samples = min(most, len(data.train) * (1 - conf["client_holdout"]) / conf["num_workers"])
         return max(1, math.ceil(round(max(epochs, epochs * samples / conf["batch_size"]), 9)))
     if registry.is_federated(conf) or round_key(algorithm):
         return int(algorithm.get("local_steps", DEFAULT_LOCAL_STEPS))

@@ -2,22 +2,24 @@
 
 Every run of the check builds its own model and frees it again, before the job builds the one that it trains. The check
 therefore leaves no state behind, and never holds two models.
+
+The exception is a `local_update` that takes `local_data`. The job's model is built first, because its whole trial calls
+show how short the check's data can be. A very large model is then freed, and built again after the check.
 """
 
 from __future__ import annotations
 
 import copy
 import gc
-import json
 import logging
 import tempfile
 import weakref
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from dataclasses import dataclass
 from functools import partial
 from pathlib import Path
-from typing import Any, NamedTuple
+from typing import Any
 
 import numpy as np
 import torch
@@ -26,21 +28,21 @@ from torch import Tensor
 from kuiper import registry
 from kuiper._base.kernel_settings import exact_kernels
 from kuiper._base.memory.allocator import trim
+from kuiper._base.tensors import named_tensors
 from kuiper._base.user_code import trial_calls
 from kuiper.attacks.adversary import Adversary
 from kuiper.boundary import functions
 from kuiper.config.targets import mentioned
 from kuiper.data import Dataset
-from kuiper.data.cache import Entry, cached
-from kuiper.data.source import digest_of, tensors_in
+from kuiper.data.source import tensors_in
 from kuiper.errors import KuiperError, SpecError
-from kuiper.identity.code_digest import running
 from kuiper.learner import Batches, Learner
 from kuiper.learner.engines.poisoned import PoisonedBatches
 from kuiper.learner.flat import micro_batches
 from kuiper.learner.module.probe import eager
 from kuiper.learner.saved import WEIGHTS, ModelWriter
 from kuiper.learner.user_code.given_optimizer import Keeping
+from kuiper.learner.user_code.short_data import succeeds_on_short_data
 from kuiper.learner.user_code.steps import UserUpdate
 from kuiper.models.state_file import load_state, restore
 from kuiper.optim import Optimizer
@@ -48,6 +50,7 @@ from kuiper.runtime.build import Builder
 from kuiper.runtime.build.torch_objects import is_torch_optimizer
 from kuiper.runtime.checks import score_check
 from kuiper.runtime.checks.plain_loop import STEPS, calls_of, numbers_of, plain_loop, restoring
+from kuiper.runtime.checks.verdict import Verdict, checked_once
 from kuiper.tasks._own_step import has_unshifted_labels
 from kuiper.tasks.calling import _accepts, call_module
 
@@ -77,22 +80,45 @@ _NOISE = 10
 """Multiple of the plain loop's own deviation that passes too."""
 _SEARCHED = 20
 """Batches in which one that the attack changes is looked for."""
+_HELD_BYTES = 1 << 29
+"""A larger model is not held beside that of the check."""
 _SKIP = "`self_check: false` skips this check"
 
 
-def checked_learner(builder: Builder, adversary: Adversary, device: str, data: Dataset | None = None) -> Learner:
+def checked_learner(
+    builder: Builder, adversary: Adversary, device: str, data: Dataset | None = None, folder: Path | None = None
+) -> Learner:
     """Return `builder.learner`, after the self-check if the job uses the user's objects.
+
+    Args:
+        folder: of a process that is about to train. Its check may use short data, and is recorded there.
 
     Raises:
         SpecError: the job would not train as a plain loop does.
     """
     targets = [target for key in _OBJECTS for target in mentioned(builder.conf.get(key))]
-    has_own_objects = builder.user_step or not all(each.startswith("kuiper.") for each in targets)
-    if not (builder.values.self_check and has_own_objects):
+    step = builder.user_step
+    if not (builder.values.self_check and (step or not all(each.startswith("kuiper.") for each in targets))):
         return builder.learner(adversary, device, data)
     batches = builder._batches(adversary, device, data or builder.dataset())
-    if len(batches.hosted):
-        builder.shortcuts, builder.unchecked = _once_per_study(builder, batches)
+    if not len(batches.hosted):
+        return builder._learner(batches, device)
+    may_be_short = folder is not None and isinstance(step, UserUpdate) and "local_data" in step.facts.takes
+    learner = builder._learner(batches, device) if may_be_short else None
+    del step
+
+    def check() -> Verdict:
+        nonlocal learner
+        lengths = learner.model.step.facts.short_lengths if learner else ()
+        if learner and sum(each.nbytes for each in named_tensors(learner.model.module).values()) > _HELD_BYTES:
+            learner = None
+            _forget_objects(builder)
+            gc.collect()
+        return _check(builder, batches, lengths)
+
+    conf, attack = builder.conf, builder.conf["attack"] if _attacks_data(batches) else None
+    subject = [batches.device.type, registry.is_federated(conf), attack, *map(conf.get, (*_OBJECTS, *_SETTINGS))]
+    builder.shortcuts, builder.unchecked = checked_once(check, subject, builder.config["job"].get("series"), folder)
     if builder.unchecked:
         log.warning(
             "self_check: %s, so the job is not checked. A likely cause is global state in your code, which the nodes "
@@ -100,38 +126,22 @@ def checked_learner(builder: Builder, adversary: Adversary, device: str, data: D
             builder.unchecked,
             "" if device == "cpu" else ". A GPU kernel that has no deterministic form is a harmless cause",
         )
-    return builder._learner(batches, device)
-
-
-class _Verdict(NamedTuple):
-    """The outcome of a check that has not refused the job.
-
-    Attributes:
-        shortcuts: False if the job agrees with the plain loop only without kuiper's shortcuts.
-        unchecked: the reason why nothing can be concluded.
-    """
-
-    shortcuts: bool = True
-    unchecked: str = ""
-
-
-def _once_per_study(builder: Builder, batches: Batches) -> _Verdict:
-    """Run the check, or take the result of another job of the study with the same objects and code."""
-    conf, series, code = builder.conf, builder.config["job"].get("series"), running()
-    if not series or code is None:
-        return _check(builder, batches)
-
-    def check(entry: Entry) -> None:
-        entry.values.update(_check(builder, batches)._asdict())
-
-    attack = conf["attack"] if _attacks_data(batches) else None
-    objects = json.dumps([registry.is_federated(conf), attack, *map(conf.get, (*_OBJECTS, *_SETTINGS))], sort_keys=True)
-    found = cached(("self-check", series, batches.device.type, objects), digest_of(code, torch.__version__), check)
-    return _Verdict(bool(found.values["shortcuts"]), str(found.values["unchecked"]))
+    if learner is None:
+        return builder._learner(batches, device)
+    learner.model.reattach()  # The user's function may have given the same module to the check.
+    return learner
 
 
 @trial_calls()
-def _check(builder: Builder, batches: Batches) -> _Verdict:
+def _check(builder: Builder, batches: Batches, short_lengths: Sequence[int] = ()) -> Verdict:
+    """Check on short data first. That can pass a job, but only the whole check can refuse one."""
+
+    def passes() -> bool:
+        with builder._node_calls.restoring_globals():
+            return _Runs(builder, batches).agree_after_training()
+
+    if succeeds_on_short_data(passes, short_lengths):
+        return Verdict()
     with builder._node_calls.restoring_globals() as changed:
         verdict = _compare(builder, batches)
     if verdict.unchecked and changed:
@@ -140,43 +150,60 @@ def _check(builder: Builder, batches: Batches) -> _Verdict:
     return verdict
 
 
-def _compare(builder: Builder, batches: Batches) -> _Verdict:
-    clean = copy.copy(batches)
-    vars(clean).update(adversary=Adversary(np.empty(0, np.int64)), poisoning=None)
-    node, other = int(batches.hosted[0]), int(batches.hosted[-1])
-    if _attacks_data(batches):
-        other = int(np.intersect1d(batches.adversary.byzantine, batches.hosted)[0])
+class _Runs:
+    """The first steps of a node through kuiper and in a plain loop. Each run has objects of its own."""
 
-    def through_kuiper(shortcuts: bool) -> _Result:
-        with _fresh(builder) as fresh:
+    def __init__(self, builder: Builder, batches: Batches) -> None:
+        self._builder, self._batches, self._clean = builder, batches, copy.copy(batches)
+        vars(self._clean).update(adversary=Adversary(np.empty(0, np.int64)), poisoning=None)
+        self._node, self._other = int(batches.hosted[0]), int(batches.hosted[-1])
+        if _attacks_data(batches):
+            self._other = int(np.intersect1d(batches.adversary.byzantine, batches.hosted)[0])
+        self.result = self.through_kuiper(shortcuts=True)
+        self.expected, self.scores = self.plain()
+        self.wrong_scores = score_check.differing(self.result.scored.scores, self.scores, _SCORES)
+
+    def through_kuiper(self, shortcuts: bool) -> _Result:
+        with _fresh(self._builder) as fresh:
             fresh.shortcuts = shortcuts
-            return _Trial(fresh, clean).run(node, other, batches)
+            return _Trial(fresh, self._clean).run(self._node, self._other, self._batches)
 
-    def plain(nudge: int = 0) -> tuple[Weights, score_check.Scores]:
-        with _fresh(builder) as fresh:
+    def plain(self, nudge: int = 0) -> tuple[Weights, score_check.Scores]:
+        like = self.result
+        with _fresh(self._builder) as fresh:
             if nudge:  # Under autocast, the larger part of rounding is that of the lower precision.
                 fresh.conf = fresh.conf | {"precision": "float32"}
             if isinstance(fresh.user_step, UserUpdate):  # It makes no trial calls of its own.
-                fresh.user_step.keeping = result.keeping
-            return plain_loop(fresh, clean, node, result.calls, result.batches_per_call, result.scored, nudge)
+                fresh.user_step.keeping = like.keeping
+            return plain_loop(fresh, self._clean, self._node, like.calls, like.batches_per_call, like.scored, nudge)
 
-    result = through_kuiper(shortcuts=True)
-    expected, scores = plain()
-    wrong_scores = score_check.differing(result.scored.scores, scores, _SCORES)
-    if not (result.leak() or result.mismatch(expected) or wrong_scores):
-        return _Verdict()
+    def agree(self) -> bool:
+        return not (self.result.leak() or self.result.mismatch(self.expected) or self.wrong_scores)
+
+    def agree_after_training(self) -> bool:
+        """Return True if the runs agree, and both nodes have changed their weights by a finite amount."""
+        changes = (_distances(each, self.result.initial) for each in (self.expected, self.result.before))
+        return self.agree() and all(0 < sum(each.values()) < np.inf for each in changes)
+
+
+def _compare(builder: Builder, batches: Batches) -> Verdict:
+    runs = _Runs(builder, batches)
+    if runs.agree():
+        return Verdict()
+    result, expected, scores, wrong_scores = runs.result, runs.expected, runs.scores, runs.wrong_scores
+    plain, through_kuiper = runs.plain, runs.through_kuiper
     again, scores_again = plain()
     unsteady = score_check.differing(scores, scores_again, _SCORES_AGAIN)  # It may be a duration, for example.
     name = _first_difference(again, expected, result.initial, _AGREEMENT, result.precision)
     if name := name or next((each for each in wrong_scores if each in unsteady and each == result.primary), ""):
-        return _Verdict(unchecked=f"a plain loop does not repeat its own result for {name}")
+        return Verdict(unchecked=f"a plain loop does not repeat its own result for {name}")
     noise = _distances(plain(nudge=1)[0], expected)
     if result.leak(noise) or result.mismatch(expected, noise):  # One nudge may hardly move a small tensor by chance.
         noise = {name: max(noise[name], more) for name, more in _distances(plain(nudge=-1)[0], expected).items()}
     if name := result.leak(_distances(again, expected)):
         # Some GPU kernels add in random order whatever is asked of them, and one repeat may show none of that noise.
         if batches.device.type != "cpu" and not (name == result.leak(noise) == through_kuiper(True).leak(noise)):
-            return _Verdict(unchecked=f"two equal steps change {name} slightly differently")
+            return Verdict(unchecked=f"two equal steps change {name} slightly differently")
         raise SpecError(
             f"fails: a node's step changes {name} differently after another node has trained",
             "the loss, the step, the optimizer or the model keeps state that nodes would share; "
@@ -206,15 +233,14 @@ def _compare(builder: Builder, batches: Batches) -> _Verdict:
         )
     if differed:
         log.warning("self_check: %s differed from a plain loop, so this job runs without kuiper's shortcuts", differed)
-    return _Verdict(shortcuts=not differed)
+    return Verdict(shortcuts=not differed)
 
 
 @contextmanager
 def _fresh(builder: Builder) -> Iterator[Builder]:
     """Yield a builder that makes new objects. Their warnings are left to those of the job."""
     fresh, package = copy.copy(builder), logging.getLogger("kuiper")
-    for name in ("task", "user_step", "_evaluate", "_node_calls"):
-        vars(fresh).pop(name, None)
+    _forget_objects(fresh)
     if not (is_torch_optimizer(builder.conf["optimizer"]) or builder.values.local_update):  # It is kuiper's.
         sgd = registry.table("optimizer")["sgd"] | {"lr": builder.make("optimizer").lr}
         fresh.conf = builder.conf | {"optimizer": sgd}
@@ -236,6 +262,11 @@ def _fresh(builder: Builder) -> Iterator[Builder]:
             if modules:
                 gc.collect(generation)
         trim()
+
+
+def _forget_objects(builder: Builder) -> None:
+    for name in ("task", "user_step", "_evaluate", "_node_calls"):
+        vars(builder).pop(name, None)
 
 
 @dataclass(frozen=True)
@@ -267,7 +298,8 @@ class _Trial:
 
     def __init__(self, builder: Builder, clean: Batches) -> None:
         self._builder, self._clean = builder, clean
-        self._learner = Learner(builder.model(clean.data, str(clean.device)), clean.data, clean, builder.conf["engine"])
+        model = builder.model(clean.data, str(clean.device), int(clean.sizes.max()))
+        self._learner = Learner(model, clean.data, clean, builder.conf["engine"])
         self._optimizer: Optimizer = builder.optimizer(self._learner)
         self._theta = self._learner.model.theta.clone()
         trim()  # Large vectors cannot reuse the memory that the trial calls have freed.

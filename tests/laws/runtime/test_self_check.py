@@ -156,7 +156,7 @@ def test_the_check_holds_one_model_at_a_time_and_takes_ten_steps(tmp_path, monke
 def test_a_study_checks_each_set_of_objects_once(tmp_path, monkeypatch):
     monkeypatch.setenv("KUIPER_CACHE", str(tmp_path / "cache"))
     built, code = [], ["first"]
-    monkeypatch.setattr(self_check, "running", lambda: code[0])
+    monkeypatch.setattr("kuiper.runtime.checks.verdict.running", lambda: code[0])
     monkeypatch.setattr(Builder, "module", lambda *given, module=Builder.module: built.append(1) or module(*given))
 
     def checks(conf):
