@@ -36,7 +36,7 @@ class ClientWeights(dict[str, Tensor], Message):
     def __deepcopy__(self, memo: dict[int, Any]) -> ClientWeights:
         return ClientWeights(copy.deepcopy(dict(self), memo))
 
-    def __reduce__(self) -> tuple[Any, ...]:
+    def __reduce__(self) -> str | tuple[Any, ...]:
         return OrderedDict(self).__reduce__()  # `torch.load` refuses other classes.
 
 
