@@ -75,6 +75,18 @@ class StepTask(Task):
     def forward(self, module: nn.Module, inputs: Any) -> _Call:
         return _Call(module, inputs, self.predictions_in)
 
+    @property
+    def uses_outputs(self) -> bool:
+        """True if scoring gains from the model's outputs on a batch's inputs, were they computed elsewhere."""
+        step_uses_them = self._test_loss is not None and self._shared.is_possible
+        return self._outputs is None and (self._task is not None or step_uses_them)
+
+    def with_outputs(self, module: nn.Module, inputs: Any, outputs: Tensor) -> _Call:
+        """Return the result of `forward` for a batch whose outputs are known."""
+        call = self.forward(module, inputs)
+        call.outputs = outputs
+        return call
+
     def model_calls(self, has_metrics: bool) -> list[Callable[[nn.Module, Any, Any], Any]]:
         """Return the ways in which scoring calls the model, as functions of the module, inputs and targets."""
         calls: list[Callable[[nn.Module, Any, Any], Any]] = []
@@ -147,7 +159,8 @@ class StepTask(Task):
     def _loss_with_predictions(self, call: _Call, targets: Any) -> Tensor | None:
         """Return the step's loss and give the call its outputs, if one forward pass may serve both."""
         test_loss, inputs = self._test_loss, model_inputs(call.inputs)
-        if test_loss is None or self._task is None or self._outputs or isinstance(self._task, Language):
+        needs_outputs = self._task is not None or call.outputs is not None
+        if test_loss is None or not needs_outputs or self._outputs or isinstance(self._task, Language):
             return None
         if (
             not self._shared.is_possible
@@ -159,7 +172,8 @@ class StepTask(Task):
             call.module,
             inputs,
             lambda: test_loss(call.module, whole_batch(*cloned((call.inputs, targets)))),
-            self.predictions_in,
+            self.predictions_in if self._task is not None else lambda outputs: outputs,
+            call.outputs,
         )
         return loss
 

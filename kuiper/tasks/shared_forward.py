@@ -15,6 +15,8 @@ from kuiper.tasks.calling import call_module
 
 _COMPARED = frozenset(16**power for power in range(8))
 """Numbers of the batches on which both passes run, and are compared."""
+_FEW = 8
+"""Samples of a call whose outputs are known. A hook can replace the inputs of `forward`, but cannot skip it."""
 
 
 class SharedForward:
@@ -33,21 +35,37 @@ class SharedForward:
         self.is_possible, self._batches, self._context = True, 0, context
 
     def run(
-        self, module: nn.Module, inputs: Tensor, step: Callable[[], Tensor], predictions: Callable[[Any], Tensor]
+        self,
+        module: nn.Module,
+        inputs: Tensor,
+        step: Callable[[], Tensor],
+        predictions: Callable[[Any], Tensor],
+        known: Tensor | None = None,
     ) -> tuple[Tensor, Tensor]:
-        """Return the predictions of the module on the inputs, and the result of the step."""
+        """Return the predictions of the module on the inputs, and the result of the step.
+
+        Args:
+            known: the outputs of a module that treats each sample by itself, if a pool has computed them. The step's
+                call then runs on only a few samples, and returns these outputs.
+        """
         self._batches += 1
         is_plain: list[bool] = []
         outputs: list[Tensor] = []
+        known = None if self._batches in _COMPARED else known
 
-        def before(called: nn.Module, args: tuple[Any, ...], kwargs: dict[str, Any]) -> None:
-            if not torch.compiler.is_compiling():
-                is_same = called is module and len(args) == 1 and not kwargs and _equal(args[0], inputs)
-                is_plain.append(is_same and state == _state(module, inputs) and not snapshot.changed())
+        def before(called: nn.Module, args: tuple[Any, ...], kwargs: dict[str, Any]) -> Any:
+            if torch.compiler.is_compiling():
+                return None
+            is_same = called is module and len(args) == 1 and not kwargs and _equal(args[0], inputs)
+            is_plain.append(is_same and state == _state(module, inputs) and not snapshot.changed())
+            return ((args[0][:_FEW],), kwargs) if known is not None and all(is_plain) else None
 
-        def after(called: nn.Module, args: tuple[Any, ...], output: Any) -> None:
-            if not torch.compiler.is_compiling() and all(is_plain):
-                outputs.append(predictions(output).clone())  # the step may overwrite them
+        def after(called: nn.Module, args: tuple[Any, ...], output: Any) -> Any:
+            if torch.compiler.is_compiling() or not all(is_plain):
+                return None
+            output = output if known is None else known.clone()
+            outputs.append(predictions(output).clone())  # the step may overwrite them
+            return output
 
         own = None
         context = self._context() if self._context and self._batches not in _COMPARED else nullcontext()
@@ -80,4 +98,4 @@ def _state(module: nn.Module, inputs: Tensor) -> list[Any]:
         for name, each in vars(layer).items()
         if name != "train"  # evaluation replaces this method while the step runs
     ]
-    return [inputs._version, torch.is_grad_enabled(), *attributes]
+    return [inputs._version, torch.is_grad_enabled(), torch.is_autocast_enabled(inputs.device.type), *attributes]

@@ -14,10 +14,13 @@ from kuiper._base.memory.allocator import reusing_large_blocks
 from kuiper.data import Dataset, Source
 from kuiper.data.source import Batch, cloned, to_device
 from kuiper.data.targets import kind_of
+from kuiper.data.whole_batch import model_inputs
 from kuiper.learner.evaluation.score_threads import forward_all, scoring_pool
 from kuiper.learner.flat import FlatModel
 from kuiper.learner.module.samplewise import Traced, agree, traced
 from kuiper.learner.pool.tasks import Task
+from kuiper.tasks._own_step import StepTask
+from kuiper.tasks.calling import call_module
 
 BATCHES, _SLICES = "evaluation", "slices of a test batch"
 _SLICE, _SLICE_UNIT = 32, 8  # a slice's fewest samples, and the multiple at which it begins, for BLAS's blocks of rows
@@ -72,8 +75,9 @@ def _forward_in_slices(model: FlatModel, source: Source, start: int, size: int, 
 
     The first time, the whole batch is computed too. Slices are only used if they are bitwise identical to it.
     """
-    length = min(size, len(source) - start)
-    if (verified := VERIFIED.setdefault(model, {}).get(length)) == "":
+    length, task = min(size, len(source) - start), model.task
+    verified = VERIFIED.setdefault(model, {}).get(length)
+    if verified == "" or (isinstance(task, StepTask) and not task.uses_outputs):
         return ()
     count = 1 << (length // (2 * _SLICE)).bit_length()
     firsts = [-(-(length // _SLICE_UNIT) * index // count) * _SLICE_UNIT for index in range(count)]
@@ -87,20 +91,34 @@ def _forward_in_slices(model: FlatModel, source: Source, start: int, size: int, 
     is_same = all(each and each.operators == (verified or parts[0].operators) for each in parts)
     is_same = is_same and bool(verified or agree(parts[-1], parts[:count]))
     VERIFIED[model][length] = parts[0].operators if is_same else ""
-    return (torch.cat([each.outputs for each in parts[:count]]), results[0][1], start) if is_same else ()
+    if not is_same:
+        return ()
+    outputs = torch.cat([each.outputs for each in parts[:count]])
+    if not isinstance(task, StepTask):
+        return outputs, results[0][1], start
+    inputs, targets = _prepared(model, source, start, size, prepare)  # The step's loss needs the whole batch.
+    return task.with_outputs(model.module, inputs, outputs), targets, start
+
+
+def _prepared(model: FlatModel, source: Source, start: int, size: int, prepare: Prepare) -> Batch:
+    [batch] = _on_device(model, [source._batch_at(start, size)])
+    return batch if prepare is None else prepare(*batch)
 
 
 @reusing_large_blocks()
 def _traced_slices(
     model: FlatModel, source: Source, start: int, size: int, prepare: Prepare, edges: list[int], with_checksums: bool
 ) -> tuple[list[Traced | None], Any]:
-    [batch] = _on_device(model, [source._batch_at(start, size)])  # Padding and random transforms need all of it.
-    inputs, targets = batch if prepare is None else prepare(*batch)
+    inputs, targets = _prepared(model, source, start, size, prepare)  # Padding and random transforms need all of it.
+    if has_step := isinstance(model.task, StepTask):
+        inputs = cloned(model_inputs(inputs))
     is_scripted = any(isinstance(layer, torch.jit.ScriptModule) for layer in model.module.modules())
     if is_scripted or type(inputs) is not torch.Tensor or len(inputs) != min(size, len(source) - start):
         return [None], None
-    forward = partial(model.task.forward, model.module)
+    forward = partial(call_module if has_step else model.task.forward, model.module)
     traces = [traced(forward, inputs[first:end], with_checksums) for first, end in pairwise(edges)]
+    if has_step and inputs._version:  # The step may read what the model writes to its inputs.
+        return [None], None
     return traces, targets if all(traces) and not edges[0] else None
 
 
