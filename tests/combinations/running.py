@@ -163,7 +163,10 @@ def _read(run_dir: Path) -> Outcome:
         if event["event"] == "start":
             usual = event["conditions"]["round"]
         elif "conditions" in event:
+            is_first = not any(name == "conditions_steps" for _, _, name in values)
             event |= {f"conditions_{name}": value for name, value in (usual | event.pop("conditions")).items()}
+            if is_first and event.get("conditions_optimizer_state") == "kept":  # The first round has nothing to continue.
+                event["conditions_optimizer_state"] = "reset"
         if event["event"] in ("step", "evaluation", "start", "diverged", "end", "not_inherited"):
             add(event["event"], event.get("step", 0), {"byzantine": event["byzantine"]} if event["event"] == "start" else event)
     with suppress(FileNotFoundError):
