@@ -133,7 +133,8 @@ class Objects:
 
     def _admit_large(self, path: Keys, value: Any, dataset: Keys) -> bool:
         """Return True if a large part of a dataset is treated like any other array. Otherwise, it may be guarded."""
-        is_array = type(value) is np.ndarray or (type(value) is Tensor and value.layout is torch.strided)
+        is_dense = type(value) is Tensor and value.layout is torch.strided
+        is_array = is_dense or (type(value) is np.ndarray and value.dtype.kind in "biuf")
         is_small = _size_in_dataset(value) <= _MOST_IN_DATASET
         if is_small or not (self._large_parts and (is_array or form_of(value) is Form.CONTAINER)):
             return False
@@ -142,8 +143,9 @@ class Objects:
             self._free_in_datasets -= value.nbytes
             return True
         if self._values == "copy":
-            self.places[path] = samples = places.SharedSamples(value)
-            self._shared.append((dataset, samples))
+            with suppress(RuntimeError):  # Some dtypes cannot be indexed, and inference tensors have no version.
+                self.places[path] = samples = places.SharedSamples(value)
+                self._shared.append((dataset, samples))
         return False
 
     def _first_path(self, path: Keys) -> Keys:

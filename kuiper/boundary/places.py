@@ -77,6 +77,7 @@ class SharedSamples(Unrestorable):
     """
 
     def __init__(self, live: Any) -> None:
+        self._initial = [] if isinstance(live, Tensor | np.ndarray) else list(islice(_values(live), _SAMPLED_ITEMS))
         super().__init__(live)
         self._last, self._length, self._version = self.saved, len(live), getattr(live, "_version", 0)
         self._first_marks = self._marks()
@@ -93,8 +94,9 @@ class SharedSamples(Unrestorable):
     def read(self) -> np.ndarray:
         live = self.live
         if not isinstance(live, Tensor | np.ndarray):
-            first = islice(_values(live), _SAMPLED_ITEMS)
-            return np.resize([hash(repr(fingerprint(each, set(), by_version=True))) for each in first], _SAMPLED_ITEMS)
+            pairs = zip(_values(live), self._initial, strict=False)
+            digests = [0 if now is old else hash(repr(fingerprint(now, set()))) for now, old in pairs]
+            return np.resize(digests, _SAMPLED_ITEMS)
         size = math.prod(live.shape)
         positions = np.r_[: min(size, _SAMPLED_IN_DATASET), : size : size // _SAMPLED_IN_DATASET | 1]
         if isinstance(live, np.ndarray):

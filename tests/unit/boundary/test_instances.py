@@ -12,6 +12,7 @@ from torch import nn
 from torch.nn.utils import parametrizations
 
 from kuiper.boundary.calling import UserFunction
+from kuiper.boundary.objects import Objects
 from kuiper.boundary.sandbox import sandbox
 
 
@@ -176,3 +177,14 @@ def test_a_sandbox_takes_a_model_that_has_kept_an_activation_under_vmap():
     with sandbox(model):
         model.in_features = 2
     assert model.in_features == 1
+
+
+def test_a_snapshot_takes_a_dataset_with_any_large_part():
+    dataset = torch.utils.data.Dataset()
+    with torch.inference_mode():
+        dataset.inferred = torch.zeros(1 << 21)
+    dataset.tokens, dataset.halves = torch.zeros(1 << 22, dtype=torch.uint16), torch.zeros(2, 1 << 21, dtype=torch.bfloat16).T
+    dataset.missing, dataset.names = np.full(1 << 20, np.nan), np.full(1 << 20, "a", object)
+    dataset.readers, dataset.ids = [iter([]) for _ in range(300)], set(range(300))
+    objects = Objects({"data": dataset})
+    assert [objects.changes() for _ in range(3)] == [[], [], []]
