@@ -18,7 +18,8 @@ Takes = Mapping[str, Collection[str]]
 
 def named_arguments(conf: Conf, key: str, folder: Path) -> set[str] | None:
     """Return those of `ARGUMENTS` that a function takes; None if the user's files do not show its signature."""
-    if not inline.is_inline(function := conf.get(key)):
+    function: Conf = conf.get(key) or {}
+    if not inline.is_inline(function):
         return set()
     if (names := targets.parameters(function.get("_target_"), folder)) is None:
         return None

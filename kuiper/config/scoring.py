@@ -194,6 +194,7 @@ def _reason(conf: Conf, plan: ScoringPlan, obstacle: str) -> str:
     if not plan.own_models or plan.common_model != SERVER:
         return ""
     if obstacle and plan.client_samples == OWN:
-        return f"without `{obstacle}`, the clients' own models lead"
+        alternative = " or with an `evaluate` that takes `node`," if obstacle == "primary_metric" else ""
+        return f"without `{obstacle}`,{alternative} the clients' own models lead"
     remedy = "`client_holdout: 0.25` scores the clients' own models"
     return remedy if obstacle in ("", "primary_metric") else f"without `{obstacle}`, {remedy}"
