@@ -25,6 +25,7 @@ class SplitRule:
     nothing to do with that of gradients, and which would decide distances between whole rows.
 
     A rule with `_only_changes_` leaves them to the median: noise or a reversed step can make a variance negative.
+    Any other built-in rule is kept within the range of their changes, which FLTrust's rescaling would leave.
     """
 
     def __init__(self, rule: Rule, parameters: int) -> None:
@@ -56,7 +57,7 @@ class SplitRule:
         parameters, buffers = rows_nd.tensor_split((self.parameters,), dim=1)
         first = self.rules[0](parameters, f, step, **at_node)
         try:
-            return torch.cat([first, self.rules[1](buffers, f, step, **at_node)])
+            second = self.rules[1](buffers, f, step, **at_node)
         except Exception as error:
             if isinstance(error, KuiperError) or not (key := user_code.failed_key(error)):
                 raise
@@ -67,6 +68,8 @@ class SplitRule:
                 "`_only_changes_: true` to the aggregator, which leaves these values to the median",
                 key=key,
             ) from error
+        is_built_in = self.rules[1].conf.get("_target_", "").startswith("kuiper.")
+        return torch.cat([first, _within_range(second, buffers) if is_built_in else second])
 
     def copy(self, f: int | None = None, step: int | None = None) -> SplitRule:
         """Return a rule that goes on from the same state; see `Rule.copy`."""
@@ -96,6 +99,13 @@ class SplitRule:
     def influence(self, byzantine: list[int]) -> float | None:
         """Influence on the parameters; see `Rule.influence`."""
         return self.rules[0].influence(byzantine)
+
+
+def _within_range(result_d: Tensor, rows_nd: Tensor) -> Tensor:
+    """Clamp the coordinates that lie outside the range of the rows and 0, which is no change, by more than rounding."""
+    lowest_d, highest_d = rows_nd.amin(0).clamp(max=0), rows_nd.amax(0).clamp(min=0)
+    clamped_d = result_d.clamp(lowest_d, highest_d)
+    return torch.where((clamped_d - result_d).abs() > 1e-5 * (highest_d - lowest_d), clamped_d, result_d)
 
 
 def _median(rows_nd: Tensor, f: int) -> Tensor:

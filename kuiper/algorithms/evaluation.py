@@ -18,6 +18,7 @@ from kuiper.algorithms.parts import JobParts, Nodes, Recording, Training
 from kuiper.data.silos import ClientData
 from kuiper.learner.client_scorer import ClientScorer
 from kuiper.learner.node_scores import NodeScorer, mean_validation
+from kuiper.results.caveats import NEGATIVE_VARIANCE
 from kuiper.results.scoring_plan import TRAINING
 
 
@@ -40,7 +41,7 @@ class Evaluator:
         learner, recorder = self.training.learner, self.recording.recorder
         with recorder.phase("evaluate"), learner.scoring_server():
             buffers.release()
-            self.compare_with_start(step, theta[None, : learner.parameters])
+            self.observe(step, theta[None])
             each = []
             if peers and not isinstance(learner.data, ClientData):  # Such data has no common test set.
                 for node in peers:
@@ -79,9 +80,8 @@ class Evaluator:
             rest = iter(learner.evaluate_all(model for index, model in enumerate(scored) if index not in known))
             each = [known.get(index) or next(rest) for index in range(len(scored))]
             each, average = each[: len(models)], each[-1]
-            parameters = models[:, : learner.parameters]
-            self.compare_with_start(step, parameters)
-            squares = squared_distances_from_mean(parameters)
+            self.observe(step, models)
+            squares = squared_distances_from_mean(models[:, : learner.parameters])
             leading = learner.model.task.leading
             values = [score[leading.name] for score in each]
             worst, owners = leading.worst(values), peers.get("nodes") if peers else owners
@@ -118,10 +118,17 @@ class Evaluator:
                 step, mean, average, f"the mean of {len(models)} honest peers" if len(models) > 1 else "a peer"
             )
 
-    def compare_with_start(self, step: int, parameters: torch.Tensor) -> None:
-        """Record if the shared trainable parameters (m, d) still have their initial values."""
-        if parameters.numel():
-            self.recording.recorder.weight_changes.observe(step, map(digest, parameters))
+    def observe(self, step: int, models: torch.Tensor) -> None:
+        """Record if the scored models (m, d) still have their initial parameters, or have a negative variance."""
+        learner, recorder = self.training.learner, self.recording.recorder
+        if learner.parameters:
+            recorder.weight_changes.observe(step, map(digest, models[:, : learner.parameters]))
+        if name := learner.negative_variance(models):
+            text = (
+                f"{name} was below zero at the evaluation of step {step}, and was scored as 0. Noise, attacks and "
+                "compression can cause this; `buffers: reestimate` avoids it"
+            )
+            recorder.set_caveats({NEGATIVE_VARIANCE: text})
 
     def scores_of_nodes(self, theta: torch.Tensor, values: list[float]) -> dict[str, Any]:
         """Return the spread of the leading score over honest nodes, if the job asks for it.

@@ -82,6 +82,29 @@ class Learner:
         return self.model.parameters
 
     @property
+    def statistics(self) -> slice:
+        """The columns of a row that hold running statistics."""
+        return slice(self.parameters, self.size - self.model.flags)
+
+    @property
+    def has_statistics(self) -> bool:
+        return self.statistics.stop > self.statistics.start
+
+    def negative_variance(self, models: torch.Tensor) -> str:
+        """Return the name of a running variance that is below zero in one of the models (m, d), or else ""."""
+        if not self.has_statistics:
+            return ""
+        statistics, offset = models[:, self.statistics].cpu(), 0
+        for name, (_, shape) in self.model.slices.items():
+            if name in self.model.trainable or name in self.private:
+                continue
+            values = statistics[:, offset : offset + shape.numel()]
+            offset += shape.numel()
+            if name.endswith("running_var") and values.min() < -1e-5 * values.max().clamp(min=1):  # beyond rounding
+                return name
+        return ""
+
+    @property
     def chunk_size(self) -> int:
         """Number of nodes that are computed at once."""
         return self._engine.chunk_size

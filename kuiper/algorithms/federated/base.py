@@ -26,6 +26,7 @@ from kuiper.algorithms.federated.clients import Clients
 from kuiper.algorithms.federated.own_cohorts import OwnCohorts
 from kuiper.algorithms.federated.private_rounds import PrivateRounds
 from kuiper.algorithms.federated.root_client import RootClient
+from kuiper.algorithms.federated.statistics import rebased
 from kuiper.algorithms.local_work import ASSUMED_PASSES, note_misjudged
 from kuiper.algorithms.parts import JobParts
 from kuiper.algorithms.server import Server
@@ -124,8 +125,14 @@ class FederatedMethod(Clients):
         linear = job.averages and all(getattr(each, "summable", False) for each in (self.weights, self.mean_update))
         all_count = job.counts_known or (self.asked == self.wanted and job.deadline is None)
         unchanged = job.on_nan is None and job.compressor is None and job.central_dp is None
-        each_is_read = len(job.byzantine) or (job.own_server and job.own_server.code.update_function)
+        each_is_read = len(job.byzantine) or self._rebases or (job.own_server and job.own_server.code.update_function)
         return linear and all_count and unchanged and not each_is_read and self._cohorts is None
+
+    @property
+    def _rebases(self) -> bool:
+        """True if clients may begin with other running statistics than those of the server's model."""
+        message = self.job.own_server.code.message_function if self.job.own_server else None
+        return self.job.learner.has_statistics and message is not None and "send" in message.takes
 
     @cached_property
     def model(self) -> Channel:
@@ -241,11 +248,17 @@ class FederatedMethod(Clients):
             self.report(server.step, answers)
         with super().aggregating(server, self._opened(server, answers)) as updates:
             if self._cohorts is None:
-                yield updates
+                yield self._rebased(server, updates)
             else:
                 with self._cohorts.counting(server.step, updates) as counted:
                     server.usable = counted
-                    yield counted
+                    yield self._rebased(server, counted)
+
+    def _rebased(self, server: Server, updates: Gathered) -> Gathered:
+        if not self._rebases or not len(updates.nodes):
+            return updates
+        starts = [start for start, _ in self._origins(server.step, updates)]
+        return rebased(updates, starts, server.theta, self.job.learner.statistics)
 
     def _opened(self, server: Server, answers: Gathered) -> Gathered:
         """Return answers without their attachments. Their uploads go to the user's server."""

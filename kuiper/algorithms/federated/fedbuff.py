@@ -13,6 +13,7 @@ import torch
 from kuiper.algorithms.checkpointing import Stateful
 from kuiper.algorithms.federated.fedavg import FedAvg
 from kuiper.algorithms.parts import JobParts
+from kuiper.algorithms.server import Server
 from kuiper.errors import SpecError
 from kuiper.link import STEP, Channel, Gathered, Link
 from kuiper.link.in_flight import Working
@@ -32,6 +33,8 @@ class FedBuff(FedAvg):
     The weights are normalised to sum to 1 within each buffer. Staleness therefore changes the share of an update, not
     the size of the step: a buffer of equally stale updates is not damped, as it would be if the sum were divided by K.
 
+    Running statistics are not stale changes added to newer values: they become the mean of the clients' own values.
+
     Args:
         buffer: K, updates of a step.
         concurrency: M, clients at work at once.
@@ -49,7 +52,11 @@ class FedBuff(FedAvg):
         self.concurrency = concurrency
         self.max_staleness = max_staleness
         self._rows_by_step: dict[int, torch.Tensor] = {}
-        """The rows that the updates of this round may have begun from. They are kept only for `server_update`."""
+        """The rows that the updates of this round may have begun from. They are kept only if the server needs them."""
+
+    @property
+    def _rebases(self) -> bool:
+        return self.job.learner.has_statistics
 
     @cached_property
     def update(self) -> Channel:
@@ -77,7 +84,7 @@ class FedBuff(FedAvg):
 
     async def serve(self, link: Link) -> None:
         self.in_flight = link.in_flight
-        self.in_flight.keeps_models = self.job.own_server is not None
+        self.in_flight.keeps_models = self.job.own_server is not None or self._rebases
         await super().serve(link)
 
     async def ask_cohort(self, link: Link, step: int, row: torch.Tensor) -> Gathered:
@@ -96,8 +103,12 @@ class FedBuff(FedAvg):
             return await link.collect(self.update, self.wanted, self.concurrency, step - self.max_staleness)
 
     def _origins(self, step: int, updates: Gathered) -> list[tuple[torch.Tensor, int]]:
-        rows, self._rows_by_step = self._rows_by_step, {}
-        return [(rows[sent][: self.job.learner.size], step - sent) for sent in map(int, updates.columns[STEP])]
+        rows, size = self._rows_by_step, self.job.learner.size
+        return [(rows[sent][:size], step - sent) for sent in map(int, updates.columns[STEP])]
+
+    def _record_outcome(self, server: Server, measured: dict[str, Any]) -> None:
+        self._rows_by_step = {}  # before the evaluation needs memory
+        super()._record_outcome(server, measured)
 
     def weights(self, step: int, updates: Gathered) -> np.ndarray:
         weights, is_weighted = super().weights(step, updates), self.job.averages or self._takes_samples

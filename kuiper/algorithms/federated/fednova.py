@@ -31,5 +31,7 @@ class FedNova(FedAvg):
         factors = (weights * reached).sum() / weights.sum() / reached
         if (reached != reached[0]).any():
             scaled = updates.rows * torch.from_numpy(factors).to(updates.rows)[:, None]
+            statistics = self.job.learner.statistics  # They are means, which do not grow with the number of steps.
+            scaled[:, statistics] = updates.rows[:, statistics]
             updates = replace(updates, rows=scaled)
         return super().mean_update(step, updates, weights)

@@ -123,7 +123,7 @@ class ClientScoring:
             if not self._tests_clients:
                 with self._learner.scoring_server():
                     scores = self._evaluator.training.learner.evaluate(theta) | scores
-            self._evaluator.compare_with_start(step, theta[None, : self._learner.parameters])
+            self._evaluator.observe(step, theta[None])
         scores |= of_nodes if self._evaluator.recording.scores_nodes else {}
         scores |= self._evaluator.server_scores
         self._recorder.evaluation(step, clock=clock, **scores, digest=digest(theta))

@@ -5,9 +5,12 @@ from __future__ import annotations
 from typing import Any
 
 import numpy as np
+import torch
 
+from kuiper.algorithms.gossip.block import Block
 from kuiper.algorithms.gossip.d_psgd import CombineThenAdapt
 from kuiper.algorithms.parts import JobParts
+from kuiper.optim import State
 from kuiper.topology import Exchange, Mixing
 from kuiper.topology.mixing import metropolis, uniform
 from kuiper.topology.random_peers import nearness, random_peers
@@ -42,6 +45,9 @@ class ElasticGossip(RandomPeers):
     I - alpha L with L the Laplacian of the step's exchange graph: it keeps the mean, and
     contracts while alpha lambda_max(L) < 2.
 
+    A node whose pulls add up to 1 or more overshoots. Its running statistics must not, or a variance could become
+    negative: they become the plain mean of its own and those of its peers.
+
     Args:
         scaled: divide alpha by (1 + max(d_i, d_k)) / 2, d the peers of a node in this step. That always contracts, and
             is alpha itself where both have no other.
@@ -65,6 +71,25 @@ class ElasticGossip(RandomPeers):
         if self.scaled:
             return Mixing(exchange, 2 * self.alpha * metropolis(exchange, len(self.job.nodes)))
         return Mixing(exchange, np.full(len(exchange.senders), self.alpha))
+
+    async def step(self, block: Block, x: torch.Tensor, state: State) -> tuple[torch.Tensor, State]:
+        if not self.job.learner.has_statistics or self.job.local_statistics or not self.exchanges(block.step):
+            return await super().step(block, x, state)
+        if self.rounds is None:
+            await block.send(x)
+        trained = block.trained(x)
+        sent = x if self.rounds is None else trained
+        pull = await block.pull(sent)
+        after = trained + pull
+
+        weight = 1 - block.mixing.kept_by_receivers(block.nodes)
+        if len(overshooting := np.flatnonzero(weight >= 1)):
+            peers = np.bincount(block.mixing.exchange.receivers)[block.nodes[overshooting]]
+            count, total = (torch.from_numpy(each).to(x)[:, None] for each in (peers, weight[overshooting]))
+            where = torch.from_numpy(overshooting).to(x.device), self.job.learner.statistics
+            mean_of_peers = sent[where] + pull[where] / total
+            after[where] = (trained[where] + count * mean_of_peers) / (count + 1)
+        return after, state
 
 
 class GossipingSGD(RandomPeers):

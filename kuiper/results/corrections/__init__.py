@@ -10,7 +10,7 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Any, Literal
 
-from kuiper.results.corrections import detectors, own_models
+from kuiper.results.corrections import detectors, own_models, statistics
 from kuiper.results.corrections.detectors import Affected
 from kuiper.results.corrections.ignored_pixels import scored_ignored_pixels
 from kuiper.results.corrections.rules import release, rules_of, version_text
@@ -128,6 +128,41 @@ TABLE = (
     IMAGE_TRANSFORMS,
     PRIVATE_HEAD,
     PEER_VALIDATION,
+    Correction(
+        "0.10.0",
+        "the BatchNorm statistics of fedbuff",
+        "fedbuff added stale changes of BatchNorm statistics to newer values",
+        statistics.stale_changes,
+        condition="it aggregated such statistics and no server_update replaced them",
+    ),
+    Correction(
+        "0.10.0",
+        "the BatchNorm statistics of fednova",
+        "fednova scaled the changes of BatchNorm statistics by the clients' numbers of steps",
+        statistics.normalized_changes,
+        condition="the model has BatchNorm and its clients took different numbers of steps",
+    ),
+    Correction(
+        "0.10.0",
+        "the BatchNorm statistics of the server's model under `send`",
+        "changes of the BatchNorm statistics in `send` were added to those of the server's model",
+        statistics.changes_of_sent_weights,
+        condition="server_message sent such statistics",
+    ),
+    Correction(
+        "0.10.0",
+        "the BatchNorm statistics of elastic_gossip",
+        "its BatchNorm statistics were pulled beyond those of its peers",
+        statistics.elastic_pulls,
+        condition="a node had several peers in one step",
+    ),
+    Correction(
+        "0.10.0",
+        "the BatchNorm statistics of fltrust and centered_clipping",
+        "BatchNorm statistics left the range of the nodes' values",
+        statistics.extrapolating_aggregator,
+        condition="the aggregator rescaled or clipped their changes",
+    ),
     Correction(
         "0.10.0",
         "the pixels that segmentation scores",

@@ -48,10 +48,10 @@ def blank_statistics(run: StoredRun) -> Affected:
         return YES
     if means is not None and not run.choice("model").get("lora"):  # An adapter is saved without its base model.
         return NO
-    return _declares_batch_norm(run)
+    return declares_batch_norm(run)
 
 
-def _declares_batch_norm(run: StoredRun) -> Affected:
+def declares_batch_norm(run: StoredRun) -> Affected:
     """Tell from the choice of the model."""
     model = run.choice("model")
     if (setting := model.get("_batch_norm_")) is not None:

@@ -49,7 +49,7 @@ def _primary_name(run: StoredRun) -> str:
 
 
 def _may_keep_models(run: StoredRun) -> bool:
-    if any(_may_take(run, "evaluate", name) for name in ("state", "node", "local_data")):
+    if any(may_take(run, "evaluate", name) for name in ("state", "node", "local_data")):
         return True
     if run.choice("algorithm").get("_target_", "").startswith("kuiper."):
         return False
@@ -60,11 +60,11 @@ def _may_keep_models(run: StoredRun) -> bool:
 
 
 def _may_send_models(run: StoredRun) -> bool:
-    has_reader = _may_take(run, "server_message", "send") or _may_take(run, "evaluate", "received")
-    return has_reader and _may_take(run, "server_message", "client")
+    has_reader = may_take(run, "server_message", "send") or may_take(run, "evaluate", "received")
+    return has_reader and may_take(run, "server_message", "client")
 
 
-def _may_take(run: StoredRun, key: str, argument: str) -> bool:
+def may_take(run: StoredRun, key: str, argument: str) -> bool:
     """Return True if a function or class of the user's names an argument, or if its source is not at hand."""
     if not run.choice(key):
         return False

@@ -142,7 +142,7 @@ class ServerBuilder(ModelBuilder):
             ],
             attack=conf["attack"]["_name_"] if adversary.alters_messages else "",
             is_adaptive=adversary.alters_messages and "rule" in adversary.takes,
-            averages_statistics=not aggregation and learner.size - learner.model.flags > learner.parameters,
+            averages_statistics=not aggregation and learner.has_statistics,
             self_check=self.values.self_check,
         )
 
