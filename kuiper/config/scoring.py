@@ -30,6 +30,7 @@ from kuiper.results.scoring_plan import (
 )
 
 NO_TEST_SET = "kuiper.data.from_torch.no_test_set"
+"""The target of `dataset` in a job that has only `client_dataset`."""
 
 
 @dataclass(frozen=True)

@@ -9,7 +9,6 @@ from kuiper import registry
 from kuiper.config.sizes import Report, has_client_datasets
 from kuiper.spec.job import Spec
 
-"""The target of `dataset` in a job that has only `client_dataset`."""
 _NEEDS_CENTRAL_DATA = "which needs a central training set, and with client_dataset there is none"
 
 
