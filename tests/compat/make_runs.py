@@ -4,9 +4,9 @@
     python -m tests.compat.make_runs RELEASE VERSION
 
 0.1.0 is commit 8274e95, 0.2.0 is 391aecc, 0.3.0 is 25b73ab2, 0.4.0 is 3109a566, 0.5.0 is 7c185d81, 0.6.0 is 99d3f59d,
-0.7.0 is 6949d91d and 0.8.0 is a37b4a05.
+0.7.0 is 6949d91d, 0.8.0 is a37b4a05 and 0.9.0 is 0adb0651.
 0.2.0 needs tokenizers 1.0.0: install it with `pip install --target FOLDER`, and give FOLDER as a third argument.
-0.4.0 needs Optuna, and all releases from 0.4.0 on need sshd. 0.8.0 needs dp-accounting.
+0.4.0 needs Optuna, and all releases from 0.4.0 on need sshd. Those from 0.8.0 on need dp-accounting.
 `clean` must not see other jobs, so on a shared machine use a shell from `unshare -pf --mount-proc`.
 
 Two files are written to releases/VERSION. home.tar.xz is a user's home folder with specs, runs and the code that the
@@ -35,6 +35,7 @@ from collections.abc import Callable
 from pathlib import Path
 from typing import Any
 
+import numpy as np
 import yaml
 
 from tests.cluster.lab import Lab
@@ -224,6 +225,45 @@ def stopping(step, steps):
         signal.raise_signal(signal.SIGTERM)
     return pausing(step, steps)
 ''',
+    "specs/own_sites.py": '''"""A client that keeps its optimizer, sites that disagree, weights for each client, and masks with unlabelled pixels."""
+import torch
+from torch.nn.functional import cross_entropy, one_hot
+from torch.utils.data import DataLoader, TensorDataset
+from own_training import update
+
+class KeepsOptimizer:
+    optimizer = None
+
+    def __call__(self, model, batches, optimizer):
+        if self.optimizer is None:
+            self.optimizer = torch.optim.Adam(model.parameters(), optimizer.param_groups[0]["lr"])
+        update(model, batches, self.optimizer)
+
+def own_loader(model, batches, local_data, optimizer):
+    update(model, DataLoader(local_data, 16), optimizer)
+
+def sites(seed):
+    draw = torch.Generator().manual_seed(seed)
+    centres = 2 * torch.randn(3, 4, generator=draw)
+
+    def samples(site, count):
+        y = torch.randint(3, (count,), generator=draw)
+        return TensorDataset(centres[y] + torch.randn(count, 4, generator=draw), (y + site) % 3)
+
+    return [samples(site, 20 + 10 * site) for site in range(4)], [samples(site, 20) for site in range(4)]
+
+def keep_models(model, clients, state):
+    state.update({client.id: dict(client.weights) for client in clients})
+
+def send_own_model(model, state, client, send):
+    send.update(state.get(client, {}))
+
+def masks():
+    y = torch.randint(3, (60, 4, 4), generator=torch.Generator().manual_seed(0))
+    x = one_hot(y, 3).permute(0, 3, 1, 2).float()
+    y[:, 0] = 3
+    return TensorDataset(x[:40], y[:40]), TensorDataset(x[40:], y[40:])
+''',
     "specs/groups/schedule/stopping.yaml": "_target_: stopping.stopping\n",
     **{f"tables/{part}_towns.csv": "age,town,owns\n" + "".join(
         f"{20 + n * 7 % 50 if n % 9 else 'NA'},{WORDS[n % 3]},{'yes' if n * 7 % 50 + n % 3 * 10 > 36 else 'no'}\n" for n in rows)
@@ -239,6 +279,31 @@ FEDERATED = {"rounds": 8, "algorithm": {"fedavg": {"clients_per_round": 2, "loca
 BATCH_NORM = {**BASE, **FEDERATED, "model": {"_target_": "plain.network", "width": 8}}
 """With the user's own step, 0.4.0 scored and saved this model with blank running statistics."""
 NESTED = {**STOPPED, **FEDERATED, "local_update": {"_target_": "nested.client"}, "server_message": {"_target_": "nested.message"}}
+SITES = {**BASE, **FEDERATED, "dataset": {"_target_": "own_sites.sites"}, "partition": "natural"}
+STATISTICS = {**BATCH_NORM, "buffers": "aggregate"}
+MASKS = {**BASE, **FEDERATED, "dataset": {"_target_": "own_sites.masks"}, "task": "segmentation",
+         "model": {"_target_": "torch.nn.Conv2d", "in_channels": 3, "out_channels": 4, "kernel_size": 1},
+         "loss": {"_target_": "torch.nn.CrossEntropyLoss", "ignore_index": 3}}
+CASES = {
+    # What 0.9.0 has corrected.
+    "case_normalize": {**BASE, "steps": 4, "dataset": {"npz": {"path": "~/tables/images.npz", "augment": [
+        {"_target_": "torchvision.transforms.Normalize", "mean": [0.5], "std": [0.25]}]}}},
+    "case_peer_validation": {**BASE, "steps": 4, "algorithm": "d_psgd", "topology": "ring", "partition": "dirichlet",
+                             "validation": 0.2, "client_holdout": 0.25},
+    "case_own_loader": {**BASE, **FEDERATED, "devices": "lognormal", "local_update": {"_target_": "own_sites.own_loader"}},
+    # What 0.10.0 corrects, each beside a job that was right.
+    "case_stale": {**STATISTICS, "algorithm": {"fedbuff": {"buffer": 2, "concurrency": 4, "local_steps": 2}}, "devices": "lognormal"},
+    "case_fresh": {**STATISTICS, "algorithm": {"fedbuff": {"buffer": 2, "concurrency": 2, "local_steps": 2}}},
+    "case_unequal_steps": {**SITES, "model": STATISTICS["model"], "buffers": "aggregate",
+                           "algorithm": {"fednova": {"clients_per_round": 4, "local_epochs": 1}}},
+    "case_equal_steps": {**STATISTICS, "algorithm": {"fednova": {"clients_per_round": 4, "local_epochs": 1}}},
+    "case_sent": {**SITES, "server_update": {"_target_": "own_sites.keep_models"},
+                  "server_message": {"_target_": "own_sites.send_own_model"}},
+    "case_ignored_by_loss": MASKS,
+    "case_ignored_by_task": {**MASKS, "task": {"segmentation": {"ignore_index": 3}}},
+    "case_tuned": {**SITES, "algorithm": {"ditto": {"clients_per_round": 4, "local_steps": 2}}, "validation": 0.2},
+}
+CASES["case_sent_statistics"] = CASES["case_sent"] | {"model": STATISTICS["model"]}
 JOBS: dict[str, dict[str, Any]] = {
     "finished": {**BASE, "steps": 8, "num_byzantine": 1, "attack": "sign_flip"},
     "study": {**BASE, "steps": 4, "seed": [1, 2]},
@@ -289,6 +354,8 @@ JOBS: dict[str, dict[str, Any]] = {
     "default_checkpoints": {**BASE, **FEDERATED, "schedule": "stopping", "devices": "lognormal",
                             "local_update": {"_target_": "own_objects.Client"}},
     "defence": {**BASE, "steps": 4, "validation": 0.2, "aggregator": "median", "primary_metric": "loss"},
+    "kept_optimizer": {**STOPPED, **FEDERATED, "local_update": {"_target_": "own_sites.KeepsOptimizer"}},
+    **CASES,
 }
 PROJECT = {
     "carried": {**STOPPED, "steps": 8, "dataset": {"table": {"root": "tables", "train": "train.csv", "test": "test.csv", "label": "owns"}}},
@@ -304,13 +371,14 @@ DEFENCE = {
 }
 """Its cells without attackers are merged, and those with two are beyond the median's bound."""
 OWN_OBJECTS = ("client_attributes", "peer_attributes", "frozen_to_device", "default_checkpoints")
-FINISHED = ("finished", "study", "batchnorm", "categorical", "parent", "race", "reused", "published", "defence")
+FINISHED = ("finished", "study", "batchnorm", "categorical", "parent", "race", "reused", "published", "defence", "case_")
 """The names of the runs that are stored after their end begin with these. All others have a checkpoint of step 4."""
 SINCE = {"tokenizer": "0.2.0", "table": "0.3.0", "personalised": "0.3.0", "pytorch": "0.3.0", **dict.fromkeys([
     "train_step", "local_update", "batchnorm_train_step", "batchnorm_local_update", "categorical", "parent", "fork",
     "search", "moved"], "0.4.0"), **dict.fromkeys(["uploads", "race", "reused", "recover"], "0.5.0"),
     **dict.fromkeys(["nested_uploads", "server_class", "gossip_period"], "0.6.0"),
-    **dict.fromkeys(["peer_update", "published"], "0.7.0"), **dict.fromkeys([*OWN_OBJECTS, "defence"], "0.8.0")}
+    **dict.fromkeys(["peer_update", "published"], "0.7.0"), **dict.fromkeys([*OWN_OBJECTS, "defence"], "0.8.0"),
+    **dict.fromkeys(["kept_optimizer", *CASES], "0.9.0")}
 """The first release that can run a job."""
 PROCESSES = {"ps_ip": "localhost", "worker_ips": ["localhost:1"]}
 
@@ -320,6 +388,8 @@ def main(release: Path, version: str, home: Path, libraries: list[str]) -> None:
     for name, text in FILES.items():
         (home / name).parent.mkdir(parents=True, exist_ok=True)
         (home / name).write_text(text)
+    images, labels = np.random.default_rng(0).random((40, 1, 4, 4), np.float32), np.arange(40) % 2
+    np.savez(home / "tables" / "images.npz", x_train=images[:32], y_train=labels[:32], x_test=images[32:], y_test=labels[32:])
     env = {"PATH": os.environ["PATH"], "HOME": str(home), "PYTHONPATH": str(home / "checkout"), "LIBRARIES": ":".join(libraries)}
 
     def kuiper(command: str, folder: Path = home, **more: str) -> Any:
@@ -398,6 +468,10 @@ def main(release: Path, version: str, home: Path, libraries: list[str]) -> None:
             spec["allow"] += ["own_rounds"]
         if name in OWN_OBJECTS:
             spec["allow"] += ["own_objects", "stopping"]
+        if name == "kept_optimizer" or name in CASES:
+            spec["allow"] += ["plain", "own_sites", "torch.nn", "torchvision.transforms"]
+        if name == "case_tuned":
+            spec["study"] = {"grid": {"algorithm.proximal_mu": [0.01, 5], "seed": [1, 2]}, "tune": {"over": "algorithm.proximal_mu"}}
         if name == "default_checkpoints":  # It needs time for its checkpoint.
             del spec["limits"]
         if name == "defence":
@@ -488,7 +562,7 @@ def pack(home: Path, folders: list[str], archive: Path, hosts: dict[str, str]) -
                 continue
             data = path.read_bytes()
             is_code = {".code", "checkout"} & set(path.parts)
-            if not is_code and path.suffix not in (".checkpoint", ".state", ".safetensors") and path.name != "training_perf":
+            if not is_code and path.suffix not in (".checkpoint", ".state", ".safetensors", ".npz") and path.name != "training_perf":
                 for text, placeholder in placeholders.items():
                     data = re.sub(rf"(?<!\w){re.escape(text)}(?!\w)".encode(), placeholder.encode(), data)
             if path.name == "training_perf":  # A pickle stores the length of each string.

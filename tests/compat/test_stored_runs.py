@@ -86,7 +86,7 @@ def ran_code_of(run_dir: Path) -> str:
     ("0.2.0", "0.2.0", "tokenizer"), ("0.3.0", "0.3.0", "gossip"), ("0.3.0", "0.3.0", "personalised"),
     ("0.4.0", "0.4.0", "moved"), ("0.4.0", "0.4.0", "fork"), ("0.5.0", "0.5.0", "recover"), ("0.5.0", "0.5.0", "uploads"),
     ("0.6.0", "0.6.0", "recover"), ("0.6.0", "0.6.0", "server_class"), ("0.7.0", "0.7.0", "peer_update"),
-    ("0.8.0", "0.8.0", "default_checkpoints"),
+    ("0.8.0", "0.8.0", "default_checkpoints"), ("0.9.0", "0.9.0", "kept_optimizer"),
 ])
 def test_resume_reaches_the_released_result(version: str, code: str, name: str, home: Path, command: Any) -> None:
     if code != version:
@@ -101,7 +101,7 @@ def test_resume_reaches_the_released_result(version: str, code: str, name: str, 
 
 @pytest.mark.parametrize(("version", "code"), [
     ("0.1.0", "0.1.0"), pytest.param("0.1.0", TODAY, id="0.1.0-today"), ("0.2.0", "0.2.0"), ("0.3.0", "0.3.0"), ("0.4.0", "0.4.0"),
-    ("0.5.0", "0.5.0"), ("0.6.0", "0.6.0"), ("0.7.0", "0.7.0"), ("0.8.0", "0.8.0")])
+    ("0.5.0", "0.5.0"), ("0.6.0", "0.6.0"), ("0.7.0", "0.7.0"), ("0.8.0", "0.8.0"), ("0.9.0", "0.9.0")])
 def test_retry_of_a_study_repeats_the_released_result(version: str, code: str, home: Path, command: Any) -> None:
     if code != version:
         shutil.rmtree(home / "checkout")
