@@ -29,7 +29,7 @@ from kuiper.identity.configuration import configuration_key, differing
 from kuiper.results.caveats import caveat_lines, lost_at
 from kuiper.results.corrections import StoredRun, release_faults, rules_of_fork
 from kuiper.results.corrections.rules import RULES
-from kuiper.results.corrections.tensor_rule import tensor_rule, with_used_rule
+from kuiper.results.corrections.tensor_rule import inherited_rule, with_used_rule
 from kuiper.results.corrections.work_rule import ONE_PASS, charges_one_pass
 
 _OTHER_CLIENTS = (
@@ -111,7 +111,7 @@ def parent_record(
         "keeps_initial": True,
         **({"unsaved_change": lost} if lost else {}),
         **({ONE_PASS: True} if charges_one_pass(old) else {}),
-        **tensor_rule(with_used_rule(old, state.events("start"))["job"]),
+        **inherited_rule(with_used_rule(old, state.events("start"))),
         RULES: rules_of_fork(StoredRun(state.run_dir, old)),
         "byzantine": state.events("start")[0]["byzantine"],
         "spent": _spent(state, old, new, changed, found),

@@ -13,9 +13,14 @@ SENDS_REWRITTEN = "sends_rewritten"
 """The entry of the start event after a second start."""
 
 
-def tensor_rule(section: Mapping[str, Any]) -> dict[str, bool]:
-    """Return the entry that passes from a run's `job` section to a fork's `job.parent`, and from there to its `job`."""
-    return {} if section.get(KEEPS_FROZEN, True) else {KEEPS_FROZEN: False}
+def tensor_rule(parent: Mapping[str, Any]) -> dict[str, bool]:
+    """Return the entry of the `job` section for a new run, given its `job.parent` or {}."""
+    return {KEEPS_FROZEN: parent.get(KEEPS_FROZEN, True)}
+
+
+def inherited_rule(config: Mapping[str, Any]) -> dict[str, bool]:
+    """Return the entry of `job.parent` with which a fork sends the same tensors as a run."""
+    return {} if config["job"].get(KEEPS_FROZEN) else {KEEPS_FROZEN: False}
 
 
 def sending_rewritten(config: Mapping[str, Any]) -> dict[str, Any]:

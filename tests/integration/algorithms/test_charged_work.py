@@ -180,7 +180,7 @@ def test_an_own_loader_lets_the_smallest_clients_answer_first(tmp_path):
 def test_a_run_of_0_8_keeps_its_rule_and_is_averaged_only_if_unaffected(tmp_path, function, groups):
     config = compose(load(write_spec(tmp_path, "job", job("fedavg", function), 0, allow=ALLOW), simulate=True), True, "run")
     new = simulate(tmp_path / "new", config=config | {"conf": config["conf"] | {"seed": 7}})
-    del config["job"]["rules"]
+    del config["job"]["rules"], config["job"]["keeps_frozen"]
     old = simulate(tmp_path / "old", config=config)
     assert recorded(old, "clock") == pytest.approx(BATCH * 4 * np.arange(1, 4))
     assert len(by_configuration(load_runs([old, new]))) == groups

@@ -99,7 +99,7 @@ def test_a_peer_is_validated_as_a_federated_client_is(changes, tmp_path):
 def test_an_older_run_keeps_its_validation_and_is_marked_if_affected(changes, is_affected, tmp_path):
     conf = {"partition": mine("one_class_each"), "validation": 0.2, "client_holdout": 0.25} | changes
     config = config_of(algorithm={"no_comm": {"local_steps": 10}}, **conf)
-    del config["job"]["rules"]
+    del config["job"]["rules"], config["job"]["keeps_frozen"]
     run = simulate(tmp_path, config=config)
     assert events(run, "evaluation")[-1].get("validation_top_1", 0) < 40 and (WRONG in caveats_in(run)) == is_affected
 

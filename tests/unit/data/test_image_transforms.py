@@ -143,7 +143,7 @@ def test_normalize_replaces_the_normalization_of_both_sets(white, storage, tmp_p
     assert not data.augment and data._preprocessing["std"] == pytest.approx([white * each for each in STATISTICS["std"]])
     (tmp_path / "config.yaml").write_text(dump(config))
     assert not release_faults(tmp_path)
-    del config["job"]["rules"]  # as in a run of 0.8.0
+    del config["job"]["rules"], config["job"]["keeps_frozen"]  # as in a run of 0.8.0
     (tmp_path / "config.yaml").write_text(dump(config))
     assert "Normalize" in str(release_faults(tmp_path))
     assert_close(Builder(config).dataset().test.take(np.arange(16))[0], list(NORMALIZE(PIXELS.float())))
