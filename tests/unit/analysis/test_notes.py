@@ -104,11 +104,11 @@ def write_artifact(edit: str = "") -> None:
     Path("conf.yml").write_text("job_name: a" + edit)
 
 
-def tune(by: str, key: str = "lr") -> None:
+def tune(by: str, key: str = "lr", start: dict = EMPTY) -> None:
     run("a")
     cells = {f"lr={lr}": {key: lr} for lr in "12"}
     for name, cell in cells.items():
-        run(f"b/{name}", cell=cell, lr=int(cell[key]), scores={"validation_top_1": 50.0})
+        run(f"b/{name}", cell=cell, lr=int(cell[key]), scores={"validation_top_1": 50.0}, start=start)
     Path("logs/b/study.json").write_text(json.dumps({"axes": {key: ["1", "2"]}, "cells": cells, "tune": {"over": key, "by": by}}))
 
 
@@ -145,6 +145,7 @@ CASES: dict[str, Callable[[], object]] = {
     "identical": pair({"scores": {"digest": "same"}}, scores={"digest": "same"}),
     "tuning": partial(tune, "validation_top_1"),
     "tuned on test set": partial(tune, "top_1"),
+    "unowned validation": partial(tune, "validation_top_1", start={"scoring": {"lacks_owners": True}}),
     "weak attack": partial(tune, "validation_top_1", "attack.z"),
     "tuning range": partial(tune, "validation_top_1"),
 }
