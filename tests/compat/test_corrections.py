@@ -1,0 +1,63 @@
+"""Runs of 0.9.0 that were right keep their results. Those that a correction affects say so wherever they are used."""
+
+import pytest
+
+from kuiper.api.in_process.replay import replay
+from kuiper.cluster.prepare import run_files
+from kuiper.cluster.restart.fork import fork
+from kuiper.cluster.restart.resume import resume
+from kuiper.cluster.runs import ledger
+from kuiper.results import corrections
+from kuiper.results.caveats import caveats_in
+from kuiper.results.corrections import CURRENT_RULES, TABLE, WRONG, Affected, Correction, StoredRun, rules_of_fork
+from kuiper.results.corrections.rules import release
+from tests.support import fork_server
+
+stored_by_0_9 = pytest.mark.parametrize("version", ["0.9.0"])
+
+
+def test_new_runs_have_every_correction():
+    assert max(release(row.release) for row in TABLE) <= release(CURRENT_RULES)
+    assert release("0.10.0") > release("0.9.0")
+
+
+@stored_by_0_9
+@pytest.mark.parametrize("name", ["fresh", "equal_steps", "ignored_by_task", "normalize", "peer_validation", "own_loader"])
+def test_a_run_that_was_right_is_repeated(name, home):
+    result = replay(f"case_{name}", 0)
+    assert not any("corrected" in caveat for caveat in result.caveats)
+    if result.difference and any("another CPU" in caveat for caveat in result.caveats):  # It may round differently.
+        assert all(each["difference"] < 1e-5 for each in result.largest.values())
+    else:
+        assert result.difference is None and len(result.equal) >= 3
+
+
+@stored_by_0_9
+@pytest.mark.parametrize("name, subject", [("stale", "fedbuff"), ("unequal_steps", "fednova"), ("sent_statistics", "`send`")])
+def test_the_replay_of_an_affected_run_names_the_correction(name, subject, home):
+    result = replay(f"case_{name}", 0)
+    assert result.difference and any("0.10.0" in caveat and subject in caveat for caveat in result.caveats)
+
+
+@pytest.mark.parametrize("version, name, expected", [
+    ("0.9.0", "case_stale", "0.9.0"), ("0.9.0", "case_fresh", CURRENT_RULES), ("0.8.0", "finished", "0.8.0"), ("0.4.0", "finished", "0.8.0")])
+def test_a_fork_lacks_only_the_corrections_that_its_parent_needs_or_keeps(name, expected, home):
+    [run_dir] = (home / "logs" / name).iterdir()
+    assert rules_of_fork(StoredRun(run_dir)) == expected
+
+
+@stored_by_0_9
+def test_resume_and_fork_pass_on_the_fault(home, command, monkeypatch):
+    """The stored runs with faults have ended without a checkpoint, so one more row gives a stopped run a fault."""
+    [run_dir] = (home / "logs/federated").iterdir()
+    row = Correction("0.10.0", "a subject", "it went wrong", lambda run: Affected.YES)
+    monkeypatch.setattr(corrections, "TABLE", (*TABLE, row))
+    monkeypatch.setattr("sys.executable", str(fork_server.python()))
+    monkeypatch.setattr(run_files, "WARM", None)  # Its jobs are forked from a warm process already.
+    said = []
+    [child] = fork(ledger.find("federated"), ["job_name=child"], progress=said.append)
+    command("wait child")
+    assert sum("it went wrong" in line for line in said) == 1 and WRONG in caveats_in(child.run_dir)
+    resume(ledger.find("federated"), said.append)
+    command("wait federated")
+    assert sum("it went wrong" in line for line in said) == 2 and WRONG in caveats_in(run_dir)
