@@ -46,7 +46,7 @@ def collated_copy(sample: Any) -> Any:
     if type(sample) is not tuple and type(sample) is not dict:
         return None
     items = []
-    for item in sample if type(sample) is tuple else sample.values():
+    for item in sample.values() if isinstance(sample, dict) else sample:
         if (tensor := _as_new_tensor(item)) is None:
             return None
         items.append(tensor)
