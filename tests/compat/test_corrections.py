@@ -55,9 +55,13 @@ def test_resume_and_fork_pass_on_the_fault(home, command, monkeypatch):
     monkeypatch.setattr("sys.executable", str(fork_server.python()))
     monkeypatch.setattr(run_files, "WARM", None)  # Its jobs are forked from a warm process already.
     said = []
-    [child] = fork(ledger.find("federated"), ["job_name=child"], progress=said.append)
+
+    def progress(line, host=None):
+        said.append(line)
+
+    [child] = fork(ledger.find("federated"), ["job_name=child"], progress=progress)
     command("wait child")
     assert sum("it went wrong" in line for line in said) == 1 and WRONG in caveats_in(child.run_dir)
-    resume(ledger.find("federated"), said.append)
+    resume(ledger.find("federated"), progress)
     command("wait federated")
     assert sum("it went wrong" in line for line in said) == 2 and WRONG in caveats_in(run_dir)
