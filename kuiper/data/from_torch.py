@@ -25,6 +25,8 @@ _RETURN = (
     "return (train, test), two map-style torch Datasets; (train, test, {client: indices}); or a kuiper.data.Dataset"
 )
 _SCANNED_AT_ONCE = 64
+_MOST_ITEMS = 3
+"""A list of up to so many tuples may be one sample."""
 
 
 def as_dataset(result: Any, **defaults: Any) -> Dataset:
@@ -195,6 +197,8 @@ def _sampler(loader: torch_data.DataLoader[Any]) -> Any:
 
 def _is_list_of_sets(given: Any) -> bool:
     first = given[0] if isinstance(given, list | tuple) and given else None
+    if isinstance(first, list) and first and all(isinstance(each, tuple) for each in first):
+        return max(map(len, given)) > _MOST_ITEMS  # Each client has a list of (x, y), which a DataLoader accepts.
     return isinstance(first, torch_data.Dataset | torch_data.DataLoader)
 
 

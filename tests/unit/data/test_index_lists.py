@@ -11,6 +11,7 @@ import torch
 
 from kuiper.data import Dataset
 from kuiper.data.clients import with_client_map
+from kuiper.data.from_torch import as_dataset
 from kuiper.errors import SpecError
 from kuiper.files.client_maps import client_sizes
 from kuiper.runtime.build import Builder
@@ -97,3 +98,12 @@ def test_the_error_for_another_form_shows_the_expected_one(content, tmp_path):
 @pytest.mark.parametrize("save", [from_numpy, pickle.dumps, lambda array: from_torch(torch.from_numpy(array))])
 def test_each_row_of_a_matrix_is_a_client(save, tmp_path):
     assert clients(tmp_path / "map", save(np.array([[0, 1], [2, 3]]).T)) == [0, 1, 0, 1, -1]
+
+
+@pytest.mark.parametrize("sizes", [(8, 6), (4, 4), (2, 5)])
+def test_each_client_may_have_a_plain_list_of_pairs(sizes):
+    clients = [[(torch.full((3,), float(client)), torch.tensor(n % 2)) for n in range(size)] for client, size in enumerate(sizes)]
+    data = as_dataset((clients, clients[1]))
+    owners = [0] * sizes[0] + [1] * sizes[1]
+    assert data.train_clients.tolist() == owners == data.train.take(np.arange(len(owners)))[0][:, 0].tolist()
+    assert len(data.test) == sizes[1]
