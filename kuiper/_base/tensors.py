@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Sequence
 from typing import Any
 
 import torch
@@ -66,3 +67,17 @@ def same_values(first: Tensor, second: Tensor) -> bool:
 def stored_values(tensor: Tensor) -> Tensor:
     """Return a dense tensor itself, and the stored values of a sparse one."""
     return tensor if tensor.layout is torch.strided else tensor.to_sparse_coo().coalesce().values()
+
+
+def same_bits(firsts: Sequence[Tensor], seconds: Sequence[Tensor]) -> list[bool]:
+    """Compare pairs of dense tensors of equal shapes and dtypes, all on one GPU, with a few kernels and one wait."""
+    pairs = [_as_bytes(*pair) for pair in zip(firsts, seconds, strict=True)]
+    differences = torch._foreach_sub(*zip(*pairs, strict=True))  # They wrap around, so none is negative.
+    return [not largest for largest in torch.stack(torch._foreach_max(differences)).tolist()]
+
+
+def _as_bytes(first: Tensor, second: Tensor) -> list[Tensor]:
+    """Return the bytes of two tensors in the same order. Only tensors with gaps or different layouts are copied."""
+    order = sorted(range(second.dim()), key=second.stride, reverse=True)
+    dense = (each.detach().resolve_conj().permute(order).contiguous() for each in (first, second))
+    return [each.as_strided([each.numel()], [1]).view(torch.uint8) for each in dense]

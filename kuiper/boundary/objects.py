@@ -108,6 +108,7 @@ class Objects:
                 self._hooked.append(place.live)
             else:
                 self._others[path] = place
+        self._tensors = [each for each in self._others.values() if isinstance(each, places.TensorValues)]
         self._remember()
 
     def _search(self, found: tuple[Keys, Any, Keys]) -> Iterable[tuple[Keys, Any, Keys]]:
@@ -219,7 +220,12 @@ class Objects:
         compared = self._others if is_same else self.places
         if between_calls:
             compared = {path: place for path, place in compared.items() if not place.seems_unchanged()}
-        found = [Change(path, *each) for path, place in compared.items() for each in place.changes(thorough).items()]
+        known = places.compared_on_gpu(self._tensors)
+        found = [
+            Change(path, *each)
+            for path, place in compared.items()
+            for each in (known[place] if place in known else place.changes(thorough)).items()
+        ]
         if not (is_same or found):
             self._remember()
         if undo:

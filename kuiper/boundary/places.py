@@ -6,7 +6,7 @@ import gc
 import math
 import operator
 from collections import OrderedDict, deque
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from functools import cached_property
 from itertools import islice
 from typing import Any
@@ -15,7 +15,7 @@ import numpy as np
 import torch
 from torch import Tensor
 
-from kuiper._base.tensors import same_values
+from kuiper._base.tensors import same_bits, same_values
 from kuiper.boundary.fingerprints import fingerprint
 from kuiper.boundary.kinds import TENSOR_HOOKS, generator_state, read_fields, set_generator_state, slots_of
 
@@ -312,15 +312,15 @@ class TensorValues(Place):
     """The values and `requires_grad` of a tensor, and its gradient if one of these has changed.
 
     A write through `.data` leaves the version counter as it is. The first such write is found in a sample of a large
-    tensor's values, and on a GPU only by a thorough check.
+    tensor's values on the CPU. On a GPU, all values are always compared; see `compared_on_gpu`.
     """
 
     def __init__(self, live: Tensor) -> None:
         super().__init__(live)
         self._memory, self._mark = live.data, self._marked()
-        self._is_compared = live.is_cpu and live.nbytes <= SMALL_BYTES
+        self._is_compared = not live.is_cpu or live.nbytes <= SMALL_BYTES
         self._sample: tuple[Tensor, Tensor] | None = None
-        if live.is_cpu and not self._is_compared and self.saved[0].stride() == live.stride():  # It has no gaps.
+        if not self._is_compared and self.saved[0].stride() == live.stride():  # It has no gaps.
             sample = self._memory.as_strided((live.numel(),), (1,))[:: live.numel() // _SAMPLED | 1]
             self._sample = sample, sample.clone()
 
@@ -334,7 +334,7 @@ class TensorValues(Place):
         live, (values, _, requires_grad) = self.live, self.saved
         if live.device != values.device:  # A move to the job's device holds for all nodes.
             self._memory = values = values.to(live.device)
-            self.saved = values.clone(), None, requires_grad
+            self.saved, self._is_compared, self._sample = (values.clone(), None, requires_grad), True, None
         is_due = thorough or self._is_compared or self._marked() != self._mark
         if not is_due and (self._sample is None or torch.equal(*self._sample)):
             return {}
@@ -342,7 +342,11 @@ class TensorValues(Place):
             return {None: self.read()}
         if live.requires_grad == requires_grad and same_values(live.detach(), values):
             return {}
-        has_moved = live.data_ptr() != self._memory.data_ptr()  # The user's code may still hold the old memory.
+        return self.as_changed()
+
+    def as_changed(self) -> dict[Any, Any]:
+        """Return the result of `changes` for a tensor that is known to differ."""
+        has_moved = self.live.data_ptr() != self._memory.data_ptr()  # The user's code may still hold the old memory.
         return {None: (*self.read(), has_moved)}
 
     def write(self, key: Any, value: Any) -> None:
@@ -351,7 +355,7 @@ class TensorValues(Place):
         if self.live.grad_fn is not None:
             self.live.detach_()
         self.live.data = memory.copy_(values) if fits and not any(has_moved) else values
-        self.live.requires_grad_(requires_grad).grad = gradient
+        self.live.requires_grad_(requires_grad).grad = None if gradient is None else gradient.to(self.live.device)
         self._is_compared = True
 
     def restore(self) -> None:
@@ -360,3 +364,18 @@ class TensorValues(Place):
 
     def seems_unchanged(self) -> bool:
         return self._sample is not None and self._marked() == self._mark and torch.equal(*self._sample)
+
+
+def compared_on_gpu(tensors: Iterable[TensorValues]) -> dict[Place, dict[Any, Any]]:
+    """Return the `changes` of those tensors that are on a GPU and have kept their form, with one wait for them all."""
+    by_device: dict[torch.device, list[TensorValues]] = {}
+    for place in (each for each in tensors if each.live.is_cuda):
+        live, (values, _, requires_grad) = place.live, place.saved
+        form = values.device, values.shape, values.dtype, requires_grad
+        if (live.device, live.shape, live.dtype, live.requires_grad) == form and live.numel():
+            by_device.setdefault(live.device, []).append(place)
+    found: dict[Place, dict[Any, Any]] = {}
+    for alike in by_device.values():
+        are_same = same_bits([each.live for each in alike], [each.saved[0] for each in alike])
+        found |= {place: {} if is_same else place.as_changed() for place, is_same in zip(alike, are_same, strict=True)}
+    return found
