@@ -34,6 +34,7 @@ from kuiper.results.starting import announce
 from kuiper.runtime.cores import Cores
 from kuiper.runtime.hardware_errors import hardware_cause, is_disk_full
 from kuiper.runtime.missing_files import missing_file_remedy
+from kuiper.runtime.out_of_memory import gpu_memory_remedy
 from kuiper.runtime.shutdown import exit_process
 
 LOCAL = "127.0.0.1"
@@ -65,6 +66,7 @@ def report_error(error: BaseException, folder: Path, name: str, in_copy: bool = 
         remedy = missing_file_remedy(cause) or remedy
     if hardware_cause(cause) and not known:
         remedy = "check the GPU and the free memory of this host; if other hosts fail too, see the traceback in the log"
+    remedy = gpu_memory_remedy(cause) or remedy
     if isinstance(cause, BdbQuit):
         remedy = "a submitted job has no terminal: remove the `breakpoint()`, or debug with `kuiper run SPEC`"
     if isinstance(known, RecordError) and is_disk_full(cause):
