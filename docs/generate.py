@@ -50,7 +50,7 @@ TOPICS = {
     "Time and stragglers": "clock quorum deadline compression_cost",
     "Divergence and timeouts": "on_nan on_divergence join_timeout silence",
     "Network": "transport row_dtype security ports",
-    "GPUs": "device tf32 cudnn_benchmark deterministic",
+    "GPUs": "device sample_device tf32 cudnn_benchmark deterministic",
     "Speed and memory": "engine threads loader_workers pool client_state_memory",
 }
 """Heading in docs/spec.md -> its keys of job_conf. A key left out goes under "Other keys", and fails a test."""

@@ -196,6 +196,7 @@ def squared_distances_from_mean(models: torch.Tensor) -> torch.Tensor:
     """Return the squared distance (m,) float64 of each model (m, d) from their mean."""
     count, width = models.shape
     squares = models.new_zeros(count, dtype=torch.float64)
-    for span in spans(width, models, count) if is_large(width) else [slice(width)]:
+    rows = count if models.is_cpu else 16 * count  # On a GPU, whole pieces in float64 would take half a gigabyte.
+    for span in spans(width, models, rows) if is_large(width) else [slice(width)]:
         squares += ((models[:, span] - models[:, span].double().mean(0)) ** 2).sum(1)
     return squares

@@ -53,4 +53,5 @@ def root_learner(learner: Learner, samples: int) -> Learner:
     shard = held[stratified_order(data.labels.cpu().numpy()[held], batches.seed, "root samples")[:samples]]
     seed = int(random.keys(batches.seed, "root")) >> 33  # its batches and dropout are not those of node 0
     own = Batches(data, [np.sort(shard)], batches.batch_size, seed, Adversary(ROOT_NODE[:0]), batches.device)
+    own.sample_device = batches.sample_device
     return Learner(learner.model, data, own, learner.engine)

@@ -65,6 +65,7 @@ class Batches:
         device: that batches are moved to; None for the device of the samples.
         data_seed: chooses the nodes and samples that are scored; None for `seed`.
         noise: replaces training labels, before any attack.
+        sample_device: of `local_data` and of the batches of a `local_update`; None for `device`.
         clients: (n,) the client of the dataset that the partition has given each node, if it goes by client.
 
     Attributes:
@@ -84,6 +85,7 @@ class Batches:
         *,
         data_seed: int | None = None,
         noise: LabelNoise | None = None,
+        sample_device: torch.device | str | None = None,
         clients: np.ndarray | None = None,
     ) -> None:
         self.data = data
@@ -93,6 +95,7 @@ class Batches:
         self.noise, self.label_noise = noise, noise.shares if noise else {}
         self.adversary = adversary
         self.device = torch.device(device or (data.train_x.device if data.in_memory else "cpu"))
+        self.sample_device = torch.device(sample_device or self.device)
         self.sizes = np.array([len(shard) for shard in shards])
         self.starts = np.cumsum(self.sizes) - self.sizes
         self.samples = np.concatenate(shards)

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import errno
 import sys
+import traceback
 
 from kuiper.errors import Cause
 
@@ -18,8 +19,15 @@ def hardware_cause(error: BaseException | None) -> Cause | None:
         if isinstance(each, (MemoryError, getattr(torch, "OutOfMemoryError", ()))):
             return Cause.MEMORY
         if isinstance(each, getattr(torch, "AcceleratorError", ())):  # Older versions raise a plain RuntimeError.
-            return None if getattr(each, "error_code", None) == DEVICE_SIDE_ASSERT else Cause.DEVICE
+            is_the_codes = getattr(each, "error_code", None) == DEVICE_SIDE_ASSERT or _is_from_loader_worker(each)
+            return None if is_the_codes else Cause.DEVICE
     return None
+
+
+def _is_from_loader_worker(error: BaseException) -> bool:
+    """Return True if a DataLoader has raised the error of a worker again. A forked worker can use no GPU."""
+    frames = [frame for frame, _ in traceback.walk_tb(error.__traceback__)]
+    return [frame.f_globals.get("__name__") for frame in frames[-2:]] == ["torch.utils.data.dataloader", "torch._utils"]
 
 
 def is_disk_full(error: BaseException | None) -> bool:

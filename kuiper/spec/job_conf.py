@@ -176,6 +176,11 @@ class JobConf:
     precision: Literal["float32", "bfloat16"] = declare(
         "dtype of the forward and backward pass; parameters and gradients stay float32", default="float32"
     )
+    sample_device: Literal["model", "cpu"] = declare(
+        "device of `local_data` and of the batches of local_update and evaluate; with cpu, your code moves them",
+        default="model",
+        identity=False,
+    )
     tf32: bool | None = declare("on a GPU, use TF32 in float32 layers; empty: PyTorch's defaults")
     cudnn_benchmark: bool = declare("on a GPU, let cuDNN time its algorithms and use the fastest", default=False)
     deterministic: bool = declare("on a GPU, use only deterministic algorithms, or fail", default=False)

@@ -23,6 +23,8 @@ OWN = 2
 """Copies in every process: the module's parameters, and the initial model."""
 RECEIVED = 2
 """Buffers for each vector that a process receives over the network, because one is reused only a step later."""
+SORTED_BYTES = 12 << 24
+"""The values and int64 indices of one block that `kuiper.aggregation.batched` sorts on a GPU."""
 WITH_SERVER, WITH_PEERS = {"server": 4, "worker": 2, "input": 1}, {"worker": 2, "node": 6}
 """Assumed for an algorithm that declares no copies."""
 SMALLER_MODEL = "use a smaller model, or freeze a part of it"
@@ -80,6 +82,10 @@ class CopyCounter:
             yield from self._observer()
         else:
             yield from self._servers(len(nodes)) if role == SERVER else self._workers(nodes, on_gpu)
+        aggregates = self.simulated or role == (SERVER if self.has_server else WORKER)
+        if on_gpu and self.robust and aggregates and self.model_bytes:
+            number = min(3 * self.inputs, SORTED_BYTES / self.model_bytes)
+            yield Copies(number, "the aggregator's temporaries", "aggregator", "`aggregator: average` needs none")
 
     def uses_kernels(self, trains: bool, evaluates: bool) -> bool:
         """Return True if a process loads the compiled kernels: to aggregate, to compress, or to mix large models."""
@@ -158,6 +164,8 @@ class CopyCounter:
             yield self._state("optimizer", count, streams)
             if not self.simulated:
                 yield Copies(count, "the models that the observer gets", "num_workers", fewer)
+            if on_gpu and streams:  # The CPU mixes in place.
+                yield Copies(count, "the differences to neighbours", "num_workers", fewer)
             edges, neighbours = self._edges(nodes)
             number = edges * counts.get("edge", 0) + neighbours * RECEIVED * counts.get("sent", 1)
             key = "topology" if "topology" in self.conf else "num_workers"

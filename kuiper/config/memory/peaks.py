@@ -61,7 +61,7 @@ def peaks(config: Mapping[str, Any], sizes: Sizes, gpu_hosts: Collection[str] = 
             copies.append(Copies(2 + block, "memory shared with the pool", "pool", "leave it out"))
         trains, evaluates = counter.simulated or role == WORKER, role != WORKER
         kernels = KERNELS * counter.uses_kernels(trains, evaluates)
-        parts = _parts(copies, sizes, on_gpu, kernels, trains, evaluates, conf["dataset"].get("storage") == "memory")
+        parts = _parts(copies, sizes, on_gpu, kernels, trains, evaluates, _moves_dataset(conf, sizes))
         number = sum(each.number for each in copies)
         messages = _messages(sizes, counter.inputs if evaluates else 1, on_gpu)
         held = () if found else _held_model(config, sizes)
@@ -71,6 +71,12 @@ def peaks(config: Mapping[str, Any], sizes: Sizes, gpu_hosts: Collection[str] = 
         parts = _parts(copies, sizes, False, 0, trains=True, evaluates=False)
         found.append(Peak(f"pool_{index}", found[0].host, "cpu", False, copies[0].number, list(parts)))
     return found
+
+
+def _moves_dataset(conf: Mapping[str, Any], sizes: Sizes) -> bool:
+    """Return True if a process on a GPU keeps the whole dataset there."""
+    is_resident = conf["dataset"].get("storage") == "memory" or (sizes.data or 0) <= SMALL_BYTES
+    return is_resident and conf.get("sample_device") != "cpu"
 
 
 def _held_model(config: Mapping[str, Any], sizes: Sizes) -> Iterator[Part]:
@@ -97,7 +103,7 @@ def _parts(
     kernels: int,
     trains: bool,
     evaluates: bool,
-    resident: bool = False,
+    moves_dataset: bool = False,
 ) -> Iterator[Part]:
     yield Part(sizes.libraries + kernels, _LIBRARIES, "", "start fewer processes per host")
     if on_gpu:
@@ -105,8 +111,9 @@ def _parts(
     data = sizes.data or 0
     remedy = "use fewer samples, `storage: mmap` if the dataset has it, or fewer processes per host"
     yield Part(data, "the dataset", "dataset", remedy)  # it is loaded here first, even if it moves
-    if on_gpu and (resident or data <= SMALL_BYTES):
-        remedy = "write `storage: auto` in it, which moves only batches to the GPU" if resident else "use fewer samples"
+    if on_gpu and moves_dataset:
+        is_large = data > SMALL_BYTES
+        remedy = "write `storage: auto` in it, which moves only batches to the GPU" if is_large else "use fewer samples"
         yield Part(data, "the dataset on the GPU", "dataset", remedy, True)
     remedy = "use a smaller model, or set `frozen_dtype: bfloat16` for a pretrained one"
     yield Part(sizes.frozen, "frozen tensors", "model", remedy, on_gpu)

@@ -223,7 +223,9 @@ def _scores(
     scores = task.scores(total) if task_scores else {}
     if own.evaluate or own.metrics:
         with sandbox(model.module if own.evaluate else None, EVALUATION_KEY):
-            evaluated = own.evaluated(model.module, EvaluationBatches(batches, source, batch_size(model, data)))
+            size = batch_size(model, data)
+            given = EvaluationBatches(batches, source, size, read_on_cpu=partial(source.batches, size))
+            evaluated = own.evaluated(model.module, given)
             scores = scores | evaluated | own.compute()
     if task.leading.name not in scores:
         remedy = "name one of these: `primary_metric: NAME`, or `primary_metric: {NAME: min}` if lower is better"

@@ -23,9 +23,11 @@ from kuiper.errors import KuiperError, SpecError
 from kuiper.learner.evaluation.undefined_metrics import macro_averages, named_results, undefined_binary
 from kuiper.learner.user_code.local_data import uncollated
 from kuiper.learner.user_code.results import read_result
+from kuiper.learner.user_code.sample_device import explain_devices
 from kuiper.tasks import Binary
 
 _CERTAIN = 1e4  # a logit beyond those of any model
+Read = Callable[[], Iterator[Batch]]
 
 
 class EvaluationBatches(LoaderLike):
@@ -33,10 +35,17 @@ class EvaluationBatches(LoaderLike):
 
     Args:
         read: starts a pass over the samples, in batches of `batch_size`.
+        read_on_cpu: does the same without a GPU.
     """
 
-    def __init__(self, read: Callable[[], Iterator[Batch]], dataset: Sized, batch_size: int) -> None:
+    def __init__(self, read: Read, dataset: Sized, batch_size: int, read_on_cpu: Read | None = None) -> None:
         self._read, self.dataset, self.batch_size = read, _Samples(read, dataset), batch_size
+        self._source, self._read_on_cpu = dataset, read_on_cpu
+
+    def on_cpu(self) -> EvaluationBatches:
+        """Return the same batches on the CPU. Reading them needs no GPU, which a DataLoader's worker could not use."""
+        read = self._read_on_cpu or [to_device(batch, "cpu") for batch in self._read()].__iter__
+        return EvaluationBatches(read, self._source, self.batch_size)
 
     def samples_per_pass(self) -> int:
         return len(self.dataset)
@@ -51,7 +60,7 @@ class EvaluationBatches(LoaderLike):
 class _Samples:
     """The samples of some batches, for a test function with its own DataLoader. The first index reads them all."""
 
-    def __init__(self, read: Callable[[], Iterator[Batch]], source: Sized) -> None:
+    def __init__(self, read: Read, source: Sized) -> None:
         self._read, self._source = read, source
 
     @cached_property
@@ -119,6 +128,7 @@ class UserMetrics:
             take logits for probabilities in any batch where these all lie between 0 and 1.
         binary: the task, if it is the binary one.
         as_given: names of the metrics that state their own `zero_division`. For the others, 0 / 0 is undefined.
+        samples_on_cpu: True if `evaluate` gets its batches on the CPU.
     """
 
     evaluate: Callable[..., Any] | None
@@ -126,6 +136,7 @@ class UserMetrics:
     probabilities: Callable[[Tensor], Tensor] | None = None
     binary: Binary | None = None
     as_given: Collection[str] = ()
+    samples_on_cpu: bool = False
     _last: list[Batch] = field(default_factory=list, compare=False)
 
     def only(self, name: str) -> UserMetrics:
@@ -191,7 +202,12 @@ class UserMetrics:
         """Call `evaluate`. It may change the module, so the caller provides a sandbox."""
         if self.evaluate is None:
             return {}
-        return _numbers(EVALUATE, read_result(EVALUATE, self.evaluate(module, batches), module))
+        try:
+            result = self.evaluate(module, batches.on_cpu() if self.samples_on_cpu else batches)
+        except Exception as error:
+            explain_devices(error, module, self.samples_on_cpu)
+            raise
+        return _numbers(EVALUATE, read_result(EVALUATE, result, module))
 
 
 def _numbers(key: str, result: Mapping[Any, Any]) -> dict[str, float]:

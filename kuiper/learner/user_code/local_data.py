@@ -34,7 +34,7 @@ from kuiper.learner.batches import Augmentation, Batches
 
 _FETCHERS = "torch.utils.data._utils.fetch"
 _DEEPEST_READ = 12  # frames from a DataLoader, through the user's wrappers
-_ON_GPU = "give your DataLoader num_workers=0 and pin_memory=False"
+_ON_GPU = "write `sample_device: cpu` and move each batch yourself, or set num_workers=0 and pin_memory=False"
 _LABELS, _TRANSFORMS = ("targets", "labels"), ("transform", "target_transform")
 _MAYBE_EDITED: set[LocalData] = set()
 _POSITIONS: list[dict[int, tuple[_Reader, int]]] = []
@@ -49,7 +49,7 @@ ON_READ: list[Callable[[int, int], None]] = []
 
 
 class LocalData(torch.utils.data.Dataset[Any]):
-    """Samples with the structure of the function's batches, on the model's device.
+    """Samples with the structure of the function's batches.
 
     Args:
         read: returns the samples at some positions.
@@ -295,12 +295,12 @@ def of_node(batches: Batches, node: int, step: int, reads: int = 0) -> LocalData
     draws_in_change = data.augment or data.masked or (is_attacked and adversary.acts_on == "inputs")
     one_by_one = bool(is_poisoned.any() or (draws_in_change and not source.independent))
     keys = partial(random.keys, batches.seed, f"local data {step}", node)
-    is_unchanged = batches.device.type == "cpu" and not (is_attacked or draws_in_change)
-    reader = _Reader(source, shard, batches.device, keys, change, one_by_one, is_unchanged, reads)
+    is_unchanged = batches.sample_device.type == "cpu" and not (is_attacked or draws_in_change)
+    reader = _Reader(source, shard, batches.sample_device, keys, change, one_by_one, is_unchanged, reads)
     if batches.noise and batches.label_noise.get(node):
         reader.source, reader.shard = NoisyShard(data.train, indices, batches.noise, node), np.arange(len(shard))
     return LocalData(
-        reader, len(shard), batches.device, None if data.train.labels is None else labels, (batches, node, step)
+        reader, len(shard), batches.sample_device, None if data.train.labels is None else labels, (batches, node, step)
     )
 
 

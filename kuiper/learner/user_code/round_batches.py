@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import copy
 from collections.abc import Callable, Iterator, MutableMapping
 from functools import cached_property, partial
 from itertools import starmap
@@ -40,7 +41,7 @@ class RoundBatches(LoaderLike):
         """Return a node's batches with some numbers."""
 
         def read() -> Iterator[Any]:
-            return starmap(whole_batch, next(batches.walks(np.array([node]), numbers)))
+            return starmap(whole_batch, next(_on_sample_device(batches).walks(np.array([node]), numbers)))
 
         made = cls(read, len(numbers), batches.batch_size, partial(local_data.of_node, batches, node, step))
         made.origin = int(step), numbers.start, numbers.stop
@@ -81,3 +82,11 @@ class RoundBatches(LoaderLike):
     def repeats_first_batch(self) -> bool:
         """True if most passes ended after one batch, as with `next(iter(batches))` in a loop. A few looks are fine."""
         return self._started - self._continued >= 2 * (self._continued + 1)
+
+
+def _on_sample_device(batches: Batches) -> Batches:
+    if batches.sample_device == batches.device:
+        return batches
+    moved = copy.copy(batches)
+    moved.device = batches.sample_device
+    return moved

@@ -23,7 +23,7 @@ from kuiper.boundary.functions import LOCAL_UPDATE
 from kuiper.boundary.sandbox import Flags, sandbox
 from kuiper.boundary.seeding import seeded
 from kuiper.boundary.state import unshare
-from kuiper.data.source import cloned
+from kuiper.data.source import cloned, to_device
 from kuiper.data.whole_batch import whole_batch
 from kuiper.learner.batches import Batches
 from kuiper.learner.module.batch_norm import EvalModeWatch
@@ -36,6 +36,7 @@ from kuiper.learner.user_code.given_optimizer import GivenOptimizer, Keeping
 from kuiper.learner.user_code.global_model import GlobalModel
 from kuiper.learner.user_code.results import copy_weights, may_hold_weights, read_result
 from kuiper.learner.user_code.round_batches import RoundBatches
+from kuiper.learner.user_code.sample_device import explain_devices
 from kuiper.learner.user_code.short_data import BatchWatch
 from kuiper.learner.user_code.trial import first_calls, norms
 from kuiper.learner.user_code.work import WorkMeter
@@ -75,7 +76,12 @@ class UserStep(Step):
         precision: of autocast.
         first_round_only: True if trial calls must all be those of the first round, whose message they receive.
         discards_quietly: True if gradients from within the step are discarded without a warning.
+
+    Attributes:
+        samples_on_cpu: True under `sample_device: cpu`. It is set before the trial.
     """
+
+    samples_on_cpu = False
 
     def __init__(
         self,
@@ -320,13 +326,20 @@ class UserStep(Step):
     def _call(self, module: nn.Module, given: Any) -> tuple[Tensor | None, Mapping[str, Any]]:
         """Call the function, and return its loss and its other numbers."""
         before = copy_weights(self._module) if self._may_return_weights else None
-        result = self.function.call(module, given, **self._arguments)
+        try:
+            result = self.function.call(module, given, **self._arguments)
+        except Exception as error:
+            if self.function.key == LOCAL_UPDATE or "local_data" in self.facts.takes:
+                explain_devices(error, module, self.samples_on_cpu)
+            raise
         self.calls.flags.restore_devices()
         self._may_return_weights = self.function.key == LOCAL_UPDATE and may_hold_weights(result)
         if isinstance(result, Tensor) and not result.dim() and result.device == self._device:
             return result, {}
         items = read_result(self.facts.key, result, self._module, before)
         loss = items.pop("loss", None)
+        if type(loss) is float:  # A copy from the host would wait for the GPU.
+            return torch.full((), loss, device=self._device), items
         return None if loss is None else torch.as_tensor(loss, device=self._device).reshape(()), items
 
     def _known(self, loss: Tensor | None) -> Tensor:
@@ -487,6 +500,7 @@ class UserUpdate(UserStep):
         return self._update(self._trial_batches(batches, count), optimizer)
 
     def _trial_batches(self, batches: Iterator[Any], count: int) -> RoundBatches:
+        batches = (to_device(each, "cpu") for each in batches) if self.samples_on_cpu else batches
         return RoundBatches(lambda: islice(batches, count), count, self._batch_size, self._messages.stand_in)
 
 

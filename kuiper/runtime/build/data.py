@@ -115,6 +115,9 @@ class DataBuilder:
         chosen = nodes[random.chosen(self.seed, purpose, len(nodes), count)] if listed is None else listed
         return np.sort(np.asarray(chosen, np.int64))
 
+    def _sample_device(self, device: str) -> str:
+        return "cpu" if self.values.sample_device == "cpu" else device
+
     def _batches(self, adversary: Adversary, device: str, data: Dataset) -> Batches:
         """Return the batches of all nodes on `device`."""
         data = with_transforms(data, self._transform, self._preprocess, IMAGE_TRANSFORMS.is_missing_from(self.config))
@@ -122,7 +125,7 @@ class DataBuilder:
         data = with_prefetch(data, 0 if fixed_pool(self.conf) else self.values.loader_workers)
         resident = self.conf["dataset"].get("storage") == "memory"
         if data.in_memory and (resident or data.train_x.nbytes + data.test_x.nbytes <= SMALL_BYTES):
-            data = data.to(device)
+            data = data.to(self._sample_device(device))
         takes_any_targets = data.in_memory and is_users(self.conf["attack"])
         if (
             adversary.acts_on == "labels"
@@ -186,6 +189,7 @@ class DataBuilder:
             data_seed=self.data_seed,
             noise=noise,
             clients=clients,
+            sample_device=self._sample_device(device),
         )
 
     @property

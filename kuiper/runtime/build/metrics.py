@@ -55,7 +55,8 @@ def with_metrics(task: Task, conf: Mapping[str, Any], allow: Sequence[str], eval
     if made or conf["evaluate"]:
         metrics = {name: one if hasattr(one, "compute") else FunctionMetric(one, binary) for name, one in made.items()}
         as_given = [name for name in made if "zero_division" in conf["metrics"][name]]
-        added["_user_metrics"] = UserMetrics(evaluate, metrics, added.get("_probabilities"), binary, as_given)
+        on_cpu = conf.get("sample_device") == "cpu"
+        added["_user_metrics"] = UserMetrics(evaluate, metrics, added.get("_probabilities"), binary, as_given, on_cpu)
     if made or task_primary(conf):
         added["leading"], added["direction_source"] = _primary(task.leading, task_primary(conf), made)
     vars(task).update(added)

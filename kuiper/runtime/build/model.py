@@ -199,13 +199,15 @@ class ModelBuilder(DataBuilder):
             announce_once(module, "the spec's `optimizer` replaces configure_optimizers, including its schedulers")
         built_in, own, size = self._is_built_in, self.user_step, self.values.batch_size
         most = largest_shard if largest_shard and not own_step.trial_decides_cohort(self.config, own) else sys.maxsize
+        if own is not None:
+            own.samples_on_cpu = self.values.sample_device == "cpu"
         if isinstance(own, UserUpdate):
             own.measures_work = WORK_RULE in self.config["job"]
             own.charges_reads = own.measures_work and not CHARGED_READS.is_missing_from(self.config)
             own.expect(own_step.batches_per_call(self.conf, data, most), self.values.fine_tune_steps, size)
         has_own_loss = own is not None or isinstance(self.conf["loss"], Mapping)
         example = own_step.mixed_batch(data, size) if has_own_loss else data._first_batch(2 if built_in else size)
-        self._messages.stand_in = local_data.stand_ins(data, self.n, cloned(example), device)
+        self._messages.stand_in = local_data.stand_ins(data, self.n, cloned(example), self._sample_device(device))
         keeps_frozen = self.config["job"].get(KEEPS_FROZEN, not FROZEN_TENSORS.is_missing_from(self.config))
         with (
             _explaining_batch(self.conf, example),

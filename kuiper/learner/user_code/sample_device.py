@@ -1,0 +1,19 @@
+"""The remedy for an exception in a function that may have expected its samples on the other device."""
+
+from __future__ import annotations
+
+import torch
+
+from kuiper._base.user_code import REMEDY, suggest
+
+ON_GPU = (
+    "the samples are on the GPU; if your code expects them on the CPU, as `num_workers`, `pin_memory` and `.numpy()` "
+    "do, write `sample_device: cpu` and move each batch with `.to(device)`"
+)
+_ON_CPU = "with `sample_device: cpu`, your code has to move each batch to the model's GPU with `.to(device)`"
+
+
+def explain_devices(error: Exception, module: torch.nn.Module, samples_on_cpu: bool) -> None:
+    """Suggest `sample_device` if the model is on a GPU, and PyTorch raises such errors for wrong devices."""
+    if isinstance(error, RuntimeError | TypeError) and any(each.is_cuda for each in module.parameters()):
+        suggest(error, f"{_ON_CPU if samples_on_cpu else ON_GPU}; otherwise, {REMEDY}")
