@@ -15,6 +15,7 @@
 # make test-cluster jobs and faults on SSH servers of this machine; needs openssh-server, and root and iproute2 to cut links
 # make test-pretrained  pretrained models and Hugging Face datasets; installs their extras, downloads 50 MB, needs sshd
 # make test-slurm   jobs on a Slurm cluster of this machine; needs munge, slurmctld, slurmd, slurm-client and root
+# make test-cuda    jobs with the CUDA build of torch on two stand-in GPUs, in .venv-cuda; needs gcc, 10 GB of disk and sshd
 # make choose-quick choose the tests of `make test` again, at a release
 #
 # ROTATE=1 restricts a target to the part that CI runs. SELECTION=WORD chooses that part.
@@ -38,6 +39,7 @@ BUDGET_test-cluster := 260
 BUDGET_test-slurm := 130
 BUDGET_test-docs := 220
 BUDGET_test-pretrained := 50
+BUDGET_test-cuda := 200
 # The default is the day of the last commit, so a fix on the same day gets the same turn of the rotation.
 SELECTION ?= $(or $(shell git log -1 --format=%as 2>/dev/null),0)
 ROTATE ?=
@@ -47,7 +49,7 @@ ROTATING = $(PARALLEL) $(if $(ROTATE),--budget $(BUDGET_$@) --selection $(SELECT
 marked = -m $(1) $(sort $(shell grep -rlw --include='test_*.py' 'mark.$(1)' tests))
 
 .PHONY: install quickstart lint docs test test-all test-browser test-minimum test-docs test-slow test-combinations \
-  test-long test-newest test-cluster test-slurm test-pretrained selection choose-quick clean
+  test-long test-newest test-cluster test-slurm test-pretrained test-cuda selection choose-quick clean
 
 install: .venv/installed
 
@@ -106,7 +108,7 @@ test-combinations: install
 	$(PARALLEL) -n 2 tests/combinations
 
 test-all test-long:
-	$(MAKE) -k -j1 ROTATE= test test-slow test-docs test-browser test-slurm test-cluster test-minimum test-pretrained test-newest
+	$(MAKE) -k -j1 ROTATE= test test-slow test-docs test-browser test-slurm test-cluster test-minimum test-pretrained test-cuda test-newest
 
 choose-quick: install
 	$(BIN)/python -m pytest --collect-only -q --choose-quick $(BUDGET_test)
@@ -168,6 +170,26 @@ test-newest:
 test-pretrained: .venv/pretrained
 	$(ROTATING) -n 2 tests/pretrained -rs
 
+# PyPI's builds for Linux, which use CUDA 13. The stand-in replaces the functions that this release calls.
+CUDA_TORCH := torch==2.14.1 torchvision==0.29.1
+STAND_IN := tests/support/stand_in_cuda
+
+.venv-cuda/installed: $(PACKAGE)
+	$(PYTHON) -m venv $(@D)
+	grep -vE '^torch(vision)?==' constraints.txt > $(@D)/constraints.txt
+	$(@D)/bin/$(PIP_INSTALL) --no-compile -c $(@D)/constraints.txt $(CUDA_TORCH) -e '.[test]'
+	@touch $@
+
+.venv-cuda/stand-in: .venv-cuda/installed $(wildcard $(STAND_IN)/*.py $(STAND_IN)/*.c)
+	$(@D)/bin/python $(STAND_IN)/build.py
+	@touch $@
+
+test-cuda: BIN := .venv-cuda/bin
+test-cuda:
+	@if $(PYTHON) $(STAND_IN)/requirements.py .venv-cuda; then \
+	  $(MAKE) --no-print-directory .venv-cuda/stand-in && $(ROTATING) -n 2 tests/cuda -rsfE --durations=10; \
+	fi
+
 test-cluster: install
 	$(ROTATING) -n $(CLUSTER_WORKERS) -m 'not slurm' tests/cluster -rsfE --durations=10
 
@@ -175,5 +197,5 @@ test-slurm: install
 	$(ROTATING) -n $(CLUSTER_WORKERS) $(call marked,slurm) -rsfE --durations=10
 
 clean:
-	rm -rf .venv .venv-minimum .venv-newest site build *.egg-info .pytest_cache .hypothesis
+	rm -rf .venv .venv-cuda .venv-minimum .venv-newest site build *.egg-info .pytest_cache .hypothesis
 	find . -name __pycache__ -prune -exec rm -rf {} +

@@ -138,6 +138,7 @@ PLACEMENTS = {
     "processes": lambda job: job.changed(clock="wall" if job.has("transport=collective") else "virtual"),
 }
 CHANGES = EXACT | STEPS | OBJECTS | PLACEMENTS | {"mean in server_update": _mean_at_the_server, "inline parts": _inline_parts}
+CHANGES["cpu"] = lambda job: job.changed(device="cpu")  # for tests/cuda
 
 
 @dataclass(frozen=True)
@@ -184,7 +185,7 @@ INTENDED = [
     Intended(("processes",), lambda job: not registry.has_server(job.declared("algorithm")) or "model_rule" in job.declared("algorithm"), ("* *bytes*",),
              "peers and replicated servers count the bytes that leave their process"),
     Intended(("inline parts",), lambda job: True, ("training_perf sample_mode",), "an inline object is named by its target"),
-    Intended((*STEPS, *OBJECTS, "mean in server_update"), lambda job: True, ("* digest", "* score"), "a digest shows rounding, and a metric of the user's has another label"),
+    Intended((*STEPS, *OBJECTS, "mean in server_update", "cpu"), lambda job: True, ("* digest", "* score"), "a digest shows rounding, and a metric of the user's has another label"),
 ]
 
 
@@ -192,7 +193,7 @@ def breaches(job: Job, root: Path, placement: str = "") -> Iterator[str]:
     """Run a job with each of its three sets of changes, or only with one of `PLACEMENTS`, and describe what differs."""
     first = outcome_of(job, root)
     yield from _faults_of_one_run(job, root, first)
-    comparison = _Comparison(job, root, first)
+    comparison = Comparison(job, root, first)
     for names in [[placement]] if placement else [] if job.has(*LARGE) else _sets_of_changes(job):
         if found := comparison.differences(names):
             alone = [each for name in names for each in comparison.differences([name])] if len(names) > 1 else []
@@ -241,7 +242,7 @@ def _faults_of_one_run(job: Job, root: Path, outcome: Outcome) -> Iterator[str]:
 
 
 @dataclass
-class _Comparison:
+class Comparison:
     job: Job
     root: Path
     first: Outcome

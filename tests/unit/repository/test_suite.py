@@ -62,7 +62,7 @@ def test_the_recorded_tests_are_those_that_exist():
 
 def test_make_test_has_tests_of_every_folder_and_every_package():
     files = {TESTS.parent / file_of(test) for test in read_table(QUICK)}
-    assert {path.parent.name for path in TESTS.rglob("test_*.py")} - {path.parent.name for path in files} == {"cluster", "pretrained"}
+    assert {path.parent.name for path in TESTS.rglob("test_*.py")} - {path.parent.name for path in files} == {"cluster", "cuda", "pretrained"}
     imported = {name for path in files for name in re.findall(r"kuiper(?:\.| import )(\w+)", path.read_text())}
     assert not {path.parent.name for path in TESTS.parent.glob("kuiper/*/__init__.py")} - imported - {path.parent.name for path in files}
 

@@ -1,0 +1,31 @@
+"""Real processes on the two cards over SSH."""
+
+import os
+from pathlib import Path
+
+import pytest
+import yaml
+
+from tests.cluster.conftest import cluster, forked_jobs, lab, trust  # noqa: F401 - fixtures
+from tests.cuda.jobs import devices_of, losses, run_on
+from tests.support import fork_server
+from tests.support.jobs import follow
+from tests.support.pages import blocks
+from tests.support.stand_in_cuda import CARDS, MIB
+
+
+@pytest.mark.in_ci
+def test_the_readme_job_runs_on_three_ssh_hosts(lab, forked_jobs, tmp_path):  # noqa: F811
+    spec = yaml.safe_load(next(text for _, text in blocks("README.md") if text.startswith("# conf.yml\n")))
+    cards = [f"export {name}='{os.environ[name]}'" for name in (CARDS, MIB, "KUIPER_TEST_DEVICE_ROOT")]
+    cards.append('export PATH="$KUIPER_TEST_DEVICE_ROOT/bin:$PATH"')
+    spec |= lab.spec("demo", setup_commands=cards, job_conf=spec["job_conf"] | {"rounds": 3, "clock": "virtual"})
+    del spec["worker_ips"][2:]
+    for host in spec["ps_ip"] + spec["worker_ips"]:
+        host["python"] = str(fork_server.python())
+    (path := tmp_path / "conf.yml").write_text(yaml.safe_dump(spec))
+
+    run_dir = Path(follow(path)["run_dir"])
+
+    assert devices_of(run_dir) == {"cuda: Stand-in GPU"}
+    assert losses(run_dir) == pytest.approx(losses(run_on("cpu", tmp_path / "cpu", spec=path)), rel=1e-4)
