@@ -125,6 +125,14 @@ def returns_three(target: Any, folder: Path, depth: int = 4) -> bool:
     return bool(results) and all(map(has_three, results))
 
 
+def returns_validation(target: Any, folder: Path) -> bool:
+    """Return True if the files show that a dataset function names `validation` as a keyword or the key of a dict."""
+    _, node = _definition(target, folder)
+    parts = list(ast.walk(node)) if node else []
+    keywords = [part.arg for part in parts if isinstance(part, ast.keyword)]
+    return "validation" in [*keywords, *(part.value for part in parts if isinstance(part, ast.Constant))]
+
+
 def _returned(node: ast.AST) -> Iterator[ast.expr | None]:
     for child in ast.iter_child_nodes(node):
         if isinstance(child, ast.Return):

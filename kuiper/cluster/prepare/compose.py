@@ -100,6 +100,7 @@ def _refuse_blind_choice(spec: Spec, configs: Sequence[Mapping[str, Any]]) -> No
     """Raise InvalidSpec if a value is chosen by a metric or on a validation set that the jobs do not have."""
     from kuiper.config.bounds.ending import must_fall
     from kuiper.config.bounds.metrics import task_metrics, unknown_metric
+    from kuiper.config.targets import returns_validation
 
     tune, search = (spec.study.tune, spec.study.search) if spec.study else (None, None)
     if not (named := named_metric(search.by if search else tune and tune["by"])):
@@ -118,7 +119,9 @@ def _refuse_blind_choice(spec: Spec, configs: Sequence[Mapping[str, Any]]) -> No
         if search and named[1] is None and must_fall(conf, by) is None:
             message = f"is {by!r}, whose direction is not stated"
             raise InvalidSpec([Problem(location, key, message, f"write `by: {{{by}: min}}`, or `max`")])
-    if by.startswith("validation_") and not all(config["conf"]["validation"] for config in configs):
+    confs, folder = [config["conf"] for config in configs], spec.path.parent
+    datasets = {conf["dataset"].get("_target_") for conf in confs if not conf["validation"]}
+    if by.startswith("validation_") and not all(returns_validation(target, folder) for target in datasets):
         message = f"is {by!r}, and no training samples are held out for validation"
         remedy = "write `validation: 0.1` in job_conf"
         remedy += "" if search else f"; `by: {by.removeprefix('validation_')}` would be the test set"

@@ -26,12 +26,13 @@ def held_out(conf: dict[str, Any], spec: Spec, simulate: bool, report: Report) -
     has_samples = conf["client_holdout"] or conf["client_test"] or conf["partition"].get("_by_client_")
     if requires_client_mean(conf) and not has_samples:
         method = "fine-tuning" if conf["fine_tune_steps"] else client_mean(conf) or conf["algorithm"]["_name_"]
-        report(
-            "client_holdout",
-            f"is 0, and {method} is scored on samples of each client that the client does not train on",
-            "write `client_holdout: 0.25` to hold out a quarter of each client's samples, or `client_test: matched`",
-            "client_holdout=0.25",
+        remedy = (
+            "write `client_holdout: 0.25` to hold out a quarter of each client's samples, or `client_test: matched`"
         )
+        if conf["dataset"].get("_inline_"):
+            remedy += "; if the dataset has a test set per client, write `partition: natural`"
+        message = f"is 0, and {method} is scored on samples of each client that the client does not train on"
+        report("client_holdout", message, remedy, "client_holdout=0.25")
     if requires_client_mean(conf) and conf["allow_different_data"]:
         message = "is true, and all processes must agree on the samples that clients hold out"
         report("allow_different_data", message, "give every process the same dataset")

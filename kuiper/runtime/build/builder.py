@@ -224,7 +224,7 @@ class Builder(ServerBuilder):
             self._scoring_facts,
             keeps_tensors=has_personal_model or isinstance(learner, PersonalLearner),
             has_test_owners=has_test_samples(batches, honest),
-            has_validation=learner.data.validation is not None,
+            has_validation=batches.data.validation is not None,
             has_validation_owners=has_validation_samples(batches, honest),
             validates_peers=not PEER_VALIDATION.is_missing_from(self.config),
         )

@@ -401,4 +401,6 @@ class DataBuilder:
         sizes = (
             (partition.get("min_samples", 1), partition.get("max_samples")) if partition.get("_by_client_") else None
         )
+        if validation and data.validation is not None:
+            log.warning("validation: the held-out samples replace the dataset's own validation set; leave out one")
         return hold_out(data, validation, self.data_seed, sizes) if validation else data
