@@ -24,9 +24,9 @@ def hardware_cause(error: BaseException | None) -> Cause | None:
     return None
 
 
-def _is_from_loader_worker(error: BaseException) -> bool:
+def _is_from_loader_worker(error: BaseException | None) -> bool:
     """Return True if a DataLoader has raised the error of a worker again. A forked worker can use no GPU."""
-    frames = [frame for frame, _ in traceback.walk_tb(error.__traceback__)]
+    frames = [frame for frame, _ in traceback.walk_tb(error.__traceback__ if error else None)]
     return [frame.f_globals.get("__name__") for frame in frames[-2:]] == ["torch.utils.data.dataloader", "torch._utils"]
 
 
