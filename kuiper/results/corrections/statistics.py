@@ -72,7 +72,7 @@ def _aggregates_batch_norm(run: StoredRun) -> Affected:
     used = {each["key"]: each["value"] for each in next(run.events("start"), {}).get("settings", ())}
     if used.get("buffers", run.conf.get("buffers")) != "aggregate":
         return NO
-    if run.choice("algorithm").get("_name_") in ("fedbn", "local_only"):
+    if run.choice("algorithm").get("_target_", "").endswith((".FedBN", ".LocalOnly")):  # Their clients keep them.
         return NO
     variances = run.saved_tensors("running_var")
     if variances or (variances is not None and not run.choice("model").get("lora")):
