@@ -37,6 +37,7 @@ class Toy:
     size = parameters = 2
     batch_size = 1
     chunk_size = 100
+    has_statistics = False
     batches = SimpleNamespace(adversary=SimpleNamespace(acts_on="none", note_models=lambda nodes, models: None))
     model = SimpleNamespace(task=Classification(), statistics=(), step=Step(), messages=NodeMessages())
 
@@ -61,6 +62,9 @@ class Toy:
 
     def evaluate_all(self, models: list[Tensor]) -> list[dict[str, float]]:
         return list(map(self.evaluate, models))
+
+    def negative_variance(self, models: Tensor) -> str:
+        return ""
 
     def scoring_server(self) -> nullcontext:
         return nullcontext()
