@@ -38,15 +38,19 @@ class ServerFunction:
         return UserFunction(self.key, target, signature.offered, self._seed, if_required=signature.if_required)
 
     @cached_property
+    def _built(self) -> UserFunction:
+        return self._new_function()
+
+    @cached_property
     def function(self) -> UserFunction:
-        function = self._new_function()
-        self.own(function)
-        return function
+        """The function with its objects tracked. `takes` does not use it, because `own` may be set later."""
+        self.own(self._built)
+        return self._built
 
     @cached_property
     def takes(self) -> frozenset[str]:
         """The optional arguments that the function gets."""
-        return self.function.takes
+        return self._built.takes
 
     @property
     def state(self) -> dict[str, Tensor]:

@@ -69,11 +69,13 @@ def extrapolating_aggregator(run: StoredRun) -> Affected:
 
 def _aggregates_batch_norm(run: StoredRun) -> Affected:
     """Tell whether nodes sent BatchNorm statistics. A trial call may have changed the default of `buffers`."""
-    used = {each["key"]: each["value"] for each in next(run.events("start"), {}).get("settings", ())}
-    if used.get("buffers", run.conf.get("buffers")) != "aggregate":
+    used = {each["key"]: each for each in next(run.events("start"), {}).get("settings", ())}.get("buffers", {})
+    if used.get("value", run.conf.get("buffers")) != "aggregate":
         return NO
     if run.choice("algorithm").get("_target_", "").endswith((".FedBN", ".LocalOnly")):  # Their clients keep them.
         return NO
+    if used:  # From 0.8.0 on, a run records if its model has BatchNorm.
+        return yes_if(used.get("matters"))
     variances = run.saved_tensors("running_var")
     if variances or (variances is not None and not run.choice("model").get("lora")):
         return yes_if(variances)

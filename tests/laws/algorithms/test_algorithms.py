@@ -369,6 +369,11 @@ def test_gossip_mixes_statistics_or_leaves_them(normalised: Staged, local: bool)
     for step, (before, after) in enumerate(pairwise(trajectory), 1):
         alone = torch.stack([here.statistics(before[node], node, step) for node in range(5)])
         met = thesis_step(before[:, -12:], alone - before[:, -12:], SEED, step, how, pulls=False)
+        pairs = {frozenset(pair) for pair in zip(*random_peers(SEED, step, np.arange(5), **how), strict=True)}
+        for node in range(5):
+            peers = [other for other in range(5) if other != node and {node, other} in pairs]
+            if len(peers) > 1:  # Their pulls would add up to 1 or more.
+                met[node] = (alone[node] + before[peers, -12:].sum(0)) / (1 + len(peers))
         close(after[:, -12:], alone if local else met)
         mixed += met - alone
     assert mixed.norm() > 0.01
