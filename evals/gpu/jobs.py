@@ -45,6 +45,12 @@ class Jobs:
         self._shape, self._batch, self._steps = ((3, 16, 16), 8, 4) if session.small else ((3, 32, 32), 64, 30)
         samples(Path(expanded(hosts.data), "images.npz"), self._shape, 4 * hosts.workers * self._batch, 20)
         self._images = {"dataset": {"npz": {"path": f"{hosts.data}/images.npz"}}, "batch_size": self._batch}
+        # On smaller images, ShuffleNet turns rounding errors into differences of several percent within three steps.
+        samples(Path(expanded(hosts.data), "images32.npz"), (3, 32, 32), 4 * hosts.workers * self._batch, 20)
+        self._shufflenet = self._images | {
+            "dataset": {"npz": {"path": f"{hosts.data}/images32.npz"}},
+            "model": {"torchvision": {"name": "shufflenet_v2_x1_0"}},
+        }
         self._timed = self._images | {"model": "mnist_cnn" if session.small else "preact_resnet18"}
 
     def measure(self, skip: Collection[str]) -> None:
@@ -88,7 +94,7 @@ class Jobs:
 
     def batch_norm(self, buffers: str) -> str:
         """Check ShuffleNet, whose layers of 58 channels put tensors at odd offsets of the parameter vector."""
-        conf = self._images | {"model": {"torchvision": {"name": "shufflenet_v2_x1_0"}}, "buffers": buffers}
+        conf = self._shufflenet | {"buffers": buffers}
         return self._compared(f"batchnorm-{buffers}", conf | {"optimizer": {"sgd": {"lr": 1e-4}}}, TF32)[1]
 
     def batched(self) -> str:

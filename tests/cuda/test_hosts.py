@@ -1,6 +1,7 @@
-"""Real processes on the two cards over SSH."""
+"""Real processes on the two cards: over SSH, and in the checks that users run on their own GPUs."""
 
 import os
+import subprocess
 from pathlib import Path
 
 import pytest
@@ -9,7 +10,7 @@ import yaml
 from tests.cluster.conftest import cluster, forked_jobs, lab, trust  # noqa: F401 - fixtures
 from tests.cuda.jobs import devices_of, losses, run_on
 from tests.support import fork_server
-from tests.support.jobs import follow
+from tests.support.jobs import ROOT, follow
 from tests.support.pages import blocks
 from tests.support.stand_in_cuda import CARDS, MIB
 
@@ -29,3 +30,14 @@ def test_the_readme_job_runs_on_three_ssh_hosts(lab, forked_jobs, tmp_path):  # 
 
     assert devices_of(run_dir) == {"cuda: Stand-in GPU"}
     assert losses(run_dir) == pytest.approx(losses(run_on("cpu", tmp_path / "cpu", spec=path)), rel=1e-4)
+
+
+@pytest.mark.full_run
+def test_the_gpu_checks_pass(tmp_path):
+    words = [fork_server.python(), "-m", "evals.gpu.run", "--small", "--out", tmp_path / "results.md", "--skip=nccl"]
+    done = subprocess.run(words, cwd=ROOT, capture_output=True, text=True)
+    results = (tmp_path / "results.md").read_text()
+    assert done.returncode == 0, results + done.stderr
+    assert "On Stand-in GPU" in results and "## Failed\n\n- nothing" in results
+    for check in ("mlp", "batchnorm-aggregate", "batchnorm-reestimate", "batched", "server-update", "step-time"):
+        assert f"| {check} | passed |" in results
