@@ -86,6 +86,7 @@ class Watch:
 
     Attributes:
         obstacle: why no check can tell whether the objects have changed; "" if one can.
+        is_too_large: True if that obstacle is their number, which takes many seconds to find.
         threaded: the objects that belong to a library's background thread. They are not watched, and a fork, which
             lacks that thread, must not use them.
         addresses: of the user's other tensors and arrays, with their names.
@@ -102,6 +103,7 @@ class Watch:
     ) -> None:
         self._undone = set(map(id, undone))
         self.obstacle, self.threaded = "", list[Any]()
+        self.is_too_large = False
         self.addresses: dict[int, str] = {}
         self._allowed = {name.partition(".")[0] for name in allow}
         self._names: list[str] = []
@@ -216,6 +218,7 @@ class Watch:
         yield from self._visit(found)
         if len(self._seen) > _MOST_OBJECTS:
             self.obstacle = f"{found.name} holds too many objects to watch"
+            self.is_too_large = True
 
     def _visit(self, found: _Found) -> Iterator[_Found]:
         """Watch one object, and iterate over those that it refers to."""

@@ -232,7 +232,7 @@ class Pool(Runner):
 
     def _prepare_fork(self) -> None:
         """Take a snapshot of the objects that the first workers will inherit."""
-        if not self._workers:
+        if not self._workers and not self._watch.is_too_large:
             self._watch, self._inherited = self._context.watch(), len(self._codec.inherited)
             for address, name in self._watch.addresses.items():
                 if self._memory.offset_of(address) is not None:  # A worker's change to it could not be discarded.
