@@ -160,7 +160,7 @@ MODULES: dict[str, tuple[str, str]] = {
     "import no_such_module\ndef rule(rows, f, scale): ...\n": ("mine.py:1 imports 'no_such_module'", "install it"),
     "from kuiper.data import Datasett\ndef rule(rows, f, scale): ...\n": ("'Datasett' from kuiper.data", "'Dataset'?"),
     "import kuiper.dat\ndef rule(rows, f, scale): ...\n": ("there is no 'dat' in kuiper", "correct"),
-    "from groups import nets\ndef rule(rows, f, scale): ...\n": ("mine.py:1 imports 'groups'", "install it"),  # no code
+    "from no_code import nets\ndef rule(rows, f, scale): ...\n": ("mine.py:1 imports 'no_code'", "install it"),
     "import helper\ndef rule(rows, f, scale): ...\n": ("helper.py:2 imports 'nowhere'", "install it"),
     "from .helper import x\ndef rule(rows, f, scale): ...\n": ("beside the spec there is none", "from module"),
     "class rule:\n    def __init__(self, rows): ...\n": ("takes no parameter 'scale'", "known: rows"),
@@ -170,7 +170,7 @@ MODULES: dict[str, tuple[str, str]] = {
 @pytest.mark.parametrize("module", MODULES)
 def test_a_function_of_ones_own_that_cannot_be_called(write: Write, module: str) -> None:
     says, remedy = MODULES[module]
-    files = {**RULE, "mine.py": module, "helper.py": "import os\nimport nowhere\n"}
+    files = {**RULE, "mine.py": module, "helper.py": "import os\nimport nowhere\n", "no_code/nets.txt": ""}
     [problem] = complaints(write({"aggregator": "mine"}, files))
     assert problem.key == "aggregator.mine._target_" and problem.location.endswith("groups/aggregator/mine.yaml")
     assert says in problem.message and remedy in problem.remedy, problem
