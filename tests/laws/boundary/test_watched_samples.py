@@ -1,0 +1,42 @@
+"""A long list of samples is watched through the arrays that its samples are views of."""
+
+import numpy as np
+import pytest
+import torch
+
+from kuiper.boundary import watch
+
+CHANGES = {
+    "in place": lambda pairs: pairs[701][0].add_(1),
+    "through data": lambda pairs: pairs[701][0].data.add_(1),
+    "through NumPy": lambda pairs: pairs[701][0].numpy().fill(3),
+    "new data": lambda pairs: setattr(pairs[701][0], "data", torch.ones(4)),
+    "new shape": lambda pairs: pairs[701][0].unsqueeze_(0),
+    "a NumPy row": lambda pairs: pairs[701][1].fill(3),
+    "another sample": lambda pairs: pairs.__setitem__(701, pairs[0]),
+    "one less": lambda pairs: pairs.pop(),
+}
+
+
+class Holder:
+    def __init__(self):
+        self.pairs = list(zip(torch.arange(4000.0).view(1000, 4), np.zeros((1000, 2)), range(1000), strict=True))
+
+
+@pytest.mark.parametrize("change", CHANGES)
+def test_every_change_is_found_without_a_search_of_each_sample(change, monkeypatch):
+    monkeypatch.setattr(watch, "_MOST_OBJECTS", 900)
+    holder = Holder()
+    watched = watch.Watch({"holder": holder}, None)
+    torch.stack([x for x, _, _ in holder.pairs])
+    assert not watched.obstacle and not watched.changed()
+    CHANGES[change](holder.pairs)
+    assert watched.changed() == "holder.pairs"
+
+
+def test_a_tensor_of_its_own_among_the_views_is_watched():
+    holder = Holder()
+    holder.pairs.append((torch.zeros(4), np.zeros(2), 0))
+    watched = watch.Watch({"holder": holder}, None)
+    holder.pairs[-1][0].data.add_(1)
+    assert watched.changed() == "holder.pairs"
