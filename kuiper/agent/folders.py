@@ -148,6 +148,7 @@ def write_end(
     started: float | None = None,
     tries: int = 60,
     cause: str | None = None,
+    died_of: str = "",
 ) -> None:
     """Write exit.json, and release the reserved space.
 
@@ -155,6 +156,7 @@ def write_end(
         code: the exit code of the process, or minus the signal that ended it.
         attempts: how often it was started. The file is synced only if it ever was.
         cause: of an end that the agent has brought about.
+        died_of: see `Exit`.
     """
     signalled = -code if code is not None and code < 0 else None
     end: Exit = {
@@ -162,6 +164,8 @@ def write_end(
         "reason": reason, "first_error": None if reason in ("finished", "stopped") else error,
         "attempts": attempts, "started": started, "ended": time.time(), "boot_id": boot_id(),
     }  # fmt: skip
+    if died_of:
+        end["died_of"] = died_of
     if reason == "duration":
         end["error_cause"] = cause or "time_limit"
     elif reason == "failed" and signalled is None:

@@ -231,6 +231,7 @@ class Exit(_Exit, total=False):
     attempts: int
     boot_id: str
     cause: str  # why a scheduler ended it
+    died_of: str  # describes a signal that the agent has not sent, if that ended a process which was being stopped
     error_cause: str  # a value of kuiper.errors.Cause; missing if the job's code or agent is from before 0.5.0
     peers: list[str]  # the other processes that the error concerns
     model_step: int  # of the model that it has left

@@ -118,7 +118,7 @@ class Supervisor:
         self._followed = 0
         self._pulse = os.path.join(folder, "pulse")
         self._hung = self._last_failure = ""
-        self._is_stuck = False
+        self._is_stuck = self._has_killed = False
         self._budget = Budget(folder, order) if "failures" in order else None
         self._has_trained = False
 
@@ -144,7 +144,11 @@ class Supervisor:
                 break
         reason = self.interrupted or ("not started" if self.pid is None else "finished" if code == 0 else "failed")
         if reason != "again":
-            write_end(self.folder, reason, code, error, self.attempts, started, cause=self.interrupted)
+            died_of = ""
+            if self.interrupted and code and code < 0 and code not in TERMINATED and not self._has_killed:
+                died_of = _signal_text(-code)
+                say("the process died of %s" % died_of)
+            write_end(self.folder, reason, code, error, self.attempts, started, cause=self.interrupted, died_of=died_of)
         _report_ready()
         is_news = reason == "failed" and code not in SERVER_KNOWS
         is_awaited = self._budget and reason in ("failed", "not started") and not self._has_trained
@@ -341,6 +345,7 @@ class Supervisor:
             self._interrupt("duration")
         is_late = self.kill_at is not None and now > self.kill_at and not is_still_saving(self.folder)
         if is_late or now > self._scheduler_kill_at:
+            self._has_killed = True
             for who in self._offspring():
                 send(who, signal.SIGKILL)
 

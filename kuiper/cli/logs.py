@@ -11,7 +11,7 @@ import typer
 
 from kuiper.cli.options import AsJson, JobOrSpec, Quiet, Verbose
 from kuiper.display.called import as_called
-from kuiper.display.notices import HostNotices, leave
+from kuiper.display.notices import HostNotices, leave, tell_copies
 from kuiper.display.output import fail, note, print_json
 from kuiper.errors import PartlyDone, UsageError
 from kuiper.results.early_end import is_held
@@ -54,6 +54,7 @@ def logs(
     from kuiper.cli.phases import show_phases
     from kuiper.cluster.commands.locate import locate
     from kuiper.cluster.commands.logs import ErrorExcerpts, merge_new, merged_errors, read_new, readers
+    from kuiper.cluster.runs.local_copy import with_local_copies
     from kuiper.cluster.runs.watch import observe
 
     found = locate(job)
@@ -80,7 +81,8 @@ def logs(
     try:
         while True:
             # before reading, so that no last line is lost
-            going = follow and not all(status.over for status in observe(found, detailed=True))
+            statuses = with_local_copies(found, observe(found, detailed=True)) if follow else []
+            going = not all(status.over for status in statuses)
             if errors:
                 parts = [one.pick(lines) for one, lines in zip(excerpts, read_new(sources, not going), strict=True)]
                 for excerpt in merged_errors(parts):
@@ -104,6 +106,7 @@ def logs(
             time.sleep(REFRESH)
     except KeyboardInterrupt:
         leave(len(found) if going else 0)
+    tell_copies(source.host for source in sources if source.reads_copy and not (quiet or as_json))
     for source in sources:
         if not source.tail and not source.trouble and not is_held((source.job.final or {}).get("early_end")):
             note(f"{source.job.job_name} {source.process} has logged nothing: its log is empty or missing")

@@ -7,7 +7,7 @@ from collections.abc import Iterator, Mapping, Sequence
 from typing import TYPE_CHECKING, Any
 
 from kuiper.display.called import as_called
-from kuiper.display.notices import leave, tell_old_copies, unreached
+from kuiper.display.notices import leave, tell_copies, tell_old_copies, unreached
 from kuiper.display.output import (
     COLOURS,
     age,
@@ -44,6 +44,7 @@ def status(
 
     from kuiper.cluster.commands.locate import locate
     from kuiper.cluster.runs.fetch import update_copies
+    from kuiper.cluster.runs.local_copy import with_local_copies
     from kuiper.cluster.runs.watch import observe
     from kuiper.display.dashboards import tracker_lines
 
@@ -58,6 +59,7 @@ def status(
         if watcher and live:
             seen = _watch(watcher, console())
         while True:
+            seen = with_local_copies(found, seen)
             if as_json:
                 states = [
                     status_json(one, status) | _watcher_json(one) for one, status in zip(found, seen, strict=True)
@@ -76,6 +78,8 @@ def status(
         if not (live or as_json or quiet):
             console().print(_views(found, seen))
             tell_old_copies(old.result())
+    if not (as_json or quiet):
+        tell_copies(process.host for status in seen for process in status.processes if process.is_copy)
     failures = unreached(seen)
     for line in () if as_json or quiet else tracker_lines(found, seen):
         print(line)
@@ -92,17 +96,24 @@ def _watcher(jobs: Sequence[Job], checkpoints: bool) -> Watcher:
 
 
 def _is_over(watcher: Watcher) -> bool:
-    return not watcher.busy and all(status.over for status in watcher.statuses)
+    from kuiper.cluster.runs.local_copy import with_local_copies
+
+    return not watcher.busy and all(status.over for status in with_local_copies(watcher.jobs, watcher.statuses))
 
 
 def _watch(watcher: Watcher, console: Console) -> Sequence[JobStatus]:
     """A live table until all have ended; a host that cannot be reached is asked again and again."""
     from rich.live import Live
 
-    with Live(_views(watcher.jobs, watcher.statuses), console=console, auto_refresh=False) as live:
+    from kuiper.cluster.runs.local_copy import with_local_copies
+
+    def view(seen: Sequence[JobStatus]) -> Group:
+        return _views(watcher.jobs, with_local_copies(watcher.jobs, seen))
+
+    with Live(view(watcher.statuses), console=console, auto_refresh=False) as live:
         while not _is_over(watcher):
             time.sleep(REFRESH)
-            live.update(_views(watcher.jobs, watcher.refresh()), refresh=True)
+            live.update(view(watcher.refresh()), refresh=True)
     return watcher.statuses
 
 

@@ -73,6 +73,11 @@ def stored_login() -> Login | None:
     return None
 
 
+def has_login() -> bool:
+    """Return True if this machine has a key of wandb, exported or from `wandb login`."""
+    return KEY in os.environ or stored_login() is not None
+
+
 def login_secrets(names: Collection[str]) -> Mapping[str, str]:
     """Return the variables that carry the stored login, if `secrets` names the key and the environment lacks it.
 

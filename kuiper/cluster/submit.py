@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+import shutil
+from collections import Counter
+from collections.abc import Iterator, Mapping, Sequence
 from typing import TYPE_CHECKING, Any
 
 from kuiper.cluster.credentials import secret_values
@@ -10,7 +12,7 @@ from kuiper.cluster.launchers.choice import remember
 from kuiper.cluster.prepare.attempt import job_files
 from kuiper.cluster.prepare.code import Lease, snapshot_of
 from kuiper.cluster.prepare.compose import composed, spec_hash
-from kuiper.cluster.prepare.hosts import prepare
+from kuiper.cluster.prepare.hosts import PreparedHost, prepare
 from kuiper.cluster.prepare.memory import Capacity, check_memory, known_capacities
 from kuiper.cluster.prepare.preflight import check_ports, oversubscription
 from kuiper.cluster.prepare.run_dirs import draft_jobs, new_run_ids, refuse_duplicates, run_directories
@@ -24,6 +26,7 @@ from kuiper.cluster.runs.start import end_defunct, rollback_on_failure, start_al
 from kuiper.cluster.runs.states import State
 from kuiper.results.early_end import HELD
 from kuiper.results.wandb_trial import Trial
+from kuiper.spec.hostnames import LOCAL
 
 if TYPE_CHECKING:
     from kuiper.spec.job import Spec
@@ -102,6 +105,8 @@ def submit(
             for one, config, job in zip(spec.each(), configs, jobs, strict=True):
                 files += job_files(one, config, job, hosts, snapshot, {} if hold else secrets)
             write_files(files, progress)
+        for warning in filter(None, _space_warnings(jobs, configs, hosts)):
+            progress(f"warning: {warning}")
 
     # 5. Start the agents, directly or through the scheduler.
     if hold:
@@ -110,6 +115,24 @@ def submit(
         with rollback_on_failure(jobs, progress):
             start_all(jobs, configs, progress)
     return jobs
+
+
+def _space_warnings(
+    jobs: Sequence[Job], configs: Sequence[Mapping[str, Any]], hosts: Mapping[str, PreparedHost]
+) -> Iterator[str]:
+    """Compare built-in models with the disks of their servers. The size of any other is known once its job starts."""
+    from kuiper.config.bounds.saved_model import kept_model, space_warning
+    from kuiper.config.memory.sizes import FLOAT, sizes_of
+
+    needed = Counter[str]()
+    for job, config in zip(jobs, configs, strict=True):
+        if kept_model(config) != "none":
+            needed[job.processes[0].host] += FLOAT * (sizes_of(config["conf"]).parameters or 0)
+    for name, size in needed.items():
+        if name == LOCAL:
+            yield space_warning(size, str(jobs[0].paths.log_path), shutil.disk_usage(jobs[0].run_dir).free)
+        elif facts := hosts[name].facts:
+            yield space_warning(size, f"{facts['base']} on {name}", facts["free"])
 
 
 def _mention_checkpoint(spec: Spec, config: Mapping[str, Any], progress: Progress) -> None:

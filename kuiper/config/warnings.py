@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from kuiper.config import inline
-from kuiper.config.bounds import attackers, client_data, ending, own_server, poisoning, privacy, schedule
+from kuiper.config.bounds import attackers, client_data, ending, guarantees, own_server, poisoning, privacy, schedule
 from kuiper.config.sizes import Conf, smallest_shard
 
 
@@ -29,6 +29,6 @@ def warnings(conf: Conf) -> list[str]:
     if shard is not None and size > shard:
         found.append(f"batch_size is {size}, and a node has {shard} samples: each batch holds samples more than once")
     found += [*client_data.warnings(conf), *ending.warnings(conf), *attackers.warnings(dict(conf))]
-    found += own_server.warnings(conf)
+    found += [*own_server.warnings(conf), *guarantees.warnings(conf)]
     found += schedule.warnings(conf, schedule.known_factors(conf))
     return [*found, *poisoning.warnings(conf), *privacy.warnings(conf), *inline.relative_paths(conf)]

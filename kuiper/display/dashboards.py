@@ -41,6 +41,7 @@ def tracker_lines(jobs: Sequence[Job], statuses: Sequence[JobStatus]) -> Iterato
 
 def sync_lines(jobs: Sequence[Job]) -> Iterator[str]:
     """Yield the command that uploads the offline runs on this machine, of jobs that have ended."""
+    from kuiper.cluster.credentials import has_login
     from kuiper.cluster.runs.watch import observe
     from kuiper.cluster.watch.dashboards import fallback_reason, is_incomplete, unsynced
 
@@ -53,5 +54,6 @@ def sync_lines(jobs: Sequence[Job]) -> Iterator[str]:
         yield "  " + shlex.join([sys.executable, "-m", "kuiper.record.trackers.upload", *partial])
     if any(map(unsynced, ended)):
         reason = next(filter(None, map(fallback_reason, ended)), "")
-        yield f"wandb logged offline{reason and f' ({reason})'}; after `wandb login`, upload with:"
+        login = "" if has_login() else "after `wandb login`, "
+        yield f"wandb logged offline{reason and f' ({reason})'}; {login}upload with:"
         yield "  " + shlex.join(["wandb", "sync", *(short(run) for job in ended for run in unsynced(job))])

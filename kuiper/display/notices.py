@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import sys
-from collections.abc import Mapping, Sequence
+from collections.abc import Iterable, Mapping, Sequence
 from pathlib import Path
 from typing import TYPE_CHECKING, NoReturn
 
@@ -29,9 +29,15 @@ def leave(running: int) -> NoReturn:
 
 
 def unreached(statuses: Sequence[JobStatus]) -> dict[str, str]:
-    """Return the reason for each host that could not be reached."""
+    """Return the reason for each host that could not be reached, unless a local copy has replaced its answer."""
     processes = (process for status in statuses for process in status.processes if not process.reached)
-    return {process.host: process.reason for process in processes}
+    return {process.host: process.reason for process in processes if not process.is_copy}
+
+
+def tell_copies(hosts: Iterable[str]) -> None:
+    """Name the hosts whose files were read from the copies on this machine."""
+    if names := ", ".join(dict.fromkeys(hosts)):
+        note(f"note: the job's files cannot be read on {names}, so their local copies are shown")
 
 
 def tell_old_copies(old: Mapping[Path, str]) -> None:

@@ -129,6 +129,7 @@ def status_json(job: Job, status: JobStatus) -> dict[str, Any]:
         "skipped_checkpoint",
         "saving",
         "disk_full",
+        "is_copy",
     )
     processes = [{key: value for key, value in asdict(one).items() if key not in internal} for one in status.processes]
     return {**job_json(job, status), "processes": processes}

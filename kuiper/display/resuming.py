@@ -60,16 +60,19 @@ def _checkpoint_text(job: Job, status: JobStatus) -> str:
 def _resume_text(job: Job, status: JobStatus, name: str) -> str:
     unit, first = unit_of(job), status.processes[0]
     reached, saved = first.step or 0, saved_step(status)
-    why = _obstacle(status) or first.saving.plan.get("unsaved") or _setting(job)
+    deaths = [f"{one.name} died of {one.saving.died_of}" for one in status.processes if one.saving.died_of]
+    why = _obstacle(status) or next(iter(deaths), "") or first.saving.plan.get("unsaved") or _setting(job)
     if not why and first.saving.was_killed:
         why = "it was killed at the end of the grace period; `stop --grace` allows more time"
     text, why = f"{job.job_name} reached {unit} {reached}", why and f": {why}"
+    model_step = first.saving.model_step or reached
+    model = f"\n  the saved model is that of {unit} {model_step}" if model_step < reached else ""
     if saved is None:
-        return f"{text} without a checkpoint{why}"
+        return f"{text} without a checkpoint{why}{model}"
     where = f" in {job.found['submitter']}" if job.found else ""
     text += f"; `kuiper resume {name}`{where} continues it from {unit} {saved}{_loss_warning(status)}"
     lost = f"{unit} {reached} is" if reached == saved + 1 else f"{unit}s {saved + 1} to {reached} are"
-    return f"{text}\n  {lost} not saved{why}" if reached > saved else text
+    return f"{text}\n  {lost} not saved{why}{model}" if reached > saved else text + model
 
 
 def _loss_warning(status: JobStatus) -> str:

@@ -19,6 +19,7 @@ from typing import Any
 
 import torch
 from safetensors import SafetensorError
+from torch.nn.parameter import is_lazy
 
 from kuiper._base.score import ACCURACY, Score
 from kuiper.compat import formats
@@ -88,6 +89,11 @@ class ModelWriter:
     def saves(self, name: str) -> bool:
         """Tell whether a tensor of the state dict is saved."""
         return self._exporter is None or self._exporter.saves(name)
+
+    def expected_bytes(self, module: torch.nn.Module) -> int:
+        """Return about how much disk space the weights of a module will take; 0 if no model is kept."""
+        named = [*module.named_parameters(), *module.named_buffers()] if self.keep != "none" else []
+        return sum(each.nbytes for name, each in named if self.saves(name) and not is_lazy(each) and is_dense(each))
 
     def offer(
         self,

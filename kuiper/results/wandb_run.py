@@ -53,6 +53,31 @@ def with_variables(options: Mapping[str, Any], environ: Mapping[str, str]) -> di
     return {name: value for name, value in found.items() if value}
 
 
+def readable_settings(config: Mapping[str, Any]) -> dict[str, Any]:
+    """Return the settings of a job under the names of overrides, such as {"optimizer": "sgd", "optimizer.lr": 0.1}."""
+    return _flattened(config["conf"], "")
+
+
+def _flattened(settings: Mapping[str, Any], prefix: str) -> dict[str, Any]:
+    found: dict[str, Any] = {}
+    for key, value in settings.items():
+        if str(key).startswith("_") or value is None:
+            continue
+        name = f"{prefix}{key}"
+        if not isinstance(value, Mapping):
+            found[name] = [_name_of(each) or each for each in value] if isinstance(value, list) else value
+            continue
+        if chosen := _name_of(value):
+            found[name] = chosen
+        found |= _flattened(value, f"{name}.")
+    return found
+
+
+def _name_of(value: Any) -> str | None:
+    """Return the name of a choice or of the user's function; None for any other value."""
+    return value.get("_name_") or value.get("_target_") if isinstance(value, Mapping) else None
+
+
 def forwarded_bytes(folder: Path) -> int | None:
     """Return the size that metrics.jsonl in rank 0's folder had when all of it was forwarded; None before that."""
     try:

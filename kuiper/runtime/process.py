@@ -7,6 +7,7 @@ import gc
 import json
 import math
 import os
+import shutil
 import socket
 import sys
 from collections.abc import Callable, Mapping
@@ -26,6 +27,7 @@ from kuiper.algorithms.base import Algorithm, JobParts
 from kuiper.attacks.adversary import Adversary
 from kuiper.compat.keys import with_defaults
 from kuiper.config.bounds import client_data
+from kuiper.config.bounds.saved_model import space_warning
 from kuiper.data.silos import ClientData
 from kuiper.errors import FINAL, QuorumLost
 from kuiper.identity.code_digest import imported, running
@@ -262,6 +264,8 @@ class Process:
             write_label_counts(builder, learner, self.folder)
             self.recorder.set_caveats(report_data_use(builder, learner.data))
         saved = self._saved = builder.model_writer(learner.data, self.folder, learner.model.module)
+        if self.rank == 0:
+            self._check_space(saved.expected_bytes(learner.model.module))
         job = builder.job(adversary, learner, self.recorder, self.checkpoints, saved)
         self.recorder.set_primary_metric(builder.primary_metric(job.node_scoring.plan))
         job = self._resume_check.with_checked_schedule(job)
@@ -305,6 +309,10 @@ class Process:
             self._pulse.stop()  # trackers may take long to close
         if not (self._start.recovers and role == self.deploy):  # else `deploy` has, before its goodbye
             self.finish(job)
+
+    def _check_space(self, size: int) -> None:
+        if warning := space_warning(size, str(self.folder), shutil.disk_usage(self.folder).free):
+            self.recorder.log.warning("%s", warning)
 
     @property
     def _trains(self) -> bool:

@@ -62,3 +62,57 @@ def test_results_come_home_and_reach_wandb_once(lab: Lab, server: WandbServer, t
     shutil.rmtree(remote.parent)
     again = manager("submit", str(path), "--needed", "--follow")
     assert again.returncode == 0 and "no longer has them" in again.stderr and "training_perf: " in again.stdout, again.stderr
+
+
+@pytest.mark.parametrize("fetched_by", ["wait", "collect"])
+def test_a_job_that_has_ended_and_was_fetched_needs_no_host(fetched_by: str, lab: Lab, tmp_path: Path) -> None:
+    lab = few(lab, 2)
+    job = only(manager("submit", str(spec(lab, tmp_path, "tiny", {**SHORT, "dataset": "iris", "num_workers": 2, "f": 0})), "--json"))
+    folders = [there(host, job, name) for host, name in zip(lab.hosts, ("ps", "worker_1"), strict=True)]
+    wait_for(lambda: all((folder / "exit.json").exists() for folder in folders))
+    lines = sum(len((folder / "log").read_text().splitlines()) for folder in folders)
+    assert manager(fetched_by, "tiny").returncode == 0
+
+    def check() -> None:
+        for words in (["status"], ["status", "-w"], ["logs"], ["logs", "-f"], ["logs", "--phases"]):
+            done = manager(*words, "tiny")
+            assert done.returncode == 0 and "worker_1" in done.stdout, done.stdout + done.stderr
+            assert "local copies" in done.stderr or "--phases" in words
+        assert len(manager("logs", "tiny", "--json").stdout.splitlines()) == lines
+        seen = only(manager("status", "tiny", "--json"))
+        assert seen["state"] == "SUCCEEDED" and {(one["state"], one["step"]) for one in seen["processes"]} == {("SUCCEEDED", 6)}
+
+    for host in lab.hosts:
+        host.stop()
+    check()
+    for host, folder in zip(lab.hosts, folders, strict=True):
+        host.start()
+        shutil.rmtree(folder.parent)
+    if fetched_by == "wait":
+        check()
+
+
+def test_the_copy_of_a_stopped_job_is_shown_without_hosts_only_until_it_is_resumed(lab: Lab, tmp_path: Path) -> None:
+    lab, limit = few(lab, 2), held(tmp_path)
+    limit.write_text("3")
+    conf = {**SHORT, "dataset": "iris", "num_workers": 2, "f": 0, "schedule": "held", "checkpoint_interval": 2}
+    job = only(manager("submit", str(spec(lab, tmp_path, "tiny", conf, allow=["held"])), "--json"))
+    wait_for((there(lab.hosts[0], job, "ps") / "checkpoint" / "2.checkpoint").exists)
+    assert manager("collect", "tiny").returncode == 0 and manager("stop", "tiny", "--grace", "1").returncode == 0
+
+    def without_hosts(verb: str) -> subprocess.CompletedProcess:
+        for host in lab.hosts:
+            host.stop()
+        done = manager(verb, "tiny", "--json") if verb == "logs" else manager(verb, "tiny")
+        for host in lab.hosts:
+            host.start()
+        return done
+
+    done = without_hosts("status")
+    assert done.returncode == 0 and "STOPPED" in done.stdout and "without a checkpoint" not in done.stdout, done.stderr
+    logs = [there(host, job, name) / "log" for host, name in zip(lab.hosts, ("ps", "worker_1"), strict=True)]
+    assert without_hosts("logs").stdout.count("\n") == sum(log.read_text().count("\n") for log in logs)
+    assert manager("resume", "tiny").returncode == 0
+    codes = [without_hosts(verb).returncode for verb in ("status", "logs")]
+    manager("stop", "tiny", "--grace", "0")
+    assert codes == [104, 104]

@@ -90,16 +90,6 @@ class ReplicatedServers(Algorithm):
         self.among_servers = Exchange.complete(self.active, self.active)
         self.to_first = Exchange.complete(self.active, job.servers[:1])
         self.nothing = Exchange.complete(_NOBODY, job.servers[:1])
-        if self.records and servers > 1:
-            self._warn(n, servers)
-
-    def _warn(self, workers: int, servers: int) -> None:
-        for name, count, f, plus in (("workers", workers, self.job.f, 0), ("servers", servers, self.job.f_servers, 1)):
-            if f and count <= 3 * f + plus:
-                self.job.recorder.log.warning(
-                    "%d of %d %s may be Byzantine: the asynchronous guarantee needs more than %d %s",
-                    f, count, name, 3 * f + plus, name,
-                )  # fmt: skip
 
     @property
     def stateful(self) -> bool:

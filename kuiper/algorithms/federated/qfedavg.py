@@ -10,7 +10,7 @@ import torch
 from kuiper.algorithms.federated.fedavg import FedAvg
 from kuiper.algorithms.parts import JobParts
 from kuiper.errors import SpecError
-from kuiper.link import Gathered, Link
+from kuiper.link import Gathered
 from kuiper.optim.base import SMALLEST_LR
 
 
@@ -21,17 +21,12 @@ class QFedAvg(FedAvg):
     the mean loss over a client's local steps, as in FedScale; the paper's is that at the server's model.
 
     Args:
-        q: of fairness; 0 is the uniform mean. Large ones diverge: the log warns above 1.
+        q: of fairness; 0 is the uniform mean. Large ones diverge: `check` warns above 1.
     """
 
     def __init__(self, job: JobParts, *, q: float = 0.1, **base: Any) -> None:
         super().__init__(job, **base)
         self.q = q
-
-    async def serve(self, link: Link) -> None:
-        if self.q > 1:
-            self.job.recorder.log.warning("qfedavg: q is %g; runs with q above 1 often diverge", self.q)
-        await super().serve(link)
 
     def _check_own_code(self) -> None:
         super()._check_own_code()

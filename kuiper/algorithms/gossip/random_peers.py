@@ -57,14 +57,6 @@ class ElasticGossip(RandomPeers):
         super().__init__(job, **gossip)
         self.alpha = alpha
         self.scaled = scaled
-        if self.records and not scaled and alpha * len(job.nodes) >= 2 and len(job.nodes) > 2:
-            job.recorder.log.warning(
-                "alpha %g can expand: if all %d nodes pick one peer, lambda_max(L) is %d and "
-                "alpha lambda_max(L) is not below 2; `scaled: true` always contracts",
-                alpha,
-                len(job.nodes),
-                len(job.nodes),
-            )
 
     def mixing(self, step: int) -> Mixing:
         exchange = Exchange.between_pairs(*self.picks(step))

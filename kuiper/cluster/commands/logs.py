@@ -11,8 +11,10 @@ from dataclasses import dataclass, field
 from datetime import datetime
 from typing import Any
 
+from kuiper.cluster.hosts.connect import LocalHost
 from kuiper.cluster.hosts.parallel import in_parallel
 from kuiper.cluster.runs.ledger import Job
+from kuiper.cluster.runs.local_copy import has_final_copy
 from kuiper.errors import HostError, Unreachable
 from kuiper.spec.placement import PlacedProcess
 
@@ -85,6 +87,7 @@ class Reader:
         tail: the last bytes before `offset`; they identify that log.
         trouble: why the last read failed, "" if it did not.
         gaps: number of times that lines were rotated away unread.
+        reads_copy: True once the host has failed to give the log, and this machine has the whole of it.
     """
 
     job: Job
@@ -93,6 +96,7 @@ class Reader:
     tail: bytes = field(default=b"", repr=False)
     trouble: str = ""
     gaps: int = 0
+    reads_copy: bool = False
     last_time: float | None = None
     rest: bytes = field(default=b"", repr=False)
 
@@ -166,13 +170,18 @@ class Reader:
 
     def _get(self, rotations: int, offset: int = 0) -> bytes | None:
         """Fetch the log from `offset` on, or the one of that many rotations ago; None if there is none."""
-        host, log = self.job.host(self._placed), self.job.at(self._placed).log
+        copy = self.job.paths.process(self.process).log
+        host = LocalHost() if self.reads_copy else self.job.host(self._placed)
+        log = copy if self.reads_copy else self.job.at(self._placed).log
         path = log.with_name(f"{log.name}.{rotations}") if rotations else log
         try:
             return host.get(path, offset)
-        except Unreachable:
-            raise
-        except HostError:
+        except HostError as error:
+            if not (rotations or self.reads_copy) and has_final_copy(self.job, self._placed) and copy.exists():
+                self.reads_copy = True
+                return self._get(0, offset)
+            if isinstance(error, Unreachable):
+                raise
             return None
 
     def _line(self, text: str) -> Line:

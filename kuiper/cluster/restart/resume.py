@@ -31,6 +31,7 @@ from kuiper.cluster.runs import ledger, watch
 from kuiper.cluster.runs.checkpoint_files import stored_steps
 from kuiper.cluster.runs.ledger import Job, config_of, myself, unit_of
 from kuiper.cluster.runs.phase import Phase
+from kuiper.cluster.runs.saved_step import saved_step
 from kuiper.cluster.runs.start import end_defunct, rollback_on_failure, start_all
 from kuiper.cluster.runs.states import INTERRUPTED, JobStatus, State
 from kuiper.cluster.runs.stop import end_old_processes, withdraw_stops
@@ -121,7 +122,8 @@ def _resume(jobs: Sequence[Job], progress: Progress, changes: Changes) -> list[J
             ledger.update(taken, final=None, failure=None, submit_limit="", submitter=myself())
             for job in taken:
                 job.paths.stopped.unlink(missing_ok=True)
-                (job.run_dir / "ps" / "exit.json").unlink(missing_ok=True)  # This copy names the earlier model.
+                for process in job.processes:  # These copies describe the earlier attempt and its model.
+                    (job.paths.process(process.name).folder / "exit.json").unlink(missing_ok=True)
             checked = [] if changes.is_recovery or changes.is_automatic else taken
             for job, step in zip(checked, in_parallel(restore_checkpoints, checked), strict=True):
                 if step:
@@ -297,7 +299,10 @@ def _start_point(job: Job, status: JobStatus, config: Mapping[str, Any], accept_
             "`recover: true` or with checkpoint_interval in job_conf",
         )
     if server.checkpoint is not None and all(one.checkpoint for one in skipped):
-        return f"{job.job_name} continues from its checkpoints, the newest of {unit} {server.checkpoint}{why}"
+        if (step := saved_step(status)) is not None:
+            return f"{job.job_name} continues from its checkpoints of {unit} {step}{why}"
+        is_first = len(server.saving.ages) < 2  # Otherwise the processes refuse to discard the work.
+        return f"{job.job_name} has no complete checkpoint" + (": it begins again" if is_first else "")
     if server.step is None or not server.reached:
         return f"{job.job_name} had not trained yet: it begins with its first {unit}"
     why = f" (one is kept every {interval} {unit}s)" if interval else why

@@ -94,7 +94,9 @@ def fetch_records(seen: Sequence[Seen], logs: bool = True) -> dict[str, str]:
             is_silent = status.processes and not status.processes[process.rank].reached
             if process.host == LOCAL or process.host in job.given_up or is_silent:
                 continue
-            host_run, final = job.host_run(process), status.state.final and logs
+            # A log that was collected earlier is completed, so that a log beside exit.json is always whole.
+            final = status.state.final and (logs or job.paths.process(process.name).log.exists())
+            host_run = job.host_run(process)
             own = copies.setdefault(host_run.address, [])
             own += [_Copy(job, host_run.run_dir, job.run_dir, final)] if process.rank == 0 else []
             own.append(_Copy(job, str(job.at(process).folder), job.paths.process(process.name).folder, final))

@@ -69,6 +69,8 @@ class Saving:
         due_in: on rank 0, seconds until the next one by time.
         unresumable: why the user's code could not continue from one.
         was_killed: True if it was asked to end, and did not within its grace period.
+        died_of: the signal from outside kuiper that ended it while it was stopping.
+        model_step: the step of the model that it has left at its end.
         resume_check: the content of resume_check.json.
     """
 
@@ -77,18 +79,24 @@ class Saving:
     due_in: float | None = None
     unresumable: str = ""
     was_killed: bool = False
+    died_of: str = ""
+    model_step: int | None = None
     resume_check: dict[str, Any] = field(default_factory=dict)
 
     @classmethod
     def of(cls, facts: ProcessFacts, now: float) -> Saving:
         plan, ended = facts.get("checkpoint_plan", {}), facts["exit.json"]
+        died_of = ended.get("died_of", "") if ended else ""
+        got_sigkill = bool(ended and ended["reason"] != "failed" and ended.get("signal") == signal.SIGKILL)
         return cls(
             plan,
             ages={int(step): max(0.0, now - then) for step, then in facts.get("checkpoint_times", {}).items()},
             due_in=plan["due"] - now if "due" in plan else None,
             unresumable=facts.get("unresumable", ""),
             resume_check=facts.get("resume_check", {}),
-            was_killed=bool(ended and ended["reason"] != "failed" and ended.get("signal") == signal.SIGKILL),
+            was_killed=got_sigkill and not died_of,
+            died_of=died_of,
+            model_step=ended.get("model_step") if ended else None,
         )
 
 
@@ -132,6 +140,7 @@ class ProcessStatus:
         skipped_checkpoint: why its last default checkpoint is missing. Not part of the JSON.
         saving: more about its checkpoints. Not part of the JSON.
         disk_full: True if it has ended without success, and its disk is full now. Not part of the JSON.
+        is_copy: True if it was read from this machine's copy of its folder. Not part of the JSON.
     """
 
     name: str
@@ -174,6 +183,7 @@ class ProcessStatus:
     skipped_checkpoint: str = ""
     disk_full: bool = False
     saving: Saving = field(default_factory=Saving)
+    is_copy: bool = False
 
     @property
     def is_unaccounted_for(self) -> bool:
@@ -280,7 +290,9 @@ def process_status(name: str, host: str, facts: ProcessFacts, boot_id: str, now:
         each = ", ".join(what + f" ({count} times)" * (count > 1) for what, count in counts.items())
         reason = "; ".join(filter(None, [reason, "earlier " * state.final + f"interrupted by Slurm: {each}"]))
     started = proc.get("started", 0.0) if proc else 0.0
-    since = {State.QUEUED: math.inf, State.STARTING: math.inf, State.RUNNING: started}.get(state, 0.0)
+    if ended and not proc:  # A fetched copy has no proc.json.
+        started = ended["started"] or 0.0
+    since = math.inf if state in (State.QUEUED, State.STARTING) else started
     status = ProcessStatus(
         name=name,
         host=facts.get("node") or host,

@@ -18,6 +18,7 @@ from kuiper.cluster.launchers.choice import launcher_of
 from kuiper.cluster.runs.active import Marks, with_phase
 from kuiper.cluster.runs.causes import named_cause
 from kuiper.cluster.runs.ledger import Job, folders_by_address, follow_moves, is_alive, load, save
+from kuiper.cluster.runs.local_copy import has_final_copy
 from kuiper.cluster.runs.recovery_record import is_restarting, is_watched
 from kuiper.cluster.runs.states import (
     JobStatus,
@@ -262,10 +263,11 @@ def read_times(jobs: Sequence[Job], rank: int | None = None) -> list[ProcessTime
 def _read_times(job: Job, process: PlacedProcess) -> ProcessTimes:
     try:
         lines = job.host(process).get(job.at(process).metrics)
-    except Unreachable as error:
-        return ProcessTimes(job, process, trouble=error.message)
-    except HostError:  # it has recorded nothing
-        return ProcessTimes(job, process)
+    except HostError as error:  # Unless it is unreachable, the process has recorded nothing.
+        copy = job.paths.process(process.name).metrics
+        if not (has_final_copy(job, process) and copy.exists()):
+            return ProcessTimes(job, process, trouble=error.message if isinstance(error, Unreachable) else "")
+        lines = copy.read_bytes()
     return ProcessTimes(job, process, step_time(parse_events(lines.decode(errors="replace"))))
 
 

@@ -11,7 +11,7 @@ from pathlib import Path
 from typing import Any, NamedTuple
 from urllib.parse import quote
 
-from kuiper.cluster.credentials import BASE_URL, CLOUD, Login, login_secrets, own_server, stored_login
+from kuiper.cluster.credentials import BASE_URL, CLOUD, Login, has_login, login_secrets, own_server, stored_login
 from kuiper.cluster.files import read_json
 from kuiper.cluster.launchers.choice import request_of
 from kuiper.cluster.runs.ledger import Job, config_of
@@ -60,7 +60,8 @@ def forecast(job: Job) -> Forecast:
     if chosen == FORWARD:
         return _forwarded(WandbRun.of(config, os.environ), job, later)
     secret = "" if first.host == LOCAL or KEY in order["secrets"] else f" and {_SECRET}"
-    go_online = f"to upload while a job runs, use `wandb login` and write {_ONLINE}{secret}"
+    login = "" if has_login() else "run `wandb login` and "
+    go_online = f"to upload while a job runs, {login}write {_ONLINE}{secret}"
     if any("wandb" in command.lower() for command in order["setup_commands"]):
         return Forecast(advice=f"wandb: {later}" + ("" if chosen else f"; {go_online}"))
     environ = _environment(config, order["secrets"], first.host)
@@ -72,7 +73,7 @@ def forecast(job: Job) -> Forecast:
 
 def _forwarded(run: WandbRun, job: Job, later: str) -> Forecast:
     """Predict the project of a run that this machine uploads."""
-    if KEY not in os.environ and not stored_login():
+    if not has_login():
         return Forecast(advice="warning: wandb has no login on this machine to forward metrics; run `wandb login`")
     url, advice = _online(run, os.environ, LOCAL, later)
     watch = f"wandb gets the metrics while `--follow` or `kuiper wait {job.series or job.job_name}` runs"

@@ -43,7 +43,7 @@ from kuiper.record.trackers.wandb_sent import SentValues, run_ids
 from kuiper.results import degraded
 from kuiper.results.caveats import LABELS, caveat_lines, caveats_in
 from kuiper.results.early_end import early_end_in, early_end_text, is_paused
-from kuiper.results.wandb_run import OFFLINE_RUNS, STATE, STOP_REQUEST, WandbRun, with_variables
+from kuiper.results.wandb_run import OFFLINE_RUNS, STATE, STOP_REQUEST, WandbRun, readable_settings, with_variables
 from kuiper.results.wandb_sync import is_partly_synced, note_partial_syncs, offline_logs, sync_marks
 from kuiper.results.wandb_trial import trial_of
 
@@ -92,6 +92,10 @@ class Wandb:
             with self._optional("continue a run after a resume"):
                 first_step = repair_all(self._folder, run_id)
         self._run = run = _init(self._folder, self._config, self._chosen, run_id, **self._settings)
+        with self._optional("keep its settings out of your `wandb.config`"):
+            # wandb refuses to change a value, so `wandb.config.update({"seed": 1})` would fail in the user's code.
+            for name in readable_settings(self._config).keys() - _own_keys(self._config).keys():
+                run.config._items.pop(name, None)
         self._log_row, self._summary = run.log, Summary(self._score)
         _share(run)
         self._sent, self._previous = SentValues(self._folder, run_id), (-1, False)
@@ -385,11 +389,17 @@ def _init(
         id=run_id,
         resume="allow",
         dir=str(folder),
-        config={**{axis: _number(value) for axis, value in cell.items()}, **config, **trial.get("parameters", {})},
+        config=readable_settings(config) | _own_keys(config),
         tags=list(dict.fromkeys(tag[:_TAG] for tag in tags)),
         notes=epsilon_note(config),
         settings=_settings(chosen, **more),
     )
+
+
+def _own_keys(config: Mapping[str, Any]) -> dict[str, Any]:
+    """Return the keys of `wandb.config` that the user's code sees: axes, the resolved job and a sweep's parameters."""
+    axes = {axis: _number(value) for axis, value in (config["job"].get("cell") or {}).items()}
+    return {**axes, **config, **trial_of(config).get("parameters", {})}
 
 
 def _settings(chosen: WandbRun, **more: Any) -> wandb.Settings:

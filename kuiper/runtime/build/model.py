@@ -33,6 +33,7 @@ from kuiper.config.arguments import ARGUMENTS, Takes
 from kuiper.config.bounds.ending import NEEDS_SERVER, private_reason
 from kuiper.config.bounds.own_step import LIGHTNING_OPTIMIZER, is_constant
 from kuiper.config.bounds.peer_rounds import round_key
+from kuiper.config.bounds.saved_model import kept_model
 from kuiper.config.bounds.schedule import step_every, stretched
 from kuiper.config.instantiate import call, factory, offer
 from kuiper.config.scoring import ScoringFacts, expected_facts, scoring_plan
@@ -283,8 +284,7 @@ class ModelBuilder(DataBuilder):
 
     def model_writer(self, data: Dataset, folder: Path, module: torch.nn.Module | None = None) -> ModelWriter:
         """Return the writer that saves the trained model. Jobs of a study save none by default."""
-        job, conf = self.config["job"], self.conf
-        keep = self.values.save_model or ("none" if job.get("cell") else "last")
+        conf, keep = self.conf, kept_model(self.config)
         about = {
             "model": {
                 key: conf["model"][key] for key in ("_name_", "_target_", "_inline_", "_args_") if key in conf["model"]

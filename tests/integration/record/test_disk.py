@@ -96,3 +96,19 @@ def test_a_disk_that_fills_up_fails_the_run_and_resume_goes_on(
     [again] = [event for event in read_metrics(metrics) if event["event"] == "resumed"]
     assert again["step"] >= 50
     assert not list(run_dir.rglob("*.reserved"))
+
+
+@pytest.mark.parametrize(("model", "save", "count"), [("built-in", "last", 2), ("own", "last", 1), ("built-in", "none", 0)])
+def test_a_disk_that_is_too_small_for_the_model_draws_a_warning_at_the_start(
+        model: str, save: str, count: int, disk: Disk, tmp_path: Path) -> None:
+    """`submit` knows the size of a built-in model, and the job that of any."""
+    (tmp_path / "mine.py").write_text("from torch import nn\ndef net(): return nn.Sequential(nn.Linear(4, 1000), nn.Linear(1000, 1000), nn.Linear(1000, 3))")
+    chosen = {"_target_": "mine.net"} if model == "own" else {"mlp": {"hidden": [1000, 1000]}}
+    conf = {"dataset": "iris", "model": chosen, "algorithm": "parameter_server", "num_workers": 1, "steps": 1, "save_model": save}
+    spec = write_spec(tmp_path, "full", conf, 0, mode="simulate", log_path=str(disk.folder / "logs"), allow=["mine"])
+    snapshot = snapshot_of(load_spec(spec))
+    snapshot.install_here(code_folder(disk.folder / "logs") / snapshot.digest)
+    disk.fill(leaving=3 << 20)
+    done = manager("submit", str(spec), "--follow")
+    assert (done.stdout + done.stderr).count("saving the model needs 4.0 MB") == count, done.stderr
+    assert done.returncode == (100 if count else 0)

@@ -127,6 +127,27 @@ def step(model, batch, step):
     assert run.points("weight") == [(step, 3) for step in range(1, 7)] and json.loads(run.summary)["size"] == 15
 
 
+def test_settings_have_readable_names_that_the_users_code_may_use_for_its_own(tmp_path, server):
+    log_in(server)
+    path = spec(tmp_path, optimizer={"sgd": {"lr": 0.25}}, seed=4, batch_size=8)
+    (tmp_path / "mine.py").write_text(MINE + """
+def step(model, batch, step):
+    while step == 4 and wandb.run.disabled:
+        time.sleep(0.01)
+    if step == 4:
+        wandb.config.update({"batch_size": 99})
+    log({"seed": wandb.config.get("seed", -1)})
+    return torch.nn.functional.cross_entropy(model(batch[0]), batch[1])
+""")
+    follow("submit", path, "--simulate", "self_check=false")
+    [run] = server.runs.values()
+    config = {name: each["value"] for name, each in json.loads(run.config).items()}
+    expected = {"algorithm": "parameter_server", "optimizer": "sgd", "optimizer.lr": 0.25, "seed": 4, "batch_size": 99,
+                "train_step": "mine.step", "dataset": "iris"}
+    assert {name: config[name] for name in expected} == expected and config["conf"]["batch_size"] == 8
+    assert {value for _, value in run.points("seed")} == {-1}
+
+
 def test_a_trial_build_accepts_the_calls(tmp_path, server):
     one = load(spec(tmp_path), simulate=True)
     assert build_once(one, compose(one))["parameters"] == 15 and not server.requests

@@ -135,6 +135,12 @@ def test_the_readme_links_pages_that_exist_and_suggests_only_choices_that_exist(
         assert set(names.split(", ")) <= set(table(group))
 
 
+@pytest.mark.parametrize("system", ["AggregaThor", "ByzSGD", "elastic gossip", "CTMA", "Oort"])
+def test_the_readme_links_a_spec_of_each_system(system):
+    [path] = re.findall(rf"\[{system}\]\((\S+\.yml)\)", (ROOT / "README.md").read_text())
+    assert system in (ROOT / path).read_text()
+
+
 def test_the_reference_has_every_command_and_every_choice() -> None:
     assert set(VERBS) <= set(re.findall(r"^#+ (\w+)$", (ROOT / "docs/commands.md").read_text(), re.MULTILINE))
     choices = (ROOT / "docs/choices.md").read_text()

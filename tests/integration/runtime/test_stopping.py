@@ -15,8 +15,8 @@ from kuiper.errors import RecordError
 from kuiper.learner import saved
 from kuiper.record import checkpoint
 from kuiper.results.caveats import CaveatWarning
-from tests.support.faults import kill, wait_for
-from tests.support.jobs import events, manager, only, write_spec
+from tests.support.faults import at_step, kill, pid_of, start, wait_for
+from tests.support.jobs import events, gate_at, manager, only, write_spec
 from tests.support.simulating import simulate
 from tests.support.slow_rounds import FAMILIES, KEYS, assert_stop_keeps_the_round, close_gate, succeed
 
@@ -102,7 +102,11 @@ def test_with_an_interval_a_signal_to_one_peer_ends_only_that_peer(tmp_path):
     lost_at = events(job["run_dir"], "step")[-1]["step"]
     wait_for(lambda: events(job["run_dir"], "step")[-1]["step"] > lost_at + 50, 30)
     assert {int(file.stem) % 50 for file in Path(job["run_dir"]).glob("*/checkpoint/*.checkpoint")} == {0}
+    stopped, resumed = succeed("stop", "job"), succeed("resume", "job")
+    wait_for(lambda: events(job["run_dir"], "resumed"), 60)
     succeed("stop", "job")
+    step = events(job["run_dir"], "resumed")[0]["step"]
+    assert step > lost_at and f"from step {step}" in stopped and f"checkpoints of step {step}" in resumed
 
 
 def test_the_time_limit_keeps_a_long_round(tmp_path):
@@ -120,6 +124,54 @@ def test_a_given_grace_period_that_is_too_short_is_named_and_leaves_the_model(tm
     said = succeed("stop", "job", "--grace", "4")
     assert "round 1 without a checkpoint" in said and "--grace" in said and "resume" not in said
     assert (read(ps / "exit.json")["code"], read(ps / "exit.json")["model_step"]) == (143, 1)
+
+
+@pytest.mark.parametrize("victim", ["ps", "worker_1"])
+def test_a_kill_from_outside_during_a_stop_is_not_blamed_on_the_grace_period(victim, tmp_path):
+    ps = in_second_round(tmp_path, SMALL, 1)
+    job = {"run_dir": ps.parent}
+    kill(job, victim, signal.SIGSTOP)  # It cannot end by itself.
+    with ThreadPoolExecutor(1) as pool:
+        stopped = pool.submit(succeed, "stop", "job", "--grace", "3600")
+        wait_for((ps.parent / victim / "stop").exists)
+        wait_for(lambda: is_pending(pid_of(job, victim), signal.SIGTERM))
+        kill(job, victim)
+    assert f"{victim} died of signal 9" in stopped.result() and "grace" not in stopped.result()
+
+
+def is_pending(pid, number):
+    mask = Path(f"/proc/{pid}/status").read_text().partition("ShdPnd:")[2].split()[0]
+    return int(mask, 16) >> (number - 1) & 1
+
+
+def test_stop_names_an_older_model_and_resume_the_step_that_all_processes_have(tmp_path):
+    conf = FAMILIES["synchronous"] | {"model": "softmax", "schedule": "paced", "steps": 10**6, "eval_interval": 3, "checkpoint_interval": 4}
+    spec = write_spec(tmp_path, "job", conf, 1)
+    gate_at(spec, 10)
+    job = only(manager("submit", str(spec), "--json"))
+    run_dir = Path(job["run_dir"])
+    wait_for(lambda: at_step(job) == 10)
+    said = succeed("stop", "job", "--grace", "4")
+    assert read(run_dir / "ps" / "model.json")["step"] == 9 and "reached step 10" in said and "model is that of step 9" in said
+    for file in run_dir.glob("worker_1/checkpoint/*.checkpoint"):
+        if int(file.stem) > 4:
+            file.unlink()
+    assert "from step 4" in succeed("status", "job") and "checkpoints of step 4" in succeed("resume", "job")
+    wait_for(lambda: events(run_dir, "resumed"), 60)
+    succeed("stop", "job", "--grace", "0")
+    assert events(run_dir, "resumed")[0]["step"] == 4
+
+
+def test_resume_says_that_a_job_begins_again_if_a_worker_lacks_its_first_checkpoint(tmp_path):
+    conf = FAMILIES["synchronous"] | {"model": "softmax", "schedule": "paced", "steps": 10**6}
+    job = start(write_spec(tmp_path, "job", conf, 1))
+    succeed("stop", "job")
+    [file] = Path(job["run_dir"]).glob("worker_1/checkpoint/*.checkpoint")
+    file.unlink()
+    began = events(job["run_dir"], "step")[0]["time"]
+    assert "no complete checkpoint: it begins again" in succeed("resume", "job")
+    wait_for(lambda: any(one["step"] == 1 and one["time"] > began for one in events(job["run_dir"], "step")), 60)
+    succeed("stop", "job")
 
 
 def test_status_says_that_the_checkpoints_of_a_degraded_job_have_ceased(tmp_path):

@@ -220,12 +220,3 @@ def test_a_block_that_is_asked_node_by_node_computes_once_for_equal_models() -> 
     }
     assert computed == [(0, 0.0), (1, 0.0), (2, 0.0), (0, 1.0), (1, 1.0), (2, 1.0)]
     assert all(given[7, node][0] is given[5, node][0] for node in range(3))
-
-
-@pytest.mark.parametrize(("f", "f_servers", "warned"), [(1, 0, []), (2, 0, ["workers"]), (0, 1, ["servers"])])
-def test_each_bound_of_the_guarantee_has_its_warning(
-    tmp_path: Path, capsys: pytest.CaptureFixture, f: int, f_servers: int, warned: list[str]
-) -> None:
-    staged(tmp_path, f=f, f_servers=f_servers).play(ByzSGD)
-    said = capsys.readouterr().err
-    assert [name for name in ("workers", "servers") if f"{name} may be Byzantine" in said] == warned

@@ -53,7 +53,7 @@ def test_wandb_offline_is_read_back_and_resumes_under_its_id(
 
 def test_the_jobs_of_a_study_are_a_group_in_wandb_with_their_axes(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv("WANDB_MODE", "offline")
-    cell = {"attack": "nan", "optimizer.sgd.lr": "0.1", "seed": "3", "aggregator": "x" * 70}
+    cell = {"attack": "nan", "optimizer.sgd.lr": "0.1", "seed": "3", "aggregator": "x" * 70}  # These win over the settings.
     job = {**CONFIG["job"], "job_name": "robust/attack=nan,seed=3", "series": "robust", "cell": cell}
     conf = {name: value for name, value in CONFIG["conf"].items() if name != "aggregator"}  # of an algorithm without one
     record(tmp_path, ["wandb"], range(1, 3), {"job": job, "conf": conf})

@@ -115,7 +115,8 @@ def test_no_other_password_is_taken_for_the_key(netrc: bytes) -> None:
 
 @pytest.mark.parametrize(("tracker", "host", "secrets", "state", "project", "advice"), [
     ("none", "localhost", [], "logged in", "", ""),
-    ("wandb", "localhost", [], "logged in", "", "write `tracker: {wandb: {mode: online}}`"),
+    ("wandb", "localhost", [], "logged in", "", "runs, write `tracker: {wandb: {mode: online}}`"),
+    ("wandb", "localhost", [], "logged out", "", "run `wandb login` and write `tracker: {wandb: {mode: online}}`"),
     ("wandb", "away", [], "logged in", "", "{mode: online}}` and `secrets: [WANDB_API_KEY]`"),
     ("wandb", "away", NAMED, "logged in", "", "wandb logs offline"),
     ("{wandb: {mode: offline}}", "localhost", [], "logged in", "", ""),
@@ -139,4 +140,5 @@ def test_what_submit_says(tracker: str, host: str, secrets: list[str], state: st
     found = forecast(job)
     assert found.url(job) == (project and f"{server.url}{project}/runs/1")
     assert advice in found.advice and bool(advice) == bool(found.advice)
+    assert ("wandb login" in found.advice) == (state == "logged out")
     assert tracker == ONLINE or not server.requests

@@ -270,6 +270,17 @@ def test_a_rollback_is_told_with_its_step_long_afterwards(
     assert (seen.reason, seen.step) == (reason, 999)
 
 
+@pytest.mark.parametrize("files", [
+    {"proc.json": {**IDENTITY, "started": 50.0}, "exit.json": {**ENDED, "reason": "stopped", "code": 143}},
+    {"exit.json": {**ENDED, "started": 50.0}},
+    {**RUNNING, "proc.json": {**IDENTITY, "started": 50.0}, "stop": True},
+], ids=["stopped", "fetched", "stopping"])
+def test_the_rate_after_a_resume_leaves_out_the_time_between_attempts(files: dict[str, Any]) -> None:
+    steps = (1, 1.0), (2, 3.0), (3, 60.0), (4, 62.0), (5, 64.0)
+    lines = "".join(json.dumps({"event": "step", "step": step, "time": time}) + "\n" for step, time in steps)
+    assert status(**files | {"metrics": lines}).rate == 0.5
+
+
 def test_the_rate_is_that_of_the_present_attempt() -> None:
     def seen(*steps: tuple[int, float], **facts: Any) -> ProcessStatus:
         lines = "".join(json.dumps({"event": "step", "step": step, "time": time}) + "\n" for step, time in steps)
