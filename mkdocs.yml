@@ -68,6 +68,7 @@ nav:
   - Writing a method:
       - training-step.md
       - server-step.md
+      - exchanges.md
       - extending.md
   - Models and data:
       - saving.md

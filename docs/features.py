@@ -19,6 +19,7 @@ A tick means that `check` accepts the feature with that algorithm. It may still 
 MODULE = """
 def step(model, batch): ...
 def client(model, batches, optimizer): ...
+def report(model, batches, optimizer, exchange): ...
 def server(model, clients): ...
 def mix(model, neighbours): ...
 def load(client): ...
@@ -27,10 +28,15 @@ def load(client): ...
 _NOISE = {"gaussian": {"clip": 1.0, "noise": 1.0}}
 _POISSON = {"algorithm.overcommit": 1, "algorithm.weighting": "uniform"}
 _SPARSE = {"top_k": {"error_feedback": False}}
+_REPORTS = {"local_update": {"_target_": "mine.report"}, "server_update": {"_target_": "mine.server"}}
 FEATURES: dict[str, tuple[str, dict[str, Any]]] = {
     "`train_step`": ("training-step.md", {"train_step": {"_target_": "mine.step"}}),
     "`local_update`": ("training-step.md#local_update", {"local_update": {"_target_": "mine.client"}}),
     "`server_update`": ("server-step.md", {"server_update": {"_target_": "mine.server"}}),
+    "`exchanges`": (
+        "exchanges.md#several-exchanges-in-a-round",
+        {"algorithm.exchanges": 2, **_REPORTS},
+    ),
     "`peer_update`": ("gossip.md#your-own-method", {"peer_update": {"_target_": "mine.mix"}}),
     "`client_dataset`": (
         "federated.md#data-that-stays-with-each-client",

@@ -455,7 +455,16 @@ def names(confs: Iterable[Conf]) -> str:
 
 def overcommit(conf: Conf) -> float:
     """Return the ratio of the clients that a job asks to those that count."""
-    return 1 if conf.get("server_select") else conf["algorithm"].get("overcommit", 1)
+    return 1 if conf.get("server_select") or exchanges(conf) > 1 else conf["algorithm"].get("overcommit", 1)
+
+
+EXCHANGES = "exchanges"
+
+
+def exchanges(conf: Conf) -> int:
+    """Return the number of exchanges in a round. A parameter that goes to the user's subclass means something else."""
+    algorithm = conf["algorithm"]
+    return (algorithm.get(EXCHANGES) or 1) if EXCHANGES in algorithm.get("_beside_", ()) else 1
 
 
 def cohort_f(f: int, nodes: int, rows: int) -> int:

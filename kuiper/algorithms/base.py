@@ -220,6 +220,8 @@ class Algorithm(ABC):
 
     def _known_loss(self, loss: Any) -> Any:
         """Return a training loss for the record; None if the user's function returns none."""
+        if self.job.learner.model.messages.exchanges > 1:  # No trial has shown the last. A missing loss travels as 0.
+            return loss or None
         return loss if self._training_step.facts.returns_loss else None
 
     def warm_up(self) -> None:  # noqa: B027, an algorithm without a rule has nothing to warm up

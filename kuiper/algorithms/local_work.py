@@ -2,10 +2,12 @@
 
 from __future__ import annotations
 
+from collections.abc import Iterable
+
 import numpy as np
 
 from kuiper.algorithms.parts import JobParts
-from kuiper.link.answer_sizes import AnswerPasses
+from kuiper.link.answer_sizes import AnswerPasses, AnswerSizes
 from kuiper.results.caveats import MISJUDGED, WORK_ESTIMATED
 
 ASSUMED_PASSES = "assumed passes "
@@ -35,11 +37,11 @@ def measured_passes(job: JobParts, nodes: np.ndarray, samples: int | np.ndarray)
     return np.array([work.in_passes(each) for work, each in zip(works, per_pass, strict=True)])
 
 
-def note_misjudged(job: JobParts, passes: AnswerPasses | None, asynchronous: bool = False) -> None:
+def note_misjudged(job: JobParts, estimates: Iterable[AnswerSizes | None], asynchronous: bool = False) -> None:
     """Give the run a caveat if the virtual clock has chosen clients by wrong estimates."""
-    rounds = (passes.misjudged if passes else 0) + (job.own_server.sizes.misjudged if job.own_server else 0)
+    rounds = sum(each.misjudged for each in (*estimates, job.own_server and job.own_server.sizes) if each)
     if asynchronous:
-        text = "a client was charged the work of its previous call or of the trial, although it did more or less"
+        text = "a client was charged the work or the upload of its previous call or of the trial, and its own differed"
     else:
         text = (
             "other clients would have answered first with their true work and uploads; the virtual clock chooses by "

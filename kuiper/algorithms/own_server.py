@@ -6,6 +6,7 @@ import math
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import replace
 from functools import cache, partial
+from itertools import cycle
 from numbers import Real
 from typing import Any
 
@@ -25,6 +26,7 @@ from kuiper.algorithms.server_audit import ServerAudit
 from kuiper.attacks.adversary import Adversary
 from kuiper.attacks.uploads import UploadAttack, is_finite
 from kuiper.boundary.calling import stored
+from kuiper.boundary.client_weights import ClientWeights
 from kuiper.boundary.messages import MAX_BYTES
 from kuiper.errors import JobFailed, SpecError, TooManyByzantine
 from kuiper.learner.server_code import Client, ServerCode
@@ -74,6 +76,7 @@ class OwnServer:
         self._scales_weights, self._optimizer_has_state = scales_weights, cache(optimizer_has_state)
         self.first_bytes = sum(self.typical_bytes())
         self._uploads: dict[int, dict[Any, Any]] = {}
+        self._from_reports: dict[str, Any] = {}
 
     @property
     def stateful_parts(self) -> dict[str, Any]:
@@ -127,6 +130,14 @@ class OwnServer:
         self._starts = dict.fromkeys(attached, weights)
         return torch.cat([weights, rest]) if len(rest) else weights, attached
 
+    def later_request(self, exchange: int, clients: np.ndarray) -> dict[int, np.ndarray] | None:
+        """Return the message of each client in an exchange after the first; None without a `server_message`."""
+        if self.code.message_function is None:
+            return None
+        ids = clients.tolist() if self._messages.per_client else [0]
+        packed = [packed_message(each) for each, _ in self.code.messages(self._step, self._theta, ids, False, exchange)]
+        return dict(zip(clients.tolist(), cycle(packed)))
+
     def start_of(self, client: int) -> Tensor:
         """Return the weights (d,) that a client was sent in this round."""
         return self._starts[client] if self._sends else self._theta
@@ -179,6 +190,15 @@ class OwnServer:
             )
         self._attack.report_spared(nodes, uploads, self._scales_weights)
 
+    def take_reports(self, step: int, exchange: int, reports: Gathered) -> None:
+        """Apply `server_update` to the uploads of an exchange before the last. Its numbers are recorded by `update`."""
+        uploads, self._uploads = self._uploads, {}
+        answers = zip(reports.nodes.tolist(), reports.columns["samples"], reports.seconds, strict=True)
+        clients = [Client(node, int(size), uploads[node], ClientWeights(), float(time)) for node, size, time in answers]
+        aggregate = partial(self._aggregate, step, len(clients))
+        returned = self.code.take_reports(step, self._theta, clients, aggregate=aggregate, exchange=exchange)
+        self._from_reports = (self._from_reports if exchange > 1 else {}) | self._recorded(returned, clients)
+
     def update(
         self, step: int, before: Tensor, theta: Tensor, updates: Gathered, origins: Iterable[tuple[Tensor, int]]
     ) -> tuple[Tensor, dict[str, Any]]:
@@ -199,12 +219,13 @@ class OwnServer:
             weights = self.code.weights(start.to(row.device), row)
             clients.append(Client(node, int(samples), uploads.get(node, {}), weights, float(seconds), staleness))
         aggregate = partial(self._aggregate, step, len(clients))
-        rehearsal = partial(self.code.rehearse, step, before, clients=clients, aggregate=aggregate)
+        offered: dict[str, Any] = {"aggregate": aggregate, "exchange": self._messages.exchanges}
+        rehearsal = partial(self.code.rehearse, step, before, clients=clients, **offered)
         self.audit.rehearse(step, before, theta, rehearsal, self.code.restoring_globals())
-        result, returned = self.code.update(step, before, theta, clients, aggregate)
+        result, returned = self.code.update(step, before, theta, clients, **offered)
         self.audit.judge(step, before, theta, result, self.code.trained)
         self.begin(step + 1, result)
-        recorded = self._recorded(returned, clients)
+        recorded = self._from_reports | self._recorded(returned, clients)
         for name in self.scores:
             if not isinstance(recorded.get(name), float):
                 raise JobFailed(

@@ -50,6 +50,7 @@ class UserFunction:
 
     Attributes:
         takes: the names of the arguments that it gets.
+        left_out: the names of `if_required` that it has and does not get.
         placeholders: the names of `if_required` that it does not get, because they default to None or False.
         function: the function with the spec's arguments, or the instance.
         values: its `state` in `call_with_state`.
@@ -87,7 +88,8 @@ class UserFunction:
         )
         self._overwritten = {name: named[name].default for name in self.takes if _is_setting(name, named[name].default)}
         self.takes |= frozenset(always)
-        left = [name for name in if_required if name in named and name not in (*self.takes, *given)]
+        self.left_out = [name for name in if_required if name in named and name not in self.takes]
+        left = [name for name in self.left_out if name not in given]
         self.placeholders = [name for name in left if named[name].default is None or named[name].default is False]
 
     def __call__(self, *args: Any, **offered: Any) -> Any:

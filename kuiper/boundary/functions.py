@@ -7,6 +7,8 @@ from dataclasses import dataclass, field
 
 TRAIN_STEP, LOCAL_UPDATE, PEER_UPDATE, EVALUATE = "train_step", "local_update", "peer_update", "evaluate"
 SERVER_UPDATE, SERVER_MESSAGE, SERVER_SELECT = "server_update", "server_message", "server_select"
+EXCHANGE = "exchange"
+"""The argument that numbers the exchanges of a round, from 1."""
 
 
 @dataclass(frozen=True)
@@ -41,23 +43,31 @@ ON_NODES = {
         withheld={
             "optimizer": "a train_step only returns the loss; name a function that steps under `local_update`",
             "upload": "a train_step is called for each batch; name a function that trains a round under `local_update`",
+            EXCHANGE: "a train_step cannot report; name a function that trains a round under `local_update`",
         },
     ),
     LOCAL_UPDATE: Signature(
         ("model", "batches"),
         offered=("node", "step", "state", "global_model", "label_counts", "optimizer"),
         with_messages=("received", "upload"),
-        if_required=_OF_NODE,
+        if_required=(*_OF_NODE, EXCHANGE),
     ),
     PEER_UPDATE: Signature(("model", "neighbours"), offered=("node", "step", "state"), if_required=_OF_NODE),
     EVALUATE: Signature(("model", "batches"), with_messages=("node", "state", "received"), if_required=_OF_NODE),
 }
 ON_SERVER = {
-    SERVER_UPDATE: Signature(("model", "clients"), offered=("step", "state", "global_model", "aggregate")),
-    SERVER_MESSAGE: Signature(("model",), offered=("client", "step", "state"), if_required=("send",)),
+    SERVER_UPDATE: Signature(
+        ("model", "clients"), offered=("step", "state", "global_model", "aggregate"), if_required=(EXCHANGE,)
+    ),
+    SERVER_MESSAGE: Signature(("model",), offered=("client", "step", "state"), if_required=("send", EXCHANGE)),
     SERVER_SELECT: Signature(("available",), offered=("step", "state", "generator", "samples")),
 }
 FUNCTIONS = ON_NODES | ON_SERVER
 STEPS = (TRAIN_STEP, LOCAL_UPDATE)
 EXCHANGING = (SERVER_UPDATE, SERVER_MESSAGE, PEER_UPDATE)
 """The functions that write or read messages between nodes."""
+
+
+def in_exchange(purpose: str, exchange: int) -> str:
+    """Return the purpose of a function's random draws, which differ between the exchanges of a round."""
+    return purpose if exchange == 1 else f"{purpose} in exchange {exchange}"

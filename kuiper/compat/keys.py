@@ -94,10 +94,20 @@ def _without(choice: dict[str, Any], *names: str) -> dict[str, Any]:
     return {key: value for key, value in (choice | nested).items() if key not in names}
 
 
-def _without_unset_step_every(choice: Any) -> Any:
-    """Return a schedule that does not set `step_every` as 0.5.0 stored it. Any other value is unchanged."""
-    is_unset = _is_group_file(choice) and choice.get("_beside_") == ["step_every"] and not choice.get("step_every")
-    return _without(choice, "step_every", "_beside_") if is_unset else choice
+def without_parameter(choice: dict[str, Any], name: str) -> dict[str, Any]:
+    """Return a choice without a parameter and its metadata."""
+    beside = [each for each in choice.get("_beside_") or () if each != name]
+    return _without(choice, name) | {"_beside_": beside} if beside else _without(choice, name, "_beside_")
+
+
+def _without_unset(choice: Any) -> Any:
+    """Return a schedule without `step_every`, or an algorithm with one exchange, as earlier releases stored it."""
+    beside = choice.get("_beside_") or () if _is_group_file(choice) else ()
+    if beside == ["step_every"] and not choice.get("step_every"):
+        return without_parameter(choice, "step_every")
+    if registry.EXCHANGES in beside and "_cohort_" in choice and choice.get(registry.EXCHANGES) in (None, 1):
+        return without_parameter(choice, registry.EXCHANGES)
+    return choice
 
 
 def added_values() -> dict[str, Any]:
@@ -108,7 +118,7 @@ def added_values() -> dict[str, Any]:
 def without_new_defaults(conf: Mapping[str, Any]) -> dict[str, Any]:
     """Return `conf` as config.yaml stores it: without the new keys that are at their defaults."""
     unset = {key for key in DEFAULTS.keys() - ALWAYS_STORED if conf.get(key) == DEFAULTS[key]}
-    return {key: _without_unset_step_every(value) for key, value in conf.items() if key not in unset}
+    return {key: _without_unset(value) for key, value in conf.items() if key not in unset}
 
 
 def with_defaults(conf: Mapping[str, Any]) -> dict[str, Any]:
@@ -155,5 +165,5 @@ def _comparable_choice(group: str, value: Any) -> Any:
     if built_in is None or "_target_" not in value or built_in.get("_target_") != value["_target_"]:
         return value
     merged = {**value, **{key: default for key, default in built_in.items() if key not in value}}
-    merged = _without_unset_step_every(merged)
+    merged = _without_unset(merged)
     return {key: each for key, each in merged.items() if key in ("_name_", "_target_") or not key.startswith("_")}

@@ -166,6 +166,8 @@ def _overcommit(conf: Conf) -> Setting | None:
         return None
     if conf["server_select"]:
         return Setting(key, "1", "the server waits for all clients that it selects", "server_select")
+    if registry.exchanges(conf) > 1:
+        return Setting(key, "1", "the server waits for all clients in each exchange", "algorithm.exchanges")
     return Setting(key, str(algorithm["overcommit"]), matters=algorithm.get("clients_per_round") != conf["num_workers"])
 
 

@@ -155,6 +155,15 @@ def lineage(target: str, folder: Path, depth: int = 8) -> Iterator[tuple[str, se
         yield from lineage(_definition(f"{module}.{first}", folder)[0] + dot + rest, folder, depth - 1)
 
 
+def constructor_names(target: str, folder: Path) -> set[str]:
+    """Return the parameters and strings in `__init__` of the user's class and its ancestors, as the files show them."""
+    classes = (_definition(path, folder)[1] for path, _ in lineage(target, folder) if not path.startswith("kuiper."))
+    constructors = (each for one in classes if one for each in one.body if getattr(each, "name", "") == "__init__")
+    nodes = [node for each in constructors for node in ast.walk(each)]
+    strings = {node.value for node in nodes if isinstance(node, ast.Constant) and isinstance(node.value, str)}
+    return strings | {node.arg for node in nodes if isinstance(node, ast.arg)}
+
+
 def _definition(target: Any, folder: Path, hops: int = 3) -> tuple[str, ast.FunctionDef | ast.ClassDef | None]:
     """Return the path to which a name's imports lead, and its definition if the file there shows one."""
     module, rest = modules.find(target.split("."), folder) if isinstance(target, str) and target else (None, [])

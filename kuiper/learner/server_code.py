@@ -5,7 +5,7 @@ from __future__ import annotations
 import copy
 import logging
 import traceback
-from collections.abc import Callable, Collection, Iterable, Iterator, Mapping
+from collections.abc import Collection, Iterable, Iterator, Mapping
 from contextlib import AbstractContextManager, contextmanager, nullcontext
 from dataclasses import dataclass
 from functools import cached_property, partial
@@ -85,7 +85,7 @@ class ServerCode:
 
     Attributes:
         values: the `state` of the user's functions.
-        training_steps: those of the last `server_update`, by its round; NaN if they are unknown.
+        training_steps: those of `server_update` in its last round, by that round; NaN if they are unknown.
     """
 
     def __init__(
@@ -165,7 +165,7 @@ class ServerCode:
             return self.select_function(available, state=self.values, **offered)
 
     def messages(
-        self, step: int, theta: Tensor, clients: Iterable[int], is_extra: bool
+        self, step: int, theta: Tensor, clients: Iterable[int], is_extra: bool, exchange: int = 1
     ) -> Iterator[tuple[Any, Tensor]]:
         """Iterate over the message and the weights (d,) for each of some clients, from the server's model theta (d,).
 
@@ -183,7 +183,11 @@ class ServerCode:
             for client in clients:
                 send: dict[Any, Any] = {}
                 self._load(module, theta)
-                message = function.message(module, client=client, step=step, state=self.values, send=send)
+                offered = {"client": client, "step": step, "exchange": exchange, "state": self.values, "send": send}
+                message = function.message(module, **offered)
+                if send and exchange > 1:
+                    text = f"it fills `send` in exchange {exchange}, and weights travel only in the first"
+                    raise JobFailed(text, "fill it only if `exchange == 1`", key=SERVER_MESSAGE)
                 if self._watches_message and isinstance(message, Mapping) and not (message or send):
                     self._report_unsent(theta)
                 yield message, self._with_sent(theta, send) if send else theta
@@ -263,19 +267,20 @@ class ServerCode:
         return weights
 
     def update(
-        self, step: int, before: Tensor, theta: Tensor, clients: list[Client], aggregate: Callable[..., Tensor]
+        self, step: int, before: Tensor, theta: Tensor, clients: list[Client], **offered: Any
     ) -> tuple[Tensor, Any]:
         """Call `server_update` on the model theta (d,), and return the new model and the function's result.
 
         Args:
             before: (d,) the model before the algorithm's step.
+            offered: `aggregate` and `exchange`.
 
         Raises:
             JobFailed: the function has changed a private or frozen tensor.
         """
-        call = partial(self._call, step, before, theta, clients, aggregate=aggregate, instead=self._updating)
+        call = partial(self._call, step, before, theta, clients, instead=self._updating, **offered)
         result, steps = with_training_steps(lambda: call(state=self.values))
-        self.training_steps = {step: steps}
+        self.training_steps = {step: self.training_steps.get(step, 0.0) + steps}
         theta = self._read_back(theta)
         self._replace_lost_memory()
         links, flattened = self._owned.links(), flatten(self.values, "state", SERVER_UPDATE)
@@ -284,8 +289,22 @@ class ServerCode:
         restore_links(self.values, links)
         return theta, result
 
+    def take_reports(self, step: int, theta: Tensor, clients: list[Client], **offered: Any) -> Any:
+        """Do `update` before the last exchange of a round, and return the function's result.
+
+        Raises:
+            JobFailed: the function has changed the model.
+        """
+        after, result = self.update(step, theta, theta, clients, **offered)
+        now = shaped_views(after, self._slices)
+        for name, before in shaped_views(theta, self._slices).items():
+            if not same_values(now[name], before):
+                text = f"it changed {name} of `model` in exchange {offered['exchange']}, after the weights were sent"
+                raise JobFailed(text, "change `model` only in the last exchange, or use a copy", key=SERVER_UPDATE)
+        return result
+
     def rehearse(
-        self, step: int, before: Tensor, theta: Tensor, clients: list[Client], aggregate: Callable[..., Tensor]
+        self, step: int, before: Tensor, theta: Tensor, clients: list[Client], **offered: Any
     ) -> tuple[Tensor, dict[str, Tensor]]:
         """Do `update` on copies of the function, its state and the clients. Return the model, and what is `trained`."""
         original = self._updating
@@ -294,7 +313,7 @@ class ServerCode:
         values, clients = function.values, copy.deepcopy(clients)
         try:
             with trial_calls():
-                self._call(step, before, theta, clients, state=values, aggregate=aggregate, instead=function)
+                self._call(step, before, theta, clients, state=values, instead=function, **offered)
             return self._read_back(theta), _kept_tensors(values, function)
         finally:
             of_module.restore()

@@ -13,7 +13,7 @@ from torch import Tensor, nn
 from kuiper import random
 from kuiper._base.score.undefined import warn_once
 from kuiper.boundary.calling import UserFunction
-from kuiper.boundary.functions import ON_SERVER
+from kuiper.boundary.functions import EXCHANGE, ON_SERVER, in_exchange
 from kuiper.boundary.objects import Change, Objects
 from kuiper.boundary.sandbox import sparing_created
 from kuiper.boundary.seeding import seeded
@@ -53,6 +53,11 @@ class ServerFunction:
         return self._built.takes
 
     @property
+    def left_out(self) -> list[str]:
+        """The optional arguments that the function has its own value for."""
+        return self._built.left_out
+
+    @property
     def state(self) -> dict[str, Tensor]:
         """The changes to its instance and its arguments, for a checkpoint."""
         return self.function.state
@@ -65,7 +70,7 @@ class ServerFunction:
         """Call the function, or a copy `instead`, with gradients on. Its random draws are keyed by round and client."""
         function = instead or self.function
         client = offered["client"] if "client" in function.takes else 0
-        draws = int(random.keys(self._seed, self.key, client, offered["step"]))
+        draws = int(random.keys(self._seed, in_exchange(self.key, offered.get(EXCHANGE, 1)), client, offered["step"]))
         with torch.enable_grad():
             return function.call_seeded(draws, *args, **offered)
 
@@ -75,7 +80,7 @@ class ServerFunction:
         self.takes = function.takes
         for parameter, original in zip(scratch.parameters(), module.parameters(), strict=True):
             parameter.requires_grad_(original.requires_grad)
-        return self.message(scratch, instead=function, client=0, step=1, state={}, send={})
+        return self.message(scratch, instead=function, client=0, step=1, exchange=1, state={}, send={})
 
     def message(self, module: nn.Module, **offered: Any) -> Any:
         """Call a `server_message`. One that takes `send` need not return anything."""

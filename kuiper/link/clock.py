@@ -171,7 +171,7 @@ class VirtualClock:
             times[part] = self.profiles.upload(nodes[part], times[part], up + more_up)
         return times
 
-    def expected(self, model: Channel, nodes: np.ndarray, attached: int = 0) -> np.ndarray:
+    def expected(self, model: Channel, nodes: np.ndarray, attached: int | np.ndarray = 0) -> np.ndarray:
         """Return the seconds (m,) from a request to its answer, for each worker as if it were asked alone."""
         assert model.reply is not None
         profiles = self.profiles

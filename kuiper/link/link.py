@@ -235,9 +235,8 @@ class Link:
         rows = await self._schedule.answers(request, along, wanted)
         counted, late = sum(len(got.nodes) for got in rows.values()), sum(got.late for got in rows.values())
         self._count(channel, request.along.transfers, counted, late)
-        for got in rows.values() if channel.attached and self._schedule.simulated else ():
-            assumed = request.answer_sizes.of(got.missing).sum() if request.answer_sizes else 0  # never computed
-            self.traffic.add(bytes_in=int(attachment_bytes(got.columns.get(ATTACHED, [])).sum() + assumed))
+        for got in rows.values():
+            self._count_attached(channel, got, request.answer_sizes)
         apart = {node: self._attacked(channel, step, node, got) for node, got in rows.items()}
         return Received(next(iter(apart.values())), along, apart=apart)
 
@@ -297,6 +296,7 @@ class Link:
             self.in_flight.ask(request, request.along.receivers[self.connected(request.along.receivers)])
         got = await self.in_flight.collect(channel, count, concurrency, oldest)
         self._count(channel, len(got.nodes) + got.late, len(got.nodes), got.late)
+        self._count_attached(channel, got, self.in_flight.request.answer_sizes)
         return self._attacked(channel, self.in_flight.request.step, int(self.nodes[0]), got)
 
     async def reduce(
@@ -395,6 +395,12 @@ class Link:
         """Count the rows of a gather, and its bytes unless the transport measures them."""
         received = transfers * node_bytes(channel) if self._schedule.simulated else 0
         self.traffic.add(bytes_in=received, rows=rows, late=late)
+
+    def _count_attached(self, channel: Channel, got: Gathered, sizes: AnswerSizes | None) -> None:
+        """Count the attachments of answers unless the transport measures them. Missing ones were never computed."""
+        if channel.attached and self._schedule.simulated:
+            assumed = sizes.of(got.missing).sum() if sizes else 0
+            self.traffic.add(bytes_in=int(attachment_bytes(got.columns.get(ATTACHED, [])).sum() + assumed))
 
     def _attacked(self, channel: Channel, step: int, receiver: int, got: Gathered) -> Gathered:
         """Apply an omniscient attack to the rows of one receiver."""

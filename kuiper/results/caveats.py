@@ -20,6 +20,7 @@ BYPASSED, MISJUDGED = "evaluate bypassed", "cohorts estimated"
 WORK_ESTIMATED = "work estimated"
 ATTRIBUTES_LOST, STATE_LOST = "attributes lost", "state lost"
 CLIENTS_DROPPED = "largest clients dropped"
+EXCHANGE_MISSED = "exchange missed"
 OLD_COPY = "old copy"
 NEGATIVE_VARIANCE = "negative variance"
 CLIENTS_MIXED, LEAKED = "clients mixed", "scored on trained samples"
@@ -28,6 +29,7 @@ LABELS = (
     *(OLD_COPY, STATE_LOST, NEGATIVE_VARIANCE),
     *(MISSED, PARTLY_MISSED, NO_EFFECT, UNCHECKED, WRONG, POSSIBLY_WRONG, UNCHANGED),
     *(UNUSED, UNADAPTED, UNDEFENDED, BYPASSED, MISJUDGED, WORK_ESTIMATED, ATTRIBUTES_LOST, CLIENTS_DROPPED),
+    EXCHANGE_MISSED,
 )
 
 Caveats = dict[str, str]

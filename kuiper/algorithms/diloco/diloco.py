@@ -84,7 +84,7 @@ class DiLoCo(ServerAlgorithm):
             updated = self._with_factor(step, updated)
             job.attacked_rules[node], job.attack_states[node] = fragment.rule, fragment.attack.state
             received = await self.send_and_gather(link, self._timed(sync), step, updated, star, None, minimum)
-            note_misjudged(job, self._passes)
+            note_misjudged(job, [self._passes])
             with self.aggregating(server, received.of(node)) as gradients:
                 server.aggregate = self.aggregate(step, gradients, job.f, fragment.rule)
                 server.theta = fragment.outer_step(server.theta, server.aggregate)

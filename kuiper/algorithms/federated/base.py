@@ -7,7 +7,7 @@ import logging
 import math
 from abc import abstractmethod
 from collections.abc import AsyncIterator, Collection, Iterator, Mapping
-from contextlib import contextmanager
+from contextlib import contextmanager, nullcontext
 from dataclasses import replace
 from functools import cached_property
 from typing import Any
@@ -56,6 +56,10 @@ def nobody(step: int) -> JobFailed:
     )
 
 
+def _no_loss_for_selector() -> SpecError:
+    return SpecError("it returns no loss, and the selector needs one", "return the mean loss", key="local_update")
+
+
 class FederatedMethod(Clients):
     """Rounds in which ceil(K overcommit) clients are selected, and exactly the first K updates count.
 
@@ -89,7 +93,7 @@ class FederatedMethod(Clients):
         self.wanted = clients_per_round
         self.asked = math.ceil(round(clients_per_round * overcommit, 9))  # 50 x 1.1 is 55
         self._cohorts = self._own_cohorts()
-        if self._cohorts is not None:
+        if self._cohorts is not None or job.learner.model.messages.exchanges > 1:
             self.asked = self.wanted
         self.offline = 0  # when clients were last selected
         if job.central_dp is not None and job.learner.model.reestimated:
@@ -143,12 +147,14 @@ class FederatedMethod(Clients):
     @property
     def channels(self) -> tuple[Channel, ...]:
         scoring = () if self._scoring is None else self._scoring.channels
-        return (self.model, self.update, *scoring)
+        rounds = (self.model, self.update) if self._exchanges is None else self._exchanges.channels
+        return (*rounds, *scoring)
 
     def stateful_parts(self, role: str, nodes: np.ndarray) -> Mapping[str, Stateful]:
         parts = super().stateful_parts(role, nodes)
         own = {} if self.job.own_server is None else self.job.own_server.stateful_parts
         own |= {ASSUMED_PASSES: self.update.passes} if self.update.passes else {}
+        own |= self._exchanges.estimates if self._exchanges else {}
         return {**parts, SELECTOR: self.selector, **own} if role == "serve" else parts
 
     def _optimizer_state(self, role: str) -> tuple[str, Collection[str]]:
@@ -179,12 +185,14 @@ class FederatedMethod(Clients):
     def _check_own_code(self) -> None:
         super()._check_own_code()
         facts = self.job.learner.model.step.facts
-        if self.guided and facts.key and getattr(self.selector, "_reads_utility", True):
+        if self._reads_utility and facts.key:
             if not facts.returns_loss:
-                raise SpecError(
-                    "it returns no loss, and the selector needs one", "return the mean loss", key="local_update"
-                )
+                raise _no_loss_for_selector()
             log.warning("selector: %s gives no loss per sample, so utilities use the batch loss", facts.key)
+
+    @property
+    def _reads_utility(self) -> bool:
+        return self.guided and getattr(self.selector, "_reads_utility", True)
 
     def row_scale(self, step: int) -> float:
         return 1.0
@@ -244,9 +252,11 @@ class FederatedMethod(Clients):
 
     @contextmanager
     def aggregating(self, server: Server, answers: Gathered) -> Iterator[Gathered]:
+        if server.step == 1 and self._exchanges and self._reads_utility and not answers.columns["loss"].any():
+            raise _no_loss_for_selector()  # No trial call has shown the last exchange.
         if self.guided:
             self.report(server.step, answers)
-        with super().aggregating(server, self._opened(server, answers)) as updates:
+        with super().aggregating(server, self._opened(server.link, server.step, answers)) as updates:
             if self._cohorts is None:
                 yield self._rebased(server, updates)
             else:
@@ -260,14 +270,24 @@ class FederatedMethod(Clients):
         starts = [start for start, _ in self._origins(server.step, updates)]
         return rebased(updates, starts, server.theta, self.job.learner.statistics)
 
-    def _opened(self, server: Server, answers: Gathered) -> Gathered:
+    def _opened(self, link: Link, step: int, answers: Gathered) -> Gathered:
         """Return answers without their attachments. Their uploads go to the user's server."""
         if ATTACHED not in answers.columns:
             return answers
         answers, uploads = opened(answers, self.job.theta.device)
         if self.job.own_server is None:
             return answers
-        return self.job.own_server.take_uploads(server.link, server.step, answers, uploads, self.job.on_nan is not None)
+        return self.job.own_server.take_uploads(link, step, answers, uploads, self.job.on_nan is not None)
+
+    def _take_reports(self, link: Link, step: int, exchange: int, answers: Gathered) -> dict[str, float]:
+        """Give `server_update` the usable answers of an exchange before the last, and return the clients' numbers."""
+        assert self.job.own_server is not None
+        with self.job.recorder.phase("aggregate"):
+            usable = self.policy.gathered(step, self._opened(link, step, answers))
+            usable = replace(usable, seconds=self._device_seconds(usable.nodes, usable.seconds))
+            with self._cohorts.counting(step, usable) if self._cohorts else nullcontext(usable) as reports:
+                self.job.own_server.take_reports(step, exchange, reports)
+        return self._honest_numbers(reports)
 
     def _honest_numbers(self, gathered: Gathered, names: Collection[str] = ()) -> dict[str, float]:
         if self.update.attached:  # Numbers may also first appear in a later round.
@@ -304,7 +324,8 @@ class FederatedMethod(Clients):
                 f"a lost process held the `state` of {len(lost)} clients, from client {lost[0]} on",
                 "continue from a checkpoint with `kuiper resume JOB`",
             )
-        note_misjudged(self.job, self.update.passes, self.update.collected)
+        estimates = self._exchanges.estimates.values() if self._exchanges else ()
+        note_misjudged(self.job, [self.update.passes, *estimates], self.update.collected)
         server.state |= _participation(server.state, server.answers)
         super()._record_outcome(server, measured)
 
@@ -317,6 +338,7 @@ class FederatedMethod(Clients):
             "offline": self.offline,
             "participants": int(server.state["counted"].count_nonzero()),
             **self.privacy(server.state),
+            **(self._exchanges.numbers if self._exchanges else {}),
         }
 
     async def _evaluate_step(self, server: Server) -> None:
@@ -354,15 +376,21 @@ class FederatedMethod(Clients):
         self, link: Link, step: int, row: torch.Tensor, star: Exchange, quorum: int | None, minimum: int = 1
     ) -> Gathered:
         """Send a row (d,) along a star, with the user's messages, and return the answers."""
+        rows, more = self._with_messages(step, row, star.receivers)
+        if self._exchanges is not None:
+            return await self._exchanges.ask(link, step, rows, star.receivers, more.get("attached"), self._take_reports)
+        received = await self.send_and_gather(link, self.model, step, rows, star, quorum, minimum, **more)
+        return received.of(int(link.nodes[0]))
+
+    def _with_messages(self, step: int, row: torch.Tensor, clients: np.ndarray) -> tuple[torch.Tensor, dict[str, Any]]:
+        """Return the request (1, d) for a row (d,), and the arguments of `Link.send` for messages and uploads."""
         more: dict[str, Any] = {}
         if (own := self.job.own_server) is not None:
             if self.model.attached:
                 with self.job.recorder.phase("communicate"):
-                    row, more["attached"] = own.request(row, star.receivers)
+                    row, more["attached"] = own.request(row, clients)
             more |= {"answer_sizes": own.sizes} if self.update.attached else {}
-        rows = self._with_factor(step, row[None])
-        received = await self.send_and_gather(link, self.model, step, rows, star, quorum, minimum, **more)
-        return received.of(int(link.nodes[0]))
+        return self._with_factor(step, row[None]), more
 
     async def ask_all(self, link: Link, step: int, row: torch.Tensor, clients: np.ndarray) -> Gathered:
         """Send a row (d,) to these clients, and return the updates of all whose process is alive."""

@@ -23,6 +23,7 @@ from kuiper._base.memory.pieces import is_large
 from kuiper._base.roles import SERVER
 from kuiper.algorithms.attachments import attached
 from kuiper.algorithms.federated.client_states import ClientStates
+from kuiper.algorithms.federated.exchanges import Exchanges
 from kuiper.algorithms.federated.scoring import ClientScoring
 from kuiper.algorithms.local_rounds import Updates as Updates
 from kuiper.algorithms.local_rounds import steps_per_round, train_round
@@ -165,6 +166,11 @@ class Clients(ServerAlgorithm):
         is_users = self.job.learner.model.step.facts.key  # It may have an upload, or return more numbers later.
         return replace(channel, attached=MAX_BYTES, check_attached=check) if is_users else channel
 
+    @cached_property
+    def _exchanges(self) -> Exchanges | None:
+        own, has_several = self.job.own_server, self.job.learner.model.messages.exchanges > 1
+        return Exchanges(self.job, own, self.model) if own and has_several else None
+
     def _planned_work(self, step: int) -> tuple[float | np.ndarray, float, float]:
         return self.steps_of, *super()._planned_work(step)[1:]
 
@@ -217,11 +223,11 @@ class Clients(ServerAlgorithm):
             states.state = source.untrained(self.job.theta, self.fresh_stored_state)
         if self.stateful:
             self._checkpointer.restore_sparse(link, states, self._saved_parts)
-        training = self._answer_requests(link, states)
-        if self._scoring is None:
-            await training
-        else:
-            await asyncio.gather(training, self._answer_evaluations(link, self._scoring, states))
+        exchanges = range(1, self.job.learner.model.messages.exchanges + 1)
+        answering = [self._answer_requests(link, states, exchange) for exchange in exchanges]
+        if self._scoring is not None:
+            answering.append(self._answer_evaluations(link, self._scoring, states))
+        await (asyncio.gather(*answering) if answering[1:] else answering[0])
         await self._after_requests(link)
         if self.stateful:
             self._checkpointer.save_sparse(link, self._last_step, states, self._saved_parts)
@@ -230,20 +236,25 @@ class Clients(ServerAlgorithm):
         for step in filter(self.evaluates, self.steps()):
             await scoring.answer(link, step, states, partial(self._after_evaluation, link, step))
 
-    async def _answer_requests(self, link: Link, states: ClientStates) -> None:
-        job, errors = self.job, list(self.errors(0))
+    async def _answer_requests(self, link: Link, states: ClientStates, exchange: int) -> None:
+        job, errors, several = self.job, list(self.errors(0)), self._exchanges
         # On the wall clock, a client answers as soon as it has trained.
         in_a_race = not job.counts_known and getattr(job.learner, "engine", None) == "sequential"
         chunk_size = len(job.nodes) if self.sums else 1 if in_a_race else job.learner.chunk_size
-        async for request in link.requests(self.model, chunk_size):
+        requests = several.requests(link, exchange, chunk_size) if several else link.requests(self.model, chunk_size)
+        async for request in requests:
             job.checkpoints.reached = request.step
-            if self.stateful:
+            if self.stateful and exchange == 1:
                 self._checkpointer.save_sparse(link, request.step - 1, states, self._saved_parts)
             if not len(request.nodes):
                 continue
             self._training_step.tally.take()  # The server may have trained on root data.
             with job.recorder.phase("compute"):
                 rows, columns = (self.summed if self.sums else self._answer)(self._take_factor(request), states)
+            if several and job.learner.model.messages.is_report:
+                del rows
+                await several.report(link, exchange, request, columns)
+                continue
             if self._sent_weights.size and job.learner.batches.adversary.layout is not None:  # It takes `model`.
                 request = self._sent_weights.opened(request)
             left_out = states.of(request.nodes, errors)
@@ -282,6 +293,8 @@ class Clients(ServerAlgorithm):
             columns = columns | {
                 PASSES: measured_passes(self.job, request.nodes, self._samples_per_pass(request.nodes))
             }
+        if self.job.learner.model.messages.is_report:
+            return rows, columns
         self.update._check(rows, len(request.nodes))  # a partial sum would hide another width
         rows = self.local_dp.privatise(rows, self.job.seed, request.nodes, request.step)
         self.learn_from(self.counted(rows, request) if own else rows, request.row, request.step, own)

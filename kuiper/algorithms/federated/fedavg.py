@@ -49,9 +49,9 @@ class FedAvg(FederatedMethod):
         rounds.announce()
         async for step, server in self.server_steps(link, self.server_optimizer.init(self.job.theta)):
             row = self.message(server.theta, server.state)
-            server.answers = server.usable = self._opened(
-                server, await self.ask_all(link, step, row, rounds.cohort(step))
-            )
+            answers = await self.ask_all(link, step, row, rounds.cohort(step))
+            server.answers = server.usable = self._opened(link, step, answers)
+            del answers
             server.loss = self.honest_loss(server.answers)
             if not rounds.exhausted:
                 with self.job.recorder.phase("aggregate"):

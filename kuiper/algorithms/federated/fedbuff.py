@@ -35,6 +35,9 @@ class FedBuff(FedAvg):
 
     Running statistics are not stale changes added to newer values: they become the mean of the clients' own values.
 
+    On the virtual clock, a client's function is called only once its update counts, with the model and the message of
+    the round in which the client began. An update that is dropped therefore leaves the client's state as it was.
+
     Args:
         buffer: K, updates of a step.
         concurrency: M, clients at work at once.
@@ -60,7 +63,8 @@ class FedBuff(FedAvg):
 
     @cached_property
     def update(self) -> Channel:
-        return replace(super().update, collected=True, attached=0)
+        channel, has_upload = super().update, "upload" in self._training_step.facts.takes
+        return replace(channel, collected=True, attached=channel.attached if has_upload else 0)
 
     @cached_property
     def model(self) -> Channel:
@@ -80,7 +84,14 @@ class FedBuff(FedAvg):
         super().warm_up()
 
     def _own_state_refusal(self) -> str:
-        return "no checkpoint matches the state of asynchronous clients, which answer for older rounds"
+        if self.job.counts_known:
+            return super()._own_state_refusal()
+        return "no checkpoint matches the state of asynchronous clients on the wall clock (`clock: virtual` keeps it)"
+
+    def _check_own_code(self) -> None:
+        if (step := self._training_step).facts.keeps_for_statistics:  # Stored runs have no checkpoints of such clients.
+            step.facts = replace(step.facts, keeps="")
+        super()._check_own_code()
 
     async def serve(self, link: Link) -> None:
         self.in_flight = link.in_flight
@@ -96,9 +107,10 @@ class FedBuff(FedAvg):
         asked = np.concatenate([now, next_ones])
         if self.in_flight.keeps_models:
             self._rows_by_step = self.in_flight.models | {step: row}
+        rows, more = self._with_messages(step, row, asked)
         with phase("communicate"):
             star = Exchange(asked, np.repeat(link.nodes, len(asked)))
-            await link.send(self.model, step, link.nodes, self._with_factor(step, row[None]), along=star)
+            await link.send(self.model, step, link.nodes, rows, along=star, **more)
         with phase("wait"):
             return await link.collect(self.update, self.wanted, self.concurrency, step - self.max_staleness)
 

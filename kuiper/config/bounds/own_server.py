@@ -67,6 +67,10 @@ def refusals(conf: Conf, takes: Takes, plan: ScoringPlan) -> Iterator[tuple[str,
         for key, said in unsupported.items():
             yield key, f"{said}, and algorithm {algorithm['_name_']} {_unsupported(algorithm, key)}", remedy
         return
+    if "concurrency" in algorithm and conf["clock"] == "wall":
+        for key, said in {key: said for key, said in used if key != SERVER_UPDATE}.items():
+            message = f"{said}, and on the wall clock no checkpoint matches asynchronous clients and their messages"
+            yield key, message, "write `clock: virtual`"
     if conf[SERVER_SELECT]:
         yield from _against_select(conf)
     if "send" in takes[SERVER_MESSAGE]:
@@ -119,6 +123,9 @@ def _against_select(conf: Conf) -> Iterator[tuple[str, str, str]]:
 def _against_send(conf: Conf, takes: Takes, plan: ScoringPlan) -> Iterator[tuple[str, str, str]]:
     if shares_no_weights(conf["algorithm"]):
         yield SERVER_MESSAGE, "takes `send`, and no weights travel under local_only", "write `algorithm: fedavg`"
+    if "concurrency" in conf["algorithm"]:
+        message = "takes `send`, and an asynchronous server keeps only the global models that its clients began from"
+        yield SERVER_MESSAGE, message, "return the tensors in the message, and load them in local_update"
     if _takes_scale(conf):
         message = "takes `scale`, and with the `send` of server_message, `model + scale * update` is no client's model"
         yield "aggregator", message, "choose another aggregator, or use `client.weights` in a server_update"
@@ -152,8 +159,6 @@ def _unsupported(algorithm: Conf, key: str) -> str:
         return "has no server that selects clients for rounds"
     if key == SERVER_SELECT:
         return "is asynchronous, so it has no cohort per round" if "concurrency" in algorithm else ""
-    if "concurrency" in algorithm and key != SERVER_UPDATE:
-        return "is asynchronous, so its clients answer the messages of different rounds"
     reason = next((one.get("_refuses_", {}).get("local_update") for one in built_in), None)
     return f"accepts no own functions: it {reason}" if reason else ""
 

@@ -100,7 +100,7 @@ def _selection(conf: dict[str, Any]) -> tuple[str, str] | None:
     cohort = algorithm.get(algorithm.get("_cohort_"), conf["num_workers"])
     if forced > cohort:
         return f"a round has {cohort} clients", f"write at most {cohort}"
-    if algorithm.get("overcommit", 1) > 1 and conf["byzantine_timing"] is None:
+    if registry.overcommit(conf) > 1 and conf["byzantine_timing"] is None:
         return (
             f"with algorithm.overcommit {algorithm['overcommit']} a selected attacker may be too slow to count",
             "write `overcommit: 1.0` or `byzantine_timing: first`; `byzantine_timing: device` accepts slow attackers",

@@ -11,6 +11,7 @@ import torch
 
 from kuiper import random
 from kuiper._base.score.undefined import warn_once
+from kuiper.boundary.functions import in_exchange
 from kuiper.boundary.guard import WeightGuard
 from kuiper.errors import JobFailed, SpecError
 from kuiper.learner.batches import Batches
@@ -109,7 +110,8 @@ class UpdateEngine(StepEngine):
         model, losses = self.model, []
         theta = theta.clone() if theta.data_ptr() == model.theta.data_ptr() else theta
         model.train_mode()
-        keys = random.keys(self.batches.seed, "dropout", nodes, numbers[0]).tolist()
+        purpose = in_exchange("dropout", model.messages.exchange)
+        keys = random.keys(self.batches.seed, purpose, nodes, numbers[0]).tolist()
         for index, node in enumerate(nodes.tolist()):
             first = theta if theta.dim() == 1 else theta[index]
             self.changes.load(first)
@@ -167,6 +169,8 @@ class UpdateEngine(StepEngine):
         loss = own.update(batches, given, has_changed)
         if rates.are_replaced and set(scales) != {1.0}:
             warn_once(self, "scheduler", _KEPT_RATE_WINS)
+        if self.model.messages.is_report:  # Neither the weights nor the optimizer's state are kept.
+            return loss
         if adjusts and not steps and self._has_changed(first):  # A GradScaler skips the steps that overflow.
             raise _not_applied("it did not call `optimizer.step()`")
         if own.keeps_optimizer:

@@ -19,7 +19,7 @@ from kuiper.boundary.codec.reading import load
 from kuiper.boundary.codec.surroundings import Globals
 from kuiper.boundary.codec.writing import Stored, store
 from kuiper.boundary.fingerprints import fingerprint
-from kuiper.boundary.functions import TRAIN_STEP
+from kuiper.boundary.functions import EXCHANGE, TRAIN_STEP
 from kuiper.boundary.guard import SAMPLE_EVERY
 from kuiper.boundary.links import find_links, restore_links
 from kuiper.boundary.objects import MODEL, Change, Keys, Objects, restoring_globals
@@ -119,6 +119,8 @@ class NodeCalls:
         takes, messages = function.takes, self.messages
         state = kept.setdefault("state", {}) if "state" in takes else {}
         found = {"node": node, "step": step, "state": state, "upload": {}, "label_counts": self._equal_counts}
+        if EXCHANGE in takes:
+            found[EXCHANGE] = messages.exchange
         if "byzantine" in takes:
             found["byzantine"] = batches is not None and node in batches.adversary.byzantine
         if "received" in takes:

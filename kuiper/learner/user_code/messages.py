@@ -32,6 +32,8 @@ class NodeMessages:
         first: returns the first round's message for the initial module. Trial calls receive it.
 
     Attributes:
+        exchanges: their number in a round. It is set before the trial.
+        exchange: the one that nodes answer now. Trial calls answer the first.
         from_server: returns a node's message in this process, as bytes, if none has arrived for it.
         per_client: True if each client gets a message of its own.
         read_in_scoring: True if the score of a node depends on its id, its state or its message.
@@ -44,6 +46,7 @@ class NodeMessages:
 
     def __init__(self, first: Callable[[nn.Module], Any] | None = None) -> None:
         self._first, self.is_first = first, True
+        self.exchanges = self.exchange = 1
         self.trial_upload: int | None = None
         self.from_server: Callable[[int], np.ndarray] | None = None
         self.per_client = self.read_in_scoring = False
@@ -53,6 +56,11 @@ class NodeMessages:
         self.device = torch.device("cpu")
         self._arrived: Mapping[int, np.ndarray] = {}
         self._uploads: dict[int, np.ndarray] = {}
+
+    @property
+    def is_report(self) -> bool:
+        """True before the last exchange of a round. Changes to the weights are then discarded."""
+        return self.exchange < self.exchanges
 
     def start(self, module: nn.Module) -> None:
         """Compute the message for trial calls from the untrained module, unless that is done."""
@@ -85,11 +93,11 @@ class NodeMessages:
         if self.from_server is not None and self.read_in_scoring:
             arrived |= {node: self.from_server(node) for node in nodes if node not in arrived}
         uploads = {node: self._uploads[node] for node in nodes if node in self._uploads}
-        return arrived, uploads, self.is_first, self.scored, self.from_server is not None
+        return arrived, uploads, self.is_first, self.scored, self.exchange, self.from_server is not None
 
     def borrow(self, lent: tuple[Any, ...]) -> None:
         """In such a copy, continue from the result of `lend`. Asking for any other message raises KeyError."""
-        self._arrived, self._uploads, self.is_first, self.scored, has_server = lent
+        self._arrived, self._uploads, self.is_first, self.scored, self.exchange, has_server = lent
         self.from_server = self._arrived.__getitem__ if has_server else None
 
     def give_back(self) -> dict[int, np.ndarray]:

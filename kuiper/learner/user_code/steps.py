@@ -177,12 +177,23 @@ class UserStep(Step):
         copies = chain([batch], map(cloned, repeat(cloned(batch))))  # The function may write to its batches.
         loss, facts = self._trial(copies)
         self.facts = replace(facts, reads_statistics=self.reads_statistics)
+        if self._messages.exchanges > 1:
+            self.facts = self._for_later_exchanges()
         call = partial(self._trial_call, copies, facts.trial_batches)
         if self.calls.last_changes and self.states is None:
             self.facts = self._with_needed_attribute(call)
         if self._keeps_unstorable and self.states is not None:
             self._try_resuming(call)
         return loss
+
+    def _for_later_exchanges(self) -> StepFacts:
+        """Return facts that also hold for the exchanges after the first, whose messages no trial call can have.
+
+        These may return a loss and other numbers, and may read any attribute of an instance or of the first exchange.
+        """
+        changed = [each.name for each in self.calls.last_changes]
+        keeps = next(iter(changed), "" if isinstance(self.function.function, partial) else "self")
+        return replace(self.facts, numbers=(), returns_loss=True, keeps=keeps)
 
     def late_trial(self, inputs: Any, targets: Any) -> None:
         if not (self.facts.takes & {"step", "node", "state"} or self.calls.last_changes):

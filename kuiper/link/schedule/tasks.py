@@ -9,21 +9,27 @@ from __future__ import annotations
 import heapq
 from collections.abc import Awaitable, Callable
 from dataclasses import replace
+from functools import partial
 from typing import NamedTuple
 
 import numpy as np
 import torch
 
-from kuiper.link.channel import PASSES, STEP, Channel
+from kuiper.boundary.messages import EMPTY
+from kuiper.link.channel import ATTACHED, PASSES, STEP, Channel
 from kuiper.link.clock import VirtualClock
-from kuiper.link.gathered import Gathered
+from kuiper.link.gathered import Attached, Gathered
 from kuiper.link.in_flight import Working
+from kuiper.link.transport.wire import attachment_bytes
 
-Compute = Callable[[Channel, int, np.ndarray, torch.Tensor, int, int], Awaitable[Gathered]]
-"""(channel of the request, step, nodes (k,), row (d,), asker, minimum) -> the answers of the nodes.
+Compute = Callable[[Channel, int, np.ndarray, torch.Tensor, int, int, Attached | None], Awaitable[Gathered]]
+"""(channel of the request, step, nodes (k,), row (d,), asker, minimum, attached) -> the answers of the nodes.
 
 Where processes are lost there may be fewer, but not fewer than the minimum.
 """
+_MESSAGE, _EVERYONE = "message", -1
+_TOLERANCE = 0.01
+"""The share of a task's time by which the size of its attachment may be misjudged. Even a number's length varies."""
 
 
 class Task(NamedTuple):
@@ -56,6 +62,8 @@ class VirtualTasks(Working):
         """A heap: the next to end comes first."""
         self._begun = 0
         self.models = {}
+        self._messages: dict[tuple[int, int], np.ndarray] = {}
+        """The attachments of the open requests, by step and by receiver or _EVERYONE."""
 
     @property
     def working(self) -> np.ndarray:
@@ -74,18 +82,21 @@ class VirtualTasks(Working):
         if any(version < self.request.step for version in by_version):
             # Workers checkpoint their state when they learn of a new step, which must be before they answer in it.
             nobody, row = np.empty(0, np.int64), self.models[self.request.step]
-            await self._compute(self.request.channel, self.request.step, nobody, row, self._server, 0)
+            await self._compute(self.request.channel, self.request.step, nobody, row, self._server, 0, None)
         parts = []
         for version, nodes in sorted(by_version.items()):
+            model, row = self.request.channel, self.models[version]
+            attached = {node: self._messages.get(self._key(version, node), EMPTY) for node in nodes}
             part = await self._compute(
-                self.request.channel, version, np.sort(nodes), self.models[version], self._server, 0
+                model, version, np.sort(nodes), row, self._server, 0, attached if model.attached else None
             )
             parts.append(replace(part, rows=part.rows.clone()))  # the link may reuse its memory for the next
         self.models = {task.version: self.models[task.version] for task in self._running}
+        needed = {self._key(task.version, task.node) for task in self._running}
+        self._messages = {key: each for key, each in self._messages.items() if key in needed}
         got, task_of = Gathered.joined(parts or [Gathered.none(channel)]), {task.node: task for task in tasks}
-        if channel.passes is not None and PASSES in got.columns:  # Later tasks have begun, so these times stand.
-            channel.passes.misjudged += channel.passes.note(got.nodes, got.columns[PASSES])
         counted = [task_of[node] for node in got.nodes.tolist()]
+        self._correct_estimates(channel, got)
         lost = np.setdiff1d(list(task_of), got.nodes).astype(np.int64)  # with their process
         return replace(
             got,
@@ -94,6 +105,23 @@ class VirtualTasks(Working):
             missing=np.union1d(np.array([task.node for task in missing], np.int64), lost),
             dropped=np.unique(np.array([task.node for task in missing if task.lost], np.int64)),
         )
+
+    def _key(self, version: int, node: int) -> tuple[int, int]:
+        return version, node if self.request.channel.attached_per_receiver else _EVERYONE
+
+    def _correct_estimates(self, channel: Channel, got: Gathered) -> None:
+        """Take the true work and sizes of some answers. Later tasks have begun, so the times of these stand."""
+        wrong = None
+        if (sizes := self.request.answer_sizes) is not None and ATTACHED in got.columns:
+            true = attachment_bytes(got.columns[ATTACHED])
+            seconds = partial(self._clock.expected, self.request.channel, got.nodes)
+            if not np.allclose(seconds(sizes.of(got.nodes)), seconds(true), rtol=_TOLERANCE, atol=0):
+                wrong = sizes
+            sizes.note(got.nodes, true)
+        if channel.passes is not None and PASSES in got.columns and channel.passes.note(got.nodes, got.columns[PASSES]):
+            wrong = channel.passes
+        if wrong is not None:
+            wrong.misjudged += 1
 
     def _next(self, count: int, concurrency: int | None, oldest: int) -> tuple[list[Task], list[Task]]:
         """Go on until `count` answers have arrived, or nobody works any more; move the server's clock there.
@@ -121,7 +149,13 @@ class VirtualTasks(Working):
     def _begin(self, nodes: np.ndarray, now: float) -> None:
         if not len(nodes):
             return
-        arrival, leaves = now + self._clock.expected(self.request.channel, nodes), self._clock.leaves(nodes, now)
+        request, attached = self.request, np.zeros(len(nodes), np.int64)
+        if request.attached is not None:
+            self._messages |= {self._key(request.step, node): request.attached[node] for node in nodes.tolist()}
+            attached += attachment_bytes(request.attached[node] for node in nodes.tolist())
+        if request.answer_sizes is not None:
+            attached += request.answer_sizes.of(nodes)
+        arrival, leaves = now + self._clock.expected(request.channel, nodes, attached), self._clock.leaves(nodes, now)
         ends = np.maximum(np.minimum(arrival, leaves), now)
         for node, end, lost in zip(nodes.tolist(), ends.tolist(), (leaves <= arrival).tolist(), strict=True):
             self._begun += 1
@@ -129,7 +163,7 @@ class VirtualTasks(Working):
 
     @property
     def state(self) -> dict[str, torch.Tensor]:
-        """The running tasks, and the models that they began from; {} without any."""
+        """The running tasks, and the models and messages that they began from; {} without any."""
         if not self._running:
             return {}
         versions = sorted({task.version for task in self._running})
@@ -137,6 +171,7 @@ class VirtualTasks(Working):
             "tasks": torch.tensor(sorted(self._running), dtype=torch.float64),
             "versions": torch.tensor(versions),
             "models": torch.stack([self.models[version] for version in versions]),
+            **{f"{_MESSAGE} {step} {node}": torch.from_numpy(each) for (step, node), each in self._messages.items()},
         }
 
     @state.setter
@@ -149,3 +184,6 @@ class VirtualTasks(Working):
         ]
         self._begun = max(task.number for task in self._running)
         self.models = dict(zip(state["versions"].tolist(), state["models"], strict=True))
+        for name in (name for name in state if name.startswith(_MESSAGE)):
+            _, step, node = name.split()
+            self._messages[int(step), int(node)] = state[name].cpu().numpy()

@@ -46,7 +46,8 @@ def user_step(conf: Mapping[str, Any], allow: Sequence[str], calls: NodeCalls) -
         return None
     target = partial(getattr(ready_steps, given)) if isinstance(given, str) else own_function(key, conf, allow)
     function = calls.functions[key] = node_function(key, target, conf)
-    first_round_only = bool(conf["server_message"]) and "received" in function.takes
+    calls.messages.exchanges = registry.exchanges(conf)
+    first_round_only = bool(conf["server_message"] and "received" in function.takes) or calls.messages.exchanges > 1
     arguments = function, calls, getattr(torch, conf["precision"]), first_round_only
     if key == TRAIN_STEP:
         return UserStep(*arguments, discards_quietly=given == "lightning")  # A Trainer discards them too.

@@ -14,8 +14,9 @@ from kuiper.algorithms.parts import Recording, Training
 from kuiper.algorithms.sent_weights import SentWeights
 from kuiper.algorithms.server_audit import AuditedJob, ServerAudit
 from kuiper.attacks.adversary import Adversary
-from kuiper.boundary.functions import SERVER_MESSAGE
+from kuiper.boundary.functions import EXCHANGE, SERVER_MESSAGE
 from kuiper.config.arguments import Takes, scoring_reads, sends_own_weights
+from kuiper.config.bounds import exchanges
 from kuiper.config.bounds import own_server as bounds
 from kuiper.config.bounds.peer_rounds import accepts_peer_update
 from kuiper.config.bounds.step_needs import lineage_of
@@ -67,6 +68,8 @@ class ServerBuilder(ModelBuilder):
             raise SpecError(
                 "is not derived from FedAvg, which calls the server's functions", "derive it", key="algorithm"
             )
+        if registry.exchanges(conf) > 1:
+            self._check_exchanges(method)
         reads = scoring_reads(conf, takes)
         messages.per_client, messages.read_in_scoring = "client" in takes[SERVER_MESSAGE], bool(reads)
         sent = SentWeights(learner.size if sends_own_weights(takes) else 0)
@@ -91,6 +94,18 @@ class ServerBuilder(ModelBuilder):
         if self.loads_test_set:
             self._report_unused(takes, training)
         return server
+
+    def _check_exchanges(self, method: type[FedAvg]) -> None:
+        """Raise SpecError if the algorithm's class or one of the user's functions would ignore the exchanges."""
+        for name in ("ask", "ask_cohort", "work"):
+            if getattr(method, name) is not getattr(FedAvg, name):
+                text = f"is {registry.exchanges(self.conf)}, and {method.__name__} replaces `{name}`, which runs them"
+                raise SpecError(text, "keep that method of FedAvg, or use one exchange", key=exchanges.KEY)
+        functions = self._node_calls.functions | self._server_functions
+        naming = {key: each for key, each in functions.items() if EXCHANGE in (*each.takes, *each.left_out)}
+        takes = {key: EXCHANGE in each.takes for key, each in naming.items()}
+        for key, text, remedy in exchanges.against_functions(self.conf, takes):
+            raise SpecError(text, remedy, key=key)
 
     def peer_code(self, learner: Learner, plan: ScoringPlan) -> PeerCode | None:
         """Return the user's code that needs the model of a peer; None for a job without any.

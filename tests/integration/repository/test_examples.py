@@ -379,6 +379,33 @@ def test_fedasync(tmp_path):
     job.assert_saved(history[-1].state_dict())
 
 
+def test_fediir(tmp_path):
+    """The loop follows the authors' round: the mean gradient of the classifier over all batches of the cohort comes first."""
+    job = Job("fediir", tmp_path, [*FEDERATED, "algorithm.local_epochs=null", "local_update.penalty=0.5"])
+    server = initial(job.code.Net, **DIGITS)
+    average = [torch.zeros_like(each) for each in server.head.parameters()]
+    for number, cohort in enumerate(COHORTS):
+        loaders = [job.batches_of(client, number * LOCAL_STEPS + 1, LOCAL_STEPS) for client in cohort]
+        server.zero_grad()
+        for x, y in (batch for loader in loaders for batch in loader):
+            (F.cross_entropy(server(x), y) / (len(cohort) * LOCAL_STEPS)).backward()
+        average = [0.95 * old + 0.05 * each.grad for old, each in zip(average, server.head.parameters())]
+        models = [copy.deepcopy(server) for _ in cohort]
+        for model, loader in zip(models, loaders):
+            optimizer = optim.SGD(model.parameters(), 0.05, momentum=0.9)
+            for x, y in loader:
+                loss = F.cross_entropy(model(x), y)
+                own = torch.autograd.grad(loss, list(model.head.parameters()), create_graph=True)
+                descend(optimizer, loss + 0.5 * sum(F.mse_loss(*pair, reduction="sum") for pair in zip(own, average)))
+        server.load_state_dict(mean_state(models))
+    job.assert_saved(server.state_dict())
+    x, y = job.test_set()
+    assert_classifier_scores(job.scores, server(x), y)
+    model, head, rounds = 4 * (64 * 64 + 64 + 650), 4 * 650, events(tmp_path, "step")
+    assert len(rounds) == 3 and not caveats_in(tmp_path)
+    assert all(0 < each[way] / 3 - model - head < 250 for each in rounds for way in ("bytes_in", "bytes_out"))  # The rest is headers.
+
+
 def test_method(tmp_path):
     functions = ["local_update={_target_: method.client, mu: 0.5}", "aggregator={_target_: method.clipped_mean}"]
     job = Job("method", tmp_path, [*FEDERATED, "~study", "~validation", "num_byzantine=0", "optimizer.lr=0.3", *functions])
@@ -503,6 +530,7 @@ LEARNED = {
     "feddf": ("top_1", 92, 100),
     "pyramidfl": ("top_1", 88, 100),
     "fedasync": ("top_1", 90, 100),
+    "fediir": ("top_1", 90, 100),
     "zeno": ("top_1", 90, 100),
     "gan": ("energy_distance", -0.1, 0.8),
     "gpt_diloco": ("perplexity", 1.1, 1.6),

@@ -133,7 +133,7 @@ def test_processes_resume_exactly_or_with_a_caveat(conf, caveats, tmp_path):
 
 
 def test_only_an_attribute_that_carries_over_needs_an_algorithm_with_state(tmp_path):
-    conf = {"algorithm": {"fedbuff": {"concurrency": 4, "buffer": 2, "local_steps": 1}}}
+    conf = {"algorithm": {"fedavg": {"clients_per_round": 2, "local_steps": 1}}, "aggregator": {"fltrust_root": {"root_samples": 8}}}
     assert events(run(tmp_path, conf | {"local_update": own("width")}), "end")
     with pytest.raises(SpecError, match="model.width"):
         run(tmp_path, conf | {"local_update": own("shrinking")})

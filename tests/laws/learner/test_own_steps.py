@@ -132,7 +132,7 @@ def test_check_refuses_what_would_be_ignored(conf, says, tmp_path):
     (job("fedprox") | {"local_update": own("with_closure")}, "passes a closure"),
     (job("fedavg") | {"local_update": own("by_hand"), "selector": "oort"}, "returns no loss"),
     (job("qfedavg") | {"local_update": own("by_hand")}, "needs each client's loss"),
-    *((job(name) | {"train_step": own("remembering")}, "needs a state for each node") for name in ("fedbuff", "ditto", "learn", "byzsgd")),
+    *((job(name) | {"train_step": own("remembering")}, "needs a state for each node") for name in ("ditto", "learn", "byzsgd")),
     ({"optimizer": own("Counting", lr=0.1)}, "local_update"),
 ])
 def test_a_job_fails_instead_of_training_differently(conf, says, tmp_path):

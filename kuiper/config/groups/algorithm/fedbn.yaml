@@ -10,9 +10,10 @@ _unit_: round
 _cohort_: clients_per_round
 _personal_: statistics
 _attacks_: [rows, labels, inputs, batches, gather, nothing_sent]
-_bounds_: {clients_per_round: [1, null], overcommit: [1, null], local_steps: [1, null], local_epochs: [1.0e-6, null]}
+_bounds_: {clients_per_round: [1, null], overcommit: [1, null], local_steps: [1, null], local_epochs: [1.0e-6, null], exchanges: [1, 100]}
 _choices_: {weighting: [samples, uniform]}
-_types_: {local_epochs: float}
+_types_: {local_epochs: float, exchanges: int}
+_beside_: [exchanges]
 _only_with_: {local_steps: {local_epochs: null}}
 clients_per_round: 10
 overcommit: 1.3
@@ -20,3 +21,5 @@ local_steps: 20
 # passes over a client's own samples, instead of local_steps
 local_epochs: null
 weighting: samples
+# requests and answers in a round, for a local_update that reports before it trains; null is 1
+exchanges: null

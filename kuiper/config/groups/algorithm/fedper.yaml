@@ -10,9 +10,10 @@ _unit_: round
 _cohort_: clients_per_round
 _personal_: parameters
 _attacks_: [rows, labels, inputs, batches, gather, nothing_sent]
-_bounds_: {clients_per_round: [1, null], overcommit: [1, null], local_steps: [1, null], local_epochs: [1.0e-6, null], private_layers: [0, null]}
+_bounds_: {clients_per_round: [1, null], overcommit: [1, null], local_steps: [1, null], local_epochs: [1.0e-6, null], private_layers: [0, null], exchanges: [1, 100]}
 _choices_: {weighting: [samples, uniform]}
-_types_: {local_epochs: float}
+_types_: {local_epochs: float, exchanges: int}
+_beside_: [exchanges]
 _only_with_: {local_steps: {local_epochs: null}, private_layers: {head: []}}
 clients_per_round: 10
 overcommit: 1.3
@@ -24,3 +25,5 @@ weighting: samples
 private_layers: 1
 # names or patterns of submodules or parameters that stay, instead of private_layers
 head: []
+# requests and answers in a round, for a local_update that reports before it trains; null is 1
+exchanges: null

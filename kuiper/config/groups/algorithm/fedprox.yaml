@@ -8,9 +8,10 @@ _server_: true
 _unit_: round
 _cohort_: clients_per_round
 _attacks_: [rows, labels, inputs, batches, gather, nothing_sent]
-_bounds_: {clients_per_round: [1, null], overcommit: [1, null], local_steps: [1, null], local_epochs: [1.0e-6, null], proximal_mu: [0, null]}
+_bounds_: {clients_per_round: [1, null], overcommit: [1, null], local_steps: [1, null], local_epochs: [1.0e-6, null], proximal_mu: [0, null], exchanges: [1, 100]}
 _choices_: {weighting: [samples, uniform]}
-_types_: {local_epochs: float}
+_types_: {local_epochs: float, exchanges: int}
+_beside_: [exchanges]
 _only_with_: {local_steps: {local_epochs: null}}
 clients_per_round: 10
 overcommit: 1.3
@@ -19,3 +20,5 @@ local_steps: 20
 local_epochs: null
 weighting: samples
 proximal_mu: 0.1
+# requests and answers in a round, for a local_update that reports before it trains; null is 1
+exchanges: null

@@ -1,0 +1,78 @@
+"""Checks of `algorithm.exchanges`."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Mapping
+from pathlib import Path
+from typing import Any
+
+from kuiper import registry
+from kuiper.boundary.functions import EXCHANGE, FUNCTIONS, LOCAL_UPDATE, SERVER_MESSAGE, SERVER_UPDATE
+from kuiper.compat.keys import without_parameter
+from kuiper.config import inline, targets
+from kuiper.registry import EXCHANGES, Conf
+from kuiper.spec.job import Spec
+from kuiper.spec.problems import Report
+
+KEY = f"algorithm.{EXCHANGES}"
+TAKERS = (LOCAL_UPDATE, SERVER_MESSAGE, SERVER_UPDATE)
+"""The functions that are called in each exchange."""
+_ONE_EXCHANGE = "leave out one of the two"
+
+
+def with_owner(algorithm: dict[str, Any], folder: Path) -> dict[str, Any]:
+    """Return a user's group file that inherits `exchanges`, with the parameter kept from the subclass.
+
+    A subclass whose constructor has a parameter of that name keeps it, as in the releases before this key.
+    """
+    inherited = [each["_bounds_"][EXCHANGES] for each in registry.table("algorithm").values() if EXCHANGES in each]
+    bounds, beside = algorithm.get("_bounds_"), algorithm.get("_beside_") or []
+    if not (isinstance(bounds, dict) and bounds.get(EXCHANGES) in inherited and isinstance(beside, list)):
+        return algorithm
+    if EXCHANGES not in targets.constructor_names(str(algorithm.get("_target_")), folder):
+        return algorithm | {"_beside_": [*dict.fromkeys([*beside, EXCHANGES])]}
+    value = algorithm.get(EXCHANGES)
+    return without_parameter(algorithm, EXCHANGES) | ({} if value is None else {EXCHANGES: value})
+
+
+def against_functions(conf: Conf, takes: Mapping[str, bool]) -> Iterator[tuple[str, str, str]]:
+    """Yield the key, message and remedy for each function that cannot tell the exchanges apart.
+
+    Args:
+        takes: for each function that names `exchange`, True if it gets that argument.
+    """
+    count, remedy = registry.exchanges(conf), f"give it a parameter `{EXCHANGE}` without a default"
+    if conf[LOCAL_UPDATE] and LOCAL_UPDATE not in takes:
+        yield LOCAL_UPDATE, f"takes no `{EXCHANGE}`, and {KEY} is {count}", remedy
+    for key in (key for key, is_passed in takes.items() if not is_passed):
+        yield key, f"has its own value for `{EXCHANGE}`, which it would keep in all {count} exchanges", remedy
+
+
+def _against_settings(conf: Conf) -> Iterator[tuple[str, str]]:
+    if not conf[LOCAL_UPDATE]:
+        yield "only a local_update can report", "write the client as `local_update: {_target_: mine.client}`"
+    if not conf[SERVER_UPDATE]:
+        yield "no server_update reads the reports", "add `server_update: {_target_: mine.server}`"
+    if conf["deadline"]:
+        yield "a `deadline` is for rounds of one exchange", _ONE_EXCHANGE
+    for key in ("central_dp", "local_dp"):
+        if (conf.get(key) or {}).get("_name_", "none") != "none":
+            yield f"{key} does not cover the reports", _ONE_EXCHANGE
+    if conf["fine_tune_steps"]:
+        yield "`fine_tune_steps` calls local_update without a server to report to", _ONE_EXCHANGE
+
+
+def check(conf: dict[str, Any], spec: Spec, simulate: bool, report: Report) -> None:
+    """Report the settings that several exchanges cannot go with, and the signatures that the user's files show."""
+    if (count := registry.exchanges(conf)) == 1:
+        return
+    for reason, remedy in _against_settings(conf):
+        report(KEY, f"is {count}, and {reason}", remedy)
+    takes, folder = {}, spec.path.parent
+    for key in (key for key in TAKERS if inline.is_inline(conf[key])):
+        if (names := targets.parameters(conf[key]["_target_"], folder)) is None:
+            takes[key] = True  # Building the job will tell.
+        elif EXCHANGE in names:
+            takes[key] = EXCHANGE in targets.required_of_rule(conf[key], folder, len(FUNCTIONS[key].positional))
+    for refusal in against_functions(conf, takes):
+        report(*refusal)
