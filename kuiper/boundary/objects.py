@@ -10,7 +10,7 @@ from collections import deque
 from collections.abc import Collection, Iterable, Iterator, Mapping
 from contextlib import contextmanager, suppress
 from functools import partial
-from itertools import chain, islice
+from itertools import chain, filterfalse, islice
 from types import FunctionType, ModuleType
 from typing import Any, Literal, NamedTuple
 
@@ -23,6 +23,7 @@ from kuiper._base.tensors import storage_of
 from kuiper.boundary import places
 from kuiper.boundary.kinds import TENSOR_HOOKS, is_described, is_iterator, is_users_module, slots_of
 from kuiper.boundary.places import ABSENT, Entries, Items, Place, Unrestorable
+from kuiper.boundary.views import views_in
 from kuiper.boundary.walk import Form, form_of, parts_of, table_of, walk
 from kuiper.errors import JobFailed
 
@@ -300,7 +301,13 @@ class Objects:
             return entries
         if not isinstance(value, tuple):
             self.places[path] = Items(value)
-        return parts_of(value) if self._is_searched(value) and not isinstance(value, set) else ()
+        if isinstance(value, set) or not self._is_searched(value):
+            return ()
+        if self._with_code and (views := views_in(value)):
+            unseen = filterfalse(self.paths.__contains__, map(id, chain(views.tensors, views.arrays)))
+            self.paths.update(dict.fromkeys(unseen, ()))
+            return [(("base", index), each) for index, each in enumerate(views.bases)]
+        return parts_of(value)
 
     def _is_searched(self, container: Collection[Any]) -> bool:
         return len(container) <= _LONGEST or self._values == "checksum"

@@ -22,7 +22,7 @@ from collections.abc import Callable, Collection, Iterable, Iterator, Mapping
 from contextlib import suppress
 from enum import Enum
 from functools import cache, cached_property, partial
-from itertools import accumulate, chain
+from itertools import accumulate
 from pathlib import Path, PurePath
 from types import BuiltinFunctionType, CodeType, FrameType, FunctionType, MappingProxyType, ModuleType
 from typing import Any, NamedTuple
@@ -34,6 +34,7 @@ from torch import Tensor, nn
 from kuiper._base.tensors import same_values, storage_of
 from kuiper._base.user_code import is_own
 from kuiper.boundary.kinds import LIBRARIES, VALUES, generator_state, is_logger
+from kuiper.boundary.views import views_in
 from kuiper.boundary.walk import Form, form_of, parts_of, table_of, walk
 
 _CONSTANT = (*VALUES, range, Enum, PurePath, re.Pattern, CodeType, FrameType)
@@ -357,31 +358,10 @@ class Watch:
                 self._live.append(items)
                 self._copies.append([each.copy() if type(each) in (dict, list) else each for each in items])
             items = items[:: len(items) // most + 1]
-        elif is_watched and len(items) > _SAMPLED_ITEMS and (views := _views_in(items)):
-            tensors = [each for each in views if type(each) is Tensor]
-            self.mark(name, lambda: list(map(Tensor.data_ptr, tensors)))  # Assigning to `data` moves a view.
-            items = list({id(base): base for base in map(_base_of, views)}.values())
+        elif is_watched and (views := views_in(items)):
+            self.mark(name, lambda: list(map(Tensor.data_ptr, views.tensors)))  # Assigning to `data` moves a view.
+            items = views.bases
         yield from (_Found(each, name, is_data, is_watched) for each in items)
-
-
-def _views_in(items: list[Any]) -> list[Any]:
-    """Return the arrays in a list such as `list(zip(x, y))`, or [] unless it holds only views and plain values.
-
-    Watching the few arrays that they are views of is much faster than watching each of them.
-    """
-    if set(map(type, items)) == {tuple}:
-        items = list(chain.from_iterable(items))
-    if not all(kind in (Tensor, np.ndarray) or issubclass(kind, VALUES) for kind in set(map(type, items))):
-        return []
-    arrays = [each for each in items if type(each) in (Tensor, np.ndarray)]
-    return arrays if all(_base_of(each) is not None for each in arrays) else []
-
-
-def _base_of(view: Tensor | np.ndarray) -> Tensor | np.ndarray | None:
-    """Return the array that holds the values of a view, or None if the view has to be watched by itself."""
-    if isinstance(view, np.ndarray):
-        return view.base if isinstance(view.base, np.ndarray) else None
-    return None if view.requires_grad else view._base
 
 
 def _name_of(value: Any, name: str) -> str:

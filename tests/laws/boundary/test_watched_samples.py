@@ -1,10 +1,15 @@
-"""A long list of samples is watched through the arrays that its samples are views of."""
+"""A long list of samples is watched and restored through the arrays that its samples are views of."""
+
+import sys
+from types import ModuleType
 
 import numpy as np
 import pytest
 import torch
 
 from kuiper.boundary import watch
+from kuiper.boundary.codec.surroundings import Globals
+from kuiper.boundary.objects import restoring_globals
 
 CHANGES = {
     "in place": lambda pairs: pairs[701][0].add_(1),
@@ -40,3 +45,28 @@ def test_a_tensor_of_its_own_among_the_views_is_watched():
     watched = watch.Watch({"holder": holder}, None)
     holder.pairs[-1][0].data.add_(1)
     assert watched.changed() == "holder.pairs"
+
+
+@pytest.fixture
+def pairs(monkeypatch):
+    """A global variable of the user's module `mine`."""
+    module = ModuleType("mine")
+    module.pairs = Holder().pairs
+    monkeypatch.setitem(sys.modules, "mine", module)
+    return module.pairs
+
+
+@pytest.mark.parametrize("change", [each for each in CHANGES if not each.startswith("new")])
+def test_a_trial_call_leaves_the_values_of_global_samples_as_they_were(change, pairs):
+    with restoring_globals(["mine"], None, set()) as changed:
+        CHANGES[change](pairs)
+    assert changed == ["mine.pairs"]
+    for now, fresh in zip(pairs, Holder().pairs, strict=True):
+        assert now[0].tolist() == fresh[0].tolist() and now[1].tolist() == fresh[1].tolist()
+
+
+def test_a_global_sample_counts_as_shared_although_it_is_not_searched(pairs):
+    variables = Globals(["mine"])
+    assert len(variables.initial.by_path) < 20
+    assert id(pairs[701][0]) in variables.reachable() and id(pairs[701][1]) in variables.reachable()
+    assert variables.constant(pairs[701][0]) is None
