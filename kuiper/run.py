@@ -9,7 +9,6 @@ from __future__ import annotations
 
 import gc
 import json
-import logging
 import os
 import signal
 import socket
@@ -29,7 +28,7 @@ from kuiper.errors import Cause, KuiperError, RecordError, ungrouped
 from kuiper.files.yaml_text import parse
 from kuiper.identity.used_files import recording_used_files
 from kuiper.record.atomic import write_json, write_reserved_json
-from kuiper.record.log import bunyan_handler, bunyan_logger
+from kuiper.record.log import bunyan_handler, bunyan_logger, messages_to
 from kuiper.results.starting import announce
 from kuiper.runtime.cores import Cores
 from kuiper.runtime.hardware_errors import hardware_cause, is_disk_full
@@ -142,11 +141,10 @@ def main() -> int:
         cores = Cores(config["conf"]["threads"], fixed_pool(config["conf"]))
         with long_lived():
             from kuiper.runtime.process import Process
-        logging.getLogger("kuiper").addHandler(bunyan_handler(name, sys.stderr))
         attempt = int(os.environ.get("KUIPER_ATTEMPT", "0"))
         resume = sys.argv[3:] == ["resume"] and attempt == 0
         queued = "KUIPER_QUEUED" in os.environ
-        with recording_used_files(folder, config["job"]):
+        with messages_to([bunyan_handler(name, sys.stderr)]), recording_used_files(folder, config["job"]):
             process = Process(config, run_dir, rank, listener, resume, attempt, cores, queued)
             process.second_start.replace_process = start_anew
             signal.signal(signal.SIGTERM, lambda *_: process.terminate(leave))

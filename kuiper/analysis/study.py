@@ -324,6 +324,8 @@ def load(*names_or_paths: str | Path, include_degraded: bool = False) -> Runs:
 
 def load_reusing(names_or_paths: Sequence[str | Path], include_degraded: bool, at_hand: Sequence[Run]) -> Runs:
     """Load runs as `load` does, without warnings. Those `at_hand` are not read again, and keep their metric."""
+    from kuiper.cluster.runs.ledger import name_of
+
     if not names_or_paths:
         raise UsageError("there is nothing to load", "name a job, a study or a run directory")
     found: dict[Path, str | None] = {}
@@ -341,6 +343,7 @@ def load_reusing(names_or_paths: Sequence[str | Path], include_degraded: bool, a
             found.setdefault(path.resolve(), None)
             old |= update_copies_in([path.resolve()])
             continue
+        key = name_of(str(key))
         jobs, states, search = _observed(str(key), old, {run.folder for run in at_hand if OLD_COPY not in run.caveats})
         searches += [search] if search else []
         tuned |= {job.run_dir: search.labels for job in jobs if search}

@@ -46,9 +46,9 @@ from kuiper.cli.options import (
     Arguments,
     AsJson,
     Checkpoints,
-    JobOrSpec,
     JobsOrSpecs,
     Multirun,
+    OptionalJobs,
     Override,
     Quiet,
     Servers,
@@ -149,7 +149,7 @@ def list_jobs(
 
 
 def status(
-    job: JobOrSpec,
+    job: OptionalJobs = None,
     watch: Annotated[bool, typer.Option("--watch", "-w", help="Refresh until the job ends.")] = False,
     checkpoints: Checkpoints = False,
     as_json: AsJson = False,
@@ -158,13 +158,15 @@ def status(
 ) -> None:
     """Show the state and progress of a job or study.
 
+    Without JOB, show the active jobs of this project.
+
     For each process of a job, the table shows its state, step or round, rate, training loss and last heartbeat. Above
     the table is the server's recent time per step, split by phase. `logs JOB --phases` shows that split for every
     process over the whole run.
 
     For a study, the output counts the jobs in each state and lists those that are running or have failed.
     """
-    status_verb.status(job, watch, as_json, quiet, checkpoints)
+    status_verb.status(job or (), watch, as_json, quiet, checkpoints)
 
 
 def stop(

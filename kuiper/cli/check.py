@@ -3,8 +3,8 @@
 from __future__ import annotations
 
 import math
-import sys
 from collections.abc import Sequence
+from functools import cache
 from itertools import chain
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
@@ -13,14 +13,15 @@ from kuiper import registry
 from kuiper._base.score import ACCURACY, Score
 from kuiper._base.score.names import label_of
 from kuiper.compat.keys import with_defaults
-from kuiper.display.called import as_called
 from kuiper.display.output import error_json, note, print_json
+from kuiper.display.wrapping import print_lines
 from kuiper.errors import KuiperError, UsageError
 from kuiper.files.messages import warnings_to
 from kuiper.results.degraded import nodes_text
 from kuiper.results.display_names import same_key
 from kuiper.results.notes import first_few
 from kuiper.results.settings import Settings, as_record, recorded
+from kuiper.spec.schema import FOLDERS
 
 if TYPE_CHECKING:
     from kuiper.spec.job import Spec
@@ -32,6 +33,7 @@ _SETTINGS = {
     "byzantine_timing": "timing",
 }
 """The labels of the inferred settings that have a row of their own in the summary."""
+_OFF: tuple[Any, ...] = (0, [], "none")  # 0 equals False
 
 
 def check(
@@ -73,6 +75,7 @@ def check(
     from kuiper.config.nccl import nccl_hint
 
     notes: list[str] = []
+    translation: list[str] = []
     build = build or labels is not None
     try:
         if labels is not None:
@@ -82,6 +85,7 @@ def check(
         with warnings_to(notes.append):
             spec = load(path, overrides, simulate, servers, workers, arguments=arguments, multirun=multirun)
             notes += spec.notes
+            translation = spec.translation
             specs = spec.each()
             jobs = composed(spec, simulate, lambda line, host="": notes.append(line))
         configs = [config for _, config in jobs]
@@ -103,11 +107,10 @@ def check(
         if as_json:
             print_json({"ok": False, **error_json(error), "notes": notes}, None)
         else:
-            for line in notes:
+            for line in (line for line in notes if line not in translation):
                 note(line)
             count = len(getattr(error, "problems", [error]))
-            problems = "1 problem" if count == 1 else f"{count} problems"
-            print(f"{as_called(str(error))}\n\n{problems}; nothing was started", file=sys.stderr)
+            note(f"{error}\n\n{count} problems; nothing was started" if count > 1 else str(error))
         return error.exit_code
     seeds = [config["conf"]["seed"] for config in configs]
     settings = recorded(built) or inferred.settings(configs[0])
@@ -128,7 +131,7 @@ def check(
             )
             more += [_tensor_line(kind, sizes) for kind, sizes in built["tensors"].items() if sizes]
         more += [f"  inferred   {line}" for line in built.get("inferred", ())]
-        print("\n".join(summary(configs[0], settings, built.get("shape"), built.get("score")) + more))
+        print_lines(summary(configs[0], settings, built.get("shape"), built.get("score")) + more)
     return 0
 
 
@@ -207,12 +210,17 @@ def summary(
     if rule:
         arriving, pres = arrival(conf), conf["pre_aggregator"]
         f = expected(conf, f, arriving.rows)
-        needs = f"needs {registry.min_rows_of_chain(pres, rule, f)} inputs, gets {arriving.rows} ({arriving.why})"
-        rows.append(("aggregator", f"{' + '.join(map(_call, [*pres, rule]))}, f = {f}, {needs}"))
+        least = registry.min_rows_of_chain(pres, rule, f)
+        needs = (
+            f", needs {least} inputs, gets {arriving.rows} ({arriving.why})"
+            if pres or rule.get("_name_") != "average"
+            else ""
+        )
+        rows.append(("aggregator", f"{' + '.join(map(_call, [*pres, rule]))}, f = {f}{needs}"))
     values = with_defaults(conf)
     trained_by = values["local_update"] or values["train_step"] or conf["loss"]
     rows += [
-        ("byzantine", f"{real} of {n}, attack {_call(conf['attack'])}" if real else "none"),
+        *([("byzantine", f"{real} of {n}, attack {_call(conf['attack'])}" if real else "none")] if real or f else []),
         *_attack_rows(config),
         ("data", f"{_data(conf)}, batch {conf['batch_size']}"),
         ("task", str(task) if (task := settings["task"]).cause else _call(conf["task"])),
@@ -249,7 +257,7 @@ def summary(
         clock += "".join(f", {group} {_call(conf[group])}" for group in ("devices", "availability") if group in conf)
     if job["mode"] == "simulate":
         rows.append(("runs", f"as a simulation, {clock}"))
-        rows.append(("device", config["processes"][0]["device"]))
+        rows += [("device", device)] if (device := config["processes"][0]["device"]) != "auto" else []
     else:
         security = "TLS" if conf["security"] == "tls" else "no TLS"
         rows.append(("runs", f"over {conf['transport']}, {security}, {clock}"))
@@ -330,13 +338,21 @@ def _compared_settings(config: dict[str, Any]) -> dict[str, str]:
 
 
 def _call(group: Any) -> str:
-    """sgd(lr=0.1, momentum=0.9)"""
+    """Return a choice as a call, "sgd(lr=0.1, momentum=0.9)", without the options that are off by default."""
     name = group.get("_name_", group.get("_target_")) if isinstance(group, dict) else None
     if name is None:
         return str(group)
     given = {key: value for key, value in group.items() if not key.startswith("_") and value is not None}
+    given = {key: value for key, value in given.items() if value not in _OFF or (name, key) not in _off_by_default()}
     arguments = ", ".join(f"{key}={_call(value)}" for key, value in given.items())
     return f"{name}({arguments})" if given else name
+
+
+@cache
+def _off_by_default() -> set[tuple[str, str]]:
+    """Return the choice and name of each built-in parameter whose default is in `_OFF`."""
+    choices = [choice for group in FOLDERS for choice in registry.table(group).items()]
+    return {(name, key) for name, conf in choices for key, value in conf.items() if value in _OFF}
 
 
 def _tensor_line(kind: str, sizes: dict[str, int]) -> str:

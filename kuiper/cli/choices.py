@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import shutil
 import textwrap
 from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import asdict, dataclass
@@ -10,12 +11,14 @@ from typing import Annotated, Any
 import typer
 
 from kuiper import registry
-from kuiper.cli.options import AsJson, Quiet, Verbose
+from kuiper.cli.options import AsJson, Detailed, Quiet
 from kuiper.config import metadata
 from kuiper.display.called import as_called
 from kuiper.display.output import print_json
 from kuiper.errors import UsageError
 from kuiper.spec import schema
+
+NAME_WIDTH = 16
 
 
 def group_names(incomplete: str) -> list[str]:
@@ -25,27 +28,45 @@ def group_names(incomplete: str) -> list[str]:
 
 def choices(
     group: Annotated[
-        str, typer.Argument(metavar="GROUP", help="A group: aggregator, attack, model...", autocompletion=group_names)
+        str,
+        typer.Argument(
+            metavar="NAME", help="A group, such as aggregator, or a choice, such as krum.", autocompletion=group_names
+        ),
     ] = "",
     markdown: Annotated[bool, typer.Option("--markdown", help="Print a Markdown table.")] = False,
     as_json: AsJson = False,
     quiet: Quiet = False,
-    verbose: Verbose = False,
+    verbose: Detailed = False,
 ) -> None:
     """List the algorithms, aggregators, attacks and other choices.
 
-    With GROUP, list the choices of that group with their parameters and sources.
+    With a group, list its choices. With a choice, show its parameters and source; -v does that for a whole group.
     """
     if markdown and as_json:
         raise UsageError("--markdown and --json exclude each other", "give one")
-    if group and group not in groups():
-        raise UsageError(f"there is no group {group!r}", schema.nearest(group, groups()))
+    found = _named(group) if group else {}
     if as_json:
-        print_json([asdict(one) for one in listed(group)] if group else [_group_json(name) for name in groups()])
+        records = [asdict(one) for some in found.values() for one in some]
+        print_json(records or [_group_json(name) for name in groups()])
     elif markdown:
-        print(group_markdown(group) if group else groups_markdown())
+        print("\n\n".join(map(_choices_markdown, found.values())) or groups_markdown())
+    elif group in groups():
+        print(_group_text(group, verbose))
+    elif group:
+        print("\n".join(_choice_text(one, f"{name}: {one.name}") for name, some in found.items() for one in some))
     else:
-        print(_group_text(group) if group else _groups_text())
+        print(_groups_text())
+
+
+def _named(name: str) -> dict[str, list[Listed]]:
+    """Return the choices of the group with this name, or else the choices with this name, by group."""
+    if name in groups():
+        return {name: listed(name)}
+    owners = [group for group in groups() if name in registry.table(group)]
+    if not owners:
+        known = dict.fromkeys([*groups(), *(choice for group in groups() for choice in registry.table(group))])
+        raise UsageError(f"there is no group or choice {name!r}", schema.nearest(name, known, page="`kuiper choices`"))
+    return {group: [one for one in listed(group) if one.name == name] for group in owners}
 
 
 def groups() -> tuple[str, ...]:
@@ -100,6 +121,10 @@ class Listed:
     facts: dict[str, str]
     parameters: tuple[Parameter, ...]
     source: str
+
+    @property
+    def summary(self) -> str:
+        return self.about + " (default)" * self.is_default
 
 
 def listed(group: str) -> list[Listed]:
@@ -157,29 +182,35 @@ def _groups_text() -> str:
     for group in groups():
         table = registry.table(group)
         names = ", ".join(f"{name} (default)" if name == registry.default(table) else name for name in table)
-        blocks.append(_hanging(group.ljust(max(map(len, groups())) + 2), names))
-    return "\n".join([*blocks, "", as_called("`kuiper choices GROUP` shows the parameters of each.")])
+        blocks.append(_hanging(f"{group:<{NAME_WIDTH}}  ", names, NAME_WIDTH + 2))
+    return "\n".join([*blocks, "", as_called("`kuiper choices NAME` describes a group or a choice.")])
 
 
-def _group_text(group: str) -> str:
-    found = listed(group)
-    width = max(len(one.name) for one in found) + 2
-    return "\n".join(_choice_text(one, width) for one in found)
+def _group_text(group: str, detailed: bool) -> str:
+    if detailed:
+        return "\n".join(_choice_text(one, one.name) for one in listed(group))
+    lines = [_hanging(f"{one.name:<{NAME_WIDTH}}  ", one.summary, NAME_WIDTH + 2) for one in listed(group)]
+    return "\n".join([*lines, as_called("`kuiper choices NAME` shows a choice's parameters and source.")])
 
 
-def _choice_text(choice: Listed, width: int) -> str:
-    default = " (default)" if choice.is_default else ""
-    lines = [_hanging(f"{choice.name:<{width}}", choice.about + default)]
-    facts = [f"{heading} {text}" for heading, text in choice.facts.items()]
-    if facts or choice.source:
-        lines.append(_hanging(" " * width, "; ".join([*facts, *filter(None, [choice.source])])))
-    lines += [_hanging(" " * width, f"  {one}: {one.values}") for one in choice.parameters]
-    return "\n".join(lines)
+def _choice_text(choice: Listed, heading: str) -> str:
+    facts = [f"{name} {text}" for name, text in choice.facts.items()]
+    lines = [choice.summary, "; ".join([*facts, *filter(None, [choice.source])])]
+    lines += [f"{one}: {one.values}" for one in choice.parameters]
+    return "\n".join([heading, *(_hanging("  ", line, 4) for line in lines if line)])
 
 
-def _hanging(first: str, text: str) -> str:
-    """Return the text in lines of 100 letters, all but the first indented as far as it."""
-    return textwrap.fill(text, 100, initial_indent=first, subsequent_indent=" " * len(first), break_on_hyphens=False)
+def _hanging(first: str, text: str, indent: int) -> str:
+    """Return the text after `first`, in lines that fit the terminal."""
+    width = shutil.get_terminal_size((100, 24)).columns
+    return textwrap.fill(
+        text,
+        width,
+        initial_indent=first,
+        subsequent_indent=" " * indent,
+        break_on_hyphens=False,
+        break_long_words=False,
+    )
 
 
 def groups_markdown() -> str:
@@ -194,8 +225,11 @@ def groups_markdown() -> str:
 
 def group_markdown(group: str) -> str:
     """Return the table of a group's choices in Markdown; a column that would be empty is left out."""
+    return _choices_markdown(listed(group))
+
+
+def _choices_markdown(found: Sequence[Listed]) -> str:
     columns: dict[str, list[str]] = {}
-    found = listed(group)
     for choice in found:
         default = " (default)" if choice.is_default else ""
         row: Mapping[str, str] = {

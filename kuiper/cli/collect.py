@@ -40,7 +40,7 @@ def collect(
     from kuiper.cluster.commands.locate import is_spec_file, locate
     from kuiper.cluster.runs.collect import collect as collect_job
     from kuiper.cluster.runs.fetch import is_remote, missing_results
-    from kuiper.cluster.runs.ledger import study_of
+    from kuiper.cluster.runs.ledger import name_of, study_of
     from kuiper.cluster.runs.watch import is_purged, observe
     from kuiper.cluster.watch.dashboards import is_incomplete, unsynced
     from kuiper.cluster.watch.fetch_checkpoints import fetch_checkpoints
@@ -56,7 +56,7 @@ def collect(
     elif more:
         raise UsageError(f"{more[0]} is a second job, which needs --artifact", "collect one at a time")
     named = {}
-    for key in (job, *(more or ())):
+    for key in map(name_of, (job, *(more or ()))):
         jobs = locate(key)
         job = study_of(jobs) or jobs[0].job_name if is_spec_file(key) else key
         named[job] = jobs

@@ -13,6 +13,7 @@ from typing import NoReturn
 from kuiper.display.called import as_called
 from kuiper.display.notices import INTERRUPTED
 from kuiper.display.output import error_json, note, print_json
+from kuiper.display.wrapping import wrapped
 from kuiper.errors import KuiperError
 from kuiper.files.messages import warnings_to
 
@@ -61,7 +62,7 @@ def _show_error(error: KuiperError) -> int:
     """Print it; its exit code."""
     if {"-v", "--verbose"} & set(sys.argv):
         traceback.print_exc()
-    print(f"error: {as_called(str(error))}", file=sys.stderr)
+    print(wrapped(f"error: {as_called(str(error))}", sys.stderr), file=sys.stderr)
     if "--json" in sys.argv:
         with suppress(OSError):  # standard output may be what failed
             print_json(error_json(error))

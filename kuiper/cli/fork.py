@@ -6,7 +6,7 @@ from typing import Annotated
 
 import typer
 
-from kuiper.cli.options import AsJson, Follow, JobKey, Override, QuietRun, Simulate, Verbose
+from kuiper.cli.options import Arguments, AsJson, Follow, JobKey, Override, QuietRun, Simulate, Verbose
 
 
 def fork(
@@ -20,6 +20,7 @@ def fork(
     as_json: AsJson = False,
     quiet: QuietRun = False,
     verbose: Verbose = False,
+    arguments: Arguments = None,
 ) -> None:
     """Start a new run from a job's checkpoint, with changed settings.
 
@@ -33,5 +34,5 @@ def fork(
     from kuiper.display.progress import progress
 
     with cancelled_by_signals(), progress(hidden=quiet or as_json, brief=follow) as display:
-        forked = fork_job(find(job), override, from_step, simulate, display)
+        forked = fork_job(find(job), override, from_step, simulate, display, arguments=arguments or ())
     show(forked, follow, as_json, quiet)

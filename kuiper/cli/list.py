@@ -5,6 +5,7 @@ from __future__ import annotations
 from kuiper.display.output import COLOURS, age, console, job_json, marks_text, mode, note, print_json, score_text, short
 
 LIMIT = 20
+NARROW = 100
 
 
 def list_jobs(limit: int = LIMIT, every: bool = False, as_json: bool = False, quiet: bool = False) -> None:
@@ -35,7 +36,8 @@ def list_jobs(limit: int = LIMIT, every: bool = False, as_json: bool = False, qu
     from kuiper.display.fitted_table import FittedTable
 
     has_others = seen[-1].run_dir in elsewhere
-    columns = "job", "run id", "state", "submitted", "mode", "score", *(["project"] if has_others else [])
+    has_modes = console().width >= NARROW or any(job.smoke for job in seen)
+    columns = "job", "run id", "state", "submitted", *["mode"] * has_modes, "score", *["project"] * has_others
     table = FittedTable(*columns, box=None, pad_edge=False)
     for job, status in zip(seen, statuses, strict=True):
         state = Text(status.state.value, COLOURS.get(status.state.value, ""))
@@ -45,7 +47,6 @@ def list_jobs(limit: int = LIMIT, every: bool = False, as_json: bool = False, qu
 
             score = ", ".join(filter(None, [score, marks_text(status, unit_of(job))]))
         project = [Text(short(job.project.folder))] if job.run_dir in elsewhere else []
-        table.add_row(
-            job.job_name, job.run_id, state, age(job.created) + job.from_submitter, mode(job), score, *project
-        )
+        submitted = age(job.created) + job.from_submitter
+        table.add_row(job.job_name, job.run_id, state, submitted, *[mode(job)] * has_modes, score, *project)
     console().print(table)

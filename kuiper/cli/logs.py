@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import re
+import sys
 import time
 from collections.abc import Callable, Sequence
 from typing import TYPE_CHECKING, Annotated
@@ -13,6 +14,7 @@ from kuiper.cli.options import AsJson, JobOrSpec, Quiet, Verbose
 from kuiper.display.called import as_called
 from kuiper.display.notices import HostNotices, leave, tell_copies
 from kuiper.display.output import fail, note, print_json
+from kuiper.display.wrapping import wrapped
 from kuiper.errors import PartlyDone, UsageError
 from kuiper.results.early_end import is_held
 
@@ -44,8 +46,8 @@ def logs(
     Each line starts with the name of its process; -q omits it. With -f, an unreachable host is reported and its lines
     follow when it is back. --grep with --errors shows the errors that have a matching line nearby.
 
-    --json prints one object per line: time (Unix seconds, null before the first known time), job_name, process, error
-    (true for lines of an error), and either the record's own keys or msg.
+    Nested values are left out. --json prints whole records, one object per line: time (Unix seconds, null before the
+    first known time), job_name, process, error (true for lines of an error), and either the record's own keys or msg.
 
     --phases prints a table instead: each process's mean wall time per step and per phase, excluding the first two steps
     after a start. "other" is the remainder, which for a worker includes waiting for the next model. With --json it
@@ -135,7 +137,8 @@ def _lines(several: bool, sources: Sequence[Reader], quiet: bool, as_json: bool)
             print_json({**content, **where, "time": line.time, "error": line.is_error}, None)
             return
         for each in as_called(line.shown).split("\n"):  # a traceback's lines too
-            print(each if quiet else f"{named(line):{width}} | {each}", flush=True)
+            text = each if quiet else f"{named(line):{width}} | {each}"
+            print(wrapped(text, sys.stdout, indent=4) if line.record and not line.is_error else text, flush=True)
 
     return show
 

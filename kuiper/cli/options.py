@@ -30,17 +30,23 @@ SpecFile = Annotated[Path, typer.Argument(metavar="CONF.YML", help="The job spec
 JobKey = Annotated[
     str,
     typer.Argument(
-        metavar="JOB", help="A job name (its newest run, or all jobs of a study) or a run id.", autocompletion=job_names
+        metavar="JOB",
+        help="A job name (its newest run, or all jobs of a study), a run id or a folder of the logs.",
+        autocompletion=job_names,
     ),
 ]
 _OR_SPEC = typer.Argument(
     metavar="JOB",
-    help="A job name, a run id, or a spec file, which also finds a job that another machine has submitted.",
+    help="A job name, a run id, a folder of the logs, or a spec file, which also finds jobs of other machines.",
     autocompletion=job_names,
 )
 JobOrSpec = Annotated[str, _OR_SPEC]
 JobsOrSpecs = Annotated[list[str], _OR_SPEC]
-JobKeys = Annotated[list[str], typer.Argument(metavar="JOB", help="Job names or run ids.", autocompletion=job_names)]
+OptionalJobs = Annotated[list[str] | None, _OR_SPEC]
+JobKeys = Annotated[
+    list[str],
+    typer.Argument(metavar="JOB", help="Job names, run ids or folders of the logs.", autocompletion=job_names),
+]
 Override = Annotated[
     list[str], typer.Option("--override", "-o", metavar="KEY=VALUE", help="Override a value of the spec; repeatable.")
 ]
@@ -78,3 +84,4 @@ AsJson = Annotated[bool, typer.Option("--json", help="Print JSON and nothing els
 Quiet = Annotated[bool, typer.Option("--quiet", "-q", help="Print only the result.")]
 QuietRun = Annotated[bool, typer.Option("--quiet", "-q", help="Print only the run id and the result.")]
 Verbose = Annotated[bool, typer.Option("--verbose", "-v", help="Show the traceback of an error.")]
+Detailed = Annotated[bool, typer.Option("--verbose", "-v", help="Show all details, and the traceback of an error.")]

@@ -5,6 +5,7 @@ from __future__ import annotations
 import shlex
 from collections import Counter
 from collections.abc import Iterator, Mapping, Sequence
+from pathlib import Path
 from typing import TYPE_CHECKING, Annotated, Any
 
 import typer
@@ -14,16 +15,17 @@ from kuiper.cli.options import (
     Arguments,
     AsJson,
     Axes,
+    Detailed,
     Multirun,
     Override,
     Quiet,
     Servers,
     Simulate,
     SpecFile,
-    Verbose,
     Workers,
 )
-from kuiper.display.output import console, note, print_json
+from kuiper.display.output import console, note, print_json, short
+from kuiper.spec.hostnames import LOCAL
 
 if TYPE_CHECKING:
     from kuiper.spec.job import Spec
@@ -43,7 +45,7 @@ def plan(
     accept_code: AcceptCode = False,
     as_json: AsJson = False,
     quiet: Quiet = False,
-    verbose: Verbose = False,
+    verbose: Detailed = False,
     arguments: Arguments = None,
     multirun: Multirun = False,
 ) -> None:
@@ -56,7 +58,7 @@ def plan(
 
     The plan states the peak memory of each process. For a model or dataset of your own, that needs --measure.
 
-    Secrets are shown by name, never by value. -q omits files and environment variables.
+    Secrets are shown by name, never by value. -v adds each host's files, commands and environment variables.
     """
     from kuiper.cli.memory import memory_lines
     from kuiper.cluster.commands import plan as planned
@@ -64,7 +66,7 @@ def plan(
     from kuiper.display.search import cost_text
 
     spec = load(path, override, simulate, servers, workers, axes, arguments or (), multirun)
-    for line in () if quiet else spec.notes:
+    for line in () if quiet else spec.brief_notes:
         note(line)
     jobs = planned.plan(
         spec, simulate or spec.mode == "simulate", ask, measure, lambda line, host="": None if quiet else note(line)
@@ -87,7 +89,7 @@ def plan(
             print("Until a method has a winner, the jobs outside tune_on are listed for one of its candidates.")
     if spec.study or measure:
         print(f"to run{', at most' if search and search.race else ''}: {_total(jobs)}\n")
-    print("\n".join(_text(jobs[0], quiet)))
+    print("\n".join(_text(jobs[0], verbose)))
     if jobs[1:]:
         print(f"\nthe same for {len(jobs) - 1} more jobs, {jobs[0]['at_once']} at a time on a host")
         largest = max(jobs, key=lambda job: sum(host["bytes"] for host in job["memory"]["hosts"]))
@@ -169,13 +171,14 @@ def _total(jobs: Sequence[Mapping[str, Any]]) -> str:
     return f"about {duration(seconds)}{in_turn}, and {size(moved)} between nodes ({sources})"
 
 
-def _text(job: Mapping[str, Any], quiet: bool) -> Iterator[str]:
+def _text(job: Mapping[str, Any], detailed: bool) -> Iterator[str]:
     from kuiper.cli.memory import memory_lines
     from kuiper.config.bounds.privacy import budget_text
 
     code, limits = job["code"], job["limits"]
-    yield f"{job['job_name']} ({job['mode']})  {job['run_dir']}"
-    yield f"  code       {code['digest']}, {code['files']} files"
+    yield f"{job['job_name']} ({job['mode']})  {short(Path(job['run_dir']))}"
+    if detailed:
+        yield f"  code       {code['digest']}, {code['files']} files"
     if "privacy" in job:
         yield f"  privacy    {budget_text(job['privacy'])}"
     if job["secrets"]:
@@ -185,39 +188,34 @@ def _text(job: Mapping[str, Any], quiet: bool) -> Iterator[str]:
     if limits["duration"] is not None:
         yield f"  ends       after {limits['duration']:g} s, and {limits['grace']:g} s of grace"
     for host in job["hosts"]:
-        yield ""
-        yield from _host(host, quiet)
-    yield ""
+        yield from _host(host, detailed)
     yield from memory_lines(job["memory"])
     names = [process["name"] for host in job["hosts"] for process in host["processes"]]
     others = f" and reports its port, then {len(names) - 1} others" if len(names) > 1 else ""
-    yield f"\nthen       {names[0]} starts{others}; each reports that it is alive"
+    if detailed:
+        yield f"then       {names[0]} starts{others}; each reports that it is alive"
     for unknown in job["open"]:
         yield f"not known  {unknown}"
 
 
 def _device(device: str) -> str:
-    words = {"auto": "a GPU where torch finds one, else the CPU (auto)", "cuda": "a GPU that torch finds (cuda)"}
+    words = {"auto": "a GPU if there is one, else the CPU", "cuda": "a GPU that torch finds (cuda)"}
     return words.get(device, device)
 
 
-def _host(host: Mapping[str, Any], quiet: bool) -> Iterator[str]:
+def _host(host: Mapping[str, Any], detailed: bool) -> Iterator[str]:
     user = f"{host['user']}@" if host["user"] else ""
     port = f" port {host['port']}" if host["port"] else ""
     yield f"{user}{host['host']}{port}"
     if host["code"]:
         sent = {None: "sent if missing", True: "sent", False: "already present"}[host["code"]["sent"]]
         yield f"  python     {host['python']}"
-        yield f"  code       {host['code']['folder']}: {sent}"
-    if host["agent"]:
-        yield f"  agent      {host['agent']}: sent if missing"
-    for folder in host["folders"]:
-        yield f"  folder     {folder}/"
-        for file in () if quiet else host["files"]:
-            if file["path"].rpartition("/")[0] == folder:
-                yield f"    {file['mode']} {file['path'].rpartition('/')[2]}  {file['bytes']} bytes"
-    for command in host["starts"]:
-        yield f"  starts     {shlex.join(command)}"
+        if detailed or host["host"] != LOCAL:
+            yield f"  code       {host['code']['folder']}: {sent}"
+    if detailed:
+        yield from _staging(host)
+    elif host["folders"] and host["host"] != LOCAL:
+        yield f"  folder     {host['folders'][0]}/"
     for script in host["scripts"]:
         yield from (f"    {line}" for line in script.splitlines())
     for process in host["processes"]:
@@ -226,10 +224,23 @@ def _host(host: Mapping[str, Any], quiet: bool) -> Iterator[str]:
         yield f"  {process['name']:<10} on {_device(process['device'])}{which}"
         for command in process["setup_commands"]:
             yield f"    setup    {command}"
-        yield f"    runs     {shlex.join(process['command'])}"
-        yield f"    in       {process['cwd']}"
-        if not quiet:
+        if detailed:
+            yield f"    runs     {shlex.join(process['command'])}"
+            yield f"    in       {process['cwd']}"
             env = " ".join(f"{name}={shlex.quote(text)}" for name, text in process["env"].items())
             yield f"    with     {env}"
     for unknown in host["open"]:
         yield f"  not known  {unknown}"
+
+
+def _staging(host: Mapping[str, Any]) -> Iterator[str]:
+    """Yield the files that a host gets, and the commands that start its agents."""
+    if host["agent"]:
+        yield f"  agent      {host['agent']}: sent if missing"
+    for folder in host["folders"]:
+        yield f"  folder     {folder}/"
+        for file in host["files"]:
+            if file["path"].rpartition("/")[0] == folder:
+                yield f"    {file['mode']} {file['path'].rpartition('/')[2]}  {file['bytes']} bytes"
+    for command in host["starts"]:
+        yield f"  starts     {shlex.join(command)}"

@@ -60,8 +60,6 @@ def parse(arguments: Sequence[str]) -> partial[None] | None:
             return None
         else:
             jobs.append(word)
-    if name == "stop" and jobs and None not in values.values():
-        return partial(stop, jobs, **values)
-    if None in values.values() or len(jobs) != (0 if name == "list" else 1):
+    if None in values.values() or (name == "list" and jobs) or (name == "stop" and not jobs):
         return None
-    return partial(SUBCOMMANDS[name], *jobs, **values)
+    return partial(SUBCOMMANDS[name], *[jobs] * bool(jobs), **values)

@@ -7,7 +7,19 @@ from typing import Annotated
 
 import typer
 
-from kuiper.cli.options import Allow, AsJson, Checkpoints, Follow, JobKey, Override, QuietRun, Servers, Verbose, Workers
+from kuiper.cli.options import (
+    Allow,
+    Arguments,
+    AsJson,
+    Checkpoints,
+    Follow,
+    JobKey,
+    Override,
+    QuietRun,
+    Servers,
+    Verbose,
+    Workers,
+)
 from kuiper.display.output import note
 
 
@@ -25,20 +37,21 @@ def resume(
     quiet: QuietRun = False,
     verbose: Verbose = False,
     allow: Allow = [],  # noqa: B006
+    arguments: Arguments = None,
 ) -> None:
     """Continue a job from its latest checkpoint.
 
     The job keeps its run directory. It restarts from the newest checkpoint that all its processes have.
 
-    -o steps=N, -o rounds=N or -o epochs=N trains a finished job or study longer.
+    steps=N, rounds=N or epochs=N trains a finished job or study longer.
 
-    -o worker_ips=..., -o ps_ip=... and the host files move it to other hosts, with its checkpoints.
+    worker_ips=..., ps_ip=... and the host files move it to other hosts, with its checkpoints.
     """
     from kuiper.cli.submit import require_follow, show
     from kuiper.cluster.restart.changes import UNCHANGED, read_changes
     from kuiper.cluster.restart.resume import resume as resume_job
     from kuiper.cluster.restart.stored_spec import edited_files
-    from kuiper.cluster.runs.ledger import find
+    from kuiper.cluster.runs.ledger import find, name_of
     from kuiper.cluster.runs.start import cancelled_by_signals
     from kuiper.cluster.runs.watch import observe
     from kuiper.cluster.study.balance import Balancer
@@ -51,6 +64,7 @@ def resume(
     from kuiper.display.progress import progress
 
     require_follow(checkpoints, follow)
+    job, override = name_of(job), [*override, *(arguments or ())]
     changes, found = read_changes(override), find(job)
     refuse_unneeded(allow, found[0].project.folder)
     files = {name: path for name, path in (("servers", servers), ("workers", workers)) if path}

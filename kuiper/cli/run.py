@@ -72,7 +72,7 @@ def run(
         raise UsageError("--until-step belongs to --from-step", "add `--from-step 0`, or set the job's length")
     refuse_unneeded(allow, path.parent)
     spec = load(path, override, simulate=True, arguments=arguments or (), allow=allow)
-    for line in () if quiet else spec.notes:
+    for line in () if quiet else spec.brief_notes:
         note(line)
     with progress(hidden=quiet or as_json, brief=True) as display:
         job = in_process.stage(spec, display)

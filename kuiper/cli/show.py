@@ -7,10 +7,11 @@ from typing import TYPE_CHECKING, Annotated, Any
 
 import typer
 
-from kuiper.cli.options import AsJson, JobKey, Quiet, Verbose, job_names
+from kuiper.cli.options import AsJson, Detailed, JobKey, Quiet, job_names
 from kuiper.display.called import as_called
 from kuiper.display.notices import tell_old_copies
 from kuiper.display.output import note, print_json
+from kuiper.display.wrapping import print_lines
 from kuiper.results.caveats import caveat_lines
 from kuiper.results.degraded import degraded_text
 from kuiper.results.disturbances import disturbances_text
@@ -20,6 +21,8 @@ if TYPE_CHECKING:
     from kuiper.cluster.runs.ledger import Job
 
 FILES_SHOWN = 20
+_MAIN_SETTINGS = "seed", "num_workers", "batch_size", "eval_interval", "clock", "job.mode"
+_MAIN_ENVIRONMENT = "python", "hostname", "device", "packages.kuiper", "packages.torch", "git.commit", "git.modified"
 
 
 def show(
@@ -30,12 +33,12 @@ def show(
     ] = None,
     as_json: AsJson = False,
     quiet: Quiet = False,
-    verbose: Verbose = False,
+    verbose: Detailed = False,
 ) -> None:
     """Show a run's configuration and result, or compare two runs.
 
-    The output also covers code and environment. -q omits configuration and environment. --json prints {"runs": [one or
-    two], "differences": null or the differences}.
+    Settings at their defaults are left out, and so is most of the environment; -v shows all. -q omits configuration and
+    environment. --json prints {"runs": [one or two], "differences": null or the differences}.
 
     For runs on other hosts, `collect` the results first. For a study, the first job is shown; pass a job name or run id
     to see another.
@@ -73,7 +76,7 @@ def show(
         between = differences(*overviews) if other is not None else None
         print_json({"runs": overviews, "differences": between})
     elif other is None:
-        print("\n".join(_one(overviews[0], quiet)))
+        print_lines(_one(overviews[0] if verbose else _essentials(overviews[0]), quiet))
     else:
         print("\n".join(_two(overviews, differences(*overviews))))
 
@@ -87,6 +90,21 @@ def _about(job: Job, config: Mapping[str, Any]) -> dict[str, Any]:
         "smoke": job.smoke,
         "spec_hash": job.spec_hash,
     }
+
+
+def _essentials(run: Mapping[str, Any]) -> dict[str, Any]:
+    """Return an overview without default values, kuiper's bookkeeping and the details of the environment."""
+    from kuiper.spec.schema import VALUES
+    from kuiper.spec.validation import default_of
+
+    def is_telling(key: str, value: Any) -> bool:
+        if key in VALUES:
+            return bool(value != default_of(VALUES[key]) and (value or default_of(VALUES[key]) is not None))
+        return not key.startswith("job.") and ("." in key or value != "none")
+
+    config = {key: value for key, value in run["config"].items() if key in _MAIN_SETTINGS or is_telling(key, value)}
+    environment = {key: value for key, value in (run["environment"] or {}).items() if key in _MAIN_ENVIRONMENT}
+    return {**run, "config": config, "environment": environment}
 
 
 def _one(run: Mapping[str, Any], quiet: bool) -> Iterator[str]:

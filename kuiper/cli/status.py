@@ -37,27 +37,35 @@ RESTART_STATES = "QUEUED", "STARTING", "RUNNING"
 
 
 def status(
-    job: str, watch: bool = False, as_json: bool = False, quiet: bool = False, checkpoints: bool = False
+    job: Sequence[str] = (), watch: bool = False, as_json: bool = False, quiet: bool = False, checkpoints: bool = False
 ) -> None:
-    """Print the state of a job or study; with `watch`, until it ends."""
+    """Print the state of jobs or studies, by default the active ones; with `watch`, until they end."""
     from concurrent.futures import ThreadPoolExecutor
 
-    from kuiper.cluster.commands.locate import locate
+    from kuiper.cluster.commands.locate import active_here, locate
     from kuiper.cluster.runs.fetch import update_copies
     from kuiper.cluster.runs.local_copy import with_local_copies
     from kuiper.cluster.runs.watch import observe
     from kuiper.display.dashboards import tracker_lines
 
     if checkpoints and not watch:
-        raise UsageError("--checkpoints needs --watch", f"add it, or run `kuiper collect {job} --checkpoints`")
-    found = locate(job)
+        raise UsageError(
+            "--checkpoints needs --watch", f"add it, or run `kuiper collect {job[0] if job else 'JOB'} --checkpoints`"
+        )
+    named = [locate(key) for key in dict.fromkeys(job)] or active_here()
+    found = list({one.run_dir: one for same in named for one in same}.values())
+    if not found:
+        note("no job of this project is active; `kuiper list` shows the others")
+        return print_json([]) if as_json else None
+    if len({one.lock for one in found}) == 1:  # A pattern may name several jobs of one study.
+        named = [found]
     watcher = _watcher(found, checkpoints) if watch else None
     seen: Sequence[JobStatus] = []
     live = watch and not (as_json or quiet) and console().is_terminal
     try:
         seen = watcher.refresh() if watcher else observe(found, detailed=True)
         if watcher and live:
-            seen = _watch(watcher, console())
+            seen = _watch(watcher, named, console())
         while True:
             seen = with_local_copies(found, seen)
             if as_json:
@@ -76,7 +84,7 @@ def status(
     with ThreadPoolExecutor(1) as pool:  # The hosts answer while the table is drawn.
         old = pool.submit(update_copies, list(zip(found, seen, strict=True)))
         if not (live or as_json or quiet):
-            console().print(_views(found, seen))
+            console().print(_each_view(named, found, seen))
             tell_old_copies(old.result())
     if not (as_json or quiet):
         tell_copies(process.host for status in seen for process in status.processes if process.is_copy)
@@ -101,20 +109,29 @@ def _is_over(watcher: Watcher) -> bool:
     return not watcher.busy and all(status.over for status in with_local_copies(watcher.jobs, watcher.statuses))
 
 
-def _watch(watcher: Watcher, console: Console) -> Sequence[JobStatus]:
+def _watch(watcher: Watcher, named: Sequence[Sequence[Job]], console: Console) -> Sequence[JobStatus]:
     """A live table until all have ended; a host that cannot be reached is asked again and again."""
     from rich.live import Live
 
     from kuiper.cluster.runs.local_copy import with_local_copies
 
     def view(seen: Sequence[JobStatus]) -> Group:
-        return _views(watcher.jobs, with_local_copies(watcher.jobs, seen))
+        return _each_view(named, watcher.jobs, with_local_copies(watcher.jobs, seen))
 
     with Live(view(watcher.statuses), console=console, auto_refresh=False) as live:
         while not _is_over(watcher):
             time.sleep(REFRESH)
             live.update(view(watcher.refresh()), refresh=True)
     return watcher.statuses
+
+
+def _each_view(named: Sequence[Sequence[Job]], jobs: Sequence[Job], seen: Sequence[JobStatus]) -> Group:
+    """Return a view for each job or study that was named."""
+    from rich.console import Group
+
+    status_of = {job.run_dir: status for job, status in zip(jobs, seen, strict=True)}
+    views = [_views(same, [status_of[job.run_dir] for job in same]) for same in named]
+    return Group(*[part for view in views for part in ("", view)][1:])
 
 
 def _views(jobs: Sequence[Job], seen: Sequence[JobStatus]) -> Group:

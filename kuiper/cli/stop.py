@@ -7,6 +7,7 @@ from typing import TYPE_CHECKING
 
 from kuiper.display.notices import tell_old_copies
 from kuiper.display.output import job_json, print_json
+from kuiper.display.wrapping import print_lines
 from kuiper.errors import UsageError
 
 if TYPE_CHECKING:
@@ -25,7 +26,7 @@ def stop(
     from kuiper.cluster.files import names_locked
     from kuiper.cluster.runs.active import runs_to_stop
     from kuiper.cluster.runs.fetch import update_copies
-    from kuiper.cluster.runs.ledger import of_names, project_of, study_of
+    from kuiper.cluster.runs.ledger import name_of, of_names, project_of, study_of
     from kuiper.cluster.runs.stop import stop_all, sweep_cancelled
     from kuiper.cluster.runs.watch import observe_unfinished
     from kuiper.display.cells import headline, is_study
@@ -33,7 +34,7 @@ def stop(
     from kuiper.display.stop_progress import telling_waits
 
     named = []
-    for name in dict.fromkeys([job] if isinstance(job, str) else job):
+    for name in dict.fromkeys(map(name_of, [job] if isinstance(job, str) else job)):
         newest = locate(name, destructive=True)
         name = study_of(newest) or newest[0].job_name if is_spec_file(name) else name
         ids = {one.run_id for one in newest}
@@ -62,14 +63,14 @@ def stop(
         stopped = [one for one in same if one.run_dir in status_of]
         states = [status_of[one.run_dir] for one in stopped]
         if stopped and is_study(stopped):
-            print(f"{headline(stopped, states)}; all their processes have exited{except_on}")
+            print_lines([f"{headline(stopped, states)}; all their processes have exited{except_on}"])
         else:
             for one, status in zip(stopped, states, strict=True):
                 state = f"{status.state} and awaits recovery" if status.awaits_recovery else status.state
                 exited = f"all its processes have exited{except_on}"
-                print(f"{one.job_name} {one.run_id}{one.from_submitter} is {state}; {exited}")
+                print_lines([f"{one.job_name} {one.run_id}{one.from_submitter} is {state}; {exited}"])
         for line in resume_lines(stopped, states):
-            print(line)
+            print_lines([line])
 
 
 def _give_up(jobs: list[Job], host: str) -> list[Job]:

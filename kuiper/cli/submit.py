@@ -29,6 +29,7 @@ from kuiper.cli.options import (
 from kuiper.display.called import program
 from kuiper.display.notices import leave
 from kuiper.display.output import console, divergence_text, exit_code_after, job_json, note, print_json, short
+from kuiper.display.wrapping import print_lines
 from kuiper.errors import UsageError
 
 SHOWN = 5
@@ -93,7 +94,7 @@ def submit(
     require_follow(checkpoints, follow)
     refuse_unneeded(allow, path.parent)
     spec = load(path, override, simulate, servers, workers, axes, arguments or (), multirun, allow=allow)
-    for line in () if quiet else spec.notes:
+    for line in () if quiet else spec.brief_notes:
         note(line)
     if skip_unreachable:
         from kuiper.cluster.restart.move import without_silent_workers
@@ -302,7 +303,7 @@ def _follow(
                 note(f"{job.job_name}:")
             status = follow(job, view(quiet), warnings.get(job.run_id), watcher, devices)
             if not as_json:
-                print("\n".join(job_summary(job, status, quiet)))
+                print_lines(job_summary(job, status, quiet))
     except KeyboardInterrupt:
         return False
     return True
@@ -322,7 +323,7 @@ def _follow_study(watcher: Watcher, as_json: bool, quiet: bool, devices: DeviceW
         return False
     if not as_json:
         whole = jobs if jobs[0].smoke else find(study_of(jobs), project_of(jobs))  # with those that had succeeded
-        print("\n".join([job.run_id for job in jobs] if quiet else study_summary(whole, observe(whole))))
+        print_lines([job.run_id for job in jobs] if quiet else study_summary(whole, observe(whole)))
     return True
 
 

@@ -10,6 +10,7 @@ import typer
 from kuiper.cli.options import AsJson, Checkpoints, JobKeys, Quiet, Verbose, time_given
 from kuiper.display.notices import HostNotices, leave, tell_old_copies, unreached
 from kuiper.display.output import exit_code_after, job_json, note, print_json
+from kuiper.display.wrapping import print_lines
 from kuiper.errors import NotEnded, UsageError
 
 REFRESH = 1.0
@@ -88,6 +89,6 @@ def wait(
     elif not quiet:
         state_of = {job.run_id: status for job, status in zip(found, statuses, strict=True)}
         for same in named:
-            print("\n".join(told(same, [state_of[job.run_id] for job in same])))
+            print_lines(told(same, [state_of[job.run_id] for job in same]))
     code = exit_code_after(deciding(found, statuses), watcher.failure())
     raise typer.Exit(NotEnded.exit_code if code and timed_out and watcher.is_recovering else code)

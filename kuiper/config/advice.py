@@ -9,6 +9,7 @@ from typing import Any
 from kuiper import registry
 from kuiper.config.choices import Catalogue
 from kuiper.config.reserved import is_built_in
+from kuiper.results.notes import first_few
 from kuiper.spec import kuiper_conf, kuiper_keys, schema, source
 from kuiper.spec.schema import GROUPS, VALUES, InvalidSpec
 
@@ -22,6 +23,14 @@ ALIASES = {
     "lr_schedule": "schedule", "scheduler": "schedule", "lr_scheduler": "schedule", "num_malicious": "num_byzantine",
     "fw": "f", "fps": "f_servers", "num_ps": "num_servers", "batch": "batch_size", "num_iter": "steps",
     "acc_freq": "eval_interval", "opt_args": "optimizer", "initial_weights": "init_from", "pretrained": "init_from",
+    "workers_num": "num_workers", "byzantine_num": "num_byzantine", "epoch_num": "epochs", "iterations_num": "steps",
+    "agg": "aggregator", "boost_agg": "pre_aggregator", "ipm_epsilon": "attack.eps", "nb_steps": "steps",
+    "gradient_momentum": "worker_momentum", "gradient_clip": "worker_momentum.clip", "agg_method": "algorithm",
+    "agg_period": "algorithm.period", "agg_prob": "algorithm.probability", "elastic_alpha": "algorithm.alpha",
+    "weighted_gossip": "algorithm.distance_penalty", "penalty": "algorithm.distance_penalty",
+    "momentum_correction": "algorithm.momentum", "no_nesterov": "optimizer.nesterov", "anneal_milestones": "schedule",
+    "anneal_factor": "schedule", "comm_backend": "transport", "num_threads": "threads",
+    "evaluation_delta": "eval_interval", "num_malicious_nodes": "f", "timeout": "deadline",
 }  # fmt: skip
 """Names that other tools use for keys and parameters."""
 ELSEWHERE = {
@@ -29,23 +38,37 @@ ELSEWHERE = {
     "rank": "leave it out: processes get their ranks from the order of ps_ip and worker_ips",
     "bench": "leave it out: `kuiper logs JOB --phases` shows the times of every run",
     "log": "leave it out: metrics.jsonl of every run has the loss of each step",
+    "log_interval": "leave it out: metrics.jsonl of every run has the loss of each step",
+    "master_loc": "write the host of the server at the top level of the spec: `ps_ip: HOST`",
+    "exp_id": "write the name at the top level of the spec: `job_name: NAME`",
+    "experiment": "set `dataset` and `model` in job_conf",
+    "use_wandb": "write `tracker: wandb` in job_conf",
+    "no_gpu": "write `device: cpu` in job_conf",
+    "from_checkpoint": "leave it out: `kuiper resume JOB` continues from the latest checkpoint",
+    "nb_honest_clients": "write `num_workers` in job_conf, which includes the attackers",
+    "fraction_train": "write the number of clients as `algorithm.clients_per_round` in job_conf",
     "defaults": "write the defaults list at the top level of the spec file",
     "hydra": "leave it out: log_path and launcher take the place of Hydra's own settings",
 }
-"""Flags of Garfield's trainers, and keys of Hydra, that no key of job_conf replaces."""
+"""Flags and keys of other tools that need more than another name."""
 _TABLES = {"limits": schema.LIMITS, "auth": schema.AUTH, "on_failure": schema.ON_FAILURE, "recover": schema.RECOVER}
 
 
 def for_key(name: str, job_conf: Mapping[str, Any], known: Catalogue, option: bool) -> str:
     """Return the remedy for a key of job_conf that is neither a value nor a group."""
-    return ELSEWHERE.get(name) or meaning_of(name, job_conf, known, option) or schema.nearest(name, (*VALUES, *GROUPS))
+    meaning = ELSEWHERE.get(_as_key(name)) or meaning_of(name, job_conf, known, option)
+    return meaning or schema.nearest(name, (*VALUES, *GROUPS), page="docs/spec.md#job_conf")
+
+
+def _as_key(flag: str) -> str:
+    return flag.lstrip("-").replace("-", "_")
 
 
 def for_top_level(name: str, job_conf: Mapping[str, Any], known: Catalogue) -> str:
     """Return the remedy for an unknown key of the top level."""
     inside = (*VALUES, *GROUPS)
-    if name in ELSEWHERE:
-        return ELSEWHERE[name]
+    if _as_key(name) in ELSEWHERE:
+        return ELSEWHERE[_as_key(name)]
     if name in kuiper_keys.TOP:
         return kuiper_conf.advice(name)
     if name.split(".")[0] in inside:
@@ -58,7 +81,7 @@ def for_top_level(name: str, job_conf: Mapping[str, Any], known: Catalogue) -> s
         return meaning
     if meaning or near:
         return f"in job_conf: {meaning or f'did you mean {near[0]!r}?'}"
-    return schema.nearest(name, schema.SPEC)
+    return schema.nearest(name, schema.SPEC, page="docs/spec.md#top-level")
 
 
 def meaning_of(name: str, job_conf: Mapping[str, Any], known: Catalogue, option: bool) -> str:
@@ -68,7 +91,7 @@ def meaning_of(name: str, job_conf: Mapping[str, Any], known: Catalogue, option:
         name: the key, with dots where an option has them.
         option: whether it is from the command line, whose way of writing is then shown.
     """
-    first, _, rest = name.partition(".")
+    first, _, rest = _as_key(name).partition(".")
     if table := table_of(name):
         return f"it belongs to {table}: write " + (
             f"-o {table}.{name}=..." if option else f"`{table}: {{{name}: ...}}` at the top level of the spec"
@@ -82,7 +105,7 @@ def meaning_of(name: str, job_conf: Mapping[str, Any], known: Catalogue, option:
             choices: dict[str, list[str]] = {}
             for group, choice, _ in owners:
                 choices.setdefault(group, []).append(choice)
-            whose = ", of ".join(f"{group} {', '.join(each)}" for group, each in choices.items())
+            whose = ", of ".join(f"{group} {first_few(each, 6)}" for group, each in choices.items())
             group, choice, taken = owners[0]
             return f"{word} is a parameter of {whose}: write {_written(group, choice, word, option, taken)}"
         if word != first:
@@ -127,7 +150,7 @@ def for_parameter(
     if siblings and choice not in siblings and not is_chosen_elsewhere:
         example = _written(group, siblings[0], word, option, taken=False)
         known_here = f"{schema.nearest(name, own)}; " if own else ""
-        return f"{known_here}{word} is a parameter of {group} {', '.join(siblings)}: write {example}"
+        return f"{known_here}{word} is a parameter of {group} {first_few(siblings, 6)}: write {example}"
     for owner, other, taken in owners:
         if (owner, other) == (group, choice):
             return f"did you mean {word!r}?"

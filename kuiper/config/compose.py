@@ -331,7 +331,9 @@ class _Composer:
             if group not in self.chosen or (choice and choice.name == MISSING):
                 self.missing(group, names)
             elif choice and choice.name not in names:
-                near = registry.elsewhere(group, choice.name) or schema.nearest(choice.name, names)
+                near = registry.elsewhere(group, choice.name) or schema.nearest(
+                    choice.name, names, page=f"`kuiper choices {group}`"
+                )
                 self.report(
                     group,
                     f"is {schema.shown(choice.name)}, and there is no such {group}",
@@ -416,7 +418,7 @@ class _Composer:
         for key in conf:
             if key not in VALUES and key not in known.groups:
                 message = "is set by a group beside the spec, and is not a key that kuiper knows"
-                remedy = schema.nearest(key, (*VALUES, *known.groups))
+                remedy = schema.nearest(key, (*VALUES, *known.groups), page="docs/spec.md#job_conf")
                 self.problems.append(Problem(str(known.folder), key, message, remedy))
         keys = {}
         for group in made:

@@ -156,6 +156,10 @@ def _dropped(leaf: _Leaf, jobs: Sequence[_Job], known: Catalogue) -> Problem | N
     location = first.spec.location("job_conf", leaf.group)
     reason = f"{location} replaces {leaf.group} with all its parameters"
     defaulting = [job for job in jobs if not job.overwriting(leaf) and "_name_" in job.choice_with(leaf)]
+    defaulting = [job for job in defaulting if not _is_switched_off(leaf, job)]
+    is_inherited = first.precedence(leaf.location) == _INHERITED
+    if is_inherited and any((other := job.overwriting(leaf)) and job.is_merged_after(other, leaf) for job in jobs):
+        return None  # The grid gives this parameter values of its own.
     if defaulting:
         value = _yaml(leaf.value)
         if leaf.group not in known.groups or len(defaulting) < len(jobs):
@@ -178,6 +182,15 @@ def _dropped(leaf: _Leaf, jobs: Sequence[_Job], known: Catalogue) -> Problem | N
     is_deliberate = first.precedence(location) > first.precedence(leaf.location)
     is_deliberate |= first.is_merged_after(replace(leaf, location=location), leaf)
     return None if is_deliberate else leaf.problem(reason, "remove it")
+
+
+def _is_switched_off(leaf: _Leaf, job: _Job) -> bool:
+    """Return True if a job would ignore the parameter anyway, as it ignores local_steps beside local_epochs."""
+    choice = job.choice_with(leaf)
+    declared = registry.table(leaf.group).get(choice["_name_"], {}) if leaf.group in schema.GROUPS else {}
+    return any(
+        choice.get(name) != needed for name, needed in declared.get("_only_with_", {}).get(leaf.name, {}).items()
+    )
 
 
 def _ignored(leaf: _Leaf, job: _Job, known: Catalogue) -> Problem | None:

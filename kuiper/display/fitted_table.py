@@ -1,27 +1,29 @@
-"""A terminal table that never crops a cell or splits a number."""
+"""A terminal table that never crops a cell, or splits a name or a number."""
 
 from __future__ import annotations
 
-import re
+from collections.abc import Sequence
 from typing import TYPE_CHECKING
 
 from rich.cells import cell_len
 from rich.console import Console, ConsoleOptions, RenderResult
-from rich.table import Table
+from rich.table import Column, Table
 from rich.text import Text
 
 if TYPE_CHECKING:
     from kuiper.analysis import tables
 
+SHORT = 20
+"""A cell of up to this width, such as "accuracy 91.25%", stays on one line if the table can fit that way."""
 NAME_WIDTH = 16
-"""A longer name may be folded over several lines."""
-_NUMBER = re.compile(r"\W?\d")
+"""The width of the first column if its longer names get lines of their own."""
 
 
 class FittedTable(Table):
-    """A borderless Rich table of text cells that wraps where Rich would crop.
+    """A borderless Rich table of text cells that wraps between words where Rich would crop.
 
-    If the columns do not fit even when wrapped, each row is printed as a block of `heading: value` lines.
+    If the columns do not fit, a long name in the first column gets a line of its own above its row. If they still do
+    not fit, each row is printed as a block of `heading: value` lines.
     """
 
     def __rich_console__(self, console: Console, options: ConsoleOptions) -> RenderResult:
@@ -29,21 +31,48 @@ class FittedTable(Table):
             [cell if isinstance(cell, Text) else console.render_str(str(cell)) for cell in (one.header, *one.cells)]
             for one in self.columns
         ]
-        widths = [max(1, *(cell_len(line) for cell in cells for line in cell.plain.split("\n"))) for cells in columns]
-        least = [max(map(_least_width, cells)) for cells in columns]
         room = options.max_width - 2 * (len(columns) - 1)
-        if sum(least) > room:
+        widths = _widths(columns, room)
+        if widths is None:
             for row in range(1, self.row_count + 1):
                 yield from (
                     Text(": ").join(filter(None, (cells[0], cells[row]))) for cells in columns if cells[row].plain
                 )
                 yield Text()
             return
-        for _ in range(sum(widths) - room):
-            widths[max(range(len(widths)), key=lambda index: widths[index] - least[index])] -= 1
-        for column, width in zip(self.columns, widths, strict=True):
-            column.width, column.no_wrap, column.overflow = width, False, "fold"
-        yield from super().__rich_console__(console, options)
+        for index, (name, *cells) in enumerate(zip(*columns, strict=True)):
+            is_long = _longest_word(name) > widths[0]
+            if is_long:
+                yield name
+            laid_out = [
+                Column(width=width, justify=one.justify) for one, width in zip(self.columns, widths, strict=True)
+            ]
+            line = Table(*laid_out, box=None, pad_edge=False, show_header=False)
+            line.add_row(Text() if is_long else name, *cells, style=None if index else self.header_style)
+            yield line
+
+
+def _widths(columns: Sequence[Sequence[Text]], room: int) -> list[int] | None:
+    """Return the widths of the columns, whose first cell is the heading; None if they cannot fit."""
+    whole = [max(1, *map(_width, cells)) for cells in columns]
+    of_words = [max(map(_longest_word, cells)) for cells in columns]
+    of_short_cells = [
+        max([least, *(_width(cell) for cell in cells[1:] if _width(cell) <= SHORT)])
+        for least, cells in zip(of_words, columns, strict=True)
+    ]
+    for least in of_short_cells, of_words:
+        if sum(least) <= room:
+            break
+    else:
+        first = max((width for width in map(_longest_word, columns[0]) if width <= NAME_WIDTH), default=1)
+        fitting = [[first, *each[1:]] for each in (of_short_cells, of_words) if first + sum(each[1:]) <= room]
+        if not fitting:
+            return None
+        least = fitting[0]
+        whole[0] = first
+    for _ in range(sum(whole) - room):
+        whole[max(range(len(whole)), key=lambda index: whole[index] - least[index])] -= 1
+    return whole
 
 
 def scores_text(scores: tables.Table) -> str:
@@ -60,7 +89,9 @@ def scores_text(scores: tables.Table) -> str:
     return captured.get() + grid.caption
 
 
-def _least_width(cell: Text) -> int:
-    """Return the narrowest width at which the numbers and short words of a cell stay whole."""
-    words = cell.plain.split()
-    return max((cell_len(word if _NUMBER.match(word) else word[:NAME_WIDTH]) for word in words), default=1)
+def _width(cell: Text) -> int:
+    return max(map(cell_len, cell.plain.split("\n")))
+
+
+def _longest_word(cell: Text) -> int:
+    return max(map(cell_len, cell.plain.split()), default=1)

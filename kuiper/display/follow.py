@@ -175,7 +175,7 @@ def _two_lines(display: Console) -> Progress:
     return TwoLines(
         TextColumn("{task.description}", markup=False), BarColumn(),
         MofNCompleteColumn(table_column=Column(no_wrap=True)), TimeRemainingColumn(table_column=Column(no_wrap=True)),
-        console=display,
+        console=display, transient=True,
     )  # fmt: skip
 
 

@@ -14,6 +14,7 @@ from typing import TYPE_CHECKING, Any, NoReturn
 from kuiper._base.score import ATTACK_SUCCESS, CLIENT_MEANS, CLIENTS, PEERS, SERVER, Score
 from kuiper._base.score.names import label_of, name_fault
 from kuiper.display.called import all_as_called, as_called
+from kuiper.display.wrapping import wrapped
 from kuiper.results.degraded import degraded_text
 from kuiper.results.early_end import early_end_text
 
@@ -73,7 +74,7 @@ def console(stderr: bool = False, quiet: bool = False) -> Console:
 def note(line: str) -> None:
     """Tell the user something beside the result."""
     try:
-        sys.stderr.write(f"{as_called(line)}\n")  # at once: several threads may have something to tell
+        sys.stderr.write(wrapped(as_called(line), sys.stderr) + "\n")  # at once: several threads may write
         sys.stderr.flush()
     except BrokenPipeError:  # A reader that has left, as in `submit 2>&1 | head`, must not cancel the command.
         os.dup2(os.open(os.devnull, os.O_WRONLY), sys.stderr.fileno())

@@ -5,6 +5,9 @@ from __future__ import annotations
 import json
 import logging
 import socket
+import sys
+from collections.abc import Iterator, Sequence
+from contextlib import contextmanager
 from datetime import UTC, datetime
 from typing import Any, TextIO
 
@@ -56,6 +59,27 @@ def bunyan_handler(name: str, stream: TextIO) -> logging.Handler:
     handler = logging.StreamHandler(stream)
     handler.setFormatter(BunyanFormatter(name))
     return handler
+
+
+class _ToRoot(logging.Handler):
+    """Passes records to the root logger's handlers, except printing ones such as that of `logging.basicConfig()`."""
+
+    def emit(self, record: logging.LogRecord) -> None:
+        for handler in logging.root.handlers:
+            if getattr(handler, "stream", None) not in (sys.stdout, sys.stderr) and record.levelno >= handler.level:
+                handler.handle(record)
+
+
+@contextmanager
+def messages_to(handlers: Sequence[logging.Handler]) -> Iterator[None]:
+    """Send kuiper's messages to these handlers within a block. The user's own setup does not print them again."""
+    log = logging.getLogger("kuiper")
+    earlier = log.handlers, log.propagate
+    log.handlers, log.propagate = [*log.handlers, *handlers, *[_ToRoot()] * log.propagate], False
+    try:
+        yield
+    finally:
+        log.handlers, log.propagate = earlier
 
 
 def bunyan_level(level: int) -> int:

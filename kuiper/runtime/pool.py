@@ -20,6 +20,7 @@ from kuiper.runtime.build import Builder, inferred
 from kuiper.runtime.cores import Cores
 
 log = logging.getLogger(__name__)
+log.setLevel(logging.INFO)
 
 
 @contextmanager
@@ -34,10 +35,9 @@ def pooled(builder: Builder, job: JobParts, cores: Cores | None, earlier_modules
     if cores is None or not job.in_process or setting in (None, 1):
         yield
         return
-    # A study's jobs usually have one core each, which its summary need not repeat.
-    explain = (log if setting == "auto" and builder.config["job"].get("series") else inferred.log).info
+    explain = (log if setting == "auto" else inferred.log).info  # One process surprises only who asked for more.
     if reason := _obstacle(job, cores, setting == "auto"):
-        explain("pool: one process computes, because %s", reason)
+        explain("pool: the simulation runs in one process, because %s", reason)
         yield
         return
     context = TaskContext(
@@ -49,7 +49,7 @@ def pooled(builder: Builder, job: JobParts, cores: Cores | None, earlier_modules
     except OSError as error:
         reason = system_failure(error)
     if reason:
-        _announce(f"one process computes, because {reason}")
+        _announce(f"the simulation runs in one process, because {reason}")
         yield
         return
     try:
@@ -57,7 +57,7 @@ def pooled(builder: Builder, job: JobParts, cores: Cores | None, earlier_modules
     finally:
         model.pool, reason = Runner(), pool.close(cores.limit)
     if reason:
-        explain("pool: one process has computed, because %s", reason)
+        explain("pool: the simulation ran in one process, because %s", reason)
 
 
 def _obstacle(job: JobParts, cores: Cores, is_automatic: bool) -> str:

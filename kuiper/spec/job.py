@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import shlex
 from collections.abc import Collection
 from dataclasses import dataclass, field, replace
 from functools import cached_property
@@ -135,6 +136,8 @@ class Spec:
         smoke_test: True if the job was shortened to two steps or rounds.
         parent: of a fork, what config.yaml records as `job.parent`.
         variants: if the study sweeps files such as `+experiment=a,b`, the spec with each (folder, file) selected.
+            A sweep over a key of Kuiper's has a variant for each (key, value).
+        translation: those of the notes that say how a file in Kuiper's format was read.
     """
 
     job_name: str = declare(
@@ -223,6 +226,14 @@ class Spec:
     smoke_test: bool = False
     parent: dict[str, Any] | None = None
     variants: dict[tuple[tuple[str, str], ...], Spec] = field(default_factory=dict, repr=False)
+    translation: list[str] = field(default_factory=list, repr=False)
+
+    @property
+    def brief_notes(self) -> list[str]:
+        """The notes, with one line in place of those on translating the file."""
+        command = f"`kuiper check {shlex.quote(self.document.name)}{' --simulate' * (not self.worker_ips)}`"
+        summary = [f"translated from Kuiper's format; {command} shows how, and what differs"]
+        return summary * bool(self.translation) + [line for line in self.notes if line not in self.translation]
 
     def location(self, *path: str | int) -> str:
         """Return the location of a key, such as "conf.yml:12", or that of the enclosing block."""

@@ -180,6 +180,7 @@ class JobConf:
         "device of `local_data` and of the batches of local_update and evaluate; with cpu, your code moves them",
         default="model",
         identity=False,
+        also={"gpu": "model", "cuda": "model"},
     )
     tf32: bool | None = declare("on a GPU, use TF32 in float32 layers; empty: PyTorch's defaults")
     cudnn_benchmark: bool = declare("on a GPU, let cuDNN time its algorithms and use the fastest", default=False)

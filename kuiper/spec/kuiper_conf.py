@@ -27,7 +27,7 @@ from kuiper.spec.kuiper_keys import (
 from kuiper.spec.kuiper_recipes import ALBERT, Recipe
 from kuiper.spec.kuiper_scripts import ENTRIES, script_key
 from kuiper.spec.schema import EVERY_JOB, GROUPS, Problem
-from kuiper.spec.source import Document
+from kuiper.spec.source import OVERRIDES, Document
 
 OURS = {"algorithm", "dataset"}  # without which no spec of ours can be
 HOME = re.compile(r"\$(HOME|\{HOME\})(?=/|\Z)")
@@ -47,7 +47,10 @@ def is_kuipers(job_conf: Any) -> bool:
 
 
 def translate(
-    document: Document, names: Mapping[str, Collection[str]], options: Collection[str] = ()
+    document: Document,
+    names: Mapping[str, Collection[str]],
+    options: Collection[str] = (),
+    dialect: Dialect | None = None,
 ) -> tuple[list[str], set[str]]:
     """Replace Kuiper's keys in job_conf, which is a mapping by now, by ours.
 
@@ -55,12 +58,15 @@ def translate(
         document: its data and locations are changed, and what is wrong is added to its problems.
         names: group -> the choices that there are.
         options: `key=value` of the command line, which will be laid over the result.
+        dialect: by default that of the document.
 
     Returns:
         A line for each key that was renamed and for each remaining difference; and the groups that are missing now
         because what Kuiper's key chose is not there.
     """
-    work = _Translator(document, names, _replaced(options, document.data.get("study")))
+    work = _Translator(
+        document, names, _replaced(options, document.data.get("study")), dialect or dialect_of(document.data)
+    )
     work.run()
     return sorted(work.notes, key=_line), work.unresolved
 
@@ -80,11 +86,13 @@ def dialect_of(data: Mapping[str, Any]) -> Dialect:
 
 
 class _Translator:
-    def __init__(self, document: Document, names: Mapping[str, Collection[str]], replaced: set[str]) -> None:
+    def __init__(
+        self, document: Document, names: Mapping[str, Collection[str]], replaced: set[str], dialect: Dialect
+    ) -> None:
         self.document = document
         self.names = names
         self.theirs: dict[str, Any] = document.data["job_conf"]
-        self.dialect = dialect_of(document.data)
+        self.dialect = dialect
         given = self.theirs | document.data
         self.scripts = {name: script_key(given.get("exp_path"), given[name]) for name in ENTRIES if name in given}
         self.keys = {**self.dialect.keys, **self.scripts}
@@ -379,7 +387,11 @@ class _Translator:
         return self.document.location("job_conf", name)
 
     def note(self, name: str, becomes: str) -> None:
-        self.notes.append(f"{self.location(name)}: {name}: {schema.shown(self.theirs[name])} -> {becomes}")
+        location = self.location(name)
+        if becomes.startswith("no effect") and location.startswith((*OVERRIDES, "--set ")):
+            self.notes.append(f"warning: {location} has {becomes}")
+        else:
+            self.notes.append(f"{location}: {name}: {schema.shown(self.theirs[name])} -> {becomes}")
 
     def problem(self, name: str, message: str, remedy: str) -> None:
         self.document.problems.append(Problem(self.location(name), f"job_conf.{name}", message, remedy))

@@ -31,7 +31,11 @@ def read(reader: Reader, block: Mapping[Any, Any], study: Study | None, job_conf
         elif not str(text).isprintable():
             reader.problem((BLOCK, entry), f"is {text!r}, which has a control character", "write one line of text")
         elif key.partition(".")[0] not in {name.partition(".")[0] for name in known}:
-            reader.problem((BLOCK, entry), "names no key of job_conf", schema.nearest(key, axes or known))
+            reader.problem(
+                (BLOCK, entry),
+                "names no key of job_conf",
+                schema.nearest(key, axes or known, page="" if axes else "docs/spec.md#job_conf"),
+            )
         else:
             labels[f"{key}{equals}{value}"] = text if isinstance(text, str) else _as_typed(reader, entry, text)
             values = next((each for axis, each in axes.items() if same_key(axis, key)), None)

@@ -11,6 +11,10 @@ from typing import Protocol
 
 from kuiper.errors import SpecError
 
+ARGUMENT = "argument `"
+OVERRIDES = ("-o ", ARGUMENT)
+"""Prefixes of the location of a value from the command line: an option, or a trailing argument."""
+
 
 class Kind(Enum):
     """Problems of a job that a study resolves by itself."""
@@ -49,6 +53,12 @@ class Problem:
         """The location, key and message, without the remedy."""
         return " ".join(filter(None, (f"{self.location}:", self.key, self.message)))
 
+    @property
+    def undoes_override(self) -> bool:
+        """True if `overrides` would only cancel what the user has just typed."""
+        is_typed = self.location.startswith(OVERRIDES) and "=" in self.location
+        return is_typed and f"{self.key.removeprefix('job_conf.')}=null" in self.overrides
+
     def __str__(self) -> str:
         return f"{self.fault}\n  -> {self.remedy}"
 
@@ -62,9 +72,10 @@ class InvalidSpec(SpecError):
         super().__init__("\n".join(problem.fault for problem in self.problems), "\n".join(remedies))
 
     def __str__(self) -> str:
-        options = " ".join(f"-o {shlex.quote(override)}" for override in self.overrides)
-        count = sum(bool(problem.overrides) for problem in self.problems)
-        solved = "all" if count == len(self.problems) else count
+        solvable = [problem for problem in self.problems if problem.overrides and not problem.undoes_override]
+        overrides = dict.fromkeys(override for problem in solvable for override in problem.overrides)
+        options = " ".join(f"-o {shlex.quote(override)}" for override in overrides)
+        solved = "all" if len(solvable) == len(self.problems) else len(solvable)
         summary = [f"These options solve {solved} of these problems: {options}"] if options else []
         return "\n\n".join([*map(str, self.problems), *summary])
 

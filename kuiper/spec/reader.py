@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import itertools
 import math
-from collections.abc import Callable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Hashable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from copy import deepcopy
 from dataclasses import replace
@@ -12,7 +12,17 @@ from pathlib import Path
 from typing import Any
 
 from kuiper.files.user_paths import expanded
-from kuiper.spec import entries, hostfile, kuiper_conf, labels_block, launcher_block, provision, schema, study_block
+from kuiper.spec import (
+    entries,
+    hostfile,
+    kuiper_conf,
+    kuiper_overrides,
+    labels_block,
+    launcher_block,
+    provision,
+    schema,
+    study_block,
+)
 from kuiper.spec.hostnames import LOCAL, LOOPBACK, BadHost, canonical, split
 from kuiper.spec.job import Recover, Spec, Worker
 from kuiper.spec.merge import Names
@@ -37,7 +47,7 @@ def read(
     advise: Advise,
     arguments: Sequence[str] = (),
     multirun: bool = False,
-    selected: Mapping[str, str] | None = None,
+    selected: Mapping[str, Any] | None = None,
 ) -> tuple[Spec, list[Problem], set[str]]:
     """Read conf.yml, be it Kuiper's own or ours, and lay `key=value` options over it.
 
@@ -49,7 +59,7 @@ def read(
         host_files: "servers", "workers" -> a host file instead of ps_ip, worker_ips.
         choices: returns the choices of each group; called only where they are needed.
         arguments: overrides in Hydra's syntax, applied last. They may be sweeps if `multirun` is set.
-        selected: for each folder whose files are swept, the one to read; None reads all as `Spec.variants`.
+        selected: a value for each swept folder of files or key of Kuiper's; None reads all as `Spec.variants`.
 
     Returns:
         The spec, everything that is wrong in it outside of job_conf, and the keys of groups whose choice in
@@ -60,7 +70,12 @@ def read(
         UsageError: an option is not of the form key=value.
     """
     document.require_mapping()
-    written = deepcopy(document) if multirun else document
+    written = deepcopy(document) if multirun or axes else document
+
+    def read_with(selected: Mapping[str, Any]) -> tuple[Spec, list[Problem], set[str]]:
+        options = (overrides, axes, simulate, host_files, choices, advise, arguments, multirun)
+        return read(path, deepcopy(written), *options, selected)
+
     reader = _Reader(document, advise)
     theirs = kuiper_conf.is_kuipers(document.data.get("job_conf"))
     document.flatten_job_conf()
@@ -84,8 +99,7 @@ def read(
         reader.notes += warnings
         sweeps = [each for each in files if isinstance(each, Edit)]
         if sweeps and selected is None:
-            again = (overrides, axes, simulate, host_files, choices, advise, arguments, multirun)
-            return _with_variants(sweeps, lambda selected: read(path, deepcopy(written), *again, selected))
+            return _with_variants(sweeps, read_with)
         selections = [selection(one, (selected or {})[one.key]) if isinstance(one, Edit) else one for one in files]
         edits += trailing
         appends = any(edit.is_sweep and edit.prefix == "+" and (path.parent / edit.key).is_dir() for edit in trailing)
@@ -95,9 +109,11 @@ def read(
             theirs = kuiper_conf.is_kuipers(document.data.get("job_conf"))
         edits += [replace(sweep, prefix="") for sweep in sweeps]
     if theirs:
-        replaced = [edit.key for edit in edits if edit.prefix != "~"]
-        notes, reader.unresolved = kuiper_conf.translate(document, choices(), replaced)
-        reader.notes += notes
+        early = kuiper_overrides.in_their_keys(edits, document, kuiper_conf.dialect_of(document.data), choices())
+        sweeps = [edit for edit in early if edit.is_sweep and all(isinstance(each, Hashable) for each in edit.value)]
+        if sweeps and selected is None:
+            return _with_variants(sweeps, read_with)
+        edits = reader.translate(edits, early, selected or {}, choices)
     reader.host_file("servers", "ps_ip", host_files.get("servers"))
     reader.host_file("workers", "worker_ips", host_files.get("workers"))
     for edit in edits:
@@ -107,9 +123,9 @@ def read(
 
 
 def _with_variants(
-    sweeps: Sequence[Edit], read_with: Callable[[Mapping[str, str]], tuple[Spec, list[Problem], set[str]]]
+    sweeps: Sequence[Edit], read_with: Callable[[Mapping[str, Any]], tuple[Spec, list[Problem], set[str]]]
 ) -> tuple[Spec, list[Problem], set[str]]:
-    """Read a spec once for each combination of the files that are swept. These may differ only in job_conf."""
+    """Read a spec once for each combination of the swept files or values. These may differ only in job_conf."""
     if not 0 < (count := math.prod(len(sweep.value) for sweep in sweeps)) <= MAX_CELLS:
         message, remedy = f"selects {count} files", f"name 1 to {MAX_CELLS:,} files of that folder"
         raise InvalidSpec([Problem(sweeps[0].location, sweeps[0].key, message, remedy)])
@@ -121,10 +137,12 @@ def _with_variants(
     for files, spec in variants.items():
         data = [{**each.document.data, "job_conf": None, "study": each.study} for each in (first, spec)]
         if key := next((key for key in data[0] | data[1] if data[0].get(key) != data[1].get(key)), None):
-            message = f"cannot be swept: selecting {' and '.join(name for _, name in files)} also changes {key}"
+            message = f"cannot be swept: selecting {' and '.join(str(name) for _, name in files)} also changes {key}"
             problems.append(Problem(sweeps[0].location, sweeps[0].key, message, "submit once per value"))
     notes = list(dict.fromkeys(note for spec in variants.values() for note in spec.notes))
-    return replace(first, variants=variants if first.study else {}, notes=notes), problems, unresolved
+    translation = [note for spec in variants.values() for note in spec.translation]
+    first = replace(first, variants=variants if first.study else {}, notes=notes, translation=translation)
+    return first, problems, unresolved
 
 
 class _Reader:
@@ -133,6 +151,7 @@ class _Reader:
         self.advise = advise
         self.problems = document.problems
         self.notes: list[str] = []
+        self.translation: list[str] = []
         self.unresolved: set[str] = set()
         self.host_files: dict[str, bytes] = {}
         self.spelled: dict[str, str] = {}
@@ -140,6 +159,27 @@ class _Reader:
 
     def problem(self, path: Sequence[str | int], message: str, remedy: str) -> None:
         self.document.problem(path, message, remedy)
+
+    def translate(
+        self, edits: Sequence[Edit], early: Sequence[Edit], selected: Mapping[str, Any], choices: Callable[[], Names]
+    ) -> list[Edit]:
+        """Translate a file of Kuiper's after making the `early` edits in it; return the edits that remain."""
+        dialect = kuiper_conf.dialect_of(self.document.data)  # An override does not change whose defaults apply.
+        for edit in early:
+            one = replace(edit, value=selected[edit.key], is_sweep=False) if edit.key in selected else edit
+            with self.collecting():
+                if not one.is_sweep:
+                    kuiper_overrides.write(one, self.document, dialect, choices)
+        replaced = [edit.key for edit in edits if edit.prefix != "~" and edit not in early]
+        notes, self.unresolved = kuiper_conf.translate(self.document, choices(), replaced, dialect)
+        self.notes += notes
+        self.translation = [line for line in notes if not line.startswith("warning: ")]
+        remaining = []
+        for edit in edits:
+            kuiper_overrides.drop_unfit_defaults(edit, self.document)
+            is_made = edit in early and not edit.is_sweep
+            remaining += kuiper_overrides.translated(edit, self.document) if is_made else [edit]
+        return remaining
 
     def host_file(self, name: str, key: str, path: Path | None) -> None:
         """Replace the value of a key by the hosts of a file."""
@@ -224,6 +264,7 @@ class _Reader:
             study=study,
             labels=labels_block.read(self, top["labels"], study, top["job_conf"] or {}),
             notes=self.notes,
+            translation=self.translation,
             host_files=self.host_files,
             environment=provision.environment(
                 self, blocks["environment"], top["environment"], top["requirements"], folder

@@ -22,6 +22,8 @@ import yaml
 from kuiper.files.messages import FileError
 from kuiper.files.text import decode, without_fence
 from kuiper.spec import slips, validation
+from kuiper.spec.problems import ARGUMENT as ARGUMENT
+from kuiper.spec.problems import OVERRIDES as OVERRIDES
 from kuiper.spec.problems import InvalidSpec, Problem
 
 MAX_BYTES = 1 << 20
@@ -30,9 +32,6 @@ MAX_DEPTH = 32
 MAX_KEYS = 1_000  # of one mapping
 
 KeyPath = tuple[str | int, ...]
-ARGUMENT = "argument `"
-OVERRIDES = ("-o ", ARGUMENT)
-"""Prefixes of the location of a value from the command line: an option, or a trailing argument."""
 MOVE_TO_MODULE = (
     "a job imports its code by name: move it into a module such as mine.py, "
     "write {'_target_': 'mine.NAME'}, and add 'mine' to `allow`"

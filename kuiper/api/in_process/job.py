@@ -35,7 +35,7 @@ from kuiper.display.follow import Lines
 from kuiper.display.log_warnings import LogWarnings
 from kuiper.errors import UsageError, ungrouped
 from kuiper.identity.used_files import recording_used_files
-from kuiper.record.log import bunyan_handler
+from kuiper.record.log import bunyan_handler, messages_to
 from kuiper.run import read_config, report_error
 
 if TYPE_CHECKING:
@@ -150,10 +150,7 @@ def _own_code(job: Job, config: Mapping[str, Any], spec_folder: Path) -> Iterato
 
 def run_here(process: Process, handlers: Sequence[logging.Handler]) -> None:
     """Run a simulation in this thread, with its log going to `handlers`."""
-    with ExitStack() as stack:
-        for handler in handlers:
-            logging.getLogger("kuiper").addHandler(handler)
-            stack.callback(logging.getLogger("kuiper").removeHandler, handler)
+    with messages_to(handlers):
         process.recorder.log.handlers = list(handlers)
         process.builder.values = replace(process.builder.values, loader_workers=0)  # for breakpoints in a Dataset
         with process.recorder:

@@ -5,8 +5,12 @@ from __future__ import annotations
 import sys
 from pathlib import Path
 
+from kuiper.cluster.paths import RunPaths
 from kuiper.cluster.runs import ledger
 from kuiper.cluster.runs.ledger import Job
+from kuiper.cluster.runs.project import is_here
+from kuiper.cluster.runs.recovery_record import is_watched
+from kuiper.cluster.runs.watch import observe
 from kuiper.errors import UnknownJob, UsageError
 from kuiper.files.messages import warn
 
@@ -21,9 +25,9 @@ def is_spec_file(key: str) -> bool:
 
 
 def as_name(key: str) -> str:
-    """Return the `job_name` of a spec file, and any other argument unchanged."""
+    """Return the name that a spec file or a job's folder stands for. A run directory can be read without a name."""
     if not is_spec_file(key):
-        return key
+        return key if RunPaths(Path(key)).config.is_file() else ledger.name_of(key)
     from kuiper.cluster.commands.discover import name_of_spec
 
     return name_of_spec(Path(key))
@@ -35,6 +39,7 @@ def locate(key: str, destructive: bool = False) -> list[Job]:
     Raises:
         UsageError: `destructive` is set, and a name or file selects the run of another user or spec.
     """
+    key = ledger.name_of(key)
     jobs = _locate(key, destructive)
     if others := [job for job in jobs if _is_of_others(job, key)]:
         message = f"{others[0].lock} is of another user or spec: it was submitted{others[0].from_submitter}"
@@ -44,6 +49,20 @@ def locate(key: str, destructive: bool = False) -> list[Job]:
             ids = " ".join(job.run_id for job in others)
             raise UsageError(message, f"nothing was stopped; such a run is selected only by its id: {ids}")
     return jobs
+
+
+def active_here() -> list[list[Job]]:
+    """Return the active jobs of the project in or around the working directory, each with the rest of its study."""
+    unfinished = [job for job in ledger.jobs() if job.final is None or is_watched(job)]
+    own = [job for job in unfinished if is_here(job.paths) or Path.cwd().is_relative_to(job.project.folder)]
+    found: list[list[Job]] = []
+    shown: set[Path] = set()
+    for job, status in zip(own, observe(own), strict=True):
+        if (not status.over or status.awaits_recovery) and job.run_dir not in shown:
+            whole = ledger.find(job.series, job.project) if job.series else []
+            found.append(whole if job.run_dir in {one.run_dir for one in whole} else [job])
+            shown.update(one.run_dir for one in found[-1])
+    return found
 
 
 def _is_of_others(job: Job, key: str) -> bool:

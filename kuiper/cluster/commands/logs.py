@@ -5,7 +5,7 @@ from __future__ import annotations
 import json
 import re
 from collections import deque
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, field
 from datetime import datetime
@@ -16,6 +16,7 @@ from kuiper.cluster.hosts.parallel import in_parallel
 from kuiper.cluster.runs.ledger import Job
 from kuiper.cluster.runs.local_copy import has_final_copy
 from kuiper.errors import HostError, Unreachable
+from kuiper.results.notes import first_few
 from kuiper.spec.placement import PlacedProcess
 
 TRACEBACK = r"Traceback \(most recent call last\)"
@@ -28,6 +29,7 @@ BUNYAN_ERROR = 50
 TAIL = 256
 """Bytes before the offset that identify a log: its lines contain times, so no two logs share them."""
 TRIES = 3
+MOST_ITEMS = 8
 _CORE = frozenset({"name", "hostname", "pid", "level", "time", "msg", "v", "err", "non_finite", "peer_event"})
 """Bunyan's own fields; other fields are data of a record, such as the scores of an evaluation."""
 _LEVELS = {10: "TRACE", 20: "DEBUG", 30: "INFO", 40: "WARN", 50: "ERROR", 60: "FATAL"}
@@ -68,13 +70,30 @@ class Line:
         level = _LEVELS.get(level, "") if isinstance(level, int) else ""
         non_finite = self.record.get("non_finite")
         values = self.record | (non_finite if isinstance(non_finite, dict) else {})
-        more = "".join(f"  {key} {_value(value)}" for key, value in values.items() if key not in _CORE)
+        more = "".join(f"  {key} {_value(value)}" for key, value in _worth_showing(values).items())
         error = self.record.get("err")
         stack = error.get("stack") if isinstance(error, dict) else None
         return f"{clock} {level:5} {self.record['msg']}{more}" + (f"\n{stack}" if stack else "")
 
 
+def _worth_showing(record: Mapping[str, Any]) -> dict[str, Any]:
+    """Return the data of a record without nested and repeated values. `unit` becomes the name of the step."""
+    data = {key: value for key, value in record.items() if key not in (*_CORE, "inferred") and not _is_nested(value)}
+    if data.get("train_clock") == data.get("clock"):
+        data.pop("train_clock", None)
+    if (unit := data.get("unit")) in ("step", "round"):
+        names = {"step": unit, "steps": f"{unit}s"}
+        return {names.get(key, key): value for key, value in data.items() if key != "unit"}
+    return data
+
+
+def _is_nested(value: Any) -> bool:
+    return isinstance(value, dict) or (isinstance(value, list) and all(isinstance(each, dict) for each in value))
+
+
 def _value(value: Any) -> str:
+    if isinstance(value, list):
+        return f"[{first_few([*map(_value, value)], MOST_ITEMS)}]"
     return f"{value:.6g}" if isinstance(value, float) else str(value)
 
 

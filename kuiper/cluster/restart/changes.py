@@ -58,7 +58,7 @@ def read_changes(overrides: Sequence[str]) -> Changes:
     for edit in (option(text) for text in overrides if text not in hosts):
         if edit.path[-1] not in VALUES and get_close_matches(edit.path[-1], LENGTHS, cutoff=0.75):
             raise edit.invalid("is not a key", schema.nearest(edit.path[-1], LENGTHS))
-        if edit.prefix or edit.path[0] != "job_conf" or edit.path[1] not in LENGTHS:
+        if edit.prefix not in ("", "++") or edit.path[0] != "job_conf" or edit.path[1] not in LENGTHS:
             remedy = "submit the job again with this option"
             if edit.path[:2] == ("launcher", "slurm"):
                 remedy += " and --needed, which continues the run if only its time, memory or cpus differ"

@@ -45,6 +45,7 @@ def fork(
     simulate: bool = False,
     progress: Progress = silent,
     allow: Sequence[str] = (),
+    arguments: Sequence[str] = (),
 ) -> list[Job]:
     """Submit a job that continues from a checkpoint of another one. It runs the current code.
 
@@ -52,6 +53,7 @@ def fork(
         jobs: the parent, alone.
         step: of the checkpoint; None for the latest.
         allow: the modules that the user allows if the parent is from an artifact.
+        arguments: overrides in Hydra's syntax.
 
     Raises:
         UsageError: the parent or the fork is a study.
@@ -63,7 +65,7 @@ def fork(
     [job] = jobs
     old = config_of(job)
     name = f"{(job.series or job.job_name)[:95]}-fork"
-    spec = whole_spec(job, old, [f"job_name={name}", *overrides], simulate, allow)
+    spec = whole_spec(job, old, [f"job_name={name}", *overrides], simulate, allow, arguments)
     for line in spec.notes:
         progress(line)
     if spec.study:

@@ -95,6 +95,7 @@ def whole_spec(
     overrides: Sequence[str] = (),
     simulate: bool = False,
     allow: Sequence[str] = (),
+    arguments: Sequence[str] = (),
 ) -> Spec:
     """Return the spec of a run that keeps checkpoints, with the length in its `config` and with `overrides`.
 
@@ -117,7 +118,8 @@ def whole_spec(
         document.forget(("job_conf", key))
         document.locations["job_conf", key] = f"-o {key}"
     allow = allow if job.is_from_artifact else [*config["job"]["allow"], REMOTE_CODE]  # Its submit had consent.
-    return load(Path(setup["path"]), overrides, simulate, document=document, allow=allow)
+    path = Path(setup["path"])
+    return load(path, overrides, simulate, arguments=arguments, multirun=True, document=document, allow=allow)
 
 
 def edited_files(job: Job) -> list[str]:

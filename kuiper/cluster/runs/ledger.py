@@ -11,7 +11,7 @@ import re
 import sys
 import time
 from collections.abc import Iterable, Iterator, Sequence
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from dataclasses import asdict, dataclass, field, replace
 from pathlib import Path
 from typing import Any, NotRequired, TypedDict
@@ -30,7 +30,7 @@ from kuiper.cluster.runs.states import State
 from kuiper.compat import formats
 from kuiper.compat.names import moved_names
 from kuiper.errors import ConflictError, KuiperError, NewerFormat, SpecError, UnknownJob, UsageError
-from kuiper.files.messages import FileError, warn
+from kuiper.files.messages import FileError, warn, warnings_to
 from kuiper.files.text import read_text
 from kuiper.spec.address import Address
 from kuiper.spec.hostnames import LOCAL, THIS_HOST
@@ -371,8 +371,35 @@ def project_of(jobs: Sequence[Job]) -> Project:
     return max(jobs, key=lambda job: job.created).project
 
 
+def name_of(key: str) -> str:
+    """Return the job name or run id that a folder of the logs stands for. Any other key is returned unchanged.
+
+    Raises:
+        UsageError: no name or id selects that folder's runs from the working directory.
+    """
+    folder = absolute(key)
+    if os.path.isfile(folder) and folder.suffix == ".json" and (folder.parent / studies.FILE).is_file():
+        folder = folder.parent  # The pattern `logs/STUDY/*` also matches the study's records.
+    if not (key and os.path.isdir(folder)) or (_is_name(key) and jobs(key)):
+        return key
+    if run := load(folder) or load(folder.parent):
+        name, log_path = run.run_id, run.paths.log_path
+    elif studies.load(folder) or any(any(folder.glob(f"{run}/job.json")) for run in ("*", "*=*/*")):
+        log_path = folder.parents[1] if "=" in folder.name else folder.parent
+        name = str(folder.relative_to(log_path))
+    else:
+        return key
+    meant = [run] if run else _find(name, Project(log_path, log_path), destructive=False)[0]
+    for candidate in [name, meant[0].run_id] if len(meant) == 1 else [name]:
+        with suppress(UnknownJob), warnings_to(lambda line: None):
+            found = _find(candidate, None, destructive=False)[0]
+            if [job.run_dir.resolve() for job in found] == [job.run_dir.resolve() for job in meant]:
+                return candidate
+    raise UsageError(f"{key} belongs to another project", f"run this command in {log_path.parent}")
+
+
 def find(key: str, project: Project | None = None, destructive: bool = False) -> list[Job]:
-    """Find the newest run of a job or of each cell of a study, or the job of a run id.
+    """Find the newest run of a job or of each cell of a study, or the job of a run id or a folder of the logs.
 
     A name means a smoke test only when it has no other run; a run id always finds it. Of a study and a job of one
     name it means the one that was submitted last. Runs of cells that a study no longer has are found by their own
@@ -387,6 +414,7 @@ def find(key: str, project: Project | None = None, destructive: bool = False) ->
         UnknownJob: there is none.
         UsageError: the name is ambiguous, and `destructive` is set.
     """
+    key = key if project else name_of(key)
     found, missing = _find(key, project, destructive)
     if not found:
         raise UnknownJob(f"every run of {key!r} is missing ({len(missing)} in all)", "submit the study again")
@@ -506,6 +534,8 @@ def _suggestion(key: str) -> str:
     """Suggest similar names for an unknown job, or report that its record is damaged."""
     if broken := [path for path in damaged() if key in path.parts]:
         return f"its record {broken[0]} is damaged; its files are in {broken[0].parent}"
+    if "*" in key:
+        return "the shell expands a pattern only over folders, and without quotes: logs/STUDY/seed=*"
     if name := _job_of(Path(key)):
         return f"that is a job spec: give the name of its job, {name!r}, or a run id"
     known = jobs()

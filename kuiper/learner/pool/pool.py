@@ -147,7 +147,7 @@ class Pool(Runner):
             yield
         except OSError as error:
             self._most = 1
-            self._say("system", f"one process computes, because {system_failure(error)}")
+            self._say("system", f"the simulation runs in one process, because {system_failure(error)}")
 
     @property
     def _shares_rows(self) -> bool:
@@ -213,7 +213,7 @@ class Pool(Runner):
         write([each for index in sorted(order) for each in answers[index].printed])
         size, computing = sum(task.size for task in tasks), sum(answer.seconds for answer in answers.values())
         pace.note_pooled(size, perf_counter() - began, computing, self._is_forced)
-        self._say("", f"up to {max(2, self.width())} processes compute; `pool: null` uses one")
+        self._say("", f"up to {max(2, self.width())} processes compute the nodes in parallel; `pool: null` uses one")
         return list(results)
 
     def _run_in_stages(self, pace: Pace, tasks: list[bytes]) -> list[Answer]:

@@ -14,12 +14,12 @@ from tests.support.jobs import ROOT, follow, manager, only, write_spec
 
 
 def test_a_conf_of_kuipers_runs_as_it_is(tmp_path: Path) -> None:
-    """In the same words `check` and `submit` say what its keys are called here; its record is Kuiper's."""
+    """`check` says what its keys are called here, and `submit` points to that; its record is Kuiper's."""
     conf, options = str(ROOT / "configs" / "kuiper_conf.yml"), ("--simulate", "-o", "rounds=2")
     checked = manager("check", conf, *options)
     assert checked.returncode == 0 and f"{conf}:16: total_worker: 10 -> job_conf." in checked.stderr
     done = manager("submit", conf, *options, "--follow", "--json")
-    assert done.returncode == 0 and done.stderr.startswith(checked.stderr)
+    assert done.returncode == 0 and f"check {conf}" in done.stderr.splitlines()[0] and " -> " not in done.stderr
     perf = load_perf(Path(only(done)["run_dir"]) / "ps" / "training_perf")
     said = [perf[key] for key in ("data_set", "model", "sample_mode", "gradient_policy", "task")]
     assert said == ["digits", "mlp", "random", "fedavg", "cv"]

@@ -89,7 +89,9 @@ def test_plan_tells_and_makes_nothing(tmp_path: Path, monkeypatch: pytest.Monkey
     before = sorted(tmp_path.rglob("*"))
     text, [planned] = manager("plan", str(path)), says("plan", str(path))
     assert text.returncode == 0 and sorted(tmp_path.rglob("*")) == before
-    assert "API_KEY" in text.stdout and "not to be shown" not in text.stdout + json.dumps(planned)
+    details = manager("plan", str(path), "-v").stdout
+    assert "API_KEY" in text.stdout and "not to be shown" not in text.stdout + details + json.dumps(planned)
+    assert all(each in details and each not in text.stdout for each in ("600 key.pem", "OMP_NUM_THREADS=", "kuiper.run"))
     run = follow(path)
     made = {str(file) for file in Path(run["run_dir"]).rglob("*")}
     [host] = planned["hosts"]

@@ -64,7 +64,7 @@ def test_research_code_has_one_result(route, cold):
     run_dir = [first_run(line) for line in ROUTES[route]][-1]
     assert result(run_dir) == expected
     log = (run_dir / "ps" / "log").read_text()
-    assert route != "pool" or ("2 processes compute" in log and "one process computes" not in log)
+    assert route != "pool" or ("2 processes compute" in log and "one process" not in log)
     assert bool(events(run_dir, "resumed")) == (route == "resume")
 
 

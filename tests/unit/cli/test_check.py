@@ -323,7 +323,7 @@ def test_check_builds_in_a_process_of_its_own(
     before, options = sorted(tmp_path.iterdir()), ["model={torchvision: {name: resnet81}}"]
     assert check(spec, options, build=True) == 3
     said = capsys.readouterr().err
-    assert said.startswith("warning: ") and "channels_last" in said and "1 problem; nothing" in said
+    assert said.startswith("warning: ") and "channels_last" in said and said.count("->") == 1
     assert "-o model={torchvision: {name: resnet81}}: job_conf.model.name fails:" in said
     assert check(spec, options, build=True, as_json=True) == 3
     told = json.loads(capsys.readouterr().out)

@@ -27,7 +27,7 @@ def test_every_group_is_listed_with_its_choices_and_default() -> None:
 
 @pytest.mark.parametrize("group", groups())
 def test_a_group_is_told_in_three_forms(group: str) -> None:
-    text, table, told = printed(group), printed("--markdown", group), json.loads(printed("--json", group))
+    text, table, told = printed(group, "-v"), printed("--markdown", group), json.loads(printed("--json", group))
     assert [one["name"] for one in told] == list(registry.table(group))
     assert all(one["about"] for one in told)
     heading, line, *rows = table.splitlines()
@@ -44,4 +44,18 @@ def test_a_rule_says_bound_breakdown_cost_bounds_and_source() -> None:
     assert krum["facts"] == {"needs": "n >= 2 f + 3", "breakdown": "f < (n-2)/2", "cost": "n^2 d"}
     assert krum["source"] == "Blanchard et al. 2017"
     assert krum["parameters"][0] == {"name": "m", "default": 1, "required": False, "values": "a whole number of at least 1, or empty"}
-    assert "acts on gather, or the attacker's own batches" in printed("attack")
+    assert "acts on gather, or the attacker's own batches" in " ".join(printed("alie").split())
+
+
+def test_a_choice_is_found_without_its_group() -> None:
+    assert [one["name"] for one in json.loads(printed("--json", "krum"))] == ["krum"]
+    assert printed("krum").startswith("aggregator: krum\n") and "m = 1" in printed("krum")
+    owners = {line.partition(":")[0] for line in printed("gaussian").splitlines() if not line.startswith(" ")}
+    assert owners == {group for group in groups() if "gaussian" in registry.table(group)} and len(owners) > 1
+    assert "'krum'" in CliRunner().invoke(app, ["choices", "krun"]).exception.remedy
+
+
+def test_a_group_wins_over_a_choice(monkeypatch: pytest.MonkeyPatch) -> None:
+    table = registry.table
+    monkeypatch.setattr(registry, "table", lambda group: {**table(group), "attack": {}} if group == "model" else table(group))
+    assert [one["name"] for one in json.loads(printed("--json", "attack"))] == list(table("attack"))

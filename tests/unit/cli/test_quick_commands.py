@@ -66,7 +66,7 @@ def test_a_command_goes_on_when_the_reader_of_its_notes_has_gone() -> None:
 def by_typer(name: str, words: list[str]) -> dict[str, Any]:
     values = command().commands[name].make_context(name, words).params
     assert not values.pop("verbose")
-    return values
+    return values | {"job": values["job"] or ()} if name == "status" else values
 
 
 def by_quick(name: str, words: list[str]) -> dict[str, Any] | None:

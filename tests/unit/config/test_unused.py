@@ -90,6 +90,19 @@ def test_inherited_values():
     assert "base.yml:2: algorithm.local_steps" in note
 
 
+@pytest.mark.parametrize("setting, grid", [
+    ("optimizer: {sgd: {lr: 0.5}}", "optimizer: [{sgd: {lr: 1}}, adam]"),
+    ("algorithm: {fedavg: {local_steps: 5}}", METHODS + ", algorithm.local_epochs: [1, 2]"),
+    ("algorithm: {fedavg: {local_steps: 5}}", "algorithm: [{fedavg: {local_epochs: 1}}, {fedprox: {local_epochs: 1}}]"),
+    ("partition: {dirichlet: {alpha: 3}}", "partition: [iid, shards]"),
+])
+def test_a_grid_may_replace_an_inherited_value_on_purpose(setting, grid):
+    write(setting, name="base.yml")
+    Path("conf.yml").write_text(f"defaults: [base]\nstudy: {{grid: {{{grid}}}}}")
+    result = check()
+    assert result["ok"] and not result["notes"]
+
+
 def test_a_file_that_is_merged_after_the_spec_counts_as_the_later_value():
     Path("short.yml").write_text("job_conf: {algorithm.local_steps: 3}")
     write("algorithm: {fedavg: {local_epochs: 1}}")

@@ -10,9 +10,12 @@ import pytest
 from rich.console import Console, RenderableType
 from rich.text import Text
 
+from kuiper.cluster.commands.logs import Line
 from kuiper.cluster.runs.states import JobStatus, ProcessStatus, State
 from kuiper.display import cells, follow
 from kuiper.display.devices import DeviceWarnings
+from kuiper.display.fitted_table import FittedTable
+from kuiper.display.wrapping import wrapped
 from tests.support.commands import ended
 
 SCREEN = Console(file=io.StringIO(), force_terminal=True, width=80, height=24)
@@ -65,3 +68,31 @@ def test_a_study_is_shown_with_jobs_in_every_state(tmp_path: Path) -> None:
     jobs = [ended(tmp_path, f"grid/seed={number}", series="grid") for number in range(len(State))]
     text = " ".join(drawn(cells.view(jobs, [JobStatus(state, "") for state in State], SCREEN, [])))
     assert all(text.count(state) >= 2 for state in State), "in the headline and in its row"
+
+
+@pytest.mark.parametrize("length", [5, 17, 40, 60, 80])
+def test_a_table_keeps_names_and_scores_on_one_line(length: int) -> None:
+    rows = [(name, "20270103-121604-52e1", "SUCCEEDED", "1 min ago", "accuracy 83.33%") for name in ("demo", "n" * length)]
+    table = FittedTable("job", "run id", "state", "submitted", "score", box=None, pad_edge=False)
+    for row in rows:
+        table.add_row(*row)
+    lines = drawn(table)
+    assert len(lines) <= 4 and all(any(cell in line for line in lines) for row in rows for cell in row)
+
+
+@pytest.mark.parametrize("padding", range(40, 80, 7))
+def test_a_line_is_wrapped_between_words_and_outside_commands(padding: int, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setenv("COLUMNS", "80")
+    terminal = io.StringIO()
+    terminal.isatty = lambda: True
+    whole = ["x" * padding, "grid/aggregator=median,seed=3", "91.25%", "`kuiper resume 20270103-121604-52e1`", "-o a=1 -o b=2"]
+    lines = wrapped(" ".join(whole), terminal).splitlines()
+    assert max(map(len, lines)) <= 80 and all(any(each in line for line in lines) for each in whole)
+    assert wrapped(" ".join(whole), io.StringIO()) == " ".join(whole), "a pipe gets whole lines"
+
+
+def test_a_log_line_leaves_out_nested_values(tmp_path: Path) -> None:
+    record = {"level": 30, "msg": "begins", "steps": 9, "unit": "round", "byzantine": [*range(100)], "scoring": {"a": 1},
+              "settings": [{"key": "task"}]}
+    shown = Line(ended(tmp_path, "job"), "ps", 0.0, "", record).shown
+    assert shown.endswith("begins  rounds 9  byzantine [0, 1, 2, 3, 4, 5, 6, 7 and 92 more]")

@@ -62,7 +62,7 @@ def test_keys_of_job_conf(tmp_path: Path, conf: dict[str, Any], remedy: str) -> 
 @pytest.mark.parametrize(("key", "remedy"), [
     ("lr", "in job_conf: lr is a parameter of optimizer sgd"), ("optimiser", "in job_conf: did you mean 'optimizer'?"),
     ("batch", "in job_conf: did you mean 'batch_size'?"), ("ssh_user", "write `auth: {ssh_user: ...}` at the top level"),
-    ("job_nam", "did you mean 'job_name'?"), ("steps", "move it into job_conf"), ("foo", "known: job_name, ps_ip"),
+    ("job_nam", "did you mean 'job_name'?"), ("steps", "move it into job_conf"), ("foo", "docs/spec.md#top-level"),
 ])  # fmt: skip
 def test_keys_of_the_top_level(tmp_path: Path, key: str, remedy: str) -> None:
     assert problem(tmp_path, top={key: 1}).remedy.startswith(remedy) or remedy in problem(tmp_path, top={key: 1}).remedy
