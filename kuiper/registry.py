@@ -80,6 +80,13 @@ def has_server(algorithm: Conf) -> bool:
     return algorithm.get("_server_", not algorithm.get("_peers_", False))
 
 
+def family(algorithm: Conf) -> str:
+    """Return "federated" if a server selects clients, "gossip" for peers with own models, and else "synchronous"."""
+    if algorithm.get("_cohort_"):
+        return "federated"
+    return "gossip" if algorithm.get("_own_models_") and not has_server(algorithm) else "synchronous"
+
+
 def keeps_checkpoints(config: Mapping[str, Any]) -> bool:
     """Return True if a resolved job writes checkpoints, by steps or by time."""
     return bool(config["job"].get("recover") or config["conf"].get("checkpoint_interval"))

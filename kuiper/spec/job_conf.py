@@ -141,10 +141,18 @@ class JobConf:
         "your own step (model, batch) as {_target_: ...}, or model_loss or lightning; empty: loss(model(x), y)"
     )
     local_update: dict[str, Any] | None = declare("your own local training (model, batches) as {_target_: ...}")
-    server_update: dict[str, Any] | None = declare("your own server step (model, clients) as {_target_: ...}")
-    server_message: dict[str, Any] | None = declare("your own message to clients (model) as {_target_: ...}")
-    server_select: dict[str, Any] | None = declare("your own choice of clients (available) as {_target_: ...}")
-    peer_update: dict[str, Any] | None = declare("your own mixing step (model, neighbours) as {_target_: ...}")
+    server_update: dict[str, Any] | None = declare(
+        "your own server step (model, clients) as {_target_: ...}", families=("federated",)
+    )
+    server_message: dict[str, Any] | None = declare(
+        "your own message to clients (model) as {_target_: ...}", families=("federated",)
+    )
+    server_select: dict[str, Any] | None = declare(
+        "your own choice of clients (available) as {_target_: ...}", families=("federated",)
+    )
+    peer_update: dict[str, Any] | None = declare(
+        "your own mixing step (model, neighbours) as {_target_: ...}", families=("gossip",)
+    )
     self_check: bool = declare(
         "compare a job that uses your own objects with a plain PyTorch loop before it starts", default=True
     )

@@ -44,6 +44,7 @@ class Key:
         required: True if a spec must set the key.
         several: True if a list of values runs one job per value.
         identity: False if the key cannot change a result, so that runs which differ only in it are interchangeable.
+        families: those of the algorithms that use a key of job_conf, see `registry.family`; empty for all.
         keys: the keys of a mapping; empty if its reader checks them.
         block: the dataclass that holds the values of `keys`; None for a dict.
         inline_items: True if an item of a list may also be a mapping with a `_target_`.
@@ -68,6 +69,7 @@ class Key:
     keys: dict[str, Key] = field(default_factory=dict)
     block: type | None = None
     inline_items: bool = False
+    families: tuple[Literal["synchronous", "federated", "gossip"], ...] = ()
 
 
 def declare(doc: str, **attributes: Any) -> Any:

@@ -13,6 +13,7 @@ from kuiper.config.bounds import (
     compressor,
     ending,
     exchanges,
+    families,
     fragments,
     label_noise,
     memory,
@@ -51,6 +52,7 @@ def cross_check(conf: dict[str, Any], good: set[str], spec: Spec, simulate: bool
         conf: values and groups, resolved but for f, quorum, engine and clock.
         good: keys of `conf` that passed the checks of their own.
     """
+    families.check(conf, good, report)
     for needed, check in (
         ({"algorithm", *LENGTHS}, run.length),
         ({"algorithm", "schedule"}, schedule.check_unit),

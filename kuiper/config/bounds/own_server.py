@@ -40,7 +40,7 @@ def shares_no_weights(algorithm: Conf) -> bool:
 
 def has_peers(algorithm: Conf) -> bool:
     """Return True if nodes keep models of their own without a server."""
-    return bool(algorithm.get("_own_models_")) and not registry.has_server(algorithm)
+    return registry.family(algorithm) == "gossip"
 
 
 def allow_for_uploads(algorithm: dict[str, Any], update: Conf, spec: Spec) -> None:

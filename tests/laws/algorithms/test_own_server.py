@@ -255,7 +255,7 @@ def test_a_fault_stops_the_job_and_is_named(run, conf, text):
 
 @pytest.mark.parametrize(("conf", "text"), [
     ({"algorithm": {"fedbuff": {"buffer": 2, "concurrency": 4}}, "clock": "wall"}, "asynchronous"),
-    ({"algorithm": "d_psgd", "rounds": None, "steps": 2}, "has no server that selects clients"),
+    ({"algorithm": "d_psgd", "rounds": None, "steps": 2}, "choose a federated algorithm"),
     ({"algorithm": algorithm("scaffold"), "local_update": None}, "control variates"),
     ({"central_dp": {"gaussian": {"noise": 1}}, "algorithm": algorithm("fedavg", weighting="uniform")}, "would see single updates"),
     ({"local_dp": "gaussian"}, "not the `upload`"),

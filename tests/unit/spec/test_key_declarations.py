@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 import math
+import os
 import re
 import shutil
 import subprocess
@@ -24,7 +25,7 @@ ROOT = Path(__file__).parents[3]
 SPEC = {"job_name": "job", "ps_ip": "node1", "worker_ips": ["node2:2"], "job_conf": {
     "algorithm": "parameter_server", "num_workers": 4, "model": "softmax", "dataset": "digits", "steps": 3}}
 OPTIONS = ["niceness=0", "niceness=5", "niceness=20", "warm_up=60", "warm_up=2m", "warm_up=soon", "owner=me", "note=hello",
-           "limits.memory=1GB"]
+           "limits.memory=1GB", "algorithm=d_psgd", "algorithm=d_psgd warm_up=2m"]
 PROBE = """
 import json, sys
 from docs.generate import pages
@@ -39,7 +40,7 @@ from kuiper.spec.schema import InvalidSpec
 found, plain = {"reference": pages()["spec.md"]}, compose(load(sys.argv[1]))
 for option in ["", *sys.argv[2:]]:
     try:
-        spec = load(sys.argv[1], [option] if option else [])
+        spec = load(sys.argv[1], option.split())
         config = compose(spec)
     except InvalidSpec as error:
         found[option] = str(error)
@@ -48,6 +49,14 @@ for option in ["", *sys.argv[2:]]:
         "values": [spec.niceness, with_defaults(config["conf"])["warm_up"], spec.limits.memory], "yaml": dump(config),
         "hash": spec_hash(spec, config), "key": configuration_key(config), "differing": differing(plain, config)}
 print(json.dumps(found))
+"""
+ALGORITHM = """
+from kuiper.algorithms.synchronous import ParameterServer
+
+class Mine(ParameterServer):
+    def __init__(self, job, **base):
+        super().__init__(job, **base)
+        print("warm_up is", job.warm_up)
 """
 
 
@@ -66,8 +75,8 @@ def spec_file(tmp_path_factory: pytest.TempPathFactory) -> Path:
 
 
 @pytest.fixture(scope="module")
-def edited(spec_file: Path, tmp_path_factory: pytest.TempPathFactory) -> dict[str, Any]:
-    """The results of PROBE in a copy of kuiper that has the two keys of CONTRIBUTING.md and three more, one line each."""
+def copy(tmp_path_factory: pytest.TempPathFactory) -> Path:
+    """A copy of kuiper that has the two keys of CONTRIBUTING.md and three more, one line each."""
     copy = tmp_path_factory.mktemp("copy")
     for name in ("kuiper", "docs"):
         shutil.copytree(ROOT / name, copy / name, ignore=shutil.ignore_patterns("*.nb?", "*.png"))
@@ -76,6 +85,12 @@ def edited(spec_file: Path, tmp_path_factory: pytest.TempPathFactory) -> dict[st
     declare_in(job, "limits", top_level, 'owner: str | None = declare("contact", identity=False)')
     declare_in(job, "duration", 'memory: str | None = declare("memory limit")')
     declare_in(job_conf, "threads", value, 'note: str | None = declare("free text", identity=False)')
+    return copy
+
+
+@pytest.fixture(scope="module")
+def edited(spec_file: Path, copy: Path) -> dict[str, Any]:
+    """The results of PROBE in that copy."""
     done = subprocess.run([sys.executable, "-c", PROBE, str(spec_file), *OPTIONS], cwd=copy, capture_output=True, text=True)
     assert done.returncode == 0, done.stderr
     return dict(json.loads(done.stdout))
@@ -89,6 +104,27 @@ def test_a_new_key_is_a_typed_attribute(edited: dict[str, Any]) -> None:
 def test_a_new_key_is_validated(edited: dict[str, Any]) -> None:
     assert "niceness is 20, and must be a whole number from 0 to 19\n  -> niceness: scheduling" in edited["niceness=20"]
     assert "job_conf.warm_up is 'soon', and must be a time of at least 0" in edited["warm_up=soon"]
+
+
+def test_a_new_key_is_refused_by_the_families_that_do_not_use_it(edited):
+    assert edited["algorithm=d_psgd"]["values"] == [0, 60, None]
+    refusal = edited["algorithm=d_psgd warm_up=2m"]
+    assert "job_conf.warm_up" in refusal and "d_psgd" in refusal and "synchronous" in refusal
+
+
+def test_a_new_key_reaches_an_algorithm(copy, tmp_path):
+    attribute, argument = re.findall(r"`(warm_up[:=][^`]+)`", (ROOT / "CONTRIBUTING.md").read_text())
+    declare_in(copy / "kuiper/algorithms/parts.py", "peer_code", attribute)
+    builder = copy / "kuiper/runtime/build/builder.py"
+    builder.write_text(builder.read_text().replace("return Messaging(", f"return Messaging({argument},"))
+    (tmp_path / "mine.py").write_text(ALGORITHM)
+    (tmp_path / "groups/algorithm").mkdir(parents=True)
+    (tmp_path / "groups/algorithm/mine.yaml").write_text("defaults: [parameter_server, _self_]\n_target_: mine.Mine\n")
+    conf = SPEC["job_conf"] | {"algorithm": "mine", "warm_up": "2m", "dataset": "iris", "steps": 1}
+    (tmp_path / "conf.yml").write_text(json.dumps({"job_name": "job", "mode": "simulate", "allow": ["mine"], "job_conf": conf}))
+    command = [sys.executable, "-c", "from kuiper.cli import main; main()", "run", "conf.yml"]
+    done = subprocess.run(command, cwd=tmp_path, env=os.environ | {"PYTHONPATH": str(copy)}, capture_output=True, text=True)
+    assert done.returncode == 0 and "warm_up is 120.0" in done.stdout + done.stderr, done.stderr
 
 
 def test_a_new_key_is_in_the_reference(edited: dict[str, Any]) -> None:
