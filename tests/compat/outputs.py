@@ -12,6 +12,7 @@ import json
 import lzma
 import math
 import os
+import pickle
 import random
 import re
 import sys
@@ -136,6 +137,10 @@ def _write_run(folder: Path, cell: dict, fate, stop_at, interval: int, draw: int
                 if stop_at and validation >= stop_at:
                     recorder.metrics.event("end", early_end={"cause": "stop_at", "reason": "target reached", "step": step, "steps": 40})
                     break
+    perf = pickle.loads((folder / "ps/training_perf").read_bytes())
+    for evaluation in perf["perf"].values():
+        evaluation["wall"] = evaluation["round"] / 10
+    (folder / "ps/training_perf").write_bytes(pickle.dumps(perf))
 
 
 def describe(figure: Figure) -> str:
