@@ -13,13 +13,15 @@ import numpy as np
 
 from kuiper.analysis.bands import edges
 from kuiper.analysis.cells import ATTACK, ATTACKERS, SEED, joined
+from kuiper.analysis.comparison.arrange import combinations
 from kuiper.analysis.grid import LABEL, SCREEN_WIDTH, TALL, empty_grid
 from kuiper.analysis.headline import capitalised
 from kuiper.analysis.outcomes import COSTS
 from kuiper.analysis.panels import WHOLE, View, format_axes, line_width
 from kuiper.analysis.study import Runs, caption_notes
 from kuiper.analysis.style import GREY, INK, SIZES, Size, Width, line_style, method_styles
-from kuiper.analysis.tables import Entry, Table, combinations, table, target_of
+from kuiper.analysis.tables import Entry, Table, table
+from kuiper.analysis.targets import target_of
 from kuiper.analysis.tuning import choose
 from kuiper.errors import UsageError
 from kuiper.spec.study import without_attack
@@ -99,7 +101,7 @@ class Breakdown:
             remark = entry.remark if _NUMBER.fullmatch(column) else "not a number"
             if remark not in ("", "diverged"):
                 kind = "Not drawn" if entry.mean is None or remark != entry.remark else "Open marker"
-                marked.setdefault(f"{kind} ({remark})", []).append(self.tables[0].entry_name(row, column))
+                marked.setdefault(f"{kind} ({remark})", []).append(self.tables[0].arrangement.entry_name(row, column))
         said += [f"{kind}: {f'{len(at)} points' if at[3:] else '; '.join(at)}." for kind, at in marked.items()]
         return " ".join(said)
 

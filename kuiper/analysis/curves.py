@@ -112,7 +112,7 @@ class Curve:
             said.append(f"{some} at {self.unit} {min(broken)}")
         if degraded := sum(bool(run.degraded) for run in self.runs):
             said.append("degraded" if count == 1 else f"{degraded} of {count} degraded")
-        if early := sum(run._ended_early for run in self.runs):
+        if early := sum(run.has_ended_early for run in self.runs):
             alone = f"ended early at {self.unit} {(self.runs[0].early_end or {}).get('step')}"
             said.append(alone if count == 1 else f"{early} of {count} ended early")
         said += counted_labels((run.caveats for run in self.runs), count)
@@ -121,7 +121,7 @@ class Curve:
         if self.left_out and is_counted(self.runs[0]) and self.mark:
             said.insert(0, self.mark)
         elif self.left_out:
-            excluded = sum(run._excluded for run in self.left_out)
+            excluded = sum(run.is_excluded for run in self.left_out)
             without = f", without {excluded} degraded" if excluded else ""
             said.append(f"{count} of {count + len(self.left_out)} seeds{without}")
         return tuple(said)
@@ -238,10 +238,11 @@ def mean_curve(group: Sequence[Run]) -> Curve:
     Without any, the curve shows the runs that have come farthest, if possible without degraded or diverged ones.
     """
     begun = [run for run in group if run.rounds]
-    intact = [run for run in begun if not run._excluded] or begun
+    intact = [run for run in begun if not run.is_excluded] or begun
     eligible = [run for run in begun if is_counted(run)] or [run for run in intact if run.diverged is None] or intact
     last = max(run.rounds[-1] for run in eligible)
-    finished = [run for run in eligible if run._ended_early or (run.state and is_counted(run))]  # a pickle has no state
+    # A run that was loaded from a pickle has no state.
+    finished = [run for run in eligible if run.has_ended_early or (run.state and is_counted(run))]
     runs = tuple(run for run in eligible if run.rounds[-1] == last or run in finished)
     rounds = tuple(sorted(set.intersection(*(set(run.rounds) for run in runs))))  # budgets end at a step of each seed
     values = np.array([_at(rounds, run, run.values) for run in runs])

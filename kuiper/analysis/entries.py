@@ -91,7 +91,7 @@ class Entry:
     degraded: int = 0
     degraded_included: int = 0
     ended_early: int = 0
-    _cut_at_target: bool = field(default=False, repr=False)
+    is_cut_at_target: bool = field(default=False, repr=False)
     caveats: dict[int | None, list[str]] = field(default_factory=dict)
     stopped: int = 0
     not_reached: int = 0
@@ -101,7 +101,7 @@ class Entry:
     marks: dict[int | None, list[str]] = field(default_factory=dict)
     worst: str = ""
     untried: int = 0
-    _has_other_worst: bool = False  # The worst run of some seed has another value than `worst`.
+    has_other_worst: bool = False  # The worst run of some seed has another value than `worst`.
 
     @property
     def met(self) -> tuple[str, ...]:
@@ -114,7 +114,7 @@ class Entry:
         return not self.best and self.p_value is not None and self.p_value >= LEVEL
 
     @property
-    def _result(self) -> Result:
+    def result(self) -> Result:
         return Result(self.values, {reason: getattr(self, name) for reason, name in _COUNTS.items()})
 
     @property
@@ -130,19 +130,19 @@ class Entry:
     @property
     def total(self) -> int:
         """Number of seeds, including those that the mean leaves out."""
-        return self.count + sum(self._result.lacking.values())
+        return self.count + sum(self.result.lacking.values())
 
     @property
     def may_win(self) -> bool:
         """True if a run that is not degraded has a score, and none diverged, failed, stopped or lost the target."""
         if any(label in SETBACKS for labels in self.marks.values() for label in labels):
             return False
-        return self.mean is not None and self.count > self.degraded_included and not self._result.lost
+        return self.mean is not None and self.count > self.degraded_included and not self.result.lost
 
     @property
     def remark(self) -> str:
         """Seeds without the score of a full run: `diverged`, `1 of 3 failed`; "" where all are complete."""
-        result = self._result
+        result = self.result
         said, total = [result.mark] if result.mark else [], self.total
         if self.degraded_included:
             said.append(DEGRADED if total == 1 else f"includes {self.degraded_included} {DEGRADED}")
@@ -219,12 +219,12 @@ def entries(
     made = {key: _entry(seeds, score, is_cost=bool(target)) for key, seeds in found.items()}
     for key, seed in {(key_of(runs.cell(run)), seed_of(run)) for run in runs if run.degraded}:
         made[key].degraded_included += seed in made[key].values
-    early = [run for run in runs if (target.is_cut_short(run) if target else run._ended_early)]
+    early = [run for run in runs if (target.is_cut_short(run) if target else run.has_ended_early)]
     for key, seed in {(key_of(runs.cell(run)), seed_of(run)) for run in early}:
         made[key].ended_early += bool(target) or seed in made[key].values
     for run in runs:
         entry, seed = made[key_of(runs.cell(run))], seed_of(run)
-        entry._cut_at_target |= not target and (run.early_end or {}).get("cause") == "stop_at"
+        entry.is_cut_at_target |= not target and (run.early_end or {}).get("cause") == "stop_at"
         caveats = [label for label in run.caveats if kind_of(label).affects & quantities(score.name)]
         if caveats and seed in entry.values:
             entry.caveats[seed] = sorted({*entry.caveats.get(seed, ()), *caveats})
@@ -259,7 +259,7 @@ def _entry(seeds: Mapping[Any, Mapping[str | None, Outcome]], score: Score, is_c
 
     worst_of = tuple(along for along in every if along is not None)
     worst = max(worst_of, key=harm, default="") if result.values or {DIVERGED, UNREACHED} & {*result.lacking} else ""
-    counts["_has_other_worst"] = bool(worst) and any(seeds[seed][worst] != each for seed, each in result.values.items())
+    counts["has_other_worst"] = bool(worst) and any(seeds[seed][worst] != each for seed, each in result.values.items())
     return Entry(mean, half, dict(result.values), worst_of=worst_of, worst=worst, **counts)
 
 
@@ -272,7 +272,7 @@ def mark_best(column: Sequence[Entry], score: Score) -> None:
     """
     most = len({value for entry in column for value in entry.met})
     able = [entry for entry in column if entry.may_win and len(entry.met) == most]
-    if not able or len(column) == 1 or any(entry.unmeasured or entry._cut_at_target for entry in column):
+    if not able or len(column) == 1 or any(entry.unmeasured or entry.is_cut_at_target for entry in column):
         return
     able.sort(key=lambda entry: -entry.count)  # Of equal means, the one with most seeds allows most tests.
     top = (min if score.lower_is_better else max)(able, key=lambda entry: entry.mean or 0.0)

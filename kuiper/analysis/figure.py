@@ -42,12 +42,12 @@ X_AXES = {x.value: x for x in X if x is not X.TRAIN} | {"time": X.TRAIN, "clock"
 
 
 class Drawing(NamedTuple):
-    """A figure, its caption, its notes, and whether `with_names` has named its curves."""
+    """A figure, its caption and its notes. `listed` has the curves of the first metric, for a table beside it."""
 
     figure: Figure
     caption: str
     notes: list[Note]
-    named_by_axes: bool = False
+    listed: Sequence[Curve]
 
 
 def plot(
@@ -180,49 +180,101 @@ def draw_comparison(
     time = time_axis(runs_of(numbers[0]))
     x = time if x is X.TRAIN else x
     _check_options(runs, numbers, x, panels, view)
-    shown = _at_tuned_values(runs, panels)
-    cells, count = _cells(shown), len(numbers[0])
 
-    def position(curve: Curve) -> list[int]:
-        return [shown.axes[axis].index(value) for axis, value in cells[curve.runs[0].folder.resolve()].items()]
+    shown = _select(runs, numbers, panels)
+    is_named_by_axes = bool(panels) or _needs_axis_names(runs, shown)
+    listed = with_names(numbers[0], runs) if is_named_by_axes else numbers[0]
+    xs = [x] if x else _default_xs(shown, panels, time, width)
+    panels = panels or _default_panels(shown)
+    drawn = _lines(shown, panels, is_named_by_axes, best_so_far)
+    view = view.of(drawn[0], xs)
 
-    numbers = [[curve for curve in curves if curve.runs[0].folder.resolve() in cells] for curves in numbers]
-    notes = [note for note in selection_notes(shown) if note not in selection_notes(runs)]
-    if len(numbers[0]) < count:
-        notes = notes or [Note("tuning", "Only the chosen values of tuned keys are shown.")]
-    differing = {key.partition(".")[0] for key in differing_keys([curve.config for curve in numbers[0]])}
-    derived = differing - {SEED, *(axis.partition(".")[0] for axis in runs.axes)}  # defaults that follow an axis
-    by_axes = bool(notes or panels or runs.display_names.labels or derived)
-    xs = [x] if x else [X.ROUND] if panels or len(numbers) > 1 else _distinct_axes(numbers[0], time, width)
-    per_attack = Counter(cells[curve.runs[0].folder.resolve()].get(ATTACK) for curve in numbers[0])
-    compared = sum(count > 1 for count in per_attack.values())  # A lone baseline without an attack needs no panel.
-    if not panels and (compared > 1 or (compared and len(per_attack) > 2)):
-        panels = ATTACK
-    if by_axes or panels:
-        numbers = [with_names(sorted(each, key=position), shown, panels, shown.display_names) for each in numbers]
-    numbers = [curves for curves in numbers if curves]
-    if best_so_far:
-        numbers = [[_best_so_far(curve) for curve in curves] for curves in numbers]
     opaque = output is not None and output.suffix.lower() == ".eps"
-    view, styles = view.of(numbers[0], xs), _styles(numbers, shown, panels)
-    with styled(SIZES[width]):
-        if panels or width or len(numbers) > 1 or view.xlim != (None, None):
-            parts, names = _panels(numbers, shown, panels, xs, view, styles)
-            figure = grid(parts, width, opaque, names, view, [*styles.values()])
-        else:
-            own = [*styles.values()] if len(styles) == len(numbers[0]) else []  # Labels may be equal.
-            figure = for_screen(numbers[0], xs, opaque, view, own)
+    figure = _draw(drawn, shown.runs, xs, panels, view, width, opaque)
     if output:
         save(figure, output, width)
+    text, notes = _explain(drawn, shown, view, [*xs, *beside])
+    return Drawing(figure, text, notes, listed)
+
+
+class _Selection(NamedTuple):
+    """The runs at the tuned values, their curves for each metric, and the notes on that selection."""
+
+    runs: Runs
+    numbers: list[list[Curve]]
+    notes: list[Note]
+
+
+def _select(runs: Runs, numbers: Sequence[Sequence[Curve]], panels: str | None) -> _Selection:
+    shown = _at_tuned_values(runs, panels)
+    cells = _cells(shown)
+    kept = [[curve for curve in curves if _key(curve) in cells] for curves in numbers]
+    notes = [note for note in selection_notes(shown) if note not in selection_notes(runs)]
+    if not notes and len(kept[0]) < len(numbers[0]):
+        notes = [Note("tuning", "Only the chosen values of tuned keys are shown.")]
+    return _Selection(shown, kept, notes)
+
+
+def _needs_axis_names(runs: Runs, shown: _Selection) -> bool:
+    """Return True if the curves' own labels would name tuned values or derived defaults, or miss the spec's labels."""
+    differing = {key.partition(".")[0] for key in differing_keys([curve.config for curve in shown.numbers[0]])}
+    derived = differing - {SEED, *(axis.partition(".")[0] for axis in runs.axes)}
+    return bool(shown.notes or runs.display_names.labels or derived)
+
+
+def _default_panels(shown: _Selection) -> str | None:
+    """Return the attack if methods are compared under several. A lone baseline without an attack needs no panel."""
+    cells = _cells(shown.runs)
+    per_attack = Counter(cells[_key(curve)].get(ATTACK) for curve in shown.numbers[0])
+    compared = sum(count > 1 for count in per_attack.values())
+    return ATTACK if compared > 1 or (compared and len(per_attack) > 2) else None
+
+
+def _lines(shown: _Selection, panels: str | None, is_named_by_axes: bool, best_so_far: bool) -> list[list[Curve]]:
+    """Return the curves of each metric as they are drawn."""
+    runs, cells = shown.runs, _cells(shown.runs)
+
+    def position(curve: Curve) -> list[int]:
+        return [runs.axes[axis].index(value) for axis, value in cells[_key(curve)].items()]
+
+    lines = []
+    for curves in filter(None, shown.numbers):
+        if is_named_by_axes or panels:
+            curves = with_names(sorted(curves, key=position), runs, panels, runs.display_names)
+        if best_so_far:
+            curves = [*map(_best_so_far, curves)]
+        lines.append(curves)
+    return lines
+
+
+def _draw(
+    numbers: Sequence[Sequence[Curve]], runs: Runs, xs: Sequence[X], panels: str | None, view: View,
+    width: Width | None, opaque: bool,
+) -> Figure:  # fmt: skip
+    styles = _styles(numbers, runs, panels)
+    with styled(SIZES[width]):
+        if panels or width or len(numbers) > 1 or view.xlim != (None, None):
+            parts, names = _panels(numbers, runs, panels, xs, view, styles)
+            return grid(parts, width, opaque, names, view, [*styles.values()])
+        own = [*styles.values()] if len(styles) == len(numbers[0]) else []  # Labels may be equal.
+        return for_screen(numbers[0], xs, opaque, view, own)
+
+
+def _explain(
+    numbers: Sequence[Sequence[Curve]], shown: _Selection, view: View, other_values: Sequence[str]
+) -> tuple[str, list[Note]]:
+    """Return the caption, and the notes on the metrics and on the other values that are shown."""
     measured = ", ".join(curves[0].measured for curves in numbers)
-    drawn = {CURVES, *quantities(*xs, *beside, *(curves[0].score.name for curves in numbers))}
-    every = list(dict.fromkeys([*notes_on(shown, drawn), *notes]))
-    return Drawing(figure, " ".join([caption(numbers[0], measured, view), *notes[:1]]), every, by_axes)
+    text = " ".join([caption(numbers[0], measured, view), *shown.notes[:1]])
+    affected = {CURVES, *quantities(*other_values, *(curves[0].score.name for curves in numbers))}
+    return text, list(dict.fromkeys([*notes_on(shown.runs, affected), *shown.notes]))
 
 
-def _distinct_axes(curves: Sequence[Curve], time: X, width: Width | None) -> list[X]:
+def _default_xs(shown: _Selection, panels: str | None, time: X, width: Width | None) -> list[X]:
     """Return the default horizontal axes, without time if it would show the same comparison as steps."""
-    xs = default_axes(time, width)
+    if panels or len(shown.numbers) > 1:
+        return [X.ROUND]
+    curves, xs = shown.numbers[0], default_axes(time, width)
     if len(xs) == 1 or len(curves) == 1 or any(map(time_marks, runs_of(curves))):
         return xs
     return [X.ROUND] if repeats(curves, *xs) else xs
@@ -249,7 +301,7 @@ def with_names(
     studied = {axis for run in runs for axis in read_json(run.folder / "job.json").get("cell") or ()}
     found = []
     for curve in curves:
-        cell = cells.get(curve.runs[0].folder.resolve(), {})
+        cell = cells.get(_key(curve), {})
         # Separate jobs may differ in a second key by accident, which a reader must see.
         shown = names.needed(axes, cell, cells.values()) if studied.issuperset(axes) else axes
         label = ", ".join(names.setting(axis, cell[axis], short[axis]) for axis in shown if axis in cell)
@@ -294,7 +346,7 @@ def _styles(numbers: Sequence[Sequence[Curve]], runs: Runs, panels: str | None) 
     """Return the style of the curves of each name."""
     cells = _cells(runs)
     axes = [axis for axis in runs.axes if axis != SEED and not runs.is_bound(axis, [panels] if panels else [])]
-    lines = {curve.label: cells[curve.runs[0].folder.resolve()] for curves in numbers for curve in curves}
+    lines = {curve.label: cells[_key(curve)] for curves in numbers for curve in curves}
     return method_styles(lines, axes)
 
 
@@ -309,7 +361,7 @@ def _panels(
     panels = []
     for curves in numbers:
         for value, title in titles.items():
-            own = [curve for curve in curves if not axis or cells[curve.runs[0].folder.resolve()].get(axis) == value]
+            own = [curve for curve in curves if not axis or cells[_key(curve)].get(axis) == value]
             panels += [Panel(own, x, title, [styles[curve.label] for curve in own]) for x in xs if own]
             for curve in own if curves is numbers[0] else ():
                 # The caption counts the early ends, which are the rule with stop_at and would fill the legend.
@@ -319,6 +371,11 @@ def _panels(
     if axis:
         panels.sort(key=lambda panel: xs.index(panel.x))
     return panels, [f"{label} ({'; '.join(said)})".lstrip() if said else label for label, said in remarks.items()]
+
+
+def _key(curve: Curve) -> Path:
+    """Return the key of a curve in `_cells`."""
+    return curve.runs[0].folder.resolve()
 
 
 def _cells(runs: Runs) -> dict[Path, Cell]:

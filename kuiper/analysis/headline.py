@@ -60,7 +60,7 @@ def headline(curves: Sequence[Curve], measured: str = "", view: View = WHOLE) ->
         worst = "thin line: the worst" if counts[-1] > 1 or view.band == "none" else f"band: {side} to the worst"
         facts.append(f"line: mean over honest peers, {worst}")
     runs = [run for curve in curves for run in curve.runs]
-    if early := sum(run._ended_early for run in runs):
+    if early := sum(run.has_ended_early for run in runs):
         facts.append(f"{early} of {len(runs)} runs ended early" if len(runs) > 1 else "ended early")
     if view.target is not None:
         facts.append(f"horizontal line: the target, {view.target:g} {curves[0].score.unit}".rstrip())

@@ -38,7 +38,7 @@ def outcome(run: Run, value: Any) -> Outcome:
         run.state,
         diverged=run.diverged is not None,
         paused=is_paused(run.early_end),
-        degraded=run._excluded,
+        degraded=run.is_excluded,
     )
     return UNMEASURED if value == UNMEASURED and not isinstance(found, str) else found
 
@@ -73,7 +73,7 @@ class Target:
 
         A fork has no cost if its parent had reached the target.
         """
-        if run._excluded:
+        if run.is_excluded:
             return DEGRADED
         index = self._first(run)
         if index is None:
@@ -94,7 +94,7 @@ class Target:
 
     def is_cut_short(self, run: Run) -> bool:
         """Return True if `stop_at` or `patience` ended a run before it reached the target."""
-        return run._ended_early and self.cost(run, X.ROUND) == UNREACHED
+        return run.has_ended_early and self.cost(run, X.ROUND) == UNREACHED
 
     def notes(self, runs: Sequence[Run]) -> list[str]:
         """Return the notes for a table of these runs' costs."""
@@ -120,7 +120,7 @@ class Target:
 
     def _is_reached_at_budget(self, run: Run) -> bool:
         conf, index = run.config["conf"], self._first(run)
-        if not (index and (conf.get("eval_at_time") or conf.get("eval_at_bytes"))) or run._excluded:
+        if not (index and (conf.get("eval_at_time") or conf.get("eval_at_bytes"))) or run.is_excluded:
             return False
         # A regular evaluation is the last one, or the first at or after a multiple of the interval.
         before, own = (step // conf["eval_interval"] for step in run.rounds[index - 1 : index + 1])

@@ -102,7 +102,7 @@ def _within(runs: Runs, metric: str, budget: Budget) -> Readout:
     unspent = {run.folder: budget.unspent(run) for run in complete if budget.select(run)}
     read = []
     for run in runs:
-        if run._ended_early and max(run.along(budget.x), default=0) >= budget.amount:
+        if run.has_ended_early and max(run.along(budget.x), default=0) >= budget.amount:
             run = replace(run, early_end=None)  # It used the whole budget, so it can be ranked.
         read.append(_with_mean(run, metric, budget.select(run)) if is_counted(run) else run)
     text = f"Scores are from each run's last evaluation within {budget}."

@@ -149,12 +149,12 @@ class Run:
     _earlier: Mapping[Path, Sequence[str]] = field(default_factory=dict, repr=False, compare=False)
 
     @property
-    def _excluded(self) -> bool:
+    def is_excluded(self) -> bool:
         """True if the run is left out of means because it is degraded."""
         return bool(self.degraded) and not self._included
 
     @property
-    def _ended_early(self) -> bool:
+    def has_ended_early(self) -> bool:
         """True if `stop_at` or `patience` has ended the run. It is finished, unlike a paused one."""
         return self.early_end is not None and not is_paused(self.early_end)
 

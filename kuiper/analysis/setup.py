@@ -8,11 +8,13 @@ from statistics import fmean
 from typing import Any, NamedTuple
 
 from kuiper.analysis.cells import SEED
+from kuiper.analysis.comparison.table import Table
 from kuiper.analysis.formats import Grid, markdown
 from kuiper.analysis.labels import show
+from kuiper.analysis.loading import load_chosen
 from kuiper.analysis.runs import Run
 from kuiper.analysis.study import Runs, notes_on
-from kuiper.analysis.tuning import choose, load_chosen
+from kuiper.analysis.tuning import choose
 from kuiper.analysis.units import number, size
 from kuiper.compat.keys import with_defaults
 from kuiper.errors import KuiperError
@@ -44,6 +46,27 @@ class Setup(NamedTuple):
     shown: Grid
     by_method: Grid
     records: list[dict[str, Any]]
+
+
+class SetupTable(Table):
+    """The conditions of each configuration. It has no `cells`; `records` has its values."""
+
+    def __init__(self, runs: Runs) -> None:
+        self._setup = setup_table(choose(runs)[0])
+        header, keys = self._setup.by_method.header, self._setup.by_method.keys
+        names = [", ".join(text for text, _ in row[:keys]) for row in self._setup.by_method.rows]
+        super().__init__(",".join(header[:keys]), "", names, [*header[keys:]], SETUP, runs[0].score)
+        self.notes = [*self._setup.shown.notes]
+
+    @property
+    def caption(self) -> str:
+        return self._setup.shown.caption
+
+    def records(self) -> list[dict[str, Any]]:
+        return self._setup.records
+
+    def grid(self) -> Grid:
+        return self._setup.shown
 
 
 def setup_table(runs: Runs) -> Setup:

@@ -76,8 +76,8 @@ class Runs(Sequence[Run]):
         self._runs, self._cells = tuple(runs), {run.folder: cell for run, cell in zip(runs, cells, strict=True)}
         self.tune, self.gaps = tune, tuple(gaps)
         self._given_notes = _not_derived(notes)
-        self._search: SearchState | None = None
-        self._tuned_per: Collection[str] = ()  # the axes whose values each have chosen values of their own
+        self.search: SearchState | None = None
+        self.tuned_per: Collection[str] = ()  # the axes whose values each have chosen values of their own
         self.chosen_axes: Collection[str] = ()  # the axes whose values were chosen by tuning or by `engine: auto`
         self.skipped, self.has_merged_cells = list[Cell](), False
         present: dict[str, dict[str, None]] = {name: {} for name in axes or ()}
@@ -139,7 +139,7 @@ class Runs(Sequence[Run]):
     @property
     def tuned_keys(self) -> list[str]:
         """The keys that the study of these runs tunes or searches."""
-        return [self.tune["over"]] if self.tune else list(self._search.labels if self._search else ())
+        return [self.tune["over"]] if self.tune else list(self.search.labels if self.search else ())
 
     def cell(self, run: Run) -> Cell:
         """Return the run's value on every axis."""
@@ -197,7 +197,7 @@ class Runs(Sequence[Run]):
     def having(self, runs: Sequence[Run], gaps: Sequence[Cell] = (), notes: Sequence[str] = ()) -> Runs:
         """Return some of these runs with their cells, the tuning and the notes; `notes` are added."""
         some = Runs(runs, [self.cell(run) for run in runs], self.tune, gaps, [*self._given_notes, *notes], self.axes)
-        some._tuned_per, some.chosen_axes = self._tuned_per, self.chosen_axes
+        some.tuned_per, some.chosen_axes = self.tuned_per, self.chosen_axes
         return some.in_grid_of(self)
 
     def is_bound(self, axis: str, others: Collection[str]) -> bool:
@@ -221,7 +221,7 @@ class Runs(Sequence[Run]):
             return self
         left = [{axis: value for axis, value in self.cell(run).items() if axis not in hidden} for run in self]
         found = Runs(self, left, self.tune, self.gaps, self._given_notes, self.axes)
-        found._tuned_per, found.chosen_axes = self._tuned_per, set(self.chosen_axes) - set(hidden)
+        found.tuned_per, found.chosen_axes = self.tuned_per, set(self.chosen_axes) - set(hidden)
         return found.in_grid_of(self)
 
     def model(self, allow: Sequence[str] = ()) -> nn.Module:
@@ -396,7 +396,7 @@ def _at_chosen_values(runs: Sequence[Run], study: Mapping[str, Any], search: Sea
     if any(run.epsilons for run in whole):
         notes.append(TUNING_NOT_COVERED)
     chosen = Runs(whole, cells, None, gaps, notes, whole.axes)
-    chosen._search, chosen._tuned_per = search, () if search.search.for_attacker else search.search.methods
+    chosen.search, chosen.tuned_per = search, () if search.search.for_attacker else search.search.methods
     return chosen.in_grid_of(whole)
 
 

@@ -3,10 +3,11 @@
 from __future__ import annotations
 
 import math
-from collections.abc import Mapping, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, replace
 from operator import itemgetter
+from pathlib import Path
 from statistics import fmean
 from typing import Any
 
@@ -21,12 +22,11 @@ from kuiper._base.score.names import (
 )
 from kuiper.analysis.cells import SEED
 from kuiper.analysis.entries import Entry, cost_named, entries, score_named
-from kuiper.analysis.labels import labels
 from kuiper.analysis.notes import MethodsNote, unowned_validation
 from kuiper.analysis.outcomes import Target, is_counted
 from kuiper.analysis.privacy import TUNING_NOT_COVERED
 from kuiper.analysis.runs import Run, chosen_among
-from kuiper.analysis.study import Cell, Runs, Untuned, choice_note, compared, criterion, load_reusing, selection_notes
+from kuiper.analysis.study import Cell, Runs, Untuned, choice_note, criterion, selection_notes
 from kuiper.cluster.study.search.advice import bounds_of, edge_warning, time_warning
 from kuiper.cluster.study.search.state import LEARNED
 from kuiper.errors import UsageError
@@ -94,83 +94,196 @@ def choose(runs: Runs, tune: Mapping[str, Any] | None = None) -> tuple[Runs, lis
     tune = tune or runs.tune
     if not tune:
         return runs, []
-    over, worst_over = tune["over"], tune.get("worst_over")
-    for axis in filter(None, (over, worst_over)):
-        runs.check_axis(axis)
-    name, lower = named_metric(tune.get("by")) or (VALIDATION + runs.score._per_model().name, None)
-    cost = name if name in TUNING_COSTS else None
-    if cost:  # The primary metric decides if no value reaches the target.
-        name, lower = VALIDATION + runs.score._per_model().name, None
-        name = name if all(name in run.evaluations[-1] for run in runs if run.evaluations) else runs.score.name
-    score = score_named(name, runs.score)
-    direction = score.lower_is_better if score.lower_is_better or has_direction(name, runs.score) else None
-    for_attacker = is_for_attacker([over], lower, direction)
-    worst_over = None if for_attacker and is_attack_key(worst_over) else worst_over
-    score = score if lower is None else replace(score, lower_is_better=lower)
-    others = [axis for axis in runs.axes if axis not in (over, worst_over, SEED)]
+    rule = _Rule.of(runs, tune)
+    decisions = [_decide(own, method, rule) for method, own in _by_method(runs, rule)]
+    kept, gaps = _at_chosen_values(runs, decisions)
+    notes = [*selection_notes(runs), *_explain(runs, kept, decisions, rule)]
+    cells = [_without(runs.cell(run), rule.over) for run in kept]
+    chosen = Runs(kept, cells, None, gaps, notes, runs.axes).in_grid_of(runs)
+    chosen.tuned_per = () if rule.for_attacker else rule.varying_axes(runs)
+    return chosen, [decision.choice for decision in decisions]
 
-    def method(cell: Cell) -> tuple[str, ...]:
-        return tuple(cell.get(axis, "") for axis in others)
 
-    def without(cell: Cell) -> Cell:
-        return {axis: value for axis, value in cell.items() if axis != over}
+@dataclass(frozen=True)
+class _Rule:
+    """The `tune` of a study, with its defaults filled in.
 
-    per = [axis for axis in others if len(runs.axes[axis]) > 1]
-    choices, kept, gaps, notes = [], set(), list[Cell](), list[str]()
-    remarks: list[str] = []
-    notes += [Note("weak attack", line) for line in weakest_attack_warnings([over], name, lower, direction)]
-    if lower is None and direction is None:
-        notes.append(f"The highest {name} was chosen. If lower is better, write `by: {{{name}: min}}`.")
-    names, candidates = runs.display_names, dict[tuple[str, ...], set[str]]()
-    for cell in (*map(runs.cell, runs), *runs.gaps):
-        candidates.setdefault(method(cell), set()).add(cell[over])
-    untuned = [
-        ", ".join(f"{names.key(axis)} {names.value(axis, one[others.index(axis)])}" for axis in per)
-        for one, some in candidates.items()
-        if len(some) == 1 and not for_attacker
-    ]
-    for one in candidates:
-        own = runs.having(
-            [run for run in runs if method(runs.cell(run)) == one], [gap for gap in runs.gaps if method(gap) == one]
+    Attributes:
+        score: the metric that decides. With a `cost`, it decides only if no value reaches the target.
+        cost: time_to_target or bytes_to_target; None if `by` names neither.
+        written_lower, known_lower: whether a lower metric is better, by the spec and by the metric; None if not said.
+    """
+
+    over: str
+    worst_over: str | None
+    score: Score
+    primary: Score
+    cost: str | None
+    for_attacker: bool
+    written_lower: bool | None
+    known_lower: bool | None
+
+    @classmethod
+    def of(cls, runs: Runs, tune: Mapping[str, Any]) -> _Rule:
+        over, worst_over = tune["over"], tune.get("worst_over")
+        for axis in filter(None, (over, worst_over)):
+            runs.check_axis(axis)
+        name, written_lower, cost = _deciding_metric(runs, tune.get("by"))
+        score = score_named(name, runs.score)
+        is_known = score.lower_is_better or has_direction(name, runs.score)
+        known_lower = score.lower_is_better if is_known else None
+        for_attacker = is_for_attacker([over], written_lower, known_lower)
+        return cls(
+            over=over,
+            worst_over=None if for_attacker and is_attack_key(worst_over) else worst_over,
+            score=score if written_lower is None else replace(score, lower_is_better=written_lower),
+            primary=runs.score,
+            cost=cost,
+            for_attacker=for_attacker,
+            written_lower=written_lower,
+            known_lower=known_lower,
         )
-        by, target = (score, None) if for_attacker else _criterion(own, score, runs.score, cost)
-        on_validation = (target.score if target else score).name.startswith(VALIDATION)
-        if len(own) and runs.axes[over][1:]:
-            notes.append(choice_note(names, over, criterion(by, for_attacker), per, on_validation, untuned))
-        ignored = _hopeless(own, over, worst_over, score) if worst_over and not for_attacker else ()
-        judged = own.where({worst_over: [*{*own.axes[worst_over]} - {*ignored}]}) if worst_over else own
-        scores = entries(judged, itemgetter(over), score, worst_over)
-        tried = entries(judged, itemgetter(over), by, worst_over, target)
-        tried = {value: tried[value] for value in runs.axes[over] if value in tried}
-        ranked = (tried, by) if any(entry.count for entry in tried.values()) else (scores, score)
-        chosen = min(tried, key={value: _rank(entry, ranked[1]) for value, entry in ranked[0].items()}.__getitem__)
-        decided = bool(ranked[0][chosen].count)
-        if for_attacker:
-            chosen, decided = _strongest(own, over, worst_over, score)
-        values = dict(zip(others, one, strict=True))
-        choices.append(Choice(values, over, chosen, by, worst_over, tried, ignored, decided, for_attacker))
-        remarks += _remarks(choices[-1], judged, score, None if cost else target, names)
-        best = own.where({over: chosen})
-        unchosen = [] if decided else [run for run in best if is_counted(run)]  # their scores are of an arbitrary value
-        kept |= {run.folder for run in best} - {run.folder for run in unchosen}
-        gaps += [*map(without, best.gaps), *(Untuned(without(runs.cell(run))) for run in unchosen)]
+
+    def method_axes(self, runs: Runs) -> list[str]:
+        """Return the axes whose values make up a method, which gets a choice of its own."""
+        return [axis for axis in runs.axes if axis not in (self.over, self.worst_over, SEED)]
+
+    def varying_axes(self, runs: Runs) -> list[str]:
+        """Return the `method_axes` that have several values."""
+        return [axis for axis in self.method_axes(runs) if len(runs.axes[axis]) > 1]
+
+
+@dataclass(frozen=True)
+class _Decision:
+    """The choice for one method, with the evidence for it.
+
+    Attributes:
+        runs: all runs of the method.
+        judged: those that counted, without the attacks that the choice ignored.
+        target: the target whose cost ranked the values; None if the metric ranked them.
+    """
+
+    choice: Choice
+    runs: Runs
+    judged: Runs
+    target: Target | None
+
+
+def _deciding_metric(runs: Runs, by: Any) -> tuple[str, bool | None, str | None]:
+    """Return the metric that `by` names, the direction that it writes, and the cost that it names instead."""
+    validation = VALIDATION + runs.score._per_model().name
+    name, lower = named_metric(by) or (validation, None)
+    if name not in TUNING_COSTS:
+        return name, lower, None
+    is_validated = all(validation in run.evaluations[-1] for run in runs if run.evaluations)
+    return (validation if is_validated else runs.score.name), None, name
+
+
+def _by_method(runs: Runs, rule: _Rule) -> Iterator[tuple[dict[str, str], Runs]]:
+    """Yield the values of each method on the axes, and its runs and gaps."""
+    axes = rule.method_axes(runs)
+
+    def values(cell: Cell) -> tuple[str, ...]:
+        return tuple(cell.get(axis, "") for axis in axes)
+
+    for method in dict.fromkeys(map(values, [*map(runs.cell, runs), *runs.gaps])):
+        own = [run for run in runs if values(runs.cell(run)) == method]
+        gaps = [gap for gap in runs.gaps if values(gap) == method]
+        yield dict(zip(axes, method, strict=True)), runs.having(own, gaps)
+
+
+def _decide(runs: Runs, method: dict[str, str], rule: _Rule) -> _Decision:
+    """Choose among the runs of one method."""
+    over, worst_over = rule.over, rule.worst_over
+    by, target = (rule.score, None) if rule.for_attacker else _criterion(runs, rule.score, rule.primary, rule.cost)
+    ignored = _hopeless(runs, over, worst_over, rule.score) if worst_over and not rule.for_attacker else ()
+    judged = runs.where({worst_over: [*{*runs.axes[worst_over]} - {*ignored}]}) if worst_over else runs
+    scores = _entries_by_value(judged, rule, rule.score)
+    tried = _entries_by_value(judged, rule, by, target) if target else scores
+    if rule.for_attacker:
+        chosen, decided = _strongest(runs, over, worst_over, rule.score)
+    elif any(entry.count for entry in tried.values()):
+        chosen, decided = _best(tried, by)
+    else:  # No value reached the target.
+        chosen, decided = _best(scores, rule.score)
+    choice = Choice(method, over, chosen, by, worst_over, tried, ignored, decided, rule.for_attacker)
+    return _Decision(choice, runs, judged, target)
+
+
+def _entries_by_value(runs: Runs, rule: _Rule, score: Score, target: Target | None = None) -> dict[str, Entry]:
+    found = entries(runs, itemgetter(rule.over), score, rule.worst_over, target)
+    return {value: found[value] for value in runs.axes[rule.over] if value in found}
+
+
+def _best(tried: Mapping[str, Entry], by: Score) -> tuple[str, bool]:
+    """Return the first of the best values, and whether it has a complete seed."""
+    chosen = min(tried, key=lambda value: (not tried[value].may_win, tried[value].result.rank(by.lower_is_better)))
+    return chosen, bool(tried[chosen].count)
+
+
+def _at_chosen_values(runs: Runs, decisions: Sequence[_Decision]) -> tuple[list[Run], list[Cell]]:
+    """Return the runs and the gaps at the chosen values.
+
+    Raises:
+        UsageError: no run is left.
+    """
+    kept: dict[Path, Run] = {}
+    gaps: list[Cell] = []
+    for decision in decisions:
+        choice = decision.choice
+        best = decision.runs.where({choice.over: choice.chosen})
+        gaps += [_without(gap, choice.over) for gap in best.gaps]
+        for run in best:
+            if is_counted(run) and not choice.decided:  # Its score is that of an arbitrary value.
+                gaps.append(Untuned(_without(runs.cell(run), choice.over)))
+            else:
+                kept[run.folder] = chosen_among(run, 1 if choice.for_attacker else len(choice.tried))
     if not kept:
-        raise UsageError(
-            f"no value of {over} has a complete seed yet", f"run the missing jobs, or add {over} to the rows"
-        )
-    left = [run for run in runs if run.folder in kept]
-    notes += remarks
-    if runs.axes[over][1:] and score.name.startswith(VALIDATION):
-        notes += unowned_validation(left)
-    if runs.axes[over][1:] and any(run.epsilons for run in left):
+        over = decisions[0].choice.over
+        remedy = f"run the missing jobs, or add {over} to the rows"
+        raise UsageError(f"no value of {over} has a complete seed yet", remedy)
+    return [kept[run.folder] for run in runs if run.folder in kept], gaps
+
+
+def _without(cell: Cell, over: str) -> Cell:
+    return {axis: value for axis, value in cell.items() if axis != over}
+
+
+def _explain(runs: Runs, kept: Sequence[Run], decisions: Sequence[_Decision], rule: _Rule) -> list[Note]:
+    """Return the notes on how the values were chosen, and on reasons to doubt the choices."""
+    has_candidates = len(runs.axes[rule.over]) > 1
+    notes = [*_on_direction(rule)]
+    if has_candidates:
+        notes += _on_criterion(runs, decisions, rule)
+    for decision in decisions:
+        notes += _doubts(decision, rule, runs.display_names)
+    if has_candidates and rule.score.name.startswith(VALIDATION):
+        notes += unowned_validation(kept)
+    if has_candidates and any(run.epsilons for run in kept):
         notes.append(TUNING_NOT_COVERED)
-    cells = [without(runs.cell(run)) for run in left]
-    counts = {method(choice.method): 1 if for_attacker else len(choice.tried) for choice in choices}
-    left = [chosen_among(run, counts[method(runs.cell(run))]) for run in left]
-    notes = [as_note(note, "tuning") for note in dict.fromkeys(notes)]
-    found = Runs(left, cells, None, gaps, [*selection_notes(runs), *notes], runs.axes)
-    found._tuned_per = () if for_attacker else per
-    return found.in_grid_of(runs), choices
+    return list(dict.fromkeys(notes))
+
+
+def _on_direction(rule: _Rule) -> Iterator[Note]:
+    name = rule.score.name
+    for line in weakest_attack_warnings([rule.over], name, rule.written_lower, rule.known_lower):
+        yield Note("weak attack", line)
+    if rule.written_lower is None and rule.known_lower is None:
+        yield Note("tuning", f"The highest {name} was chosen. If lower is better, write `by: {{{name}: min}}`.")
+
+
+def _on_criterion(runs: Runs, decisions: Sequence[_Decision], rule: _Rule) -> Iterator[Note]:
+    names, axes = runs.display_names, rule.varying_axes(runs)
+    untuned = []
+    for decision in decisions:
+        if len(decision.runs.axes[rule.over]) == 1 and not rule.for_attacker:
+            method = decision.choice.method
+            untuned.append(", ".join(f"{names.key(axis)} {names.value(axis, method[axis])}" for axis in axes))
+    for decision in decisions:
+        if len(decision.runs):
+            metric = decision.target.score if decision.target else rule.score
+            by = criterion(decision.choice.by, rule.for_attacker)
+            yield choice_note(names, rule.over, by, axes, metric.name.startswith(VALIDATION), untuned)
 
 
 def _strongest(runs: Runs, over: str, worst_over: str | None, score: Score) -> tuple[str, bool]:
@@ -178,7 +291,7 @@ def _strongest(runs: Runs, over: str, worst_over: str | None, score: Score) -> t
     outcomes: dict[str, dict[Any, list[Outcome]]] = {value: {} for value in runs.axes[over]}
     by_run = entries(runs, lambda cell: (cell[over], cell.get(SEED), cell.get(worst_over or SEED)), score)
     for (value, seed, _), entry in by_run.items():
-        lacking = entry._result.lacking
+        lacking = entry.result.lacking
         outcomes[value].setdefault(seed, []).extend([*entry.values.values(), *filter(lacking.get, lacking)])
     results = {value: over_seeds(seeds, score.lower_is_better, True) for value, seeds in outcomes.items()}
     chosen = min(results, key=lambda value: results[value].rank(score.lower_is_better))
@@ -218,59 +331,38 @@ def _hopeless(runs: Runs, over: str, worst_over: str, score: Score) -> tuple[str
     return tuple(attack for attack, gain in gains.items() if gain < LEARNED * most)
 
 
-def load_chosen(names: Sequence[str], include_degraded: bool = False, loaded: Sequence[Run] = ()) -> Runs:
-    """Load jobs and studies to compare them; of several, each tuned study at the values chosen for its methods.
-
-    Args:
-        loaded: runs that need not be read again.
-    """
-    if len(names) == 1:
-        return load_reusing(names, include_degraded, loaded)
-    studies = [load_reusing([name], include_degraded, loaded) for name in names]
-    parts = [choose(study)[0] for study in studies]
-    tuned = {
-        run.folder: keys
-        for study, part in zip(studies, parts, strict=True)
-        if (keys := study.tuned_keys)
-        for run in part
-    }
-    runs = list({run.folder: run for part in parts for run in part}.values())
-    found = compared([
-        replace(run, label=label, _included=include_degraded)
-        for run, label in zip(runs, labels([run.config for run in runs]), strict=True)
-    ], tuned=tuned)  # fmt: skip
-    notes = dict.fromkeys(note for part in parts for note in selection_notes(part))
-    found._tuned_per = {axis for part in parts for axis in part._tuned_per}
-    return found.having(found, notes=list(notes))
-
-
-def _rank(entry: Entry, by: Score) -> tuple[float, ...]:
-    """Return a key that is lowest for the best entry."""
-    return not entry.may_win, *entry._result.rank(by.lower_is_better)
-
-
-def _remarks(choice: Choice, runs: Runs, score: Score, by_steps_to: Target | None, names: DisplayNames) -> list[str]:
-    """Return the reasons to doubt a choice among some runs. `score` decides if no value reaches the target."""
-    said, over = [], names.key(choice.over)
+def _doubts(decision: _Decision, rule: _Rule, names: DisplayNames) -> list[Note]:
+    """Return the reasons to doubt one choice, each with the name of its method."""
+    choice = decision.choice
     if choice.for_attacker and choice.tried[choice.chosen].diverged:
         return []
+    method = ", ".join(names.setting(axis, value) for axis, value in choice.method.items()) or "all runs"
+    lines = filter(None, _doubt_lines(decision, rule, names))
+    return [MethodsNote.of(as_note(line, "tuning").code, [(choice.method, f"{method}: {line}")]) for line in lines]
+
+
+def _doubt_lines(decision: _Decision, rule: _Rule, names: DisplayNames) -> Iterator[str]:
+    choice, over = decision.choice, names.key(rule.over)
     if choice.ignored and (axis := choice.worst_over):
-        failing = " or ".join(names.value(axis, each) for each in choice.ignored)
-        said.append(f"tuning ignored {names.key(axis)} {failing}, under which the model did not learn at any {over}.")
+        failing = " or ".join(names.value(axis, value) for value in choice.ignored)
+        yield f"tuning ignored {names.key(axis)} {failing}, under which the model did not learn at any {over}."
     if not choice.decided:
-        said.append(f"no {over} was chosen, because none has a complete seed.")
-    elif not choice.tried[choice.chosen].count:
-        said.append(f"no {over} reached the target, so the last {score.label} decided.")
-    elif by_steps_to:
-        time = cost_named(TIME_TO_TARGET, by_steps_to, runs[0].unit)
-        times = entries(runs, itemgetter(choice.over), time, choice.worst_over, by_steps_to)
-        able = {f"{over} {names.value(choice.over, value)}": one._result for value, one in times.items() if one.may_win}
-        said.append(time_warning(times[choice.chosen]._result, able, runs[0].unit))
-    if choice.decided:
-        bounds = bounds_of(choice.over, runs[-1].config["conf"])
-        with suppress(ValueError):  # the values are no numbers
-            said.append(edge_warning(over, float(choice.chosen), [*map(float, choice.tried)], bounds=bounds))
-    method = ", ".join(names.setting(*each) for each in choice.method.items()) or "all runs"
-    return [
-        MethodsNote.of(as_note(line, "tuning").code, [(choice.method, f"{method}: {line}")]) for line in said if line
-    ]
+        yield f"no {over} was chosen, because none has a complete seed."
+        return
+    if not choice.tried[choice.chosen].count:
+        yield f"no {over} reached the target, so the last {rule.score.label} decided."
+    elif decision.target and not rule.cost:
+        yield _faster_value(decision, decision.target, rule, names)
+    bounds = bounds_of(rule.over, decision.judged[-1].config["conf"])
+    with suppress(ValueError):  # The values are no numbers.
+        yield edge_warning(over, float(choice.chosen), [*map(float, choice.tried)], bounds=bounds)
+
+
+def _faster_value(decision: _Decision, target: Target, rule: _Rule, names: DisplayNames) -> str:
+    """Return a warning if another value took less time than the one with the fewest steps; else ""."""
+    unit, over = decision.judged[0].unit, rule.over
+    times = _entries_by_value(decision.judged, rule, cost_named(TIME_TO_TARGET, target, unit), target)
+    rivals = {
+        f"{names.key(over)} {names.value(over, value)}": entry.result for value, entry in times.items() if entry.may_win
+    }
+    return time_warning(times[decision.choice.chosen].result, rivals, unit)

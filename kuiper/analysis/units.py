@@ -2,10 +2,35 @@
 
 from __future__ import annotations
 
+from collections.abc import Iterable
+from dataclasses import dataclass
+
 _LARGER = {
     "s": ((86400.0, "days"), (3600.0, "h"), (60.0, "min")),
     "B": ((1e12, "TB"), (1e9, "GB"), (1e6, "MB"), (1e3, "kB")),
 }
+
+
+@dataclass(frozen=True)
+class Unit:
+    """The unit of a column of costs. `size` is in seconds, bytes or steps."""
+
+    name: str
+    size: float = 1.0
+
+    @classmethod
+    def of(cls, amounts: Iterable[float | None], base: str) -> Unit:
+        """Return the unit that suits the smallest positive amount of seconds ("s"), bytes ("B") or steps ("")."""
+        size, name = scale(min(filter(None, amounts), default=0.0), base)
+        return cls(name, size)
+
+    def number(self, amount: float) -> str:
+        """Return an amount in this unit, without its name."""
+        return number(amount / self.size)
+
+    def text(self, amount: float) -> str:
+        """Return an amount with this unit, such as `2.3 min`."""
+        return f"{self.number(amount)} {self.name}".rstrip()
 
 
 def scale(amount: float, unit: str) -> tuple[float, str]:

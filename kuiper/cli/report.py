@@ -7,7 +7,7 @@ import shlex
 import sys
 from collections.abc import Sequence
 from pathlib import Path
-from typing import Annotated, Any, Literal
+from typing import TYPE_CHECKING, Annotated, Any, Literal
 
 import typer
 
@@ -16,6 +16,9 @@ from kuiper.display.called import program
 from kuiper.display.output import note, print_json
 from kuiper.errors import UsageError
 from kuiper.results.notes import WARNING
+
+if TYPE_CHECKING:
+    from kuiper.analysis.study import Runs
 
 MOST_NAMES = 3  # of jobs in a title
 
@@ -97,60 +100,97 @@ def report(
     are the settings in which the jobs differ. Means are over seeds, with 95% confidence intervals. JOB can also be
     a spec.
     """
+    from kuiper.analysis.loading import load_chosen
     from kuiper.analysis.outcomes import parse_target
     from kuiper.analysis.report.content import compose
-    from kuiper.analysis.report.write import FORMATS, write, write_data
-    from kuiper.analysis.study import notes_on
+    from kuiper.analysis.report.write import write, write_data
     from kuiper.analysis.tables import table, write_table
-    from kuiper.analysis.tuning import load_chosen
     from kuiper.cluster.commands.locate import as_name
 
-    if setup and value not in (None, "setup"):
-        raise UsageError("--setup shows no metric", "leave out --value")
-    if setup := setup or value == "setup":
-        alone, value = True, "setup"
-    stem = "setup" if setup else "table" if alone else "report"
-    endings = {ending: name for name, ending in FORMATS.items()}
-    form = form or (endings.get(output.suffix.lower()) if output else "latex" if alone else "html")  # type: ignore[assignment]
-    if form is None:
-        raise UsageError(f"cannot write {output}: its format is not known", f"end its name in {', '.join(endings)}")
-    if alone and (form == "html" or figures):
-        raise UsageError(
-            f"--{stem} writes no HTML and no figures", "write .tex, .md, .csv or .parquet, without --figures"
-        )
-    if worst_over and not alone:
-        raise UsageError("--worst-over needs --table", "add --table; a whole report shows the worst attack by itself")
-    output = output or Path(f"{stem}{FORMATS[form]}")
-    if output.is_dir() or not output.parent.is_dir():
-        raise UsageError(f"cannot write {output}", "name a file in a folder that is there")
+    kind = _kind(value, setup=setup, alone=alone)
+    output, chosen_form = _destination(kind, output, form)
+    _check_options(kind, chosen_form, figures, worst_over)
+    options: dict[str, Any] = {"baseline": _parse_baseline(baseline or ()), "std": std, "at": at}
+
     jobs = [*map(as_name, jobs)]
     runs = load_chosen(jobs, include_degraded)
+    _warn(runs)
+    goal = None if target is None else parse_target(target, runs.score)
+
+    files = [output]
+    if kind != "report":
+        made = table(runs, rows, columns, "setup" if setup else value, worst_over, target=target, **options)
+        write_table(made, output, chosen_form)
+        if not (quiet or as_json):
+            print(made)
+    elif chosen_form in ("csv", "parquet"):
+        write_data(runs, output, chosen_form, rows, columns, value, target=goal, **options)
+    else:
+        content = compose(runs, _title(jobs), rows, columns, value, goal, _commands(jobs), **options)
+        files = write(content, output, chosen_form, figures)
+
+    if as_json:
+        print_json(_answer(runs, output, files))
+    elif not quiet:
+        print(output)
+
+
+def _kind(value: str | None, *, setup: bool, alone: bool) -> str:
+    """Return the thing to write, which is also the default name of its file: setup, table or report."""
+    if setup and value not in (None, "setup"):
+        raise UsageError("--setup shows no metric", "leave out --value")
+    if setup or value == "setup":
+        return "setup"
+    return "table" if alone else "report"
+
+
+def _destination(kind: str, output: Path | None, form: str | None) -> tuple[Path, str]:
+    """Return the file and its format. Each follows from the other if only one is given."""
+    from kuiper.analysis.report.write import FORMATS
+
+    if output is None:
+        form = form or ("html" if kind == "report" else "latex")
+        output = Path(f"{kind}{FORMATS[form]}")
+    by_ending = {ending: name for name, ending in FORMATS.items()}
+    form = form or by_ending.get(output.suffix.lower())
+    if form is None:
+        raise UsageError(f"cannot write {output}: its format is not known", f"end its name in {', '.join(by_ending)}")
+    if output.is_dir() or not output.parent.is_dir():
+        raise UsageError(f"cannot write {output}", "name a file in a folder that is there")
+    return output, form
+
+
+def _check_options(kind: str, form: str, figures: str | None, worst_over: str | None) -> None:
+    if kind != "report" and (form == "html" or figures):
+        remedy = "write .tex, .md, .csv or .parquet, without --figures"
+        raise UsageError(f"--{kind} writes no HTML and no figures", remedy)
+    if kind == "report" and worst_over:
+        raise UsageError("--worst-over needs --table", "add --table; a whole report shows the worst attack by itself")
+
+
+def _warn(runs: Runs) -> None:
+    from kuiper.analysis.study import notes_on
+
     for each in notes_on(runs):
         if each.level == WARNING:
             note(f"warning: {each}")
-    goal = None if target is None else parse_target(target, runs.score)
-    options: dict[str, Any] = {"target": goal, "baseline": _parse_baseline(baseline or ()), "std": std, "at": at}
-    files = [output]
-    if alone:
-        made = table(runs, rows, columns, value, worst_over, **options | {"target": target})
-        write_table(made, output, form)
-        if not (quiet or as_json):
-            print(made)
-    elif form in ("csv", "parquet"):
-        write_data(runs, output, form, rows, columns, value, **options)
-    else:
-        again = [f"{program()} retry {shlex.quote(job)}" for job in jobs if not Path(job).exists()]
-        commands = [f"{program()} {shlex.join(sys.argv[1:])}", *again]
-        content = compose(runs, _title(jobs), rows, columns, value, commands=commands, **options)
-        files = write(content, output, form, figures)
-    if as_json:
-        written = {"output": str(output.absolute()), "files": [str(file.absolute()) for file in files]}
-        degraded = {str(run.folder): list(run.degraded) for run in runs if run.degraded}
-        caveats = {str(run.folder): run.caveats for run in runs if run.caveats}
-        marks = {key: found for key, found in (("degraded", degraded), ("caveats", caveats)) if found}
-        print_json({**written, "runs": len(runs), **marks})
-    elif not quiet:
-        print(output)
+
+
+def _commands(jobs: Sequence[str]) -> list[str]:
+    """Return this command, and those that run the jobs again."""
+    again = [f"{program()} retry {shlex.quote(job)}" for job in jobs if not Path(job).exists()]
+    return [f"{program()} {shlex.join(sys.argv[1:])}", *again]
+
+
+def _answer(runs: Runs, output: Path, files: Sequence[Path]) -> dict[str, Any]:
+    """Return the answer of --json."""
+    paths = [str(file.absolute()) for file in files]
+    answer: dict[str, Any] = {"output": str(output.absolute()), "files": paths, "runs": len(runs)}
+    if degraded := {str(run.folder): list(run.degraded) for run in runs if run.degraded}:
+        answer["degraded"] = degraded
+    if caveats := {str(run.folder): run.caveats for run in runs if run.caveats}:
+        answer["caveats"] = caveats
+    return answer
 
 
 def _parse_baseline(texts: Sequence[str]) -> dict[str, str]:

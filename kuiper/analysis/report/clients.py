@@ -27,7 +27,7 @@ def participation_grid(runs: Runs) -> Grid | None:
     axes = differing(runs)
     for run in runs:
         found = _participation(run)
-        if found is not None and not run._excluded:
+        if found is not None and not run.is_excluded:
             groups.setdefault(tuple(runs.cell(run).get(axis, "") for axis in axes), []).append(found)
     if not groups:
         return None

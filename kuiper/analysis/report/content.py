@@ -8,6 +8,7 @@ from typing import Any
 from kuiper._base.score import ATTACK_SUCCESS
 from kuiper.analysis.breakdown import Breakdown
 from kuiper.analysis.cells import ATTACKERS, SEED, axis_names
+from kuiper.analysis.comparison.arrange import worst_case_axis
 from kuiper.analysis.curves import average
 from kuiper.analysis.entries import UNITS
 from kuiper.analysis.headline import SEPARATOR, headline
@@ -30,7 +31,7 @@ from kuiper.analysis.report.scores import choice_grid, grid_of, score_parts, spe
 from kuiper.analysis.report.search import search_parts
 from kuiper.analysis.setup import setup_table
 from kuiper.analysis.study import Runs, notes_on, selection_notes
-from kuiper.analysis.tables import target_of, worst_case_axis
+from kuiper.analysis.targets import target_of
 from kuiper.analysis.tuning import Choice, choose
 from kuiper.errors import UsageError
 from kuiper.results.notes import REMARK
@@ -62,15 +63,15 @@ def compose(
     whole = runs
     runs, choices, layout = arrange(whole, rows, columns)
     begun = runs.having([run for run in runs if run.rounds])
-    has_target = target is not None or any(run.diverged is None and not run._excluded for run in begun)
+    has_target = target is not None or any(run.diverged is None and not run.is_excluded for run in begun)
     environments, warnings = environment_grid(whole)
     warnings += dict.fromkeys(note for note in (*notes_on(whole), *selection_notes(runs)) if note.level != REMARK)
-    search = whole._search
+    search = whole.search
     if degraded := [run for run in whole if run.degraded]:
-        excluded = sum(run._excluded for run in degraded)
+        excluded = sum(run.is_excluded for run in degraded)
         left_out = f" Left out of the means: {excluded}; --include-degraded includes them." if excluded else ""
         warnings.append(f"Degraded runs, which lost nodes: {len(degraded)} of {len(whole)}.{left_out}")
-    if early := sum(run._ended_early for run in whole):
+    if early := sum(run.has_ended_early for run in whole):
         warnings.append(f"Runs that stop_at or patience ended before their last step: {early} of {len(whole)}.")
 
     def named(*parts: str | Grid | None) -> list[str | Grid]:

@@ -27,9 +27,10 @@ def heat_map(made: Table, width: Width) -> Figure:
     size = SIZES[width]
     assert size.width is not None  # only a screen's is
     rows, columns = made.row_values, made.column_values
-    row_texts = [", ".join(made._row_text(row)) for row in rows]
-    column_texts = [", ".join(made._column_text(column)) for column in columns]
-    down, across = (capitalised(", ".join(map(made._names.words, axis_names(of)))) for of in (made.rows, made.columns))
+    row_texts = [", ".join(made.arrangement.row_text(row)) for row in rows]
+    column_texts = [", ".join(made.arrangement.column_text(column)) for column in columns]
+    names = made.arrangement.names
+    down, across = (capitalised(", ".join(map(names.words, axis_names(of)))) for of in (made.rows, made.columns))
     left = min(_inches([*row_texts, down], size.font) + GAP, 0.4 * size.width)
     cell = min((size.width - left - GAP) / len(columns), WIDEST)
     column_lines = [_cut(text.replace(" (", "\n(", 1).split("\n", 1), 1.5, size.font) for text in column_texts]

@@ -12,6 +12,7 @@ from kuiper.analysis.bands import BANDS, default_band
 from kuiper.analysis.budget import UNEQUAL_TIMES
 from kuiper.analysis.cells import axis_names, joined
 from kuiper.analysis.clocks import TIMES, time_axis, time_text
+from kuiper.analysis.comparison.arrange import combinations
 from kuiper.analysis.curves import Curve, mean_curve, repeats
 from kuiper.analysis.entries import cost_named, entries
 from kuiper.analysis.grid import Panel, grid
@@ -24,7 +25,6 @@ from kuiper.analysis.report.layout import Layout, sentence
 from kuiper.analysis.runs import Run, X
 from kuiper.analysis.study import Runs, notes_on
 from kuiper.analysis.style import method_styles
-from kuiper.analysis.tables import combinations
 from kuiper.analysis.units import duration, number, size
 from kuiper.results.caveats import counted_labels
 from kuiper.results.notes import ADVICE, BYTES, SCORE, TIME, Note
@@ -78,46 +78,72 @@ def _pictures(
     """Yield one figure for each distinct horizontal axis, or for a single panel one figure with all of them."""
     curves = [curve for facet in facets for label, curve in facet.curves.items() if label in names]
     runs = [run for curve in curves for run in curve.runs]
-    every = [run for facet in facets for curve in facet.curves.values() for run in curve.runs]
-    axes: list[X] = []
-    for x in (X.ROUND, time_axis(every), X.BYTES):
-        recorded = all(run.along(x) for run in every) and all(any(run.along(x)) for run in runs)
-        if recorded and not any(all(repeats([*facet.curves.values()], x, shown) for facet in facets) for shown in axes):
-            axes.append(x)
-    axes = axes or [X.ROUND]  # a run has only its first evaluation
-    most = max(len(curve.runs) for curve in curves)
-    seeds = f"mean of {most} seeds{BANDS[default_band(curves)]}" if most > 1 else "one seed"
-    if any(len(curve.runs) != most for curve in curves):
-        seeds += " (some lines have fewer seeds)"
-    marks = " Cross: a run failed or diverged." if any(run.diverged is not None for run in runs) else ""
-    if lost := sum(final(run) in LOST for curve in curves for run in curve.left_out):
-        marks += f" Runs left out because they diverged, failed or were stopped: {lost}."
-    if left_out := sum(run._excluded for curve in curves for run in curve.left_out):
-        marks += f" Degraded runs left out: {left_out}."
-    if included := sum(bool(run.degraded) for run in runs):
-        marks += f" Degraded runs included: {included}."
-    marks += "".join(f" {capitalised(label)}." for label in counted_labels((run.caveats for run in runs), len(runs)))
-    if early := sum(run._ended_early for run in runs):
-        marks += f" Runs that ended early: {early}; a mean ends with its shortest run."
-    if target is not None:
-        marks += f" Horizontal line: the target, {target}."
-        marks += " Outlined markers on it: the mean cost of reaching it, unless a seed fell short."
-    view = View(target=target.value) if target else View()
-    draw = partial(grid, names=[*names], view=view, styles=[*names.values()])
+    axes = _distinct_axes(facets, runs)
+    details = " ".join([f"{_seeds(curves)}.", *_marks(curves), *_about_target(target)])
     notes = [note for note in collect(runs, {TIME, BYTES}) if SCORE not in note.affects]  # The tables have the others.
-    measured = capitalised(curves[0].measured)
+    view = View(target=target.value) if target else View()
+
+    def picture(file: str, xs: Sequence[X], panels: Sequence[Panel], panels_text: str = "") -> Picture:
+        against = " and ".join(_spent(x, runs) for x in xs)
+        caption = f"{before}{capitalised(curves[0].measured)} against {against}{panels_text}: {details}"
+        draw = partial(grid, panels, names=[*names], view=view, styles=[*names.values()])
+        return Picture(file, caption + _about_axes(runs, notes, xs), draw)
+
     if len(facets) == 1:
-        against = " and ".join(_spent(x, runs) for x in axes)
-        panels = [facets[0].panel(x, names, "") for x in axes]
-        caption = f"{before}{measured} against {against}: {seeds}.{marks}{_about_axes(runs, notes, axes)}"
-        yield Picture(name, caption, partial(draw, panels))
+        yield picture(name, axes, [facets[0].panel(x, names, "") for x in axes])
         return
+    each = " and ".join(map(runs[0].display_names.words, axis_names(layout.columns)))
     for x in axes:
-        each = " and ".join(map(every[0].display_names.words, axis_names(layout.columns)))
-        panels = [facet.panel(x, names, facet.title) for facet in facets]
-        caption = f"{before}{measured} against {_spent(x, runs)}, a panel for each {each}: {seeds}.{marks}"
-        drawing = partial(draw, [panel for panel in panels if panel.curves])
-        yield Picture(f"{name}-{X.TIME if x in TIMES else x}", caption + _about_axes(runs, notes, [x]), drawing)
+        panels = [facet.panel(x, names, facet.title) for facet in facets if facet.curves.keys() & names]
+        yield picture(f"{name}-{X.TIME if x in TIMES else x}", [x], panels, f", a panel for each {each}")
+
+
+def _distinct_axes(facets: Sequence[_Facet], drawn: Sequence[Run]) -> list[X]:
+    """Return the horizontal axes that are on record, without those that only rescale an earlier one."""
+    panels = [[*facet.curves.values()] for facet in facets]
+    every = [run for curves in panels for curve in curves for run in curve.runs]
+
+    def is_recorded(x: X) -> bool:
+        return all(run.along(x) for run in every) and all(any(run.along(x)) for run in drawn)
+
+    def rescales(x: X, other: X) -> bool:
+        return all(repeats(curves, x, other) for curves in panels)
+
+    axes: list[X] = []
+    for x in filter(is_recorded, (X.ROUND, time_axis(every), X.BYTES)):
+        if not any(rescales(x, earlier) for earlier in axes):
+            axes.append(x)
+    return axes or [X.ROUND]  # A run has only its first evaluation.
+
+
+def _seeds(curves: Sequence[Curve]) -> str:
+    counts = {len(curve.runs) for curve in curves}
+    seeds = f"mean of {max(counts)} seeds{BANDS[default_band(curves)]}" if max(counts) > 1 else "one seed"
+    return f"{seeds} (some lines have fewer seeds)" if len(counts) > 1 else seeds
+
+
+def _marks(curves: Sequence[Curve]) -> Iterator[str]:
+    """Yield a sentence for each kind of run that is marked or left out."""
+    runs = [run for curve in curves for run in curve.runs]
+    left_out = [run for curve in curves for run in curve.left_out]
+    if any(run.diverged is not None for run in runs):
+        yield "Cross: a run failed or diverged."
+    if lost := sum(final(run) in LOST for run in left_out):
+        yield f"Runs left out because they diverged, failed or were stopped: {lost}."
+    if excluded := sum(run.is_excluded for run in left_out):
+        yield f"Degraded runs left out: {excluded}."
+    if included := sum(bool(run.degraded) for run in runs):
+        yield f"Degraded runs included: {included}."
+    for label in counted_labels((run.caveats for run in runs), len(runs)):
+        yield f"{capitalised(label)}."
+    if early := sum(run.has_ended_early for run in runs):
+        yield f"Runs that ended early: {early}; a mean ends with its shortest run."
+
+
+def _about_target(target: Target | None) -> Iterator[str]:
+    if target:
+        yield f"Horizontal line: the target, {target}."
+        yield "Outlined markers on it: the mean cost of reaching it, unless a seed fell short."
 
 
 def _about_axes(runs: Sequence[Run], notes: Sequence[Note], axes: Sequence[X]) -> str:
@@ -149,7 +175,7 @@ def _facets(runs: Runs, layout: Layout) -> list[_Facet]:
 
 def _line(group: Sequence[Run]) -> Curve | None:
     """Return the curve of the runs that one entry of a table counts. Without any, failed runs are drawn and marked."""
-    return mean_curve(group) if any(not run._excluded for run in group) else None
+    return mean_curve(group) if any(not run.is_excluded for run in group) else None
 
 
 def _thinned(curve: Curve) -> Curve:

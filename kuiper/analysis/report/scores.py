@@ -8,13 +8,16 @@ from functools import partial
 from typing import Any
 
 from kuiper.analysis.budget import SPARSE
+from kuiper.analysis.comparison.arrange import worst_case_axis
+from kuiper.analysis.comparison.steps import with_worst
 from kuiper.analysis.outcomes import COSTS
 from kuiper.analysis.readout import LAST
 from kuiper.analysis.report.document import Grid, Picture, renamed
 from kuiper.analysis.report.heatmap import heat_map
 from kuiper.analysis.report.layout import Layout, sentence
 from kuiper.analysis.study import Runs, criterion
-from kuiper.analysis.tables import Table, as_grid, table, target_of, with_worst, worst_case_axis
+from kuiper.analysis.tables import Table, table
+from kuiper.analysis.targets import target_of
 from kuiper.analysis.tuning import Choice
 from kuiper.results.notes import ADVICE, as_note
 
@@ -49,7 +52,7 @@ def score_parts(
     for index, (shared, made, worst) in enumerate(tables(runs, layout, value, **options), start=1):
         parts.append(grid_of(with_worst(made, worst) if worst else made, shared))
         if made.value not in COSTS and _wants_map(made):
-            caption = f"{sentence(shared, made._names)}{made.caption.partition(' Bold:')[0]}"
+            caption = f"{sentence(shared, made.arrangement.names)}{made.caption.partition(' Bold:')[0]}"
             if any(entry.count and entry.remark for entry in made.cells.values()):
                 caption += " An asterisk marks a mean that lacks some seeds."
             if any(entry.degraded_included for entry in made.cells.values()):
@@ -74,8 +77,8 @@ def speedup_parts(runs: Runs, layout: Layout, value: str | None, **options: Any)
 def grid_of(made: Table, shared: Mapping[str, str]) -> Grid:
     """Return a table of scores as texts."""
     notes = [note for note in map(as_note, made.notes) if note.level != ADVICE or note.code == SPARSE]
-    grid = as_grid(made)
-    return replace(grid, caption=f"{sentence(shared, made._names)}{grid.caption}", notes=notes)
+    grid = made.grid()
+    return replace(grid, caption=f"{sentence(shared, made.arrangement.names)}{grid.caption}", notes=notes)
 
 
 def choice_grid(runs: Runs, choices: Sequence[Choice]) -> Grid:

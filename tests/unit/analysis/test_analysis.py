@@ -17,7 +17,7 @@ from kuiper.analysis.plot import draw, plot_curves
 from kuiper.analysis.runs import load_runs
 from kuiper.analysis.summary import compare
 from kuiper.analysis.time_to_accuracy import time_to_accuracy
-from kuiper.cli.plot import print_table
+from kuiper.display.curve_table import print_table
 from kuiper.errors import RecordError, UsageError
 from tests.support.run_dirs import config, run_dir
 

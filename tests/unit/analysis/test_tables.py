@@ -14,7 +14,7 @@ import numpy as np
 import pytest
 import scipy.stats
 
-from kuiper.analysis import tables, tuning
+from kuiper.analysis import loading, tables, tuning
 from kuiper.analysis.figure import plot
 from kuiper.analysis.formats import latex_table
 from kuiper.analysis.report.layout import Layout
@@ -130,8 +130,8 @@ def test_several_studies_are_compared_each_at_its_chosen_values(tmp_path: Path, 
     tune = {"over": "optimizer.lr", "by": "validation_top_1"}
     known = {name: study(tmp_path / name, {"aggregator": [name], "optimizer.lr": rates, "seed": ["1", "2"]}, about, tune=tune)
              for name, rates in (("a", ["0.1", "0.2"]), ("b", ["0.3", "0.1"]))}
-    monkeypatch.setattr(tuning, "load_reusing", lambda names, *_: known[names[0]])
-    both = tuning.load_chosen(["a", "b"])
+    monkeypatch.setattr(loading, "load_reusing", lambda names, *_: known[names[0]])
+    both = loading.load_chosen(["a", "b"])
     assert len(both) == 4
     assert {run.evaluations[-1]["validation_top_1"] for run in both} == {20, 30}
     assert len(both.notes) == 3 and "was chosen for each method" in both.notes[0]
@@ -153,8 +153,8 @@ def tuned_studies(folder: Path, monkeypatch: pytest.MonkeyPatch, attacks: list[s
 
     known = {"mine": tuned("mine", "aggregator.tau", {"alie": 0.1, "ipm": 0.5}, 90),
              "median": tuned("median", "optimizer.sgd.lr", {"alie": 0.5, "ipm": 0.1}, 70)}
-    monkeypatch.setattr(tuning, "load_reusing", lambda names, *_: known[names[0]])
-    return tuning.load_chosen([*known])
+    monkeypatch.setattr(loading, "load_reusing", lambda names, *_: known[names[0]])
+    return loading.load_chosen([*known])
 
 
 def test_methods_of_two_tuned_studies_are_compared_in_one_column(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -223,8 +223,8 @@ def test_notes_on_privacy_count_the_compared_runs_and_exclude_the_tuning(tmp_pat
     both = compared(private)
     known = {"private": Runs(both, [*map(both.cell, both)], {"over": "central_dp.clip"}, notes=both.notes),
              "plain": load(write_run(tmp_path / "plain", {"seed": 1}, top_1=90.0))}
-    monkeypatch.setattr(tuning, "load_reusing", lambda names, *_: known[names[0]])
-    notes = tuning.load_chosen([*known]).notes
+    monkeypatch.setattr(loading, "load_reusing", lambda names, *_: known[names[0]])
+    notes = loading.load_chosen([*known]).notes
     assert [note.partition(" runs")[0] for note in notes if "took noise" in note] == ["1 of 2"]
     assert any(note.startswith("Epsilon is that of one run.") for note in notes)
 

@@ -15,10 +15,10 @@ from typer.testing import CliRunner
 from kuiper.analysis.curves import load_curves
 from kuiper.analysis.summary import compare
 from kuiper.cli.app import app
-from kuiper.cli.plot import print_table
 from kuiper.cli.submit import show
 from kuiper.cluster.commands.logs import Line
 from kuiper.cluster.runs.ledger import HostRun, Job, load, register
+from kuiper.display.curve_table import print_table
 from kuiper.display.follow import Lines
 from kuiper.display.output import evaluation_text
 from kuiper.errors import JobFailed

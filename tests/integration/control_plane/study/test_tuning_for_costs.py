@@ -37,7 +37,7 @@ def test_the_cheapest_candidate_that_reaches_the_target_wins(tmp_path: Path) -> 
             assert done.returncode == 0, done.stdout + done.stderr
         assert costs(1) is None and min([8, 80], key=lambda steps: costs(steps)[by]) == winner
         (tuned, [choice]), searched = choose(kuiper.load("grid")), kuiper.load("race")
-        standing = searched._search.standings[""]
+        standing = searched.search.standings[""]
         assert [choice.tried[choice.chosen].mean, standing.rankings[-1][standing.chosen].mean] == pytest.approx([costs(winner)[by]] * 2)
         saved = 1 - costs(8)["time_to_target"] / costs(80)["time_to_target"]
         for runs in (tuned, searched):

@@ -1,0 +1,171 @@
+"""Step 2: the rows, the columns, the worst case and the baseline."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping, Sequence
+from dataclasses import dataclass, field
+
+from kuiper.analysis.cells import ATTACK, ATTACKERS, CONDITIONS, SEED, axis_names, joined
+from kuiper.analysis.comparison.request import Request
+from kuiper.analysis.labels import label_on
+from kuiper.analysis.study import Cell, Runs
+from kuiper.errors import UsageError
+from kuiper.results.display_names import DisplayNames
+
+Position = tuple[str, str]
+"""The row and the column of an entry."""
+
+
+@dataclass(frozen=True)
+class Arrangement:
+    """The axes of a table, and the names of its rows and columns.
+
+    Attributes:
+        rows, columns: axes with commas between them; columns is "" for a single column.
+        worst_over: the axis along which each seed's worst run counts.
+        row_parts, column_parts: the rows and columns in order, each with its value on each of the axes.
+        baseline: its values, as the axes spell them.
+    """
+
+    rows: str = ""
+    columns: str = ""
+    worst_over: str | None = None
+    row_parts: Mapping[str, tuple[str, ...]] = field(default_factory=dict)
+    column_parts: Mapping[str, tuple[str, ...]] = field(default_factory=dict)
+    baseline: Mapping[str, str] = field(default_factory=dict)
+    names: DisplayNames = field(default_factory=DisplayNames)
+
+    def position(self, cell: Cell) -> Position:
+        """Return the row and the column of a run's cell."""
+        return joined(cell, self.rows), joined(cell, self.columns)
+
+    def row_text(self, row: str) -> list[str]:
+        """Return the values of a row as they are shown."""
+        values = self.row_parts.get(row, [row])
+        return [*map(self.names.value, axis_names(self.rows), values)] or ["all runs"]
+
+    def column_text(self, column: str) -> list[str]:
+        """Return the values of a column as they are shown, with their keys if there are several."""
+        axes = axis_names(self.columns)
+        show = self.names.setting if len(axes) > 1 else self.names.value
+        return [*map(show, axes, self.column_parts.get(column, [column]))]
+
+    def entry_name(self, row: str, column: str) -> str:
+        """Return the name of an entry in a sentence."""
+        return " ".join([", ".join(self.row_text(row)), *self.column_text(column)])
+
+    @property
+    def baseline_name(self) -> str:
+        """The name of the baseline in a sentence; "" without one."""
+        return ", ".join(self.names.setting(axis, value) for axis, value in self.baseline.items())
+
+
+def arrange(runs: Runs, request: Request) -> Arrangement:
+    """Choose the axes that the request leaves open.
+
+    Raises:
+        UsageError: an axis is in both the rows and the columns, or the baseline is not in the table.
+    """
+    worst_over = request.worst_over or _default_worst_over(runs, request)
+    rows, columns = _rows_and_columns(runs, request, worst_over)
+    if twice := set(axis_names(rows)) & set(axis_names(columns)):
+        raise UsageError(f"{min(twice)} is in both the rows and the columns", "name it only once")
+    column_parts = combinations(runs, columns, runs.skipped)
+    shows_shares = worst_over and columns == ATTACKERS
+    return Arrangement(
+        rows=rows,
+        columns=columns,
+        worst_over=worst_over,
+        row_parts=combinations(runs, rows, runs.skipped),
+        column_parts=column_parts,
+        baseline=_baseline(runs, request, axis_names(f"{rows},{columns}")),
+        names=_names_with_shares(runs, [*column_parts]) if shows_shares else runs.display_names,
+    )
+
+
+def worst_case_axis(runs: Runs) -> str | None:
+    """Return the axis of the attacks if there are several, and they were not tuned separately."""
+    return ATTACK if len(runs.axes.get(ATTACK, ())) > 1 and ATTACK not in runs.tuned_per else None
+
+
+def combinations(runs: Runs, axes: str, more: Sequence[Cell] = ()) -> dict[str, tuple[str, ...]]:
+    """Return the values that runs, gaps and more cells have on some axes, by their text, sorted by axis."""
+    names = axis_names(axes)
+    cells: list[Cell] = [*map(runs.cell, runs), *runs.gaps, *(cell for cell in more if cell.keys() >= {*names})]
+    cells.sort(key=lambda cell: [runs.position(name, cell[name]) for name in names if name in cell])
+    return {joined(cell, axes): tuple(cell.get(name, "") for name in names) for cell in cells}
+
+
+def _default_worst_over(runs: Runs, request: Request) -> str | None:
+    """Return the attack for a study that goes from zero to more attackers, unless the request arranges the table."""
+    is_arranged = (request.rows, request.columns, request.worst_over) != (None, None, None) or request.baseline
+    if is_arranged or not runs.has_merged_cells or len(runs.axes[ATTACKERS]) < 2:
+        return None
+    return worst_case_axis(runs)
+
+
+def _rows_and_columns(runs: Runs, request: Request, worst_over: str | None) -> tuple[str, str]:
+    rows, columns = request.rows, request.columns
+    free = _free_axes(runs, [SEED, worst_over, *request.shown_axes])
+    if columns is None:
+        columns = _column_beside(runs, rows, free) if rows else _column_among(runs, free)
+        if rows and not columns:
+            rows = ",".join([rows, *free])
+    if rows is None:
+        taken = [SEED, worst_over, *axis_names(columns)]
+        varying = [axis for axis in free if axis not in taken]
+        unused = [axis for axis in runs.axes if axis not in taken]
+        rows = ",".join(varying or unused[:1])
+    return rows, columns
+
+
+def _free_axes(runs: Runs, taken: Sequence[str | None]) -> list[str]:
+    """Return the axes with several values that still need a place."""
+    free = [axis for axis, values in runs.axes.items() if len(values) > 1 and axis not in taken]
+    if runs.has_merged_cells:  # An axis that advances together with the attackers, such as f, needs no rows.
+        return [axis for axis in free if axis == ATTACKERS or not runs.is_bound(axis, [ATTACKERS])]
+    return free
+
+
+def _column_beside(runs: Runs, rows: str, free: Sequence[str]) -> str:
+    """Return the axis of the columns for given rows; "" for a single column."""
+    # An axis that the rows determine would give a diagonal table, in which no two rows are compared.
+    crossed = [axis for axis in free if not runs.is_bound(axis, axis_names(rows))]
+    return _condition_or_last(free, crossed)
+
+
+def _column_among(runs: Runs, free: Sequence[str]) -> str:
+    """Return the axis of the columns if the other free axes become the rows; "" for a single column."""
+    if len(free) < 2:
+        return ""
+
+    def compares_rows(axis: str) -> bool:
+        others = set(free) - {axis}
+        return not runs.is_bound(axis, others) and not runs.has_lone_value(axis, others)
+
+    return _condition_or_last(free, [*filter(compares_rows, free[1:])])
+
+
+def _condition_or_last(free: Sequence[str], crossed: Sequence[str]) -> str:
+    conditions = [axis for axis in CONDITIONS if axis in free]
+    return next(iter([*conditions, *reversed(crossed)]), "")
+
+
+def _baseline(runs: Runs, request: Request, shown: Sequence[str]) -> dict[str, str]:
+    baseline = {axis: label_on(runs.axes.get(axis, ()), value) for axis, value in request.baseline.items()}
+    if baseline:
+        runs.where(baseline)  # refuses unknown axes and values
+    if outside := baseline.keys() - set(shown):
+        raise UsageError(f"the baseline's {min(outside)} is no axis of the table", "add it to the rows or columns")
+    return baseline
+
+
+def _names_with_shares(runs: Runs, attackers: Sequence[str]) -> DisplayNames:
+    """Return names that add the share of all nodes to each number of attackers, if all runs have as many nodes."""
+    names = runs.display_names
+    nodes, *others = {run.config["conf"].get("num_workers") for run in runs}
+    if others or not nodes:
+        return names
+    counts = filter(str.isdecimal, attackers)
+    shares = {(ATTACKERS, count): f"{count} ({100 * int(count) / nodes:.3g}%)" for count in counts}
+    return DisplayNames({ATTACKERS: "attackers", **names.labels}, {**names.spelled, **shares})

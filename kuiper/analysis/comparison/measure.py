@@ -1,0 +1,75 @@
+"""Step 3: the number of each run, and the mean and spread of each entry."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from dataclasses import dataclass
+
+from kuiper._base.score import Score
+from kuiper.analysis.comparison.arrange import Arrangement, Position
+from kuiper.analysis.comparison.request import Request
+from kuiper.analysis.entries import Entry, axis_of, cost_named, entries, score_named
+from kuiper.analysis.outcomes import COSTS, Target
+from kuiper.analysis.readout import Readout, read_at
+from kuiper.analysis.runs import X
+from kuiper.analysis.study import Runs
+from kuiper.analysis.targets import target_of
+
+
+@dataclass(frozen=True)
+class Measurement:
+    """The entries of a table before they are ranked.
+
+    Attributes:
+        score: the metric or the cost that they hold.
+        target: of a cost; None for a metric.
+        readout: the evaluations that were read.
+        x: the axis on which the cost or the budget is measured.
+        unspent: the most that a run of each entry left of a budget; empty without a budget.
+    """
+
+    entries: Mapping[Position, Entry]
+    score: Score
+    target: Target | None
+    readout: Readout
+    x: X
+    unspent: Mapping[Position, float | None]
+
+
+def measure(runs: Runs, arrangement: Arrangement, request: Request) -> Measurement:
+    """Read each run's number, and average over the seeds.
+
+    Raises:
+        UsageError: no run has that metric, or the runs differ in an axis that the table does not show.
+    """
+    value = request.value_of(runs)
+    target = (request.target or target_of(runs)) if value in COSTS else None
+    score = cost_named(value, target, runs[0].unit) if target else _metric(runs, value)
+    readout = read_at(runs, value, request.at)
+    found = entries(readout.runs, arrangement.position, score, arrangement.worst_over, target)
+    _count_untried(found)
+    if readout.budget:
+        unspent = dict.fromkeys(found) | _most_unspent(readout, arrangement)
+        return Measurement(found, score, target, readout, readout.budget.x, unspent)
+    return Measurement(found, score, target, readout, axis_of(value, runs), {})
+
+
+def _metric(runs: Runs, name: str) -> Score:
+    has_central_dp = any("noise_multiplier" in run.evaluations[-1] for run in runs if run.evaluations)
+    return score_named(name, runs.score, has_central_dp)
+
+
+def _count_untried(found: Mapping[Position, Entry]) -> None:
+    tried = {value for entry in found.values() for value in entry.worst_of}
+    for entry in found.values():
+        if entry.worst_of:
+            entry.untried = len(tried) - len(entry.worst_of)
+
+
+def _most_unspent(readout: Readout, arrangement: Arrangement) -> dict[Position, float]:
+    most: dict[Position, float] = {}
+    for run in readout.runs:
+        if run.folder in readout.unspent:
+            position = arrangement.position(readout.runs.cell(run))
+            most[position] = max(most.get(position, 0.0), readout.unspent[run.folder])
+    return most

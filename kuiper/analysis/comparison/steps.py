@@ -1,0 +1,80 @@
+"""A table from five steps, and the tables that combine several such tables."""
+
+from __future__ import annotations
+
+from dataclasses import replace
+
+from kuiper.analysis.clocks import TIMES, time_text
+from kuiper.analysis.comparison.arrange import arrange
+from kuiper.analysis.comparison.explain import explain
+from kuiper.analysis.comparison.measure import measure
+from kuiper.analysis.comparison.rank import rank
+from kuiper.analysis.comparison.request import Request
+from kuiper.analysis.comparison.select import select
+from kuiper.analysis.comparison.speedup_table import SpeedupTable
+from kuiper.analysis.comparison.table import Table
+from kuiper.analysis.readout import LAST
+from kuiper.analysis.study import Runs
+
+
+def tabulate(runs: Runs, request: Request) -> Table:
+    """Return the table of a request: that of all speed-ups, one with a column for the worst case, or a plain one."""
+    if request.baseline and request.value is None:
+        return _all_speedups(runs, request)
+    if request.worst_over and request.worst_over == request.columns:
+        each = _plain_table(runs, replace(request, worst_over=None))
+        worst = _plain_table(runs, replace(request, rows=each.rows, columns=""))
+        return with_worst(each, worst)
+    return _plain_table(runs, request)
+
+
+def _plain_table(runs: Runs, request: Request) -> Table:
+    request.check(runs)
+    runs = select(runs, request)
+    arrangement = arrange(runs, request)
+    measurement = measure(runs, arrangement, request)
+    ranking = rank(runs, arrangement, measurement)
+    notes = explain(runs, request, arrangement, measurement, ranking)
+    return Table(
+        rows=arrangement.rows,
+        columns=arrangement.columns,
+        row_values=[*arrangement.row_parts],
+        column_values=[*arrangement.column_parts],
+        value=measurement.score.name,
+        score=measurement.score,
+        cells=ranking.entries,
+        notes=notes,
+        worst_over=arrangement.worst_over,
+        arrangement=arrangement,
+        bases=ranking.bases,
+        unspent=measurement.unspent,
+        std=request.std,
+        at=str(request.at),
+        readout_sentence=measurement.readout.text,
+        time_sentence=f"{time_text(runs, measurement.x).capitalize()}." if measurement.x in TIMES else "",
+    )
+
+
+def _all_speedups(runs: Runs, request: Request) -> Table:
+    steps = tabulate(runs, replace(request, value="steps_to_target", at=LAST))
+    times = tabulate(runs, replace(request, value="time_to_target", at=LAST))
+    scores = None
+    if request.at != LAST:
+        scores = tabulate(runs, replace(request, rows=steps.rows, columns=steps.columns, target=None, baseline={}))
+    return SpeedupTable.of(steps, times, scores)
+
+
+def with_worst(each: Table, worst: Table) -> Table:
+    """Return a table with the worst case over its columns, the only column of `worst`, as its last column."""
+    name = "worst of all" if "worst" in each.column_values else "worst"
+    axis = each.arrangement.names.words(each.columns)
+    note = f"The last column takes each seed's worst {axis}, and averages over the seeds."
+    return replace(
+        each,
+        column_values=[*each.column_values, name],
+        cells=each.cells | {(row, name): entry for (row, _), entry in worst.cells.items()},
+        notes=list(dict.fromkeys([*each.notes, *worst.notes, note])),
+        arrangement=replace(each.arrangement, worst_over=each.columns),
+        bases={**each.bases, **{(row, name): (base, name) for (row, _), (base, _) in worst.bases.items()}},
+        unspent={**each.unspent, **{(row, name): gap for (row, _), gap in worst.unspent.items()}},
+    )

@@ -1,0 +1,215 @@
+"""The result of a comparison, as records and as texts."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from dataclasses import KW_ONLY, dataclass, field
+from typing import TYPE_CHECKING, Any
+
+from kuiper._base.score import Score
+from kuiper.analysis.cells import axis_names
+from kuiper.analysis.comparison.arrange import Arrangement, Position
+from kuiper.analysis.entries import LIKE_BEST, LIKE_BEST_LEGEND, UNITS, Entry
+from kuiper.analysis.formats import SECOND_LINE, Grid, Row, markdown
+from kuiper.analysis.outcomes import COSTS
+from kuiper.analysis.readout import LAST
+from kuiper.analysis.units import Unit
+from kuiper.results.caveats import counted_labels
+
+if TYPE_CHECKING:
+    import pandas
+
+
+@dataclass(repr=False)
+class Table:
+    """Scores along two axes.
+
+    Attributes:
+        rows, columns: names of the axes; several with a comma between them; columns is "" for a single column.
+        row_values, column_values: in order.
+        value: name of the score.
+        score: its label, unit and direction.
+        cells: entry at (row value, column value); absent where the comparison has none.
+        notes: sentences that belong to the numbers.
+        worst_over: the axis along which the worst counts; None without one.
+    """
+
+    rows: str
+    columns: str
+    row_values: list[str]
+    column_values: list[str]
+    value: str
+    score: Score
+    cells: dict[tuple[str, str], Entry] = field(default_factory=dict)
+    notes: list[str] = field(default_factory=list)
+    worst_over: str | None = None
+    _: KW_ONLY
+    arrangement: Arrangement = field(default_factory=Arrangement)
+    bases: Mapping[Position, Position] = field(default_factory=dict)
+    unspent: Mapping[Position, float | None] = field(default_factory=dict)
+    std: bool = False
+    at: str = LAST
+    readout_sentence: str = ""
+    time_sentence: str = ""
+
+    def __post_init__(self) -> None:
+        if self.arrangement == Arrangement():  # The user has built this table.
+            self.arrangement = Arrangement(self.rows, self.columns)
+
+    @property
+    def unit(self) -> Unit:
+        """The unit in which all entries are shown."""
+        if not self._is_cost:
+            return Unit(self.score.unit)
+        return Unit.of((entry.mean for entry in self.cells.values()), self.score.unit)
+
+    @property
+    def spread_name(self) -> str:
+        """The meaning of the number after `±`."""
+        return "standard deviation" if self.std else "95% confidence interval"
+
+    @property
+    def caption(self) -> str:
+        """A sentence on the numbers, and one on the marks."""
+        if not any(entry.count for entry in self.cells.values()):
+            return "No seed is complete."
+        names, worst_over = self.arrangement.names, self.arrangement.worst_over
+        sentences = [f"{self._subject()}{self._seeds()}.", self.readout_sentence]
+        if worst_over:
+            sentences.append(f"Entries name the {names.words(worst_over)} that diverged or has the worst mean.")
+        sentences.append(self.time_sentence)
+        if self.arrangement.baseline:
+            sentences.append(f"In parentheses: the speed-up over {self.arrangement.baseline_name}.")
+        return " ".join(filter(None, [*sentences, *self._legend()]))
+
+    def records(self) -> list[dict[str, Any]]:
+        """Return the entries as dicts, row by row, with their values on the axes."""
+        positions = [(row, column) for row in self.row_values for column in self.column_values]
+        return [self.record(position) for position in positions if position in self.cells]
+
+    def record(self, position: Position) -> dict[str, Any]:
+        """Return one item of `records`. The order of its fields is that of released CSV files."""
+        entry, (row, column) = self.cells[position], position
+        record: dict[str, Any] = {self.rows: row, self.columns: column} if self.columns else {self.rows: row}
+        record |= {
+            "score": self.value, "mean": entry.mean, "half_width": entry.half_width, "seeds": entry.count,
+            "best": entry.best, "missing": entry.missing, "failed": entry.failed, "diverged": entry.diverged,
+            "degraded": entry.degraded, "degraded_included": entry.degraded_included, "ended_early": entry.ended_early,
+            "caveats": ", ".join(counted_labels(entry.caveats.values(), entry.count)),
+            "stopped": entry.stopped, "not_tuned": entry.not_tuned,
+        }  # fmt: skip
+        if self.value in COSTS:
+            record["not_reached"] = entry.not_reached
+        if self.std:
+            record["std"] = entry.std
+        if self.arrangement.baseline:
+            record["speedup"] = entry.speedup
+        record |= {"p_value": entry.p_value, "marks": ", ".join(counted_labels(entry.marks.values(), entry.count))}
+        if self.at != LAST:
+            record["at"] = self.at
+        if self.arrangement.worst_over:
+            record |= {"worst": entry.worst, "untried": entry.untried}
+        if self.unspent:
+            record["before_budget"] = self.unspent.get(position)
+        return record
+
+    def frame(self) -> pandas.DataFrame:
+        """Return `records` as a DataFrame."""
+        import pandas
+
+        return pandas.DataFrame(self.records())
+
+    def entry_text(self, entry: Entry | None) -> str:
+        """Return an entry as text: `91.25 ± 0.30`, `91.25 ± 0.30 (1 of 3 failed)`, `diverged`."""
+        if entry is None:
+            return "–"
+        if entry.mean is None:
+            return entry.remark
+        text = self._numbers(entry.mean, entry.std if self.std else entry.half_width)
+        remarks = [entry.remark] if entry.remark else []
+        if entry.speedup is not None:
+            form = ".1f" if entry.speedup >= 0.1 else ".1g"
+            remarks.insert(0, f"{entry.speedup:{form}}×")
+        return f"{text} ({'; '.join(remarks)})" if remarks else text
+
+    def marked_text(self, entry: Entry) -> str:
+        """Return `entry_text` with the mark of the significance test, and the worst case in a second line."""
+        text = self.entry_text(entry) + (LIKE_BEST if entry.like_best else "")
+        if entry.worst:
+            worst = self.arrangement.names.setting(self.arrangement.worst_over or "", entry.worst)
+            text += f"{SECOND_LINE}under {worst}"
+        return f"{text} and others" if entry.has_other_worst else text
+
+    def grid(self) -> Grid:
+        """Return the table as texts. Each axis of the rows has a column, and a second axis of the columns a header."""
+        names = self.arrangement.names
+        keys = [*map(names.key, axis_names(self.rows))] or [""]
+        column_axes = axis_names(self.columns)
+        columns = [*map(self.arrangement.column_text, self.column_values)]
+        header = [values[-1] for values in columns] if column_axes else [self.score.label]
+        above = []
+        if len(column_axes) == 1:
+            keys[-1] += f" \\ {names.key(column_axes[0])}"
+        elif column_axes:
+            above = [""] * len(keys) + [", ".join(values[:-1]) for values in columns]
+        return Grid([*keys, *header], [*map(self._row, self.row_values)], self.caption, self.notes, len(keys), above)
+
+    def _repr_markdown_(self) -> str:
+        """Return the table for a notebook."""
+        return markdown(self.grid())
+
+    def __repr__(self) -> str:
+        return markdown(self.grid())
+
+    @property
+    def _is_cost(self) -> bool:
+        return self.value in COSTS or self.value in UNITS
+
+    def _subject(self) -> str:
+        subject = self.score.label[:1].upper() + self.score.label[1:]
+        if self.score.unit:
+            subject += f" ({self.unit.name})"
+        if self.worst_over:
+            subject += f", the worst over {self.arrangement.names.words(self.worst_over)}"
+        return subject
+
+    def _seeds(self) -> str:
+        counted = [entry for entry in self.cells.values() if entry.count]
+        counts = [entry.count for entry in counted if entry.mean is not None] or [counted[0].count]
+        least, most = min(counts), max(counts)
+        if most < 2:
+            return ", one seed"
+        seeds = str(most) if least == most else f"{least} to {most}"
+        return f": mean ± {self.spread_name} over {seeds} seeds"
+
+    def _legend(self) -> list[str]:
+        """Return the meaning of the marks. It names a test only if one ran."""
+        ranked = {column for (_, column), entry in self.cells.items() if entry.best}
+        if not ranked:
+            return []
+        scored = [position for position, entry in self.cells.items() if entry.mean is not None and not entry.best]
+        others = [(row, column) for row, column in scored if column in ranked]
+        return ["Bold: the best of its column.", *self._test_legend(others)]
+
+    def _test_legend(self, others: list[Position]) -> list[str]:
+        untested = [self.arrangement.entry_name(*at) for at in others if self.cells[at].p_value is None]
+        if not untested:
+            return [LIKE_BEST_LEGEND] if others else []
+        if len(untested) < len(others):
+            return [LIKE_BEST_LEGEND, f"Not tested: {'; '.join(untested)}."]
+        has_seeds = any(entry.count > 1 for entry in self.cells.values())
+        return ["No significance test was possible."] if has_seeds else []
+
+    def _numbers(self, mean: float, spread: float | None) -> str:
+        if self._is_cost:
+            return " ± ".join(self.unit.number(each) for each in (mean, spread) if each is not None)
+        text = f"{mean:{self.score.form}}"
+        spread_form = self.score.form if self.score.unit == "%" else ".2g"
+        return text if spread is None else f"{text} ± {spread:{spread_form}}"
+
+    def _row(self, row: str) -> Row:
+        texts = [(name, False) for name in self.arrangement.row_text(row)]
+        for column in self.column_values:
+            entry = self.cells.get((row, column))
+            texts.append((self.marked_text(entry), entry.best) if entry else (self.entry_text(None), False))
+        return texts

@@ -1,0 +1,175 @@
+"""The curves that `plot` draws, from jobs that may still be running and from training_perf files."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping, Sequence
+from contextlib import suppress
+from dataclasses import dataclass
+from pathlib import Path
+from typing import TYPE_CHECKING
+
+from kuiper._base.score import Score
+from kuiper.cluster.commands.locate import locate
+from kuiper.cluster.runs.active import is_server_left_alone
+from kuiper.cluster.runs.fetch import update_copies
+from kuiper.cluster.runs.ledger import Job
+from kuiper.cluster.runs.states import JobStatus, State
+from kuiper.cluster.runs.watch import observe
+from kuiper.cluster.study.search.state import without_pruned
+from kuiper.display.output import note
+from kuiper.errors import JobFailed, JobStopped, KuiperError, NotEnded, PartlyDone, RecordError, UsageError
+
+if TYPE_CHECKING:  # The analysis brings NumPy, which no module of the command line may import at its top.
+    from kuiper.analysis.curves import Curve
+    from kuiper.analysis.runs import Run
+    from kuiper.analysis.study import Runs
+
+
+@dataclass(frozen=True)
+class PlotInput:
+    """Everything that `plot` has loaded.
+
+    Attributes:
+        runs: gives the axes, the tuning and the labels.
+        numbers: the curves of each metric.
+        score: the first metric.
+        missing: an error for each name that has no evaluation.
+    """
+
+    runs: Runs
+    numbers: list[list[Curve]]
+    score: Score
+    missing: list[KuiperError]
+
+
+@dataclass(frozen=True)
+class _Sources:
+    """The places to read from.
+
+    Attributes:
+        evaluated, unevaluated: the state of each run directory with and without an evaluation.
+        old: the run directories whose last evaluations could not be fetched.
+    """
+
+    files: list[Path]
+    evaluated: dict[Path, str]
+    unevaluated: dict[Path, str]
+    old: Mapping[Path, str]
+    missing: list[KuiperError]
+
+
+def load_input(keys: Sequence[str], metrics: Sequence[str], include_degraded: bool) -> PlotInput:
+    """Load the curves of some metrics, by default of the primary one. Runs that are left out get a note.
+
+    Raises:
+        KuiperError: no run has an evaluation, or none has the metric.
+    """
+    from kuiper.analysis.curves import average, shared_score
+    from kuiper.analysis.runs import load_runs
+
+    sources = _find(keys)
+    folders = [*sources.evaluated, *sources.files]
+    lacking: dict[Path, UsageError] = {}
+    names: Sequence[str | None] = metrics or [None]
+    loaded = [
+        load_runs(
+            folders, sources.evaluated, name, lacking=lacking, include_degraded=include_degraded, old_copies=sources.old
+        )
+        for name in names
+    ]
+    other_seeds = _unevaluated_runs(sources)
+    numbers = [average([run for run in (*runs, *other_seeds) if run.folder not in lacking]) for runs in loaded]
+    if not numbers[0]:
+        raise next(iter(lacking.values()))
+    for folder, error in lacking.items():
+        note(f"{folder}: {error.message}: left out")
+    score = shared_score(numbers[0])
+    return PlotInput(_with_axes(keys, loaded[0], include_degraded), numbers, score, sources.missing)
+
+
+def _find(keys: Sequence[str]) -> _Sources:
+    """Find the jobs, ask their hosts for their states, and fetch their new evaluations."""
+    files = [Path(key) for key in keys if Path(key).is_file()]
+    found = [without_pruned(key, locate(key)) for key in keys if Path(key) not in files]
+    seen, old = _observe([job for jobs in found for job in jobs])
+    run_dirs, missing = _with_evaluation(found, seen, old)
+    if not run_dirs and not files:
+        raise _all_empty(missing)
+    evaluated = {folder: seen[folder].state.value for folder in run_dirs}
+    unevaluated = {
+        folder: status.state.value for folder, status in seen.items() if not (folder in evaluated or status.evaluation)
+    }
+    return _Sources(files, evaluated, unevaluated, old, missing)
+
+
+def _observe(jobs: Sequence[Job]) -> tuple[dict[Path, JobStatus], Mapping[Path, str]]:
+    observed = list(zip(jobs, observe(jobs), strict=True))
+    old = update_copies(observed)
+    for job, status in observed:
+        if is_server_left_alone(job, status):
+            note(f"{job.job_name}: {status.reason}")
+    return {job.run_dir: status for job, status in observed}, old
+
+
+def _unevaluated_runs(sources: _Sources) -> list[Run]:
+    """Return the runs without an evaluation, which count in marks such as `1 of 3 failed`."""
+    from kuiper.analysis.runs import load_runs
+
+    try:
+        return load_runs([*sources.unevaluated], sources.unevaluated, without_evaluation=True, old_copies=sources.old)
+    except RecordError:  # There are none, or they were never staged.
+        return []
+
+
+def _with_axes(keys: Sequence[str], loaded: Sequence[Run], include_degraded: bool) -> Runs:
+    """Load the runs as a report does. If that would hide curves before anything is decided, keep all of `loaded`."""
+    from kuiper.analysis.loading import load_chosen
+    from kuiper.analysis.study import compared
+
+    with suppress(RecordError):
+        chosen = load_chosen(keys, include_degraded, loaded)
+        folders = {run.folder.resolve() for run in chosen}
+        kept = [run.folder.resolve() in folders for run in loaded if run.rounds]
+        if all(kept) or (any(kept) and all(run.state != "RUNNING" for run in loaded)):
+            return chosen
+    return compared(loaded)
+
+
+def _with_evaluation(
+    found: Sequence[Sequence[Job]], seen: Mapping[Path, JobStatus], old: Mapping[Path, str]
+) -> tuple[list[Path], list[KuiperError]]:
+    """Run directories with an evaluation, each once; and of each key that has none, why."""
+    run_dirs: dict[Path, None] = {}
+    missing = []
+    for same in found:
+        begun = [job for job in same if job.paths.process(job.processes[0].name).training_perf.exists()]
+        run_dirs |= dict.fromkeys(job.run_dir for job in begun)
+        without = [_why_empty(job, seen[job.run_dir], old) for job in same if job.run_dir not in run_dirs]
+        if not begun:
+            missing.append(without[0])
+        for each in without if begun else ():
+            note(f"{each.message}: left out")
+    return list(run_dirs), missing
+
+
+def _why_empty(job: Job, status: JobStatus, old: Mapping[Path, str]) -> KuiperError:
+    """Why nothing can be drawn of a job, with the exit code that its state has."""
+    name, state = f"{job.job_name} {job.run_id}", status.state
+    if job.run_dir in old:
+        return PartlyDone(old[job.run_dir], f"see `kuiper status {job.run_id}`")
+    why = f": {status.reason}" if status.reason else ""
+    if not state.final:
+        return NotEnded(
+            f"{name} is {state} and has no evaluation yet", f"wait for the first: `kuiper status {job.run_id} -w`"
+        )
+    if state is State.STOPPED:
+        return JobStopped(
+            f"{name} was stopped before its first evaluation", f"run it again: `kuiper retry {job.run_id}`"
+        )
+    return JobFailed(f"{name} is {state} and has no evaluation{why}", f"see why: `kuiper logs {job.run_id} --errors`")
+
+
+def _all_empty(missing: Sequence[KuiperError]) -> KuiperError:
+    """One error for jobs none of which can be drawn; of the worst of them."""
+    worst = min(missing, key=lambda each: each.exit_code)
+    return type(worst)("; ".join(each.message for each in missing), worst.remedy)
