@@ -240,7 +240,7 @@ def summary(
         rows.append(("clients", f"selected by {_call(values['server_select'])}"))
     elif "selector" in conf:
         sampled = budget and f"each sampled with probability {budget['rate']:.4g}"
-        rows.append(("clients", sampled or f"selected by {_call(conf['selector'])}{_overcommit(conf['algorithm'], n)}"))
+        rows.append(("clients", sampled or f"selected by {_call(conf['selector'])}{_overcommit(conf, n)}"))
     if "server_optimizer" in conf:
         rows.append(("server", f"optimizer {_call(conf['server_optimizer'])}"))
     rows += [(name, _call(values[f"server_{name}"])) for name in ("message", "update") if values[f"server_{name}"]]
@@ -280,10 +280,10 @@ def _attack_rows(config: dict[str, Any]) -> list[tuple[str, str]]:
     return [*rows, ("share", share)] if (share := share_text(config)) else rows
 
 
-def _overcommit(algorithm: dict[str, Any], clients: int) -> str:
+def _overcommit(conf: dict[str, Any], clients: int) -> str:
     """Return a remark if a round selects more clients than it aggregates."""
-    cohort = algorithm.get("clients_per_round", clients)
-    selected = min(clients, math.ceil(round(cohort * algorithm.get("overcommit", 1), 9)))
+    cohort = conf["algorithm"].get("clients_per_round", clients)
+    selected = min(clients, math.ceil(round(cohort * registry.overcommit(conf), 9)))
     if selected <= cohort:
         return ""
     return f": {selected} per round, and the first {cohort} to finish count, as in Oort; McMahan's is `overcommit: 1`"

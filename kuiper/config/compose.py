@@ -18,7 +18,7 @@ from kuiper import registry
 from kuiper.compat import formats
 from kuiper.compat.keys import RELEASED_SETTINGS, added_values, with_defaults, without_new_defaults
 from kuiper.config import advice, choices, inferred, inline, metadata, nested, pretrained, targets, trackers, tree, uses
-from kuiper.config.bounds import metrics, own_server, own_step
+from kuiper.config.bounds import exchanges, metrics, own_server, own_step
 from kuiper.config.bounds.cross_check import cross_check
 from kuiper.config.bounds.processes import default_device
 from kuiper.config.bounds.rows import declared
@@ -420,6 +420,8 @@ class _Composer:
                 message = "is set by a group beside the spec, and is not a key that kuiper knows"
                 remedy = schema.nearest(key, (*VALUES, *known.groups), page="docs/spec.md#job_conf")
                 self.problems.append(Problem(str(known.folder), key, message, remedy))
+        if isinstance(conf.get("algorithm"), dict):
+            conf["algorithm"] = exchanges.with_owner(conf["algorithm"], self.spec.path.parent)
         keys = {}
         for group in made:
             faults, parameters = metadata.checked(group, conf.get(group))

@@ -36,7 +36,7 @@ NUDGES, NOISE = 8, 10
 
 def _step_as(key: str, name: str = "own") -> Callable[[Job], Job | None]:
     def change(job: Job) -> Job | None:
-        if job.has("train_step=stateful", "server_message=own", f"{key}={name}"):
+        if job.has("train_step=stateful", "server_message=own", "local_update=reporting", f"{key}={name}"):
             return None
         model = job.conf["model"] if not job.has("train_step=lightning") else with_own(job, "model").conf["model"]
         plain_step = job.changed(train_step=None, local_update=None, loss=None, model=model)
@@ -67,7 +67,7 @@ def _mean_at_the_server(job: Job) -> Job | None:
 
 
 def _built_in_step(job: Job) -> Job | None:
-    if not job.conf.keys() & {"train_step", "local_update"} or job.has("train_step=stateful", "server_message=own"):
+    if not job.conf.keys() & {"train_step", "local_update"} or job.has("train_step=stateful", "server_message=own", "local_update=reporting"):
         return None
     job = job.changed(train_step=None, local_update=None)
     return with_own(job, "loss") if job.has("task=custom") else job

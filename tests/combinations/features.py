@@ -31,7 +31,8 @@ VALUES_OF = {
 """The value of each key whose declaration lists none."""
 OWN = {
     "model": ("batch_norm", "dropout", "frozen", "tied", "recurrent"), "train_step": ("own", "stateful"), "server_message": ("own", "send"),
-    **dict.fromkeys(("dataset", "client_dataset", "loss", "optimizer", "schedule", "local_update", "server_update", "server_select", "peer_update", "evaluate", "metrics"), ("own",)),
+    "local_update": ("own", "reporting"),
+    **dict.fromkeys(("dataset", "client_dataset", "loss", "optimizer", "schedule", "server_update", "server_select", "peer_update", "evaluate", "metrics"), ("own",)),
 }
 """The user's objects, see `own.py`."""
 PARTS = {

@@ -126,7 +126,7 @@ def job_of(ids: Iterable[str]) -> Job:
         needed += [key for key in _NEEDS.get(name, ()) if key not in conf]
         conf = _NEEDS.get(name, {}) | conf
     job = _with_sizes(_with_problem(tuple(each.id for each in chosen.values()), conf))
-    for key in sorted(chosen, key=lambda key: key == "train_step"):
+    for key in sorted(chosen, key=lambda key: (key == "train_step", chosen[key].name == "reporting")):
         if chosen[key].value == DERIVED or key == "train_step":
             job = _derived(job, key, chosen[key].name)
     if job.has("task=custom") and not chosen.keys() & {"loss", "train_step"}:
@@ -258,6 +258,10 @@ def with_own(job: Job, key: str, name: str = "own") -> Job:
             return job.changed(evaluate=mine(key, task=job.task, name=job.loss))
         case "metrics", _:
             return job.changed(metrics={metric: mine("metric", task=job.task)})
+        case "local_update", "reporting":
+            name, parameters = registry.split(job.conf["algorithm"])
+            return job.changed(algorithm={name: parameters | {"exchanges": 2}}, local_update=mine("reporting_update", name=job.loss),
+                               server_update=mine("reading_reports"), server_message=mine("sending_before_reports" if job.has("server_message=send") else "answering_reports"))
         case "local_update", _:
             return job.changed(local_update=mine(key, name=job.loss))
         case "server_update", _:
@@ -322,8 +326,8 @@ AT_BUILD = {
     "tokens cannot be scaled": lambda job: job.has("attack=corrupt_inputs") and job.inputs == "tokens",
     "the batched engine cannot draw, or run a recurrent layer": lambda job: job.conf.get("engine") == "batched" and (job.draws or job.has("model=recurrent")),
     "the batched engine has no BatchNorm in bfloat16": lambda job: job.conf.get("engine") == "batched" and job.batch_norm and job.has("precision=bfloat16"),
-    "the algorithm cannot keep `state`": lambda job: job.has("train_step=stateful") and job.has(
-        "algorithm=fedbuff", "algorithm=ditto", "algorithm=learn", "algorithm=byzsgd", "aggregator=fltrust_root"),
+    "the algorithm cannot keep `state`": lambda job: job.has("train_step=stateful") and (job.has(
+        "algorithm=ditto", "algorithm=learn", "algorithm=byzsgd", "aggregator=fltrust_root") or job.has("algorithm=fedbuff") and job.has("clock=wall")),
     "a vote on signs is no model": lambda job: job.has("aggregator=sign_majority") and job.has("algorithm=learn", "algorithm=robust_gossip"),
     "local_update needs a torch optimizer": lambda job: "local_update" in job.conf and job.declared("optimizer").get("_name_") == "anytime",
 }

@@ -192,6 +192,22 @@ def exchanging_update(model, batches, optimizer, received, upload, name):
     return upload["loss"]
 
 
+def reporting_update(model, batches, optimizer, exchange, received, upload, name):
+    if exchange == 2:
+        return exchanging_update(model, batches, optimizer, received, upload, name)
+    upload["loss"] = train_step(model, next(iter(batches)), name).detach()
+
+
+def reading_reports(model, clients, global_model, state, exchange):
+    if exchange == 2:
+        return server_update(model, clients, global_model, state)
+    state["loss"] = sum(client.upload["loss"] for client in clients) / len(clients)
+
+
+def answering_reports(model, state, client, exchange):
+    return server_message(model, state, client) if exchange == 2 else {}
+
+
 def server_message(model, state, client):
     return {"decay": (state["loss"].nan_to_num().tanh().abs() + client + torch.rand(())) / 100} if state else {}
 
@@ -199,6 +215,10 @@ def server_message(model, state, client):
 def sending_message(model, client, send):
     name, first = next((name, each) for name, each in model.named_parameters() if each.requires_grad)
     send[name] = first * (1 - (client + torch.rand(())) / 100)
+
+
+def sending_before_reports(model, state, client, exchange, send):
+    return answering_reports(model, state, client, exchange) if exchange == 2 else sending_message(model, client, send)
 
 
 def server_select(available, generator, count):

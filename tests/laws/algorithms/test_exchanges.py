@@ -298,3 +298,29 @@ def test_one_exchange_is_the_job_without_the_key(tmp_path, run):
     assert plain == one and not {"exchanges", "_beside_"} & {*plain["algorithm"], *comparable(plain)["algorithm"]}
     assert comparable(checked(tmp_path, TWO)["conf"])["algorithm"]["exchanges"] == 2
     assert column(run(THREE | {"algorithm": algorithm()}), "train_exchange") == [1, 1]
+
+
+@pytest.fixture
+def subclass(tmp_path, job):
+    def subclass(name, lines, conf, **parameters):
+        (tmp_path / "groups" / "algorithm").mkdir(parents=True)
+        (tmp_path / "groups" / "algorithm" / "mine.yaml").write_text(f"defaults: [fedavg, _self_]\n_target_: tests.laws.exchanging_subclasses.{name}\n{lines}\n")
+        with ungrouped():
+            return simulate(tmp_path, job(conf | {"algorithm": algorithm("mine", **parameters)}), allow=ALLOW)
+
+    return subclass
+
+
+@pytest.mark.parametrize(("lines", "parameters"), [("exchanges: 2", {}), ("", {"exchanges": 2}), ("_beside_: [note]\nnote: 1", {"exchanges": 2})])
+def test_a_subclass_has_exchanges_without_getting_the_key(subclass, lines, parameters):
+    assert_like(corrected, subclass("Strict", lines, TWO, **parameters))
+
+
+@pytest.mark.parametrize(("lines", "value"), [("exchanges: 0.5", 0.5), ("exchanges: 1", 1), ("", 5)])
+def test_a_subclass_keeps_its_own_parameter_of_that_name(subclass, lines, value):
+    assert column(subclass("Owning", lines, {"rounds": 1}), "own") == [value]
+
+
+def test_a_subclass_that_asks_its_clients_itself_is_refused(subclass):
+    with pytest.raises(KuiperError, match="Asking.*ask_cohort"):
+        subclass("Asking", "exchanges: 2", TWO)
