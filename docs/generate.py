@@ -81,7 +81,8 @@ def choices_page() -> str:
     head = """# Choices
 
 Each group is a key of `job_conf`. Set it to a name, as in `aggregator: median`, or add parameters, as in
-`aggregator: {multi_krum: {m: 5}}`. `pre_aggregator` takes a list. `kuiper choices NAME` prints the same for a group or a choice.
+`aggregator: {multi_krum: {m: 5}}`. `pre_aggregator` takes a list.
+`kuiper choices NAME` describes a group or a choice.
 
 In the tables, n is the number of updates that reach the aggregator, d is their length, and f is the number of Byzantine
 updates to tolerate. [Aggregators and attacks](robustness.md#attacks) explains "acts on" and "attacks on".
@@ -125,12 +126,13 @@ def verbs_page() -> str:
     head = """# Commands
 
 Run a command as `kuiper COMMAND` or `python manager.py COMMAND`. JOB is a run id, a job name (its latest run), a
-study name (the jobs of its latest submit), or a folder of the logs. So `plot logs/tiny/seed=*` also finds the jobs of an
-earlier sweep. A name wins over a folder. `status`, `logs`, `stop` and `collect` also accept a spec file, which finds a job that
-another machine has submitted.
+study name (the jobs of its latest submit), or a folder of the logs. A name wins over a folder. Patterns such as
+`logs/tiny/seed=*` also find the jobs of an earlier sweep. `status`, `logs`, `stop` and `collect` also accept a spec
+file, which finds a job that another machine has submitted.
 
 Every command accepts `--json` for [JSON output](record.md#json-output), `-q` for minimal output, `-v` for tracebacks
-(and for all details in `plan`, `show` and `choices`) and `-h` for help. See also the [exit codes](reliability.md#exit-codes)."""
+(and for all details in `plan`, `show` and `choices`) and `-h` for help.
+See also the [exit codes](reliability.md#exit-codes)."""
     verbs = command().commands
     counts = Counter(row for one in verbs.values() for row in options(one) if row[0].startswith(("`-", "`[")))
     shared = [row for row, count in counts.items() if count >= SHARED]

@@ -99,7 +99,9 @@ def _essentials(run: Mapping[str, Any]) -> dict[str, Any]:
 
     def is_telling(key: str, value: Any) -> bool:
         if key in VALUES:
-            return bool(value != default_of(VALUES[key]) and (value or default_of(VALUES[key]) is not None))
+            return bool(
+                value != default_of(VALUES[key]) and value != [] and (value or default_of(VALUES[key]) is not None)
+            )
         return not key.startswith("job.") and ("." in key or value != "none")
 
     config = {key: value for key, value in run["config"].items() if key in _MAIN_SETTINGS or is_telling(key, value)}

@@ -5,6 +5,7 @@ Processes start from what `compose` returns and never compose themselves. Nothin
 
 from __future__ import annotations
 
+import difflib
 import os
 import re
 from collections.abc import Callable, Iterable, Iterator
@@ -334,11 +335,9 @@ class _Composer:
                 near = registry.elsewhere(group, choice.name) or schema.nearest(
                     choice.name, names, page=f"`kuiper choices {group}`"
                 )
-                self.report(
-                    group,
-                    f"is {schema.shown(choice.name)}, and there is no such {group}",
-                    f"{near} (your own would be groups/{group}/{choice.name}.yaml beside the spec)",
-                )
+                if not difflib.get_close_matches(choice.name, names, cutoff=0.8):  # more than a typo
+                    near += f" (your own would be groups/{group}/{choice.name}.yaml beside the spec)"
+                self.report(group, f"is {schema.shown(choice.name)}, and there is no such {group}", near)
                 self.chosen[group] = None
             elif choice and names[choice.name] in known.broken:
                 self.chosen[group] = None

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from collections.abc import Sequence
 from typing import TYPE_CHECKING
 
@@ -17,6 +18,7 @@ SHORT = 20
 """A cell of up to this width, such as "accuracy 91.25%", stays on one line if the table can fit that way."""
 NAME_WIDTH = 16
 """The width of the first column if its longer names get lines of their own."""
+_QUANTITY = re.compile(r"\S+(?: ± \S+)?(?: %)?")
 
 
 class FittedTable(Table):
@@ -60,7 +62,8 @@ def _widths(columns: Sequence[Sequence[Text]], room: int) -> list[int] | None:
         max([least, *(_width(cell) for cell in cells[1:] if _width(cell) <= SHORT)])
         for least, cells in zip(of_words, columns, strict=True)
     ]
-    for least in of_short_cells, of_words:
+    of_quantities = [max(map(cell_len, [" ", *_QUANTITY.findall("\n".join(map(str, cells)))])) for cells in columns]
+    for least in of_short_cells, of_quantities, of_words:
         if sum(least) <= room:
             break
     else:

@@ -8,8 +8,8 @@ import sys
 from collections.abc import Iterable, Iterator
 from typing import TextIO
 
-_WORD = re.compile(r"( *)(-o .*|next: .*|(?:`[^`]*`|\S)+)")
-"""A command or a list of options counts as one word, so that it can be copied."""
+_WORD = re.compile(r"( *)(-o .*|next: .*|(?<=  )[^\s`]+ [^\s`]+(?=  |$)|(?:`[^`]*`|\S)+)")
+"""A command or a list of options counts as one word, so that it can be copied. So does a column such as "loss 0.5"."""
 _LABEL = re.compile(r" *(\S.{0,23}? {2,}|-> )?")
 """The first column of a line. Continuation lines begin below the text after it."""
 

@@ -232,7 +232,7 @@ class Spec:
     def brief_notes(self) -> list[str]:
         """The notes, with one line in place of those on translating the file."""
         command = f"`kuiper check {shlex.quote(self.document.name)}{' --simulate' * (not self.worker_ips)}`"
-        summary = [f"translated from Kuiper's format; {command} shows how, and what differs"]
+        summary = [f"Kuiper's format: {command} shows the translation and differences"]
         return summary * bool(self.translation) + [line for line in self.notes if line not in self.translation]
 
     def location(self, *path: str | int) -> str:

@@ -13,6 +13,7 @@ def stand_ins(configure, argv=run_files.process_argv):
     """Let `submit` take each job's configuration from `configure(spec of the job)`, and each command from `argv`."""
     with (patch.object(run_files, "process_argv", argv), patch.object(attempt, "process_argv", argv),
           patch.object(submit, "composed", lambda spec, *_: [(one, configure(one)) for one in spec.each()]),
+          patch.object(submit, "_space_warnings", lambda *_: []),
           patch.object(submit, "check_memory", lambda *_: [])):  # the configuration may have no model
         yield
 

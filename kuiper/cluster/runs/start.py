@@ -152,8 +152,6 @@ def start_all(
         states = Counter(process.state.value for process in processes)
         progress(", ".join(f"{state} ({count})" for state, count in states.items()), name)
     queued = [job.job_name for job, status in zip(jobs, statuses, strict=True) if status.state is State.QUEUED]
-    if len(queued) < len(jobs):
-        progress("all processes are running" + (" or queued" if queued else ""))
     if queued:
         progress(f"{queued[0] if len(queued) == 1 else f'{len(queued)} jobs'} queued")
     for warning in _queue_warnings(jobs[0], configs[0], statuses[0]) if is_new_request else ():

@@ -93,7 +93,10 @@ def left_grid(folder: Path, study: StudyRecord) -> str:
         cell: Path(before.reused[cell]).parent if cell in before.reused else folder / cell for cell in before.cells
     }
     left = [cell for cell, job_folder in earlier.items() if cell not in study.cells and job_folder not in reused]
-    return f"{len(left)} earlier jobs are no longer in the grid, such as {left[0]}: their runs are kept" if left else ""
+    if not left:
+        return ""
+    where = os.path.relpath(earlier[left[0]].parent)
+    return f"{len(left)} earlier jobs are no longer in the grid, such as {left[0]}: their runs are kept in {where}"
 
 
 def read(folder: Path) -> dict[str, Any]:
