@@ -5,6 +5,7 @@ import os
 import torch
 from torch.nn import functional as F
 from torch.nn.utils import parameters_to_vector, vector_to_parameters
+from torch.utils.data import DataLoader
 
 from tests.laws.deciding_servers import LR, score, train
 
@@ -64,6 +65,13 @@ def shrunk_and_mean_gradient(model, state, exchange, client, send):
 def train_in_each(model, batches, optimizer, exchange, upload):
     train(model, batches, optimizer)
     upload["one"] = torch.ones(1)
+
+
+def report_loss(model, batches, optimizer, exchange, upload, local_data, own_loader):
+    if exchange == 2:
+        return train(model, batches, optimizer)
+    with torch.no_grad():
+        upload["l"] = sum(F.cross_entropy(model(x), y) for x, y in (DataLoader(local_data, 4) if own_loader else batches))[None]
 
 
 def train_once(model, batches, optimizer):

@@ -479,7 +479,7 @@ class UserUpdate(UserStep):
         with meter.watching():
             loss, numbers = super()._call(module, given)
         if self.measures_work:
-            self._kept.work[self._arguments["node"]] = meter.work(numbers, self.charges_reads)
+            self._kept.work[self._arguments["node"]] = meter.work(numbers, self.charges_reads, self._messages.is_report)
         self._trained, self._may_be_idle = meter.trained(numbers), meter.saw_nothing(numbers)
         self._reads_dataset |= given.has_read_dataset
         self._had_stepless_loop |= meter.has_stepless_loop

@@ -66,7 +66,7 @@ class WorkMeter:
         self._graph = self._graph_at_pass = _graph_position()
         self._has_graph = False
         self._drawn_at_pass = self._looked_at = 0  # batches
-        self._length = self._pending = self._own_samples = self._own_batches = 0  # of `local_data`
+        self._length = self._read = self._pending = self._own_samples = self._own_batches = 0  # of `local_data`
         self._loop: weakref.ref[Any] | None = None  # the loop over a DataLoader that has read the pending samples
         self._loop_batch = self._loop_samples = 0
         self._uses: dict[tuple[type, int], _Use] = {}
@@ -88,6 +88,7 @@ class WorkMeter:
 
     def _on_read(self, count: int, length: int) -> None:
         self._settle_reads()
+        self._read += count
         self._length, self._updates_at_read, self._awaiting_backward = length, self._updates, 0
         if self._pending and self._was_a_look():
             self._pending = 0
@@ -187,10 +188,11 @@ class WorkMeter:
         """Return True if the call has neither taken a sample, nor computed a gradient, nor declared its work."""
         return not (self._batches.drawn or self._length or self._has_graph or TRAINED_SAMPLES in returned)
 
-    def work(self, returned: Mapping[str, Any], charges_reads: bool) -> Work:
+    def work(self, returned: Mapping[str, Any], charges_reads: bool, is_report: bool = False) -> Work:
         """Return the work that the virtual clock charges, given the numbers that the call returned.
 
         A batch that is drawn with gradients off counts as a third, except that one pass always counts in full.
+        In a report that computes no gradient, all samples count as a third.
         """
         if (samples := returned.get(TRAINED_SAMPLES)) is not None:
             if not 0 <= samples < math.inf:
@@ -198,6 +200,9 @@ class WorkMeter:
                 raise SpecError(message, "return a finite number of at least 0", key=LOCAL_UPDATE)
             return Work(samples=float(samples))
         drawn, length = self._batches.drawn, len(self._batches)
+        if is_report and not (self._has_graph or self._uses):
+            samples = drawn * self._batches.batch_size + self._read
+            return Work(samples=samples / 3) if self._read else Work(drawn / length / 3)
         full = max(self._batches.drawn_with_gradients, min(drawn, length))
         passes = (full + (drawn - full) / 3) / length
         if not (self._has_more_steps(drawn) or self._trains_elsewhere() or (charges_reads and self._own_samples)):

@@ -207,6 +207,14 @@ def test_training_in_a_report_changes_neither_the_result_nor_the_recorded_work(r
     assert events(one, "start")[0]["scoring"] == events(three, "start")[0]["scoring"]
 
 
+@pytest.mark.parametrize(("own_loader", "samples"), [(False, STEPS * BATCH), (True, SIZES[4])])
+def test_a_report_without_gradients_is_charged_forward_passes(run, own_loader, samples):
+    run_dir = run({"algorithm": algorithm(exchanges=2), "local_update": fn("report_loss", own_loader=own_loader), "server_update": fn("idle"), "rounds": 1})
+    moved = 2 * FRAME + WEIGHTS + REPORT + attached("upload", "l", 1) + UPDATE
+    own = [seconds(4, STEPS, moved) + 5 * samples / 1000]
+    assert column(run_dir, "client_seconds")[0][4:] == pytest.approx(own, abs=1e-3) and not caveats_in(run_dir)
+
+
 def test_a_round_records_the_numbers_of_all_exchanges_and_the_loss_of_the_last(run):
     run_dir = run(THREE | {"primary_metric": {"server_clients_1": "max"}})
     line = events(run_dir, "step")[-1]
