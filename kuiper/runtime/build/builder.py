@@ -249,6 +249,13 @@ class Builder(ServerBuilder):
         by_last_call = PRIVATE_HEAD.is_missing_from(self.config)
         calls = model.calls if by_last_call else in_forward_order(model.calls, model.forward_calls)
         options = algorithm.keywords | {"_calls_": calls, "_running_": list(model.statistics)}
+        counts_layers = options.get("private_layers") and not options.get("head")
+        if counts_layers and registry.exchanges(self.conf) > 1 and not model.forward_calls:
+            raise SpecError(
+                "counts the last layers of a forward pass, and the first exchange of a trial call makes none",
+                "name the private layers in `algorithm.head`",
+                key="algorithm.private_layers",
+            )
         names = list(method.private_tensors(model.module, options))
         return list(model.slices) if ALL in names else names
 

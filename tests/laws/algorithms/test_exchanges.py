@@ -293,6 +293,7 @@ def test_check_refuses(tmp_path, conf, pattern):
 @pytest.mark.parametrize(("conf", "key", "pattern"), [
     (THREE | {"server_update": fn("stepping")}, "server_update", "head.bias.*exchange 1"),
     (THREE | {"server_message": fn("always_sending")}, "server_message", "`send`.*exchange 2"),
+    (THREE | HELD_OUT | {"algorithm": algorithm("fedper", exchanges=3), "evaluate": deciding_servers.fn("score")}, "algorithm.private_layers", "first exchange"),
     (TWO | {"selector": "oort"}, "local_update", "no loss"),
 ])
 def test_a_fault_stops_the_job_with_its_key(run, conf, key, pattern):
