@@ -327,7 +327,7 @@ AT_BUILD = {
     "the batched engine cannot draw, or run a recurrent layer": lambda job: job.conf.get("engine") == "batched" and (job.draws or job.has("model=recurrent")),
     "the batched engine has no BatchNorm in bfloat16": lambda job: job.conf.get("engine") == "batched" and job.batch_norm and job.has("precision=bfloat16"),
     "the algorithm cannot keep `state`": lambda job: job.has("train_step=stateful") and (job.has(
-        "algorithm=ditto", "algorithm=learn", "algorithm=byzsgd", "aggregator=fltrust_root") or job.has("algorithm=fedbuff") and job.has("clock=wall")),
+        "algorithm=ditto", "algorithm=learn", "algorithm=byzsgd", "aggregator=fltrust_root") or (job.has("algorithm=fedbuff") and job.has("clock=wall"))),
     "a vote on signs is no model": lambda job: job.has("aggregator=sign_majority") and job.has("algorithm=learn", "algorithm=robust_gossip"),
     "local_update needs a torch optimizer": lambda job: "local_update" in job.conf and job.declared("optimizer").get("_name_") == "anytime",
 }
