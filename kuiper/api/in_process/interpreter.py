@@ -16,7 +16,7 @@ from pathlib import Path
 from types import ModuleType
 
 from kuiper._base.user_code import is_own
-from kuiper.cluster.prepare.own_modules import imports_in
+from kuiper.cluster.prepare.own_modules import imported_packages
 
 
 @contextmanager
@@ -116,10 +116,9 @@ def _with_own_imports(names: Collection[str]) -> set[str]:
         top = unread.pop()
         modules = [each for name, each in list(sys.modules.items()) if name.partition(".")[0] == top]
         files = [Path(getattr(each, "__file__", None) or "") for each in modules if _is_users_module(top)]
-        for file in (each for each in files if each.suffix == ".py" and each.is_file()):
-            new = {name.partition(".")[0] for name, _, _ in imports_in(file)} - found
-            found |= new
-            unread += new
+        new = imported_packages(each for each in files if each.suffix == ".py" and each.is_file()) - found
+        found |= new
+        unread += new
     return found
 
 

@@ -25,7 +25,7 @@ from kuiper.agent.grace import grace_of, is_still_saving
 from kuiper.api.in_process import interpreter
 from kuiper.api.in_process.post_mortem import causes
 from kuiper.cluster.prepare.code import SPEC
-from kuiper.cluster.prepare.own_modules import imports_in
+from kuiper.cluster.prepare.own_modules import imported_packages
 from kuiper.cluster.progress import Progress, silent
 from kuiper.cluster.runs.ledger import Job
 from kuiper.cluster.runs.start import rollback_on_failure
@@ -141,7 +141,7 @@ def _own_code(job: Job, config: Mapping[str, Any], spec_folder: Path) -> Iterato
         if config["job"]["allow"]:
             code = files.read(str(job.paths.code))
             own = _originals(code, spec_folder)
-            imports = [name for path in own.values() if path.suffix == ".py" for name, _, _ in imports_in(path)]
+            imports = imported_packages(path for path in own.values() if path.suffix == ".py")
             loaded = {name.partition(".")[0] for name in (*config["job"]["allow"], *imports)}
             stack.enter_context(interpreter.fresh_modules(spec_folder, {*module_names(code), *loaded}))
             stack.enter_context(recording_used_files(_folder(job), config["job"], own, loaded))

@@ -32,6 +32,8 @@ MAX_EDITABLE_BYTES = 5 << 20
 SUFFIXES = ".py", ".so"
 GROUPS = "groups"
 _LOCATES_ITSELF = re.compile(rb"__file__|__path__|resources|pkgutil|inspect")
+_IMPORT = re.compile(r"(?:^|[;:])[ \t\f]*(?:from[ \t]+([\w. \t]+?)\bimport\b|import[ \t]+([^#;\n]+))", re.MULTILINE)
+"""Matches every absolute import statement, and also text in strings and comments that looks like one."""
 
 
 def own_files(folder: Path, allow: Sequence[str], excluded: Iterable[Path] = ()) -> dict[str, Path]:
@@ -185,7 +187,7 @@ def path_module_files(folder: Path, allow: Sequence[str]) -> dict[str, Path]:
             location = next((path for path in (folder / name, folder / f"{name}.py") if path.exists()), None)
             files = {str(path): path for path in _files(location)} if location else {}
         modules = [path for path in files.values() if path.suffix == ".py"]
-        waiting += [dotted.split(".")[0] for module in modules for dotted, _, _ in imports_in(module)]
+        waiting += imported_packages(modules)
     refuse_large("of modules that are not beside the spec", found)
     return found
 
@@ -235,6 +237,21 @@ def _files(location: Path) -> Iterable[Path]:
         ]
     whole = (location / "__init__.py").exists()
     return [path for path in walk(location, set()) if whole or path.suffix in SUFFIXES]
+
+
+def imported_packages(modules: Iterable[Path]) -> set[str]:
+    """Return the top-level names that some modules import.
+
+    A library on PYTHONPATH has hundreds of modules, so one is parsed only if its text suggests a further name.
+    """
+    found: set[str] = set()
+    for module in modules:
+        text = module.read_text("utf-8-sig", errors="replace").replace("\\\n", " ")
+        listed = (each for source, names in _IMPORT.findall(text) for each in (source or names).split(","))
+        suggested = {words[0].partition(".")[0] for each in listed if (words := each.split())}
+        if suggested - found - {""}:
+            found |= {name.partition(".")[0] for name, _, _ in imports_in(module)}
+    return found
 
 
 def imports_in(file: Path, package: Sequence[str] = ()) -> Iterator[tuple[str, int, bool]]:

@@ -70,3 +70,25 @@ def test_too_much_for_code_is_named(library: Path, tmp_path: Path, monkeypatch: 
     (tmp_path / "spec").mkdir()
     with pytest.raises(SpecError, match=r"not beside the spec has 3 MiB.*tools/table\.npz"):
         pack(tmp_path / "spec", ["mine."])
+
+
+@pytest.mark.parametrize(("source", "names"), [
+    ("import os, a.b as c,d", {"a", "d"}),
+    ("import os, \\\n    a", {"a"}),
+    ("try: import a\nexcept ImportError: pass", {"a"}),
+    ("import os; from a.b import (c,\n d)", {"a"}),
+    ("\ufefffrom a import*", {"a"}),
+    ("# from here\ndef f():\r\n\timport a  # b, c", {"a"}),
+    ("from . import a\nfrom .b import c", set()),
+    ('"""\nimport a\n"""', set()),
+])
+def test_every_way_to_write_an_import_is_found(source: str, names: set[str], tmp_path: Path) -> None:
+    fill(tmp_path, {"first.py": "import os", "second.py": source})
+    assert own_modules.imported_packages([tmp_path / "first.py", tmp_path / "second.py"]) == {"os", *names}
+
+
+def test_modules_without_a_further_import_are_not_parsed(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    fill(tmp_path, {f"{number}.py": f"import os\nfrom torch.nn import Layer{number}\nfrom . import other" for number in range(50)})
+    parsed = []
+    monkeypatch.setattr(own_modules, "parsed", lambda file: parsed.append(file) or modules.parsed(file))
+    assert own_modules.imported_packages(tmp_path.glob("*.py")) == {"os", "torch"} and len(parsed) == 1
