@@ -113,7 +113,8 @@ def _check(name: str, args: tuple[Any, ...], kwargs: dict[str, Any]) -> None:
     for one in _tensors([*args[2 if name in RECURRENT else 1 :], *kwargs.values()]) if name in LAYERS else ():
         if _on_gpu(one) and _unwrapped(one).data_ptr() % ALIGNMENT:
             raise DeviceError(f"{name} with a tensor of shape {tuple(one.shape)} at a misaligned address")
-    written = args[0] if name.endswith("_") and not name.endswith("__") else kwargs.get("out")
+    first = args[0] if args else kwargs.get("tensor")  # torch.nn.init passes it by name
+    written = first if name.endswith("_") and not name.endswith("__") else kwargs.get("out")
     for one in _tensors([*args, *kwargs.values()]):
         if not _on_gpu(one) and (one.dim() or one is written or name in TAKE_NO_CPU_SCALARS):
             raise DeviceError(f"{name} of tensors on two devices")

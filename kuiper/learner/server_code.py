@@ -408,7 +408,8 @@ class ServerCode:
             self._model.guard.accept_rewrites(verified=self._frozen)  # The clients share these tensors.
         except FrozenChanged as error:
             message = f"it changed a frozen parameter ({error.message})"
-            raise FrozenChanged(message, _KEEP_IT, key=key, tensor=error.tensor) from None
+            remedy = _share_it(error.tensor) if key == SERVER_UPDATE else _KEEP_IT
+            raise FrozenChanged(message, remedy, key=key, tensor=error.tensor) from None
 
     def _converted(self, name: str, values: Tensor) -> Tensor:
         dtype = self._dtypes[name]
@@ -436,7 +437,8 @@ class ServerCode:
             kind = "private" if name in self._private else "frozen" if name in self._model.frozen else ""
             if kind and not self._tensors.is_unchanged(tensors[name], initial) and is_persistent(self.module, name):
                 message = f"it changed {name}, a {kind} tensor that no client receives"
-                raise FrozenChanged(message, _KEEP_IT, key="server_update", tensor=name)
+                remedy = _share_it(name) if kind == "frozen" else _KEEP_IT
+                raise FrozenChanged(message, remedy, key="server_update", tensor=name)
         for name, view in shaped_views(theta, self._slices).items():
             now = tensors[name].detach()
             if now.shape != view.shape:
@@ -490,3 +492,8 @@ def _fingerprint(state: Mapping[str, Any]) -> tuple[Any, list[Any]]:
     """Return a value that changes with any entry of a nested state, without reading its tensors."""
     leaves, structure = tree_flatten(state)
     return structure, [(id(leaf), getattr(leaf, "_version", 0)) for leaf in leaves]
+
+
+def _share_it(name: str) -> str:
+    """Return the remedy for a change of a frozen tensor."""
+    return f"write `running_buffers: [{name}]` to send it to the clients and back, or keep your values in `state`"

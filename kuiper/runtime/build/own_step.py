@@ -126,7 +126,7 @@ def report_findings(model: FlatModel, values: JobConf) -> None:
     sent = {name: each.numel() for name, each in model.statistics.items() if isinstance(each, torch.nn.Parameter)}
     if sent and values.buffers != "local":
         inferred.log.info(
-            "model: training writes to the frozen parameters %s, so they are sent like running buffers, with any "
+            "model: the job changes the frozen parameters %s, so they are sent like running buffers, with any "
             "privacy noise; this adds %d bytes to an uncompressed model",
             *(first_few(list(sent)), 4 * sum(sent.values())),
         )

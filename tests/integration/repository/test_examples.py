@@ -503,7 +503,53 @@ def test_lightning_gossip(tmp_path):
     assert_classifier_scores(job.scores, torch.cat([peer.eval()(x) for peer in peers]), y.repeat(5))
 
 
+def test_lg_fedavg(tmp_path):
+    """Each client keeps one network for the whole run, and only its last layer is replaced by the average."""
+    job = Job("lg_fedavg", tmp_path, FEDERATED)
+    server, networks = initial(job.code.Head, classes=10), {}
+    for number, cohort in enumerate(COHORTS):
+        for client in cohort:
+            batches = job.batches_of(client, number * LOCAL_STEPS + 1, LOCAL_STEPS)
+            network = networks.setdefault(client, nn.Sequential(job.code.encoder(client), nn.Linear(32, 10)))
+            network[1].load_state_dict(server.classify.state_dict())
+            for x, y in batches:
+                descend(optim.SGD(network.parameters(), 0.2), F.cross_entropy(network(x), y))
+        server.classify.load_state_dict(mean_state([networks[client][1] for client in cohort], job.batches.sizes[cohort].tolist()))
+    assert len({sum(each.numel() for each in network.parameters()) for network in networks.values()}) == 4
+    job.assert_saved(server.state_dict())
+    tests = {client: held_out(job, client) for client in networks}
+    accuracies = [(server.classify(networks[client][0](x)).argmax(1) == y).float().mean().item() for client, (x, y) in tests.items()]
+    assert job.scores["nodes_mean"] == pytest.approx(100 * np.mean(accuracies), abs=1e-3)
+    assert all(3 * 4 * 330 <= line[name] < 1.1 * 3 * 4 * 330 for line in events(tmp_path, "step") for name in ("bytes_in", "bytes_out"))
+
+
+def test_subgraphs(tmp_path):
+    """The GCN is written with dense matrices, as in its paper."""
+    job = Job("subgraphs", tmp_path, FEDERATED)
+    server = initial(job.code.GCN)
+
+    def logits(model, client):
+        x, edges, _ = job.code.read_graph(client)
+        adjacency = torch.eye(len(x)).index_put(tuple(edges), torch.tensor(1.0))
+        adjacency /= torch.outer(adjacency.sum(1), adjacency.sum(1)).sqrt()
+        hidden = F.linear(adjacency @ x, model.first.weight, model.first.bias).relu()
+        return F.linear(adjacency @ hidden, model.second.weight, model.second.bias)
+
+    for number, cohort in enumerate(COHORTS):
+        models = [copy.deepcopy(server) for _ in cohort]
+        for client, model in zip(cohort, models):
+            drawn = job.batches.indices(np.array([client]), number * LOCAL_STEPS + 1, LOCAL_STEPS) - job.batches.starts[client]
+            for vertices in drawn.reshape(LOCAL_STEPS, -1):
+                descend(optim.SGD(model.parameters(), 0.2), F.cross_entropy(logits(model, client)[vertices], job.code.read_graph(client)[2][vertices]))
+        server.load_state_dict(mean_state(models, [30 + 10 * client for client in cohort]))
+    job.assert_saved(server.state_dict())
+    tests = [(logits(server, client)[30 + 10 * client :], job.code.read_graph(client)[2][30 + 10 * client :]) for client in range(4)]
+    assert job.scores["loss"] == pytest.approx(np.mean([F.cross_entropy(*each).item() for each in tests]), abs=1e-4)
+    assert job.scores["nodes_mean"] == pytest.approx(np.mean([100 * (z.argmax(1) == y).float().mean().item() for z, y in tests]), abs=1e-3)
+
+
 ELSEWHERE = {"silos": ("tests/integration/data/test_client_dataset.py", "test_the_example_equals_a_plain_loop"),
+             "flora": ("tests/pretrained/test_flora_example.py", "test_the_example_equals_a_plain_loop"),
              "dispfl": ("tests/laws/algorithms/test_peer_rounds.py", "test_a_published_method_equals_a_plain_loop")}
 
 
@@ -527,6 +573,8 @@ LEARNED = {
     "fedamp": ("nodes_mean", 88, 100),
     "heterofl": ("nodes_mean", 85, 100),
     "dispfl": ("nodes_mean", 85, 100),
+    "lg_fedavg": ("nodes_mean", 88, 100),
+    "subgraphs": ("nodes_mean", 92, 100),
     "feddf": ("top_1", 92, 100),
     "pyramidfl": ("top_1", 88, 100),
     "fedasync": ("top_1", 90, 100),
@@ -584,7 +632,7 @@ def test_the_defences_that_we_teach_cover_batch_norm(name, tmp_path):
     assert events(tmp_path / "run", "evaluation")[-1]["top_1"] > 80 and not caveats_in(tmp_path / "run")
 
 
-@pytest.mark.parametrize("name", ["README", *NAMES])
+@pytest.mark.parametrize("name", ["README", *(name for name in NAMES if name != "flora")])  # It needs peft; see tests/pretrained.
 def test_the_emulated_gpu_gives_the_losses_of_the_cpu(name, tmp_path):
     spec, overrides, unit = shipped(name, tmp_path)
     overrides += [f"{unit}={2 if unit == 'rounds' else 10}", "self_check=false"]

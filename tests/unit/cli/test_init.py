@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import sys
+from importlib.util import find_spec
 from pathlib import Path
 
 import pytest
@@ -27,6 +28,8 @@ def test_no_two_specs_have_one_name() -> None:
 
 @pytest.mark.parametrize("name", NAMES)
 def test_a_copy_is_valid_and_needs_no_clone(name: str, monkeypatch: pytest.MonkeyPatch) -> None:
+    if name == "flora" and not find_spec("peft"):
+        pytest.skip("needs peft")
     assert called(monkeypatch, "init", "paper/2026.yml", "--from", name) == 0
     spec, text = load("paper/2026.yml", simulate=True), Path("paper/2026.yml").read_text().partition("\n")[2]
     assert spec.job_name == "2026" and compose(spec.each()[0], simulate=True)
