@@ -63,19 +63,18 @@ def _widths(columns: Sequence[Sequence[Text]], room: int) -> list[int] | None:
         for least, cells in zip(of_words, columns, strict=True)
     ]
     of_quantities = [max(map(cell_len, [" ", *_QUANTITY.findall("\n".join(map(str, cells)))])) for cells in columns]
-    for least in of_short_cells, of_quantities, of_words:
-        if sum(least) <= room:
-            break
-    else:
-        first = max((width for width in map(_longest_word, columns[0]) if width <= NAME_WIDTH), default=1)
-        fitting = [[first, *each[1:]] for each in (of_short_cells, of_words) if first + sum(each[1:]) <= room]
-        if not fitting:
-            return None
-        least = fitting[0]
-        whole[0] = first
-    for _ in range(sum(whole) - room):
-        whole[max(range(len(whole)), key=lambda index: whole[index] - least[index])] -= 1
-    return whole
+    first = max((width for width in map(_longest_word, columns[0]) if width <= NAME_WIDTH), default=1)
+    beside_names = [whole, of_short_cells, of_quantities, of_words]
+    below_names = [[first, *least[1:]] for least in beside_names]
+    crowds_out_the_rest = of_words[0] > room / 3
+    preferred = [whole, *below_names[:1] * crowds_out_the_rest, *beside_names, *below_names]
+    least = next((each for each in preferred if sum(each) <= room), None)
+    if least is None:
+        return None
+    widths = list(whole) if least[0] >= of_words[0] else [first, *whole[1:]]
+    for _ in range(sum(widths) - room):
+        widths[max(range(len(widths)), key=lambda index: widths[index] - least[index])] -= 1
+    return widths
 
 
 def scores_text(scores: tables.Table) -> str:

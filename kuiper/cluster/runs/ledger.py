@@ -534,7 +534,7 @@ def _suggestion(key: str) -> str:
     """Suggest similar names for an unknown job, or report that its record is damaged."""
     if broken := [path for path in damaged() if key in path.parts]:
         return f"its record {broken[0]} is damaged; its files are in {broken[0].parent}"
-    if "*" in key:
+    if "*" in key and "/" in key:
         return "the shell expands a pattern only over folders, and without quotes: logs/STUDY/seed=*"
     if name := _job_of(Path(key)):
         return f"that is a job spec: give the name of its job, {name!r}, or a run id"

@@ -80,7 +80,8 @@ def test_a_missing_job_is_answered_with_names_like_it(tmp_path: Path, called: An
                       ("../job", "'job'"), ("job\0", "'job'")):
         code, _, err = called("status", key)
         assert code == 102 and says in err.splitlines()[1], (key, err)
-    assert called("status", "job", "other")[0] == 2 and "Did you mean 'status'?" in called("statsu")[2]
+    assert called("status", "job", "other")[0] == 102 and called("logs", "job", "other")[0] == 2
+    assert "Did you mean 'status'?" in called("statsu")[2]
     code, out, _ = called("wait", "--json")
     assert code == 2 and json.loads(out)["exit_code"] == 2
 
