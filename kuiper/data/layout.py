@@ -8,8 +8,9 @@ from typing import Any
 
 import torch
 
-from kuiper.data.source import Batch
-from kuiper.data.whole_batch import _Inputs, _Layout
+from kuiper.data.dataset import IGNORED
+from kuiper.data.source import Batch, tensors_in
+from kuiper.data.whole_batch import _Inputs, _Layout, model_inputs
 
 _DTYPES = {str(dtype): dtype for dtype in vars(torch).values() if isinstance(dtype, torch.dtype)}
 
@@ -51,11 +52,20 @@ def described(layout: Any, sizes: bool = True) -> str:
     return f"{dtype} [{', '.join(size if sizes else '?' for size in shape)}]"
 
 
-def stand_in(layout: Any) -> Batch:
+def ids_equal_to_labels(inputs: Any, targets: Any) -> torch.Tensor | None:
+    """Return the input (B, L) that equals the targets wherever these count; None if there is none."""
+    if not (isinstance(targets, torch.Tensor) and targets.dtype == torch.int64 and targets.dim() == 2):
+        return None
+    counted = targets != IGNORED
+    candidates = [each for each in tensors_in(model_inputs(inputs)) if each.shape == targets.shape]
+    return next((each for each in candidates if counted[:, 1:].any() and (each == targets)[counted].all()), None)
+
+
+def stand_in(layout: Any, labels_are_ids: bool = False) -> Batch:
     """Return a batch of a layout, with values that most models and losses accept.
 
-    Integer inputs are 1, a valid token, length and mask. Integer targets are 0, and float targets are one-hot. Other
-    floats lie in [0, 1) and ascend along the last axis, as the corners of a box do.
+    Integer inputs are 1, a valid token, length and mask. Integer targets are 0, or 1 with `labels_are_ids`, and float
+    targets are one-hot. Other floats lie in [0, 1) and ascend along the last axis, as the corners of a box do.
     """
     generator = torch.Generator().manual_seed(0)
 
@@ -76,7 +86,9 @@ def stand_in(layout: Any) -> Batch:
             return torch.rand(shape, generator=generator).sort().values.to(dtype)
         return torch.full(shape, integer, dtype=dtype)
 
-    inputs, targets = (made(part, integer) for part, integer in zip(layout["tuple"], (1, 0), strict=True))
+    inputs, targets = (
+        made(part, integer) for part, integer in zip(layout["tuple"], (1, int(labels_are_ids)), strict=True)
+    )
     if isinstance(targets, torch.Tensor) and targets.is_floating_point():
         targets.zero_()[..., -1] = 1
     return inputs, targets

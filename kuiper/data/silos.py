@@ -18,7 +18,7 @@ from torch import Tensor
 
 from kuiper.data.class_numbers import numberings, require_same
 from kuiper.data.dataset import Dataset
-from kuiper.data.layout import described, layout_of, stand_in
+from kuiper.data.layout import described, ids_equal_to_labels, layout_of, stand_in
 from kuiper.data.source import Batch, Source, digest_of
 from kuiper.data.torch_source import TorchSource
 from kuiper.errors import DifferentData, JobFailed, SpecError
@@ -34,6 +34,7 @@ def describe(data: Dataset, batch_size: int) -> Report:
     train, tested = data.train, data.test is not data.train
     weights = () if data.train_weights is None else (data.train_weights,)
     wrapped = [one for one in (train, data.test)[: 1 + tested] if isinstance(one, TorchSource)]
+    batches = {size: data._first_batch(size) for size in (2, batch_size)}
     return {
         "train": len(train),
         "test": len(data.test) if tested else 0,
@@ -45,7 +46,8 @@ def describe(data: Dataset, batch_size: int) -> Report:
         "labelled": train.labels is not None,
         "next_token": data.next_token,
         "shapes_vary": data._shapes_vary,
-        "layouts": {str(size): layout_of(data._first_batch(size)) for size in (2, batch_size)},
+        "layouts": {str(size): layout_of(batch) for size, batch in batches.items()},
+        "labels_are_ids": ids_equal_to_labels(*batches[batch_size]) is not None,
     }
 
 
@@ -141,7 +143,8 @@ class ClientData(Dataset):
         return any(report["shapes_vary"] for report in self.silos.reports)
 
     def _first_batch(self, size: int) -> Batch:
-        return stand_in(self.silos.reports[0]["layouts"][str(size)])
+        report = self.silos.reports[0]
+        return stand_in(report["layouts"][str(size)], report.get("labels_are_ids", False))
 
 
 def joined(silos: Silos, server_report: Report | None, server: Dataset | None) -> ClientData:

@@ -14,7 +14,8 @@ from torch.nn import functional
 from torch.utils._pytree import tree_map_only
 
 from kuiper.data import IGNORED
-from kuiper.data.source import cloned, tensors_in
+from kuiper.data.layout import ids_equal_to_labels
+from kuiper.data.source import cloned
 from kuiper.data.whole_batch import model_inputs, whole_batch
 from kuiper.errors import SpecError
 from kuiper.tasks.calling import Substituted, call_module
@@ -211,15 +212,11 @@ def has_unshifted_labels(predict: Callable[[Any], Tensor], inputs: Any, targets:
     Args:
         predict: returns the logits (B, L, V) of inputs, in eval mode.
     """
-    if not (isinstance(targets, Tensor) and targets.dtype == torch.int64 and targets.dim() == 2):
-        return False
-    counted = targets != IGNORED
-    candidates = [each for each in tensors_in(model_inputs(inputs)) if each.shape == targets.shape]
-    ids = next((each for each in candidates if counted[:, 1:].any() and (each == targets)[counted].all()), None)
-    if ids is None:
+    if (ids := ids_equal_to_labels(inputs, targets)) is None:
         return False
     other = ids.clone()
-    other[:, -1] = torch.where(ids[:, -1] == ids.max(), ids.min(), ids.max())
+    lowest = ids.min() if ids.min() < ids.max() else 0  # All ids of a synthetic batch are 1.
+    other[:, -1] = torch.where(ids[:, -1] == ids.max(), lowest, ids.max())
     before, after = predict(inputs), predict(tree_map_only(Tensor, lambda one: other if one is ids else one, inputs))
     return before.shape[:2] == targets.shape and torch.allclose(before[:, :-1], after[:, :-1], atol=1e-6)
 

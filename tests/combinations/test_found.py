@@ -32,3 +32,8 @@ def test_alie_needs_its_z_where_nodes_meet_in_pairs(root):
     job = job_of(["algorithm=ad_psgd", "attack=alie"])
     assert not refusal(job, root)
     assert refusal(job.changed(attack="alie"), root).startswith("job_conf.attack.z is empty")
+
+
+def test_labels_that_equal_the_ids_of_client_datasets_pass_the_self_check(root):
+    job = job_of(["algorithm=fedavg", "client_dataset=own", "dataset=user_texts", "model=bigram", "train_step=stateful", "self_check"])
+    assert outcome_of(job, root).of("evaluation", job.conf["rounds"])["perplexity"] > 1

@@ -185,6 +185,13 @@ TABLE = (
         own_models.validated_on_other_clients,
         condition="its validation samples belong to clients",
     ),
+    Correction(
+        "0.10.0",
+        "the tokens that a language model with client_dataset is scored on",
+        "perplexity and accuracy compared each prediction with its own token instead of the next",
+        detectors.unshifted_client_labels,
+        condition="the labels equal the input ids of a causal model",
+    ),
 )
 
 CURRENT_RULES = "0.10.0"

@@ -141,3 +141,15 @@ def is_validated(run: StoredRun) -> bool:
     """Return True if a run holds out a validation set, or its dataset has brought one."""
     names = (name for event in run.events("evaluation") for name in event)
     return bool(run.conf.get("validation")) or any(name.startswith("validation_") for name in names)
+
+
+def unshifted_client_labels(run: StoredRun) -> Affected:
+    if not (run.mentions("tokens") and run.choice("client_dataset") and own_step(run)):
+        return NO
+    if run.choice("task").get("_targets_") != "tokens":
+        return NO
+    scores = next(run.events("evaluation"), {})
+    with suppress(KeyError, TypeError, ValueError):  # The loss is the step's, and was right.
+        if math.isclose(math.log(scores["perplexity"]), scores["loss"], rel_tol=1e-4):
+            return NO
+    return POSSIBLY
