@@ -120,11 +120,10 @@ def overshoot_notes(runs: Sequence[Run], cells: Sequence[Mapping[str, str]]) -> 
     if len(set(map(number, longest.values()))) < 2:
         return []
     limit, times = limits.pop(), largest_first(longest, lambda seconds: f"{number(seconds)} s")
-    text = (
-        f"stop_at ends a run at its first evaluation after {limit:g} s, so the runs took unequal times: up to {times}. "
-        f"For scores at equal times, use report --at time:{limit:.12g}."
-    )
-    return [Note(UNEQUAL_TIMES, text, (run.folder for run in runs))]
+    text = f"stop_at ends a run at its first evaluation after {limit:g} s, so the runs took unequal times"
+    text += f": up to {times}."
+    advice = f"For scores at equal times, use report --at time:{limit:.12g}."
+    return [Note(UNEQUAL_TIMES, text, (run.folder for run in runs), advice=advice)]
 
 
 def largest_first(amounts: Mapping[str, float], text: Callable[[float], str]) -> str:

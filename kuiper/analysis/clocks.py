@@ -61,8 +61,6 @@ def disturbance_notes(runs: Iterable[Run]) -> list[Note]:
 def one_pass_notes(runs: Sequence[Run]) -> list[Note]:
     """Return a note on the runs whose virtual clock did not measure the work of their `local_update`."""
     older = [run.folder for run in runs if MEASURED_WORK.detect(StoredRun(run.folder, run.config))]
-    text = (
-        f"In {len(older)} of {len(runs)} runs, {MEASURED_WORK.sentence}. "
-        "If yours makes more or fewer passes, submit these runs again."
-    )
-    return [Note("one pass", text, older)] if older else []
+    text = f"In {len(older)} of {len(runs)} runs, {MEASURED_WORK.sentence}."
+    advice = "If yours makes more or fewer passes, submit these runs again."
+    return [Note("one pass", text, older, advice=advice)] if older else []

@@ -15,7 +15,7 @@ from kuiper.analysis.units import number
 from kuiper.config.local_work import are_unequal, default_work_warning, family, is_written, planned_work
 from kuiper.identity.configuration import effective, forked_at
 from kuiper.results.conditions import Conditions, conditions_in
-from kuiper.results.notes import Note, first_few
+from kuiper.results.notes import Note, as_note, first_few
 from kuiper.results.settings import Settings, equalizing_line, recorded
 
 UNEQUAL_DEFAULTS = "unequal defaults"
@@ -109,9 +109,10 @@ def _note(
     if not found:
         return []
     text, base, first = found[0]
+    fact, advice = as_note(text).fact, as_note(text).advice.replace("`", "")
     others = {other.name for _, one, other in found if one.name == base.name} - {base.name, first.name}
-    text += f" Also different from {base.name}: {first_few(sorted(others))}." if others else ""
-    return [Note(code, text.replace("`", ""), dict.fromkeys(run.folder for _, *pair in found for run in pair))]
+    fact += f" Also different from {base.name}: {first_few(sorted(others))}." if others else ""
+    return [Note(code, fact, dict.fromkeys(run.folder for _, *pair in found for run in pair), advice=advice)]
 
 
 def _digest_note(columns: Sequence[Sequence[Measured]], name: str, adjective: str) -> list[Note]:
@@ -128,9 +129,10 @@ def _digest_note(columns: Sequence[Sequence[Measured]], name: str, adjective: st
             both = (f"{run.config['job']['job_name']} (digest {run.conditions[name][:8]})" for run in (first, other))
             text = (
                 f"The {adjective} samples differ between {' and '.join(both)}, although their data has the same "
-                "settings and seed. Use the same files, and seed every generator in your dataset and partition."
+                "settings and seed."
             )
-            return [Note("different samples", text, (first.folder, other.folder))]
+            advice = "Use the same files, and seed every generator in your dataset and partition."
+            return [Note("different samples", text, (first.folder, other.folder), advice=advice)]
     return []
 
 
@@ -189,7 +191,7 @@ def _work(base: Measured, other: Measured) -> str:
         if (key, plans[0][0]) == ("local_steps", "local_epochs"):
             more += " and algorithm.local_epochs: null"
         remedies.append(f"write algorithm.{key}: {value:g}{more} for {base.name} only")
-    return f"{text} For equal work, {', or '.join(remedies)}." if remedies else text
+    return Note("different work", text, advice=f"For equal work, {', or '.join(remedies)}." if remedies else "")
 
 
 def _optimizer(base: Measured, other: Measured) -> str:
@@ -229,7 +231,8 @@ def _optimizer(base: Measured, other: Measured) -> str:
     elif not base.has_own_loop and all(keys := [_key_of(name, base) for name in names]):
         lines = " and ".join(f"{key}: {show(other.conditions[name])}" for key, name in zip(keys, names, strict=True))
         remedy += f", or write {lines} for {base.name}"
-    return f"{other.name} trains with {own}; {base.name} with {usual}. For equal optimizers, {remedy}."
+    fact = f"{other.name} trains with {own}; {base.name} with {usual}."
+    return Note("different optimizers", fact, advice=f"For equal optimizers, {remedy}.")
 
 
 def _option(name: str, value: Any) -> str:
@@ -260,9 +263,8 @@ def _weights(base: Measured, other: Measured, runs: Sequence[Measured]) -> str:
     first, second = (show(run.conf["algorithm"]) for run in pair)
     value = used[1] if used[1] != other.settings[key].value else used[0]  # A subclass may ignore the key.
     line = equalizing_line(key, value, [run.config for run in runs])
-    return (
-        f"The weighting of clients is {used[1]} in {second}, and {used[0]} in {first}. For equal weights, write {line}."
-    )
+    fact = f"The weighting of clients is {used[1]} in {second}, and {used[0]} in {first}."
+    return Note("different weighting", fact, advice=f"For equal weights, write {line}.")
 
 
 def _utility(base: Measured, other: Measured) -> str:
@@ -270,10 +272,11 @@ def _utility(base: Measured, other: Measured) -> str:
     if (by_sample.conditions["utility"], by_mean.conditions["utility"]) != ("loss of each sample", "mean loss"):
         return ""
     key = "local_update" if by_mean.conf["local_update"] else "train_step"
-    return (
+    fact = (
         f"The selector's utility comes from the mean loss with {by_mean.name}, and from the loss of each sample with "
-        f"{by_sample.name}, so they get different clients. For equal utilities, write the baseline as a {key} too."
+        f"{by_sample.name}, so they get different clients."
     )
+    return Note("different utilities", fact, advice=f"For equal utilities, write the baseline as a {key} too.")
 
 
 def _initial_model_note(runs: Sequence[Measured]) -> list[Note]:
@@ -287,7 +290,8 @@ def _initial_model_note(runs: Sequence[Measured]) -> list[Note]:
         if len(seeds) > 1 and len({run.conditions["initial_model"] for run in group}) == 1:
             text = (
                 f"All {len(seeds)} seeds of {show(group[0].conf['model'])} start from the same weights, so the "
-                "intervals leave out the initialization. Unless they are pretrained, remove the model's fixed seed."
+                "intervals leave out the initialization."
             )
-            return [Note("one initial model", text, (run.folder for run in group))]
+            advice = "Unless they are pretrained, remove the model's fixed seed."
+            return [Note("one initial model", text, (run.folder for run in group), advice=advice)]
     return []

@@ -33,7 +33,7 @@ from kuiper.analysis.style import SIZES, Width, method_styles, styled
 from kuiper.analysis.tuning import choose
 from kuiper.errors import UsageError
 from kuiper.results.display_names import DisplayNames
-from kuiper.results.notes import CURVES, Note
+from kuiper.results.notes import CURVES, Note, facts_and_advice
 
 if TYPE_CHECKING:
     from matplotlib.figure import Figure
@@ -265,7 +265,8 @@ def _explain(
 ) -> tuple[str, list[Note]]:
     """Return the caption, and the notes on the metrics and on the other values that are shown."""
     measured = ", ".join(curves[0].measured for curves in numbers)
-    text = " ".join([caption(numbers[0], measured, view), *shown.notes[:1]])
+    facts, _ = facts_and_advice(shown.notes[:1])
+    text = " ".join([caption(numbers[0], measured, view), *facts])
     affected = {CURVES, *quantities(*other_values, *(curves[0].score.name for curves in numbers))}
     return text, list(dict.fromkeys([*notes_on(shown.runs, affected), *shown.notes]))
 

@@ -11,6 +11,8 @@ from dataclasses import dataclass
 from itertools import groupby, zip_longest
 from typing import Any
 
+from kuiper.results.notes import facts_and_advice
+
 _GREEK = (
     "alpha beta gamma delta varepsilon zeta eta theta iota kappa lambda mu nu xi pi rho sigma tau upsilon varphi chi "
     "psi omega Gamma Delta Theta Lambda Xi Pi Sigma Phi Psi Omega"
@@ -121,12 +123,17 @@ def markdown_text(text: str, bold: bool = False) -> str:
     return f"**{text}**" if bold else text
 
 
-def latex(grid: Grid, label: str = "", comments: Sequence[str] = ()) -> str:
-    """Return a table environment for the packages booktabs and graphicx, after some comments."""
+def latex(grid: Grid, label: str = "") -> str:
+    """Return a table environment for the packages booktabs and graphicx."""
     alignment = "l" * grid.keys + "c" * (len(grid.header) - grid.keys)
     lines = latex_table(grid.header, grid.rows, alignment, grid.caption, grid.above, label, grid.notes)
-    comments = ["Needs \\usepackage{booktabs} and \\usepackage{graphicx}.", *comments]
-    return "\n".join([*(f"% {' '.join(comment.split())}" for comment in comments), *lines]) + "\n"
+    return "\n".join([r"% Needs \usepackage{booktabs} and \usepackage{graphicx}.", *lines]) + "\n"
+
+
+def latex_notes(notes: Sequence[str]) -> tuple[list[str], list[str]]:
+    """Return the facts of some notes, which are typeset, and their advice as lines of comments."""
+    facts, advice = facts_and_advice(notes)
+    return facts, [f"% {' '.join(each.split())}" for each in advice]
 
 
 def latex_table(
@@ -148,10 +155,12 @@ def latex_table(
         for row, room in [([(name, False) for name in header], HEADING), *((row, ENTRY) for row in rows)]
     ]
     labelled = rf"\label{{{re.sub(r'[^A-Za-z0-9:._-]', '-', label)}}}" if label else ""
-    heading, below = latex_caption(caption, notes)
+    facts, table = latex_notes(notes)
+    heading, below = latex_caption(caption, facts)
     shown = " ".join([heading, *below, *map(escaped, above), top, *lines])
     unknown = " ".join(dict.fromkeys(_BEYOND_PDFLATEX.findall(shown)))
-    table = [f"% pdfLaTeX may not know {unknown}: use LuaLaTeX or XeLaTeX with a suitable font."] if unknown else []
+    if unknown:
+        table.append(f"% pdfLaTeX may not know {unknown}: use LuaLaTeX or XeLaTeX with a suitable font.")
     at_once = max(1, ROWS // max((line.count(r"\\") for line in lines), default=1))  # a row may have several lines
     for first in range(0, max(1, len(lines)), at_once):
         title = r"\tablename~\thetable{} (continued)\par" if first else heading + labelled

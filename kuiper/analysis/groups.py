@@ -135,8 +135,8 @@ def compression_notes(runs: Iterable[Run]) -> list[Note]:
     which = ", ".join(dict.fromkeys(free.values())) + (
         " in runs without compression_cost" if len(free) < len(compressed) else ""
     )
-    text = f"Compression took no virtual time ({which}). To calibrate its cost, run plan with --measure."
-    return [Note("free compression", text, free)]
+    text = f"Compression took no virtual time ({which})."
+    return [Note("free compression", text, free, advice="To calibrate its cost, run plan with --measure.")]
 
 
 def difference_notes(runs: Sequence[Run]) -> list[Note]:
@@ -145,8 +145,9 @@ def difference_notes(runs: Sequence[Run]) -> list[Note]:
     notes = []
     for each in found:
         code = "unweighted" if each.is_inherent else "hidden difference"
-        text = each.text.replace("`", "")  # Tables and figures show notes as plain text.
-        notes.append(Note(code, text, (runs[index].folder for index in each.jobs)))
+        folders = [runs[index].folder for index in each.jobs]
+        # Tables and figures show notes as plain text.
+        notes.append(Note(code, each.fact.replace("`", ""), folders, advice=each.advice.replace("`", "")))
     is_known = all(run.inferred for run in runs) or any(each.key == "buffers" for each in found)
     return notes if is_known else notes + _batch_norm_notes(runs)
 
@@ -165,9 +166,10 @@ def _batch_norm_notes(runs: Sequence[Run]) -> list[Note]:
         return []
     text = (
         f"BatchNorm statistics were aggregated with {', '.join(methods)} and re-estimated in other runs, which affects "
-        "the scores. To compare only the methods, set buffers to aggregate for all runs."
+        "the scores."
     )
-    return [Note("buffers", text, (run.folder for run in same_model))]
+    advice = "To compare only the methods, set buffers to aggregate for all runs."
+    return [Note("buffers", text, (run.folder for run in same_model), advice=advice)]
 
 
 def caveat_notes(runs: Sequence[Run]) -> list[Note]:
@@ -176,8 +178,9 @@ def caveat_notes(runs: Sequence[Run]) -> list[Note]:
     for label in dict.fromkeys(label for run in runs for label in run.caveats):
         first, *others = (run for run in runs if label in run.caveats)
         which = first.config["job"]["job_name"] + (f" and {len(others)} more" if others else "")
-        text = f"{label.capitalize()} in {which}: {first.caveats[label].rstrip('.')}."
-        notes.append(Note(label, text, (run.folder for run in (first, *others))))
+        explanation = f"{first.caveats[label].rstrip('.')}."  # The run wrote it for the author, often with a remedy.
+        folders = [run.folder for run in (first, *others)]
+        notes.append(Note(label, f"{label.capitalize()} in {which}:", folders, advice=explanation))
     return notes
 
 

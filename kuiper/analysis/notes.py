@@ -18,7 +18,7 @@ from kuiper.analysis.privacy import privacy_notes
 from kuiper.analysis.runs import Run
 from kuiper.results.identical import identical_results
 from kuiper.results.notes import BYTES, SCORE, TIME, Note
-from kuiper.results.scoring_plan import NO_OWNERS
+from kuiper.results.scoring_plan import NO_OWNERS_ADVICE, NO_OWNERS_FACT
 
 Cell = Mapping[str, str]
 
@@ -69,7 +69,8 @@ def _identical_notes(runs: Sequence[Run], cells: Sequence[Cell]) -> list[Note]:
 def unowned_validation(runs: Iterable[Run]) -> list[Note]:
     """Return the note for a selection by validation, if own models were validated on samples without owners."""
     is_affected = any(run._scoring and run._scoring.lacks_owners for run in runs)
-    return [Note("unowned validation", f"Validation decided, but {NO_OWNERS}.")] if is_affected else []
+    note = Note("unowned validation", f"Validation decided, but {NO_OWNERS_FACT};", advice=f"{NO_OWNERS_ADVICE}.")
+    return [note] if is_affected else []
 
 
 def quantities(*names: str) -> set[str]:
@@ -84,9 +85,11 @@ class MethodsNote(Note):
     frame: tuple[str, str]
 
     @classmethod
-    def of(cls, code: str, parts: Sequence[tuple[Cell, str]], before: str = "", after: str = "") -> MethodsNote:
+    def of(
+        cls, code: str, parts: Sequence[tuple[Cell, str]], before: str = "", after: str = "", advice: str = ""
+    ) -> MethodsNote:
         """Join the parts with semicolons, between two texts."""
-        note = cls(code, before + "; ".join(text for _, text in parts) + after)
+        note = cls(code, before + "; ".join(text for _, text in parts) + after, advice=advice)
         note.parts, note.frame = parts, (before, after)
         return note
 
@@ -102,5 +105,5 @@ def narrowed(notes: Sequence[Note], kept: Sequence[Cell], before: Sequence[Cell]
         if not isinstance(note, MethodsNote):
             found.append(note)
         elif parts := [part for part in note.parts if occurs(part[0], kept) or not occurs(part[0], before)]:
-            found.append(MethodsNote.of(note.code, parts, *note.frame))
+            found.append(MethodsNote.of(note.code, parts, *note.frame, advice=note.advice))
     return found

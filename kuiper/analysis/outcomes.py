@@ -12,6 +12,7 @@ from kuiper.analysis.clocks import TIMES, time_marks
 from kuiper.analysis.runs import Run, X
 from kuiper.errors import UsageError
 from kuiper.results.early_end import is_paused
+from kuiper.results.notes import Note
 from kuiper.results.seeds import (
     DEGRADED,
     MISSING,
@@ -98,13 +99,12 @@ class Target:
 
     def notes(self, runs: Sequence[Run]) -> list[str]:
         """Return the notes for a table of these runs' costs."""
-        notes = []
+        notes: list[str] = []
         if causes := [run.early_end["cause"] for run in runs if run.early_end and self.is_cut_short(run)]:
             keys = " or ".join(sorted(set(causes)))
-            notes.append(
-                f"{keys} ended {len(causes)} of {len(runs)} runs short of {self}, which they might have reached later. "
-                f"Choose an easier target, or run them again without {keys}."
-            )
+            some = f"{len(causes)} of {len(runs)} runs"
+            fact = f"{keys} ended {some} short of {self}, which they might have reached later."
+            notes.append(Note("other", fact, advice=f"Choose an easier target, or run them again without {keys}."))
         if extra := sum(map(self._is_reached_at_budget, runs)):
             notes.append(
                 f"{extra} of {len(runs)} runs reached the target at an extra evaluation for eval_at_time or "

@@ -406,10 +406,9 @@ def _search_notes(search: SearchState, names: DisplayNames) -> list[str]:
     shared_place = places.pop() if len(places) == 1 else ""
     for method in search.standings:
         cell = dict(zip(search.search.methods, method.split(", "), strict=False))
-        for note in search.warnings([method]):
+        for note in search.warnings([method], names):
             if note not in general:
-                text = search.title(method, names) + note.removeprefix(search.title(method))
-                doubts.append(MethodsNote.of(note.code, [(cell, text)]))
+                doubts.append(MethodsNote.of(note.code, [(cell, note.fact)], advice=note.advice))
         if labels := search.values(search.reported(method)):
             values = (f"{names.words(key)} {names.value(key, text)}" for key, text in labels.items())
             place = "" if shared_place else search.tuned_at(method, names)

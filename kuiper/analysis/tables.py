@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from collections.abc import Mapping
-from dataclasses import replace
 from pathlib import Path
 from typing import TYPE_CHECKING
 
@@ -20,7 +19,6 @@ from kuiper.analysis.study import Cell, Runs
 from kuiper.analysis.tuning import Choice, choose
 from kuiper.errors import UsageError
 from kuiper.record.atomic import write_bytes
-from kuiper.results.notes import ADVICE, as_note
 
 if TYPE_CHECKING:
     import pandas
@@ -111,8 +109,7 @@ def text(table: Table, form: str, label: str = "") -> str:
     if form == "md":
         return formats.markdown(grid)
     grid = for_page(grid) if isinstance(table, SetupTable) else grid
-    advice = [note for note in grid.notes if as_note(note).level == ADVICE]
-    return formats.latex(replace(grid, notes=[note for note in grid.notes if note not in advice]), label, advice)
+    return formats.latex(grid, label)
 
 
 def save(table: Table, path: str | Path) -> None:

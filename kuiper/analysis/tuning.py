@@ -266,10 +266,11 @@ def _explain(runs: Runs, kept: Sequence[Run], decisions: Sequence[_Decision], ru
 
 def _on_direction(rule: _Rule) -> Iterator[Note]:
     name = rule.score.name
-    for line in weakest_attack_warnings([rule.over], name, rule.written_lower, rule.known_lower):
-        yield Note("weak attack", line)
+    yield from weakest_attack_warnings([rule.over], name, rule.written_lower, rule.known_lower)
     if rule.written_lower is None and rule.known_lower is None:
-        yield Note("tuning", f"The highest {name} was chosen. If lower is better, write `by: {{{name}: min}}`.")
+        yield Note(
+            "tuning", f"The highest {name} was chosen.", advice=f"If lower is better, write `by: {{{name}: min}}`."
+        )
 
 
 def _on_criterion(runs: Runs, decisions: Sequence[_Decision], rule: _Rule) -> Iterator[Note]:
@@ -337,8 +338,8 @@ def _doubts(decision: _Decision, rule: _Rule, names: DisplayNames) -> list[Note]
     if choice.for_attacker and choice.tried[choice.chosen].diverged:
         return []
     method = ", ".join(names.setting(axis, value) for axis, value in choice.method.items()) or "all runs"
-    lines = filter(None, _doubt_lines(decision, rule, names))
-    return [MethodsNote.of(as_note(line, "tuning").code, [(choice.method, f"{method}: {line}")]) for line in lines]
+    found = [as_note(line, "tuning") for line in _doubt_lines(decision, rule, names) if line]
+    return [MethodsNote.of(one.code, [(choice.method, f"{method}: {one.fact}")], advice=one.advice) for one in found]
 
 
 def _doubt_lines(decision: _Decision, rule: _Rule, names: DisplayNames) -> Iterator[str]:

@@ -9,6 +9,7 @@ from itertools import combinations
 from kuiper import registry
 from kuiper.config import sizes
 from kuiper.registry import Conf
+from kuiper.results.notes import Note
 from kuiper.results.settings import equalizing_line
 
 _TOLERANCE = 1.25
@@ -65,10 +66,12 @@ def default_work_warning(first: Conf, second: Conf, configs: Sequence[Conf]) -> 
     if is_written(first, plans[0][0]) or is_written(second, plans[1][0]):
         return ""
     key, value = min(plans)  # Epochs come first, and replace the steps of any algorithm.
-    return (
+    fact = (
         f"The defaults of local work differ: {names[0]} trains {work_text(confs[0])} per round, {names[1]} "
-        f"{work_text(confs[1])}. For equal work, write {equalizing_line(f'algorithm.{key}', f'{value:g}', configs)}."
+        f"{work_text(confs[1])}."
     )
+    line = equalizing_line(f"algorithm.{key}", f"{value:g}", configs)
+    return Note("unequal defaults", fact, advice=f"For equal work, write {line}.")
 
 
 def work_warnings(configs: Sequence[Conf]) -> list[str]:

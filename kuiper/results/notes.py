@@ -83,15 +83,20 @@ class Note(str):
     Attributes:
         code: a key of `KINDS`.
         runs: the directories of the runs that it was derived from; empty if it explains a selection or a table.
+        fact: the first part of the string, for the reader of a paper.
+        advice: the rest, for its author. It may continue a fact that ends with a colon or a semicolon.
     """
 
     code: str
     runs: tuple[Path, ...]
     affects: Set[str]
     level: str
+    fact: str
+    advice: str
 
-    def __new__(cls, code: str, text: str, runs: Iterable[Path] = ()) -> Self:
-        note = super().__new__(cls, text)
+    def __new__(cls, code: str, fact: str, runs: Iterable[Path] = (), *, advice: str = "") -> Self:
+        note = super().__new__(cls, f"{fact} {advice}" if advice else fact)
+        note.fact, note.advice = fact, advice
         note.code, note.runs = code, tuple(runs)
         note.affects, note.level = kind_of(code)
         return note
@@ -103,6 +108,21 @@ class Note(str):
 def as_note(text: str, code: str = "other") -> Note:
     """Give a plain string a code, and return a note unchanged."""
     return text if isinstance(text, Note) else Note(code, text)
+
+
+def facts_and_advice(notes: Iterable[str]) -> tuple[list[str], list[str]]:
+    """Split notes into the sentences that a paper prints and those that only its author sees."""
+    facts, advice = [], []
+    for note in map(as_note, notes):
+        if note.level == ADVICE:
+            advice.append(str(note))
+        elif note.fact.endswith((":", ";")):
+            facts.append(f"{note.fact[:-1]}.")
+            advice.append(str(note))
+        else:
+            facts.append(note.fact)
+            advice += filter(None, [note.advice])
+    return facts, advice
 
 
 def first_few(names: Sequence[str], most: int = 3) -> str:

@@ -89,8 +89,9 @@ class ScoringPlan:
         return f"{self.primary(metric).label}: {model} on {samples}{validation}{reason}"
 
 
-NO_OWNERS = (
-    "the validation samples belong to no client, so they may favour other values than each client's own data would; "
-    "hold them out with `validation: 0.1`, or return one validation set per client from `dataset`"
+NO_OWNERS_FACT = (
+    "the validation samples belong to no client, so they may favour other values than each client's own data would"
 )
+NO_OWNERS_ADVICE = "hold them out with `validation: 0.1`, or return one validation set per client from `dataset`"
+NO_OWNERS = f"{NO_OWNERS_FACT}; {NO_OWNERS_ADVICE}"
 """The warning of everything that selects by validation in a plan that `lacks_owners`."""

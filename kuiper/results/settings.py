@@ -51,8 +51,14 @@ class Difference:
 
     key: str
     jobs: tuple[int, ...]
-    text: str
+    fact: str
+    advice: str
     is_inherent: bool
+
+    @property
+    def text(self) -> str:
+        """The difference, and the line that removes it."""
+        return f"{self.fact} {self.advice}"
 
 
 def as_record(settings: Settings) -> list[dict[str, Any]]:
@@ -90,13 +96,13 @@ def _difference(key: str, jobs: Sequence[Compared]) -> Difference | None:
     values = list(dict.fromkeys(each.value for each in others.values()))
     value = values[0] if (key, first.value) == ("task", "custom") else first.value  # That task has no metrics.
     is_certain = all(any(each.matters for each in side.values()) for side in (changed, others))
-    text = (
+    fact = (
         f"The jobs differ in {key}: it is {first.value} with {first_few(names)} ({first.reason}), "
         f"but {' or '.join(values)} otherwise. "
-        f"This affects the results{'' if is_certain else ' ' + _CONDITIONS[key]}. "
-        f"To compare only the methods, write {equalizing_line(key, value, [config for config, _ in jobs])}."
+        f"This affects the results{'' if is_certain else ' ' + _CONDITIONS[key]}."
     )
-    return Difference(key, tuple(sorted({*changed, *others})), text, first.is_inherent)
+    advice = f"To compare only the methods, write {equalizing_line(key, value, [config for config, _ in jobs])}."
+    return Difference(key, tuple(sorted({*changed, *others})), fact, advice, first.is_inherent)
 
 
 def equalizing_line(key: str, value: str, configs: Sequence[Mapping[str, Any]]) -> str:

@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Collection
 
 from kuiper._base.score.names import TUNING_COSTS
+from kuiper.results.notes import Note
 
 
 def is_attack_key(key: str | None) -> bool:
@@ -24,7 +25,7 @@ def is_for_attacker(keys: Collection[str], minimize: bool | None, lower_is_bette
 
 def weakest_attack_warnings(
     keys: Collection[str], by: str, minimize: bool | None, lower_is_better: bool | None
-) -> list[str]:
+) -> list[Note]:
     """Return a warning if an attack key is tuned for the best score."""
     if not (attack_keys := [*filter(is_attack_key, keys)]) or minimize not in (None, lower_is_better):
         return []
@@ -32,4 +33,5 @@ def weakest_attack_warnings(
     remedy = f"For the strongest, write `by: {{{worst}}}`"
     if len(attack_keys) < len(keys):
         remedy = "List the attacks in the grid instead, and write `worst_over: attack`"
-    return [f"Choosing {' and '.join(attack_keys)} by the best {by} picks the weakest attack. {remedy}."]
+    fact = f"Choosing {' and '.join(attack_keys)} by the best {by} picks the weakest attack."
+    return [Note("weak attack", fact, advice=f"{remedy}.")]

@@ -85,10 +85,8 @@ def _on_budget(arrangement: Arrangement, measurement: Measurement) -> Iterator[s
     yield from _on_unspent(arrangement, measurement.readout, budget)
     cut = [arrangement.entry_name(*at) for at, entry in measurement.entries.items() if entry.is_cut_at_target]
     if cut and len(arrangement.row_parts) > 1:
-        yield (
-            f"stop_at ended runs of {first_few(cut)} within the budget, so their column is not ranked. "
-            "Choose a smaller budget, or run without stop_at."
-        )
+        fact = f"stop_at ended runs of {first_few(cut)} within the budget, so their column is not ranked."
+        yield Note("other", fact, advice="Choose a smaller budget, or run without stop_at.")
 
 
 def _on_unspent(arrangement: Arrangement, readout: Readout, budget: Budget) -> Iterator[str]:

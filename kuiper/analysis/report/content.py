@@ -30,7 +30,7 @@ from kuiper.analysis.report.provenance import (
 from kuiper.analysis.report.scores import choice_grid, grid_of, score_parts, speedup_parts
 from kuiper.analysis.report.search import search_parts
 from kuiper.analysis.setup import setup_table
-from kuiper.analysis.study import Runs, notes_on, selection_notes
+from kuiper.analysis.study import Runs, caption_notes, notes_on, selection_notes
 from kuiper.analysis.targets import target_of
 from kuiper.analysis.tuning import Choice, choose
 from kuiper.errors import UsageError
@@ -136,7 +136,7 @@ def _breakdown_parts(runs: Runs, value: str | None, **options: Any) -> list[Grid
         made = Breakdown(runs, ATTACKERS, [value], worst_over, view=view, **options)
     except UsageError:  # Another setting changes with the attack, so there is no worst case.
         return []
-    picture = Picture("breakdown", made.caption, made.draw)
+    picture = Picture("breakdown", f"{made.title}. {made.details}", made.draw, caption_notes(made.runs))
     return [grid_of(made.tables[0], {}), picture] if worst_over else [picture]
 
 

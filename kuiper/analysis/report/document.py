@@ -35,11 +35,18 @@ class Picture:
         name: of its file, without an ending.
         caption: sentences that say what is compared, and over how many seeds.
         draw: makes the figure; to be called with Matplotlib's settings in place.
+        notes: sentences that follow the caption.
     """
 
     name: str
     caption: str
     draw: Callable[[Width], Figure]
+    notes: Sequence[str] = ()
+
+    @property
+    def full_caption(self) -> str:
+        """The caption and the notes as one text."""
+        return " ".join([self.caption, *self.notes])
 
 
 @dataclass(frozen=True)
@@ -61,17 +68,12 @@ class Section:
 def without_repeats(sections: Sequence[Section], shown: Sequence[str] = ()) -> Iterator[Section]:
     """Yield the sections with each note only where it first occurs, and without those that are already `shown`."""
     seen = set(shown)
-    every = seen.union(*(part.notes for section in sections for part in section.parts if isinstance(part, Grid)))
     for section in sections:
         parts = []
         for part in section.parts:
-            if isinstance(part, Grid):
+            if isinstance(part, Grid | Picture):
                 part = replace(part, notes=[note for note in dict.fromkeys(part.notes) if note not in seen])
                 seen.update(part.notes)
-            elif isinstance(part, Picture):  # Its notes are in its caption.
-                for note in sorted(seen, key=len, reverse=True):
-                    part = replace(part, caption=part.caption.replace(f" {note}", ""))
-                seen.update(note for note in every if note in part.caption)
             parts.append(part)
         yield Section(section.title, parts)
 

@@ -50,8 +50,10 @@ def _part(part: str | Grid | Picture | Listing) -> Iterator[str]:
         yield "<figure>"
         for width in Width:
             drawn = inline(part, width)
-            yield drawn.replace("<svg ", f'<svg class="{width}" role="img" aria-label="{escape(part.caption)}" ', 1)
-        yield f"<figcaption>{escape(part.caption)}</figcaption>\n</figure>"
+            yield drawn.replace(
+                "<svg ", f'<svg class="{width}" role="img" aria-label="{escape(part.full_caption)}" ', 1
+            )
+        yield f"<figcaption>{escape(part.full_caption)}</figcaption>\n</figure>"
     elif isinstance(part, Listing):
         yield f"<details>\n<summary>{escape(part.title)}</summary>\n<pre>{escape(part.text)}</pre>\n</details>"
     elif isinstance(part, Grid):

@@ -27,7 +27,7 @@ from kuiper.analysis.study import Runs, notes_on
 from kuiper.analysis.style import method_styles
 from kuiper.analysis.units import duration, number, size
 from kuiper.results.caveats import counted_labels
-from kuiper.results.notes import ADVICE, BYTES, SCORE, TIME, Note
+from kuiper.results.notes import ADVICE, BYTES, SCORE, TIME
 from kuiper.results.seeds import LOST
 
 MOST_POINTS = 50  # of a line; more do not show in a panel, and make the page heavy
@@ -87,7 +87,9 @@ def _pictures(
         against = " and ".join(_spent(x, runs) for x in xs)
         caption = f"{before}{capitalised(curves[0].measured)} against {against}{panels_text}: {details}"
         draw = partial(grid, panels, names=[*names], view=view, styles=[*names.values()])
-        return Picture(file, caption + _about_axes(runs, notes, xs), draw)
+        times = [f"{capitalised(time_text(runs, x))}." for x in xs if x in TIMES]
+        own = [note for note in notes if note.affects & quantities(*xs)]
+        return Picture(file, " ".join([caption, *times]), draw, own)
 
     if len(facets) == 1:
         yield picture(name, axes, [facets[0].panel(x, names, "") for x in axes])
@@ -144,12 +146,6 @@ def _about_target(target: Target | None) -> Iterator[str]:
     if target:
         yield f"Horizontal line: the target, {target}."
         yield "Outlined markers on it: the mean cost of reaching it, unless a seed fell short."
-
-
-def _about_axes(runs: Sequence[Run], notes: Sequence[Note], axes: Sequence[X]) -> str:
-    """Return the sentences that a caption needs about its horizontal axes."""
-    said = [f"{capitalised(time_text(runs, x))}." for x in axes if x in TIMES]
-    return " ".join(["", *said, *(note for note in notes if note.affects & quantities(*axes))])
 
 
 def _spent(x: X, runs: Sequence[Run]) -> str:

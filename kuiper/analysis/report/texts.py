@@ -7,9 +7,8 @@ from collections.abc import Iterator, Mapping, Sequence
 from pathlib import Path
 from urllib.parse import quote
 
-from kuiper.analysis.formats import escaped, latex_caption, latex_table, markdown_text
+from kuiper.analysis.formats import escaped, latex_caption, latex_notes, latex_table, markdown_text
 from kuiper.analysis.report.document import Grid, Listing, Picture, Report, without_repeats
-from kuiper.results.notes import ADVICE, as_note
 
 Figures = Mapping[str, Sequence[Path]]
 """Files of each picture, relative to the report: as wide as a column, and as a page."""
@@ -28,7 +27,7 @@ def markdown(report: Report, figures: Figures) -> str:
 
 def _markdown(part: str | Grid | Picture | Listing, figures: Figures) -> Iterator[str]:
     if isinstance(part, Picture):
-        caption = markdown_text(part.caption)
+        caption = markdown_text(part.full_caption)
         yield f"![{caption}]({quote(figures[part.name][-1].as_posix())})\n\n{caption}"
     elif isinstance(part, Listing):
         fence = "`" * max(3, 1 + max(map(len, re.findall("`+", part.text)), default=0))
@@ -57,9 +56,7 @@ def latex(report: Report, figures: Figures) -> str:
                 lines += _latex_figure(part, figures[part.name])
             elif isinstance(part, Grid):
                 alignment = "l" * part.keys + "r" * (len(part.header) - part.keys)
-                notes = [note for note in part.notes if as_note(note).level != ADVICE]
-                lines += [f"% {note}" for note in part.notes if note not in notes]
-                lines += latex_table(part.header, part.rows, alignment, part.caption, part.above, notes=notes)
+                lines += latex_table(part.header, part.rows, alignment, part.caption, part.above, notes=part.notes)
             elif isinstance(part, str):
                 lines.append(escaped(part))
     return "\n".join(lines) + "\n"
@@ -67,9 +64,10 @@ def latex(report: Report, figures: Figures) -> str:
 
 def _latex_figure(part: Picture, files: Sequence[Path]) -> list[str]:
     column, page = (path.as_posix() for path in files)
-    caption, below = latex_caption(part.caption)
+    facts, comments = latex_notes(part.notes)
+    caption, below = latex_caption(part.caption, facts)
     return [
-        r"\begin{figure*}", r"\centering",
+        *comments, r"\begin{figure*}", r"\centering",
         rf"\includegraphics[width=\textwidth]{{{page}}}  % in one column: {column}",
         caption, *below, r"\end{figure*}",
     ]  # fmt: skip

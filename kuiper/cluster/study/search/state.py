@@ -231,15 +231,15 @@ class SearchState:
         """Return the values of an axis at which a method's candidates are ranked."""
         return [*dict.fromkeys(self.record.cells[cell].get(key, "") for cell in self.methods[method].tuning_cells())]
 
-    def warnings(self, methods: Sequence[str] | None = None) -> list[Note]:
+    def warnings(self, methods: Sequence[str] | None = None, names: DisplayNames | None = None) -> list[Note]:
         """Return a sentence for each method, by default of all, without a winner or with a reason to doubt it."""
         lines: list[Note] = []
         for method in self.standings if methods is None else methods:
-            standing, candidates, said = self.standings[method], self.methods[method].tuning, []
+            standing, candidates, said = self.standings[method], self.methods[method].tuning, list[str]()
             if failed := sum(FAILED in one.lacking for ranking in standing.rankings for one in ranking.values()):
-                said.append(f"{failed} of {len(candidates)} candidates had a failed run and ranked last.")
+                text = f"{failed} of {len(candidates)} candidates had a failed run and ranked last."
                 job = next(run[0] for run in self._runs_of(method) if watch.has_failed(*run))
-                said[-1] += f" See why: `kuiper logs {job.run_id} --errors`."
+                said.append(Note("tuning", text, advice=f"See why: `kuiper logs {job.run_id} --errors`."))
             if standing.chosen is not None and method in self._targets:
                 if self.missed_target(method):
                     said.append(f"no candidate reached the target in every run, so its {self._metric.label} decided.")
@@ -252,15 +252,14 @@ class SearchState:
             if standing.chosen is not None and not standing.rankings[-1][standing.chosen].won:
                 worse, promoted = setbacks(standing, self.score.lower_is_better)
                 if 2 * worse >= promoted > 0 and not self.search.for_attacker:
-                    said.append(
-                        f"in {worse} of {promoted} promotions the candidate got worse, so pruned ones may be better. "
-                        "Search with `race: true` in place of halving."
-                    )
+                    text = f"in {worse} of {promoted} promotions the candidate got worse, so pruned ones may be better."
+                    said.append(Note("tuning", text, advice="Search with `race: true` in place of halving."))
                 if not self.search.for_attacker and self._is_hopeless(method, standing.rankings[-1][standing.chosen]):
-                    said.append(
+                    text = (
                         f"no candidate learns under its worst {self.search.worst_over}, so noise chose the values and "
-                        "its other scores may be too low. Leave out worst_over to choose values for each."
+                        "its other scores may be too low."
                     )
+                    said.append(Note("tuning", text, advice="Leave out worst_over to choose values for each."))
                 for key in self.values(self.reported(method)):
                     tried, values = [candidate[key] for candidate in self.search.candidates], self.search.space[key]
                     said.append(edge_warning(key, tried[standing.chosen], tried, values, self._bounds(method, key)))
@@ -269,7 +268,8 @@ class SearchState:
                 results = [result for ranking in standing.rankings for result in ranking.values()]
                 reasons = [reason for reason in LOST if any(reason in result.lacking for result in results)]
                 said.append(f"no values were chosen, because every candidate has a run marked {' or '.join(reasons)}.")
-            lines += [Note(as_note(line, "tuning").code, f"{self.title(method)}: {line}") for line in said if line]
+            for note in (as_note(line, "tuning") for line in said if line):
+                lines.append(Note(note.code, f"{self.title(method, names)}: {note.fact}", advice=note.advice))
         cut = sum((status.early_end or {}).get("cause") == "stop_at" for _, status in self.runs.values())
         if cut and not self._targets:
             lines.append(
@@ -299,8 +299,9 @@ class SearchState:
         directions = self._metric.lower_is_better, lower_is_better(name, Score.of(self._evaluation))
         lines = weakest_attack_warnings(keys, name, *directions)
         if is_for_attacker(keys, *directions) and any(self._outcome(cell, None) == DIVERGED for cell in self.runs):
-            lines.append("This search is from a release that left out attacks that diverged. Submit it again.")
-        return [Note("weak attack", line) for line in lines]
+            text = "This search is from a release that left out attacks that diverged."
+            lines.append(Note("weak attack", text, advice="Submit it again."))
+        return lines
 
     def _is_hopeless(self, method: str, winner: Result) -> bool:
         """Return True if the worst case of a method's winner is hardly better than the initial model."""
