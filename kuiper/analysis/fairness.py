@@ -30,6 +30,10 @@ _OPTIONS = {
     "optimizer": "", "momentum": "momentum ", "weight_decay": "weight decay ",
     "lr": "learning rate ", "last_lr": "final learning rate ", "optimizer_state": "",
 }  # fmt: skip
+_TORCH_OPTIMIZERS = (
+    "Adadelta", "Adafactor", "Adagrad", "Adam", "Adamax", "AdamW", "ASGD", "LBFGS", "Muon", "NAdam", "RAdam", "RMSprop",
+    "Rprop", "SGD", "SparseAdam",
+)  # fmt: skip
 _STATES = {"kept": "optimizer state that lasts between rounds", "reset": "a new optimizer state in each round"}
 
 
@@ -77,6 +81,7 @@ def condition_notes(runs: Sequence[Measured]) -> list[Note]:
         *_note(UNEQUAL_DEFAULTS, columns, batch, partial(_default_work, runs=known)),
         *_note("different work", columns, batch, _work),
         *_note("different optimizers", columns, (), _optimizer),
+        *_unmeasured_optimizer_note(columns),
         *_note("different weighting", columns, aggregation, partial(_weights, runs=known)),
         *_note("different utilities", columns, ("selector",), _utility),
         *_initial_model_note(known),
@@ -223,6 +228,9 @@ def _optimizer(base: Measured, other: Measured) -> str:
     if not (other.has_own_loop or of_lightning) or not (names := list(filter(is_unexplained, _OPTIONS))):
         return ""
     usual, own = (", ".join(_option(name, run.conditions[name]) for name in names) for run in (base, other))
+    fact = f"{other.name} trains with {own}; {base.name} with {usual}."
+    if names == ["optimizer"] and other.conditions["optimizer"].removeprefix("Nesterov ") not in _TORCH_OPTIMIZERS:
+        return fact  # The user's own class is the method, which the remedy would remove.
     remedy = (
         "use the optimizer argument unchanged" if other.conf["local_update"] else "use the job's optimizer unchanged"
     )
@@ -231,8 +239,17 @@ def _optimizer(base: Measured, other: Measured) -> str:
     elif not base.has_own_loop and all(keys := [_key_of(name, base) for name in names]):
         lines = " and ".join(f"{key}: {show(other.conditions[name])}" for key, name in zip(keys, names, strict=True))
         remedy += f", or write {lines} for {base.name}"
-    fact = f"{other.name} trains with {own}; {base.name} with {usual}."
     return Note("different optimizers", fact, advice=f"For equal optimizers, {remedy}.")
+
+
+def _unmeasured_optimizer_note(columns: Sequence[Sequence[Measured]]) -> list[Note]:
+    """Return a note on the own loops that are compared with another method and stepped no `torch.optim.Optimizer`."""
+    compared = [run for column in columns for pair in _pairs(column, ()) for run in pair]
+    unmeasured = {run.folder: run.name for run in compared if run.has_own_loop and not run.conditions["optimizer"]}
+    names = first_few(sorted({*unmeasured.values()}))
+    fact = f"The optimizer of {names} could not be measured, so its learning rate may differ from the other rows'."
+    advice = "To have it measured, update the model with a torch.optim.Optimizer."
+    return [Note("unmeasured optimizer", fact, unmeasured, advice=advice)] if unmeasured else []
 
 
 def _option(name: str, value: Any) -> str:

@@ -42,6 +42,7 @@ KINDS = dict.fromkeys(LABELS, Kind(level=WARNING)) | {
     "different samples": Kind(level=WARNING),
     "different work": Kind({SCORE, TIME}),
     "different optimizers": Kind({SCORE}),
+    "unmeasured optimizer": Kind({SCORE}),
     "different weighting": Kind({SCORE}),
     "different utilities": Kind({SCORE, TIME}),
     "one initial model": Kind({SCORE}),
