@@ -7,7 +7,7 @@ import io
 import re
 import textwrap
 from collections.abc import Iterable, Mapping, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from itertools import groupby, zip_longest
 from typing import Any
 
@@ -78,6 +78,7 @@ class Grid:
         notes: sentences that belong to the numbers.
         keys: number of leading columns that name a row.
         above: a heading above each column's, which equal neighbours share; empty without a second level.
+        listing: a list of names and values, which stands between the table and its notes.
     """
 
     header: Sequence[str]
@@ -86,11 +87,19 @@ class Grid:
     notes: Sequence[str] = ()
     keys: int = 1
     above: Sequence[str] = ()
+    listing: Grid | None = None
 
     @classmethod
     def plain(cls, header: Sequence[str], rows: Iterable[Iterable[str]], caption: str, keys: int = 1) -> Grid:
         """Return a table without bold entries."""
         return cls(header, [[(text, False) for text in row] for row in rows], caption, keys=keys)
+
+    @property
+    def stacked(self) -> list[Grid]:
+        """The table and its listing as separate tables, of which the last has the notes."""
+        if self.listing is None:
+            return [self]
+        return [replace(self, notes=(), listing=None), replace(self.listing, notes=self.notes)]
 
     @property
     def flat_header(self) -> list[str]:
@@ -105,6 +114,8 @@ def spans(above: Sequence[str]) -> list[tuple[str, int]]:
 
 def markdown(grid: Grid) -> str:
     """Return a pipe table: the caption above it, the notes below."""
+    if grid.listing:
+        return "\n".join(markdown(part).lstrip("\n") for part in grid.stacked)
     rows = [[markdown_text(*entry) for entry in row] for row in grid.rows]
     cells = [[markdown_text(name) for name in grid.flat_header], *rows]
     caption, notes = markdown_text(grid.caption), [markdown_text(note) for note in grid.notes]
@@ -126,7 +137,7 @@ def markdown_text(text: str, bold: bool = False) -> str:
 def latex(grid: Grid, label: str = "") -> str:
     """Return a table environment for the packages booktabs and graphicx."""
     alignment = "l" * grid.keys + "c" * (len(grid.header) - grid.keys)
-    lines = latex_table(grid.header, grid.rows, alignment, grid.caption, grid.above, label, grid.notes)
+    lines = latex_table(grid.header, grid.rows, alignment, grid.caption, grid.above, label, grid.notes, grid.listing)
     return "\n".join([r"% Needs \usepackage{booktabs} and \usepackage{graphicx}.", *lines]) + "\n"
 
 
@@ -138,7 +149,7 @@ def latex_notes(notes: Sequence[str]) -> tuple[list[str], list[str]]:
 
 def latex_table(
     header: Sequence[str], rows: Sequence[Row], alignment: str, caption: str, above: Sequence[str] = (),
-    label: str = "", notes: Sequence[str] = (),
+    label: str = "", notes: Sequence[str] = (), listing: Grid | None = None,
 ) -> list[str]:  # fmt: skip
     """Return the lines of a table environment, over both columns of a paper or in small letters where it needs them.
 
@@ -146,9 +157,9 @@ def latex_table(
     """
     texts = [header, *([text for text, _ in row] for row in rows)]
     letters = sum(2 + max(map(len, SECOND_LINE.join(column).split(SECOND_LINE))) for column in zip(*texts, strict=True))
-    place = "table*" if letters > COLUMN else "table"
+    place = "table*" if letters > COLUMN or listing else "table"
     wide = letters > 2 * COLUMN
-    small = [r"\footnotesize"] if wide or len(rows) > ROWS else []
+    small = [r"\footnotesize"] if wide or listing or len(rows) > ROWS else []
     top, *lines = [
         " & ".join(_entry(*entry, side, room if wide else letters) for entry, side in zip(row, alignment, strict=True))
         + r" \\"
@@ -157,6 +168,7 @@ def latex_table(
     labelled = rf"\label{{{re.sub(r'[^A-Za-z0-9:._-]', '-', label)}}}" if label else ""
     facts, table = latex_notes(notes)
     heading, below = latex_caption(caption, facts)
+    below = [*_latex_listing(listing), *below] if listing else below
     shown = " ".join([heading, *below, *map(escaped, above), top, *lines])
     unknown = " ".join(dict.fromkeys(_BEYOND_PDFLATEX.findall(shown)))
     if unknown:
@@ -171,6 +183,23 @@ def latex_table(
             r"\bottomrule", r"\end{tabular}}", *(() if lines[first + at_once :] else below), rf"\end{{{place}}}",
         ]  # fmt: skip
     return table
+
+
+def side_by_side(listing: Grid) -> Grid:
+    """Return a list of names and values with its second half beside the first, which suits the width of a page."""
+    half = -(-len(listing.rows) // 2)
+    pairs = zip_longest(listing.rows[:half], listing.rows[half:], fillvalue=[("", False)] * 2)
+    return replace(listing, header=[*listing.header] * 2, rows=[[*left, *right] for left, right in pairs], keys=4)
+
+
+def _latex_listing(listing: Grid) -> list[str]:
+    folded = side_by_side(listing)
+    top, *lines = [
+        " & ".join(_entry(text, False, "l", ENTRY) for text in texts) + r" \\"
+        for texts in (folded.header, *([text for text, _ in row] for row in folded.rows))
+    ]
+    rules = [r"\toprule", top, r"\midrule", *lines, r"\bottomrule"]
+    return [r"\par\medskip", _FIT, r"\begin{tabular}{llll}", *rules, r"\end{tabular}}"]
 
 
 def latex_caption(caption: str, notes: Sequence[str] = ()) -> tuple[str, list[str]]:

@@ -1,25 +1,27 @@
-"""The set-up table: a paragraph with the conditions that all rows share, and a column for each that differs."""
+"""The set-up table: a column for each condition that differs between the rows, and a list of the shared ones."""
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
 from dataclasses import replace
 from statistics import fmean
 from typing import Any, NamedTuple
 
 from kuiper.analysis.cells import SEED
 from kuiper.analysis.comparison.table import Table
-from kuiper.analysis.formats import Grid, markdown
+from kuiper.analysis.fairness import Measured
+from kuiper.analysis.formats import Grid, markdown, side_by_side
 from kuiper.analysis.labels import show
 from kuiper.analysis.loading import load_chosen
 from kuiper.analysis.runs import Run
 from kuiper.analysis.study import Runs, notes_on
 from kuiper.analysis.tuning import choose
-from kuiper.analysis.units import number, size
+from kuiper.analysis.units import Unit, number
 from kuiper.compat.keys import with_defaults
 from kuiper.errors import KuiperError
 from kuiper.results.conditions import NAMES
-from kuiper.results.notes import ADVICE
+from kuiper.results.display_names import same_key, same_value
+from kuiper.results.notes import ADVICE, first_few
 
 SETUP, _UNKNOWN = "setup", "unknown"
 _DIGESTS = {"split": "split", "scored": "scored set", "initial_model": "initial model"}
@@ -30,6 +32,20 @@ _SCORED_ON = {
 _EXTREMES = {"smallest": min, "largest": max}
 _BESIDE_WORKERS = {"momentum": "optimizer momentum"}
 _COLUMNS_PER_PAGE = 7
+_KEYS = {
+    "nodes": "num_workers", "attackers": "num_byzantine", "fine-tuning steps": "fine_tune_steps",
+    "gradient clipping": "clip_grad_norm", "learning rate": "lr", "mean batch size": "batch_size",
+    "honest nodes per round": "clients_per_round",
+}  # fmt: skip
+"""The key that sets a condition, where that is not its heading with underscores."""
+_WRITTEN = (
+    "dataset", "model", "partition", "nodes", "attackers", "fine-tuning steps", "gradient clipping", "worker momentum",
+)  # fmt: skip
+"""Conditions that are read from the spec."""
+_LISTING = ("condition", "shared by all")
+_SAMPLED = ("samples", "steps", "epochs", "batch_size", "nodes", "bytes_in", "bytes_out")
+"""Means that depend on the clients that were drawn."""
+_SAMPLING_ERROR = 0.05
 _NONE = "none"
 """A condition with this text in all rows is left out."""
 
@@ -38,7 +54,7 @@ class Setup(NamedTuple):
     """The set-up of some runs.
 
     Attributes:
-        shown: `by_method`, or a list of the shared conditions if none differs.
+        shown: `by_method` with the list of the shared conditions, or only that list if none differs.
         by_method: a row for each method, and a column for each condition that differs.
         records: the conditions of each method in full precision.
     """
@@ -69,55 +85,123 @@ class SetupTable(Table):
         return self._setup.shown
 
 
+class _Row(NamedTuple):
+    """One configuration: its values on the axes, its measured runs, and its number of finished seeds."""
+
+    key: tuple[str, ...]
+    runs: list[Run]
+    seeds: int
+
+
 def setup_table(runs: Runs) -> Setup:
     """Return the set-up of some runs."""
     runs = runs.without_chosen()
-    axes, names = [axis for axis, values in runs.axes.items() if axis != SEED and values[1:]], runs.display_names
-    rows: dict[tuple[str, ...], list[Run]] = {}
-    for run in runs:
-        rows.setdefault(tuple(runs.axis(run, axis) for axis in axes), []).append(run)
-    finished = {key: _finished(rows[key]) for key in sorted(rows, key=lambda key: [*map(runs.position, axes, key)])}
-    rows = {key: [run for run in row if run.conditions["rounds"] is not None] or row for key, row in finished.items()}
-    means = [
-        {name: _over_seeds(name, [run.conditions[name] for run in row]) for name in NAMES} for row in rows.values()
-    ]
-    for name in _DIGESTS:
-        for mean, letter in zip(means, _letters(list(rows.values()), name), strict=True):
-            mean[name] = letter
-
+    axes = [axis for axis, values in runs.axes.items() if axis != SEED and len(values) > 1]
+    rows = _rows(runs, axes)
+    means = _means(rows)
     unit = "step" if all(run.unit == "step" and run.conditions["steps"] in (1, None) for run in runs) else "round"
-    texts = [_texts(mean, rows[key], len(finished[key]), unit) for mean, key in zip(means, rows, strict=True)]
-    if any(each["worker momentum"] != _NONE for each in texts):
-        texts = [{_BESIDE_WORKERS.get(name, name): text for name, text in each.items()} for each in texts]
-    different = [name for name in texts[0] if len({each[name] for each in texts}) > 1]
-    shared = {name: text for name, text in texts[0].items() if name not in different and text != _NONE}
-    keys = [[*map(names.value, axes, key)] or ["all runs"] for key in rows]
-    cells = [[*key, *(each[name] for name in different)] for key, each in zip(keys, texts, strict=True)]
-    grid = Grid(
-        header=[*([*map(names.key, axes)] or [""]), *different],
-        rows=[[(text, False) for text in row] for row in cells],
-        caption=" ".join(_caption(shared, different, unit)),
-        notes=[note for note in notes_on(runs) if note.level != ADVICE],
-        keys=len(keys[0]),
-    )
-    columns = [f"job_conf.{axis}" if axis in NAMES else axis for axis in axes]
-    records = [dict(zip(columns, key, strict=True)) | mean for key, mean in zip(rows, means, strict=True)]
-    return Setup(grid if different else replace(_listed(shared, unit), notes=grid.notes), grid, records)
+    shared, different = _split(_columns(axes, rows, means, unit))
 
-
-def _listed(shared: dict[str, str], unit: str) -> Grid:
-    """Return a table with a row for each known condition, all of which the runs share."""
+    notes = [*_notes(runs, shared), *(note for note in notes_on(runs) if note.level != ADVICE)]
+    caption = " ".join(_caption(shared, different, unit))
+    by_method = _by_method(runs, axes, rows, different)
     known = {name: text for name, text in shared.items() if text != _UNKNOWN and name not in _DIGESTS.values()}
-    others = {name: text for name, text in shared.items() if name not in known}
-    return Grid.plain(["condition", "shared by all"], known.items(), " ".join(_caption(others, (), unit)))
+    listing = Grid.plain(_LISTING, known.items(), "")
+    shown = replace(by_method, listing=listing) if different else listing
+    return Setup(replace(shown, caption=caption, notes=notes), by_method, _records(axes, rows, means))
+
+
+def _rows(runs: Runs, axes: Sequence[str]) -> list[_Row]:
+    groups: dict[tuple[str, ...], list[Run]] = {}
+    for run in runs:
+        groups.setdefault(tuple(runs.axis(run, axis) for axis in axes), []).append(run)
+    rows = []
+    for key in sorted(groups, key=lambda key: [*map(runs.position, axes, key)]):
+        finished = _finished(groups[key])
+        measured = [run for run in finished if run.conditions["rounds"] is not None]
+        rows.append(_Row(key, measured or finished, len(finished)))
+    return rows
+
+
+def _means(rows: Sequence[_Row]) -> list[dict[str, Any]]:
+    """Return the conditions of each row over its seeds, with letters for the digests."""
+    means = [{name: _over_seeds(name, [run.conditions[name] for run in row.runs]) for name in NAMES} for row in rows]
+    for name in _DIGESTS:
+        for mean, letter in zip(means, _letters([row.runs for row in rows], name), strict=True):
+            mean[name] = letter
+    return means
+
+
+def _records(axes: Sequence[str], rows: Sequence[_Row], means: Sequence[dict[str, Any]]) -> list[dict[str, Any]]:
+    columns = [f"job_conf.{axis}" if axis in NAMES else axis for axis in axes]
+    return [dict(zip(columns, row.key, strict=True)) | mean for row, mean in zip(rows, means, strict=True)]
+
+
+def _columns(
+    axes: Sequence[str], rows: Sequence[_Row], means: Sequence[dict[str, Any]], unit: str
+) -> dict[str, list[str]]:
+    """Return the text of each row under each heading, without the conditions that an axis shows."""
+    pooled = _pooled(means)
+    units = {name: Unit.of((mean[name] for mean in means), "B") for name in ("bytes_in", "bytes_out")}
+    texts = [
+        _choices(row.runs[0], axes) | _texts(mean | pooled, row.runs, row.seeds, unit, units)
+        for row, mean in zip(rows, means, strict=True)
+    ]
+    has_worker_momentum = any(each["worker momentum"] != _NONE for each in texts)
+    columns = {}
+    for name in texts[0]:
+        heading = _BESIDE_WORKERS.get(name, name) if has_worker_momentum else name
+        column = [each[name] for each in texts]
+        if not any(_repeats(name, column, axis, [row.key[at] for row in rows]) for at, axis in enumerate(axes)):
+            columns[heading] = column
+    return columns
+
+
+def _pooled(means: Sequence[dict[str, Any]]) -> dict[str, float]:
+    """Return one mean for each condition in which the rows differ only by sampling. Whole numbers were set."""
+    pooled = {}
+    for name in _SAMPLED:
+        values = [mean[name] for mean in means]
+        if None in values or not any(value % 1 for value in values):
+            continue
+        if max(values) - min(values) <= _SAMPLING_ERROR * max(values):
+            pooled[name] = fmean(values)
+    return pooled
+
+
+def _repeats(heading: str, column: Sequence[str], axis: str, values: Sequence[str]) -> bool:
+    """Return True if an axis sets a condition, and its values say what the condition's column would say."""
+    if axis.rpartition(".")[2] != _KEYS.get(heading, heading.replace(" ", "_")):
+        return False
+    if heading in _WRITTEN:
+        return "." not in axis
+    return all(same_value(text.replace(",", "").lower(), value) for text, value in zip(column, values, strict=True))
+
+
+def _split(columns: dict[str, list[str]]) -> tuple[dict[str, str], dict[str, list[str]]]:
+    """Return the conditions that all rows share, and the columns of the others."""
+    different = {name: column for name, column in columns.items() if len(set(column)) > 1}
+    shared = {name: column[0] for name, column in columns.items() if name not in different and column[0] != _NONE}
+    return shared, different
+
+
+def _by_method(runs: Runs, axes: Sequence[str], rows: Sequence[_Row], different: dict[str, list[str]]) -> Grid:
+    names = runs.display_names
+    keys = [*map(names.key, axes)] or [""]
+    texts = []
+    for row, *conditions in zip(rows, *different.values(), strict=True):
+        texts.append([*([*map(names.value, axes, row.key)] or ["all runs"]), *conditions])
+    return Grid.plain([*keys, *different], texts, "", len(keys))
 
 
 def for_page(grid: Grid) -> Grid:
-    """Return the table with a column per method if it has more conditions than a page has room for."""
+    """Fit the table to a page: fold a list, and give each method a column if the conditions are too many."""
+    if grid.listing is None:
+        return side_by_side(grid)
     if len(grid.header) <= max(_COLUMNS_PER_PAGE, 1 + len(grid.rows)):
         return grid
     header, *rows = zip(grid.header, *([text for text, _ in row] for row in grid.rows), strict=True)
-    return replace(Grid.plain(header, rows, grid.caption), notes=grid.notes)
+    return replace(Grid.plain(header, rows, grid.caption), notes=grid.notes, listing=grid.listing)
 
 
 def anonymous_setup(name: str, clean: Callable[[str], str]) -> str:
@@ -126,8 +210,11 @@ def anonymous_setup(name: str, clean: Callable[[str], str]) -> str:
         grid = setup_table(choose(load_chosen([name]))[0]).shown
     except KuiperError:  # An artifact may hold failed runs.
         return "These runs have no results.\n"
-    rows = ([clean(text) for text, _ in row] for row in grid.rows)
-    return markdown(Grid.plain(grid.header, rows, grid.caption, grid.keys))
+
+    def cleaned(part: Grid) -> Grid:
+        return Grid.plain(part.header, ([clean(text) for text, _ in row] for row in part.rows), part.caption, part.keys)
+
+    return markdown(replace(cleaned(grid), listing=grid.listing and cleaned(grid.listing)))
 
 
 def _finished(runs: list[Run]) -> list[Run]:
@@ -163,7 +250,22 @@ def _letters(rows: Sequence[Sequence[Run]], name: str) -> Iterator[str | None]:
         yield chr(ord("A") + index % 26) + str(index // 26 or "")
 
 
-def _texts(mean: dict[str, Any], row: Sequence[Run], seeds: int, unit: str) -> dict[str, str]:
+def _choices(run: Run, axes: Sequence[str]) -> dict[str, str]:
+    """Return the dataset, the model and the partition, the last two with the numeric parameter that comes first."""
+    texts = {}
+    for group in ("dataset", "model", "partition"):
+        choice = run.config["conf"].get(group) or {}
+        texts[group] = run.display_names.value(group, choice.get("_name_", _UNKNOWN))
+        name = next((name for name in choice if not name.startswith("_")), "")
+        is_axis = any(same_key(axis, f"{group}.{name}") for axis in axes)
+        if group != "dataset" and not is_axis and show(choice.get(name))[:1].isdecimal():
+            texts[group] += f" ({name} = {show(choice[name])})"
+    return texts
+
+
+def _texts(
+    mean: dict[str, Any], row: Sequence[Run], seeds: int, unit: str, units: Mapping[str, Unit]
+) -> dict[str, str]:
     """Return the entries of a row by their headings. A few settings that change the score stand beside the rest."""
     conf, buffers = with_defaults(row[0].config["conf"]), row[0].inferred.get("buffers")
 
@@ -206,8 +308,8 @@ def _texts(mean: dict[str, Any], row: Sequence[Run], seeds: int, unit: str) -> d
         "weight decay": text("weight_decay"),
         "learning rate": " to ".join(dict.fromkeys([text("lr"), text("last_lr")])),
         "gradient clipping": show(conf["clip_grad_norm"]),
-        f"received per {unit}": text("bytes_in", size),
-        f"sent per {unit}": text("bytes_out", size),
+        f"received per {unit}": text("bytes_in", units["bytes_in"].text),
+        f"sent per {unit}": text("bytes_out", units["bytes_out"].text),
         "tuning candidates": text("candidates"),
     }
 
@@ -222,19 +324,23 @@ def _transform_name(entry: Any) -> str:
     return str(entry.get("_target_", entry) if isinstance(entry, dict) else entry).rpartition(".")[2]
 
 
-def _caption(shared: dict[str, str], different: Sequence[str], unit: str) -> Iterator[str]:
+def _caption(shared: Mapping[str, str], different: Collection[str], unit: str) -> Iterator[str]:
     yield "Measured set-up, as means over seeds."
     if same := [name for name in _DIGESTS.values() if shared.get(name, _UNKNOWN) != _UNKNOWN]:
         yield f"Identical within each seed: {', '.join(same)}."
-    if known := [f"{name} = {text}" for name, text in shared.items() if text != _UNKNOWN and name not in same]:
-        yield f"Shared by all: {'; '.join(known)}."
+    if any(name in different for name in _DIGESTS.values()):
+        yield "Equal letters mean identical samples or weights."
+    yield f"Local work is per honest node and {unit}. Samples held: a node's median (range)."
+
+
+def _notes(runs: Runs, shared: Mapping[str, str]) -> Iterator[str]:
+    """Yield sentences on what the table cannot show."""
     if missing := [name for name, text in shared.items() if text == _UNKNOWN]:
         yield f"Unknown: {', '.join(missing)}."
-    if any(name in different for name in _DIGESTS.values()):
-        yield "Equal letters mean identical samples or weights within each seed."
-    yield (
-        f"Local work is what one honest node does in one {unit}. It does not count samples that a method adds to a "
-        "batch. Samples held is the median size of a node's training set, with any range over nodes and seeds in "
-        "parentheses. The main class is a node's most frequent class, and its share is the median over nodes. "
-        "Traffic is measured at the server, or summed over all peers."
-    )
+    recorded = [run for run in runs if run.conditions["split"]]
+    measured = [Measured(run.folder, run.config, run.conditions, run.inferred) for run in recorded]
+    if own := dict.fromkeys(run.name for run in measured if run.has_own_loop):
+        yield (
+            f"Anything else that the training loop of {first_few([*own])} does, such as clipping gradients or adding "
+            "samples to a batch, is not measured."
+        )

@@ -64,6 +64,11 @@ class Section:
     title: str
     parts: Sequence[str | Grid | Picture | Listing]
 
+    @property
+    def stacked(self) -> list[str | Grid | Picture | Listing]:
+        """The parts, with the listing of a table as a table of its own."""
+        return [each for part in self.parts for each in (part.stacked if isinstance(part, Grid) else [part])]
+
 
 def without_repeats(sections: Sequence[Section], shown: Sequence[str] = ()) -> Iterator[Section]:
     """Yield the sections with each note only where it first occurs, and without those that are already `shown`."""

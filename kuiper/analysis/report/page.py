@@ -35,7 +35,7 @@ def _lines(report: Report) -> Iterator[str]:
     yield f"<nav>{' '.join(links)}</nav>\n<main>"
     for section in without_repeats(report.sections, report.warnings):
         yield f'<section id="{_anchor(section)}">\n<h2>{escape(section.title)}</h2>'
-        for part in section.parts:
+        for part in section.stacked:
             yield from _part(part)
         yield "</section>"
     yield "</main>\n</body>\n</html>\n"

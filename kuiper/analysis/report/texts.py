@@ -20,7 +20,7 @@ def markdown(report: Report, figures: Figures) -> str:
     lines += [line for warning in report.warnings for line in (f"> {markdown_text(warning)}", "")]
     for section in without_repeats(report.sections, report.warnings):
         lines += [f"## {markdown_text(section.title)}", ""]
-        for part in section.parts:
+        for part in section.stacked:
             lines += [*_markdown(part, figures), ""]
     return "\n".join(lines)
 
@@ -33,7 +33,7 @@ def _markdown(part: str | Grid | Picture | Listing, figures: Figures) -> Iterato
         fence = "`" * max(3, 1 + max(map(len, re.findall("`+", part.text)), default=0))
         yield f"{markdown_text(part.title)}:\n\n{fence}\n{part.text}\n{fence}"
     elif isinstance(part, Grid):
-        yield f"{markdown_text(part.caption)}\n"
+        yield from [f"{markdown_text(part.caption)}\n"] if part.caption else []
         yield f"| {' | '.join(markdown_text(name) for name in part.flat_header)} |"
         yield f"|{'|'.join('---' if index < part.keys else '---:' for index in range(len(part.header)))}|"
         for row in part.rows:
@@ -56,7 +56,9 @@ def latex(report: Report, figures: Figures) -> str:
                 lines += _latex_figure(part, figures[part.name])
             elif isinstance(part, Grid):
                 alignment = "l" * part.keys + "r" * (len(part.header) - part.keys)
-                lines += latex_table(part.header, part.rows, alignment, part.caption, part.above, notes=part.notes)
+                lines += latex_table(
+                    part.header, part.rows, alignment, part.caption, part.above, "", part.notes, part.listing
+                )
             elif isinstance(part, str):
                 lines.append(escaped(part))
     return "\n".join(lines) + "\n"
