@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import copy
+from bisect import bisect_right
 from collections import Counter
 from collections.abc import Collection, Mapping, Sequence
 from dataclasses import dataclass, replace
@@ -93,7 +94,24 @@ class Curve:
         missing = next((run for run, one in zip(self.runs, found, strict=True) if not one), None)
         if missing is not None:
             raise UsageError(f"{missing.folder} has no record of {x}", "draw against steps with --x step")
+        if x is X.ROUND:
+            return tuple(map(float, self.rounds))
         return _mean([_at(self.rounds, run, one) for run, one in zip(self.runs, found, strict=True)])
+
+    @property
+    def common_points(self) -> int:
+        """The number of points up to the end of the shortest run. Only a `continued` curve has more."""
+        return bisect_right(self.rounds, min(run.rounds[-1] for run in self.runs))
+
+    def continued(self) -> Curve:
+        """Return the curve as it is drawn: up to the end of its longest run.
+
+        A run that has ended keeps its last score, time and traffic. The last point is therefore the entry of a table.
+        """
+        own_rounds = [(set(run.rounds), run.rounds[-1]) for run in self.runs]
+        every = sorted(set().union(*(rounds for rounds, _ in own_rounds)))
+        kept = [step for step in every if all(step in rounds or step > last for rounds, last in own_rounds)]
+        return replace(self, **_means(self.runs, tuple(kept)))
 
     @property
     def state(self) -> str:
@@ -175,7 +193,9 @@ def average(loaded: Sequence[Run]) -> list[Curve]:
 
 def repeats(curves: Sequence[Curve], x: X, other: X) -> bool:
     """Return True if one axis only rescales the other, as time and bytes do when all steps cost the same."""
-    first, second = (np.concatenate([curve.along(axis) for curve in curves]) for axis in (x, other))
+    first, second = (
+        np.concatenate([curve.along(axis)[: curve.common_points] for curve in curves]) for axis in (x, other)
+    )
     return bool(np.abs(first * second.max() - second * first.max()).max() <= SAME * first.max() * second.max())
 
 
@@ -245,7 +265,6 @@ def mean_curve(group: Sequence[Run]) -> Curve:
     finished = [run for run in eligible if run.has_ended_early or (run.state and is_counted(run))]
     runs = tuple(run for run in eligible if run.rounds[-1] == last or run in finished)
     rounds = tuple(sorted(set.intersection(*(set(run.rounds) for run in runs))))  # budgets end at a step of each seed
-    values = np.array([_at(rounds, run, run.values) for run in runs])
     config = copy.deepcopy(runs[0].config)
     if len(group) > 1:
         job = config["job"]
@@ -255,21 +274,29 @@ def mean_curve(group: Sequence[Run]) -> Curve:
         runs=runs,
         left_out=tuple(run for run in group if run not in runs),
         config=config,
-        rounds=rounds,
-        clock=_mean([_at(rounds, run, run.clock) for run in runs]),
         score=runs[0].score,
-        values=_mean(values),
-        values_ci=tuple(half_width(values).tolist()) if len(runs) > 1 else (),
-        worst=_mean([_at(rounds, run, run.worst) for run in runs]) if all(run.worst for run in runs) else (),
         virtual=runs[0].virtual,
         unit=runs[0].unit,
+        **_means(runs, rounds),
     )
 
 
+def _means(runs: Sequence[Run], rounds: tuple[int, ...]) -> dict[str, Any]:
+    """Return the fields of a curve that have an entry for each of the rounds."""
+    values = np.array([_at(rounds, run, run.values) for run in runs])
+    return {
+        "rounds": rounds,
+        "clock": _mean([_at(rounds, run, run.clock) for run in runs]),
+        "values": _mean(values),
+        "values_ci": tuple(half_width(values).tolist()) if len(runs) > 1 else (),
+        "worst": _mean([_at(rounds, run, run.worst) for run in runs]) if all(run.worst for run in runs) else (),
+    }
+
+
 def _at(rounds: Sequence[int], run: Run, values: Sequence[float]) -> list[float]:
-    """Select the entries at some rounds from a sequence of a run."""
+    """Select the entries at some rounds from a sequence of a run. After its end, its last entry counts."""
     by_round = dict(zip(run.rounds, values, strict=True))
-    return [by_round[step] for step in rounds]
+    return [by_round[min(step, run.rounds[-1])] for step in rounds]
 
 
 def _mean(values_rt: Any) -> tuple[float, ...]:

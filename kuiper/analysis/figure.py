@@ -243,7 +243,7 @@ def _lines(shown: _Selection, panels: str | None, is_named_by_axes: bool, best_s
             curves = with_names(sorted(curves, key=position), runs, panels, runs.display_names)
         if best_so_far:
             curves = [*map(_best_so_far, curves)]
-        lines.append(curves)
+        lines.append([curve.continued() for curve in curves])
     return lines
 
 

@@ -12,7 +12,7 @@ from kuiper.analysis.clocks import TIMES, time_marks
 from kuiper.analysis.curves import Curve, runs_of
 from kuiper.analysis.outcomes import Target, is_censored, result_of
 from kuiper.analysis.runs import X
-from kuiper.analysis.style import BROKE, ENDS, FAINT, GOES_ON, GREY, INK, Size, blended, line_style
+from kuiper.analysis.style import BROKE, ENDS, FAINT, GOES_ON, GREY, HELD, INK, Size, blended, line_style
 from kuiper.analysis.units import scale
 from kuiper.results.caveats import counted_labels
 
@@ -29,6 +29,7 @@ DECADES = 1000.0  # the largest value over the smallest from which on an axis is
 APART = 20.0  # the most bytes of a step over the fewest from which on their axis is logarithmic
 FEW = 3  # lines that are drawn bold
 MOST_MARKERS, MOST_ON_PAPER = 41, 12  # on one line; with more evaluations, only some are marked
+HELD_TEXT = "vertical bar: from there on, seeds that have ended keep their last score"
 
 Limits = tuple[float | None, float | None]
 
@@ -239,7 +240,8 @@ def _line(
     for marker, index in (mark for mark in _marks(curve) if visible[mark[1]]):
         axes.plot(
             x[index], min(max(curve.values[index], bottom), top), marker, color=colour, zorder=4, clip_on=False,
-            markersize=2 * size.marker, markerfacecolor="none", markeredgewidth=0.3 * size.marker,
+            markersize=(4 if marker == HELD else 2) * size.marker, markerfacecolor="none",
+            markeredgewidth=0.3 * size.marker,
         )  # fmt: skip
 
 
@@ -269,6 +271,8 @@ def _marks(curve: Curve) -> list[tuple[str, int]]:
     broken = [run.diverged for run in curve.runs if run.diverged is not None]
     if broken:
         marks.append((BROKE, next((index for index in finite if curve.rounds[index] >= min(broken)), finite[-1])))
+    if curve.common_points < len(curve.rounds) and curve.common_points - 1 in finite:
+        marks.append((HELD, curve.common_points - 1))
     if curve.state not in ("SUCCEEDED", ""):
         marks.append((ENDS.get(curve.state, GOES_ON), finite[-1]))
     return list(dict.fromkeys(marks))
@@ -350,4 +354,5 @@ def marks_note(curves: Sequence[Curve]) -> str:
     """Return the meaning of the marks of a picture; "" without any."""
     shown = {marker for curve in curves for marker, _ in _marks(curve)}
     words = {BROKE: "cross: failed or diverged", ENDS["STOPPED"]: "square: stopped", GOES_ON: "circle: not ended"}
+    words[HELD] = HELD_TEXT
     return ", ".join(word for marker, word in words.items() if marker in shown)

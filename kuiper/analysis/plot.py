@@ -113,6 +113,7 @@ def draw(
     Args:
         opaque: without transparency.
     """
+    curves = [curve.continued() for curve in curves]
     shown = [x] if x else default_axes(time_axis(runs_of(curves)), width)
     with styled(SIZES[width]):
         if width is None:

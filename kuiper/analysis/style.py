@@ -23,7 +23,7 @@ INK, GREY, FAINT = "#202020", "#595959", "#E6E6E6"
 FORMATS = {".png": "png", ".pdf": "pdf", ".svg": "svg", ".eps": "eps"}
 ENDS = {"FAILED": "x", "LOST": "x", "STOPPED": "s"}
 """Markers of the last evaluation of a run that did not succeed; any other state: of one that goes on."""
-GOES_ON, BROKE = "o", "x"
+GOES_ON, BROKE, HELD = "o", "x", "|"
 
 
 class Width(StrEnum):

@@ -19,7 +19,7 @@ from kuiper.analysis.grid import Panel, grid
 from kuiper.analysis.headline import capitalised
 from kuiper.analysis.notes import collect, quantities
 from kuiper.analysis.outcomes import SETBACKS, Target, final, result_of
-from kuiper.analysis.panels import View
+from kuiper.analysis.panels import HELD_TEXT, View
 from kuiper.analysis.report.document import Grid, Picture
 from kuiper.analysis.report.layout import Layout, sentence
 from kuiper.analysis.runs import Run, X
@@ -139,7 +139,9 @@ def _marks(curves: Sequence[Curve]) -> Iterator[str]:
     for label in counted_labels((run.caveats for run in runs), len(runs)):
         yield f"{capitalised(label)}."
     if early := sum(run.has_ended_early for run in runs):
-        yield f"Runs that ended early: {early}; a mean ends with its shortest run."
+        yield f"Runs that ended early: {early}."
+    if any(curve.common_points < len(curve.rounds) for curve in curves):
+        yield f"{capitalised(HELD_TEXT)}."
 
 
 def _about_target(target: Target | None) -> Iterator[str]:
@@ -171,15 +173,16 @@ def _facets(runs: Runs, layout: Layout) -> list[_Facet]:
 
 def _line(group: Sequence[Run]) -> Curve | None:
     """Return the curve of the runs that one entry of a table counts. Without any, failed runs are drawn and marked."""
-    return mean_curve(group) if any(not run.is_excluded for run in group) else None
+    return mean_curve(group).continued() if any(not run.is_excluded for run in group) else None
 
 
 def _thinned(curve: Curve) -> Curve:
-    """Return a curve with at most `MOST_POINTS` of its evaluations, the first and the last among them."""
+    """Return a curve with about `MOST_POINTS` of its points: also the first, the last and the last common one."""
     count = len(curve.rounds)
     if count <= MOST_POINTS:
         return curve
-    kept = np.unique(np.linspace(0, count - 1, MOST_POINTS).round().astype(int))
+    evenly = np.linspace(0, count - 1, MOST_POINTS).round().astype(int)
+    kept = np.union1d(evenly, [curve.common_points - 1])
 
     def some(values: Sequence[float]) -> tuple[float, ...]:
         return tuple(values[index] for index in kept) if values else ()
