@@ -36,8 +36,8 @@ TABLE = {
     ),
     "display": Layer(
         "Progress in a terminal or notebook",
-        "agent analysis.fairness analysis.notes analysis.runs analysis.study analysis.tables cluster results "
-        "spec.search_plan spec.study",
+        "agent analysis.chosen analysis.fairness analysis.notes analysis.runs analysis.study analysis.tables "
+        "analysis.units cluster results spec.search_plan spec.study",
     ),
     "analysis": Layer(
         "Tables, statistics, plots and reports",

@@ -15,7 +15,7 @@ from kuiper.analysis.curves import mean_and_half_width, seed_of
 from kuiper.analysis.measures import describe
 from kuiper.analysis.notes import quantities
 from kuiper.analysis.outcomes import COSTS, SETBACKS, Target, is_censored, outcome
-from kuiper.analysis.runs import X
+from kuiper.analysis.runs import Run, X
 from kuiper.analysis.statistics import LEVEL, holm, paired_p
 from kuiper.analysis.study import Cell, Runs, Untuned
 from kuiper.errors import UsageError
@@ -232,6 +232,16 @@ def entries(
         if marks and seed in entry.values:
             entry.marks[seed] = sorted({*entry.marks.get(seed, ()), *marks})
     return made
+
+
+def cost_entry(runs: Iterable[Run], target: Target, x: X) -> Entry:
+    """Return the cost of a target on one axis for the runs of one configuration, by their index, as a table has it."""
+    runs = list(runs)
+    outcomes: dict[int, dict[str | None, Outcome]] = {at: {None: target.cost(run, x)} for at, run in enumerate(runs)}
+    entry = _entry(outcomes, cost_named("steps_to_target", target, ""), is_cost=True)
+    marks = {index: target.marks(run, x) for index, run in enumerate(runs) if index in entry.values}
+    entry.marks = {index: labels for index, labels in marks.items() if labels}
+    return entry
 
 
 def _outcomes(runs: Runs, score: Score, target: Target | None, x: X) -> Iterable[tuple[Cell, Any, Outcome]]:

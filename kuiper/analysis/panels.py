@@ -10,7 +10,8 @@ from typing import TYPE_CHECKING
 from kuiper.analysis.bands import default_band, edges
 from kuiper.analysis.clocks import TIMES, time_marks
 from kuiper.analysis.curves import Curve, runs_of
-from kuiper.analysis.outcomes import Target, is_censored, result_of
+from kuiper.analysis.entries import cost_entry
+from kuiper.analysis.outcomes import Target
 from kuiper.analysis.runs import X
 from kuiper.analysis.style import BROKE, ENDS, FAINT, GOES_ON, GREY, HELD, INK, Size, blended, line_style
 from kuiper.analysis.units import scale
@@ -101,8 +102,8 @@ def draw_panel(
             BAND if len(curves) <= FEW else BAND / 2,
         )
         if view.target is not None:
-            costs = result_of(Target(curve.score, view.target).cost(run, x) for run in runs_of([curve]))
-            if costs.mean is not None and not is_censored(costs) and view.shows(costs.mean):
+            costs = cost_entry(runs_of([curve]), Target(curve.score, view.target), x)
+            if costs.mean is not None and view.shows(costs.mean):
                 style = line_style(index) | {"markersize": 1.7 * size.marker, "markeredgecolor": INK}
                 axes.plot(costs.mean / divisor, view.target, **style, zorder=5, clip_on=False)
                 last = max(last, costs.mean / divisor)

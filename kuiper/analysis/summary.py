@@ -10,7 +10,8 @@ from typing import Any
 from kuiper._base.score import Score
 from kuiper._base.score.names import stop_target
 from kuiper.analysis.curves import Curve, mean_and_half_width, runs_of, seed_of, shared_score
-from kuiper.analysis.outcomes import Target, final, is_censored, is_counted, result_of
+from kuiper.analysis.entries import cost_entry
+from kuiper.analysis.outcomes import Target, final, is_counted
 from kuiper.analysis.runs import X
 from kuiper.record.plain import finite
 from kuiper.results.caveats import counted_labels
@@ -67,10 +68,10 @@ def near(score: Score, best: float) -> float:
 def _row(curve: Curve, target: Target, has_train_clock: bool) -> dict[str, Any]:
     score = curve.score
     every = [replace(run, _included=True) for run in curve.runs] + list(curve.left_out)
-    times = result_of(target.cost(run, X.TIME) for run in every)
-    train_times = result_of(target.cost(run, X.TRAIN) for run in every if has_train_clock)
+    times = cost_entry(every, target, X.TIME)
+    train_times = cost_entry(every if has_train_clock else (), target, X.TRAIN)
     train_clock = list(curve.along(X.TRAIN)) if has_train_clock else None
-    marks = counted_labels((target.marks(every[index], X.TIME) for index in times.values), len(times.values))
+    marks = counted_labels(times.marks.values(), times.count)
     listed = [*curve.runs, *(run for run in curve.left_out if final(run) in LOST)]
     row = {
         "label": curve.label,
@@ -87,11 +88,13 @@ def _row(curve: Curve, target: Target, has_train_clock: bool) -> dict[str, Any]:
         "bytes": sum(run.bytes for run in curve.runs) / len(curve.runs),
         "rounds": curve.rounds[-1],
         "target": target.value,
-        "reached": len(times.values),
-        **_mean("time_to_target", [] if is_censored(times) else list(times.values.values())),
-        **_mean("train_time_to_target", [] if is_censored(times) else list(train_times.values.values())),
+        "reached": times.count,
+        "time_to_target": times.mean,
+        "time_to_target_ci": times.half_width,
+        "train_time_to_target": train_times.mean,
+        "train_time_to_target_ci": train_times.half_width,
         "train_clock": train_clock[-1] if train_clock else None,
-        "target_mark": ", ".join(filter(None, [times.mark, *marks])),
+        "target_mark": ", ".join(filter(None, [times.result.mark, *marks])),
         "disturbances": {str(run.folder): list(run.disturbances) for run in every if run.disturbances},
         "states": [run.state for run in listed],
         "diverged": [run.diverged for run in listed],

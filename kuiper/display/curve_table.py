@@ -3,10 +3,11 @@
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from typing import Any
 
 from kuiper._base.score import Score
+from kuiper.analysis.units import Unit
 from kuiper.display.fitted_table import FittedTable
 from kuiper.display.output import console
 from kuiper.results.caveats import counted_labels
@@ -19,32 +20,49 @@ def print_table(rows: Sequence[Mapping[str, Any]], final_only: bool = False) -> 
     Args:
         final_only: omit the best value and the time to the target, for a number that training does not improve.
     """
-    table = FittedTable(box=None, pad_edge=False)
     score = Score.of(rows[0])
-    target = f"{rows[0]['target']:g} {score.unit}".rstrip()
-    training = any(row["train_clock"] is not None and not row["virtual"] for row in rows)
-    time, word = ("train_time_to_target", "training time") if training else ("time_to_target", "time")
-    columns = ["configuration", "seeds", "state", score.label, *(() if final_only else ("best", f"{word} to {target}"))]
-    for column in columns:
-        table.add_column(column, overflow="fold")
-    for row in rows:
-        count, all_seeds = len(row["seeds"]), len(row["seeds"]) + len(row["left_out"])
-        excluded = len(row.get("degraded", {}).keys() & set(row["left_out"]))
-        unit = "s simulated" if row["virtual"] else "s"
-        form = ",.0f" if (row[time] or 0) >= 100 else ".3g"
-        cells = [
-            row["label"], f"{count} of {all_seeds}" if row["left_out"] else str(count), _state(row),
-            _with_interval(row, score.name, score.form, score.unit, "mark" if row["left_out"] else ""),
-            _with_interval(row, f"best_{score.name}", score.form, score.unit),
-            _with_interval(row, time, form, unit, "target_mark")
-            or _reached(row['reached'], all_seeds - excluded),
-        ]  # fmt: skip
-        table.add_row(*cells[: len(columns)])
+    columns = {
+        "configuration": [row["label"] for row in rows],
+        "seeds": [*map(_seeds, rows)],
+        "state": [*map(_state, rows)],
+        score.label: [_score(row, score.name, score, row["mark"] if row["left_out"] else "") for row in rows],
+    }
+    if not final_only:
+        columns["best"] = [_score(row, f"best_{score.name}", score) for row in rows]
+        columns |= _time_column(rows, score)
+    table = FittedTable(box=None, pad_edge=False)
+    for heading in columns:
+        table.add_column(heading, overflow="fold")
+    for texts in zip(*columns.values(), strict=True):
+        table.add_row(*texts)
     console().print(table)
+    if any(row[f"{score.name}_ci"] is not None for row in rows):
+        console().print("±: the 95% confidence interval of the mean over the seeds")
 
 
-def _reached(reached: int, count: int) -> str:
-    return f"reached by {reached} of {count}" if reached else "not reached"
+def _seeds(row: Mapping[str, Any]) -> str:
+    count = len(row["seeds"])
+    return f"{count} of {count + len(row['left_out'])}" if row["left_out"] else str(count)
+
+
+def _score(row: Mapping[str, Any], key: str, score: Score, mark: str = "") -> str:
+    return _with_interval(row, key, f"{{:{score.form}}}".format, score.unit, mark)
+
+
+def _time_column(rows: Sequence[Mapping[str, Any]], score: Score) -> dict[str, list[str]]:
+    """Return the heading and the texts of the times to the target, all in one unit."""
+    is_training = any(row["train_clock"] is not None and not row["virtual"] for row in rows)
+    key, word = ("train_time_to_target", "training time") if is_training else ("time_to_target", "time")
+    unit, texts = Unit.of((row[key] for row in rows), "s"), []
+    for row in rows:
+        name = f"{unit.name} simulated" if row["virtual"] else unit.name
+        texts.append(_with_interval(row, key, unit.number, name, row["target_mark"]) or _reached(row))
+    return {f"{word} to {rows[0]['target']:g} {score.unit}".rstrip(): texts}
+
+
+def _reached(row: Mapping[str, Any]) -> str:
+    counted = [folder for folder in row["left_out"] if folder not in row["degraded"]]
+    return f"reached by {row['reached']} of {len(row['seeds']) + len(counted)}" if row["reached"] else "not reached"
 
 
 def _state(row: Mapping[str, Any]) -> str:
@@ -68,9 +86,9 @@ def _state(row: Mapping[str, Any]) -> str:
     return ", ".join([*said, *counted_labels(row.get("caveats", ()), count)])
 
 
-def _with_interval(row: Mapping[str, Any], key: str, form: str, unit: str, mark: str = "") -> str:
-    """A mean, its half-width and the row's entry `mark`; '' without a mean."""
+def _with_interval(row: Mapping[str, Any], key: str, form: Callable[[float], str], unit: str, mark: str) -> str:
+    """Return a mean with its half-width, unit and mark; "" without a mean."""
     if row[key] is None:
         return ""
-    half = "" if row[f"{key}_ci"] is None else f" ± {row[f'{key}_ci']:{form}}"
-    return f"{row[key]:{form}}{half} {unit}".rstrip() + (f" ({row[mark]})" if row.get(mark) else "")
+    half = "" if row[f"{key}_ci"] is None else f" ± {form(row[f'{key}_ci'])}"
+    return f"{form(row[key])}{half} {unit}".rstrip() + (f" ({mark})" if mark else "")

@@ -16,10 +16,11 @@ from kuiper.analysis.outcomes import COSTS
 from kuiper.analysis.panels import View
 from kuiper.analysis.report.budgets import budget_grids
 from kuiper.analysis.report.clients import differing, participation_grid, spread_grid
+from kuiper.analysis.report.costs import target_grid
 from kuiper.analysis.report.document import Grid, Listing, Picture, Report, Section, renamed
 from kuiper.analysis.report.layout import Layout
 from kuiper.analysis.report.partitions import partition_parts
-from kuiper.analysis.report.progress import curve_parts, target_grid
+from kuiper.analysis.report.progress import curve_parts
 from kuiper.analysis.report.provenance import (
     environment_grid,
     gap_grid,

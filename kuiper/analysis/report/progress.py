@@ -1,4 +1,4 @@
-"""Curves of the leading score, and what it took to reach a target."""
+"""Figures of the primary metric against steps, time and traffic."""
 
 from __future__ import annotations
 
@@ -9,25 +9,22 @@ from functools import partial
 import numpy as np
 
 from kuiper.analysis.bands import BANDS, default_band
-from kuiper.analysis.budget import UNEQUAL_TIMES
 from kuiper.analysis.cells import axis_names, joined
 from kuiper.analysis.clocks import TIMES, time_axis, time_text
 from kuiper.analysis.comparison.arrange import combinations
 from kuiper.analysis.curves import Curve, mean_curve, repeats
-from kuiper.analysis.entries import cost_named, entries
 from kuiper.analysis.grid import Panel, grid
 from kuiper.analysis.headline import capitalised
 from kuiper.analysis.notes import collect, quantities
-from kuiper.analysis.outcomes import SETBACKS, Target, final, result_of
+from kuiper.analysis.outcomes import Target, final
 from kuiper.analysis.panels import HELD_TEXT, View
-from kuiper.analysis.report.document import Grid, Picture
+from kuiper.analysis.report.document import Picture
 from kuiper.analysis.report.layout import Layout, sentence
 from kuiper.analysis.runs import Run, X
-from kuiper.analysis.study import Runs, notes_on
+from kuiper.analysis.study import Runs
 from kuiper.analysis.style import method_styles
-from kuiper.analysis.units import duration, number, size
 from kuiper.results.caveats import counted_labels
-from kuiper.results.notes import ADVICE, BYTES, SCORE, TIME
+from kuiper.results.notes import BYTES, SCORE, TIME
 from kuiper.results.seeds import LOST
 
 MOST_POINTS = 50  # of a line; more do not show in a panel, and make the page heavy
@@ -191,40 +188,3 @@ def _thinned(curve: Curve) -> Curve:
         curve, rounds=tuple(curve.rounds[index] for index in kept), clock=some(curve.clock), values=some(curve.values),
         values_ci=some(curve.values_ci), worst=some(curve.worst),
     )  # fmt: skip
-
-
-def target_grid(runs: Runs, layout: Layout, target: Target) -> Grid:
-    """Return the steps, time and bytes that each configuration took to reach a score."""
-    axes = [*layout.apart, *axis_names(layout.columns), *axis_names(layout.rows)]
-    names = ",".join(axes)
-    found = entries(runs, lambda cell: joined(cell, names), cost_named("steps_to_target", target, ""), target=target)
-    rows, time = [], time_axis(runs)
-    for key, values in combinations(runs, names).items():
-        entry, group = found[key], [run for run in runs if joined(runs.cell(run), names) == key]
-        remark = replace(entry, not_reached=0).remark and entry.remark  # the count says as much
-        texts = [f"{entry.count} of {len(group)}" + (f" ({remark})" if remark else "") if group else remark]
-        for x, form in ((X.ROUND, number), (time, duration), (X.WALL, duration), (X.BYTES, size)):
-            costs = result_of(target.cost(run, x) for run in group)
-            by_run = ([mark for mark in target.marks(group[at], x) if mark not in SETBACKS] for at in costs.values)
-            marks = "".join(f" ({mark})" for mark in counted_labels(by_run, len(costs.values)))
-            texts.append("–" if costs.mean is None or entry.mean is None else form(costs.mean) + marks)
-        rows.append([(text, False) for text in (*values, *texts)])
-    kinds = {run.virtual for run in runs}
-    clock = "clock" if len(kinds) > 1 else "simulated time" if True in kinds else "time"
-    better = "less" if target.score.lower_is_better else "more"
-    metric = f"test {runs.score.label}" if target.score == runs.score else target.score.label
-    caption = (
-        f"First evaluation with a {metric} of {target.score.text(target.value)} or {better}: "
-        "means over the seeds, shown only if no seed fell short of it. The target may have been passed at any step "
-        f"since the previous evaluation. {capitalised(time_text(runs, time))}."
-    )
-    return Grid(
-        [*axes, "reached by", f"{runs[0].unit}s", clock, "wall time", "data moved"],
-        rows,
-        caption,
-        [
-            *(note for note in notes_on(runs) if note.level != ADVICE and note.code != UNEQUAL_TIMES),
-            *target.notes(runs),
-        ],
-        keys=len(axes),
-    )

@@ -1,0 +1,76 @@
+"""The table of the steps, time and traffic that it took to reach a target."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from dataclasses import replace
+
+from kuiper.analysis.budget import UNEQUAL_TIMES
+from kuiper.analysis.cells import axis_names, joined
+from kuiper.analysis.clocks import time_axis, time_text
+from kuiper.analysis.comparison.arrange import combinations
+from kuiper.analysis.entries import Entry, cost_entry, cost_named, entries
+from kuiper.analysis.headline import capitalised
+from kuiper.analysis.outcomes import SETBACKS, Target
+from kuiper.analysis.report.document import Grid
+from kuiper.analysis.report.layout import Layout
+from kuiper.analysis.runs import Run, X
+from kuiper.analysis.study import Runs, notes_on
+from kuiper.analysis.units import Unit
+from kuiper.results.caveats import counted_labels
+from kuiper.results.notes import ADVICE
+
+
+def target_grid(runs: Runs, layout: Layout, target: Target) -> Grid:
+    """Return the steps, time and bytes that each configuration took to reach a score."""
+    axes = [*layout.apart, *axis_names(layout.columns), *axis_names(layout.rows)]
+    names = ",".join(axes)
+    keys = combinations(runs, names)
+    found = entries(runs, lambda cell: joined(cell, names), cost_named("steps_to_target", target, ""), target=target)
+    steps = [found[key] for key in keys]
+    groups = [[run for run in runs if joined(runs.cell(run), names) == key] for key in keys]
+
+    time = time_axis(runs)
+    columns = [[*map(_reached_by, steps, groups)]]
+    for x, unit in ((X.ROUND, ""), (time, "s"), (X.WALL, "s"), (X.BYTES, "B")):
+        columns.append(_cost_texts([cost_entry(group, target, x) for group in groups], steps, unit))
+    rows = [[*values, *texts] for values, *texts in zip(keys.values(), *columns, strict=True)]
+
+    header = [*axes, "reached by", f"{runs[0].unit}s", _clock_name(runs), "wall time", "data moved"]
+    notes = [note for note in notes_on(runs) if note.level != ADVICE and note.code != UNEQUAL_TIMES]
+    grid = Grid.plain(header, rows, _caption(runs, target, time), keys=len(axes))
+    return replace(grid, notes=[*notes, *target.notes(runs)])
+
+
+def _reached_by(steps: Entry, group: Sequence[Run]) -> str:
+    remark = replace(steps, not_reached=0).remark and steps.remark  # The count says as much.
+    if not group:
+        return remark
+    return f"{steps.count} of {len(group)}" + (f" ({remark})" if remark else "")
+
+
+def _cost_texts(costs: Sequence[Entry], steps: Sequence[Entry], base: str) -> list[str]:
+    """Return one column in one unit. `steps` also counts the seeds without a run, which may hide a mean."""
+    means = [None if own.mean is None else cost.mean for cost, own in zip(costs, steps, strict=True)]
+    unit, texts = Unit.of(means, base), []
+    for mean, cost in zip(means, costs, strict=True):
+        disturbed = ([mark for mark in marks if mark not in SETBACKS] for marks in cost.marks.values())
+        remarks = "".join(f" ({mark})" for mark in counted_labels(disturbed, cost.count))
+        texts.append("–" if mean is None else unit.text(mean) + remarks)
+    return texts
+
+
+def _clock_name(runs: Runs) -> str:
+    kinds = {run.virtual for run in runs}
+    if len(kinds) > 1:
+        return "clock"
+    return "simulated time" if True in kinds else "time"
+
+
+def _caption(runs: Runs, target: Target, time: X) -> str:
+    better = "less" if target.score.lower_is_better else "more"
+    metric = f"test {runs.score.label}" if target.score == runs.score else target.score.label
+    return (
+        f"First evaluation with a {metric} of {target.score.text(target.value)} or {better}: "
+        f"means over the seeds, shown only if no seed fell short of it. {capitalised(time_text(runs, time))}."
+    )
