@@ -28,6 +28,8 @@ from kuiper.results.seeds import (
 COSTS = {"steps_to_target": X.ROUND, "rounds_to_target": X.ROUND, "time_to_target": X.TIME, "bytes_to_target": X.BYTES}
 """The values of a table that need a target, each with what it counts."""
 DIVERGED_LATER, TARGET_LOST = SETBACKS = "diverged later", "target lost"
+COARSE = 0.25
+"""The share of a cost above which the distance between evaluations gets a note."""
 TOLERANCE = 0.1
 """The fraction of a target's value by which a last score may miss it without having lost it."""
 
@@ -110,7 +112,24 @@ class Target:
                 f"{extra} of {len(runs)} runs reached the target at an extra evaluation for eval_at_time or "
                 f"eval_at_bytes. Other runs may not have been evaluated at that {runs[0].unit}."
             )
-        return notes
+        return [*notes, *self.interval_notes(runs)]
+
+    def interval_notes(self, runs: Sequence[Run]) -> list[Note]:
+        """Return a note if a run may have reached the target long before the evaluation that shows it."""
+        share, gap = max(map(self._unobserved, runs), default=(0.0, 0))
+        if share <= COARSE:
+            return []
+        apart = f"{gap} {runs[0].unit}s apart"
+        fact = f"Evaluations were {apart}, so up to {share:.0%} of a run's cost may lie after it reached the target."
+        return [Note("other", fact, advice="Lower eval_interval for exact costs.")]
+
+    def _unobserved(self, run: Run) -> tuple[float, int]:
+        """Return the share of a run's steps to the target that may lie after it, and the gap between evaluations."""
+        index = self._first(run)
+        if not index or run.is_excluded or run.config["conf"].get("eval_interval") == 1:
+            return 0.0, 0
+        gap = run.rounds[index] - run.rounds[index - 1]
+        return (gap - 1) / run.rounds[index], gap
 
     def measure(self, run: Run) -> Run:
         """Return a run with the target's metric as its values."""

@@ -27,7 +27,7 @@ from kuiper.analysis.outcomes import Target, is_counted
 from kuiper.analysis.privacy import TUNING_NOT_COVERED
 from kuiper.analysis.runs import Run, chosen_among
 from kuiper.analysis.study import Cell, Runs, Untuned, choice_note, criterion, selection_notes
-from kuiper.cluster.study.search.advice import bounds_of, edge_warning, time_warning
+from kuiper.cluster.study.search.advice import bounds_of, edge_warning, tie_warning, time_warning
 from kuiper.cluster.study.search.state import LEARNED
 from kuiper.errors import UsageError
 from kuiper.results.display_names import DisplayNames
@@ -354,6 +354,10 @@ def _doubt_lines(decision: _Decision, rule: _Rule, names: DisplayNames) -> Itera
         yield f"no {over} reached the target, so the last {rule.score.label} decided."
     elif decision.target and not rule.cost:
         yield _faster_value(decision, decision.target, rule, names)
+    results = {f"{over} {names.value(rule.over, value)}": entry.result for value, entry in choice.tried.items()}
+    if tie := tie_warning(choice.tried[choice.chosen].result, results, by_cost=bool(decision.target)):
+        yield tie
+        return
     bounds = bounds_of(rule.over, decision.judged[-1].config["conf"])
     with suppress(ValueError):  # The values are no numbers.
         yield edge_warning(over, float(choice.chosen), [*map(float, choice.tried)], bounds=bounds)

@@ -18,7 +18,7 @@ if TYPE_CHECKING:
     from kuiper.analysis.breakdown import Breakdown
     from kuiper.analysis.curves import Curve
     from kuiper.analysis.figure import Drawing
-    from kuiper.analysis.study import Runs
+    from kuiper.cli.plot_input import PlotInput
 
 _WITHOUT_TARGET = ("epsilon", "attack_success_rate", *REJECTED)  # training does not improve them
 
@@ -146,8 +146,7 @@ def plot(
         _note_left_out(curve)
     for each in drawing.notes:
         note(f"note: {each}")
-    if not (metrics or target):
-        _note_stated_target(found.runs, found.score.name)
+    _note_target(found, view.target, has_default_metric=not metrics)
     _print_results(drawing, view.target, output, with_caption=bool(width), as_json=as_json, quiet=quiet)
     if found.missing:
         messages = "; ".join(error.message for error in found.missing)
@@ -171,12 +170,19 @@ def _note_left_out(curve: Curve) -> None:
             note(f"{run.folder}{state} {why} the other seeds of {curve.label}: left out")
 
 
-def _note_stated_target(runs: Runs, drawn: str) -> None:
+def _note_target(found: PlotInput, given: float | None, *, has_default_metric: bool) -> None:
+    """Say if the time to a target that the user set is inexact, or needs another metric."""
+    from kuiper.analysis.outcomes import Target
     from kuiper.analysis.targets import stated_target
 
-    stated = stated_target(runs)
-    if stated and stated.score.name != drawn:
-        note(f"note: For the time to the target of stop_at, {stated}, add --y {stated.score.name}.")
+    target = stated_target(found.runs) if given is None else Target(found.score, given)
+    if target is None:
+        return
+    if target.score.name == found.score.name:
+        for each in target.interval_notes([run for curve in found.numbers[0] for run in curve.runs]):
+            note(f"note: {each}")
+    elif has_default_metric:
+        note(f"note: For the time to the target of stop_at, {target}, add --y {target.score.name}.")
 
 
 def _print_results(

@@ -9,7 +9,7 @@ from statistics import fmean
 from typing import Any
 
 from kuiper import registry
-from kuiper.results.notes import Note
+from kuiper.results.notes import Note, first_few
 from kuiper.results.seeds import Result
 from kuiper.spec.schema import VALUES
 from kuiper.spec.study import short_values
@@ -64,6 +64,24 @@ def edge_warning(
     side, beyond = ("lower", "smaller") if lowest else ("upper", "larger")
     text = f"{key} {chosen} is at the {side} edge of {of} ({first} to {last}); a {beyond} value may be better."
     return Note("tuning range", text)
+
+
+def tie_warning(chosen: Result, tried: Mapping[str, Result], by_cost: bool) -> str:
+    """Return a note if other candidates have the chosen one's result; else "". A tie shows no direction to go on in.
+
+    Args:
+        tried: the result of each candidate by its name, the chosen one's included.
+        by_cost: True if the results are costs of a target, which tie if one evaluation is the first to show it.
+    """
+    if chosen.mean is None:
+        return ""
+    seeds = chosen.values.keys()
+    rivals = {name: each for name, each in tried.items() if each.values.keys() == seeds and each.lost == chosen.lost}
+    tied = [name for name, each in rivals.items() if math.isclose(each.mean or 0.0, chosen.mean)]
+    if len(tied) < 2:
+        return ""
+    advice = "If eval_interval is above 1, it is too coarse to tell them apart." if by_cost else ""
+    return Note("tuning", f"{first_few(tied)} tie, so the first was chosen.", advice=advice)
 
 
 def gap_warning(key: str, value: Any, tried: Sequence[Any], declared: Any) -> str:

@@ -22,7 +22,7 @@ from kuiper.cluster.files import read_json
 from kuiper.cluster.runs import ledger, studies, watch
 from kuiper.cluster.runs.ledger import Job
 from kuiper.cluster.runs.states import JobStatus, State
-from kuiper.cluster.study.search.advice import Bounds, bounds_of, edge_warning, gap_warning, time_warning
+from kuiper.cluster.study.search.advice import Bounds, bounds_of, edge_warning, gap_warning, tie_warning, time_warning
 from kuiper.cluster.study.search.halving import PENDING, Rung, Standing, halve, setbacks
 from kuiper.cluster.study.search.race import race
 from kuiper.cluster.study.search.records import cost_to_target, evaluation_from
@@ -260,7 +260,8 @@ class SearchState:
                         "its other scores may be too low."
                     )
                     said.append(Note("tuning", text, advice="Leave out worst_over to choose values for each."))
-                for key in self.values(self.reported(method)):
+                said.append(tie := self._tie_warning(method, standing.chosen))
+                for key in () if tie else self.values(self.reported(method)):
                     tried, values = [candidate[key] for candidate in self.search.candidates], self.search.space[key]
                     said.append(edge_warning(key, tried[standing.chosen], tried, values, self._bounds(method, key)))
                     said.append(gap_warning(key, tried[standing.chosen], tried, values))
@@ -280,6 +281,11 @@ class SearchState:
     def _bounds(self, method: str, key: str) -> Bounds:
         having = (cell for cell in self.reported(method) if cell in self.runs and key in self.record.cells[cell])
         return bounds_of(key, next((_conf(self.runs[cell][0]) for cell in having), {}))
+
+    def _tie_warning(self, method: str, chosen: int) -> str:
+        ranking, cells = self.standings[method].rankings[-1], self.methods[method].cells
+        tried = {self.values_text(cells[index]): result for index, result in ranking.items()}
+        return tie_warning(ranking[chosen], tried, by_cost=self.scores[method] is not self._metric)
 
     def _time_warning(self, method: str, chosen: int) -> str:
         """Return a warning if the candidate with the fewest steps to the target is not the fastest; else ""."""
