@@ -10,7 +10,7 @@ from kuiper.analysis.comparison.request import Request
 from kuiper.analysis.labels import label_on
 from kuiper.analysis.study import Cell, Runs
 from kuiper.errors import UsageError
-from kuiper.results.display_names import DisplayNames
+from kuiper.results.display_names import DisplayNames, names_value
 
 Position = tuple[str, str]
 """The row and the column of an entry."""
@@ -152,12 +152,24 @@ def _condition_or_last(free: Sequence[str], crossed: Sequence[str]) -> str:
 
 
 def _baseline(runs: Runs, request: Request, shown: Sequence[str]) -> dict[str, str]:
-    baseline = {axis: label_on(runs.axes.get(axis, ()), value) for axis, value in request.baseline.items()}
+    baseline = {axis: _value_on(runs, axis, value) for axis, value in request.baseline.items()}
     if baseline:
         runs.where(baseline)  # refuses unknown axes and values
     if outside := baseline.keys() - set(shown):
         raise UsageError(f"the baseline's {min(outside)} is no axis of the table", "add it to the rows or columns")
     return baseline
+
+
+def _value_on(runs: Runs, axis: str, given: str | float) -> str:
+    """Return a value as its axis spells it. The name of a choice stands for it with any parameters."""
+    values = runs.axes.get(axis, [])
+    text = label_on(values, given)
+    matches = [value for value in values if names_value(text, value.replace(" ", "."))]
+    if text in values or not matches:
+        return text
+    if len(matches) > 1:
+        raise UsageError(f"the baseline {axis}={text} is ambiguous", f"write one of {', '.join(matches)}")
+    return matches[0]
 
 
 def _names_with_shares(runs: Runs, attackers: Sequence[str]) -> DisplayNames:
