@@ -6,7 +6,7 @@ from collections.abc import Sequence
 from dataclasses import replace
 
 from kuiper.analysis.labels import labels
-from kuiper.analysis.runs import Run
+from kuiper.analysis.runs import Run, with_shared_primary
 from kuiper.analysis.study import Runs, compared, load_reusing, selection_notes
 from kuiper.analysis.tuning import choose
 
@@ -27,7 +27,7 @@ def load_chosen(names: Sequence[str], include_degraded: bool = False, loaded: Se
         if (keys := study.tuned_keys)
         for run in part
     }
-    runs = list({run.folder: run for part in parts for run in part}.values())
+    runs = with_shared_primary([*{run.folder: run for part in parts for run in part}.values()])
     found = compared([
         replace(run, label=label, _included=include_degraded)
         for run, label in zip(runs, labels([run.config for run in runs]), strict=True)

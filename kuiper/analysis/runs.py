@@ -248,6 +248,19 @@ def load_runs(
     return [replace(run, label=name, _included=include_degraded) for run, name in zip(runs, names, strict=True)]
 
 
+def with_shared_primary(runs: Sequence[Run]) -> list[Run]:
+    """Give runs that were loaded separately the primary metric that `load_runs` would give them together."""
+    shared = shared_primary([(run._primary, run.evaluations[-1]) for run in runs if run.evaluations])
+    if shared is None:
+        return list(runs)
+    found = []
+    for run in runs:
+        new = _load(run.folder, run.state, None, True, shared)
+        scores = {name: getattr(new, name) for name in ("score", "measured", "values", "worst", "_primary")}
+        found.append(replace(run, **scores) if run.is_primary else run)
+    return found
+
+
 def chosen_among(run: Run, candidates: int) -> Run:
     """Return a run whose conditions say how many candidates its method had."""
     return replace(run, conditions=run.conditions | {"candidates": candidates})
