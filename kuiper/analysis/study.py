@@ -9,7 +9,7 @@ from dataclasses import replace
 from functools import partial
 from pathlib import Path
 from types import MappingProxyType
-from typing import TYPE_CHECKING, Any, overload
+from typing import TYPE_CHECKING, Any, NamedTuple, overload
 
 from kuiper._base.score import Score
 from kuiper._base.score.names import TRAINING_LOSS
@@ -48,6 +48,14 @@ class Untuned(dict[str, str]):
     """A cell without a run because no value could be chosen for its method."""
 
 
+class TuningGoal(NamedTuple):
+    """The cost that chose the tuned values, such as time_to_target, and the metric and value of its target."""
+
+    cost: str
+    metric: str
+    value: float
+
+
 class Runs(Sequence[Run]):
     """Runs that are compared, and the axes along which they differ.
 
@@ -77,6 +85,7 @@ class Runs(Sequence[Run]):
         self.tune, self.gaps = tune, tuple(gaps)
         self._given_notes = _not_derived(notes)
         self.search: SearchState | None = None
+        self.goal: TuningGoal | None = None
         self.tuned_per: Collection[str] = ()  # the axes whose values each have chosen values of their own
         self.chosen_axes: Collection[str] = ()  # the axes whose values were chosen by tuning or by `engine: auto`
         self.skipped, self.has_merged_cells = list[Cell](), False
@@ -159,8 +168,9 @@ class Runs(Sequence[Run]):
         return self._order[axis].index(value) if value in self._order[axis] else -1
 
     def in_grid_of(self, whole: Runs) -> Runs:
-        """Take over the skipped and merged cells of the runs from which these were selected, and return self."""
+        """Take over the grid and the goal of the runs from which these were selected, and return self."""
         self.skipped, self.has_merged_cells, self._order = whole.skipped, whole.has_merged_cells, whole._order
+        self.goal = whole.goal
         return self
 
     def check_axis(self, name: str) -> None:
@@ -397,7 +407,9 @@ def _at_chosen_values(runs: Sequence[Run], study: Mapping[str, Any], search: Sea
         notes.append(TUNING_NOT_COVERED)
     chosen = Runs(whole, cells, None, gaps, notes, whole.axes)
     chosen.search, chosen.tuned_per = search, () if search.search.for_attacker else search.search.methods
-    return chosen.in_grid_of(whole)
+    chosen.in_grid_of(whole)
+    chosen.goal = TuningGoal(*search.goal) if search.goal else None
+    return chosen
 
 
 def _search_notes(search: SearchState, names: DisplayNames) -> list[str]:

@@ -21,7 +21,12 @@ def target_of(runs: Runs, value: float | None = None) -> Target:
 
 
 def stated_target(runs: Runs) -> Target | None:
-    """Return the target that `stop_at` sets for all runs. Of several, that of the primary metric comes first."""
+    """Return the target that `stop_at` sets for all runs.
+
+    Of several, the one that tuning used comes first, and then that of the primary metric.
+    """
+    if runs.goal:
+        return Target(score_named(runs.goal.metric, runs.score), runs.goal.value)
     primary, found = runs.score, set()
     for stop_at in (run.config["conf"].get("stop_at") or {} for run in runs if run.rounds):
         value = stop_target(stop_at, primary.name, primary)

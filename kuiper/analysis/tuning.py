@@ -26,7 +26,7 @@ from kuiper.analysis.notes import MethodsNote, unowned_validation
 from kuiper.analysis.outcomes import Target, is_counted
 from kuiper.analysis.privacy import TUNING_NOT_COVERED
 from kuiper.analysis.runs import Run, chosen_among
-from kuiper.analysis.study import Cell, Runs, Untuned, choice_note, criterion, selection_notes
+from kuiper.analysis.study import Cell, Runs, TuningGoal, Untuned, choice_note, criterion, selection_notes
 from kuiper.cluster.study.search.advice import bounds_of, edge_warning, tie_warning, time_warning
 from kuiper.cluster.study.search.state import LEARNED
 from kuiper.errors import UsageError
@@ -101,6 +101,7 @@ def choose(runs: Runs, tune: Mapping[str, Any] | None = None) -> tuple[Runs, lis
     cells = [_without(runs.cell(run), rule.over) for run in kept]
     chosen = Runs(kept, cells, None, gaps, notes, runs.axes).in_grid_of(runs)
     chosen.tuned_per = () if rule.for_attacker else rule.varying_axes(runs)
+    chosen.goal = _shared_goal(decisions)
     return chosen, [decision.choice for decision in decisions]
 
 
@@ -243,6 +244,11 @@ def _at_chosen_values(runs: Runs, decisions: Sequence[_Decision]) -> tuple[list[
         remedy = f"run the missing jobs, or add {over} to the rows"
         raise UsageError(f"no value of {over} has a complete seed yet", remedy)
     return [kept[run.folder] for run in runs if run.folder in kept], gaps
+
+
+def _shared_goal(decisions: Sequence[_Decision]) -> TuningGoal | None:
+    goals = {TuningGoal(one.choice.by.name, one.target.score.name, one.target.value) for one in decisions if one.target}
+    return goals.pop() if len(goals) == 1 else None
 
 
 def _without(cell: Cell, over: str) -> Cell:

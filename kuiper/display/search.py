@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
+from contextlib import suppress
 
 from kuiper._base.score import Score
 from kuiper._base.score.names import named_metric
@@ -10,6 +11,7 @@ from kuiper.cluster.runs.ledger import Job
 from kuiper.cluster.runs.states import JobStatus, State
 from kuiper.cluster.study.search.state import SearchState, result_text, searches_among, state_of
 from kuiper.display.called import program
+from kuiper.errors import KuiperError
 from kuiper.results.display_names import DisplayNames
 from kuiper.results.seeds import FAILED, Outcome, outcome_of, over_seeds
 from kuiper.spec.search_plan import planned_methods, planned_runs
@@ -64,13 +66,30 @@ def search_summary(state: SearchState) -> Iterator[str]:
             yield f"  next: {program()} {'resume' if blocked else 'wait'} {name}"
         return
     yield f"{name}: the search has ended: {state.cost()}"
+    costs = _costs(state)
     for method in filter(state.reported, state.methods):
-        # A method that spans several columns of the table has no single score.
-        detail = state.tuned_at(method, DisplayNames()) if state.search.averaged else f": {_test_score(state, method)}"
+        if state.search.averaged:  # A method that spans several columns of the table has no single score.
+            detail = state.tuned_at(method, DisplayNames())
+        else:
+            detail = ": " + "; ".join(filter(None, [costs.get(method), _test_score(state, method)]))
         yield f"  {state.title(method)}: {state.values_text(state.reported(method)) or NO_KEY}{detail}"
     yield from (f"  {name}/{cell} failed" for cell in state.reported_with(FAILED)[:SHOWN])
     yield from (f"  warning: {line}" for line in state.warnings())
     yield f"  next: {program()} report {name}"
+
+
+def _costs(state: SearchState) -> dict[str, str]:
+    """Return each method's cost as the report has it; {} unless a cost ranked and the records can be read."""
+    if not state.goal or state.search.averaged:
+        return {}
+    from kuiper.analysis.chosen import cost_texts
+    from kuiper.analysis.study import load_reusing
+
+    with suppress(KuiperError):
+        runs = load_reusing([state.record.name], False, ())
+        if {run.folder for run in runs} <= {job.run_dir for job, _ in state.runs.values()}:  # not another project's
+            return cost_texts(runs, state.search.methods, state.search.worst_over)
+    return {}
 
 
 def _test_score(state: SearchState, method: str) -> str:

@@ -68,7 +68,10 @@ def study_summary(jobs: Sequence[Job], statuses: Sequence[JobStatus]) -> Iterato
     if lines := search_lines(jobs, statuses):
         yield from lines
         return
-    if len(jobs) > JOBS_LISTED:
+    if tuned := _tuned_lines(name, jobs):
+        yield from (f"  {line}" for line in tuned)
+        listed = [(job, status) for job, status in listed if status.state.exit_code]
+    elif len(jobs) > JOBS_LISTED:
         yield from _metric_range(statuses)
         listed = [(job, status) for job, status in listed if status.state.exit_code or marks_text(status)]
     for job, status in listed[:JOBS_LISTED]:
@@ -100,6 +103,20 @@ def _breakdown(name: str, jobs: Sequence[Job]) -> Iterator[str]:
             if {run.folder for run in runs} <= {job.run_dir for job in jobs} and (made := table(runs)).worst_over:
                 yield f"\n{scores_text(made)}\n"
                 yield f"  figure: {program()} plot {name} --x num_byzantine --worst-over attack"
+
+
+def _tuned_lines(name: str, jobs: Sequence[Job]) -> list[str]:
+    """Return the results of a tuned study at its chosen values; [] for another study."""
+    if not studies.read(jobs[0].paths.log_path / name).get("tune"):
+        return []
+    from kuiper.analysis.chosen import tuned_lines
+    from kuiper.analysis.study import load_reusing
+
+    with suppress(KuiperError):  # No value has a complete seed, or results are not on this machine.
+        runs = load_reusing([name], False, ())
+        if runs.tune and {run.folder for run in runs} & {job.run_dir for job in jobs}:
+            return tuned_lines(runs)
+    return []
 
 
 def _remedy(job: Job, status: JobStatus) -> Iterator[str]:

@@ -2,25 +2,33 @@
 
 from __future__ import annotations
 
+from dataclasses import replace
+
+from kuiper.analysis.outcomes import Target
 from kuiper.analysis.report.document import Grid, Row
 from kuiper.analysis.study import criterion
-from kuiper.analysis.units import duration
+from kuiper.analysis.units import Unit, duration
 from kuiper.cluster.study.search.state import SearchState, result_text
 from kuiper.errors import RecordError
 from kuiper.record.perf import load_perf
 from kuiper.results.seeds import Result
 
 
-def search_parts(state: SearchState, unit: str) -> list[str | Grid]:
-    """Return the parts of the section. None of them has a test score."""
+def search_parts(state: SearchState, unit: str, target: Target | None = None) -> list[str | Grid]:
+    """Return the parts of the section. None of them has a test score. `target` is that of a search by a cost."""
     search, score = state.search, state.score
     methods = [", ".join(search.methods)] if search.methods else []
     worst = f", the worst over {search.worst_over}" if search.worst_over else ""
+
+    winners = [one.rankings[-1][one.chosen].mean for one in state.standings.values() if one.chosen is not None]
+    cost_unit = Unit.of(winners, score.unit.strip())
 
     def text(method: str, result: Result | None) -> str:
         own = state.scores[method]
         if result and result.mean is not None and state.missed_target(method):
             return f"not reached; {own.label} {result_text(result, own)}"
+        if result and result.mean is not None and state.goal:
+            return cost_unit.text(result.mean) + (f" ({result.mark})" if result.mark else "")
         return "–" if result is None else result_text(result, own)
 
     def row(method: str, candidate: int | None, texts: list[str], bold: bool = False) -> Row:
@@ -41,6 +49,7 @@ def search_parts(state: SearchState, unit: str) -> list[str | Grid]:
             tried.append(row(method, index, texts, index == winner))
     header = [*methods, *state.labels]
     over = "the runs that were used for tuning" if search.tune_on else "the seeds"
+    score = replace(score, label=score.label.replace("the target", str(target))) if target else score
     how = f"{criterion(score, search.for_attacker)}{worst}, mean over {over}"
     best = Grid([*header, score.label], chosen, f"Chosen values: those with {how}.", keys=len(methods))
     ends = [*(f"{unit} {rung}" for rung in search.rungs), "end", *(["runs"] if search.race else [])]

@@ -116,6 +116,13 @@ class SearchState:
         rankings = [{indices[at]: result for at, result in ranking.items()} for ranking in found.rankings]
         return Standing(rankings, found.waiting, {indices[at]: count for at, count in found.counted.items()})
 
+    @property
+    def goal(self) -> tuple[str, str, float] | None:
+        """The cost that ranks the candidates, and the metric and value of its target, if all methods share one."""
+        targets = {(metric.name, value) for metric, value in self._targets.values()}
+        cost = self._cost.name if self._cost else "steps_to_target"
+        return (cost, *targets.pop()) if len(targets) == 1 else None
+
     def missed_target(self, method: str) -> bool:
         """Return True if the metric ranks a method's candidates because none reached the target in every run."""
         return method in self._targets and self.scores[method] is self._metric
