@@ -15,7 +15,7 @@ from kuiper.cli.options import AsJson, IncludeDegraded, JobKeys, Quiet, Verbose
 from kuiper.display.called import program
 from kuiper.display.output import note, print_json
 from kuiper.errors import UsageError
-from kuiper.results.notes import WARNING
+from kuiper.results.notes import WARNING, as_note
 
 if TYPE_CHECKING:
     from kuiper.analysis.study import Runs
@@ -114,18 +114,20 @@ def report(
 
     jobs = [*map(as_name, jobs)]
     runs = load_chosen(jobs, include_degraded)
-    _warn(runs)
     goal = None if target is None else parse_target(target, runs.score)
 
     files = [output]
     if kind != "report":
         made = table(runs, rows, columns, "setup" if setup else value, worst_over, target=target, **options)
+        _warn(made.notes)
         write_table(made, output, chosen_form)
         if not (quiet or as_json):
             print(made)
     elif chosen_form in ("csv", "parquet"):
+        _warn(runs.notes)
         write_data(runs, output, chosen_form, rows, columns, value, target=goal, **options)
     else:
+        _warn(runs.notes)
         content = compose(runs, _title(jobs), rows, columns, value, goal, _commands(jobs), **options)
         files = write(content, output, chosen_form, figures)
 
@@ -168,10 +170,8 @@ def _check_options(kind: str, form: str, figures: str | None, worst_over: str | 
         raise UsageError("--worst-over needs --table", "add --table; a whole report shows the worst attack by itself")
 
 
-def _warn(runs: Runs) -> None:
-    from kuiper.analysis.study import notes_on
-
-    for each in notes_on(runs):
+def _warn(notes: Sequence[str]) -> None:
+    for each in map(as_note, notes):
         if each.level == WARNING:
             note(f"warning: {each}")
 
