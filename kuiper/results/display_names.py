@@ -10,6 +10,9 @@ FILE = "display_names.json"
 _WORDS = {
     "lr": "learning rate", "num_byzantine": "number of Byzantine nodes", "num_workers": "number of nodes",
 }  # fmt: skip
+_FUNCTIONS = ("train_step", "local_update", "server_update", "server_message", "peer_update", "evaluate")
+_UNSET = {"primary_metric": "default", **dict.fromkeys(_FUNCTIONS, "built-in")}
+"""The word for an unset key that leaves something in its place, so that "no" would be wrong."""
 
 
 @dataclass(frozen=True)
@@ -47,7 +50,7 @@ class DisplayNames:
         """
         name, text = self._find(key, None) or short_key or key, self.value(key, value)
         if text == "none":
-            return f"no {name}"
+            return f"{_UNSET.get(key, 'no')} {name}"
         return text if text[:1].isalpha() and text not in ("true", "false") else f"{name}={text}"
 
     def needed(self, keys: Sequence[str], cell: Mapping[str, str], cells: Collection[Mapping[str, str]]) -> list[str]:
