@@ -103,6 +103,10 @@ class Curve:
         """The number of points up to the end of the shortest run. Only a `continued` curve has more."""
         return bisect_right(self.rounds, min(run.rounds[-1] for run in self.runs))
 
+    def without_early_ends(self) -> Curve:
+        """Return the curve without the remark on early ends, for a figure whose caption counts them."""
+        return replace(self, runs=tuple(replace(run, early_end=None) for run in self.runs))
+
     def continued(self) -> Curve:
         """Return the curve as it is drawn: up to the end of its longest run.
 

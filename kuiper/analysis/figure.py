@@ -366,7 +366,7 @@ def _panels(
             panels += [Panel(own, x, title, [styles[curve.label] for curve in own]) for x in xs if own]
             for curve in own if curves is numbers[0] else ():
                 # The caption counts the early ends, which are the rule with stop_at and would fill the legend.
-                plain = replace(curve, label="", runs=tuple(replace(run, early_end=None) for run in curve.runs))
+                plain = replace(curve.without_early_ends(), label="")
                 if remark := named(plain, curves, view).strip(" ,").replace("(", "").replace(")", ""):
                     remarks[curve.label].append(f"{title}: {remark}" if title else remark)
     if axis:

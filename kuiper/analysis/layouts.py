@@ -5,11 +5,12 @@ from __future__ import annotations
 import math
 import textwrap
 from collections.abc import Sequence
+from dataclasses import dataclass
 from typing import TYPE_CHECKING
 
 from kuiper.analysis.bands import edges
 from kuiper.analysis.curves import Curve
-from kuiper.analysis.headline import headline
+from kuiper.analysis.headline import SEPARATOR, headline
 from kuiper.analysis.panels import MARGIN, WHOLE, View, draw_panel, named
 from kuiper.analysis.runs import X
 from kuiper.analysis.style import GREY, INK, SCREEN, line_style
@@ -19,11 +20,13 @@ if TYPE_CHECKING:
     from matplotlib.figure import Figure
     from matplotlib.text import Text
 
-# Inches, of a picture for a screen: its panels keep their size, and it grows with the labels.
+# Inches, of a picture for a screen: the least size of a panel, and the margins. It grows with the labels.
 EDGE, PANEL, GUTTER, TALL, ABOVE, BELOW = 0.65, 3.15, 0.3, 2.8, 0.85, 0.55
-LEADER = 0.45  # from the right panel to the marker
-LABEL = 44  # characters of a line of a label
+LEADER = 0.45  # from the right panel to the labels
+LABEL = 28  # characters of a line of a label
 LINE = 0.175  # inches, of such a line
+BESIDE = 2.0  # inches that a score and a name may take side by side; longer ones stand one below the other
+LABELS_SHARE = 0.25  # the most of the figure's width that the labels take
 SLACK = 1.03  # a text is drawn up to so many times as wide as it is measured
 
 
@@ -40,32 +43,63 @@ def for_screen(
     panels = figure.subplots(1, len(shown), sharey=True, squeeze=False)[0]
     for axes, x in zip(panels, shown, strict=True):
         draw_panel(axes, curves, x, SCREEN, opaque, styles, view=view)
+    labels = _Labels.of(figure, curves, view)
     title, subtitle = headline(curves, view=view)
+    if any("±" in text.get_text() for text in labels.scores):
+        subtitle += f"{SEPARATOR}±: {'standard deviation' if view.band == 'std' else '95 % confidence interval'}"
     head = [
         figure.text(0, 0, title, fontsize=13.5, fontweight="bold", va="top"),
         figure.text(0, 0, subtitle, fontsize=9.5, color=GREY, va="top"),
     ]
-    names = [figure.text(0, 0, textwrap.fill(named(curve, curves, view), LABEL)) for curve in curves]
-    ends = [figure.text(0, 0, _end(curve, view.band), fontweight="bold") for curve in curves]
-    scores = LEADER + 0.13 + max(_inches(text) for text in ends)
-    labels = scores + 0.08 + max(_inches(text) for text in names)
-    gap = LINE * (1 + max(text.get_text().count("\n") for text in names))
-    tall = max(TALL, gap * len(curves))
-    inner = PANEL * len(shown) + GUTTER * (len(shown) - 1)
-    width = max(EDGE + inner + labels + 0.2, 0.4 + SLACK * _inches(head[0]))
+
+    gutters, right = GUTTER * (len(shown) - 1), LEADER + labels.width + 0.2
+    least = EDGE + PANEL * len(shown) + gutters + right
+    width = max(least, right / LABELS_SHARE, 0.4 + SLACK * _inches(head[0]))
+    panel = (width - EDGE - gutters - right) / len(shown)
     lines = textwrap.wrap(subtitle, int((width - 0.4) / (SLACK * _inches(head[1])) * len(subtitle)))
     head[1].set_text("\n".join(lines))
     above = ABOVE + LINE * (len(lines) - 1)
+    tall = max(TALL, panel / 2, labels.height * len(curves))
     height = above + tall + BELOW
+
     figure.set_size_inches(width, height)
     figure.subplots_adjust(
-        left=EDGE / width, right=(EDGE + inner) / width, wspace=GUTTER / PANEL,
+        left=EDGE / width, right=1 - right / width, wspace=GUTTER / panel,
         bottom=BELOW / height, top=1 - above / height,
     )  # fmt: skip
     for text, below_top in zip(head, (0.14, 0.45), strict=True):
         text.set_position((0.2 / width, 1 - below_top / height))
-    _name_lines(panels[-1], curves, shown[-1], names, ends, scores, gap / tall, styles)
+    _name_lines(panels[-1], curves, shown[-1], labels, (panel, tall), styles)
     return figure
+
+
+@dataclass(frozen=True)
+class _Labels:
+    """The last score and the name of each line. Sizes are in inches.
+
+    Attributes:
+        width, height: of the largest label.
+        indent: of a name beside its score; 0 if the names stand below the scores.
+    """
+
+    scores: Sequence[Text]
+    names: Sequence[Text]
+    width: float
+    height: float
+    indent: float
+
+    @classmethod
+    def of(cls, figure: Figure, curves: Sequence[Curve], view: View) -> _Labels:
+        """Add the texts to a figure, and measure them."""
+        if len(curves) > 1 and all(run.has_ended_early for curve in curves for run in curve.runs):
+            curves = [curve.without_early_ends() for curve in curves]  # The subtitle says so for all.
+        names = [figure.text(0, 0, textwrap.fill(named(curve, curves, view), LABEL)) for curve in curves]
+        scores = [figure.text(0, 0, _end(curve, view.band), fontweight="bold") for curve in curves]
+        name_width, score_width = max(map(_inches, names)), max(map(_inches, scores))
+        height = LINE * max(1 + text.get_text().count("\n") for text in names)
+        if score_width + name_width <= BESIDE:
+            return cls(scores, names, score_width + 0.08 + name_width, height, score_width + 0.08)
+        return cls(scores, names, max(score_width, name_width), height + 1.3 * LINE, 0.0)
 
 
 def spread(wanted: Sequence[float], gap: float, low: float, high: float) -> list[float]:
@@ -109,9 +143,8 @@ def _end(curve: Curve, band: str | None) -> str:
 
 
 def _name_lines(
-    axes: Axes, curves: Sequence[Curve], x: X, names: Sequence[Text], ends: Sequence[Text],
-    scores: float, gap: float, styles: Sequence[int],
-) -> None:  # fmt: skip
+    axes: Axes, curves: Sequence[Curve], x: X, labels: _Labels, size: tuple[float, float], styles: Sequence[int]
+) -> None:
     """To the right of the panel: each line's marker, last score and name, tied to the line's end.
 
     The tie of a line that ends before the panel does begins at the panel's edge: within it would look like data. One
@@ -119,10 +152,9 @@ def _name_lines(
 
     Args:
         x: of the panel.
-        scores: inches from the panel to where the scores end.
-        gap: between names, as a part of the panel's height.
+        size: its width and height in inches.
     """
-    inch = 1 / PANEL  # in the panel's own coordinates, where 1 is its right edge
+    inch = 1 / size[0]  # in the panel's own coordinates, where 1 is its right edge
     scale = math.log if axes.get_yscale() == "log" else float
     low, high = map(scale, axes.get_ylim())
     reached = [curve.along(x)[_last(curve)] for curve in curves]
@@ -134,19 +166,21 @@ def _name_lines(
         else 0.0
         for curve in curves
     ]
-    heights = spread(lasts, gap=gap, low=0.015, high=0.985)
+    heights = spread(lasts, gap=labels.height / size[1], low=(labels.height - LINE) / size[1] + 0.015, high=0.985)
     for index, (curve, last, y) in enumerate(zip(curves, lasts, heights, strict=True)):
         style = line_style(styles[index])
-        corners = [ends_at[index], 1 + 0.08 * inch, 1 + (LEADER - 0.12) * inch]
+        corners = [ends_at[index], 1 + 0.08 * inch, 1 + (LEADER - 0.2) * inch]
         tied = "-" if math.isfinite(curve.values[_last(curve)]) else "none"
         axes.plot(
-            [*corners, 1 + LEADER * inch], [last, last, y, y], **{**style, "linestyle": tied}, linewidth=0.8,
+            [*corners, 1 + (LEADER - 0.12) * inch], [last, last, y, y], **{**style, "linestyle": tied}, linewidth=0.8,
             markevery=[3], transform=axes.transAxes, clip_on=False, markersize=6.0, markeredgecolor="white",
             markeredgewidth=0.5,
         )  # fmt: skip
-        position = {"y": y, "va": "center", "transform": axes.transAxes}
-        ends[index].set(x=1 + scores * inch, ha="right", color=style["color"], **position)
-        names[index].set(x=1 + (scores + 0.08) * inch, color=INK, **position)
+        top = y + 0.4 * LINE / size[1]
+        name_top = top if labels.indent else top - LINE / size[1]
+        place = {"va": "top", "transform": axes.transAxes}
+        labels.scores[index].set(x=1 + LEADER * inch, y=top, color=style["color"], **place)
+        labels.names[index].set(x=1 + (LEADER + labels.indent) * inch, y=name_top, color=INK, **place)
 
 
 def _last(curve: Curve) -> int:
