@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Iterator
 from dataclasses import replace
 
 from kuiper.analysis.budget import Budget, budget_clock, following, requested
@@ -18,15 +19,24 @@ ALIKE = 0.9  # of the most that a run has spent: where none has spent less, the 
 
 def budget_grids(runs: Runs, layout: Layout, std: bool = False) -> list[Grid]:
     """Return a table of measured scores for each budget in the spec, or else for the cost of the cheapest run."""
-    grids = []
+    grids: list[Grid] = []
     for shared, part in layout.parts(runs):
-        for x in (X.ROUND, budget_clock(part), X.BYTES):
-            for amount in requested(part, x) or filter(None, [common_budget(part, x)]):
-                budget = Budget(x, amount, part[0].unit)
-                made = grid_of(table(part, layout.rows, layout.columns, std=std, at=budget), shared)
+        shown = []
+        for budget, is_requested in _budgets(part):
+            made = grid_of(table(part, layout.rows, layout.columns, std=std, at=budget), shared)
+            if is_requested or made.rows not in shown:  # Equal traffic often means equal steps.
+                shown.append(made.rows)
                 after = f"After {budget} in each run{',' if shared else '.'}"
                 grids.append(replace(made, caption=f"{after} {made.caption}"))
     return grids
+
+
+def _budgets(runs: Runs) -> Iterator[tuple[Budget, bool]]:
+    """Yield each budget, and whether the spec has asked for it."""
+    for x in (X.ROUND, budget_clock(runs), X.BYTES):
+        amounts = requested(runs, x)
+        for amount in amounts or filter(None, [common_budget(runs, x)]):
+            yield Budget(x, amount, runs[0].unit), bool(amounts)
 
 
 def common_budget(runs: Runs, x: X) -> float:

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
 from typing import Any
 
 from kuiper._base.score import ATTACK_SUCCESS
@@ -12,7 +12,7 @@ from kuiper.analysis.comparison.arrange import worst_case_axis
 from kuiper.analysis.curves import average
 from kuiper.analysis.entries import UNITS
 from kuiper.analysis.headline import SEPARATOR, headline
-from kuiper.analysis.outcomes import COSTS
+from kuiper.analysis.outcomes import COSTS, Target
 from kuiper.analysis.panels import View
 from kuiper.analysis.report.budgets import budget_grids
 from kuiper.analysis.report.clients import differing, participation_grid, spread_grid
@@ -63,54 +63,30 @@ def compose(
     """
     whole = runs
     runs, choices, layout = arrange(whole, rows, columns)
-    begun = runs.having([run for run in runs if run.rounds])
-    has_target = target is not None or any(run.diverged is None and not run.is_excluded for run in begun)
-    environments, warnings = environment_grid(whole)
-    warnings += dict.fromkeys(note for note in (*notes_on(whole), *selection_notes(runs)) if note.level != REMARK)
-    search = whole.search
-    if degraded := [run for run in whole if run.degraded]:
-        excluded = sum(run.is_excluded for run in degraded)
-        left_out = f" Left out of the means: {excluded}; --include-degraded includes them." if excluded else ""
-        warnings.append(f"Degraded runs, which lost nodes: {len(degraded)} of {len(whole)}.{left_out}")
-    if early := sum(run.has_ended_early for run in whole):
-        warnings.append(f"Runs that stop_at or patience ended before their last step: {early} of {len(whole)}.")
+    baseline = options.pop("baseline", None)
+    goal = target_of(runs, target)
+    is_cost = value in (*COSTS, *UNITS)
+    metric = None if baseline and is_cost else value  # With a baseline, the table of a cost is that of the speed-ups.
+    is_about_target = target is not None or value in COSTS or runs.goal is not None
 
-    def named(*parts: str | Grid | None) -> list[str | Grid]:
-        axes = [*differing(whole), *(search.labels if search else ())]
-        return [renamed(part, whole.display_names, axes) if isinstance(part, Grid) else part for part in parts if part]
-
-    provenance: list[str | Grid | Listing] = [
-        *filter(None, [environments]),
-        Listing("Commands", "\n".join(commands)),
-        *spec_listings(whole),
-        shared_settings(whole),
-    ]
     speedups = []
-    goal, draws_target = target_of(runs, target), target is not None or value in COSTS
-    if baseline := options.pop("baseline", None):
-        cost, value = (value, None) if value in (*COSTS, *UNITS) else (None, value)
-        speedups = speedup_parts(runs, layout, cost, target=target, baseline=baseline, **options)
-        draws_target |= cost not in UNITS
-    sections = [
-        Section("Speed-up", speedups),
-        Section("Breakdown", _breakdown_parts(runs, value, **options) if len(begun) else []),
-        Section("Scores", score_parts(runs, layout, value, target=target, **options)),
-        Section("Attack success", _attack_parts(runs, layout, value, **options)),
-        Section(
-            "Choice of " + whole.display_names.key(choices[0].over) if choices else "",
-            [choice_grid(whole, choices)] if choices else [],
-        ),
-        Section("Search", named(*search_parts(search, whole[0].unit)) if search else []),
+    if baseline:
+        speedups = speedup_parts(runs, layout, value if is_cost else None, target=target, baseline=baseline, **options)
+        is_about_target |= value not in UNITS
+    repeats_costs = value in COSTS or bool(baseline and not is_cost)
+    cost_parts = [] if repeats_costs else _cost_parts(whole, runs, layout, goal, target)
+    costs = Section("Time and data to a target", cost_parts)
+    scores = [
+        Section("Breakdown", _breakdown_parts(runs, metric, **options)),
+        Section("Scores", score_parts(runs, layout, metric, target=target, **options)),
+        Section("Attack success", _attack_parts(runs, layout, metric, **options)),
+        *_tuning_sections(whole, choices),
         Section("Scores at equal steps, time and data", budget_grids(runs, layout, options.get("std", False))),
-        Section("Progress", curve_parts(begun, layout, goal if draws_target else None) if len(begun) else []),
-        Section("Time and data to a target", named(target_grid(runs, layout, goal)) if has_target else []),
-        Section("Nodes", named(participation_grid(begun), spread_grid(begun))),
-        Section("Set-up", [setup_table(begun)[0]] if any(run.conditions["split"] for run in begun) else []),
-        Section("Labels per node", partition_parts(runs)),
-        Section("Failures and gaps", named(gap_grid(whole)) or ["Every run ended with a result."]),
-        Section("Provenance", [*provenance, *named(runs_grid(whole))]),
+        Section("Progress", curve_parts(_begun(runs), layout, goal if is_about_target else None)),
     ]
-    return Report(name, _facts(whole), warnings, [section for section in sections if section.parts])
+    results = [costs, *scores] if runs.goal else [*scores, costs]
+    sections = [Section("Speed-up", speedups), *results, *_record_sections(whole, runs, commands)]
+    return Report(name, _facts(whole), _warnings(whole, runs), [section for section in sections if section.parts])
 
 
 def arrange(runs: Runs, rows: str | None, columns: str | None) -> tuple[Runs, list[Choice], Layout]:
@@ -128,9 +104,58 @@ def arrange(runs: Runs, rows: str | None, columns: str | None) -> tuple[Runs, li
     return chosen, choices, Layout.of(chosen, rows, columns)
 
 
+def _begun(runs: Runs) -> Runs:
+    return runs.having([run for run in runs if run.rounds])
+
+
+def _labelled(whole: Runs, *parts: str | Grid | None) -> list[str | Grid]:
+    """Return the parts that exist, with the spec's labels in their tables."""
+    axes = [*differing(whole), *(whole.search.labels if whole.search else ())]
+    return [renamed(part, whole.display_names, axes) if isinstance(part, Grid) else part for part in parts if part]
+
+
+def _warnings(whole: Runs, chosen: Runs) -> list[str]:
+    _, warnings = environment_grid(whole)
+    warnings += dict.fromkeys(note for note in (*notes_on(whole), *selection_notes(chosen)) if note.level != REMARK)
+    if degraded := [run for run in whole if run.degraded]:
+        excluded = sum(run.is_excluded for run in degraded)
+        left_out = f" Left out of the means: {excluded}; --include-degraded includes them." if excluded else ""
+        warnings.append(f"Degraded runs, which lost nodes: {len(degraded)} of {len(whole)}.{left_out}")
+    if early := sum(run.has_ended_early for run in whole):
+        warnings.append(f"Runs that stop_at or patience ended before their last step: {early} of {len(whole)}.")
+    return warnings
+
+
+def _cost_parts(whole: Runs, runs: Runs, layout: Layout, goal: Target, given: float | None) -> list[str | Grid]:
+    """Return the table of costs. A default target needs a sound run."""
+    if given is None and not any(run.diverged is None and not run.is_excluded for run in _begun(runs)):
+        return []
+    return _labelled(whole, target_grid(runs, layout, goal))
+
+
+def _tuning_sections(whole: Runs, choices: Sequence[Choice]) -> Iterator[Section]:
+    if choices:
+        yield Section(f"Choice of {whole.display_names.key(choices[0].over)}", [choice_grid(whole, choices)])
+    if whole.search:
+        target = target_of(whole) if whole.goal else None
+        yield Section("Search", _labelled(whole, *search_parts(whole.search, whole[0].unit, target)))
+
+
+def _record_sections(whole: Runs, chosen: Runs, commands: Sequence[str]) -> Iterator[Section]:
+    """Yield the sections on how the runs went, and on how to repeat them."""
+    begun = _begun(chosen)
+    yield Section("Nodes", _labelled(whole, participation_grid(begun), spread_grid(begun)))
+    setup = [setup_table(begun).shown] if any(run.conditions["split"] for run in begun) else []
+    yield Section("Set-up", [*setup, *partition_parts(chosen)])
+    yield Section("Failures and gaps", _labelled(whole, gap_grid(whole)))
+    environments, _ = environment_grid(whole)
+    listings = [Listing("Commands", "\n".join(commands)), *spec_listings(whole), shared_settings(whole)]
+    yield Section("Provenance", [*filter(None, [environments]), *listings, *_labelled(whole, runs_grid(whole))])
+
+
 def _breakdown_parts(runs: Runs, value: str | None, **options: Any) -> list[Grid | Picture]:
     """Return the table of the worst attack and the figure, if the runs have at least three numbers of attackers."""
-    if sum(map(str.isdecimal, runs.axes.get(ATTACKERS, ()))) < 3 or value in COSTS:
+    if sum(map(str.isdecimal, runs.axes.get(ATTACKERS, ()))) < 3 or value in COSTS or not len(_begun(runs)):
         return []
     worst_over, view = worst_case_axis(runs), View(band="std" if options.get("std") else None)
     try:

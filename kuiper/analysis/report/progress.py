@@ -52,6 +52,8 @@ class _Facet:
 
 def curve_parts(runs: Runs, layout: Layout, target: Target | None = None) -> list[Picture | str]:
     """Return figures of the target's metric or the leading score: a panel for each column, a line for each row."""
+    if not len(runs):
+        return []
     if target:
         runs = runs.having([*map(target.measure, runs)], runs.gaps)
     parts: list[Picture | str] = []

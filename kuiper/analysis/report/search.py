@@ -13,6 +13,8 @@ from kuiper.errors import RecordError
 from kuiper.record.perf import load_perf
 from kuiper.results.seeds import Result
 
+FEW = 8  # candidates, among which the chosen ones need no table of their own
+
 
 def search_parts(state: SearchState, unit: str, target: Target | None = None) -> list[str | Grid]:
     """Return the parts of the section. None of them has a test score. `target` is that of a search by a cost."""
@@ -63,7 +65,9 @@ def search_parts(state: SearchState, unit: str, target: Target | None = None) ->
         f"All methods share {len(search.candidates)} candidates, drawn with seed {search.seed}. "
         "Each method uses only the keys that apply to it."
     )
-    return [best, f"{budget} In all, {state.cost()}.{_time(state)}", every]
+    cost = f"{budget} In all, {state.cost()}.{_time(state)}"
+    is_best_evident = len(tried) <= FEW and all(standing.chosen is not None for standing in state.standings.values())
+    return [every, cost] if is_best_evident else [best, cost, every]
 
 
 def _time(state: SearchState) -> str:
