@@ -361,10 +361,12 @@ def _doubt_lines(decision: _Decision, rule: _Rule, names: DisplayNames) -> Itera
     elif decision.target and not rule.cost:
         yield _faster_value(decision, decision.target, rule, names)
     results = {f"{over} {names.value(rule.over, value)}": entry.result for value, entry in choice.tried.items()}
-    if tie := tie_warning(choice.tried[choice.chosen].result, results, by_cost=bool(decision.target)):
+    conf = decision.judged[-1].config["conf"]
+    interval = conf.get("eval_interval") if decision.target else None
+    if tie := tie_warning(choice.tried[choice.chosen].result, results, interval):
         yield tie
         return
-    bounds = bounds_of(rule.over, decision.judged[-1].config["conf"])
+    bounds = bounds_of(rule.over, conf)
     with suppress(ValueError):  # The values are no numbers.
         yield edge_warning(over, float(choice.chosen), [*map(float, choice.tried)], bounds=bounds)
 

@@ -66,12 +66,12 @@ def edge_warning(
     return Note("tuning range", text)
 
 
-def tie_warning(chosen: Result, tried: Mapping[str, Result], by_cost: bool) -> str:
+def tie_warning(chosen: Result, tried: Mapping[str, Result], interval: int | None) -> str:
     """Return a note if other candidates have the chosen one's result; else "". A tie shows no direction to go on in.
 
     Args:
         tried: the result of each candidate by its name, the chosen one's included.
-        by_cost: True if the results are costs of a target, which tie if one evaluation is the first to show it.
+        interval: the runs' eval_interval if the results are costs of a target, which it rounds up; else None.
     """
     if chosen.mean is None:
         return ""
@@ -80,7 +80,7 @@ def tie_warning(chosen: Result, tried: Mapping[str, Result], by_cost: bool) -> s
     tied = [name for name, each in rivals.items() if math.isclose(each.mean or 0.0, chosen.mean)]
     if len(tied) < 2:
         return ""
-    advice = "If eval_interval is above 1, it is too coarse to tell them apart." if by_cost else ""
+    advice = f"eval_interval {interval} is too coarse to tell them apart: lower it." if (interval or 0) > 1 else ""
     return Note("tuning", f"{first_few(tied)} tie, so the first was chosen.", advice=advice)
 
 

@@ -292,7 +292,9 @@ class SearchState:
     def _tie_warning(self, method: str, chosen: int) -> str:
         ranking, cells = self.standings[method].rankings[-1], self.methods[method].cells
         tried = {self.values_text(cells[index]): result for index, result in ranking.items()}
-        return tie_warning(ranking[chosen], tried, by_cost=self.scores[method] is not self._metric)
+        is_cost = self.scores[method] is not self._metric
+        interval = _conf(next(self._runs_of(method))[0]).get("eval_interval") if is_cost else None
+        return tie_warning(ranking[chosen], tried, interval)
 
     def _time_warning(self, method: str, chosen: int) -> str:
         """Return a warning if the candidate with the fewest steps to the target is not the fastest; else ""."""
