@@ -21,7 +21,7 @@ from kuiper.compat.keys import with_defaults
 from kuiper.errors import KuiperError
 from kuiper.results.conditions import NAMES
 from kuiper.results.display_names import same_key, same_value
-from kuiper.results.notes import ADVICE, first_few
+from kuiper.results.notes import ADVICE, Note, first_few
 
 SETUP, _UNKNOWN = "setup", "unknown"
 _DIGESTS = {"split": "split", "scored": "scored set", "initial_model": "initial model"}
@@ -333,14 +333,15 @@ def _caption(shared: Mapping[str, str], different: Collection[str], unit: str) -
     yield f"Local work is per honest node and {unit}. Samples held: a node's median (range)."
 
 
-def _notes(runs: Runs, shared: Mapping[str, str]) -> Iterator[str]:
-    """Yield sentences on what the table cannot show."""
+def _notes(runs: Runs, shared: Mapping[str, str]) -> Iterator[Note]:
+    """Yield notes on what the table cannot show."""
     if missing := [name for name, text in shared.items() if text == _UNKNOWN]:
-        yield f"Unknown: {', '.join(missing)}."
+        yield Note("other", f"Unknown: {', '.join(missing)}.")
     recorded = [run for run in runs if run.conditions["split"]]
     measured = [Measured(run.folder, run.config, run.conditions, run.inferred) for run in recorded]
-    if own := dict.fromkeys(run.name for run in measured if run.has_own_loop):
-        yield (
-            f"Anything else that the training loop of {first_few([*own])} does, such as clipping gradients or adding "
-            "samples to a batch, is not measured."
+    if own := dict.fromkeys(run.name for run in measured if run.has_own_loop or run.conf["train_step"]):
+        yield Note(
+            "other",
+            f"Anything else that the code of {first_few([*own])} does, such as clipping gradients or adding "
+            "samples to a batch, is not measured.",
         )

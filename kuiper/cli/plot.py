@@ -173,13 +173,18 @@ def _note_left_out(curve: Curve) -> None:
 def _note_target(found: PlotInput, given: float | None, *, has_default_metric: bool) -> None:
     """Say if the time to a target that the user set is inexact, or needs another metric."""
     from kuiper.analysis.outcomes import Target
+    from kuiper.analysis.study import compared
     from kuiper.analysis.targets import stated_target
 
-    target = stated_target(found.runs) if given is None else Target(found.score, given)
+    drawn = [run for curve in found.numbers[0] for run in curve.runs]
+    if given is None:
+        target = stated_target(found.runs if has_default_metric else compared(drawn))
+    else:
+        target = Target(found.score, given)
     if target is None:
         return
     if target.score.name == found.score.name:
-        for each in target.interval_notes([run for curve in found.numbers[0] for run in curve.runs]):
+        for each in target.interval_notes(drawn):
             note(f"note: {each}")
     elif has_default_metric:
         note(f"note: For the time to the target of stop_at, {target}, add --y {target.score.name}.")
@@ -214,6 +219,9 @@ def _print_breakdown(breakdown: Breakdown, output: Path, *, with_caption: bool, 
 
 
 def _print_file(output: Path, caption: str) -> None:
+    from kuiper.analysis.formats import escaped
+
     print(output)
     if caption:
-        print(f"caption: {caption}")
+        is_for_latex = output.suffix.lower() in (".pdf", ".eps")
+        print(f"caption: {escaped(caption) if is_for_latex else caption}")

@@ -7,6 +7,7 @@ from collections.abc import Callable, Mapping, Sequence
 from typing import Any
 
 from kuiper._base.score import Score
+from kuiper._base.score.names import VALIDATION
 from kuiper.analysis.units import Unit
 from kuiper.display.fitted_table import FittedTable
 from kuiper.display.output import console
@@ -25,7 +26,7 @@ def print_table(rows: Sequence[Mapping[str, Any]], final_only: bool = False) -> 
         "configuration": [row["label"] for row in rows],
         "seeds": [*map(_seeds, rows)],
         "state": [*map(_state, rows)],
-        score.label: [_score(row, score.name, score, row["mark"] if row["left_out"] else "") for row in rows],
+        _heading(score): [_score(row, score.name, score, row["mark"] if row["left_out"] else "") for row in rows],
     }
     if not final_only:
         columns["best"] = [_score(row, f"best_{score.name}", score) for row in rows]
@@ -38,6 +39,12 @@ def print_table(rows: Sequence[Mapping[str, Any]], final_only: bool = False) -> 
     console().print(table)
     if any(row[f"{score.name}_ci"] is not None for row in rows):
         console().print("±: the 95% confidence interval of the mean over the seeds")
+
+
+def _heading(score: Score) -> str:
+    """Return the label of a metric, which tells a validation score from the test score of tables."""
+    is_unnamed = score.name.startswith(VALIDATION) and not score.label.startswith("validation")
+    return f"validation {score.label}" if is_unnamed else score.label
 
 
 def _seeds(row: Mapping[str, Any]) -> str:
