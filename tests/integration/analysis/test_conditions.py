@@ -3,6 +3,7 @@
 import inspect
 import itertools
 import json
+import re
 
 import numpy as np
 import pytest
@@ -13,6 +14,7 @@ import kuiper
 from kuiper import registry
 from kuiper.algorithms.federated import FedAvg
 from kuiper.algorithms.gossip import DPSGD
+from kuiper.analysis.loading import load_chosen
 from kuiper.analysis.runs import load_runs
 from kuiper.analysis.study import Runs, compared
 from kuiper.analysis.tables import text
@@ -73,6 +75,14 @@ def varying(model, batches, node, step):
 
 def with_momentum(model, batches):
     loop(model, batches, torch.optim.SGD(model.parameters(), 0.1, momentum=0.9))
+
+
+class OwnSGD(torch.optim.SGD):
+    pass
+
+
+def with_own_class(model, batches):
+    loop(model, batches, OwnSGD(model.parameters(), 0.1))
 
 
 def carrying(model, batches, state, kind="SGD", keeps=True, zeroes=False):
@@ -270,8 +280,40 @@ def test_a_difference_has_a_column_and_a_note_unless_it_is_meant(tmp_path, share
     runs = compared(load_runs([run(tmp_path / "a", shared), run(tmp_path / "b", shared | other)]))
     table = kuiper.table(runs, value="setup")
     assert column in table.column_values if column else not table.column_values
-    assert [note.code for note in table.notes] == ([code] if code else [])
-    assert all(words in text(table, "md") and note in kuiper.table(runs).notes for note in table.notes)
+    notes = [note for note in table.notes if note.code != "other"]
+    assert [note.code for note in notes] == ([code] if code else [])
+    assert all(words in text(table, "md") and note in kuiper.table(runs).notes for note in notes)
+    assert ("is not measured" in text(table, "md")) == bool({"local_update", "peer_update"} & other.keys())
+    assert len(table.caption.split()) <= 40
+    typeset = [line for line in text(table, "latex").splitlines() if not line.startswith("%")]
+    assert not re.search(r"\b([Ww]rite|[Uu]se|For equal) ", "".join(typeset))
+
+
+def test_an_unmeasured_optimizer_is_named_and_an_own_class_gets_no_remedy(tmp_path):
+    methods = {"plain": {}, "hand": own("by_hand"), "class": own("with_own_class")}
+    notes = {note.code: note for note in kuiper.table(compared(load_runs([run(tmp_path / name, EPOCH | each) for name, each in methods.items()]))).notes}
+    assert len(notes["unmeasured optimizer"].runs) == 1 and "by_hand" in notes["unmeasured optimizer"].fact
+    assert "OwnSGD" in notes["different optimizers"] and not notes["different optimizers"].advice
+
+
+def test_a_setup_repeats_no_axis_and_shares_what_differs_only_by_sampling(tmp_path):
+    shared = federated(local_steps=4) | {"partition": {"dirichlet": {"alpha": 5}}}
+    runs = compared(load_runs([run(tmp_path / str(rounds), shared | {"rounds": rounds}) for rounds in (7, 11)]))
+    table = kuiper.table(runs, value="setup")
+    first, second = (row["epochs"] for row in table.records())
+    assert first != second == pytest.approx(first, rel=0.05) and not table.column_values
+    listed = dict(map(str.strip, line.split("|")[1:3]) for line in text(table, "md").splitlines() if line.startswith("|"))
+    assert [listed[name] for name in ("dataset", "model", "partition")] == ["synthetic", "softmax", "dirichlet (alpha = 5)"]
+    assert "rounds" not in listed and float(listed["local epochs"]) == pytest.approx((first + second) / 2, abs=0.005)
+
+
+def test_separate_jobs_get_the_metric_that_both_have(tmp_path):
+    shared = {"model": "mlp", "client_holdout": 0.25}
+    folders = [run(tmp_path / "common", EPOCH | {"model": "mlp"}), run(tmp_path / "personal", federated("ditto", local_epochs=1) | shared)]
+    assert len({load_runs([folder])[0].score for folder in folders}) == 2
+    table = kuiper.table(load_chosen([*map(str, folders)]), columns="")
+    assert table.score == load_runs(folders)[0].score and table.score.label == "server accuracy"
+    assert [entry.mean for entry in table.cells.values()] == [events(folder, "evaluation")[-1]["top_1"] for folder in folders]
 
 
 @pytest.mark.parametrize("seeds", [[1], [1, 2]])
@@ -298,7 +340,7 @@ def test_the_samples_held_range_over_all_seeds(tmp_path):
     runs = load_runs([run(tmp_path / str(seed), EPOCH | {"partition": "dirichlet", "seed": seed}) for seed in (1, 2)])
     low, high = ({each.conditions[name] for each in runs} for name in ("smallest", "largest"))
     shown = text(kuiper.table(compared(runs), value="setup"), "md")
-    assert len(low | high) > 2 and f"({min(low)} to {max(high)})" in shown and "adds to a batch" in shown
+    assert len(low | high) > 2 and f"({min(low)} to {max(high)})" in shown and "median (range)" in shown
 
 
 @pytest.mark.parametrize("baseline, grid, warns", [([None], {}, False), ([], {}, True), ([None], {"optimizer.lr": [0.1, 0.2]}, True)])
@@ -321,7 +363,7 @@ def test_the_conditions_of_an_older_run_are_unknown(tmp_path):
     lines = map(json.loads, (path := old / "ps/metrics.jsonl").read_text().splitlines())
     path.write_text("".join(json.dumps({key: line[key] for key in line if key != "conditions"}) + "\n" for line in lines))
     table = kuiper.table(compared(load_runs([old, new])), value="setup")
-    assert set(conditions(old).values()) == {None} and not table.notes
+    assert set(conditions(old).values()) == {None} and [note.code for note in table.notes if note.code != "other"] == []
     assert [row["epochs"] for row in table.records()] == [None, 1]
     measured = run(tmp_path / "measured", EPOCH | own("loop", passes=5) | {"seed": 7})
     table = kuiper.table(Runs(load_runs([old, measured]), [{"seed": "1"}, {"seed": "7"}]), value="setup")

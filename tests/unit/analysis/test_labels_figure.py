@@ -13,6 +13,7 @@ import yaml
 from typer.testing import CliRunner
 
 from kuiper.analysis.report.content import compose as report_of
+from kuiper.analysis.report.document import Grid
 from kuiper.analysis.report.page import page
 from kuiper.analysis.study import load as load_runs
 from kuiper.analysis.style import Width
@@ -50,7 +51,7 @@ def run(run_dir: Path, **conf: Any) -> Path:
 
 def figures(*run_dirs: Path) -> list[Any]:
     sections = report_of(load_runs(*run_dirs), "job").sections
-    return [part for section in sections if section.title == "Labels per node" for part in section.parts]
+    return [part for section in sections if section.title == "Set-up" for part in section.parts if not isinstance(part, Grid)]
 
 
 def test_areas_are_the_counts_of_each_client(tmp_path: Path) -> None:

@@ -19,6 +19,7 @@ import yaml
 import kuiper
 from kuiper import registry
 from kuiper.analysis import figure, tables
+from kuiper.analysis.notes import MethodsNote
 from kuiper.analysis.report.content import compose
 from kuiper.analysis.report.document import Grid
 from kuiper.analysis.study import notes_on
@@ -108,7 +109,7 @@ def tune(by: str, key: str = "lr", start: dict = EMPTY) -> None:
     run("a")
     cells = {f"lr={lr}": {key: lr} for lr in "12"}
     for name, cell in cells.items():
-        run(f"b/{name}", cell=cell, lr=int(cell[key]), scores={"validation_top_1": 50.0}, start=start)
+        run(f"b/{name}", cell=cell, lr=int(cell[key]), scores={"validation_top_1": 50.0 - int(cell[key])}, start=start)
     Path("logs/b/study.json").write_text(json.dumps({"axes": {key: ["1", "2"]}, "cells": cells, "tune": {"over": key, "by": by}}))
 
 
@@ -191,15 +192,19 @@ def test_every_output_has_the_notes_on_what_it_shows(code: str, monkeypatch: pyt
         table = kuiper.table(runs, value=value)
         assert table.notes.count(note) == bool(affects & shown), value
         if affects & shown:
-            [line] = [line for line in tables.text(table, "latex").splitlines() if letters(note)[:20] in letters(line)]
-            assert line.startswith("%") == (level == ADVICE)
+            lines = tables.text(table, "latex").splitlines()
+            typeset, comments = (letters("".join(line for line in lines if line.startswith("%") == kind)) for kind in (False, True))
+            assert letters(note.fact) in (comments if level == ADVICE else typeset) and letters(note.advice) in comments
+            assert not note.advice or letters(note.advice) not in typeset
+            assert level == ADVICE or not re.search(r"\b([Ww]rite|[Ss]ubmit|[Uu]se|set \w+ to)\b", note.fact)
         kuiper.plot(runs, x=x)
         assert capsys.readouterr().err.count(note) == bool(affects & {*shown, CURVES}), x
 
     said = command("plot", "--x", "bytes", "--json")  # Its table has the time to a target.
     assert said.err.count(note) == 1
     assert any(note[1:-1] in caution for caution in json.loads(said.out)["cautions"]) == bool(note.runs)
-    assert (letters(note) in letters(command("report", "--table", "-o", "table.md").out)) == (SCORE in affects)
+    said = command("report", "--table", "-o", "table.md")
+    assert (letters(note) in letters(said.out)) == (letters(note) in letters(said.out + said.err)) == (SCORE in affects)
 
     report = compose(runs, "report")
     grids = {section.title: part for section in report.sections for part in section.parts if isinstance(part, Grid)}
@@ -210,7 +215,8 @@ def test_every_output_has_the_notes_on_what_it_shows(code: str, monkeypatch: pyt
     jobs = [job for name in names for job in ledger.find(name)]
     summary = "\n".join(study_summary(jobs, observe(jobs)))
     warns = level == WARNING and not runs.tune  # Only a table or plot makes the choice.
-    assert (note in [str(each.message) for each in caught]) == ((code if code in LABELS else note) in summary) == warns
+    assert (note in [str(each.message) for each in caught]) == warns
+    assert ((code if code in LABELS else note) in summary) == (warns or isinstance(note, MethodsNote))
 
 
 @pytest.mark.parametrize("record", [

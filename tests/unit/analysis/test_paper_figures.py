@@ -196,7 +196,7 @@ def test_table_and_legend_name_what_a_study_varies_and_not_what_follows_from_it(
         shutil.copytree(record, job.run_dir, dirs_exist_ok=True)
     done = CliRunner().invoke(app, ["plot", "s", *options, "--width", "page", "--json", "-o", "f.svg"])
     labels = {row["label"] for row in json.loads(done.stdout)["configurations"]}
-    assert labels == {"no server_update", "mine.nearest"}
+    assert labels == {"built-in server_update", "mine.nearest"}
     assert all(f"<!-- {label} -->" in Path("f.svg").read_text() for label in labels)
 
 

@@ -53,7 +53,7 @@ def test_costs_and_speedups(grid: Runs, value: str, mean: float, shown: str, uni
     fast, slow = made.cells["10, 5", "iid, 50"], made.cells["1, 5", "shards, 50"]
     assert (fast.mean, fast.speedup, made.entry_text(fast)) == (mean, 3.5, f"{shown} (3.5×)")
     assert (slow.mean, slow.best, made.entry_text(slow)) == (None, False, "1 of 2 not reached")
-    assert made.cells["10, 5", "shards, 50"].speedup is None and "no speed-up" in made.notes[0]
+    assert made.cells["10, 5", "shards, 50"].speedup is None and "no speed-up" in made.notes[-1]
     assert unit in made.caption and "standard deviation" in made.caption
 
 

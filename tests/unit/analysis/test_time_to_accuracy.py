@@ -99,12 +99,12 @@ def test_a_page_on_a_time_limit(study) -> None:
     assert {shown.count(html.escape(note)) for grid in grids for note in grid.notes} == {1}
 
 
-def test_a_label_shows_its_own_point_and_a_notebook_gets_an_image(study, monkeypatch) -> None:
+def test_a_label_shows_the_mean_of_the_last_scores_and_a_notebook_gets_an_image(study, monkeypatch) -> None:
     monkeypatch.setitem(matplotlib.rcParams, "backend", "svg")
     figure = kuiper.plot(kuiper.load(*study["random"]), x="time")
-    last_common = list(zip(*map(pickled, study["random"]), strict=False))[-1]
+    lasts = [pickled(folder)[-1] for folder in study["random"]]
     assert len({len(pickled(folder)) for folder in study["random"]}) > 1
-    assert figure.texts[-1].get_text().startswith(f"{np.mean([each['top_1: '] for each in last_common]):.1f} ±")
+    assert any(label.get_text().startswith(f"{np.mean([each['top_1: '] for each in lasts]):.1f} ±") for label in figure.texts)
     assert figure._repr_png_().startswith(b"\x89PNG") and matplotlib.rcParams["backend"] == "svg"
 
 
@@ -158,7 +158,7 @@ def test_a_validation_target_decides_the_tables_and_the_figure(tmp_path) -> None
     rounds = [np.mean([pickled(folder)[-1]["round"] for folder in own]) for own in folders]
     runs = kuiper.load(*folders[0], *folders[1])
     assert [record["mean"] for record in kuiper.table(runs, baseline=BASELINE).records()] == rounds
-    parts = {section.title: section.parts[0] for section in compose(runs, "s", baseline=BASELINE).sections}
+    parts = {section.title: section.parts[0] for baseline in (None, BASELINE) for section in compose(runs, "s", baseline=baseline).sections}
     assert all("validation accuracy" in parts[title].caption for title in ("Speed-up", "Progress", "Time and data to a target"))
     assert [float(row[2][0]) for row in parts["Time and data to a target"].rows] == rounds
     line = parts["Progress"].draw(None).axes[0].lines[0]
@@ -177,12 +177,12 @@ def test_a_seed_that_was_ended_below_the_target_is_explained(tmp_path, cause) ->
         assert made.records()[0]["ended_early"] == sum(cause in note for note in made.notes) == count
 
 
-def test_the_mean_cost_is_marked_beyond_the_end_of_a_curve(tmp_path) -> None:
+def test_the_mean_cost_is_marked_beyond_the_end_of_the_shortest_seed(tmp_path) -> None:
     scores = {("random", 1): [90], ("random", 2): [20, 30, 90], ("oort", 1): [90], ("oort", 2): [50]}
     runs = ended(kuiper.load(*(written(tmp_path, each, selector=name, seed=seed) for (name, seed), each in scores.items())))
     [picture] = [part for section in compose(runs, "s", target=80).sections for part in section.parts if isinstance(part, Picture)]
     axes = picture.draw(None).axes[0]
-    [mark] = [line for line in axes.lines if len(line.get_xdata()) == 1]
+    [mark] = [line for line in axes.lines if len(line.get_xdata()) == 1 and line.get_marker() != "|"]
     assert mark.get_xydata().tolist() == [[4, 80]] and mark.get_color() == axes.lines[0].get_color() and axes.get_xlim()[1] > 4
 
 

@@ -1,6 +1,7 @@
 """`tune` and `search` rank by the time or the traffic to the target, as calculated from the pickles."""
 
 import pickle
+import re
 from pathlib import Path
 from statistics import fmean
 
@@ -32,13 +33,21 @@ def test_the_cheapest_candidate_that_reaches_the_target_wins(tmp_path: Path) -> 
     for by, winner in (("time_to_target", 8), ("bytes_to_target", 80), (None, 80)):
         studies = {"grid": {"grid": {KEY: STEPS, "seed": [1, 2]}, "tune": {"over": KEY, "by": by}},
                    "race": {"grid": {"seed": [1, 2]}, "search": {"space": {KEY: STEPS}, "by": by, "race": True}}}
+        summaries = []
         for name, study in studies.items():
             done = manager("submit", str(write_spec(tmp_path, name, CONF, 0, mode="simulate", study=study)), "--follow")
             assert done.returncode == 0, done.stdout + done.stderr
+            summaries.append(done.stdout)
         assert costs(1) is None and min([8, 80], key=lambda steps: costs(steps)[by]) == winner
         (tuned, [choice]), searched = choose(kuiper.load("grid")), kuiper.load("race")
         standing = searched.search.standings[""]
         assert [choice.tried[choice.chosen].mean, standing.rankings[-1][standing.chosen].mean] == pytest.approx([costs(winner)[by]] * 2)
+        if by == "time_to_target":  # The later studies reuse these runs.
+            for summary in summaries:
+                [(steps, amount, unit)] = re.findall(rf"{KEY} (\d+): ([\d.,]+) (s|min) to 80%", summary)
+                seconds = float(amount.replace(",", "")) * (60 if unit == "min" else 1)
+                assert (int(steps), seconds) == (winner, pytest.approx(costs(winner)[by], rel=0.005))
+                assert "local_steps=1," not in summary
         saved = 1 - costs(8)["time_to_target"] / costs(80)["time_to_target"]
         for runs in (tuned, searched):
             assert [run.config["conf"]["algorithm"]["local_steps"] for run in runs] == [winner] * 2
