@@ -89,6 +89,7 @@ def test_every_command_shows_that_an_attack_missed(tmp_path: Path, monkeypatch: 
         return "".join(capsys.readouterr())
 
     monkeypatch.chdir(tmp_path)
+    monkeypatch.setenv("XDG_STATE_HOME", str(tmp_path / "state"))  # `list --all` shows only the newest jobs.
     spec, expected = str(write_spec(tmp_path, "missing", MISSING, 0, mode="simulate")), {"attack missed": MISSED}
     done = manager("run", spec)
     assert "ipm will never act" in done.stderr and f"attack missed: {MISSED}" in done.stdout, done.stdout + done.stderr
