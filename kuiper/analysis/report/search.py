@@ -54,7 +54,8 @@ def search_parts(state: SearchState, unit: str, target: Target | None = None) ->
     score = replace(score, label=score.label.replace("the target", str(target))) if target else score
     how = f"{criterion(score, search.for_attacker)}{worst}, mean over {over}"
     best = Grid([*header, score.label], chosen, f"Chosen values: those with {how}.", keys=len(methods))
-    ends = [*(f"{unit} {rung}" for rung in search.rungs), "end", *(["runs"] if search.race else [])]
+    ends = [*(f"{unit} {rung}" for rung in search.rungs), "end" if search.rungs else score.label]
+    ends += ["runs"] if search.race else []
     legend = (
         "Each score covers only the runs that the race needed."
         if search.race
