@@ -38,10 +38,8 @@ _KEYS = {
     "honest nodes per round": "clients_per_round",
 }  # fmt: skip
 """The key that sets a condition, where that is not its heading with underscores."""
-_WRITTEN = (
-    "dataset", "model", "partition", "nodes", "attackers", "fine-tuning steps", "gradient clipping", "worker momentum",
-)  # fmt: skip
-"""Conditions that are read from the spec."""
+_WRITTEN = ("dataset", "model", "partition", "nodes", "attackers", "fine-tuning steps", "gradient clipping")
+"""Conditions that are read from the spec, so that an axis of their key says as much."""
 _LISTING = ("condition", "shared by all")
 _SAMPLED = ("samples", "steps", "epochs", "batch_size", "nodes", "bytes_in", "bytes_out")
 """Means that depend on the clients that were drawn."""

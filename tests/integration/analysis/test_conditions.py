@@ -14,7 +14,6 @@ import kuiper
 from kuiper import registry
 from kuiper.algorithms.federated import FedAvg
 from kuiper.algorithms.gossip import DPSGD
-from kuiper.analysis.loading import load_chosen
 from kuiper.analysis.runs import load_runs
 from kuiper.analysis.study import Runs, compared
 from kuiper.analysis.tables import text
@@ -279,7 +278,8 @@ def test_measuring_adds_no_traffic_to_real_processes(tmp_path):
 def test_a_difference_has_a_column_and_a_note_unless_it_is_meant(tmp_path, shared, other, column, code, words):
     runs = compared(load_runs([run(tmp_path / "a", shared), run(tmp_path / "b", shared | other)]))
     table = kuiper.table(runs, value="setup")
-    assert column in table.column_values if column else not table.column_values
+    assert column in [*table.column_values, *table.rows.split(",")] if column else not table.column_values
+    assert not set(table.column_values) & set(table.rows.split(","))
     notes = [note for note in table.notes if note.code != "other"]
     assert [note.code for note in notes] == ([code] if code else [])
     assert all(words in text(table, "md") and note in kuiper.table(runs).notes for note in notes)
@@ -305,15 +305,6 @@ def test_a_setup_repeats_no_axis_and_shares_what_differs_only_by_sampling(tmp_pa
     listed = dict(map(str.strip, line.split("|")[1:3]) for line in text(table, "md").splitlines() if line.startswith("|"))
     assert [listed[name] for name in ("dataset", "model", "partition")] == ["synthetic", "softmax", "dirichlet (alpha = 5)"]
     assert "rounds" not in listed and float(listed["local epochs"]) == pytest.approx((first + second) / 2, abs=0.005)
-
-
-def test_separate_jobs_get_the_metric_that_both_have(tmp_path):
-    shared = {"model": "mlp", "client_holdout": 0.25}
-    folders = [run(tmp_path / "common", EPOCH | {"model": "mlp"}), run(tmp_path / "personal", federated("ditto", local_epochs=1) | shared)]
-    assert len({load_runs([folder])[0].score for folder in folders}) == 2
-    table = kuiper.table(load_chosen([*map(str, folders)]), columns="")
-    assert table.score == load_runs(folders)[0].score and table.score.label == "server accuracy"
-    assert [entry.mean for entry in table.cells.values()] == [events(folder, "evaluation")[-1]["top_1"] for folder in folders]
 
 
 @pytest.mark.parametrize("seeds", [[1], [1, 2]])

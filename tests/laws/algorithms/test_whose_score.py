@@ -10,6 +10,7 @@ import pytest
 import torch
 
 import kuiper
+from kuiper.analysis.loading import load_chosen
 from kuiper.cli.check import summary
 from kuiper.config.compose import compose
 from kuiper.config.load import load
@@ -287,7 +288,10 @@ def test_runs_beside_fedavg_compare_on_a_metric_that_all_have(tmp_path, changes,
     with pytest.warns(match="primary_metric: nodes_mean"):
         runs = kuiper.load(*folders)
     assert runs.score.label == label
-    assert [each.values[-1] for each in runs] == [events(folder, "evaluation")[-1][name] for folder in folders]
+    expected = [events(folder, "evaluation")[-1][name] for folder in folders]
+    assert [each.values[-1] for each in runs] == expected
+    reported = kuiper.table(load_chosen([*map(str, folders)]), columns="")  # `report` loads each job by itself.
+    assert reported.score.label == label and [entry.mean for entry in reported.cells.values()] == expected
 
 
 @pytest.mark.parametrize("dataset, warnings", [("with_unowned_validation", 1), ("with_validation", 0)])
