@@ -63,7 +63,7 @@ class ServerAudit:
     """
 
     def __init__(self, job: AuditedJob, recorder: Recorder) -> None:
-        self._job, self._recorder = job, recorder
+        self._job, self._recorder, self.self_check = job, recorder, job.self_check
         self._compares = bool(job.parameters and (job.attack or job.aggregation or job.stepping))
         self._warned: set[str] = set()
         self._without_step: Outcome | None = None

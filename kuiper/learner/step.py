@@ -104,8 +104,12 @@ class Step:
     def keep_optimizer(self, keeps: bool) -> None:
         """Let nodes continue with the state of the optimizer that the step gets, or begin anew in each call."""
 
-    def without_state(self, is_trial: bool = True) -> AbstractContextManager[None]:
-        """Return a context whose calls start without state, and keep neither their state nor their numbers."""
+    def without_state(self, is_trial: bool = True, copying: Sequence[int] = ()) -> AbstractContextManager[None]:
+        """Return a context whose calls start without state, and keep neither their state nor their numbers.
+
+        Args:
+            copying: nodes that start from a copy of their state instead. No others may be called then.
+        """
         return nullcontext()
 
     def user_objects(self) -> dict[str, Any]:

@@ -74,6 +74,15 @@ def report_loss(model, batches, optimizer, exchange, upload, local_data, own_loa
         upload["l"] = sum(F.cross_entropy(model(x), y) for x, y in (DataLoader(local_data, 4) if own_loader else batches))[None]
 
 
+SHARED = {"calls": 0}
+
+
+def counting_globally(model, batches, exchange, slows):
+    if exchange == 2:
+        SHARED["calls"] += 1
+        descend(model, batches, 0, LR / SHARED["calls"] if slows else LR)
+
+
 def train_once(model, batches, optimizer):
     train(model, batches, optimizer)
 

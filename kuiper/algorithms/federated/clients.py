@@ -248,6 +248,8 @@ class Clients(ServerAlgorithm):
                 self._checkpointer.save_sparse(link, request.step - 1, states, self._saved_parts)
             if not len(request.nodes):
                 continue
+            if several:
+                several.check_once(self._take_factor(request), partial(self._plain_updates, request.step, states))
             self._training_step.tally.take()  # The server may have trained on root data.
             with job.recorder.phase("compute"):
                 rows, columns = (self.summed if self.sums else self._answer)(self._take_factor(request), states)
@@ -261,6 +263,10 @@ class Clients(ServerAlgorithm):
             await self.send_reply(link, request, rows, columns, ErrorFeedback(left_out, request.nodes))
             states.keep(request.nodes, left_out)
             del rows, columns, left_out  # before the next ones are computed
+
+    def _plain_updates(self, step: int, states: ClientStates, theta: torch.Tensor, nodes: np.ndarray) -> torch.Tensor:
+        """Return updates (k, d) without the terms of a variant, and keep nothing."""
+        return Clients.train(self, theta, nodes, step, states.of(nodes, self._state_names))[0]
 
     def _answer(self, request: Request, states: ClientStates) -> Updates:
         """Do `answer`, from each client's own weights if the request has them."""

@@ -13,6 +13,7 @@ import numpy as np
 import torch
 
 from kuiper._base.roles import SERVER, WORKER
+from kuiper.algorithms.federated.late_check import check_globals
 from kuiper.algorithms.local_work import assumed_passes
 from kuiper.algorithms.own_server import OwnServer
 from kuiper.algorithms.parts import JobParts
@@ -51,6 +52,7 @@ class Exchanges:
         for passes in filter(None, (each.passes for each in self._replies[1:])):
             passes.first = 1.0
         self._first_requests: dict[int, Request] = {}
+        self._awaits_check = server.audit.self_check
         self.numbers: dict[str, float] = {}
 
     def _report_channel(self, exchange: int, update: Channel) -> Channel:
@@ -186,6 +188,20 @@ class Exchanges:
             first, message = self._first_requests[node], request.attached[node] if request.attached else EMPTY
             attached[node] = sent.joined(sent.weights(first.attached[node]), message) if first.attached else message
         return replace(request, row=first.row, attached=attached)
+
+    def check_once(self, request: Request, train: Callable[[torch.Tensor, np.ndarray], torch.Tensor]) -> None:
+        """Complete the self-check with this process's first client in a last exchange.
+
+        Args:
+            train: returns the updates of some clients (k,) from a model (d,), and changes nothing in the algorithm.
+        """
+        if not self._awaits_check or self._messages.is_report:
+            return
+        self._awaits_check, nodes, sent = False, request.nodes[:1], self._server.sent
+        request = sent.opened(replace(request, nodes=nodes)) if sent.size else request
+        theta = request.row.flatten()[: self._job.learner.size]
+        with self._job.recorder.train_clock.paused():
+            check_globals(self._job, int(nodes[0]), request.attached, lambda: train(theta, nodes))
 
     async def report(self, link: Link, exchange: int, request: Request, columns: dict[str, np.ndarray]) -> None:
         """Send the uploads among the columns of an answer, without its weights, loss and counts of local work."""

@@ -138,10 +138,10 @@ class UserStep(Step):
                 lent.give_away()
 
     @contextmanager
-    def without_state(self, is_trial: bool = True) -> Iterator[None]:
+    def without_state(self, is_trial: bool = True, copying: Sequence[int] = ()) -> Iterator[None]:
         before, self._kept = self._kept, _Kept(is_trial)
         try:
-            with self.calls.discarding():
+            with self.calls.discarding(copying):
                 yield
         finally:
             self._kept = before

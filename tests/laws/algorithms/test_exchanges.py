@@ -15,7 +15,7 @@ from kuiper.config.load import load
 from kuiper.errors import KuiperError
 from kuiper.results.caveats import EXCHANGE_MISSED, MISJUDGED, caveats_in
 from kuiper.runtime.cores import Cores
-from tests.laws import deciding_servers
+from tests.laws import deciding_servers, exchanging
 from tests.laws.deciding_servers import BATCH, CLIENTS, JOB, LR, ROUNDS, SIZES, STEPS, Net, algorithm, data, flat
 from tests.laws.exchanging import fn
 from tests.laws.own_jobs import weights
@@ -171,7 +171,7 @@ def test_the_pool(name, tmp_path, job, caplog):
 @pytest.mark.parametrize("name", METHODS)
 def test_real_processes_and_their_resume(name, tmp_path, job):
     conf, loop = METHODS[name]
-    real = forked.Forked(write_spec(tmp_path, "real", job(conf | {"checkpoint_interval": 5}), 2, allow=ALLOW))
+    real = forked.Forked(write_spec(tmp_path, "real", job(conf | {"checkpoint_interval": 5, "self_check": True}), 2, allow=ALLOW))
     assert_like(loop, real.succeeded())
     whole, last = weights(real.run_dir), job(conf)["rounds"]
     forget_last_checkpoint(real.run_dir)
@@ -213,6 +213,15 @@ def test_a_report_without_gradients_is_charged_forward_passes(run, own_loader, s
     moved = 2 * FRAME + WEIGHTS + REPORT + attached("upload", "l", 1) + UPDATE
     own = [seconds(4, STEPS, moved) + 5 * samples / 1000]
     assert column(run_dir, "client_seconds")[0][4:] == pytest.approx(own, abs=1e-3) and not caveats_in(run_dir)
+
+
+@pytest.mark.parametrize("slows", [False, True])
+def test_the_self_check_finds_a_global_variable_that_changes_the_last_exchange(run, slows, monkeypatch, caplog):
+    monkeypatch.setitem(exchanging.SHARED, "calls", 0)
+    conf = {"algorithm": algorithm(exchanges=2), "local_update": fn("counting_globally", slows=slows), "server_update": fn("idle"), "rounds": 2}
+    found = caveats_in(run(conf | {"self_check": True}))
+    assert ["SHARED" in text for text in (*found.values(), *warned(caplog))] == [True, True] * slows
+    assert exchanging.SHARED["calls"] == 2 * CLIENTS
 
 
 def test_a_round_records_the_numbers_of_all_exchanges_and_the_loss_of_the_last(run):
