@@ -196,16 +196,37 @@ def entries(
     Raises:
         UsageError: no run has that score, or a group has several runs of one seed that differ in another axis.
     """
-    if not target and any(run.evaluations for run in runs) and not any(score.name in row for row in runs.rows()):
-        known = dict.fromkeys(
-            name for row in runs.rows() for name, value in row.items() if isinstance(value, int | float)
-        )
-        raise UsageError(f"no run has a score {score.name!r}", f"there are {', '.join([*known, *COSTS])}")
+    if not target:
+        _require_score(runs, score.name)
+    x = axis_of(score.name, runs)
+    grouped = _grouped(runs, _outcomes(runs, score, target, x), key_of, worst_over)
+    made = {key: _entry(seeds, score, is_cost=bool(target)) for key, seeds in grouped.items()}
+    by_seed: dict[tuple[Key, int | None], list[Run]] = {}
+    for run in runs:
+        by_seed.setdefault((key_of(runs.cell(run)), seed_of(run)), []).append(run)
+    for (key, seed), own in by_seed.items():
+        _count_early_ends(made[key], seed, own, target)
+        if seed in made[key].values:
+            _add_labels(made[key], seed, own, score, target, x)
+    return made
+
+
+def _require_score(runs: Runs, name: str) -> None:
+    rows = runs.rows()
+    if any(run.evaluations for run in runs) and not any(name in row for row in rows):
+        known = dict.fromkeys(key for row in rows for key, value in row.items() if isinstance(value, int | float))
+        raise UsageError(f"no run has a score {name!r}", f"there are {', '.join([*known, *COSTS])}")
+
+
+def _grouped(
+    runs: Runs, outcomes: Iterable[tuple[Cell, Any, Outcome]], key_of: Callable[[Cell], Key], worst_over: str | None
+) -> dict[Key, dict[Any, dict[str | None, Outcome]]]:
+    """Return outcomes by key, seed, and value of `worst_over`. Two runs in one place must have equal settings."""
     found: dict[Key, dict[Any, dict[str | None, Outcome]]] = {}
     taken: dict[tuple[Key, Any, str | None], Cell] = {}
-    x = axis_of(score.name, runs)
-    for cell, seed, each in _outcomes(runs, score, target, x):
-        key, along = key_of(cell), cell.get(worst_over) if worst_over else None
+    for cell, seed, each in outcomes:
+        key = key_of(cell)
+        along = cell.get(worst_over) if worst_over else None
         if cell.get(ATTACKERS) == "0" and along == "none" and str(worst_over).partition(".")[0] == ATTACK:
             along = None  # Without attackers, one run stands for all attacks.
         other = taken.setdefault((key, seed, along), cell)
@@ -216,22 +237,32 @@ def entries(
                 f"{different[0]} (in Python, worst_over)",
             )
         found.setdefault(key, {}).setdefault(seed, {})[along] = each
-    made = {key: _entry(seeds, score, is_cost=bool(target)) for key, seeds in found.items()}
-    for key, seed in {(key_of(runs.cell(run)), seed_of(run)) for run in runs if run.degraded}:
-        made[key].degraded_included += seed in made[key].values
-    early = [run for run in runs if (target.is_cut_short(run) if target else run.has_ended_early)]
-    for key, seed in {(key_of(runs.cell(run)), seed_of(run)) for run in early}:
-        made[key].ended_early += bool(target) or seed in made[key].values
+    return found
+
+
+def _count_early_ends(entry: Entry, seed: int | None, runs: Sequence[Run], target: Target | None) -> None:
+    """Count a seed if `stop_at` or `patience` ended one of its runs; for a cost, before it reached the target."""
+    if target:
+        entry.ended_early += any(map(target.is_cut_short, runs))
+        return
+    entry.ended_early += seed in entry.values and any(run.has_ended_early for run in runs)
+    entry.is_cut_at_target |= any((run.early_end or {}).get("cause") == "stop_at" for run in runs)
+
+
+def _add_labels(entry: Entry, seed: int | None, runs: Sequence[Run], score: Score, target: Target | None, x: X) -> None:
+    """Add the reasons to doubt the value of a seed that counts."""
+    entry.degraded_included += any(run.degraded for run in runs)
+    caveats, marks = set[str](), set[str]()
     for run in runs:
-        entry, seed = made[key_of(runs.cell(run))], seed_of(run)
-        entry.is_cut_at_target |= not target and (run.early_end or {}).get("cause") == "stop_at"
-        caveats = [label for label in run.caveats if kind_of(label).affects & quantities(score.name)]
-        if caveats and seed in entry.values:
-            entry.caveats[seed] = sorted({*entry.caveats.get(seed, ()), *caveats})
-        marks = target.marks(run, x) if target else time_marks(run) if x in TIMES else []
-        if marks and seed in entry.values:
-            entry.marks[seed] = sorted({*entry.marks.get(seed, ()), *marks})
-    return made
+        caveats.update(label for label in run.caveats if kind_of(label).affects & quantities(score.name))
+        if target:
+            marks.update(target.marks(run, x))
+        elif x in TIMES:
+            marks.update(time_marks(run))
+    if caveats:
+        entry.caveats[seed] = sorted(caveats)
+    if marks:
+        entry.marks[seed] = sorted(marks)
 
 
 def cost_entry(runs: Iterable[Run], target: Target, x: X) -> Entry:
