@@ -76,6 +76,7 @@ def told(jobs: Sequence[Job], statuses: Sequence[JobStatus]) -> Iterator[str]:
     """Yield the headline of a study and a line for each job that failed or is marked; of other jobs, one for each."""
     from kuiper.display.identical import identical_lines
     from kuiper.display.search import search_lines
+    from kuiper.display.tuned import tuned_summary
 
     study = is_study(jobs)
     if study:
@@ -85,8 +86,10 @@ def told(jobs: Sequence[Job], statuses: Sequence[JobStatus]) -> Iterator[str]:
     if lines := search_lines(jobs, statuses):
         yield from lines
         return
+    tuned = tuned_summary(jobs) if study and all(status.state.final for status in statuses) else []
+    yield from tuned
     for job, status in zip(jobs, statuses, strict=True):
-        if not study or status.state.exit_code == FAILED or marks_text(status):
+        if not study or status.state.exit_code == FAILED or (marks_text(status) and not tuned):
             score = score_text(status.evaluation or {}) if is_server_left_alone(job, status) else ""
             details = "; ".join(
                 filter(None, [score and f"last known {score}", marks_text(status, unit_of(job)), status.reason])

@@ -19,6 +19,7 @@ from kuiper.display.identical import identical_lines
 from kuiper.display.log_warnings import study_lines
 from kuiper.display.output import dated_score_text, evaluation_text, marks_text, short
 from kuiper.display.search import search_lines
+from kuiper.display.tuned import tuned_summary
 from kuiper.errors import KuiperError
 from kuiper.results.attack_shares import share_lines
 from kuiper.results.caveats import caveat_lines
@@ -68,8 +69,8 @@ def study_summary(jobs: Sequence[Job], statuses: Sequence[JobStatus]) -> Iterato
     if lines := search_lines(jobs, statuses):
         yield from lines
         return
-    if tuned := _tuned_lines(name, jobs):
-        yield from (f"  {line}" for line in tuned)
+    if tuned := tuned_summary(jobs):
+        yield from tuned
         listed = [(job, status) for job, status in listed if status.state.exit_code]
     elif len(jobs) > JOBS_LISTED:
         yield from _metric_range(statuses)
@@ -103,20 +104,6 @@ def _breakdown(name: str, jobs: Sequence[Job]) -> Iterator[str]:
             if {run.folder for run in runs} <= {job.run_dir for job in jobs} and (made := table(runs)).worst_over:
                 yield f"\n{scores_text(made)}\n"
                 yield f"  figure: {program()} plot {name} --x num_byzantine --worst-over attack"
-
-
-def _tuned_lines(name: str, jobs: Sequence[Job]) -> list[str]:
-    """Return the results of a tuned study at its chosen values; [] for another study."""
-    if not studies.read(jobs[0].paths.log_path / name).get("tune"):
-        return []
-    from kuiper.analysis.chosen import tuned_lines
-    from kuiper.analysis.study import load_reusing
-
-    with suppress(KuiperError):  # No value has a complete seed, or results are not on this machine.
-        runs = load_reusing([name], False, ())
-        if runs.tune and {run.folder for run in runs} & {job.run_dir for job in jobs}:
-            return tuned_lines(runs)
-    return []
 
 
 def _remedy(job: Job, status: JobStatus) -> Iterator[str]:

@@ -43,7 +43,7 @@ def test_the_cheapest_candidate_that_reaches_the_target_wins(tmp_path: Path) -> 
         standing = searched.search.standings[""]
         assert [choice.tried[choice.chosen].mean, standing.rankings[-1][standing.chosen].mean] == pytest.approx([costs(winner)[by]] * 2)
         if by == "time_to_target":  # The later studies reuse these runs.
-            for summary in summaries:
+            for summary in [*summaries, manager("wait", "grid").stdout]:
                 [(steps, amount, unit)] = re.findall(rf"{KEY} (\d+): ([\d.,]+) (s|min) to 80%", summary)
                 seconds = float(amount.replace(",", "")) * (60 if unit == "min" else 1)
                 assert (int(steps), seconds) == (winner, pytest.approx(costs(winner)[by], rel=0.005))

@@ -1,0 +1,25 @@
+"""The outcome of a tuned study in a terminal."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from contextlib import suppress
+
+from kuiper.cluster.runs import studies
+from kuiper.cluster.runs.ledger import Job, study_of
+from kuiper.errors import KuiperError
+
+
+def tuned_summary(jobs: Sequence[Job]) -> list[str]:
+    """Return the results of a tuned study at its chosen values; [] for another study."""
+    name = study_of(jobs)
+    if not studies.read(jobs[0].paths.log_path / name).get("tune"):
+        return []
+    from kuiper.analysis.chosen import tuned_lines
+    from kuiper.analysis.study import load_reusing
+
+    with suppress(KuiperError):  # No value has a complete seed, or results are not on this machine.
+        runs = load_reusing([name], False, ())
+        if runs.tune and {run.folder for run in runs} & {job.run_dir for job in jobs}:
+            return [f"  {line}" for line in tuned_lines(runs)]
+    return []
