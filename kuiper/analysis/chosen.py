@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
+from dataclasses import replace
 
 from kuiper.analysis.entries import Entry
 from kuiper.analysis.notes import MethodsNote
@@ -53,4 +54,6 @@ def _score_text(scores: Table, row: str) -> str:
 
 
 def _mark(entry: Entry) -> str:
-    return f" ({entry.result.mark})" if entry.result.mark else ""
+    """Return the remarks of a table's entry, without the early ends, which the summary's headline counts."""
+    remark = replace(entry, ended_early=0).remark
+    return f" ({remark})" if remark else ""
