@@ -7,6 +7,7 @@ from dataclasses import replace
 from statistics import fmean
 from typing import Any, NamedTuple
 
+from kuiper import registry
 from kuiper.analysis.cells import SEED
 from kuiper.analysis.comparison.table import Table
 from kuiper.analysis.fairness import Measured
@@ -40,6 +41,7 @@ _KEYS = {
 """The key that sets a condition, where that is not its heading with underscores."""
 _WRITTEN = ("dataset", "model", "partition", "nodes", "attackers", "fine-tuning steps", "gradient clipping")
 """Conditions that are read from the spec, so that an axis of their key says as much."""
+_REPORTS = "reports before training"
 _LISTING = ("condition", "shared by all")
 _SAMPLED = ("samples", "steps", "epochs", "batch_size", "nodes", "bytes_in", "bytes_out")
 """Means that depend on the clients that were drawn."""
@@ -297,6 +299,7 @@ def _texts(
         "weighting": with_function(text("weighting", str), "server_update", "then") if has_weights else _NONE,
         "utility": text("utility", str),
         **{f"local {name}": text(name) for name in ("samples", "steps", "epochs")},
+        _REPORTS: show(registry.exchanges(conf) - 1 or None),
         "mean batch size": text("batch_size"),
         "server training steps": text("server_steps", zero=_NONE),
         "optimizer": text("optimizer", str),
@@ -329,6 +332,8 @@ def _caption(shared: Mapping[str, str], different: Collection[str], unit: str) -
     if any(name in different for name in _DIGESTS.values()):
         yield "Equal letters mean identical samples or weights."
     yield f"Local work is per honest node and {unit}. Samples held: a node's median (range)."
+    if _REPORTS in (*shared, *different):
+        yield "The work of reports counts in the time, but not as local work."
 
 
 def _notes(runs: Runs, shared: Mapping[str, str]) -> Iterator[Note]:

@@ -2,6 +2,7 @@
 
 import itertools
 import json
+import re
 
 import numpy as np
 import pytest
@@ -9,6 +10,7 @@ import torch
 from torch.nn import functional as F
 from torch.nn.utils import parameters_to_vector, vector_to_parameters
 
+from kuiper.analysis.setup import anonymous_setup
 from kuiper.compat.keys import comparable
 from kuiper.config.compose import compose
 from kuiper.config.load import load
@@ -231,6 +233,11 @@ def test_a_round_records_the_numbers_of_all_exchanges_and_the_loss_of_the_last(r
     assert len({line[f"server_{name}_{exchange}"] for name in ("draw", "own_draw") for exchange in (1, 2, 3)}) == 6
     assert line["server_seconds_1"] < line["server_seconds_2"] < line["server_seconds_3"] == pytest.approx(line["client_seconds"][0], abs=1e-3)
     assert events(run_dir, "evaluation")[-1]["server_clients_1"] == CLIENTS
+
+
+def test_the_set_up_table_names_the_reports(run):
+    shown = [anonymous_setup(str(run(THREE | {"algorithm": algorithm(exchanges=count)})), str) for count in (1, 3)]
+    assert "reports" not in shown[0] and re.search(r"reports before training *\| *2", shown[1])
 
 
 def test_attacks_and_on_nan_act_on_reports(run):
