@@ -29,6 +29,6 @@ def fallback_notes(runs: Sequence[Run]) -> list[Note]:
         for warning in filter(None, {read_json(path).get("warning") for path in run.folder.glob("*/device.json")}):
             folders[str(warning)].append(run.folder)
     return [
-        Note("CPU fallback", f"{len(some)} of {len(runs)} runs fell back to the CPU:", some, advice=f"{warning}.")
+        Note("CPU fallback", f"CPU fallback in {len(some)} of {len(runs)} runs:", some, advice=f"{warning}.")
         for warning, some in sorted(folders.items())
     ]
