@@ -117,7 +117,7 @@ def _one(run: Mapping[str, Any], quiet: bool) -> Iterator[str]:
     )
     yield run["run_dir"]
     if parent := run["parent"]:
-        yield f"forked from {parent['job_name']} {parent['run_id']} at {parent['step']}"
+        yield _origin(parent)
     for part in ("result",) if quiet else ("result", "config", "environment"):
         yield f"\n{part}"
         values = {**(run[part] or {})}
@@ -137,10 +137,13 @@ def _one(run: Mapping[str, Any], quiet: bool) -> Iterator[str]:
 def _two(runs: list[dict[str, Any]], found: Mapping[str, Any]) -> Iterator[str]:
     for run, letter in zip(runs, "AB", strict=True):
         yield f"{letter}  {run['job_name']}  {run['run_id']}"
+        if parent := run["parent"]:
+            yield f"   {_origin(parent)}"
     for part in ("config", "environment", "result"):
         yield f"\n{part}" + ("" if found[part] else ": the same")
         for key, (first, second) in found[part].items():
-            yield f"  {key:<28} {_text(first)}  ->  {_text(second)}"
+            if key != "job.parent":
+                yield f"  {key:<28} {_text(first)}  ->  {_text(second)}"
     code = found["code"]
     says = {
         None: "not known: one run has no record of it",
@@ -152,6 +155,10 @@ def _two(runs: list[dict[str, Any]], found: Mapping[str, Any]) -> Iterator[str]:
     yield from (f"  {change:<8} {name}" for name, change in files[:FILES_SHOWN])
     if len(files) > FILES_SHOWN:
         yield f"  and {len(files) - FILES_SHOWN} more (--json has all)"
+
+
+def _origin(parent: Mapping[str, Any]) -> str:
+    return f"forked from {parent['job_name']} {parent['run_id']} at {parent['step']}"
 
 
 def _text(value: Any) -> str:

@@ -43,6 +43,7 @@ ELSEWHERE = {
     "exp_id": "write the name at the top level of the spec: `job_name: NAME`",
     "experiment": "set `dataset` and `model` in job_conf",
     "use_wandb": "write `tracker: wandb` in job_conf",
+    "wandb": "write `tracker: wandb` in job_conf",
     "no_gpu": "write `device: cpu` in job_conf",
     "from_checkpoint": "leave it out: `kuiper resume JOB` continues from the latest checkpoint",
     "nb_honest_clients": "write `num_workers` in job_conf, which includes the attackers",

@@ -372,7 +372,7 @@ def project_of(jobs: Sequence[Job]) -> Project:
 
 
 def name_of(key: str) -> str:
-    """Return the job name or run id that a folder of the logs stands for. Any other key is returned unchanged.
+    """Return the job name or run id that a folder of the logs or a cell stands for. Any other key is returned unchanged.
 
     Raises:
         UsageError: no name or id selects that folder's runs from the working directory.
@@ -380,7 +380,9 @@ def name_of(key: str) -> str:
     folder = absolute(key)
     if os.path.isfile(folder) and folder.suffix == ".json" and (folder.parent / studies.FILE).is_file():
         folder = folder.parent  # The pattern `logs/STUDY/*` also matches the study's records.
-    if not (key and os.path.isdir(folder)) or (_is_name(key) and jobs(key)):
+    if not (key and os.path.isdir(folder)):
+        return _with_study(key)
+    if _is_name(key) and jobs(key):
         return key
     if run := load(folder) or load(folder.parent):
         name, log_path = run.run_id, run.paths.log_path
@@ -396,6 +398,14 @@ def name_of(key: str) -> str:
             if [job.run_dir.resolve() for job in found] == [job.run_dir.resolve() for job in meant]:
                 return candidate
     raise UsageError(f"{key} belongs to another project", f"run this command in {log_path.parent}")
+
+
+def _with_study(key: str) -> str:
+    """Complete a cell such as `seed=1` to a job name, if exactly one study of this project has it."""
+    if "=" not in key or "/" in key:
+        return key
+    names = {job.job_name for job in jobs() if job.job_name == f"{job.series}/{key}" and is_here(job.paths)}
+    return names.pop() if len(names) == 1 else key
 
 
 def find(key: str, project: Project | None = None, destructive: bool = False) -> list[Job]:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import shlex
 import shutil
 from collections.abc import Mapping
 from contextlib import suppress
@@ -96,7 +97,8 @@ def left_grid(folder: Path, study: StudyRecord) -> str:
     if not left:
         return ""
     where = os.path.relpath(earlier[left[0]].parent)
-    return f"{len(left)} earlier jobs are no longer in the grid, such as {left[0]}: their runs are kept in {where}"
+    kept = f"their runs are kept, and the pattern {shlex.quote(where)}/* includes them"
+    return f"{len(left)} earlier jobs are no longer in the grid, such as {left[0]}: {kept}"
 
 
 def read(folder: Path) -> dict[str, Any]:
