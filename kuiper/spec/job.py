@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 import shlex
 from collections.abc import Collection
 from dataclasses import dataclass, field, replace
@@ -232,7 +233,9 @@ class Spec:
     def brief_notes(self) -> list[str]:
         """The notes, with one line in place of those on translating the file."""
         command = f"`kuiper check {shlex.quote(self.document.name)}{' --simulate' * (not self.worker_ips)}`"
-        summary = [f"Kuiper's format: {command} shows the translation and differences"]
+        ignored = ", ".join(dict.fromkeys(re.findall(r": (\S+): .* -> no effect", "\n".join(self.translation))))
+        without = f"; no effect: {ignored}" if ignored else ""
+        summary = [f"Kuiper's format: {command} shows the translation and differences{without}"]
         return summary * bool(self.translation) + [line for line in self.notes if line not in self.translation]
 
     def location(self, *path: str | int) -> str:

@@ -372,7 +372,7 @@ def project_of(jobs: Sequence[Job]) -> Project:
 
 
 def name_of(key: str) -> str:
-    """Return the job name or run id that a folder of the logs or a cell stands for. Any other key is returned unchanged.
+    """Return the job name or run id that a folder of the logs or a cell stands for, and any other key unchanged.
 
     Raises:
         UsageError: no name or id selects that folder's runs from the working directory.

@@ -41,6 +41,13 @@ def test_a_command_takes_what_a_pattern_expands_to(subcommand, monkeypatch, caps
     assert [job["run_id"] for job in json.loads(capsys.readouterr().out)] == ["id-1", "id-2"]
 
 
+def test_a_cell_names_its_job_unless_two_studies_have_it(project):
+    assert ids("seed=2") == ["id-2"]
+    ended(project, "other/seed=2", series="other")
+    with pytest.raises(UnknownJob):
+        ledger.find("seed=2")
+
+
 def test_a_name_wins_over_a_folder(project):
     (project / "single").symlink_to(project / "logs/grid/seed=1/id-1")
     assert ids("single") == ["id-single"] and ids("./single") == ["id-1"]

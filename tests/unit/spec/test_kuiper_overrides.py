@@ -77,3 +77,8 @@ def test_epochs_are_ours_for_an_algorithm_without_rounds():
 def test_only_warnings_are_kept_beside_the_one_line_on_the_translation():
     summary, warning = read(FILE, arguments=["proxy_mu=3"]).brief_notes
     assert "`kuiper check conf.yml --simulate`" in summary and "proxy_mu=3" in warning and "no effect" in warning
+
+
+def test_the_one_line_on_the_translation_names_the_keys_without_effect():
+    [summary] = read(FILE | {"proxy_mu": 0.5}).brief_notes
+    assert "no effect: proxy_mu" in summary and "learning_rate" not in summary
