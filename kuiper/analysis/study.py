@@ -577,8 +577,19 @@ def _recorded(runs: Sequence[Run], study: Mapping[str, Any]) -> list[Cell]:
     reused = {path: _parsed(cell, study) for cell, path in study.get("reused", {}).items()}
     jobs = [read_json(run.folder / "job.json") for run in runs]
     found = [reused.get(str(run.folder)) or job.get("cell") for run, job in zip(runs, jobs, strict=True)]
-    of_one = bool(study) or len({job.get("series") for job in jobs}) == 1
-    return [cell for cell in found if cell] if of_one and all(found) else []
+    recorded = [cell for cell in found if cell]
+    if not all(found) or not (study or len({job.get("series") for job in jobs}) == 1):
+        return []
+    is_one_submit = len({job.get("first") for job in jobs}) == 1
+    return recorded if study or is_one_submit or _explain_differences(recorded, runs) else []
+
+
+def _explain_differences(recorded: Sequence[Cell], runs: Sequence[Run]) -> bool:
+    """Return True if runs differ only along the axes of all their cells. Sweeps of one spec may each have others."""
+    axes = {_axis_name(axis) for axis in recorded[0]}
+    differing = differing_keys([run.config for run in runs])
+    has_same_axes = all(cell.keys() == recorded[0].keys() for cell in recorded)
+    return has_same_axes and all(key in axes or key.partition(".")[0] in axes for key in differing)
 
 
 def _observed(
