@@ -43,14 +43,14 @@ def for_screen(
     panels = figure.subplots(1, len(shown), sharey=True, squeeze=False)[0]
     for axes, x in zip(panels, shown, strict=True):
         draw_panel(axes, curves, x, SCREEN, opaque, styles, view=view)
-    labels = _Labels.of(figure, curves, view)
     title, subtitle = headline(curves, view=view)
-    if any("±" in text.get_text() for text in labels.scores):
+    if any("±" in _end(curve, view.band) for curve in curves):
         subtitle += f"{SEPARATOR}±: {'standard deviation' if view.band == 'std' else '95 % confidence interval'}"
     head = [
         figure.text(0, 0, title, fontsize=13.5, fontweight="bold", va="top"),
         figure.text(0, 0, subtitle, fontsize=9.5, color=GREY, va="top"),
     ]
+    labels = _Labels.of(figure, curves, view)
 
     gutters, right = GUTTER * (len(shown) - 1), LEADER + labels.width + 0.2
     least = EDGE + PANEL * len(shown) + gutters + right
