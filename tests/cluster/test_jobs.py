@@ -326,4 +326,6 @@ def test_a_worker_without_its_data_is_not_waited_for(lab: Lab, tmp_path: Path) -
     conf = {**COMPARED, "join_timeout": "1h", "dataset": {"npz": {"path": "~/most.npz"}}}
     path = spec(few(lab, 2), tmp_path, "most", conf, setup_commands=[setup], on_failure={"retry": 2})
     done = manager("submit", str(path), "--follow")
-    assert done.returncode == 100 and "worker_1: exit code 3: SpecError: dataset.path: " in done.stdout, done.stderr
+    # It may fail before `submit` has seen all processes start, or after.
+    cause = r"worker_1( on \S+ ended at its start)?: exit code 3: SpecError: dataset.path: "
+    assert done.returncode == 100 and re.search(cause, done.stdout + done.stderr), done.stderr
