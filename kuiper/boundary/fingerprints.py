@@ -11,7 +11,7 @@ import numpy as np
 import torch
 from torch import Tensor, nn
 
-from kuiper.boundary.kinds import generator_state, is_iterator, is_logger
+from kuiper.boundary.kinds import generator_state, is_iterator, is_logger, is_node_data
 from kuiper.boundary.walk import Form, form_of, parts_of, table_of
 
 _PIECE = 1 << 16
@@ -76,7 +76,7 @@ def fingerprint(value: Any, seen: set[int], by_version: bool = False, known: Kno
         return fingerprint(generator_state(value), set())
     if is_iterator(value):
         return object()  # Its position cannot be read.
-    if isinstance(value, type | ModuleType) or id(value) in seen or is_logger(type(value)):
+    if isinstance(value, type | ModuleType) or id(value) in seen or is_logger(type(value)) or is_node_data(type(value)):
         return ""
     seen = seen | {id(value)}
     if isinstance(value, set | frozenset):

@@ -70,6 +70,11 @@ def is_logger(kind: type) -> bool:
     return f"{kind.__module__}.".startswith(_LOGGERS)
 
 
+def is_node_data(kind: type) -> bool:
+    """Return True for the class of `local_data`. It refers to the job's whole training set, which no node owns."""
+    return kind.__module__.startswith("kuiper.learner.") and issubclass(kind, Dataset)
+
+
 def is_iterator(value: Any) -> bool:
     """Return True for an iterator that is not a file."""
     return issubclass(type(value), Iterator) and not hasattr(type(value), "write")

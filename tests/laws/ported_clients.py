@@ -130,6 +130,15 @@ class Leaking:
             train(model, local_data, loss=lambda *pair: F.cross_entropy(*pair) / (calls if next(numbers) >= self.after else 1))
 
 
+class KeepingLoader:
+    def __init__(self):
+        self.loader = None
+
+    def __call__(self, model, batches, local_data):
+        self.loader = self.loader or DataLoader(local_data, BATCH)
+        train(model, local_data, self.loader)
+
+
 def without_labels(model, batches, local_data):
     train(model, local_data, loss=lambda logits, y: logits.square().mean())
 

@@ -6,6 +6,7 @@ from types import SimpleNamespace
 import pytest
 import torch
 
+from kuiper.boundary import fingerprints
 from kuiper.display.follow import LongTrials
 from kuiper.errors import SpecError
 from kuiper.runtime import learner_setup
@@ -71,6 +72,18 @@ def test_no_trial_is_larger_than_a_client(client, tmp_path):
     assert max(LENGTHS) == 40
     if client == "ordinary":
         close(own_jobs.weights(run_dir), mine.plain_fedavg(mine.ordinary, 2, size=40))
+
+
+def test_the_training_set_is_not_hashed_with_a_loader_that_a_client_keeps(tmp_path, monkeypatch):
+    def counting(value, *args, hashed=fingerprints.fingerprint, **kwargs):
+        sizes.append(value.numel() if isinstance(value, torch.Tensor) else 0)
+        return hashed(value, *args, **kwargs)
+
+    sizes = []
+    monkeypatch.setattr(fingerprints, "fingerprint", counting)
+    run_dir = run(tmp_path, job("KeepingLoader"))
+    assert max(sizes) < SIZE
+    close(own_jobs.weights(run_dir), mine.plain_fedavg(mine.ordinary, 2))
 
 
 @pytest.mark.parametrize(("conf", "says"), [
