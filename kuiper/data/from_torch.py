@@ -128,7 +128,7 @@ def from_torch(
     sources, clients = dict[str, TorchSource](), {"train": train_clients, "test": test_clients}
     for name, given in sets.items():
         is_train = given is train
-        dataset, own_collate, ids = _unwrap(given, "train" if is_train else name)
+        dataset, own_collate, ids = _unwrap(given, "train" if is_train else name, collate_fn is not None)
         collator = Collator(collate_fn or own_collate, inputs, target, pad_value, _whole, _pads_left)
         source = TorchSource(dataset, collator, name)
         sources[name] = sources.get("train", source) if is_train else source
@@ -158,9 +158,9 @@ def from_torch(
     )
 
 
-def _unwrap(given: Any, name: str) -> tuple[Any, Any, np.ndarray | None]:
+def _unwrap(given: Any, name: str, is_collated: bool = False) -> tuple[Any, Any, np.ndarray | None]:
     """Return the Dataset, its collate function (None for the default), and its client ids (None without any)."""
-    if _is_list_of_sets(given):
+    if _is_list_of_sets(given) or (not is_collated and _has_pairs_per_client(given)):
         parts, collates, _ = zip(*(_unwrap(part, f"{name}[{i}]") for i, part in enumerate(given)), strict=True)
         return torch_data.ConcatDataset(parts), collates[0], np.repeat(np.arange(len(parts)), list(map(len, parts)))
     collate = None
@@ -197,9 +197,14 @@ def _sampler(loader: torch_data.DataLoader[Any]) -> Any:
 
 def _is_list_of_sets(given: Any) -> bool:
     first = given[0] if isinstance(given, list | tuple) and given else None
-    if isinstance(first, list) and first and all(isinstance(each, tuple) for each in first):
-        return max(map(len, given)) > _MOST_ITEMS  # Each client has a list of (x, y), which a DataLoader accepts.
     return isinstance(first, torch_data.Dataset | torch_data.DataLoader)
+
+
+def _has_pairs_per_client(given: Any) -> bool:
+    """Return True for lists of (x, y). With a `collate_fn`, each may be one sample, such as a tagged sentence."""
+    first = given[0] if isinstance(given, list | tuple) and given else None
+    has_pairs = isinstance(first, list) and bool(first) and all(isinstance(each, tuple) for each in first)
+    return has_pairs and max(map(len, given)) > _MOST_ITEMS
 
 
 def _weights(given: Any) -> np.ndarray | None:

@@ -107,3 +107,9 @@ def test_each_client_may_have_a_plain_list_of_pairs(sizes):
     owners = [0] * sizes[0] + [1] * sizes[1]
     assert data.train_clients.tolist() == owners == data.train.take(np.arange(len(owners)))[0][:, 0].tolist()
     assert len(data.test) == sizes[1]
+
+
+def test_tagged_sentences_with_a_collate_function_are_not_clients():
+    sentences = [[(word, word % 2) for word in range(5)]] * 6
+    data = as_dataset({"train": sentences, "test": sentences[:2], "collate_fn": lambda batch: torch.tensor(batch).unbind(-1)})
+    assert (len(data.train), len(data.test), data.train_clients) == (6, 2, None)
