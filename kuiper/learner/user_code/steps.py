@@ -349,8 +349,8 @@ class UserStep(Step):
             return result, {}
         items = read_result(self.facts.key, result, self._module, before)
         loss = items.pop("loss", None)
-        if type(loss) is float:  # A copy from the host would wait for the GPU.
-            return torch.full((), loss, device=self._device), items
+        if type(loss) is float:  # A copy from the host would wait for the GPU, and `full` refuses to overflow.
+            return torch.full((), torch.tensor(loss).item(), device=self._device), items
         return None if loss is None else torch.as_tensor(loss, device=self._device).reshape(()), items
 
     def _known(self, loss: Tensor | None) -> Tensor:
