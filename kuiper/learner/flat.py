@@ -43,6 +43,7 @@ from kuiper.learner.user_code.calls import NodeCalls
 from kuiper.optim.layout import shaped_views
 from kuiper.optim.layout import to_flat as to_flat
 from kuiper.tasks import Task
+from kuiper.tasks._own_step import following_training
 from kuiper.tasks.calling import Substituted, call_module
 from kuiper.tasks.chain import Chain
 from kuiper.tasks.classification import Classification
@@ -196,7 +197,8 @@ class FlatModel:
                 self.task.check(self.task.forward(self.module.eval(), inputs), targets, classes)
             self._modes.apply()
 
-        with eager(), exact_kernels(torch.device(device)), recording_calls(self.module, self.calls, self.forward_calls):
+        recording = recording_calls(self.module, self.calls, self.forward_calls)
+        with eager(), exact_kernels(torch.device(device)), recording, following_training(self.task):
             return probe(self.module, lambda batch: self.step.trial(self, batch, targets, classes), inputs, key)
 
     def _lay_out(

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import logging
 from collections.abc import Callable, Iterator, Mapping
-from contextlib import contextmanager, suppress
+from contextlib import AbstractContextManager, contextmanager, nullcontext, suppress
 from functools import partial
 from typing import Any, cast
 
@@ -204,6 +204,13 @@ class StepTask(Task):
         if self._outputs is not None:
             call.outputs = self._outputs(call.module, whole_batch(*cloned((call.inputs, targets))))
         return call.logits
+
+
+def following_training(task: Task) -> AbstractContextManager[None]:
+    """Return a context for the first calls of a step. If scoring never calls it, only these show what it ignores."""
+    if isinstance(task, StepTask) and task._test_loss is None and isinstance(task.scored_as, Segmentation):
+        return task.scored_as.following_loss()
+    return nullcontext()
 
 
 def has_unshifted_labels(predict: Callable[[Any], Tensor], inputs: Any, targets: Any) -> bool:

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import logging
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Iterator, Mapping
 from contextlib import nullcontext, suppress
 from functools import partial
 from typing import Any
@@ -11,10 +11,11 @@ from typing import Any
 import torch
 from torch import Tensor, nn
 from torch._C._functorch import is_batchedtensor
-from torch.utils._pytree import tree_leaves, tree_map_only
+from torch.utils._pytree import tree_leaves, tree_map, tree_map_only
 
 from kuiper._base.score import Score
 from kuiper._base.user_code import call_user
+from kuiper.boundary.seeding import seeded
 from kuiper.errors import SpecError
 from kuiper.tasks.calling import call_module, select
 from kuiper.tasks.language import Language, counted_targets
@@ -75,8 +76,27 @@ class Custom(Task):
             outputs = self.predictions_in(outputs)
             if self._task is not None:
                 outputs, targets = self._task.torch_loss_arguments(outputs, targets)
-        with self._task.following_loss(self._loss) if isinstance(self._task, Segmentation) else nullcontext():
+        declared = self._masked_targets(outputs, targets)  # Only the first call iterates over it.
+        with self._task.following_loss(declared) if isinstance(self._task, Segmentation) else nullcontext():
             return call_user("loss", self._loss, outputs, targets)
+
+    def _masked_targets(self, outputs: Any, targets: Tensor) -> Iterator[int]:
+        """Yield the loss's `ignore_index` if it masks positions. Many Dice losses only skip that class's channel."""
+        index = getattr(self._loss, "keywords", {}).get("ignore_index", getattr(self._loss, "ignore_index", None))
+        if not isinstance(index, int):
+            return
+        logits = self.predictions_in(outputs)
+        classes, ramp = logits.shape[1], torch.linspace(0.1, 0.9, logits.numel()).view(logits.shape).to(logits)
+        masks = (torch.arange(targets.numel()) % classes).view(targets.shape).to(targets)
+
+        def loss_of(probe: Tensor) -> Tensor:
+            with seeded(0), torch.no_grad():
+                return self._loss(tree_map(lambda each: probe if each is logits else each, outputs), masks.clone())
+
+        changed = ramp.clone()
+        changed[:, -1][masks == index] = 0.01
+        if not 0 <= index < classes or loss_of(changed) == loss_of(ramp):
+            yield index
 
     def losses(self, outputs: Any, targets: Any) -> Tensor:
         """Return the loss of each sample, or the batch loss for all if it has no value for a single sample."""

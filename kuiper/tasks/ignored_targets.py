@@ -19,9 +19,3 @@ class IgnoredTargets(TorchFunctionMode):
         if function in (functional.cross_entropy, functional.nll_loss):
             self._found.add(kwargs["ignore_index"])
         return function(*args, **(kwargs or {}))
-
-
-def declared_ignored(loss: Any) -> set[int]:
-    """Return the `ignore_index` that a loss has as an attribute or a keyword argument, as Dice losses do."""
-    index = getattr(loss, "keywords", {}).get("ignore_index", getattr(loss, "ignore_index", None))
-    return {index} if isinstance(index, int) else set()

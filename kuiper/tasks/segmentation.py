@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import logging
 import math
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterable, Iterator, Mapping
 from contextlib import contextmanager
 from typing import Any
 
@@ -15,7 +15,7 @@ from torch.nn import functional
 from kuiper._base.score import Score
 from kuiper.data import IGNORED
 from kuiper.errors import SpecError
-from kuiper.tasks.ignored_targets import IgnoredTargets, declared_ignored
+from kuiper.tasks.ignored_targets import IgnoredTargets
 from kuiper.tasks.task import PredictionTask
 
 log = logging.getLogger("kuiper.inferred")
@@ -25,7 +25,7 @@ class Segmentation(PredictionTask):
     """Classify each position: outputs (B, classes, ...) are logits, targets (B, ...) are class numbers.
 
     Scores: mean_iou, the intersection over union in percent, averaged over the classes that occur in the targets or
-    the predictions; top_1, the percentage of correct positions; and the mean cross entropy.
+    the predictions and are not ignored; top_1, the percentage of correct positions; and the mean cross entropy.
 
     Args:
         ignore_index: the target of positions that do not count. With the default, those that the user's loss ignores
@@ -39,13 +39,13 @@ class Segmentation(PredictionTask):
         self._ignored = ignore_index
 
     @contextmanager
-    def following_loss(self, loss: Any = None) -> Iterator[None]:
+    def following_loss(self, declared: Iterable[int] = ()) -> Iterator[None]:
         """Take the ignored targets from the first call of the user's loss in a block, unless the task has its own."""
         if self._ignored != IGNORED or self._ignored_by_loss is not None:
             yield
             return
         try:
-            with IgnoredTargets(found := declared_ignored(loss)):
+            with IgnoredTargets(found := set(declared)):
                 yield
         finally:  # A step that calls `backward` fails in an evaluation, after it has computed its loss.
             self._ignored_by_loss = sorted(found - {IGNORED})
@@ -86,8 +86,9 @@ class Segmentation(PredictionTask):
         confusion = sums["confusion"]
         correct, total = confusion.diag(), confusion.sum().item() or math.nan
         union = confusion.sum(0) + confusion.sum(1) - correct
+        scored = [each not in (self._ignored, *(self._ignored_by_loss or ())) for each in range(len(union))]
         return {
-            "mean_iou": 100.0 * (correct / union).nanmean().item(),
+            "mean_iou": 100.0 * (correct / union)[scored].nanmean().item(),
             "top_1": 100.0 * correct.sum().item() / total,
             "loss": sums["loss"] / total,
         }

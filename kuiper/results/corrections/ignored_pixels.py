@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import re
 
-from kuiper.results.corrections.detectors import NO, POSSIBLY, Affected, yes_if
+from kuiper.results.corrections.detectors import NO, POSSIBLY, YES, Affected, own_step, yes_if
 from kuiper.results.corrections.stored_run import StoredRun
 
 _MAY_IGNORE_A_CLASS = re.compile(r"ignore_index\b(?!\s*=\s*(255\b|-))")
@@ -15,9 +15,10 @@ def scored_ignored_pixels(run: StoredRun) -> Affected:
     if not run.mentions("segmentation") or run.choice("task").get("ignore_index") != -100:
         return NO
     loss = run.choice("loss")
+    is_torchs = loss.get("_target_", "torch.").startswith("torch.")  # Another may only skip the channel of that class.
     if isinstance(index := loss.get("ignore_index"), int):
-        return yes_if(0 <= index < 255)
-    if not run.conf.get("train_step") and loss.get("_target_", "torch.").startswith("torch."):
+        return min(yes_if(0 <= index < 255), YES if is_torchs else POSSIBLY)
+    if is_torchs and not own_step(run):
         return NO
     sources = run.own_sources()
     return POSSIBLY if not sources or any(map(_MAY_IGNORE_A_CLASS.search, sources)) else NO

@@ -40,6 +40,7 @@ from kuiper.runtime.build import Builder
 from kuiper.runtime.build.model import offered
 from kuiper.runtime.build.torch_objects import is_torch_optimizer, plain_optimizers
 from kuiper.runtime.checks.score_check import Scored, Scores, plainly
+from kuiper.tasks._own_step import following_training
 from kuiper.tasks.calling import call_module
 
 STEPS = 3
@@ -92,7 +93,8 @@ def plain_loop(
         counts = {name: each.clone() for name, each in module.named_buffers() if name.endswith("num_batches_tracked")}
         objects = loop.objects = step.calls.snapshot(module) if (step := builder.user_step) else None
         for number in range(1, calls + 1):
-            loop.step(number, numbers_of(number, batches_per_call))
+            with following_training(builder.task):
+                loop.step(number, numbers_of(number, batches_per_call))
             if objects and step and (number == calls or step.first_round_only):
                 objects.restore()  # The server scores a module of its own.
         tensors = named_tensors(module)

@@ -8,6 +8,7 @@ from torch.utils.data import TensorDataset
 
 from kuiper.errors import KuiperError
 from kuiper.results.corrections import POSSIBLY_WRONG, WRONG, release_faults
+from kuiper.tasks.segmentation import Segmentation
 from tests.support.jobs import events
 from tests.support.releases import as_made_by
 from tests.support.simulating import simulate
@@ -50,6 +51,19 @@ def backward_step(model, batch, void):
     return loss.detach()
 
 
+def update(model, batches, optimizer, void):
+    for batch in batches:
+        optimizer.zero_grad()
+        step(model, batch, void).backward()
+        optimizer.step()
+
+
+class ChannelDice(Masked):
+    def forward(self, outputs, targets):
+        pairs = [(outputs.softmax(1)[:, c], targets == c) for c in range(4) if c != self.ignore_index]
+        return sum(1 - 2 * (p * y).sum() / (p.sum() + y.sum()) for p, y in pairs)
+
+
 def own(name, **arguments):
     return {"_target_": f"{__name__}.{name}", **arguments}
 
@@ -69,6 +83,8 @@ LOSSES = {
     "function": lambda void: {"loss": own("hidden", void=void)},
     "attribute": lambda void: {"loss": own("Masked", void=void)},
     "train_step": lambda void: {"train_step": own("step", void=void)},
+    "local_update": lambda void: {"local_update": own("update", void=void), "steps": None, "rounds": 2,
+                                  "algorithm": {"fedavg": {"clients_per_round": 2, "local_steps": 2}}},
     "backward": lambda void: {"train_step": own("backward_step", void=void)},
 }
 
@@ -83,6 +99,15 @@ def test_a_perfect_model_scores_100(tmp_path, caplog, loss, void):
     assert f"leave out the target {void}" in caplog.text
 
 
+def test_a_dice_loss_that_skips_a_channel_keeps_its_pixels(tmp_path):
+    assert events(run(tmp_path, 3, {"loss": own("ChannelDice", void=3)}), "evaluation")[0]["top_1"] == 75
+
+
+def test_a_predicted_ignored_class_is_no_term_of_the_mean():
+    task, predicted = Segmentation(ignore_index=0), F.one_hot(torch.tensor([[1, 0, 1, 2]])).mT.float()
+    assert task.scores(task.sums(predicted, torch.tensor([[0, 1, 1, 2]])))["mean_iou"] == (50 + 100) / 2
+
+
 def test_the_tasks_own_index_takes_precedence(tmp_path):
     run_dir = run(tmp_path, 3, cross_entropy(3) | {"task": {"segmentation": {"ignore_index": 255}}})
     assert events(run_dir, "evaluation")[-1]["top_1"] == 75
@@ -92,6 +117,7 @@ def test_the_tasks_own_index_takes_precedence(tmp_path):
     (3, cross_entropy(3), "", WRONG), (0, cross_entropy(255), "", None), (0, {}, "", None),
     (3, cross_entropy(3) | {"task": {"segmentation": {"ignore_index": 3}}}, "", None),
     (3, LOSSES["function"](3), "F.cross_entropy(x, y, ignore_index=void)", POSSIBLY_WRONG), (3, LOSSES["train_step"](3), "", POSSIBLY_WRONG),
+    (3, LOSSES["local_update"](3), "", POSSIBLY_WRONG),
     (0, LOSSES["function"](255), "F.cross_entropy(x, y, ignore_index=255)", None), (0, LOSSES["train_step"](-100), "F.cross_entropy(x, y)", None),
 ])
 def test_an_earlier_run_is_marked_only_if_it_may_have_counted_ignored_pixels(tmp_path, void, conf, code, label):
