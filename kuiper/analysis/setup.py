@@ -40,7 +40,7 @@ _KEYS = {
 }  # fmt: skip
 """The key that sets a condition, where that is not its heading with underscores."""
 _WRITTEN = ("dataset", "model", "partition", "nodes", "attackers", "fine-tuning steps", "gradient clipping")
-"""Conditions that are read from the spec, so that an axis of their key says as much."""
+"""Conditions that are copied from the spec. They need no column if their key is an axis of the table."""
 _REPORTS = "reports before training"
 _LISTING = ("condition", "shared by all")
 _SAMPLED = ("samples", "steps", "epochs", "batch_size", "nodes", "bytes_in", "bytes_out")
@@ -50,39 +50,34 @@ _NONE = "none"
 """A condition with this text in all rows is left out."""
 
 
-class Setup(NamedTuple):
-    """The set-up of some runs.
-
-    Attributes:
-        shown: `by_method` with the list of the shared conditions, or only that list if none differs.
-        by_method: a row for each method, and a column for each condition that differs.
-        records: the conditions of each method in full precision.
-    """
-
-    shown: Grid
-    by_method: Grid
-    records: list[dict[str, Any]]
-
-
 class SetupTable(Table):
     """The conditions of each configuration. It has no `cells`; `records` has its values."""
 
     def __init__(self, runs: Runs) -> None:
-        self._setup = setup_table(choose(runs)[0])
-        header, keys = self._setup.by_method.header, self._setup.by_method.keys
-        names = [", ".join(text for text, _ in row[:keys]) for row in self._setup.by_method.rows]
-        super().__init__(",".join(header[:keys]), "", names, [*header[keys:]], SETUP, runs[0].score)
-        self.notes = [*self._setup.shown.notes]
+        runs = runs.without_chosen()
+        axes = [axis for axis, values in runs.axes.items() if axis != SEED and len(values) > 1]
+        rows = _rows(runs, axes)
+        means = _means(rows)
+        unit = "step" if all(run.unit == "step" and run.conditions["steps"] in (1, None) for run in runs) else "round"
+        shared, different = _split(_columns(axes, rows, means, unit))
+
+        keys = [*map(runs.display_names.key, axes)] or [""]
+        names = [[*map(runs.display_names.value, axes, row.key)] or ["all runs"] for row in rows]
+        super().__init__(",".join(keys), "", [*map(", ".join, names)], [*different], SETUP, runs[0].score)
+        self.notes = [*_notes(runs, shared), *(note for note in notes_on(runs) if note.level != ADVICE)]
+        caption = " ".join(_caption(shared, different, unit))
+        self._grid = replace(_grid(keys, names, shared, different), caption=caption, notes=[*self.notes])
+        self._records = _records(axes, rows, means)
 
     @property
     def caption(self) -> str:
-        return self._setup.shown.caption
+        return self._grid.caption
 
     def records(self) -> list[dict[str, Any]]:
-        return self._setup.records
+        return self._records
 
     def grid(self) -> Grid:
-        return self._setup.shown
+        return self._grid
 
 
 class _Row(NamedTuple):
@@ -91,24 +86,6 @@ class _Row(NamedTuple):
     key: tuple[str, ...]
     runs: list[Run]
     seeds: int
-
-
-def setup_table(runs: Runs) -> Setup:
-    """Return the set-up of some runs."""
-    runs = runs.without_chosen()
-    axes = [axis for axis, values in runs.axes.items() if axis != SEED and len(values) > 1]
-    rows = _rows(runs, axes)
-    means = _means(rows)
-    unit = "step" if all(run.unit == "step" and run.conditions["steps"] in (1, None) for run in runs) else "round"
-    shared, different = _split(_columns(axes, rows, means, unit))
-
-    notes = [*_notes(runs, shared), *(note for note in notes_on(runs) if note.level != ADVICE)]
-    caption = " ".join(_caption(shared, different, unit))
-    by_method = _by_method(runs, axes, rows, different)
-    known = {name: text for name, text in shared.items() if text != _UNKNOWN and name not in _DIGESTS.values()}
-    listing = Grid.plain(_LISTING, known.items(), "")
-    shown = replace(by_method, listing=listing) if different else listing
-    return Setup(replace(shown, caption=caption, notes=notes), by_method, _records(axes, rows, means))
 
 
 def _rows(runs: Runs, axes: Sequence[str]) -> list[_Row]:
@@ -158,7 +135,7 @@ def _columns(
 
 
 def _pooled(means: Sequence[dict[str, Any]]) -> dict[str, float]:
-    """Return one mean for each condition in which the rows differ only by sampling. Whole numbers were set."""
+    """Return one mean for each condition in which the rows differ only by sampling. Whole numbers count as exact."""
     pooled = {}
     for name in _SAMPLED:
         values = [mean[name] for mean in means]
@@ -185,13 +162,14 @@ def _split(columns: dict[str, list[str]]) -> tuple[dict[str, str], dict[str, lis
     return shared, different
 
 
-def _by_method(runs: Runs, axes: Sequence[str], rows: Sequence[_Row], different: dict[str, list[str]]) -> Grid:
-    names = runs.display_names
-    keys = [*map(names.key, axes)] or [""]
-    texts = []
-    for row, *conditions in zip(rows, *different.values(), strict=True):
-        texts.append([*([*map(names.value, axes, row.key)] or ["all runs"]), *conditions])
-    return Grid.plain([*keys, *different], texts, "", len(keys))
+def _grid(keys: list[str], names: list[list[str]], shared: dict[str, str], different: dict[str, list[str]]) -> Grid:
+    """Return a column for each condition that differs, and a list of the others; only that list if none differs."""
+    known = {name: text for name, text in shared.items() if text != _UNKNOWN and name not in _DIGESTS.values()}
+    listing = Grid.plain(_LISTING, known.items(), "")
+    if not different:
+        return listing
+    rows = [[*name, *texts] for name, *texts in zip(names, *different.values(), strict=True)]
+    return replace(Grid.plain([*keys, *different], rows, "", len(keys)), listing=listing)
 
 
 def for_page(grid: Grid) -> Grid:
@@ -207,7 +185,7 @@ def for_page(grid: Grid) -> Grid:
 def anonymous_setup(name: str, clean: Callable[[str], str]) -> str:
     """Return the table of a job or study as Markdown for an artifact, without the notes, which may name hosts."""
     try:
-        grid = setup_table(choose(load_chosen([name]))[0]).shown
+        grid = SetupTable(choose(load_chosen([name]))[0]).grid()
     except KuiperError:  # An artifact may hold failed runs.
         return "These runs have no results.\n"
 

@@ -67,7 +67,7 @@ def table(
     if value == SETUP:
         if any([rows, columns, worst_over, baseline, target is not None]):
             raise UsageError("the set-up table has a row for each configuration", "leave out axes, target and baseline")
-        return SetupTable(runs)
+        return SetupTable(choose(runs)[0])
     if not isinstance(target, Target | None):
         target = Target(runs.score, parse_target(target, runs.score, "target="))
     request = Request(rows, columns, value, worst_over, target=target, baseline=baseline or {}, std=std, at=at)

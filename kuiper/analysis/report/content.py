@@ -30,7 +30,7 @@ from kuiper.analysis.report.provenance import (
 )
 from kuiper.analysis.report.scores import choice_grid, grid_of, score_parts, speedup_parts
 from kuiper.analysis.report.search import search_parts
-from kuiper.analysis.setup import setup_table
+from kuiper.analysis.setup import SetupTable
 from kuiper.analysis.study import Runs, caption_notes, notes_on, selection_notes
 from kuiper.analysis.targets import target_of
 from kuiper.analysis.tuning import Choice, choose
@@ -127,7 +127,7 @@ def _warnings(whole: Runs, chosen: Runs) -> list[str]:
 
 
 def _cost_parts(whole: Runs, runs: Runs, layout: Layout, goal: Target, given: float | None) -> list[str | Grid]:
-    """Return the table of costs. A default target needs a sound run."""
+    """Return the table of costs. Without a given target, it needs a run that has not diverged and is not excluded."""
     if given is None and not any(run.diverged is None and not run.is_excluded for run in _begun(runs)):
         return []
     return _labelled(whole, target_grid(runs, layout, goal))
@@ -145,7 +145,7 @@ def _record_sections(whole: Runs, chosen: Runs, commands: Sequence[str]) -> Iter
     """Yield the sections on how the runs went, and on how to repeat them."""
     begun = _begun(chosen)
     yield Section("Nodes", _labelled(whole, participation_grid(begun), spread_grid(begun)))
-    setup = [setup_table(begun).shown] if any(run.conditions["split"] for run in begun) else []
+    setup = [SetupTable(begun).grid()] if any(run.conditions["split"] for run in begun) else []
     yield Section("Set-up", [*setup, *partition_parts(chosen)])
     yield Section("Failures and gaps", _labelled(whole, gap_grid(whole)))
     environments, _ = environment_grid(whole)
