@@ -136,8 +136,7 @@ def markdown_text(text: str, bold: bool = False) -> str:
 
 def latex(grid: Grid, label: str = "") -> str:
     """Return a table environment for the packages booktabs and graphicx."""
-    alignment = "l" * grid.keys + "c" * (len(grid.header) - grid.keys)
-    lines = latex_table(grid.header, grid.rows, alignment, grid.caption, grid.above, label, grid.notes, grid.listing)
+    lines = latex_table(grid, "c", label)
     return "\n".join([r"% Needs \usepackage{booktabs} and \usepackage{graphicx}.", *lines]) + "\n"
 
 
@@ -147,14 +146,14 @@ def latex_notes(notes: Sequence[str]) -> tuple[list[str], list[str]]:
     return facts, [f"% {' '.join(each.split())}" for each in advice]
 
 
-def latex_table(
-    header: Sequence[str], rows: Sequence[Row], alignment: str, caption: str, above: Sequence[str] = (),
-    label: str = "", notes: Sequence[str] = (), listing: Grid | None = None,
-) -> list[str]:  # fmt: skip
+def latex_table(grid: Grid, align: str, label: str = "") -> list[str]:
     """Return the lines of a table environment, over both columns of a paper or in small letters where it needs them.
 
     What a page has no room for goes on in further ones; a `longtable` would not work in a paper of two columns.
+    `align` is the LaTeX alignment of the columns after the row names.
     """
+    header, rows, listing = grid.header, grid.rows, grid.listing
+    alignment = "l" * grid.keys + align * (len(header) - grid.keys)
     texts = [header, *([text for text, _ in row] for row in rows)]
     letters = sum(2 + max(map(len, SECOND_LINE.join(column).split(SECOND_LINE))) for column in zip(*texts, strict=True))
     place = "table*" if letters > COLUMN or listing else "table"
@@ -166,10 +165,10 @@ def latex_table(
         for row, room in [([(name, False) for name in header], HEADING), *((row, ENTRY) for row in rows)]
     ]
     labelled = rf"\label{{{re.sub(r'[^A-Za-z0-9:._-]', '-', label)}}}" if label else ""
-    facts, table = latex_notes(notes)
-    heading, below = latex_caption(caption, facts)
+    facts, table = latex_notes(grid.notes)
+    heading, below = latex_caption(grid.caption, facts)
     below = [*_latex_listing(listing), *below] if listing else below
-    shown = " ".join([heading, *below, *map(escaped, above), top, *lines])
+    shown = " ".join([heading, *below, *map(escaped, grid.above), top, *lines])
     unknown = " ".join(dict.fromkeys(_BEYOND_PDFLATEX.findall(shown)))
     if unknown:
         table.append(f"% pdfLaTeX may not know {unknown}: use LuaLaTeX or XeLaTeX with a suitable font.")
@@ -179,7 +178,7 @@ def latex_table(
         table += [
             rf"\begin{{{place}}}", r"\centering", title, r"\medskip", *small,
             _FIT, rf"\begin{{tabular}}{{{alignment}}}",
-            r"\toprule", *_upper_header(above), top, r"\midrule", *lines[first : first + at_once],
+            r"\toprule", *_upper_header(grid.above), top, r"\midrule", *lines[first : first + at_once],
             r"\bottomrule", r"\end{tabular}}", *(() if lines[first + at_once :] else below), rf"\end{{{place}}}",
         ]  # fmt: skip
     return table

@@ -55,10 +55,7 @@ def latex(report: Report, figures: Figures) -> str:
             if isinstance(part, Picture):
                 lines += _latex_figure(part, figures[part.name])
             elif isinstance(part, Grid):
-                alignment = "l" * part.keys + "r" * (len(part.header) - part.keys)
-                lines += latex_table(
-                    part.header, part.rows, alignment, part.caption, part.above, "", part.notes, part.listing
-                )
+                lines += latex_table(part, "r")
             elif isinstance(part, str):
                 lines.append(escaped(part))
     return "\n".join(lines) + "\n"

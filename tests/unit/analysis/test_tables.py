@@ -16,7 +16,7 @@ import scipy.stats
 
 from kuiper.analysis import loading, tables, tuning
 from kuiper.analysis.figure import plot
-from kuiper.analysis.formats import latex_table
+from kuiper.analysis.formats import Grid, latex_table
 from kuiper.analysis.report.layout import Layout
 from kuiper.analysis.runs import load_runs
 from kuiper.analysis.statistics import holm, paired_p
@@ -316,13 +316,13 @@ def test_every_format_holds_the_same_numbers(tmp_path: Path) -> None:
 
 
 def test_a_table_longer_than_a_page_goes_on_in_further_ones() -> None:
-    lines = latex_table(["run"], [[(f"run-{index}", False)] for index in range(81)], "l", "All runs: 81.")
+    lines = latex_table(Grid(["run"], [[(f"run-{index}", False)] for index in range(81)], "All runs: 81."), "l")
     assert [line for line in lines if line.startswith("run-")] == [rf"run-{index} \\" for index in range(81)]
     assert (lines.count(r"\begin{table}"), lines.count(r"run \\"), lines.count(r"\caption{All runs: 81.}")) == (3, 3, 1)
 
 
 def test_a_wide_table_breaks_its_lines_and_is_fitted_to_the_text() -> None:
-    text = "\n".join(latex_table(["first error of the run"], [[("word " * 20, False)]] * 21, "l", "Failures."))
+    text = "\n".join(latex_table(Grid(["first error of the run"], [[("word " * 20, False)]] * 21, "Failures."), "l"))
     assert r"first error of\\the run" in text and text.count(r"word\\word") == 21
     assert text.count(r"\resizebox") == 2 and text.count("{") == text.count("}")  # 42 lines are more than a page
 
