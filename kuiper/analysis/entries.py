@@ -14,7 +14,7 @@ from kuiper.analysis.clocks import TIMES, time_axis, time_marks
 from kuiper.analysis.curves import mean_and_half_width, seed_of
 from kuiper.analysis.measures import describe
 from kuiper.analysis.notes import quantities
-from kuiper.analysis.outcomes import COSTS, SETBACKS, Target, is_censored, outcome
+from kuiper.analysis.outcomes import COSTS, SETBACKS, Target, outcome
 from kuiper.analysis.runs import Run, X
 from kuiper.analysis.statistics import LEVEL, holm, paired_p
 from kuiper.analysis.study import Cell, Runs, Untuned
@@ -266,7 +266,7 @@ def _add_labels(entry: Entry, seed: int | None, runs: Sequence[Run], score: Scor
 
 
 def cost_entry(runs: Iterable[Run], target: Target, x: X) -> Entry:
-    """Return the cost of a target on one axis for the runs of one configuration, by their index, as a table has it."""
+    """Return the table entry for the steps, time or bytes that the runs of one configuration took to a target."""
     runs = list(runs)
     outcomes: dict[int, dict[str | None, Outcome]] = {at: {None: target.cost(run, x)} for at, run in enumerate(runs)}
     entry = _entry(outcomes, cost_named("steps_to_target", target, ""), is_cost=True)
@@ -290,7 +290,9 @@ def _entry(seeds: Mapping[Any, Mapping[str | None, Outcome]], score: Score, is_c
     every = dict.fromkeys(along for outcomes in seeds.values() for along in outcomes)
     filled = {seed: [outcomes.get(along, MISSING) for along in every] for seed, outcomes in seeds.items()}
     result = over_seeds(filled, score.lower_is_better)
-    shown = result.values and not (is_cost and is_censored(result))
+    # A seed that may yet reach the target would raise the mean cost.
+    is_censored = is_cost and any(result.lacking.get(reason) for reason in (UNREACHED, MISSING, STOPPED))
+    shown = result.values and not is_censored
     mean, half = mean_and_half_width(list(result.values.values())) if shown else (None, None)
     counts: dict[str, Any] = {_COUNTS[reason]: count for reason, count in result.lacking.items()}
 

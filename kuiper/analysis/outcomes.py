@@ -15,8 +15,6 @@ from kuiper.results.early_end import is_paused
 from kuiper.results.notes import Note
 from kuiper.results.seeds import (
     DEGRADED,
-    MISSING,
-    STOPPED,
     UNMEASURED,
     UNREACHED,
     Outcome,
@@ -181,8 +179,3 @@ def parse_target(given: float | str, score: Score, option: str = "--target ") ->
             f"for {100 * value:g} % write {option}{100 * value:g}; to mean {value:g} %, {option}'{value:g}%'",
         )
     return value
-
-
-def is_censored(costs: Result) -> bool:
-    """Return True if a seed may yet reach the target later than the others, whose mean cost would be too low."""
-    return any(costs.lacking.get(reason) for reason in (UNREACHED, MISSING, STOPPED))

@@ -223,12 +223,8 @@ def groups_markdown() -> str:
     return _markdown(["group", "default", "choices"], rows)
 
 
-def group_markdown(group: str) -> str:
-    """Return the table of a group's choices in Markdown; a column that would be empty is left out."""
-    return _choices_markdown(listed(group))
-
-
 def _choices_markdown(found: Sequence[Listed]) -> str:
+    """Return a table of choices in Markdown; a column that would be empty is left out."""
     columns: dict[str, list[str]] = {}
     for choice in found:
         default = " (default)" if choice.is_default else ""

@@ -21,11 +21,11 @@ class Measurement:
     """The entries of a table before they are ranked.
 
     Attributes:
-        score: the metric or the cost that they hold.
-        target: of a cost; None for a metric.
+        score: the metric, or the cost such as time_to_target, that the entries hold.
+        target: the target of that cost; None for a metric.
         readout: the evaluations that were read.
         x: the axis on which the cost or the budget is measured.
-        unspent: the most that a run of each entry left of a budget; empty without a budget.
+        unspent: for each entry, the largest part of the budget that one of its runs left; empty without a budget.
     """
 
     entries: Mapping[Position, Entry]

@@ -18,7 +18,7 @@ _NEEDING_SERVER = ("primary_metric", "eval_at_time", "eval_at_bytes", "allow_dif
 
 
 def led_with_server(run: StoredRun) -> Affected:
-    if not _has_natural_clients(run) or run.choice("partition").get("_client_map_") or not run.declares("_cohort_"):
+    if not run.declares("_by_client_") or run.choice("partition").get("_client_map_") or not run.declares("_cohort_"):
         return NO
     if _primary_name(run).startswith(("nodes_", "server_")):
         return NO
@@ -27,17 +27,13 @@ def led_with_server(run: StoredRun) -> Affected:
 
 
 def validated_on_other_clients(run: StoredRun) -> Affected:
-    if not _has_natural_clients(run) or run.choice("client_dataset") or run.conf.get("client_test") == "matched":
+    if not run.declares("_by_client_") or run.choice("client_dataset") or run.conf.get("client_test") == "matched":
         return NO
     if _first_evaluation(run).get("nodes_set") not in ("held_out", "test") or not is_validated(run):
         return NO
     scores_peers = run.declares("_own_models_") and _primary_name(run).startswith("nodes_")
     is_personal = run.declares("_personal_") or run.conf.get("fine_tune_steps")
     return POSSIBLY if scores_peers or is_personal or _may_keep_models(run) or _may_send_models(run) else NO
-
-
-def _has_natural_clients(run: StoredRun) -> bool:
-    return run.declares("_by_client_")
 
 
 def _first_evaluation(run: StoredRun) -> Mapping[str, Any]:
