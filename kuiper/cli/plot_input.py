@@ -42,22 +42,6 @@ class PlotInput:
     missing: list[KuiperError]
 
 
-@dataclass(frozen=True)
-class _Sources:
-    """The places to read from.
-
-    Attributes:
-        evaluated, unevaluated: the state of each run directory with and without an evaluation.
-        old: the run directories whose last evaluations could not be fetched.
-    """
-
-    files: list[Path]
-    evaluated: dict[Path, str]
-    unevaluated: dict[Path, str]
-    old: Mapping[Path, str]
-    missing: list[KuiperError]
-
-
 def load_input(keys: Sequence[str], metrics: Sequence[str], include_degraded: bool) -> PlotInput:
     """Load the curves of some metrics, by default of the primary one. Runs that are left out get a note.
 
@@ -67,42 +51,32 @@ def load_input(keys: Sequence[str], metrics: Sequence[str], include_degraded: bo
     from kuiper.analysis.curves import average, shared_score
     from kuiper.analysis.runs import load_runs
 
-    sources = _find(keys)
-    folders = [*sources.evaluated, *sources.files]
-    lacking: dict[Path, UsageError] = {}
-    names: Sequence[str | None] = metrics or [None]
-    loaded = [
-        load_runs(
-            folders, sources.evaluated, name, lacking=lacking, include_degraded=include_degraded, old_copies=sources.old
-        )
-        for name in names
-    ]
-    other_seeds = _unevaluated_runs(sources)
-    numbers = [average([run for run in (*runs, *other_seeds) if run.folder not in lacking]) for runs in loaded]
-    if not numbers[0]:
-        raise next(iter(lacking.values()))
-    for folder, error in lacking.items():
-        note(f"{folder}: {error.message}: left out")
-    score = shared_score(numbers[0])
-    return PlotInput(_with_axes(keys, loaded[0], include_degraded), numbers, score, sources.missing)
-
-
-def _find(keys: Sequence[str]) -> _Sources:
-    """Find the jobs, ask their hosts for their states, and fetch their new evaluations."""
     files = [Path(key) for key in keys if Path(key).is_file()]
     found = [without_pruned(key, locate(key)) for key in keys if Path(key) not in files]
     seen, old = _observe([job for jobs in found for job in jobs])
     run_dirs, missing = _with_evaluation(found, seen, old)
     if not run_dirs and not files:
         raise _all_empty(missing)
-    evaluated = {folder: seen[folder].state.value for folder in run_dirs}
-    unevaluated = {
-        folder: status.state.value for folder, status in seen.items() if not (folder in evaluated or status.evaluation)
-    }
-    return _Sources(files, evaluated, unevaluated, old, missing)
+
+    states = {folder: seen[folder].state.value for folder in run_dirs}
+    lacking: dict[Path, UsageError] = {}
+    names: Sequence[str | None] = metrics or [None]
+    loaded = [
+        load_runs([*run_dirs, *files], states, name, lacking=lacking, include_degraded=include_degraded, old_copies=old)
+        for name in names
+    ]
+    other_seeds = _unevaluated_runs({folder: seen[folder] for folder in seen if folder not in states}, old)
+    numbers = [average([run for run in (*runs, *other_seeds) if run.folder not in lacking]) for runs in loaded]
+    if not numbers[0]:
+        raise next(iter(lacking.values()))
+    for folder, error in lacking.items():
+        note(f"{folder}: {error.message}: left out")
+    score = shared_score(numbers[0])
+    return PlotInput(_with_axes(keys, loaded[0], include_degraded), numbers, score, missing)
 
 
 def _observe(jobs: Sequence[Job]) -> tuple[dict[Path, JobStatus], Mapping[Path, str]]:
+    """Fetch new evaluations. Return the status of each run directory, and the reason for each failed fetch."""
     observed = list(zip(jobs, observe(jobs), strict=True))
     old = update_copies(observed)
     for job, status in observed:
@@ -111,18 +85,19 @@ def _observe(jobs: Sequence[Job]) -> tuple[dict[Path, JobStatus], Mapping[Path, 
     return {job.run_dir: status for job, status in observed}, old
 
 
-def _unevaluated_runs(sources: _Sources) -> list[Run]:
+def _unevaluated_runs(seen: Mapping[Path, JobStatus], old: Mapping[Path, str]) -> list[Run]:
     """Return the runs without an evaluation, which count in marks such as `1 of 3 failed`."""
     from kuiper.analysis.runs import load_runs
 
+    states = {folder: status.state.value for folder, status in seen.items() if not status.evaluation}
     try:
-        return load_runs([*sources.unevaluated], sources.unevaluated, without_evaluation=True, old_copies=sources.old)
+        return load_runs([*states], states, without_evaluation=True, old_copies=old)
     except RecordError:  # There are none, or they were never staged.
         return []
 
 
 def _with_axes(keys: Sequence[str], loaded: Sequence[Run], include_degraded: bool) -> Runs:
-    """Load the runs as a report does. If that would hide curves before anything is decided, keep all of `loaded`."""
+    """Load the runs as a report does. Keep all of `loaded` if tuning would hide them all, or some while jobs run."""
     from kuiper.analysis.loading import load_chosen
     from kuiper.analysis.study import compared
 
@@ -138,7 +113,7 @@ def _with_axes(keys: Sequence[str], loaded: Sequence[Run], include_degraded: boo
 def _with_evaluation(
     found: Sequence[Sequence[Job]], seen: Mapping[Path, JobStatus], old: Mapping[Path, str]
 ) -> tuple[list[Path], list[KuiperError]]:
-    """Run directories with an evaluation, each once; and of each key that has none, why."""
+    """Return the run directories that have an evaluation, and an error for each name that has none."""
     run_dirs: dict[Path, None] = {}
     missing = []
     for same in found:
@@ -153,7 +128,7 @@ def _with_evaluation(
 
 
 def _why_empty(job: Job, status: JobStatus, old: Mapping[Path, str]) -> KuiperError:
-    """Why nothing can be drawn of a job, with the exit code that its state has."""
+    """Return the error for a job without an evaluation. Its exit code follows the state of the job."""
     name, state = f"{job.job_name} {job.run_id}", status.state
     if job.run_dir in old:
         return PartlyDone(old[job.run_dir], f"see `kuiper status {job.run_id}`")
@@ -170,6 +145,6 @@ def _why_empty(job: Job, status: JobStatus, old: Mapping[Path, str]) -> KuiperEr
 
 
 def _all_empty(missing: Sequence[KuiperError]) -> KuiperError:
-    """One error for jobs none of which can be drawn; of the worst of them."""
+    """Combine the errors of all jobs into one, with the exit code and remedy of the most severe."""
     worst = min(missing, key=lambda each: each.exit_code)
     return type(worst)("; ".join(each.message for each in missing), worst.remedy)
