@@ -25,7 +25,7 @@ from kuiper.display.output import (
 from kuiper.errors import PartlyDone, UsageError
 
 if TYPE_CHECKING:
-    from rich.console import Console, Group
+    from rich.console import Group
 
     from kuiper.cluster.runs.ledger import Job
     from kuiper.cluster.runs.states import JobStatus
@@ -44,8 +44,6 @@ def status(
 
     from kuiper.cluster.commands.locate import active_here, locate
     from kuiper.cluster.runs.fetch import update_copies
-    from kuiper.cluster.runs.local_copy import with_local_copies
-    from kuiper.cluster.runs.watch import observe
     from kuiper.display.dashboards import tracker_lines
 
     if checkpoints and not watch:
@@ -61,37 +59,29 @@ def status(
         named = [found]
     watcher = _watcher(found, checkpoints) if watch else None
     seen: Sequence[JobStatus] = []
-    live = watch and not (as_json or quiet) and console().is_terminal
+    has_table = not (as_json or quiet)
+    live = watch and has_table and console().is_terminal
+    refreshes = _refreshes(found, watcher)
     try:
-        seen = watcher.refresh() if watcher else observe(found, detailed=True)
-        if watcher and live:
-            seen = _watch(watcher, named, console())
-        while True:
-            seen = with_local_copies(found, seen)
+        for seen in _shown_live(named, found, refreshes) if live else refreshes:
             if as_json:
-                states = [
-                    status_json(one, status) | _watcher_json(one) for one, status in zip(found, seen, strict=True)
-                ]
+                pairs = zip(found, seen, strict=True)
+                states = [status_json(one, status) | _watcher_json(one) for one, status in pairs]
                 print_json(states, None if watch else 2)
             elif quiet:
                 print("\n".join(status.state.value for status in seen), flush=True)
-            if watcher is None or _is_over(watcher):
-                break
-            time.sleep(REFRESH)
-            seen = watcher.refresh()
     except KeyboardInterrupt:
         leave(sum(not status.over for status in seen))
     with ThreadPoolExecutor(1) as pool:  # The hosts answer while the table is drawn.
         old = pool.submit(update_copies, list(zip(found, seen, strict=True)))
-        if not (live or as_json or quiet):
+        if has_table and not live:
             console().print(_each_view(named, found, seen))
             tell_old_copies(old.result())
-    if not (as_json or quiet):
+    if has_table:
         tell_copies(process.host for status in seen for process in status.processes if process.is_copy)
-    failures = unreached(seen)
-    for line in () if as_json or quiet else tracker_lines(found, seen):
-        print(line)
-    if failures:
+        for line in tracker_lines(found, seen):
+            print(line)
+    if failures := unreached(seen):
         fail(PartlyDone("\n".join(failures.values()), "its last known state is shown"), as_json)
     if watcher and (failure := watcher.failure()):
         fail(failure, as_json)
@@ -103,26 +93,31 @@ def _watcher(jobs: Sequence[Job], checkpoints: bool) -> Watcher:
     return Watcher(jobs, detailed=True, tell=note, checkpoints=checkpoints)
 
 
-def _is_over(watcher: Watcher) -> bool:
+def _refreshes(jobs: Sequence[Job], watcher: Watcher | None) -> Iterator[Sequence[JobStatus]]:
+    """Yield the statuses of the jobs: once, or with a watcher until all have ended."""
     from kuiper.cluster.runs.local_copy import with_local_copies
+    from kuiper.cluster.runs.watch import observe
 
-    return not watcher.busy and all(status.over for status in with_local_copies(watcher.jobs, watcher.statuses))
+    while True:
+        seen = with_local_copies(jobs, watcher.refresh() if watcher else observe(jobs, detailed=True))
+        yield seen
+        if watcher is None or (not watcher.busy and all(status.over for status in seen)):
+            return
+        time.sleep(REFRESH)
 
 
-def _watch(watcher: Watcher, named: Sequence[Sequence[Job]], console: Console) -> Sequence[JobStatus]:
-    """A live table until all have ended; a host that cannot be reached is asked again and again."""
+def _shown_live(
+    named: Sequence[Sequence[Job]], jobs: Sequence[Job], refreshes: Iterator[Sequence[JobStatus]]
+) -> Iterator[Sequence[JobStatus]]:
+    """Show each refresh in a live table. Yield the first before the table opens, and the last after it has closed."""
     from rich.live import Live
 
-    from kuiper.cluster.runs.local_copy import with_local_copies
-
-    def view(seen: Sequence[JobStatus]) -> Group:
-        return _each_view(named, watcher.jobs, with_local_copies(watcher.jobs, seen))
-
-    with Live(view(watcher.statuses), console=console, auto_refresh=False) as live:
-        while not _is_over(watcher):
-            time.sleep(REFRESH)
-            live.update(view(watcher.refresh()), refresh=True)
-    return watcher.statuses
+    seen = next(refreshes)
+    yield seen
+    with Live(_each_view(named, jobs, seen), console=console(), auto_refresh=False) as live:
+        for seen in refreshes:
+            live.update(_each_view(named, jobs, seen), refresh=True)
+    yield seen
 
 
 def _each_view(named: Sequence[Sequence[Job]], jobs: Sequence[Job], seen: Sequence[JobStatus]) -> Group:
