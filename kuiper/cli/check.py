@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import math
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
 from functools import cache
 from itertools import chain
 from pathlib import Path
@@ -193,34 +193,19 @@ def summary(
     from kuiper.config import inferred
     from kuiper.config.bounds import privacy, schedule
     from kuiper.config.bounds.ending import conditions
-    from kuiper.config.bounds.rows import arrival, expected
     from kuiper.spec.schema import LENGTHS
 
     conf, job = config["conf"], config["job"]
     settings = settings or inferred.settings(config)
-    algorithm, rule = dict(conf["algorithm"]), conf.get("aggregator")
+    algorithm = dict(conf["algorithm"])
     algorithm |= {name: used.value for name in algorithm if (used := settings.get(f"algorithm.{name}"))}
-    n, f, real = conf["num_workers"], conf["f"], conf["num_byzantine"]
-    rows = [
-        (
-            "algorithm",
-            f"{_call(algorithm)}, {n} workers" + ("" if registry.has_server(algorithm) else " without a server"),
-        )
-    ]
-    if rule:
-        arriving, pres = arrival(conf), conf["pre_aggregator"]
-        f = expected(conf, f, arriving.rows)
-        least = registry.min_rows_of_chain(pres, rule, f)
-        needs = (
-            f", needs {least} inputs, gets {arriving.rows} ({arriving.why})"
-            if pres or rule.get("_name_") != "average"
-            else ""
-        )
-        rows.append(("aggregator", f"{' + '.join(map(_call, [*pres, rule]))}, f = {f}{needs}"))
+    n = conf["num_workers"]
+    workers = f"{n} workers" if registry.has_server(algorithm) else f"{n} workers without a server"
     values = with_defaults(conf)
     trained_by = values["local_update"] or values["train_step"] or conf["loss"]
-    rows += [
-        *([("byzantine", f"{real} of {n}, attack {_call(conf['attack'])}" if real else "none")] if real or f else []),
+    rows = [
+        ("algorithm", f"{_call(algorithm)}, {workers}"),
+        *_robustness_rows(conf),
         *_attack_rows(config),
         ("data", f"{_data(conf)}, batch {conf['batch_size']}"),
         ("task", str(task) if (task := settings["task"]).cause else _call(conf["task"])),
@@ -248,23 +233,46 @@ def summary(
     every = f"evaluated every {conf['eval_interval']} {registry.unit(conf)}s"
     rows.append(("length", f"{conf[length]:g} {length}, {every}, seed {conf['seed']}"))
     rows += [("stops at", condition) for condition in conditions(values)]
+    rows += _execution_rows(config)
+    return [f"ok: {job['job_name']}", *(f"  {name:<10} {text}" for name, text in rows)]
+
+
+def _robustness_rows(conf: dict[str, Any]) -> Iterator[tuple[str, str]]:
+    from kuiper.config.bounds.rows import arrival, expected
+
+    f = conf["f"]
+    if rule := conf.get("aggregator"):
+        arriving, pres = arrival(conf), conf["pre_aggregator"]
+        f = expected(conf, f, arriving.rows)
+        text = f"{' + '.join(map(_call, [*pres, rule]))}, f = {f}"
+        if pres or rule.get("_name_") != "average":
+            text += f", needs {registry.min_rows_of_chain(pres, rule, f)} inputs, gets {arriving.rows} ({arriving.why})"
+        yield "aggregator", text
+    if attackers := conf["num_byzantine"]:
+        yield "byzantine", f"{attackers} of {conf['num_workers']}, attack {_call(conf['attack'])}"
+    elif f:
+        yield "byzantine", "none"
+
+
+def _execution_rows(config: dict[str, Any]) -> Iterator[tuple[str, str]]:
+    conf, job = config["conf"], config["job"]
     if recover := job.get("recover"):
         every = recover.get("automatic", recover["every"])
         timed = f"checkpoints at most every {every:g} s, " if every else ""
-        rows.append(("recovery", f"{timed}{recover['attempts']} attempts in a row"))
+        yield "recovery", f"{timed}{recover['attempts']} attempts in a row"
     clock = f"{conf['clock']} clock"
     if conf["clock"] == "virtual":
         clock += "".join(f", {group} {_call(conf[group])}" for group in ("devices", "availability") if group in conf)
     if job["mode"] == "simulate":
-        rows.append(("runs", f"as a simulation, {clock}"))
-        rows += [("device", device)] if (device := config["processes"][0]["device"]) != "auto" else []
+        yield "runs", f"as a simulation, {clock}"
+        if (device := config["processes"][0]["device"]) != "auto":
+            yield "device", device
     else:
         security = "TLS" if conf["security"] == "tls" else "no TLS"
-        rows.append(("runs", f"over {conf['transport']}, {security}, {clock}"))
+        yield "runs", f"over {conf['transport']}, {security}, {clock}"
         for process in config["processes"]:
             nodes = f", {nodes_text(process['nodes'])}" if process["nodes"] else ""
-            rows.append((process["name"], f"{process['host']} {process['device']}{nodes}"))
-    return [f"ok: {job['job_name']}", *(f"  {name:<10} {text}" for name, text in rows)]
+            yield process["name"], f"{process['host']} {process['device']}{nodes}"
 
 
 def _attack_rows(config: dict[str, Any]) -> list[tuple[str, str]]:

@@ -61,18 +61,20 @@ class RunIndex:
         self._busy = {run.job_name for run in self._runs if self.status(run).phase.is_active}
         self._faults: dict[str, list[Fault]] = {}
 
-        succeeded = [run for run in self._runs if self.status(run).state is State.SUCCEEDED]
-        active = [run for run in self._runs if not self.status(run).state.final]
+        self._succeeded = [run for run in self._runs if self.status(run).state is State.SUCCEEDED]
+        self._last_success = {run.job_name: run for run in self._succeeded}
         own = [run for run in self._runs if run.job_name in names and self.is_newest(run)]
-        paused = [run for run in own if partial and _is_partial(run, self.status(run), self.hosts)]
-        likely = [run for run in succeeded if any_name or run.job_name in names or run.origin or run.branch]
-        hashes = hashes_today([*likely, *paused, *(run for run in active if run.job_name in names)], wanted)
+        self._paused = {run.run_id: run for run in own if partial and _is_partial(run, self.status(run), self.hosts)}
+        self._index_by_hash(wanted, names, any_name)
 
-        self._paused = {run.run_id for run in paused}
-        self._succeeded = {run.job_name: run for run in succeeded}
+    def _index_by_hash(self, wanted: Sequence[WantedJob], names: set[str], any_name: bool) -> None:
+        paused = self._paused.values()
+        active = [run for run in self._runs if not self.status(run).state.final]
+        likely = [run for run in self._succeeded if any_name or run.job_name in names or run.origin or run.branch]
+        hashes = hashes_today([*likely, *paused, *(run for run in active if run.job_name in names)], wanted)
         self._running = {hashes.get(run.run_id, run.spec_hash): run for run in active}
         self._results: dict[str, list[Job]] = {}
-        for run in reversed([*paused, *succeeded]):
+        for run in reversed([*paused, *self._succeeded]):
             self._results.setdefault(hashes.get(run.run_id, run.spec_hash), []).append(run)
 
     def status(self, run: Job) -> JobStatus:
@@ -101,7 +103,7 @@ class RunIndex:
 
     def last_success(self, job: WantedJob) -> Job | None:
         """Return the newest successful run with a job's name, whatever its configuration."""
-        return self._succeeded.get(job.name)
+        return self._last_success.get(job.name)
 
     def interrupted(self, jobs: Sequence[WantedJob]) -> list[watch.Seen]:
         """Return the runs of some jobs that have ended early and have a checkpoint, the newest first."""
@@ -114,7 +116,7 @@ class RunIndex:
         ]
 
     def _may_return(self, run: Job, job: WantedJob) -> bool:
-        """Accept a study's older runs too, so that a mistaken submit in between loses no work."""
+        """Return True if an older run of a study may be continued. A mistaken submit after it then loses no work."""
         return bool(run.series) and run.job_name not in self._busy and run.spec_hash == job.hash
 
 
