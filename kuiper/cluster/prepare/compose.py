@@ -6,6 +6,7 @@ import hashlib
 import json
 import math
 from collections.abc import Iterator, Mapping, Sequence
+from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
 import yaml
@@ -108,7 +109,7 @@ def _refuse_blind_choice(spec: Spec, configs: Sequence[Mapping[str, Any]]) -> No
     path = ("study", "search" if search else "tune", "by")
     by, location, key = named[0], spec.location(*path), ".".join(path)
     if spec.study and by in TUNING_COSTS:
-        for reason, remedy in _cost_faults(spec.study, named[1], configs):
+        for reason, remedy in _cost_faults(spec.study, named[1], configs, spec.path.parent):
             raise InvalidSpec([Problem(location, key, f"is {by!r}, {reason}", remedy)])
         return
     for config in configs:
@@ -128,10 +129,13 @@ def _refuse_blind_choice(spec: Spec, configs: Sequence[Mapping[str, Any]]) -> No
         raise InvalidSpec([Problem(location, key, message, remedy)])
 
 
-def _cost_faults(study: Study, lower: bool | None, configs: Sequence[Mapping[str, Any]]) -> Iterator[tuple[str, str]]:
+def _cost_faults(
+    study: Study, lower: bool | None, configs: Sequence[Mapping[str, Any]], folder: Path
+) -> Iterator[tuple[str, str]]:
     """Yield each reason why the cost of reaching a target cannot rank a study's candidates, with its remedy."""
     from kuiper.config.bounds.ending import must_fall
     from kuiper.config.bounds.metrics import primary_name
+    from kuiper.config.scoring import expected_plan
 
     search, tune = study.search, study.tune or {}
     if lower is False:
@@ -142,8 +146,9 @@ def _cost_faults(study: Study, lower: bool | None, configs: Sequence[Mapping[str
     if any(key.startswith("stop_at") for key in zipped_with(study, *compared)):
         yield "and the runs that it compares differ in stop_at", "give them one target"
     for conf in (with_defaults(config["conf"]) for config in configs):
-        name = client_mean(conf) or primary_name(conf)
-        if not deciding_target(conf["stop_at"], name, Score(name, name, lower_is_better=bool(must_fall(conf, name)))):
+        name = expected_plan(conf, folder).client_mean or primary_name(conf)
+        primary = Score(name, name, lower_is_better=bool(must_fall(conf, name)))
+        if not deciding_target(conf["stop_at"], client_mean(conf) or primary_name(conf), primary):
             yield f"and stop_at has no target for {name} or the loss", f"write `stop_at: {{{name}: VALUE}}`"
 
 

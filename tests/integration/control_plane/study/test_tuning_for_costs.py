@@ -55,6 +55,17 @@ def test_the_cheapest_candidate_that_reaches_the_target_wins(tmp_path: Path) -> 
             assert [f"{KEY} 8 " in note and f"{saved:.0%}" in note for note in notes] == ([] if by else [True])
 
 
+def test_a_target_for_client_accuracy_ranks_personalised_jobs(tmp_path: Path) -> None:
+    conf = CONF | {"client_holdout": 0.25, "stop_at": {"nodes_mean": 80}}
+    study = {"grid": {KEY: [8, 80]}, "tune": {"over": KEY, "by": "time_to_target"}}
+    done = manager("submit", str(write_spec(tmp_path, "own", conf, 0, mode="simulate", study=study)), "--follow")
+    assert done.returncode == 0, done.stdout + done.stderr
+    curves = {job.cell[KEY]: pickle.loads((job.run_dir / "ps" / "training_perf").read_bytes())["perf"] for job in ledger.find("own")}
+    times = {steps: min(each["clock"] for each in curve.values() if each["nodes_mean"] >= 80) for steps, curve in curves.items()}
+    _, [choice] = choose(kuiper.load("own"))
+    assert (choice.chosen, choice.tried[choice.chosen].mean) == (min(times, key=times.get), pytest.approx(min(times.values())))
+
+
 @pytest.mark.parametrize(("conf", "search", "cause"), [
     ({"stop_at": None}, {}, "no target"),
     ({"stop_at": {"clock": 300}}, {}, "no target"),
