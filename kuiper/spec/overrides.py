@@ -116,10 +116,20 @@ def apply(edit: Edit, document: Document, choices: Callable[[], Names]) -> None:
             document.replaced.setdefault(key, Node.at(document, conf.get(key), *edit.path))
         document.put(edit.path, edit.value, edit.location)
         document.flatten_job_conf()
+        if edit.path[0] == "job_conf" and key.partition(".")[2] == "_target_":
+            _add_missing_object(edit, document, choices())
         if edit.path[0] == "job_conf" and "." in edit.path[-1]:  # A new mapping replaces dotted keys within it too.
             conf = document.data["job_conf"]
             for key in [key for key in conf if key.startswith(f"{edit.path[-1]}.")]:
                 del conf[key]
+
+
+def _add_missing_object(edit: Edit, document: Document, names: Names) -> None:
+    """Create the object that `server_update._target_` belongs to. Unlike a group, such a key has no default."""
+    conf, key = document.data["job_conf"], edit.path[-1].partition(".")[0]
+    if key not in names and conf.get(key) is None:
+        conf[key] = {"_target_": edit.value}
+        document.locations["job_conf", key, "_target_"] = edit.location
 
 
 def _remove(root: Node, edit: Edit, names: Names) -> list[Node]:

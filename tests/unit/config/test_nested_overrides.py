@@ -91,3 +91,17 @@ def test_a_dotted_key_keeps_the_other_defaults_of_a_group_file(write, tmp_path):
     (tmp_path / "groups/model").mkdir(parents=True)
     (tmp_path / "groups/model/own.yaml").write_text("_target_: nested.make\n_engine_: sequential\nconfig: {a: 1, b: 2}\n")
     assert resolved(write({"model": "own"}), "model.config.a=5") == [{"_target_": "nested.make", "config": {"a": 5, "b": 2}}]
+
+
+@pytest.mark.parametrize("group, target", [("server_update", "nested.make"), ("train_step", "nested.make"),
+                                           ("client_dataset", "nested.make"), ("loss", "torch.nn.BCEWithLogitsLoss")])
+def test_a_dotted_target_adds_an_object_with_the_defaults_that_it_implies(group, target, write):
+    def jobs(conf, *options, **keys):
+        spec = write({"algorithm": "fedavg", "num_workers": 10, "steps": None, "rounds": 2} | conf)
+        return [compose(each, True)["conf"] for each in load(spec, list(options), simulate=True, **keys).each()]
+
+    options = [f"{group}.reduction=sum", f"{group}._target_={target}"]
+    expected = jobs(OmegaConf.to_container(OmegaConf.from_dotlist(options)))
+    assert jobs({}, *options) == expected
+    assert jobs({group: None}, *options) == expected
+    assert jobs({}, arguments=[f"+{each}" for each in options]) == expected
