@@ -67,10 +67,10 @@ def train_in_each(model, batches, optimizer, exchange, upload):
     upload["one"] = torch.ones(1)
 
 
-def report_loss(model, batches, optimizer, exchange, upload, local_data, own_loader):
+def report_loss(model, batches, optimizer, exchange, upload, local_data, own_loader, grad_mode=False):
     if exchange == 2:
         return train(model, batches, optimizer)
-    with torch.no_grad():
+    with torch.set_grad_enabled(grad_mode):
         upload["l"] = sum(F.cross_entropy(model(x), y) for x, y in (DataLoader(local_data, 4) if own_loader else batches))[None]
 
 

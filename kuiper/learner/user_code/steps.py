@@ -475,7 +475,8 @@ class UserUpdate(UserStep):
             self._arguments["optimizer"] = None
 
     def _call(self, module: nn.Module, given: Any) -> tuple[Tensor | None, Mapping[str, Any]]:
-        meter = WorkMeter(given, self._reads_dataset or "local_data" in self.facts.takes, self._counts_backward)
+        counts_backward = self._counts_backward or self._messages.is_report
+        meter = WorkMeter(given, self._reads_dataset or "local_data" in self.facts.takes, counts_backward)
         with meter.watching():
             loss, numbers = super()._call(module, given)
         if self.measures_work:

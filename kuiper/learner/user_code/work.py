@@ -64,7 +64,7 @@ class WorkMeter:
         self._updates_at_pass = self._updates_at_read = 0
         self._open_loops = self._inside = self._outside = 0
         self._graph = self._graph_at_pass = _graph_position()
-        self._has_graph = False
+        self._has_graph = self._has_backward = False
         self._drawn_at_pass = self._looked_at = 0  # batches
         self._length = self._read = self._pending = self._own_samples = self._own_batches = 0  # of `local_data`
         self._loop: weakref.ref[Any] | None = None  # the loop over a DataLoader that has read the pending samples
@@ -144,6 +144,7 @@ class WorkMeter:
             return 0
         self._last_backward = _backward_id()
         count = self._last_backward - before - 1
+        self._has_backward |= count > 0
         if self._open_loops:
             self._inside += count
         elif self._has_other_data:
@@ -192,7 +193,7 @@ class WorkMeter:
         """Return the work that the virtual clock charges, given the numbers that the call returned.
 
         A batch that is drawn with gradients off counts as a third, except that one pass always counts in full.
-        In a report that computes no gradient, all samples count as a third.
+        In a report that computes no gradient, all samples count as a third. A report needs `counts_backward`.
         """
         if (samples := returned.get(TRAINED_SAMPLES)) is not None:
             if not 0 <= samples < math.inf:
@@ -200,7 +201,7 @@ class WorkMeter:
                 raise SpecError(message, "return a finite number of at least 0", key=LOCAL_UPDATE)
             return Work(samples=float(samples))
         drawn, length = self._batches.drawn, len(self._batches)
-        if is_report and not (self._has_graph or self._uses):
+        if is_report and not (self._has_backward or self._uses):
             samples = drawn * self._batches.batch_size + self._read
             return Work(samples=samples / 3) if self._read else Work(drawn / length / 3)
         full = max(self._batches.drawn_with_gradients, min(drawn, length))

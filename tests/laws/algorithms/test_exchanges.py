@@ -210,8 +210,9 @@ def test_training_in_a_report_changes_neither_the_result_nor_the_recorded_work(r
 
 
 @pytest.mark.parametrize(("own_loader", "samples"), [(False, STEPS * BATCH), (True, SIZES[4])])
-def test_a_report_without_gradients_is_charged_forward_passes(run, own_loader, samples):
-    run_dir = run({"algorithm": algorithm(exchanges=2), "local_update": fn("report_loss", own_loader=own_loader), "server_update": fn("idle"), "rounds": 1})
+@pytest.mark.parametrize("grad_mode", [False, True])
+def test_a_report_without_gradients_is_charged_forward_passes(run, own_loader, samples, grad_mode):
+    run_dir = run({"algorithm": algorithm(exchanges=2), "local_update": fn("report_loss", own_loader=own_loader, grad_mode=grad_mode), "server_update": fn("idle"), "rounds": 1})
     moved = 2 * FRAME + WEIGHTS + REPORT + attached("upload", "l", 1) + UPDATE
     own = [seconds(4, STEPS, moved) + 5 * samples / 1000]
     assert column(run_dir, "client_seconds")[0][4:] == pytest.approx(own, abs=1e-3) and not caveats_in(run_dir)
