@@ -73,9 +73,7 @@ def compose(
     if baseline:
         speedups = speedup_parts(runs, layout, value if is_cost else None, target=target, baseline=baseline, **options)
         is_about_target |= value not in UNITS
-    repeats_costs = value in COSTS or bool(baseline and not is_cost)
-    cost_parts = [] if repeats_costs else _cost_parts(whole, runs, layout, goal, target)
-    costs = Section("Time and data to a target", cost_parts)
+    costs = Section("Time and data to a target", _cost_parts(whole, runs, layout, goal, target))
     scores = [
         Section("Breakdown", _breakdown_parts(runs, metric, **options)),
         Section("Scores", score_parts(runs, layout, metric, target=target, **options)),

@@ -162,9 +162,17 @@ def test_labels_take_at_most_a_quarter_of_the_default_figure(name, x, tmp_path):
 def test_a_report_repeats_no_table(tmp_path):
     runs = synthetic_study(tmp_path, AXES, stop_at=60)
     titles = [section.title for section in compose(runs, "s", baseline={"aggregator": "average"}).sections]
-    assert titles == ["Speed-up", "Scores", "Scores at equal steps, time and data", "Progress", "Provenance"]
+    assert titles == ["Speed-up", "Scores", "Scores at equal steps, time and data", "Progress", "Time and data to a target", "Provenance"]
 
 
 def test_an_unset_key_is_named_by_what_takes_its_place():
     keys = ("attack", "primary_metric", "local_update")
     assert [DisplayNames().setting(key, "none") for key in keys] == ["no attack", "default primary_metric", "built-in local_update"]
+
+
+@pytest.mark.parametrize("options", [{"baseline": {"aggregator": "average"}}, {"value": "steps_to_target"}])
+def test_a_report_on_other_costs_keeps_the_wall_time(options, tmp_path):
+    runs = synthetic_study(tmp_path, AXES, stop_at=60)
+    grid = grids(compose(runs, "s", **options))["Time and data to a target"]
+    wall = fmean(evaluations(run)[-1]["wall"] for run in runs.where({"aggregator": "average"}))
+    assert seconds(grid.rows[0][grid.header.index("wall time")][0]) == pytest.approx(wall, rel=0.005)
