@@ -14,6 +14,7 @@ from kuiper.results.display_names import DisplayNames, names_value
 
 Position = tuple[str, str]
 """The row and the column of an entry."""
+_METHOD_KEYS = ("algorithm", "train_step", "local_update", "server_update", "server_message", "peer_update")
 
 
 @dataclass(frozen=True)
@@ -157,6 +158,21 @@ def _baseline(runs: Runs, request: Request, shown: Sequence[str]) -> dict[str, s
         runs.where(baseline)  # refuses unknown axes and values
     if outside := baseline.keys() - set(shown):
         raise UsageError(f"the baseline's {min(outside)} is no axis of the table", "add it to the rows or columns")
+    return _with_whole_method(runs, baseline, shown) if baseline.keys() & _METHOD_KEYS else baseline
+
+
+def _with_whole_method(runs: Runs, baseline: dict[str, str], shown: Sequence[str]) -> dict[str, str]:
+    """Complete a baseline that names only part of a method, with the values that it shares with the other methods.
+
+    Among FedAvg, FedProx and FedAvg with a user's step, `algorithm=fedavg` means the one without that step.
+    """
+    cells = [*map(runs.cell, runs), *runs.gaps]
+    for axis in _METHOD_KEYS:
+        if axis in shown and not runs.is_bound(axis, baseline):
+            own = {cell.get(axis, "") for cell in cells if baseline.items() <= cell.items()}
+            others = {cell.get(axis, "") for cell in cells if not baseline.items() <= cell.items()}
+            if len(shared := own & others) == 1:
+                baseline = baseline | {axis: shared.pop()}
     return baseline
 
 

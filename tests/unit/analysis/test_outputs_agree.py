@@ -176,3 +176,15 @@ def test_a_report_on_other_costs_keeps_the_wall_time(options, tmp_path):
     grid = grids(compose(runs, "s", **options))["Time and data to a target"]
     wall = fmean(evaluations(run)[-1]["wall"] for run in runs.where({"aggregator": "average"}))
     assert seconds(grid.rows[0][grid.header.index("wall time")][0]) == pytest.approx(wall, rel=0.005)
+
+
+@pytest.mark.parametrize(("baseline", "bases"), [
+    ({"algorithm": "fedavg"}, [0, 0, 0]), ({"train_step": "none"}, [0, 0, 0]), ({"algorithm": "fedprox"}, [2, 2, 2]),
+    ({"algorithm": "fedavg"}, [0, 1, 0, 1]),
+])
+def test_methods_share_a_baseline_unless_their_keys_are_crossed(baseline, bases, tmp_path):
+    runs = synthetic_study(tmp_path, {"algorithm": ["fedavg", "fedprox"], "train_step": ["none", "mine"], "seed": ["1"]}, stop_at=60)
+    runs = runs.having([*runs][: len(bases)])
+    times = [evaluations(run)[-1]["clock"] for run in runs]
+    table = kuiper.table(runs, rows="algorithm,train_step", value="time_to_target", baseline=baseline)
+    assert [table.cells[row, ""].speedup for row in table.row_values] == pytest.approx([times[base] / time for base, time in zip(bases, times)])
