@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import math
 from bisect import bisect_right
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass
@@ -45,7 +46,8 @@ class Budget:
 
     def unspent(self, run: Run) -> float:
         """Return how far before the budget the selected evaluation was."""
-        return max(0.0, self.amount - run.along(self.x)[self._last(run)])
+        spent = run.along(self.x)[self._last(run)]
+        return 0.0 if math.isclose(spent, self.amount) else max(0.0, self.amount - spent)
 
     def notes(self, runs: Sequence[Run]) -> list[str]:
         """Return notes on the runs that have no evaluation near the budget."""

@@ -262,7 +262,7 @@ def _explain(runs: Runs, kept: Sequence[Run], decisions: Sequence[_Decision], ru
     if has_candidates:
         notes += _on_criterion(runs, decisions, rule)
     for decision in decisions:
-        notes += _doubts(decision, rule, runs.display_names)
+        notes += _doubts(decision, rule, runs.display_names, rule.varying_axes(runs))
     if has_candidates and rule.score.name.startswith(VALIDATION):
         notes += unowned_validation(kept)
     if has_candidates and any(run.epsilons for run in kept):
@@ -338,12 +338,12 @@ def _hopeless(runs: Runs, over: str, worst_over: str, score: Score) -> tuple[str
     return tuple(attack for attack, gain in gains.items() if gain < LEARNED * most)
 
 
-def _doubts(decision: _Decision, rule: _Rule, names: DisplayNames) -> list[Note]:
-    """Return the reasons to doubt one choice, each with the name of its method."""
+def _doubts(decision: _Decision, rule: _Rule, names: DisplayNames, axes: Sequence[str]) -> list[Note]:
+    """Return the reasons to doubt one choice, each with its method's values on some axes."""
     choice = decision.choice
     if choice.for_attacker and choice.tried[choice.chosen].diverged:
         return []
-    method = ", ".join(names.setting(axis, value) for axis, value in choice.method.items()) or "all runs"
+    method = ", ".join(names.setting(axis, choice.method[axis]) for axis in axes or choice.method) or "all runs"
     found = [as_note(line, "tuning") for line in _doubt_lines(decision, rule, names) if line]
     return [MethodsNote.of(one.code, [(choice.method, f"{method}: {one.fact}")], advice=one.advice) for one in found]
 

@@ -188,3 +188,14 @@ def test_methods_share_a_baseline_unless_their_keys_are_crossed(baseline, bases,
     times = [evaluations(run)[-1]["clock"] for run in runs]
     table = kuiper.table(runs, rows="algorithm,train_step", value="time_to_target", baseline=baseline)
     assert [table.cells[row, ""].speedup for row in table.row_values] == pytest.approx([times[base] / time for base, time in zip(bases, times)])
+
+
+def test_a_rounding_error_is_no_unspent_budget(tmp_path):
+    runs = synthetic_study(tmp_path, {"aggregator": ["median"], "seed": ["1"]})
+    budget = evaluations(runs[0])[3]["clock"] * (1 + 1e-14)
+    assert not any("budget" in note for note in kuiper.table(runs, at=f"time:{budget}s").notes)
+
+
+def test_notes_on_tuning_leave_out_settings_that_all_methods_share(tmp_path):
+    runs = synthetic_study(tmp_path, TUNED | {"batch_size": ["8"]}, tune={"over": "optimizer.lr"})
+    assert [note.partition(":")[0] for note in kuiper.table(runs).notes if "edge" in note] == TUNED["aggregator"]
