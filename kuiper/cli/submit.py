@@ -182,7 +182,7 @@ def _left(
     from kuiper.cluster.runs.ledger import unit_of
     from kuiper.cluster.runs.studies import of_spec, save_labels
     from kuiper.cluster.runs.watch import observe
-    from kuiper.cluster.study.finding import Need
+    from kuiper.cluster.study.finding import Need, own_files_first
     from kuiper.cluster.study.input_files import CHANGED
     from kuiper.cluster.study.reuse import remaining, search
     from kuiper.results.caveats import counted_labels
@@ -206,7 +206,7 @@ def _left(
     if lost := [one for one in found if one.missing]:
         which = lost[0].spec.job_name + (f" and of {len(lost) - 1} more jobs" if len(lost) > 1 else "")
         note(f"the results of {which} are not here ({lost[0].missing}): {'they run' if lost[1:] else 'it runs'} again")
-    changed = sorted({name for one in found for name in one.files})
+    changed = own_files_first({name for one in found for name in one.files})
     if changed:
         files = f"{changed[0]} has" if len(changed) == 1 else f"{changed[0]} and {len(changed) - 1} other files have"
         count = sum(bool(one.files) for one in found)

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Iterable
 from dataclasses import dataclass, field
 from enum import StrEnum
 from typing import TYPE_CHECKING
@@ -13,6 +14,11 @@ if TYPE_CHECKING:
 
 
 SHOWN = 3
+
+
+def own_files_first(names: Iterable[str]) -> list[str]:
+    """Sort the user's files before kuiper's, so that an upgrade hides no edit in a shortened list."""
+    return sorted(names, key=lambda name: (name.startswith("kuiper/"), name))
 
 
 class Need(StrEnum):
@@ -82,7 +88,8 @@ class Finding:
             return f"the earlier run's scores may be wrong: {self.fault}"
         if self.missing:
             return f"the earlier run's results are not here: {self.missing}"
-        changed = [*self.keys, *(f"{name} ({how})" for name, how in (self.inputs | self.files).items())]
+        files = {name: self.files[name] for name in own_files_first(self.files)}
+        changed = [*self.keys, *(f"{name} ({how})" for name, how in (self.inputs | files).items())]
         more = [f"{len(changed) - SHOWN} more"] if len(changed) > SHOWN else []
         if self.need is Need.DONE and self.environment:
             return f"although now {', '.join(self.environment)}"

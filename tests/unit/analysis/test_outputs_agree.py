@@ -17,6 +17,7 @@ from kuiper.analysis.report.texts import latex
 from kuiper.analysis.runs import X
 from kuiper.analysis.summary import compare
 from kuiper.analysis.tables import choose, text
+from kuiper.cluster.study.finding import Finding, Need
 from kuiper.display.curve_table import print_table
 from kuiper.errors import UsageError
 from kuiper.results.display_names import DisplayNames
@@ -199,3 +200,8 @@ def test_a_rounding_error_is_no_unspent_budget(tmp_path):
 def test_notes_on_tuning_leave_out_settings_that_all_methods_share(tmp_path):
     runs = synthetic_study(tmp_path, TUNED | {"batch_size": ["8"]}, tune={"over": "optimizer.lr"})
     assert [note.partition(":")[0] for note in kuiper.table(runs).notes if "edge" in note] == TUNED["aggregator"]
+
+
+def test_an_upgrade_does_not_hide_an_edited_file():
+    files = dict.fromkeys(["kuiper/a.py", "kuiper/b.py", "kuiper/c.py", "spec/mine.py"], "changed")
+    assert Finding(None, Need.AGAIN, files=files).because.startswith("spec/mine.py")
