@@ -17,6 +17,7 @@ from kuiper.analysis.report.texts import latex
 from kuiper.analysis.runs import X
 from kuiper.analysis.summary import compare
 from kuiper.analysis.tables import choose, text
+from kuiper.cluster.study.finding import Finding, Need
 from kuiper.display.curve_table import print_table
 from kuiper.errors import UsageError
 from kuiper.results.display_names import DisplayNames
@@ -162,9 +163,45 @@ def test_labels_take_at_most_a_quarter_of_the_default_figure(name, x, tmp_path):
 def test_a_report_repeats_no_table(tmp_path):
     runs = synthetic_study(tmp_path, AXES, stop_at=60)
     titles = [section.title for section in compose(runs, "s", baseline={"aggregator": "average"}).sections]
-    assert titles == ["Speed-up", "Scores", "Scores at equal steps, time and data", "Progress", "Provenance"]
+    assert titles == ["Speed-up", "Scores", "Scores at equal steps, time and data", "Progress", "Time and data to a target", "Provenance"]
 
 
 def test_an_unset_key_is_named_by_what_takes_its_place():
     keys = ("attack", "primary_metric", "local_update")
     assert [DisplayNames().setting(key, "none") for key in keys] == ["no attack", "default primary_metric", "built-in local_update"]
+
+
+@pytest.mark.parametrize("options", [{"baseline": {"aggregator": "average"}}, {"value": "steps_to_target"}])
+def test_a_report_on_other_costs_keeps_the_wall_time(options, tmp_path):
+    runs = synthetic_study(tmp_path, AXES, stop_at=60)
+    grid = grids(compose(runs, "s", **options))["Time and data to a target"]
+    wall = fmean(evaluations(run)[-1]["wall"] for run in runs.where({"aggregator": "average"}))
+    assert seconds(grid.rows[0][grid.header.index("wall time")][0]) == pytest.approx(wall, rel=0.005)
+
+
+@pytest.mark.parametrize(("baseline", "bases"), [
+    ({"algorithm": "fedavg"}, [0, 0, 0]), ({"train_step": "none"}, [0, 0, 0]), ({"algorithm": "fedprox"}, [2, 2, 2]),
+    ({"algorithm": "fedavg"}, [0, 1, 0, 1]),
+])
+def test_methods_share_a_baseline_unless_their_keys_are_crossed(baseline, bases, tmp_path):
+    runs = synthetic_study(tmp_path, {"algorithm": ["fedavg", "fedprox"], "train_step": ["none", "mine"], "seed": ["1"]}, stop_at=60)
+    runs = runs.having([*runs][: len(bases)])
+    times = [evaluations(run)[-1]["clock"] for run in runs]
+    table = kuiper.table(runs, rows="algorithm,train_step", value="time_to_target", baseline=baseline)
+    assert [table.cells[row, ""].speedup for row in table.row_values] == pytest.approx([times[base] / time for base, time in zip(bases, times)])
+
+
+def test_a_rounding_error_is_no_unspent_budget(tmp_path):
+    runs = synthetic_study(tmp_path, {"aggregator": ["median"], "seed": ["1"]})
+    budget = evaluations(runs[0])[3]["clock"] * (1 + 1e-14)
+    assert not any("budget" in note for note in kuiper.table(runs, at=f"time:{budget}s").notes)
+
+
+def test_notes_on_tuning_leave_out_settings_that_all_methods_share(tmp_path):
+    runs = synthetic_study(tmp_path, TUNED | {"batch_size": ["8"]}, tune={"over": "optimizer.lr"})
+    assert [note.partition(":")[0] for note in kuiper.table(runs).notes if "edge" in note] == TUNED["aggregator"]
+
+
+def test_an_upgrade_does_not_hide_an_edited_file():
+    files = dict.fromkeys(["kuiper/a.py", "kuiper/b.py", "kuiper/c.py", "spec/mine.py"], "changed")
+    assert Finding(None, Need.AGAIN, files=files).because.startswith("spec/mine.py")
