@@ -119,7 +119,19 @@ def whole_spec(
         document.locations["job_conf", key] = f"-o {key}"
     allow = allow if job.is_from_artifact else [*config["job"]["allow"], REMOTE_CODE]  # Its submit had consent.
     path = Path(setup["path"])
+    _list_selected_files(document, setup, [*overrides, *arguments])
     return load(path, overrides, simulate, arguments=arguments, multirun=True, document=document, allow=allow)
+
+
+def _list_selected_files(document: source.Document, setup: Mapping[str, Any], overrides: Sequence[str]) -> None:
+    """Let `optimizer=adam` select optimizer/adam.yml if the run read a file of that folder, as it does in `submit`."""
+    folder, conf = Path(setup["path"]).parent, document.data["job_conf"]
+    listed = conf.keys() & {Path(name).parts[0] for name in setup.get("files", {})}
+    latest = {key: name for key, _, name in (text.removeprefix("job_conf.").partition("=") for text in overrides)}
+    for key, name in latest.items():
+        if key in listed and any(os.path.isfile(folder / key / f"{name}{end}") for end in ("", ".yml", ".yaml")):
+            del conf[key]
+            document.data.setdefault("defaults", []).append({key: name})
 
 
 def edited_files(job: Job) -> list[str]:

@@ -123,3 +123,15 @@ def test_a_replay_meets_the_failure_and_verifies_a_published_run(tmp_path: Path,
     environment.write_text(json.dumps(json.loads(environment.read_text()) | {"cpu": "Z80"}))
     ended = manager("run", "published", "--from-step", "0", "--allow", "failing")
     assert ended.returncode == 100 and "first difference at step 2: digest" in ended.stdout and "Z80" in ended.stdout
+
+
+def test_an_override_of_a_fork_selects_a_file_of_the_defaults_list(tmp_path: Path) -> None:
+    (tmp_path / "optimizer").mkdir()
+    (tmp_path / "optimizer/heavy.yml").write_text("sgd: {lr: 0.5, momentum: 0.9}")
+    (tmp_path / "optimizer/sgd.yml").write_text("lr: 0.03")
+    conf = {key: value for key, value in CONF.items() if key != "optimizer"}
+    spec = write_spec(tmp_path, "parent", conf, 0, mode="simulate", defaults=[{"optimizer": "heavy"}])
+    follow(spec, "-o", "optimizer.weight_decay=0.01")
+    fork = done("fork", "parent", "optimizer=sgd", "steps=9")
+    used = yaml.safe_load(Path(fork["run_dir"], "config.yaml").read_text())["conf"]["optimizer"]
+    assert (used["lr"], used["momentum"], used["weight_decay"]) == (0.03, 0, 0.01)
