@@ -31,8 +31,12 @@ ALIASES = {
     "momentum_correction": "algorithm.momentum", "no_nesterov": "optimizer.nesterov", "anneal_milestones": "schedule",
     "anneal_factor": "schedule", "comm_backend": "transport", "num_threads": "threads",
     "evaluation_delta": "eval_interval", "num_malicious_nodes": "f", "timeout": "deadline",
+    "num_users": "num_workers", "n_clients": "num_workers", "local_ep": "local_epochs", "eval_every": "eval_interval",
+    "early_stopping": "patience", "server_lr": "server_optimizer.lr",
 }  # fmt: skip
 """Names that other tools use for keys and parameters."""
+_PARAMETER_ALIASES = ALIASES | {"step_size": "every", "gamma": "factor", "eta": "lr"}
+"""Also the names that mean something else outside of their group."""
 ELSEWHERE = {
     "master": "write the host of the server at the top level of the spec: `ps_ip: HOST`",
     "rank": "leave it out: processes get their ranks from the order of ps_ip and worker_ips",
@@ -48,6 +52,7 @@ ELSEWHERE = {
     "from_checkpoint": "leave it out: `kuiper resume JOB` continues from the latest checkpoint",
     "nb_honest_clients": "write `num_workers` in job_conf, which includes the attackers",
     "fraction_train": "write the number of clients as `algorithm.clients_per_round` in job_conf",
+    "fraction_fit": "write the number of clients as `algorithm.clients_per_round` in job_conf",
     "defaults": "write the defaults list at the top level of the spec file",
     "hydra": "leave it out: log_path and launcher take the place of Hydra's own settings",
 }
@@ -138,6 +143,8 @@ def for_parameter(
         return f"{first} is another choice of {group}: write {_written(group, first, rest, option, taken=False)}"
     if first in own and rest.isdecimal():
         return f"{first} has no item {rest}, counted from 0: set {group}.{first} as a whole"
+    if _PARAMETER_ALIASES.get(first) in own:
+        return f"did you mean {_PARAMETER_ALIASES[first]!r}?"
     if close := difflib.get_close_matches(first.lower(), own, n=1):
         return f"did you mean {close[0]!r}?"
     if first in VALUES or first in GROUPS:
@@ -153,9 +160,7 @@ def for_parameter(
         known_here = f"{schema.nearest(name, own)}; " if own else ""
         return f"{known_here}{word} is a parameter of {group} {first_few(siblings, 6)}: write {example}"
     for owner, other, taken in owners:
-        if (owner, other) == (group, choice):
-            return f"did you mean {word!r}?"
-        if owner != group:
+        if owner != group and taken:
             return f"it is a parameter of {owner} {other}: write {_written(owner, other, word, option, taken)}"
     return schema.nearest(name, own)
 

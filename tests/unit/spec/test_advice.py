@@ -52,6 +52,9 @@ def test_options(tmp_path: Path, option: str, remedy: str) -> None:
     ({"mlp": {"hidden": [3]}}, "write `model: {mlp: {...}}`"), ({"median": None}, "write `aggregator: median`"),
     ({"optimizer": {"sgd": {"batch_size": 1}}}, "write `batch_size: ...` beside optimizer"),
     ({"optimizer": {"sgd": {"sgd.lr": 1}}}, "write `optimizer: {sgd: {lr: ...}}`"),
+    ({"schedule": {"step": {"step_size": 2}}}, "did you mean 'every'?"), ({"eval_every": 2}, "'eval_interval'"),
+    ({"schedule": {"step": {"gamma": 0.1}}}, "did you mean 'factor'?"), ({"optimizer": {"adam": {"eta": 1}}}, "'lr'"),
+    ({"partition": {"dirichlet": {"beta": 0.5}}}, "known: alpha"),
     ({"grace": "3s"}, "write `limits: {grace: ...}` at the top level"),
 ])  # fmt: skip
 def test_keys_of_job_conf(tmp_path: Path, conf: dict[str, Any], remedy: str) -> None:
