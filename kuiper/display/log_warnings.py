@@ -90,7 +90,9 @@ def study_lines(jobs: Sequence[Job], study: str) -> Iterator[str]:
         for by_job in groups[:MAX_SHOWN_OF_STUDY]:
             (name, message), *others = by_job.items()
             where = f"{name} and {len(others)} more" if others else name
-            is_common = len(by_job) == len(jobs) and len(set(by_job.values())) == 1
+            if differs := len(set(by_job.values())) > 1:
+                where = f"{name}; similar in {len(others)} more"
+            is_common = len(by_job) == len(jobs) and not differs
             yield f"{kind}: {message}" if is_common else f"{kind} ({where}): {message}"
         if len(groups) > MAX_SHOWN_OF_STUDY:
             yield f"and {len(groups) - MAX_SHOWN_OF_STUDY} more: `kuiper logs {study} --grep {pattern}`"

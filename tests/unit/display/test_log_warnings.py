@@ -57,7 +57,7 @@ def test_a_study_shows_each_inference_and_warning_once(job: Job) -> None:
         each.paths.process("ps").folder.mkdir(parents=True)
         each.paths.process("ps").log.write_text(json.dumps({"level": 30, "msg": "item 1", "inferred": True}) + "\n")
         log(each, "ps", (30, "training begins"), (40, "diverged at step 2"), *[(40, f"{number} are black")] * number)
-    assert list(study_lines(jobs, "study")) == ["inferred: item 1", "warning (b and 1 more): 1 are black"]
+    assert list(study_lines(jobs, "study")) == ["inferred: item 1", "warning (b; similar in 1 more): 1 are black"]
 
 
 def test_a_resumed_job_tells_of_its_new_attempt_alone(job: Job) -> None:
