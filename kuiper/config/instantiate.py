@@ -128,7 +128,8 @@ def _resolve(target: str, allowed: tuple[str, ...]) -> Callable[..., Any]:
     except (ImportError, AttributeError) as error:
         raise SpecError(
             f"_target_: {target!r} cannot be imported: {error}",
-            "check the spelling; a job finds modules beside the spec, and your own script needs them on sys.path",
+            "check the spelling, or install what is missing; "
+            "a job finds modules beside the spec, and your own script needs them on sys.path",
         ) from error
     except SystemExit as error:
         raise SpecError(
