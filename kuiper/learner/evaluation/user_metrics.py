@@ -5,6 +5,7 @@ from __future__ import annotations
 import inspect
 from collections.abc import Callable, Collection, Iterator, Mapping, Sized
 from contextlib import ExitStack, contextmanager, suppress
+from copy import deepcopy
 from dataclasses import dataclass, field, replace
 from functools import cached_property, partial
 from typing import Any
@@ -71,16 +72,34 @@ class _Samples:
             raise SpecError("the batches cannot be split into samples", "iterate over `batches`", key=EVALUATE)
         return samples
 
+    @cached_property
+    def targets(self) -> Tensor:
+        """The target of each sample. As in torchvision, changing it relabels the samples."""
+        if hasattr(self._source, "targets"):
+            return deepcopy(self._source.targets)
+        if not all(_is_labelled(sample) and sample[1].ndim == 0 for sample in self._all):
+            raise AttributeError("targets")
+        return torch.stack([target for _, target in self._all]).cpu()
+
     def __len__(self) -> int:
         return len(self._source)
 
     def __getitem__(self, index: Any) -> Any:
-        return self._all[index]
+        if isinstance(index, slice):
+            return [self[position] for position in range(len(self))[index]]
+        sample = self._all[index]
+        if "targets" in vars(self) and _is_labelled(sample):
+            return sample[0], torch.as_tensor(self.targets[index]).to(sample[1])
+        return sample
 
     def __getattr__(self, name: str) -> Any:
-        if name.startswith("_"):
-            raise AttributeError(name)
+        if name.startswith("_") or not hasattr(self._source, name):
+            raise AttributeError(f"batches.dataset has no `{name}`; index it, or load your own Dataset in `evaluate`")
         return getattr(self._source, name)  # Earlier releases passed the source itself.
+
+
+def _is_labelled(sample: Any) -> bool:
+    return type(sample) is tuple and len(sample) == 2 and isinstance(sample[1], Tensor)
 
 
 class FunctionMetric:
