@@ -42,6 +42,7 @@ class ScoringFacts:
         has_test_owners, has_validation_owners: True if the data says which client such a sample belongs to.
         server_metric: the primary metric, if `server_update` returns it.
         validates_peers: False for the runs of earlier releases, whose peers were validated on the whole set.
+        model_attribute: an attribute of the module that a trial call has set, or "".
     """
 
     takes: Takes
@@ -51,6 +52,7 @@ class ScoringFacts:
     has_validation_owners: bool
     server_metric: str
     validates_peers: bool = True
+    model_attribute: str = ""
 
 
 def expected_facts(conf: Conf, takes: Takes) -> ScoringFacts:
@@ -151,6 +153,9 @@ def _is_scored_at_clients(conf: Conf, facts: ScoringFacts, scores_clients: bool)
     """Return True if a score needs something that only the process of a federated client has."""
     if _has_peers(conf):
         return False
+    may_read_attribute = facts.model_attribute and _own_models(conf, facts) == EVALUATED
+    if may_read_attribute and _client_samples(conf, facts) != TRAINING and not needing_one_model(conf):
+        return True
     reads = scoring_reads(conf, facts.takes)
     scores_sent = sends_own_weights(facts.takes) and (scores_clients or "client_models" in conf["scores"])
     return (

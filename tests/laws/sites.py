@@ -120,6 +120,10 @@ def evaluate_state(model, batches, state):
     return evaluate_received(model, batches, state.get("model"))
 
 
+def evaluate_node(model, batches, node):
+    return evaluate_received(model, batches, None)
+
+
 def evaluate_received(model, batches, received):
     if received:
         model.load_state_dict(received)

@@ -187,6 +187,13 @@ TABLE = (
     ),
     Correction(
         "0.10.0",
+        "the model of an `evaluate` that takes `node` or `local_data`",
+        "each client was scored without the attributes that it had set on its model",
+        own_models.scored_without_attributes,
+        condition="its scores depend on these attributes",
+    ),
+    Correction(
+        "0.10.0",
         "the tokens that a language model with client_dataset is scored on",
         "perplexity and accuracy compared each prediction with its own token instead of the next",
         detectors.unshifted_client_labels,

@@ -36,6 +36,12 @@ def validated_on_other_clients(run: StoredRun) -> Affected:
     return POSSIBLY if scores_peers or is_personal or _may_keep_models(run) or _may_send_models(run) else NO
 
 
+def scored_without_attributes(run: StoredRun) -> Affected:
+    if not run.declares("_cohort_") or not any(may_take(run, "evaluate", name) for name in ("node", "local_data")):
+        return NO
+    return POSSIBLY if "the server's model, without their" in run.text("ps/log") else NO
+
+
 def _first_evaluation(run: StoredRun) -> Mapping[str, Any]:
     return next(run.events("evaluation"), {})
 

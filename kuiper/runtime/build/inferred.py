@@ -16,11 +16,9 @@ from torch.nn.modules.batchnorm import _BatchNorm
 from kuiper._base.score.names import VALIDATION, is_maximized, is_minimized, server_primary
 from kuiper._base.tensors import owner
 from kuiper.algorithms.parts import JobParts
-from kuiper.boundary.objects import MODEL
 from kuiper.config.inferred import Facts, settings
 from kuiper.data import Dataset
 from kuiper.data.silos import ClientData
-from kuiper.learner.user_code.calls import NodeCalls
 from kuiper.results.scoring_plan import FINE_TUNED, NO_OWNERS, TRAINING, ScoringPlan
 from kuiper.results.settings import as_record
 from kuiper.results.wandb_trial import trial_of
@@ -78,13 +76,13 @@ def are_unequal(sizes: np.ndarray, partition: Mapping[str, Any]) -> bool:
     return bool(np.ptp(sizes) > pieces)
 
 
-def announce_unscored_attribute(conf: Mapping[str, Any], calls: NodeCalls, plan: ScoringPlan) -> None:
+def announce_unscored_attribute(conf: Mapping[str, Any], name: str, plan: ScoringPlan) -> None:
     """Say that clients are scored with the server's model, if a trial call has set an attribute of the module."""
-    algorithm, names = conf["algorithm"], [each.name for each in calls.last_changes if each.path[0] == MODEL]
+    algorithm = conf["algorithm"]
     has_attributes = plan.at_clients or plan.own_models == FINE_TUNED or "kuiper." not in algorithm["_target_"]
-    if names and algorithm.get("_cohort_") and plan.client_samples != TRAINING and not has_attributes:
+    if name and algorithm.get("_cohort_") and plan.client_samples != TRAINING and not has_attributes:
         text = "clients are scored with the server's model, without their %s; an `evaluate` that takes `state` has it"
-        log.info(text, names[0])
+        log.info(text, name)
 
 
 def announce_scoring(conf: Mapping[str, Any], task: Task, data: Dataset) -> None:

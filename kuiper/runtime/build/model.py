@@ -28,6 +28,7 @@ from kuiper.boundary.functions import (
     SERVER_MESSAGE,
     TRAIN_STEP,
 )
+from kuiper.boundary.objects import MODEL
 from kuiper.boundary.seeding import seed_globals
 from kuiper.config.arguments import ARGUMENTS, Takes
 from kuiper.config.bounds.ending import NEEDS_SERVER, private_reason
@@ -86,6 +87,7 @@ class ModelBuilder(DataBuilder):
     def __init__(self, config: Mapping[str, Any]) -> None:
         super().__init__(config)
         self._output_choice = OutputChoice(self.values.predictions)  # shared with the self-check's copies
+        self._model_attribute = ""
 
     @cached_property
     def user_step(self) -> UserStep | None:
@@ -138,7 +140,8 @@ class ModelBuilder(DataBuilder):
     def _scoring_facts(self) -> ScoringFacts:
         """The facts of the scoring plan that are known without the data and the algorithm."""
         of_server = server_score(self.task, self.conf)
-        return replace(expected_facts(self.conf, self._takes), server_metric=of_server.name if of_server else "")
+        facts = expected_facts(self.conf, self._takes)
+        return replace(facts, server_metric=of_server.name if of_server else "", model_attribute=self._model_attribute)
 
     @cached_property
     def task(self) -> Task:
@@ -241,7 +244,9 @@ class ModelBuilder(DataBuilder):
             with self._node_calls.restoring_globals(module):
                 lead_by_trial(model, own_step.mixed_batch(data, size), size, self.conf)
         inferred.announce_scoring(self.conf, self.task, data)
-        inferred.announce_unscored_attribute(self.conf, self._node_calls, scoring_plan(self.conf, self._scoring_facts))
+        self._model_attribute = next((each.name for each in self._node_calls.last_changes if each.path[0] == MODEL), "")
+        plan = scoring_plan(self.conf, self._scoring_facts)
+        inferred.announce_unscored_attribute(self.conf, self._model_attribute, plan)
         return model
 
     def _expect_predictions(self, data: Dataset) -> None:

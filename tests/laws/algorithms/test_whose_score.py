@@ -53,11 +53,12 @@ WAYS = {
     "message": {"server_update": fn("keep_weights"), "server_message": fn("own_message"), "evaluate": fn("evaluate_received")},
     "state": {"local_update": fn("train_in_state"), "evaluate": fn("evaluate_state")},
     "self": {"local_update": fn("train_attribute"), "evaluate": fn("evaluate_state")},
+    "attribute": {"local_update": fn("train_attribute"), "evaluate": fn("evaluate_node")},
     "fine-tuning": {"fine_tune_steps": STEPS},
     "peers": {"algorithm": "d_psgd", "topology": "complete", "rounds": None, "steps": ROUNDS},
 }
 ONE_MODEL = ("server", "send without client")
-NEED_OWN_TESTS = ("fedper", "fedbn", "ditto", "local_only", "fine-tuning", "state", "self")
+NEED_OWN_TESTS = ("fedper", "fedbn", "ditto", "local_only", "fine-tuning", "state", "self", "attribute")
 
 NATURAL = {"dataset": fn("natural"), "partition": "natural", "validation": 0.25}
 HOLDOUT = {"client_holdout": 0.25}
@@ -133,7 +134,7 @@ class Plain:
             server = moved(server, mean_model(starts), mean_model(trained)) if way.startswith("send") else mean_model(trained)
         if way == "fine-tuning":
             return server, [train(copy.deepcopy(server), self.steps(site, 0)) for site in range(SITES)]
-        if way in ("fedper", "subclass", "self", "fedbn"):
+        if way in ("fedper", "subclass", "self", "attribute", "fedbn"):
             return server, [self.start("fedbn" if way == "fedbn" else "fedper", server, each) for each in own]
         return server, [server] * SITES if way in ONE_MODEL else own
 
@@ -211,13 +212,13 @@ def test_the_primary_metric_and_its_validation_twin_equal_a_plain_loop(tmp_path,
     assert_validation(last, plain, models, "common" if is_common else validation)
 
 
-@pytest.mark.parametrize("way, source", [("send with client", "natural"), ("state", "groups"), ("peers", "pooled"), ("send with client", "client_dataset")])
+@pytest.mark.parametrize("way, source", [("send with client", "natural"), ("state", "groups"), ("attribute", "natural"), ("peers", "pooled"), ("send with client", "client_dataset")])
 def test_real_processes_equal_a_simulation(tmp_path, way, source):
     real = forked.follow(spec_of(tmp_path / "real", way, source, 2, clock="virtual"))
     assert trajectory(real) == trajectory(run(tmp_path / "simulated", way, source))
 
 
-@pytest.mark.parametrize("way, source", [("send with client", "natural"), ("self", "table"), ("peers", "groups")])
+@pytest.mark.parametrize("way, source", [("send with client", "natural"), ("self", "table"), ("attribute", "natural"), ("peers", "groups")])
 def test_a_resumed_run_equals_one_without_a_pause(tmp_path, way, source):
     spec = spec_of(tmp_path, way, source, eval_interval=1, checkpoint_interval=1)
     resumed = simulate(simulate(tmp_path / "paused", spec=spec, pause_at=1), spec=spec, resume=True)
@@ -321,3 +322,10 @@ def test_runs_of_earlier_releases_are_marked_if_they_may_be_affected(tmp_path, w
     faults = release_faults(run_dir)
     assert list(faults) == ([POSSIBLY_WRONG] if fault else [])
     assert [each for each in (LED, VALIDATED) if each in str(faults)] == ([fault] if fault else [])
+
+
+def test_earlier_runs_that_were_scored_without_attributes_are_marked(tmp_path):
+    as_made_by("0.9.0", run_dir := run(tmp_path, "attribute", "client_holdout"))
+    assert not release_faults(run_dir)
+    (run_dir / "ps" / "log").write_text("clients are scored with the server's model, without their model.own_head")
+    assert "attributes" in str(release_faults(run_dir)[POSSIBLY_WRONG])
