@@ -95,7 +95,7 @@ class NodeScorer:
             return mean_validation(each) | self.summary(list(scores))
         plan, validation = self._settings.plan, {}
         if plan.validation == OWN or (plan.validation == MATCHED and plan.common_model == PEERS):
-            validation = mean_validation([scores for _, scores in self.each(self.with_validation, repeat(model))])
+            validation = mean_validation(self.each(self._validate_server_model, repeat(model)))
         if self._whole.model.messages.read_in_scoring:
             return validation | self.summary(self.each(self._of_server_model, repeat(model)))
         return validation | self.summary(self._evaluate(model, self._whole.trusted, list(self._samples.values())))
@@ -111,6 +111,15 @@ class NodeScorer:
     def _of_server_model(self, model: torch.Tensor, node: int) -> float:
         return self._evaluate_node(model, self._whole.trusted, node)
 
+    def _validate_server_model(self, model: torch.Tensor, node: int) -> dict[str, Any]:
+        return self._validate(model, self._whole.trusted, node)
+
+    def _validate(self, model: torch.Tensor, trusted: list[torch.Tensor], node: int) -> dict[str, Any]:
+        if node not in self._validation:
+            return {}
+        with self._whole.model.messages.scoring(node):
+            return evaluate_validation(self._whole.model, model, self._whole.data, trusted, self._validation[node])
+
     def of_own(self, model: torch.Tensor, node: int) -> float:
         """Return the score of one node with its own whole model."""
         with self._whole.model.scoring_at(None):
@@ -121,9 +130,8 @@ class NodeScorer:
         if node not in self._validation:
             return self.of_own(model, node), {}
         with self._whole.model.scoring_at(None):
-            model, trusted, whole = self._fine_tuned(model, node), self._own_batches(node), self._whole
-            with whole.model.messages.scoring(node):
-                validation = evaluate_validation(whole.model, model, whole.data, trusted, self._validation[node])
+            model, trusted = self._fine_tuned(model, node), self._own_batches(node)
+            validation = self._validate(model, trusted, node)
             return self._evaluate_node(model, trusted, node), validation
 
     def of_peer(self, model: torch.Tensor, node: int) -> tuple[float, dict[str, Any]]:

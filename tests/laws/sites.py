@@ -40,6 +40,10 @@ def with_validation(sites=SITES):
     return {"train": per_site("train"), "test": per_site("test"), "validation": per_site("validation")[:sites]}
 
 
+def validated_on_tests():
+    return with_validation() | {"validation": per_site("test")}
+
+
 def with_unowned_validation():
     return with_validation() | {"validation": joined("validation")}
 

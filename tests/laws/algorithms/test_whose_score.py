@@ -329,3 +329,9 @@ def test_earlier_runs_that_were_scored_without_attributes_are_marked(tmp_path):
     assert not release_faults(run_dir)
     (run_dir / "ps" / "log").write_text("clients are scored with the server's model, without their model.own_head")
     assert "attributes" in str(release_faults(run_dir)[POSSIBLY_WRONG])
+
+
+def test_validation_and_test_scores_use_the_same_batch_norm_statistics(tmp_path):
+    conf = {"dataset": fn("validated_on_tests"), "model": fn("Net", norm=True), "evaluate": fn("evaluate_node"), "primary_metric": "loss"}
+    last = events(run(tmp_path, "server", "validation sets", **conf), "evaluation")[-1]
+    assert last["validation_loss"] == pytest.approx(last["nodes_mean"])
