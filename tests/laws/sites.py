@@ -9,7 +9,7 @@ import copy
 import torch
 from torch import nn
 from torch.nn.functional import cross_entropy
-from torch.utils.data import TensorDataset
+from torch.utils.data import DataLoader, TensorDataset
 
 from kuiper.algorithms.federated import FedAvg
 
@@ -112,6 +112,10 @@ def own_message(model, state, client):
 def train_in_state(model, batches, state):
     train(model, batches)
     state["model"] = copy.deepcopy(model.state_dict())
+
+
+def train_own_loader(model, batches, local_data):
+    train(model, DataLoader(local_data, 5, drop_last=True))
 
 
 def train_attribute(model, batches):

@@ -143,6 +143,13 @@ def report_findings(model: FlatModel, values: JobConf) -> None:
         )
     if NUMBERS + TRAINED_SAMPLES in own.numbers and not own.gives_update and values.clock == "virtual":
         log.warning("train_step: `trained_samples` is only recorded; the virtual clock charges it for a local_update")
+    has_own_loader = own.work and own.work.samples and NUMBERS + TRAINED_SAMPLES not in own.numbers
+    if values.fine_tune_steps > 1 and has_own_loader and own.can_fine_tune:
+        log.warning(
+            "fine_tune_steps: sets only the length of `batches`, and local_update trains on `local_data`, so "
+            "fine-tuning is one call of it; write `fine_tune_steps: 1` to confirm that, or fine-tune in an "
+            "`evaluate` that takes `local_data`"
+        )
     if not own.can_fine_tune:
         reason = f"is {values.fine_tune_steps}, and local_update does not train on so few batches"
         if not values.loss:

@@ -335,3 +335,9 @@ def test_validation_and_test_scores_use_the_same_batch_norm_statistics(tmp_path)
     conf = {"dataset": fn("validated_on_tests"), "model": fn("Net", norm=True), "evaluate": fn("evaluate_node"), "primary_metric": "loss"}
     last = events(run(tmp_path, "server", "validation sets", **conf), "evaluation")[-1]
     assert last["validation_loss"] == pytest.approx(last["nodes_mean"])
+
+
+@pytest.mark.parametrize("update, steps, warns", [("train_own_loader", 9, True), ("train_own_loader", 1, False), ("train_in_state", 9, False)])
+def test_fine_tuning_steps_that_a_function_ignores_are_reported(tmp_path, caplog, update, steps, warns):
+    Plain(run(tmp_path, "fine-tuning", local_update=fn(update), fine_tune_steps=steps))
+    assert ("fine_tune_steps:" in caplog.text) == warns
