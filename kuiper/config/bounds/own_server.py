@@ -86,7 +86,8 @@ def refusals(conf: Conf, takes: Takes, plan: ScoringPlan) -> Iterator[tuple[str,
     is_scored = plan.scores_clients or "client_models" in conf["scores"] or conf["client_dataset"]
     if (names := sorted(reads - {"received"})) and not (is_scored or has_peers(algorithm)):
         message = f"takes `{names[0]}`, and no client is scored on its own data"
-        yield "evaluate", message, "write `client_holdout: 0.25` or `scores: [client_models]`, or remove that argument"
+        remedy = "write `partition: natural` if the dataset has a test set per client, or else `client_holdout: 0.25`"
+        yield "evaluate", message, f"{remedy} or `scores: [client_models]`; or remove that argument"
     for key in ("eval_at_time", "eval_at_bytes") if reads - (set() if has_peers(algorithm) else {"node"}) else ():
         if conf[key]:
             yield key, f"is set, and scores need `{max(reads)}`, which is not kept for earlier rounds", "leave it out"
