@@ -9,7 +9,7 @@ import copy
 import torch
 from torch import nn
 from torch.nn.functional import cross_entropy
-from torch.utils.data import TensorDataset
+from torch.utils.data import DataLoader, TensorDataset
 
 from kuiper.algorithms.federated import FedAvg
 
@@ -38,6 +38,10 @@ def natural():
 
 def with_validation(sites=SITES):
     return {"train": per_site("train"), "test": per_site("test"), "validation": per_site("validation")[:sites]}
+
+
+def validated_on_tests():
+    return with_validation() | {"validation": per_site("test")}
 
 
 def with_unowned_validation():
@@ -110,6 +114,10 @@ def train_in_state(model, batches, state):
     state["model"] = copy.deepcopy(model.state_dict())
 
 
+def train_own_loader(model, batches, local_data):
+    train(model, DataLoader(local_data, 5, drop_last=True))
+
+
 def train_attribute(model, batches):
     model.own_head = None
     train(model, batches)
@@ -118,6 +126,10 @@ def train_attribute(model, batches):
 
 def evaluate_state(model, batches, state):
     return evaluate_received(model, batches, state.get("model"))
+
+
+def evaluate_node(model, batches, node):
+    return evaluate_received(model, batches, None)
 
 
 def evaluate_received(model, batches, received):
