@@ -189,7 +189,7 @@ class Objects:
             raise JobFailed(message, "create it in `state` instead of __init__, with only the node's own part")
 
     def beside_caches(self, changes: Collection[Change]) -> set[Keys]:
-        """Return the paths of the changes to datasets that have a shared part which calls have written to."""
+        """Return the paths of those changes that lie in a dataset whose shared cache a call has filled."""
         found: set[Keys] = set()
         for dataset, samples in self._shared:
             paths = {each.path for each in changes if each.path[: len(dataset)] == dataset}

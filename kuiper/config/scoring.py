@@ -75,7 +75,7 @@ def expected_plan(conf: Conf, folder: Path) -> ScoringPlan:
 
 
 def scoring_plan(conf: Conf, facts: ScoringFacts) -> ScoringPlan:
-    """Return the plan of a job: own models with own test samples lead, and are validated on own samples."""
+    """Return the plan of a job. If clients have their own models and test sets, their mean is the primary metric."""
     own_models, samples = _own_models(conf, facts), _client_samples(conf, facts)
     is_required = requires_client_mean(conf)
     obstacle = _obstacle(conf, facts, own_models)
@@ -96,7 +96,7 @@ def scoring_plan(conf: Conf, facts: ScoringFacts) -> ScoringPlan:
     validation = _validation(conf, facts, plan)
     is_natural = conf["partition"].get("_by_client_") and samples in (OWN, HELD_OUT)
     lacks_owners = bool(is_natural and _leads_with_own_models(plan) and validation not in ("", OWN))
-    return replace(plan, validation=validation, lacks_owners=lacks_owners, reason=_reason(conf, plan, obstacle))
+    return replace(plan, validation=validation, lacks_owners=lacks_owners, reason=_reason(plan, obstacle))
 
 
 def requires_client_mean(conf: Conf) -> bool:
@@ -121,7 +121,7 @@ def _has_peers(conf: Conf) -> bool:
 
 
 def _own_models(conf: Conf, facts: ScoringFacts) -> str:
-    """Return the source of the clients' own models. The models of peers estimate one common model, so they are none."""
+    """Return the source of the clients' own models, or "". Peers have none, since they estimate one common model."""
     takes = facts.takes
     if facts.keeps_tensors:
         return PRIVATE
@@ -142,7 +142,7 @@ def _client_samples(conf: Conf, facts: ScoringFacts) -> str:
 
 
 def _obstacle(conf: Conf, facts: ScoringFacts, own_models: str) -> str:
-    """Return the key that keeps the server's model in the lead, although it sends each client another one."""
+    """Return the key that ties the primary metric to the server's model, although each client is sent its own."""
     keys = list(needing_one_model(conf)) if sends_own_weights(facts.takes) else []
     if own_models == SENT:
         keys += [key for key in ("primary_metric", "allow_different_data") if conf[key]]
@@ -190,7 +190,7 @@ def _validation(conf: Conf, facts: ScoringFacts, plan: ScoringPlan) -> str:
     return MATCHED if is_per_client else COMMON
 
 
-def _reason(conf: Conf, plan: ScoringPlan, obstacle: str) -> str:
+def _reason(plan: ScoringPlan, obstacle: str) -> str:
     """Name the setting that scores the other model, where a reader may have expected that one."""
     if plan.client_mean:
         is_choice = plan.own_models == SENT and not plan.is_required

@@ -78,7 +78,7 @@ class StepTask(Task):
 
     @property
     def uses_outputs(self) -> bool:
-        """True if scoring gains from the model's outputs on a batch's inputs, were they computed elsewhere."""
+        """True if scoring can reuse outputs of the model that were computed elsewhere, such as in a pool."""
         step_uses_them = self._test_loss is not None and self._shared.is_possible
         return self._outputs is None and (self._task is not None or step_uses_them)
 

@@ -88,7 +88,7 @@ class Exchanges:
 
     @property
     def estimates(self) -> dict[str, AnswerSizes]:
-        """The virtual clock's estimates that a round of one exchange does not have, by their prefix in a checkpoint."""
+        """The virtual clock's estimates of uploads and work in the extra exchanges, by their checkpoint prefix."""
         sizes = {f"sizes in exchange {number} ": each for number, each in enumerate(self._sizes[1:], 2)}
         passes = {f"passes in exchange {number} ": each.passes for number, each in enumerate(self._replies[:-1], 1)}
         return sizes | {prefix: each for prefix, each in passes.items() if each is not None}

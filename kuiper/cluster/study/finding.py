@@ -22,7 +22,7 @@ def own_files_first(names: Iterable[str]) -> list[str]:
 
 
 class Need(StrEnum):
-    """Need of a job to run."""
+    """The status of a job among the earlier runs. NEW and AGAIN mean that it has to run."""
 
     DONE = "done"
     PAUSED = "paused"

@@ -186,7 +186,7 @@ def at_most(samples: int) -> Iterator[None]:
 
 
 def end_call() -> list[str]:
-    """Free the samples that a call has stacked. Return the labels and transforms that it has changed in vain."""
+    """Free the samples cached for a call. Return the labels and transforms that it has edited without effect."""
     _SINGLE_READS.clear()
     _STACKED.clear()
     touched = list(_MAYBE_EDITED)

@@ -110,7 +110,7 @@ class VirtualTasks(Working):
         return version, node if self.request.channel.attached_per_receiver else _EVERYONE
 
     def _correct_estimates(self, channel: Channel, got: Gathered) -> None:
-        """Take the true work and sizes of some answers. Later tasks have begun, so the times of these stand."""
+        """Update the estimates of work and upload size from these answers. Their arrival times stay as estimated."""
         wrong = None
         if (sizes := self.request.answer_sizes) is not None and ATTACHED in got.columns:
             true = attachment_bytes(got.columns[ATTACHED])

@@ -313,9 +313,8 @@ class Builder(ServerBuilder):
         return Aggregation(rule, averages, registry.trusted(group) if group else None, self.values.on_nan, model_rule)
 
     def recording(
-        self, recorder: Recorder, checkpoints: CheckpointManager, saved: ModelWriter, plan: ScoringPlan | None = None
+        self, recorder: Recorder, checkpoints: CheckpointManager, saved: ModelWriter, plan: ScoringPlan
     ) -> Recording:
-        plan = plan or scoring_plan(self.conf, self._scoring_facts)
         return Recording(
             recorder=recorder,
             eval_interval=self.values.eval_interval,
