@@ -121,7 +121,7 @@ def cross_check(conf: dict[str, Any], good: set[str], spec: Spec, simulate: bool
         ({"algorithm", "local_update", "server_update", "server_message"}, own_step.subclass),
         ({*STEPS, "engine", "loss"}, own_step.either),
         ({"local_update", "algorithm", "attack", "optimizer", "schedule", "grad_accumulation"}, own_step.local_update),
-        ({*FUNCTIONS, "metrics", "algorithm", "attack", "scores"}, own_server.check),
+        ({*FUNCTIONS, "metrics", "algorithm", "attack", "scores", "dataset", "partition"}, own_server.check),
         ({"algorithm", *exchanges.TAKERS}, exchanges.check),
         ({"algorithm", "schedule", "peer_update"}, peer_rounds.check),
         ({"metrics"}, metrics.entries),

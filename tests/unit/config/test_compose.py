@@ -385,3 +385,10 @@ def test_an_own_rule_within_others_is_checked_under_its_own_line(job, tmp_path, 
     assert list(targets.mentioned(job(**within("mine.rule"))["conf"]["aggregator"]))[-1] == "mine.rule"
     [problem] = complaints(job, **within("mine.rul"))
     assert problem.location.endswith("conf.yml:11") and "mine.rul" in problem.message
+
+
+@pytest.mark.parametrize("key", ["dataset", "partition"])
+def test_an_unknown_choice_is_reported_before_scores_are_planned(job, key):
+    conf = {"algorithm": "fedper", "steps": ..., "rounds": 1, "client_holdout": 0.25, "scores": ["client_models"], key: "mnsit"}
+    (problem,) = complaints(job, conf=conf)
+    assert "mnsit" in str(problem)
