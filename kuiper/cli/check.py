@@ -183,6 +183,16 @@ def _expected_score(conf: dict[str, Any], folder: Path) -> str:
     return f"{text} (expected; --build confirms it)" if is_open else text
 
 
+def _sampled_clients(conf: dict[str, Any], folder: Path) -> list[tuple[str, str]]:
+    """Return a row of the summary if the scores per client cover only some of the clients."""
+    from kuiper.config.scoring import expected_plan
+
+    scored, total = conf["scored_clients"], conf["num_workers"]
+    if scored >= total or not expected_plan(conf, folder).scores_clients:
+        return []
+    return [("scored", f"at most {scored} random nodes of {total}; `scored_clients` sets that number")]
+
+
 def summary(
     config: dict[str, Any],
     settings: Settings | None = None,
@@ -213,6 +223,7 @@ def summary(
         ("optimizer", f"{_call(conf['optimizer'])}, schedule {_call(conf['schedule'])}"),
         *schedule.summary_rows(conf),
         ("score", score or _expected_score(values, Path(job["spec_folder"]))),
+        *_sampled_clients(values, Path(job["spec_folder"])),
     ]
     explained = {label: settings[key] for key, label in _SETTINGS.items() if key in settings}
     rows += [(label, str(each)) for label, each in explained.items() if each.reason and each.matters is not False]

@@ -392,3 +392,9 @@ def test_an_unknown_choice_is_reported_before_scores_are_planned(job, key):
     conf = {"algorithm": "fedper", "steps": ..., "rounds": 1, "client_holdout": 0.25, "scores": ["client_models"], key: "mnsit"}
     (problem,) = complaints(job, conf=conf)
     assert "mnsit" in str(problem)
+
+
+@pytest.mark.parametrize("clients, holdout, is_sampled", [(201, 0.25, True), (200, 0.25, False), (201, ..., False)])
+def test_the_summary_says_if_only_some_clients_are_scored(job, clients, holdout, is_sampled):
+    config = job(algorithm="fedavg", steps=..., rounds=1, num_workers=clients, client_holdout=holdout)
+    assert ("at most 200 random nodes" in "\n".join(summary(config))) == is_sampled
