@@ -26,12 +26,13 @@ class Speedup:
 
     @classmethod
     def of(cls, cost: Entry, base: Entry | None) -> Speedup:
-        """Compare two costs. There is no speed-up if either has no mean, as when a seed ended below the target."""
+        """Compare two costs. There is no speed-up if either has no mean, as when a seed never reached the target."""
+        empty = Entry(None, None, worst_of=cost.worst_of)
         if cost.mean is None or base is None or base.mean is None:
-            return cls(Entry(None, None), "–")
+            return cls(empty, "–")
         pairs = {seed: (base.values[seed], own) for seed, own in cost.values.items() if seed in base.values}
         if not pairs or not all(map(all, pairs.values())):
-            return cls(Entry(None, None), "zero cost" if pairs else "no common seed")
+            return cls(empty, "zero cost" if pairs else "no common seed")
         logs = {
             seed: 0.0 if math.isclose(theirs, own, rel_tol=ROUNDING) else math.log(theirs / own)
             for seed, (theirs, own) in pairs.items()

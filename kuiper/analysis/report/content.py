@@ -9,6 +9,7 @@ from kuiper._base.score import ATTACK_SUCCESS
 from kuiper.analysis.breakdown import Breakdown
 from kuiper.analysis.cells import ATTACKERS, SEED, axis_names
 from kuiper.analysis.comparison.arrange import worst_case_axis
+from kuiper.analysis.comparison.select import with_backdoor
 from kuiper.analysis.curves import average
 from kuiper.analysis.entries import UNITS
 from kuiper.analysis.headline import SEPARATOR, headline
@@ -166,13 +167,10 @@ def _breakdown_parts(runs: Runs, value: str | None, **options: Any) -> list[Grid
 
 def _attack_parts(runs: Runs, layout: Layout, value: str | None, **options: Any) -> list[Grid | Picture]:
     """Return the tables of a backdoor's success, of the runs that measure it, unless these are the main tables."""
-    measured = [run for run in runs if run.evaluations and ATTACK_SUCCESS.name in run.evaluations[-1]]
+    measured = with_backdoor(runs)
     if not measured or value == ATTACK_SUCCESS.name:
         return []
-    failed = [run for run in runs if not run.evaluations]
-    return score_parts(
-        runs.having([*measured, *failed], runs.gaps), layout, ATTACK_SUCCESS.name, "attack-success", **options
-    )
+    return score_parts(measured, layout, ATTACK_SUCCESS.name, "attack-success", **options)
 
 
 def _facts(runs: Runs) -> list[str]:

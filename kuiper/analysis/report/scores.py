@@ -38,7 +38,10 @@ def tables(
     if value in COSTS or (value is None and options.get("baseline")):
         options["target"] = target_of(runs, target)
     has_worst = layout.columns == worst_case_axis(runs) and not options.get("baseline")
+    is_recorded = any(value in row for row in runs.rows())
     for shared, part in layout.parts(runs):
+        if is_recorded and any(run.evaluations for run in part) and not any(value in row for row in part.rows()):
+            continue  # For example, runs without attackers have no attack success rate.
         made = table(part, layout.rows, layout.columns, value, **options)
         over_attacks = has_worst and len(made.column_values) > 1
         yield shared, made, table(part, layout.rows, "", value, "attack", **options) if over_attacks else None

@@ -31,7 +31,8 @@ def study(folder: Path, axes: dict[str, list[str]], scores, tune=None, states=No
             for index, score in enumerate([10, *scores(*cell.values())]):
                 if index:
                     recorder.step(10 * index, bytes_in=600_000, bytes_out=400_000)
-                recorder.evaluation(10 * index, 2.0 * index, 1.0 if score else float("nan"), top_1=score, validation_top_1=score)
+                rate = {"attack_success_rate": score} if "backdoor" in cell.get("attack", "") else {}
+                recorder.evaluation(10 * index, 2.0 * index, 1.0 if score else float("nan"), top_1=score, validation_top_1=score, **rate)
     known = {run: (states or {}).get(index, "SUCCEEDED") for index, run in enumerate(folders)}
     return Runs(load_runs(folders, known), cells, tune)
 
@@ -114,3 +115,19 @@ def test_a_stopped_run_is_not_called_failed(tmp_path: Path) -> None:
 def test_only_paths_are_cut_at_a_slash() -> None:
     values = ["speed km/h", "mm/day", "Qwen/Qwen2.5-0.5B", "/runs/last", "~/data/a/", "data/train.csv"]
     assert short_values(values) == [*values[:3], "last", "a", "train.csv"]
+
+
+def test_worst_case_speedups_are_ranked_beside_a_method_without_one(tmp_path: Path) -> None:
+    curves = {"1": [50, 98], "2": [98, 98], "3": [50, 50]}
+    runs = study(tmp_path, {"c": [*curves], "attack": ["alie", "ipm"], "seed": ["1"]}, lambda c, *_: curves[c])
+    assert "**2.00×**" in str(table(runs, worst_over="attack", target=97, baseline={"c": 1}))
+
+
+def test_attack_success_leaves_out_runs_without_a_backdoor(tmp_path: Path) -> None:
+    rates = {"none": 99, "backdoor.1": 30, "backdoor.2": 70}
+    axes = {"attack": [*rates], "c": ["1", "2"], "e": ["1", "2"], "seed": ["1"]}
+    runs = study(tmp_path, axes, lambda attack, *_: [rates[attack]])
+    made = table(runs, "c", "e", "attack_success_rate", worst_over="attack")
+    assert [entry.mean for entry in made.cells.values()] == [70] * 4
+    scores = compose(runs, "s", "c", "e", "attack_success_rate").sections[0]
+    assert [part.rows[0][-1][0] for part in scores.parts if hasattr(part, "rows")] == ["30.00", "70.00"]
