@@ -531,7 +531,7 @@ def _explain_start(processes: Sequence[ProcessStatus]) -> list[str]:
         if process.reached else f"{process.name} is on {process.host}, which cannot be reached"
         for process in processes
         if process.state is State.RUNNING and not process.starting.startswith(WAITING)
-        and (process.starting or process.step is None)
+        and (process.starting or (process.step is None and process.device is None))
     ]  # fmt: skip
     return [processes[0].starting, *late[:3]]
 

@@ -40,6 +40,7 @@ def test_a_process_that_is_still_starting_is_waited_for(tmp_path: Path) -> None:
         told = "waiting up to 600 s for the other processes; worker_2 is importing your modules"
         wait_for(lambda: status(job)["reason"].startswith(told))
         assert told in manager("status", "slow").stdout
+        wait_for(lambda: status(job)["processes"][1]["device"] and "worker_1" not in status(job)["reason"])
     finally:
         gate.unlink()
     assert wait_over("slow") == 0
