@@ -147,7 +147,11 @@ def _add_interrupted(
 ) -> list[Finding]:
     """Give each job that has to run the newest interrupted run that can be continued, or else its newest run."""
     found = list(found)
-    places = {job.name: place for place, job in enumerate(wanted) if found[place].need in (Need.NEW, Need.AGAIN)}
+    places = {
+        job.name: place
+        for place, (job, one) in enumerate(zip(wanted, found, strict=True))
+        if one.need in (Need.NEW, Need.AGAIN) or (one.need is Need.RUNNING and one.job and one.job.job_name != job.name)
+    }
     for run, status in index.interrupted([wanted[place] for place in places.values()]):
         place = places[run.job_name]
         if found[place].resumable:

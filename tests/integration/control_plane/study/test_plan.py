@@ -70,6 +70,25 @@ def test_a_mistaken_submit_does_not_hide_an_interrupted_run(mistake: str, tmp_pa
     assert [event["step"] for event in events(first, "resumed")] == [4]
 
 
+def test_an_interrupted_job_continues_while_its_configuration_runs_under_another_name(tmp_path: Path) -> None:
+    (broken := tmp_path / "broken").touch()
+    gate = tmp_path / "gate"
+    own_choice(tmp_path, "schedule", "fails", f"import os, time\ndef fails(step, steps):\n"
+               f"    while step == 5 and os.path.exists({str(gate)[:-1]!r} + 'e'):\n        time.sleep(0.05)\n"
+               f"    assert step != 5 or not os.path.exists({str(broken)[:-1]!r} + 'n')\n    return 1.0\n")
+    conf = {**CONF, "steps": 8, "schedule": "fails", "checkpoint_interval": 4}
+    path = str(write_spec(tmp_path, "rules", conf, 0, mode="simulate", allow=["fails"], study={"grid": {"seed": [1]}}))
+    assert manager("submit", path, "--follow").returncode == 100
+    broken.rename(gate)
+    try:
+        says("submit", path, "-o", "job_name=other")
+        [job] = says("submit", path)
+    finally:
+        gate.unlink()
+    assert [manager("wait", name).returncode for name in ("other", "rules")] == [0, 0]
+    assert [event["step"] for event in events(job["run_dir"], "resumed")] == [4]
+
+
 @pytest.mark.parametrize("event", ["move", "script", "purge", "late import"])
 def test_an_interrupted_job_continues_after_what_cannot_change_its_result(event: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     (project := tmp_path / "project").mkdir()
