@@ -11,13 +11,13 @@ from typing import Any
 import torch
 from torch import Tensor, nn
 from torch._C._functorch import is_batchedtensor
-from torch.utils._pytree import tree_leaves, tree_map, tree_map_only
+from torch.utils._pytree import tree_leaves, tree_map_only
 
 from kuiper._base.score import Score
 from kuiper._base.user_code import call_user
-from kuiper.boundary.seeding import seeded
 from kuiper.errors import SpecError
 from kuiper.tasks.calling import call_module, select
+from kuiper.tasks.ignored_targets import masks_positions
 from kuiper.tasks.language import Language, counted_targets
 from kuiper.tasks.segmentation import Segmentation
 from kuiper.tasks.task import Task
@@ -81,22 +81,13 @@ class Custom(Task):
             return call_user("loss", self._loss, outputs, targets)
 
     def _masked_targets(self, outputs: Any, targets: Tensor) -> Iterator[int]:
-        """Yield the loss's `ignore_index` if it masks positions. Many Dice losses only skip that class's channel."""
-        index = getattr(self._loss, "keywords", {}).get("ignore_index", getattr(self._loss, "ignore_index", None))
-        if not isinstance(index, int):
-            return
+        """Yield each `ignore_index` of the loss or its submodules, unless it only skips that class's channel."""
+        parts = self._loss.modules() if isinstance(self._loss, nn.Module) else [self._loss]
         logits = self.predictions_in(outputs)
-        classes, ramp = logits.shape[1], torch.linspace(0.1, 0.9, logits.numel()).view(logits.shape).to(logits)
-        masks = (torch.arange(targets.numel()) % classes).view(targets.shape).to(targets)
-
-        def loss_of(probe: Tensor) -> Tensor:
-            with seeded(0), torch.no_grad():
-                return self._loss(tree_map(lambda each: probe if each is logits else each, outputs), masks.clone())
-
-        changed = ramp.clone()
-        changed[:, -1][masks == index] = 0.01
-        if not 0 <= index < classes or loss_of(changed) == loss_of(ramp):
-            yield index
+        for part in parts:
+            index = getattr(part, "keywords", {}).get("ignore_index", getattr(part, "ignore_index", None))
+            if isinstance(index, int) and masks_positions(self._loss, index, outputs, logits, targets):
+                yield index
 
     def losses(self, outputs: Any, targets: Any) -> Tensor:
         """Return the loss of each sample, or the batch loss for all if it has no value for a single sample."""

@@ -7,7 +7,7 @@ import re
 from kuiper.results.corrections.detectors import NO, POSSIBLY, YES, Affected, own_step, yes_if
 from kuiper.results.corrections.stored_run import StoredRun
 
-_MAY_IGNORE_A_CLASS = re.compile(r"ignore_index\b(?!\s*=\s*(255\b|-))")
+_MAY_IGNORE_A_CLASS = re.compile(r"ignore_index\b(?!\s*=\s*(255\b|-|True\b|False\b))")
 
 
 def scored_ignored_pixels(run: StoredRun) -> Affected:

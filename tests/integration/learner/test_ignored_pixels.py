@@ -8,6 +8,7 @@ from torch.utils.data import TensorDataset
 
 from kuiper.errors import KuiperError
 from kuiper.results.corrections import POSSIBLY_WRONG, WRONG, release_faults
+from kuiper.tasks.custom import Custom
 from kuiper.tasks.segmentation import Segmentation
 from tests.support.jobs import events
 from tests.support.releases import as_made_by
@@ -64,6 +65,21 @@ class ChannelDice(Masked):
         return sum(1 - 2 * (p * y).sum() / (p.sum() + y.sum()) for p, y in pairs)
 
 
+class Wrapper(nn.Module):
+    def __init__(self, void):
+        super().__init__()
+        self.inner, self.seen = Masked(void), []
+
+    def forward(self, outputs, targets):
+        self.seen.append(targets)
+        return self.inner(outputs, targets)
+
+
+class SigmoidChannels(Masked):
+    def forward(self, outputs, targets):
+        return sum(F.binary_cross_entropy_with_logits(outputs[:, c], (targets == c).float()) for c in range(4) if c != self.ignore_index)
+
+
 def own(name, **arguments):
     return {"_target_": f"{__name__}.{name}", **arguments}
 
@@ -103,6 +119,27 @@ def test_a_dice_loss_that_skips_a_channel_keeps_its_pixels(tmp_path):
     assert events(run(tmp_path, 3, {"loss": own("ChannelDice", void=3)}), "evaluation")[0]["top_1"] == 75
 
 
+def top_1(loss, void):
+    task, (x, y) = Custom(loss, Segmentation()), data(void)[1].tensors
+    return task.scores(task.sums(perfect()(x), y))["top_1"]
+
+
+@pytest.mark.parametrize("void", [3, 255])
+def test_a_wrapped_loss_is_followed_and_sees_only_real_targets(void):
+    assert top_1(loss := Wrapper(void), void) == 100
+    assert len(loss.seen) == 1
+
+
+def test_a_sigmoid_loss_that_skips_the_last_channel_keeps_its_pixels():
+    assert top_1(SigmoidChannels(3), 3) == 75
+
+
+def test_a_loss_that_cannot_be_copied_still_runs():
+    loss = Wrapper(3)
+    loss.inner, loss.library = nn.CrossEntropyLoss(ignore_index=3), torch
+    assert top_1(loss, 3) == 100
+
+
 def test_a_predicted_ignored_class_is_no_term_of_the_mean():
     task, predicted = Segmentation(ignore_index=0), F.one_hot(torch.tensor([[1, 0, 1, 2]])).mT.float()
     assert task.scores(task.sums(predicted, torch.tensor([[0, 1, 1, 2]])))["mean_iou"] == (50 + 100) / 2
@@ -116,6 +153,7 @@ def test_the_tasks_own_index_takes_precedence(tmp_path):
 @pytest.mark.parametrize("void, conf, code, label", [
     (3, cross_entropy(3), "", WRONG), (0, cross_entropy(255), "", None), (0, {}, "", None),
     (3, cross_entropy(3) | {"task": {"segmentation": {"ignore_index": 3}}}, "", None),
+    (0, LOSSES["function"](255), "pd.concat(tables, ignore_index=True)", None),
     (3, LOSSES["function"](3), "F.cross_entropy(x, y, ignore_index=void)", POSSIBLY_WRONG), (3, LOSSES["train_step"](3), "", POSSIBLY_WRONG),
     (3, LOSSES["local_update"](3), "", POSSIBLY_WRONG),
     (0, LOSSES["function"](255), "F.cross_entropy(x, y, ignore_index=255)", None), (0, LOSSES["train_step"](-100), "F.cross_entropy(x, y)", None),
