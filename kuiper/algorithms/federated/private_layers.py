@@ -24,6 +24,8 @@ from kuiper.link import Gathered
 class FedPer(FedAvg):
     """Average the base layers. Each client trains and keeps its own head (Arivazhagan et al. 2019).
 
+    A private layer also keeps its running tensors, such as BatchNorm statistics.
+
     Args:
         private_layers: the head is this many of the last trainable layers that a forward pass calls.
         head: names of submodules or parameters, or patterns such as `*.bias`, in place of `private_layers`.
@@ -34,11 +36,10 @@ class FedPer(FedAvg):
 
     @staticmethod
     def private_tensors(module: nn.Module, options: Mapping[str, Any]) -> Collection[str]:
-        # The power iteration vectors of spectral normalisation belong to their weight.
-        vectors = [name for name in options.get("_running_", ()) if _plain_name(module, name) != name]
-        plain = {name: _plain_name(module, name) for name in (*_trainable(module), *vectors)}
+        trainable = _trainable(module)
+        plain = {name: _plain_name(module, name) for name in (*trainable, *options.get("_running_", ()))}
         layer_of = {name: plain[name].rpartition(".")[0] for name in plain}
-        layers = _in_call_order(list(dict.fromkeys(layer_of.values())), options["_calls_"])
+        layers = _in_call_order(list(dict.fromkeys(layer_of[name] for name in trainable)), options["_calls_"])
         if not options["head"]:
             last = layers[::-1][: options["private_layers"]]
             return [name for name, layer in layer_of.items() if layer in last]
