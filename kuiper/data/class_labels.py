@@ -1,4 +1,4 @@
-"""Class labels of samples whose targets are floats: binary targets and soft labels. Partitions go by these labels."""
+"""Class labels of samples whose targets are binary, soft labels or a column (N, 1). Partitions go by these labels."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ from kuiper.boundary.seeding import seeded
 from kuiper.data.dataset import Dataset
 from kuiper.data.progress import Progress
 from kuiper.data.source import Source
-from kuiper.data.targets import are_soft_labels, class_of
+from kuiper.data.targets import are_soft_labels, class_of, is_label_column
 
 LEARNS_CLASSES = ("kuiper.tasks.classification.Classification", "kuiper.tasks.binary.Binary")
 _READ_AT_ONCE = 64
@@ -22,11 +22,11 @@ _READ_AT_ONCE = 64
 def with_class_labels(data: Dataset, binary: bool) -> Dataset:
     """Return the dataset with a class for each training sample. Its batches keep their targets.
 
-    Targets that are neither binary nor soft labels are left for the task to refuse.
+    Targets of other kinds are left for the task to refuse.
     """
     targets = data.example[1]
     is_binary = isinstance(targets, torch.Tensor) and targets.numel() == len(targets)
-    if not (is_binary if binary else are_soft_labels(targets)):
+    if not (is_binary if binary else are_soft_labels(targets) or is_label_column(targets)):
         return data
     train, classes = data.train, max(2, data.classes)
     if train.labels is not None:

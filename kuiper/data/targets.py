@@ -33,6 +33,16 @@ def are_soft_labels(targets: Any) -> bool:
     return bool((targets >= 0).all() and ((targets.sum(1) - 1).abs() < 1e-2).all())
 
 
+def is_label_column(targets: Any) -> bool:
+    """Return True for integers (N, 1), such as the labels of MedMNIST."""
+    return kind_of(targets) == "tokens" and targets.shape[1:] == (1,)
+
+
+def flat_labels(targets: Tensor) -> Tensor:
+    """Return a column of class numbers as (N,), and other targets as they are."""
+    return targets[:, 0] if is_label_column(targets) else targets
+
+
 def class_of(targets: Tensor) -> Tensor:
     """Return the most likely class (N,) of class numbers, soft labels (N, classes), or binary floats (N,) or (N, 1)."""
     if not targets.is_floating_point():

@@ -120,6 +120,7 @@ class Chain:
             if each is not None:
                 each.append(losses)
             return passes, losses.mean(), logs.exp_().mul_(labels.sum(1, keepdim=True)).sub_(labels).div_(len(labels))
+        labels = labels.flatten()
         loss = functional.nll_loss(logs, labels)
         if each is not None:
             each.append(functional.nll_loss(logs, labels, reduction="none"))

@@ -13,7 +13,7 @@ from torch import nn
 from torch.nn import functional
 
 from kuiper._base.score import ACCURACY
-from kuiper.data.targets import are_soft_labels, class_of
+from kuiper.data.targets import are_soft_labels, class_of, flat_labels
 from kuiper.errors import SpecError
 from kuiper.tasks.chain import Chain
 from kuiper.tasks.task import Backpropagation, PredictionTask, require_targets
@@ -22,7 +22,7 @@ TOP = 5
 
 
 class Classification(PredictionTask):
-    """Classify samples: outputs (B, classes) are logits, targets (B,) int64 class numbers.
+    """Classify samples: outputs (B, classes) are logits, targets (B,) or (B, 1) int64 class numbers.
 
     Targets may also be soft labels (B, classes). Accuracy then counts their most likely class as the true one.
 
@@ -40,17 +40,20 @@ class Classification(PredictionTask):
 
     def output_shape(self, targets: torch.Tensor, classes: int) -> tuple[int, ...]:
         if not are_soft_labels(targets):
-            require_targets("classification", targets, "classes")
+            require_targets("classification", flat_labels(targets), "classes")
         return (classes,)
 
+    def torch_loss_arguments(self, outputs: torch.Tensor, targets: torch.Tensor) -> tuple[torch.Tensor, torch.Tensor]:
+        return outputs, flat_labels(targets)
+
     def losses(self, outputs: torch.Tensor, targets: torch.Tensor) -> torch.Tensor:
-        return self._functions.each(outputs, targets)
+        return self._functions.each(outputs, flat_labels(targets))
 
     def loss(self, outputs: torch.Tensor, targets: torch.Tensor) -> torch.Tensor:
-        return self._functions.mean(outputs, targets)
+        return self._functions.mean(outputs, flat_labels(targets))
 
     def vmapped_loss(self, outputs: torch.Tensor, targets: torch.Tensor) -> torch.Tensor:
-        return self._functions.vmapped(outputs, targets)
+        return self._functions.vmapped(outputs, flat_labels(targets))
 
     def sums(self, outputs: torch.Tensor, targets: torch.Tensor) -> dict[str, Any]:
         classes = class_of(targets)
