@@ -137,6 +137,13 @@ TABLE = (
     ),
     Correction(
         "0.10.0",
+        "the BatchNorm statistics of fedper",
+        "fedper averaged the BatchNorm statistics of its private layers over the clients",
+        statistics.shared_by_private_layers,
+        condition="a BatchNorm layer was private",
+    ),
+    Correction(
+        "0.10.0",
         "the BatchNorm statistics of fednova",
         "fednova scaled the changes of BatchNorm statistics by the clients' numbers of steps",
         statistics.normalized_changes,

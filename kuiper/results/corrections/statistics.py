@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import math
 import re
+from fnmatch import fnmatchcase
 
 from kuiper.results.corrections.detectors import NO, POSSIBLY, YES, Affected, declares_batch_norm, yes_if
 from kuiper.results.corrections.own_models import may_take
@@ -65,6 +66,17 @@ def extrapolating_aggregator(run: StoredRun) -> Affected:
         r"kuiper\.[\w.]*(fltrust|centered_clipping)", str(aggregator)
     )
     return min(_aggregates_batch_norm(run), POSSIBLY) if rescales else NO
+
+
+def shared_by_private_layers(run: StoredRun) -> Affected:
+    if not run.mentions("FedPer") or not _aggregates_batch_norm(run):
+        return NO
+    algorithm = run.choice("algorithm")
+    if not (head := algorithm.get("head")):
+        return POSSIBLY if algorithm.get("private_layers", 1) > 1 else NO
+    if not (variances := run.saved_tensors("running_var")):
+        return POSSIBLY
+    return yes_if(any(fnmatchcase(f"{name}.", f"{part}.*") for name in variances for part in head))
 
 
 def _aggregates_batch_norm(run: StoredRun) -> Affected:
