@@ -40,7 +40,8 @@ def test_the_replay_of_an_affected_run_names_the_correction(name, subject, home)
 
 
 @pytest.mark.parametrize("version, name, expected", [
-    ("0.9.0", "case_stale", "0.9.0"), ("0.9.0", "case_fresh", CURRENT_RULES), ("0.8.0", "finished", "0.8.0"), ("0.4.0", "finished", "0.8.0")])
+    ("0.9.0", "case_stale", "0.9.0"), ("0.9.0", "case_fresh", CURRENT_RULES), ("0.9.0", "personalised", "0.9.0"),
+    ("0.8.0", "finished", "0.8.0"), ("0.4.0", "finished", "0.8.0")])
 def test_a_fork_lacks_only_the_corrections_that_its_parent_needs_or_keeps(name, expected, home):
     [run_dir] = (home / "logs" / name).iterdir()
     assert rules_of_fork(StoredRun(run_dir)) == expected

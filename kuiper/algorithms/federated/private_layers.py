@@ -36,8 +36,10 @@ class FedPer(FedAvg):
 
     @staticmethod
     def private_tensors(module: nn.Module, options: Mapping[str, Any]) -> Collection[str]:
-        trainable = _trainable(module)
-        plain = {name: _plain_name(module, name) for name in (*trainable, *options.get("_running_", ()))}
+        trainable, running = _trainable(module), options.get("_running_", ())
+        if options.get("_shares_statistics_"):  # Earlier runs kept only the vectors of spectral normalisation.
+            running = [name for name in running if _plain_name(module, name) != name]
+        plain = {name: _plain_name(module, name) for name in (*trainable, *running)}
         layer_of = {name: plain[name].rpartition(".")[0] for name in plain}
         layers = _in_call_order(list(dict.fromkeys(layer_of[name] for name in trainable)), options["_calls_"])
         if not options["head"]:

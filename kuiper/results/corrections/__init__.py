@@ -32,7 +32,9 @@ class Correction:
         condition: completes "if ..." before the sentence, for a run that is possibly affected.
         affects: the results that may differ.
         is_marked: False if an affected run gets no caveat, because most such runs are right or have one already.
-        is_kept: True if forks and replays of earlier runs keep the earlier behaviour. No new row sets this.
+        is_kept: True if forks and replays of earlier runs keep the earlier behaviour. A new row sets this only if
+            their checkpoints could not be read otherwise.
+        kept_for: limits that to runs whose configuration has this word.
     """
 
     release: str
@@ -43,6 +45,7 @@ class Correction:
     affects: Literal["scores", "time"] = "scores"
     is_marked: bool = True
     is_kept: bool = False
+    kept_for: str = ""
 
     def is_missing_from(self, config: Mapping[str, Any]) -> bool:
         """Return True if a resolved configuration runs under the rules from before this correction."""
@@ -105,6 +108,15 @@ PEER_VALIDATION = Correction(
     detectors.peers_validated_on_all_classes,
     is_kept=True,
 )
+PRIVATE_STATISTICS = Correction(
+    "0.10.0",
+    "the BatchNorm statistics of fedper",
+    "fedper averaged the BatchNorm statistics of its private layers over the clients",
+    statistics.shared_by_private_layers,
+    condition="a BatchNorm layer was private",
+    is_kept=True,
+    kept_for="FedPer",
+)
 
 TABLE = (
     Correction(
@@ -135,13 +147,7 @@ TABLE = (
         statistics.stale_changes,
         condition="it aggregated such statistics and no server_update replaced them",
     ),
-    Correction(
-        "0.10.0",
-        "the BatchNorm statistics of fedper",
-        "fedper averaged the BatchNorm statistics of its private layers over the clients",
-        statistics.shared_by_private_layers,
-        condition="a BatchNorm layer was private",
-    ),
+    PRIVATE_STATISTICS,
     Correction(
         "0.10.0",
         "the BatchNorm statistics of fednova",
@@ -247,6 +253,6 @@ def rules_of_fork(parent: StoredRun) -> str:
     """Return the marker of a fork. It has the faults of its parent's steps, and any earlier behaviour that is kept."""
     if faults_of(parent):
         return version_text(parent.rules)
-    if any(row.is_kept and row.is_missing_from(parent.config) for row in TABLE):
+    if any(row.is_kept and parent.mentions(row.kept_for) and row.is_missing_from(parent.config) for row in TABLE):
         return version_text(rules_of(parent.config))
     return CURRENT_RULES

@@ -48,7 +48,7 @@ from kuiper.privacy.gaussian import Gaussian
 from kuiper.record import Recorder
 from kuiper.record.checkpoints import CheckpointManager
 from kuiper.record.ending import Ending
-from kuiper.results.corrections import PEER_VALIDATION, PRIVATE_HEAD
+from kuiper.results.corrections import PEER_VALIDATION, PRIVATE_HEAD, PRIVATE_STATISTICS
 from kuiper.results.scoring_plan import ScoringPlan
 from kuiper.runtime.build import own_parts, torch_objects
 from kuiper.runtime.build.schedule_report import reported
@@ -249,6 +249,7 @@ class Builder(ServerBuilder):
         by_last_call = PRIVATE_HEAD.is_missing_from(self.config)
         calls = model.calls if by_last_call else in_forward_order(model.calls, model.forward_calls)
         options = algorithm.keywords | {"_calls_": calls, "_running_": list(model.statistics)}
+        options["_shares_statistics_"] = PRIVATE_STATISTICS.is_missing_from(self.config)
         counts_layers = options.get("private_layers") and not options.get("head")
         if counts_layers and registry.exchanges(self.conf) > 1 and not model.forward_calls:
             raise SpecError(

@@ -326,3 +326,12 @@ def test_bad_settings_are_refused_by_check(name: str, options: dict, conf: dict,
 def test_a_head_that_does_not_fit_the_model_is_refused(options: dict, message: str, tmp_path: Path) -> None:
     [problem] = trial(config_of(spec(tmp_path, "fedper", options)))["problems"]
     assert message in problem["message"] + problem["remedy"]
+
+
+def test_a_fork_continues_an_earlier_run_whose_private_layers_shared_their_statistics(tmp_path: Path) -> None:
+    config = config_of(spec(tmp_path, "fedper", {"private_layers": 2}, **NORMALISED))
+    earlier = config | {"job": config["job"] | {"rules": "0.9.0"}}
+    parent = simulate(tmp_path / "parent", config=earlier, pause_at=2)
+    fork = simulate(tmp_path / "fork", config=earlier, parent=parent)
+    by_name = simulate(spec=spec(tmp_path, "fedper", {"head": ["2.weight", "2.bias", "4"]}, **NORMALISED))
+    assert scores(fork, *NODES)[-1] == scores(by_name, *NODES)[-1]
