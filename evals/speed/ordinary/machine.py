@@ -2,7 +2,7 @@
 
     python -m evals.speed.ordinary.machine [cnn | resnet] [--python PYTHON_WITH_FLOWER] [--turns N]
 
-It prints a table of docs/speed.md. For the CNN, it adds the memory of a job with one process and with eight.
+It prints a table in Markdown. For the CNN, it adds the memory of a job with one process and with eight.
 """
 
 from __future__ import annotations
