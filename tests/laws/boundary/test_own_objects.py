@@ -67,7 +67,7 @@ def assert_like_plain_loop(run_dir, conf, **settings):
     net = partial(object_habits.Net, conf["model"].get("frozen", False))
     plain = plain_loop(net, full_batches(x, y, ways.in_order(y, 4, None)), conf, rounds=ROUNDS, lr=LR, graph=graph, **settings)
     expected = np.mean([owner.loss(test) for owner in (plain.nodes if graph else [plain.server])])
-    assert last(run_dir, "loss") == pytest.approx([expected], abs=2e-6)
+    assert last(run_dir, "loss") == pytest.approx([expected], abs=2e-6, rel=5e-7)  # float32 has steps of 2e-6 at a loss of 29
 
 
 def assert_resumes(run_dir, conf):
