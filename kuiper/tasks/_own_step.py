@@ -20,7 +20,7 @@ from kuiper.data.whole_batch import model_inputs, whole_batch
 from kuiper.errors import SpecError
 from kuiper.tasks.calling import Substituted, call_module
 from kuiper.tasks.custom import Custom
-from kuiper.tasks.ignored_targets import IgnoredTargets
+from kuiper.tasks.ignored_targets import LossTerms
 from kuiper.tasks.language import Language, counted_targets
 from kuiper.tasks.segmentation import Segmentation
 from kuiper.tasks.shared_forward import SharedForward
@@ -123,10 +123,11 @@ class StepTask(Task):
         def predict(inputs: Any) -> Tensor:
             return self._predictions(self.forward(outputs.module, inputs), targets)
 
-        with IgnoredTargets(self._ignored):
+        with LossTerms() as terms:
             self._task.check(predict(outputs.inputs), targets, classes)
             if isinstance(self._task, Language) and self._test_loss is not None:
                 self._call_step(self._test_loss, outputs.module, *cloned((outputs.inputs, targets)))
+        self._ignored.update(*terms.indices.values())
         self._shifts = has_unshifted_labels(predict, outputs.inputs, targets)
 
     def losses(self, outputs: Any, targets: Any) -> Tensor:
@@ -139,12 +140,7 @@ class StepTask(Task):
 
     def _sums(self, outputs: Any, targets: Any) -> dict[str, Any]:
         sums: dict[str, Any] = {}
-        if isinstance(self._task, Segmentation) and (test_loss := self._test_loss) is not None:
-            with self._task.following_loss():  # So the step must run before the task's scores.
-                if (loss := self._loss_with_predictions(outputs, targets)) is None:
-                    loss = test_loss(outputs.module, whole_batch(*cloned((outputs.inputs, targets))))
-        else:
-            loss = self._loss_with_predictions(outputs, targets)
+        loss = self._loss_with_predictions(outputs, targets)
         if self._task is not None:
             logits, scored = self._predictions(outputs, targets), self.scored_targets(targets)
             if isinstance(self._task, Language):
@@ -207,8 +203,8 @@ class StepTask(Task):
 
 
 def following_training(task: Task) -> AbstractContextManager[None]:
-    """Return a context for the first calls of a step. If scoring never calls it, only these show what it ignores."""
-    if isinstance(task, StepTask) and task._test_loss is None and isinstance(task.scored_as, Segmentation):
+    """Return a context for the first calls of a step, which show the pixels that its loss ignores."""
+    if isinstance(task, StepTask) and isinstance(task.scored_as, Segmentation):
         return task.scored_as.following_loss()
     return nullcontext()
 

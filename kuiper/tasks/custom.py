@@ -3,8 +3,8 @@
 from __future__ import annotations
 
 import logging
-from collections.abc import Callable, Iterator, Mapping
-from contextlib import nullcontext, suppress
+from collections.abc import Callable, Mapping
+from contextlib import suppress
 from functools import partial
 from typing import Any
 
@@ -17,7 +17,7 @@ from kuiper._base.score import Score
 from kuiper._base.user_code import call_user
 from kuiper.errors import SpecError
 from kuiper.tasks.calling import call_module, select
-from kuiper.tasks.ignored_targets import masks_positions
+from kuiper.tasks.ignored_targets import LossCall
 from kuiper.tasks.language import Language, counted_targets
 from kuiper.tasks.segmentation import Segmentation
 from kuiper.tasks.task import Task
@@ -76,18 +76,10 @@ class Custom(Task):
             outputs = self.predictions_in(outputs)
             if self._task is not None:
                 outputs, targets = self._task.torch_loss_arguments(outputs, targets)
-        declared = self._masked_targets(outputs, targets)  # Only the first call iterates over it.
-        with self._task.following_loss(declared) if isinstance(self._task, Segmentation) else nullcontext():
+        if not isinstance(self._task, Segmentation):
             return call_user("loss", self._loss, outputs, targets)
-
-    def _masked_targets(self, outputs: Any, targets: Tensor) -> Iterator[int]:
-        """Yield each `ignore_index` of the loss or its submodules, unless it only skips that class's channel."""
-        parts = self._loss.modules() if isinstance(self._loss, nn.Module) else [self._loss]
-        logits = self.predictions_in(outputs)
-        for part in parts:
-            index = getattr(part, "keywords", {}).get("ignore_index", getattr(part, "ignore_index", None))
-            if isinstance(index, int) and masks_positions(self._loss, index, outputs, logits, targets):
-                yield index
+        with self._task.following_loss(LossCall(self._loss, outputs, self.predictions_in(outputs), targets)):
+            return call_user("loss", self._loss, outputs, targets)
 
     def losses(self, outputs: Any, targets: Any) -> Tensor:
         """Return the loss of each sample, or the batch loss for all if it has no value for a single sample."""

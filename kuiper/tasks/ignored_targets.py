@@ -2,44 +2,126 @@
 
 from __future__ import annotations
 
-from contextlib import suppress
+import warnings
+from collections import defaultdict
+from collections.abc import Iterator
+from contextlib import contextmanager, suppress
 from copy import deepcopy
+from dataclasses import dataclass
+from functools import partial
 from typing import Any
 
 import torch
-from torch import Tensor
+from torch import Tensor, nn
 from torch.nn import functional
+from torch.nn.modules.module import register_module_forward_hook, register_module_forward_pre_hook
 from torch.overrides import TorchFunctionMode
 from torch.utils._pytree import tree_map
 
 from kuiper.boundary.seeding import seeded
 
 
-class IgnoredTargets(TorchFunctionMode):
-    """Collects the `ignore_index` of the cross entropies that are computed, also of those inside the model."""
+@dataclass(frozen=True)
+class LossCall:
+    """A call `loss(outputs, targets)`, whose outputs contain the logits (B, classes, ...)."""
 
-    def __init__(self, found: set[int]) -> None:
+    loss: Any
+    outputs: Any
+    logits: Tensor
+    targets: Tensor
+
+    @classmethod
+    def shaped_like(cls, loss: Any, logits: Tensor, targets: Tensor) -> LossCall:
+        """Describe a call without keeping the memory of its tensors."""
+        logits, targets = (each.new_empty(()).expand_as(each) for each in (logits, targets))
+        return cls(loss, logits, logits, targets)
+
+    @property
+    def classes(self) -> int:
+        return self.logits.shape[1]
+
+    def declared_indices(self) -> set[int]:
+        """Return each `ignore_index` of the loss or its submodules."""
+        found = set()
+        for part in self.loss.modules() if isinstance(self.loss, nn.Module) else [self.loss]:
+            index = getattr(part, "keywords", {}).get("ignore_index", getattr(part, "ignore_index", None))
+            if isinstance(index, int):
+                found.add(index)
+        return found
+
+    def masks(self, index: int) -> bool:
+        """Return True if the loss does not depend on the logits at positions whose target is the class `index`."""
+        masks = (torch.arange(self.targets.numel()) % self.classes).view(self.targets.shape).to(self.targets)
+
+        def loss_with(value: float) -> Any:
+            probe = torch.full_like(self.logits, 0.5)
+            channel = probe[:, index - 1]  # The loss may skip the channel `index` itself.
+            channel[masks.view(channel.shape) == index] = value
+            outputs = tree_map(lambda each: probe if each is self.logits else each, self.outputs)
+            with seeded(0), torch.no_grad():  # Call a copy, because the loss may keep statistics of its inputs.
+                return deepcopy(self.loss)(outputs, masks.clone())
+
+        with suppress(Exception):  # A loss need not support copying or synthetic inputs.
+            return torch.equal(loss_with(0.01), loss_with(0.99))
+        return False
+
+
+class LossTerms(TorchFunctionMode):
+    """Records the terms of a loss while it is computed, also those inside the model.
+
+    Attributes:
+        indices: the `ignore_index` of each cross entropy, by its number of classes.
+        calls: those of the cross entropies. Within `with_modules`, a loss module replaces the calls inside it.
+    """
+
+    def __init__(self) -> None:
         super().__init__()
-        self._found = found
+        self.indices: dict[int, set[int]] = defaultdict(set)
+        self.calls: list[LossCall] = []
 
     def __torch_function__(self, function: Any, types: Any, args: Any = (), kwargs: Any = None) -> Any:
-        if function in (functional.cross_entropy, functional.nll_loss):
-            self._found.add(kwargs["ignore_index"])
+        if function in (functional.cross_entropy, functional.nll_loss) and _are_logits_and_targets(args):
+            index = kwargs["ignore_index"]
+            self.indices[args[0].shape[1]].add(index)
+            self.calls.append(LossCall.shaped_like(partial(function, ignore_index=index), *args))
         return function(*args, **(kwargs or {}))
 
+    @contextmanager
+    def with_modules(self) -> Iterator[None]:
+        """Also record each module without parameters that computes a loss from logits and targets."""
+        first_call: dict[int, int] = {}
 
-def masks_positions(loss: Any, index: int, outputs: Any, logits: Tensor, targets: Tensor) -> bool:
-    """Return True if a loss does not depend on the logits at positions whose target is `index`."""
-    if not 0 <= index < (classes := logits.shape[1]):
-        return True
-    masks = (torch.arange(targets.numel()) % classes).view(targets.shape).to(targets)
+        def before(module: nn.Module, args: tuple[Any, ...]) -> None:
+            first_call[id(module)] = len(self.calls)
 
-    def loss_with(value: float) -> Any:
-        probe = torch.full_like(logits, 0.5)
-        probe[:, index - 1][masks == index] = value  # The loss may skip the channel `index` itself.
-        with seeded(0), torch.no_grad():  # Call a copy, because the loss may keep statistics of its inputs.
-            return deepcopy(loss)(tree_map(lambda each: probe if each is logits else each, outputs), masks.clone())
+        def after(module: nn.Module, args: tuple[Any, ...], result: Any) -> None:
+            is_loss = isinstance(result, Tensor) and result.requires_grad and not result.dim()
+            if is_loss and _are_logits_and_targets(args) and not list(module.parameters()):
+                self.calls[first_call[id(module)] :] = [LossCall.shaped_like(module, *args)]
 
-    with suppress(Exception):  # A loss need not support copying or synthetic inputs.
-        return bool(loss_with(0.01) == loss_with(0.99))
-    return False
+        with register_module_forward_pre_hook(before), register_module_forward_hook(after), warnings.catch_warnings():
+            warnings.filterwarnings("ignore", ".*torch.compile.* global hooks")
+            yield
+
+    def ignored_pixels(self, calls: list[LossCall]) -> set[int]:
+        """Return the targets that a segmentation loss, which consists of some calls, leaves out.
+
+        An `ignore_index` that is no class always counts. A class counts if all cross entropies ignore it, or if no
+        call depends on its positions. The `ignore_index` of a Dice loss may only skip the channel of that class.
+        """
+        ignored = set()
+        for classes, indices in self.indices.items():
+            ignored |= {each for each in indices if len(indices) == 1 or not 0 <= each < classes}
+        for classes, index in {(call.classes, index) for call in calls for index in call.declared_indices()}:
+            is_class = 0 <= index < classes
+            if index in ignored or not is_class or all(call.masks(index) for call in calls if call.classes == classes):
+                ignored.add(index)
+        return ignored
+
+
+def _are_logits_and_targets(args: tuple[Any, ...]) -> bool:
+    """Return True for two tensors, of which the second has one value for each position of the first."""
+    if len(args) != 2 or not all(isinstance(each, Tensor) for each in args):
+        return False
+    logits, targets = args
+    return logits.dim() > 1 and logits.numel() == targets.numel() * logits.shape[1]

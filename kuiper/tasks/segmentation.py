@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import logging
 import math
-from collections.abc import Iterable, Iterator, Mapping
-from contextlib import contextmanager
+from collections.abc import Iterator, Mapping
+from contextlib import contextmanager, nullcontext
 from typing import Any
 
 import torch
@@ -15,7 +15,7 @@ from torch.nn import functional
 from kuiper._base.score import Score
 from kuiper.data import IGNORED
 from kuiper.errors import SpecError
-from kuiper.tasks.ignored_targets import IgnoredTargets
+from kuiper.tasks.ignored_targets import LossCall, LossTerms
 from kuiper.tasks.task import PredictionTask
 
 log = logging.getLogger("kuiper.inferred")
@@ -39,18 +39,20 @@ class Segmentation(PredictionTask):
         self._ignored = ignore_index
 
     @contextmanager
-    def following_loss(self, declared: Iterable[int] = ()) -> Iterator[None]:
-        """Take the ignored targets from the first call of the user's loss in a block, unless the task has its own."""
+    def following_loss(self, call: LossCall | None = None) -> Iterator[None]:
+        """Take the ignored targets from the loss in the first such block, unless the task has its own.
+
+        Args:
+            call: that of the user's loss. None if the block calls the user's step, which computes the loss itself.
+        """
         if self._ignored != IGNORED or self._ignored_by_loss is not None:
             yield
             return
-        try:
-            with IgnoredTargets(found := set(declared)):
-                yield
-        finally:  # A step that calls `backward` fails in an evaluation, after it has computed its loss.
-            self._ignored_by_loss = sorted(found - {IGNORED})
-            for index in self._ignored_by_loss:
-                log.info("task: the scores leave out the target %d, which is the ignore_index of the loss", index)
+        with LossTerms() as terms, nullcontext() if call else terms.with_modules():
+            yield
+        self._ignored_by_loss = sorted(terms.ignored_pixels([call] if call else terms.calls) - {IGNORED})
+        for index in self._ignored_by_loss:
+            log.info("task: the scores leave out the target %d, which is the ignore_index of the loss", index)
 
     def output_shape(self, targets: Tensor, classes: int) -> tuple[int, ...]:
         if not isinstance(targets, Tensor) or targets.is_floating_point() or targets.dim() < 2:

@@ -4,7 +4,7 @@ import pytest
 import torch
 from torch import nn
 from torch.nn import functional as F
-from torch.utils.data import TensorDataset
+from torch.utils.data import DataLoader, TensorDataset
 
 from kuiper.errors import KuiperError
 from kuiper.results.corrections import POSSIBLY_WRONG, WRONG, release_faults
@@ -80,6 +80,45 @@ class SigmoidChannels(Masked):
         return sum(F.binary_cross_entropy_with_logits(outputs[:, c], (targets == c).float()) for c in range(4) if c != self.ignore_index)
 
 
+class Dice(Masked):
+    def forward(self, outputs, targets):
+        counted = (targets != self.ignore_index)[:, None]
+        p, y = outputs.softmax(1) * counted, F.one_hot(targets * counted[:, 0], 4).movedim(-1, 1) * counted
+        return (1 - 2 * (p * y).sum((0, 2, 3)) / (p + y).sum((0, 2, 3))).mean()
+
+
+class MaskedFocal(Masked):
+    """Its cross entropy has no `ignore_index`."""
+
+    def forward(self, outputs, targets):
+        counted = targets != self.ignore_index
+        losses = F.cross_entropy(outputs, targets * counted, reduction="none")[counted]
+        return ((1 - (-losses).exp()) * losses).mean()
+
+
+class Sum(nn.Module):
+    """Adds modules of this file, and a cross entropy for each number, which is its `ignore_index`."""
+
+    def __init__(self, terms, void):
+        super().__init__()
+        self.modules_ = nn.ModuleList(globals()[each](void) for each in terms if isinstance(each, str))
+        self.indices = [each for each in terms if isinstance(each, int)]
+
+    def forward(self, outputs, targets):
+        return sum(each(outputs, targets) for each in self.modules_) + sum(hidden(outputs, targets, each) for each in self.indices)
+
+
+def sum_step(model, batch, terms, void):
+    return Sum(terms, void).forward(model(batch[0]), batch[1])  # Only its terms are called as modules.
+
+
+def sum_update(model, batches, optimizer, local_data, terms, void):
+    for batch in DataLoader(local_data, 5, shuffle=True):
+        optimizer.zero_grad()
+        sum_step(model, batch, terms, void).backward()
+        optimizer.step()
+
+
 def own(name, **arguments):
     return {"_target_": f"{__name__}.{name}", **arguments}
 
@@ -117,6 +156,18 @@ def test_a_perfect_model_scores_100(tmp_path, caplog, loss, void):
 
 def test_a_dice_loss_that_skips_a_channel_keeps_its_pixels(tmp_path):
     assert events(run(tmp_path, 3, {"loss": own("ChannelDice", void=3)}), "evaluation")[0]["top_1"] == 75
+
+
+@pytest.mark.parametrize("key, name", [("loss", "Sum"), ("train_step", "sum_step"), ("local_update", "sum_update")])
+@pytest.mark.parametrize("terms, void, accuracy", [
+    (["Dice"], 3, 100), (["Dice"], 255, 100), (["MaskedFocal"], 3, 100), (["Dice", "MaskedFocal"], 3, 100), (["ChannelDice", 3], 3, 100),
+    (["ChannelDice"], 3, 75), (["Dice", -100], 3, 75), (["Dice", "SigmoidChannels"], 3, 75), ([3, -100], 3, 75),
+], ids=str)
+def test_the_same_terms_ignore_the_same_pixels_wherever_they_are_computed(tmp_path, key, name, terms, void, accuracy):
+    """A quarter of the pixels are unlabelled, and the model never predicts that label."""
+    conf = LOSSES["local_update"](void) if key == "local_update" else {}
+    run_dir = run(tmp_path, void, conf | {key: own(name, terms=terms, void=void)})
+    assert {each["top_1"] for each in events(run_dir, "evaluation")} == {accuracy}
 
 
 def top_1(loss, void):
