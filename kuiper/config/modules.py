@@ -213,7 +213,9 @@ def importable(dotted: str) -> bool:
     """Return True for a top-level module without a file: built in, or a folder without __init__.py."""
     try:
         return importlib.util.find_spec(dotted.split(".")[0]) is not None
-    except (ValueError, ImportError):
+    except ValueError:  # It is loaded and has no spec, like a script's `__main__`.
+        return True
+    except ImportError:
         return False
 
 

@@ -75,6 +75,12 @@ def test_a_relative_path_that_leaves_the_copied_folder_is_refused(parent, tmp_pa
     assert f"put {tmp_path} on PYTHONPATH" in modules.unimportable(folder / "top.py", folder)[1]
 
 
+def test_a_module_may_import_the_main_script(tmp_path, monkeypatch):
+    monkeypatch.setattr(sys.modules["__main__"], "__spec__", None)
+    (tmp_path / "top.py").write_text("import __main__\n")
+    assert modules.unimportable(tmp_path / "top.py", tmp_path) == ("", "")
+
+
 def test_a_module_that_an_installed_one_hides_draws_a_warning(tmp_path, caplog):
     for name in ("yaml", "random", "not_installed"):
         (tmp_path / f"{name}.py").touch()
