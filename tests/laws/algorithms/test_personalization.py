@@ -96,6 +96,7 @@ class Plain:
     ("fedper", {"private_layers": 2}, NORMALISED, ("2.", "4.")),
     ("fedper", {"head": ["1", "2"]}, NORMALISED, ("1.", "2.")),
     ("fedper", {"head": ["2.weight", "2.bias", "4"]}, NORMALISED, ("2.weight", "2.bias", "4.")),
+    ("fedper", {"head": ["*.running_*"]}, NORMALISED, ("2.running_",)),
     ("fedbn", {}, NORMALISED, ("2.",)),
     ("local_only", {}, NORMALISED, ("",)),
     ("ditto", {"proximal_mu": 0.7}, {}, ()),
