@@ -5,8 +5,8 @@ from __future__ import annotations
 _LEAST_SECONDS = 30.0
 """A phase that has taken less than this is not worth a warning."""
 SLOW_EVALUATION = (
-    "evaluation takes %.0f%% of the time; raise `eval_interval`, or give "
-    "this process a GPU or more cores (`threads`, or `cpus` under Slurm)"
+    "evaluation takes %.0f%% of the time; raise `eval_interval`, or if this process runs on a CPU, "
+    "give it a GPU or more cores (`threads`, or `cpus` under Slurm)"
 )
 SLOW_READING = "reading data takes over half of the time; %s"
 """It has no number, so that it is shown once for all processes."""
