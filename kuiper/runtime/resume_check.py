@@ -118,6 +118,8 @@ class ResumeCheck:
             roots |= {
                 each.key: each.function.function for each in (code.select_function, code.message_function) if each
             }
+            if code.message_function:  # Its module is loaded before each call, and restored afterwards.
+                managed += [code.module, code.message_function]
         context = TaskContext(job.learner, job.optimizer, self._allow, earlier_modules, builder, job.peer_code)
         watch = context.watch_objects(roots, managed)
         self._note(watch.obstacle)

@@ -118,6 +118,7 @@ CASES: dict[str, tuple[str, dict[str, Any], int, str]] = {
     "kept optimizers": ("pass", {"train_step": None, "local_update": {"_target_": "mine.Keeping"}, "server_update": {"_target_": "mine.Keeping"}}, 1, ""),
     "saved attribute": ("model.calls = 1", {}, 0, ""),
     "server functions": ("pass", RECEIVING | {"server_select": {"_target_": "mine.select"}, "server_message": {"_target_": "mine.message"}}, 0, ""),
+    "server_message beside server_update": ("pass", RECEIVING | {"server_message": {"_target_": "mine.message"}, "server_update": {"_target_": "mine.Keeping"}}, 1, ""),
     "argument of server_select": ("pass", {"server_select": {"_target_": "mine.select", "seen": [0]}}, 0, "changes"),
     "argument of server_message": ("pass", RECEIVING | {"server_message": {"_target_": "mine.message", "seen": [0]}}, 0, "changes"),
     "pool": ("pass", {"pool": 2}, 0, ""),
