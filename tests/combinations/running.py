@@ -112,7 +112,8 @@ def _run(config: dict[str, Any], run_dir: Path, resume: bool, stop: int | None, 
     pool = Cores(config["conf"]["threads"]) if fixed_pool(config["conf"]) else None
     handler = signal.getsignal(signal.SIGTERM)
     try:
-        with ungrouped(), mock.patch.object(checkpoint_policy, "REQUESTED_SHARE", math.inf), mock.patch.object(stopping, "PATIENCE", math.inf):
+        waiting_for_ever = mock.patch.multiple(stopping, PATIENCE=math.inf, grace_of=lambda folder: (math.inf, False))
+        with ungrouped(), mock.patch.object(checkpoint_policy, "REQUESTED_SHARE", math.inf), waiting_for_ever:
             simulate(run_dir, config=config, resume=resume, pool=pool, prepare=partial(_disturb, stop=stop, nudge=nudge))
     finally:
         signal.signal(signal.SIGTERM, handler)
