@@ -18,6 +18,9 @@ def warnings(conf: Conf) -> Iterator[str]:
                     f"{f} of {count} {name} may be Byzantine: "
                     f"the asynchronous guarantee needs more than {3 * f + plus} {name}"
                 )
+    for built_in in registry.table("algorithm").values():
+        if built_in["_target_"] == algorithm["_target_"]:  # A user's group file may leave out parameters.
+            algorithm = built_in | algorithm
     is_elastic = algorithm["_target_"] == "kuiper.algorithms.gossip.ElasticGossip"
     if is_elastic and not algorithm["scaled"] and algorithm["alpha"] * nodes >= 2 and nodes > 2:
         yield (
