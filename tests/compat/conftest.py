@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import json
 import sys
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 from pathlib import Path
 from typing import Any
 
@@ -15,12 +15,16 @@ from tests.compat import stored
 
 
 @pytest.fixture
-def home(version: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
+def home(version: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Path]:
     stored.unpack(version, tmp_path)
     monkeypatch.chdir(tmp_path)
     monkeypatch.setenv("HOME", str(tmp_path))
     monkeypatch.setenv("XDG_STATE_HOME", str(tmp_path / "state"))
-    return tmp_path
+    earlier = set(sys.modules)
+    yield tmp_path
+    for name in set(sys.modules) - earlier:  # They would hide the modules of the same names in the next home folder.
+        if str(getattr(sys.modules[name], "__dict__", {}).get("__file__")).startswith(str(tmp_path)):
+            del sys.modules[name]
 
 
 @pytest.fixture
