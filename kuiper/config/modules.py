@@ -127,14 +127,14 @@ def unimportable(module: Path, folder: Path) -> tuple[str, str]:
     """Why a module beside the spec cannot be imported on this machine, and what to do; ("", "") if nothing is found.
 
     Imports within `try`, `if` or a function are left to the module itself, and so are those of modules that change
-    `sys.path`.
+    `sys.path` or `sys.modules`.
     """
     return _unimportable(module, folder, {})
 
 
 def _unimportable(module: Path, folder: Path, seen: dict[Path, bool]) -> tuple[str, str]:
     tree = parsed(module)
-    seen[module] = _edits_path(tree)
+    seen[module] = _edits_imports(tree)
     for node in tree.body:
         location = f"{module.name}:{getattr(node, 'lineno', 0)}"
         if isinstance(node, ast.ImportFrom) and node.level and module.parent == folder:
@@ -192,10 +192,10 @@ def warn_if_hidden(dotted: str, folder: Path) -> None:
 
 
 @cache
-def _edits_path(module: ast.Module) -> bool:
-    """Return True if a module may add folders to `sys.path`. What it can then import is only known when it runs."""
+def _edits_imports(module: ast.Module) -> bool:
+    """Return True if a module may add to `sys.path` or `sys.modules`. Only running it shows what it can import."""
     attributes = (ast.unparse(node) for node in ast.walk(module) if isinstance(node, ast.Attribute))
-    return not {"sys.path", "site.addsitedir"}.isdisjoint(attributes)
+    return not {"sys.path", "sys.modules", "site.addsitedir"}.isdisjoint(attributes)
 
 
 def _parent_with(dotted: str, folder: Path, editors: list[Path]) -> Path | None:

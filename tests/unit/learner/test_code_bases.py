@@ -75,6 +75,13 @@ def test_a_relative_path_that_leaves_the_copied_folder_is_refused(parent, tmp_pa
     assert f"put {tmp_path} on PYTHONPATH" in modules.unimportable(folder / "top.py", folder)[1]
 
 
+@pytest.mark.parametrize("first", ["import sys; sys.modules['absent'] = sys", "import stubs"])
+def test_an_import_of_a_module_that_the_code_registers_is_not_refused(first, tmp_path):
+    (tmp_path / "stubs.py").write_text("import sys\nsys.modules.update(absent=sys)\n")
+    (tmp_path / "top.py").write_text(f"{first}\nimport absent\n")
+    assert modules.unimportable(tmp_path / "top.py", tmp_path) == ("", "")
+
+
 def test_a_module_may_import_the_main_script(tmp_path, monkeypatch):
     monkeypatch.setattr(sys.modules["__main__"], "__spec__", None)
     (tmp_path / "top.py").write_text("import __main__\n")
