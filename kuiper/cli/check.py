@@ -203,12 +203,14 @@ def summary(
     from kuiper.config import inferred
     from kuiper.config.bounds import privacy, schedule
     from kuiper.config.bounds.ending import conditions
+    from kuiper.config.unused import switched_off
     from kuiper.spec.schema import LENGTHS
 
     conf, job = config["conf"], config["job"]
     settings = settings or inferred.settings(config)
     algorithm = dict(conf["algorithm"])
     algorithm |= {name: used.value for name in algorithm if (used := settings.get(f"algorithm.{name}"))}
+    algorithm |= dict.fromkeys(switched_off("algorithm", algorithm))
     n = conf["num_workers"]
     workers = f"{n} workers" if registry.has_server(algorithm) else f"{n} workers without a server"
     values = with_defaults(conf)
@@ -220,7 +222,7 @@ def summary(
         ("data", f"{_data(conf)}, batch {conf['batch_size']}"),
         ("task", str(task) if (task := settings["task"]).cause else _call(conf["task"])),
         ("model", f"{_call(conf['model'])}, {_call(trained_by)}, {conf['engine']} engine{_network_note(conf, shape)}"),
-        ("optimizer", f"{_call(conf['optimizer'])}, schedule {_call(conf['schedule'])}"),
+        ("optimizer", _optimizer(conf, Path(job["spec_folder"]))),
         *schedule.summary_rows(conf),
         ("score", score or _expected_score(values, Path(job["spec_folder"]))),
         *_sampled_clients(values, Path(job["spec_folder"])),
@@ -246,6 +248,13 @@ def summary(
     rows += [("stops at", condition) for condition in conditions(values)]
     rows += _execution_rows(config)
     return [f"ok: {job['job_name']}", *(f"  {name:<10} {text}" for name, text in rows)]
+
+
+def _optimizer(conf: dict[str, Any], folder: Path) -> str:
+    from kuiper.config.bounds.own_step import has_own_optimizer
+
+    text = f"{_call(conf['optimizer'])}, schedule {_call(conf['schedule'])}"
+    return f"{text}; not passed to {conf['local_update']['_target_']}" if has_own_optimizer(conf, folder) else text
 
 
 def _robustness_rows(conf: dict[str, Any]) -> Iterator[tuple[str, str]]:

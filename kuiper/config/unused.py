@@ -156,7 +156,7 @@ def _dropped(leaf: _Leaf, jobs: Sequence[_Job], known: Catalogue) -> Problem | N
     location = first.spec.location("job_conf", leaf.group)
     reason = f"{location} replaces {leaf.group} with all its parameters"
     defaulting = [job for job in jobs if not job.overwriting(leaf) and "_name_" in job.choice_with(leaf)]
-    defaulting = [job for job in defaulting if not _is_switched_off(leaf, job)]
+    defaulting = [job for job in defaulting if leaf.name not in switched_off(leaf.group, job.choice_with(leaf))]
     is_inherited = first.precedence(leaf.location) == _INHERITED
     if is_inherited and any((other := job.overwriting(leaf)) and job.is_merged_after(other, leaf) for job in jobs):
         return None  # The grid gives this parameter values of its own.
@@ -184,13 +184,11 @@ def _dropped(leaf: _Leaf, jobs: Sequence[_Job], known: Catalogue) -> Problem | N
     return None if is_deliberate else leaf.problem(reason, "remove it")
 
 
-def _is_switched_off(leaf: _Leaf, job: _Job) -> bool:
-    """Return True if a job would ignore the parameter anyway, as it ignores local_steps beside local_epochs."""
-    choice = job.choice_with(leaf)
-    declared = registry.table(leaf.group).get(choice["_name_"], {}) if leaf.group in schema.GROUPS else {}
-    return any(
-        choice.get(name) != needed for name, needed in declared.get("_only_with_", {}).get(leaf.name, {}).items()
-    )
+def switched_off(group: str, choice: Mapping[str, Any]) -> list[str]:
+    """Return the parameters that a built-in choice ignores, such as local_steps beside local_epochs."""
+    declared = registry.table(group).get(choice.get("_name_", ""), {}) if group in schema.GROUPS else {}
+    conditions = declared.get("_only_with_", {})
+    return [name for name in conditions if any(choice.get(key) != value for key, value in conditions[name].items())]
 
 
 def _ignored(leaf: _Leaf, job: _Job, known: Catalogue) -> Problem | None:

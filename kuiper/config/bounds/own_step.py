@@ -5,6 +5,7 @@ from __future__ import annotations
 import re
 from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import replace
+from pathlib import Path
 from typing import Any
 
 from kuiper.boundary.functions import STEPS
@@ -28,12 +29,20 @@ def offered_parameters(function: Mapping[str, Any], spec: Spec) -> set[str] | No
     return None if names is None else names - function.keys()
 
 
+def has_own_optimizer(conf: Mapping[str, Any], folder: Path) -> bool:
+    """Return True if the files show that the job's `local_update` does not take kuiper's optimizer."""
+    function = conf.get("local_update")
+    if not (function and inline.is_inline(function)):
+        return False
+    names = targets.parameters(function.get("_target_"), folder)
+    return names is not None and "optimizer" not in names - function.keys()
+
+
 def unused_keys(spec: Spec, conf: Mapping[str, Any]) -> list[str]:
     """Return those of `optimizer` and `schedule` that the spec sets for a `local_update` with its own optimizer."""
-    function, algorithm = conf.get("local_update"), conf["algorithm"]
-    names = offered_parameters(function, spec) if function and inline.is_inline(function) else None
-    if names is None or "optimizer" in names:
+    if not has_own_optimizer(conf, spec.path.parent):
         return []
+    algorithm = conf["algorithm"]
     is_set = any(key.partition(".")[0] == "optimizer" for key in spec.job_conf)
     uses_rate = "local_steps" not in algorithm or algorithm.keys() & {"outer_lr", "q"}  # in a formula of its own
     is_unused = {

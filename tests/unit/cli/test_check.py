@@ -377,3 +377,20 @@ def test_a_group_file_may_leave_out_the_parameters_that_warnings_read(name: str,
     (tmp_path / "job.yml").write_text(yaml.safe_dump({"job_name": "job", "mode": "simulate", "job_conf": conf}))
     found = list(guarantees.warnings(compose(load(tmp_path / "job.yml"))["conf"]))
     assert ["alpha is 0.5" in each for each in found] == ([True] if name == "elastic_gossip" else [])
+
+
+@pytest.mark.parametrize("parameter, epochs, work, optimizer", [
+    ("optimizer", "null", "local_steps=20", "sgd(lr=0.1), schedule constant"),
+    ("local_data", "2", "local_epochs=2.0", "sgd(lr=0.1), schedule constant; not passed to ported.client"),
+])
+def test_the_summary_presents_no_unused_setting_as_used(parameter, epochs, work, optimizer, tmp_path, capsys):
+    (tmp_path / "ported.py").write_text(f"def client(model, batches, {parameter}): ...\n")
+    (tmp_path / "conf.yml").write_text(
+        f"job_name: job\nmode: simulate\nallow: [ported]\nlog_path: {tmp_path}/logs\n"
+        f"job_conf: {{algorithm: {{fedavg: {{local_epochs: {epochs}}}}}, num_workers: 20, rounds: 1, model: mlp, dataset: digits,\n"
+        "  local_update: {_target_: ported.client}}\n"
+    )
+    assert check(tmp_path / "conf.yml") == 0
+    rows = dict(line.split(maxsplit=1) for line in capsys.readouterr().out.splitlines())
+    assert [each for each in rows["algorithm"].split(", ") if each.startswith("local_")] == [work]
+    assert rows["optimizer"] == optimizer
