@@ -273,6 +273,16 @@ def test_a_long_lived_connection_sends_the_agent_again_after_a_purge(purged: str
     assert host.run([host.python, "-I", host.agent, "look"], 60).json()["folders"] == {}
 
 
+def test_an_agent_whose_entry_point_has_truncated_bytecode_is_repaired(lab: Lab, tmp_path: Path) -> None:
+    there = lab.hosts[0]
+    host = connect(Address(there.address, sys.executable, str(tmp_path / "base"), lab.user, there.port, str(lab.key)))
+    command = [host.python, "-I", host.agent, "look"]
+    host.run(command, 60)
+    [cached] = Path(host.agent).glob("__pycache__/__main__.*.pyc")
+    cached.write_bytes(cached.read_bytes()[:100])
+    assert host.run(command, 60).json()["folders"] == {}
+
+
 def test_the_watcher_outlasts_a_purge_and_a_full_disk(lab: Lab, disk: Disk) -> None:  # noqa: F811
     job = jobs.submit(portable_spec(few(lab, 2), LONG, exp_path=str(disk.folder), recover={"every": "1s", "attempts": 1}))
     log, there = Path(job["run_dir"], "watcher.log"), disk.folder / "runs" / "job" / job["run_id"]

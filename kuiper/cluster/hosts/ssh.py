@@ -71,14 +71,24 @@ class SshHost:
             raise self._refused(f"cannot write {path}", done.err.encode())
         return True
 
+    def _repair_agent(self) -> bool:
+        """Repair an agent that was purged, or whose bytecode a full disk has truncated. Return True if it was."""
+        if self._send_agent():
+            return True
+        path = agent_folder(self._address)
+        # Without a command, the agent only prints its usage. Python exits with 1 if it cannot load the agent.
+        if self._run([self.python, "-I", path], INSTALL_TIMEOUT, None).code != 1:
+            return False
+        return not self.run(["rm", "-rf", f"{path}/__pycache__"], INSTALL_TIMEOUT).code
+
     def reach(self) -> None:
         with self._shells.use():
             pass
 
     def run(self, argv: Sequence[str], timeout: float, env: Mapping[str, str] | None = None) -> Result:
         done = self._run(argv, timeout, env)
-        if done.code and list(argv[1:3]) == ["-I", agent_folder(self._address)] and self._send_agent():
-            return self._run(argv, timeout, env)  # A purge had removed the agent since it was last checked.
+        if done.code and list(argv[1:3]) == ["-I", agent_folder(self._address)] and self._repair_agent():
+            return self._run(argv, timeout, env)
         return done
 
     def _run(self, argv: Sequence[str], timeout: float, env: Mapping[str, str] | None) -> Result:
