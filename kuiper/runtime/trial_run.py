@@ -29,18 +29,25 @@ ROUND_SECONDS = 20.0
 
 @contextmanager
 def compute_limit(seconds: float) -> Iterator[None]:
-    """Make every forward pass raise TimeoutError once so much CPU time has passed since the first one.
+    """End the block with a TimeoutError at a forward pass, once so much CPU time has passed since the first one.
 
     Unlike a timer's signal, this cannot interrupt an import or a compilation.
     """
-    first = cache(time.process_time)
+    first, has_expired = cache(time.process_time), False
+    message = f"the trial has used its {seconds:g} s of CPU time"
 
     def check(module: torch.nn.Module, inputs: Any) -> None:
-        if first() + seconds <= time.process_time():
-            raise TimeoutError(f"the trial has used its {seconds:g} s of CPU time")
+        nonlocal has_expired
+        if has_expired := first() + seconds <= time.process_time():
+            raise TimeoutError(message)
 
-    with torch.nn.modules.module.register_module_forward_pre_hook(check):
-        yield
+    try:
+        with torch.nn.modules.module.register_module_forward_pre_hook(check):
+            yield
+    except Exception as error:
+        if has_expired:  # Code in between may have wrapped the error, such as the reader of a dataset with transforms.
+            raise TimeoutError(message) from error
+        raise
 
 
 def first_round(config: Mapping[str, Any]) -> dict[str, int]:
