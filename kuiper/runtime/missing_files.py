@@ -14,8 +14,15 @@ _QUOTED = re.compile(r"""["'](\.\.?/[^"'{%]+)""")
 
 def missing_file_remedy(error: BaseException | None) -> str:
     """Return the remedy if an exception in the user's code concerns a relative path that has no files; else ""."""
-    path = _missing_path(error) if error and own_frames(error) else ""
-    return path and (
+    if not (error and own_frames(error) and (path := _missing_path(error))):
+        return ""
+    files = (Path(frame.f_code.co_filename) for frame, _ in traceback.walk_tb(error.__traceback__))
+    if module := next((file for file in files if is_own(file) and (file.parent / path).is_file()), None):
+        return (
+            f"{path} is beside {module.name}, which is not in the job's working directory. "
+            f"In {module.name}, write `pathlib.Path(__file__).parent / {path!r}`"
+        )
+    return (
         f"a submitted job's working directory is a copy of your code (here {os.getcwd()}), which lacks {path}. "
         "Pass the path as an argument in the spec, such as `root: ./data`, or use an absolute one. "
         "`data:` copies a folder to other hosts"

@@ -104,6 +104,19 @@ def test_a_build_misses_the_files_that_the_job_misses_and_the_remedy_works(line,
         assert manager(*command.split(), "-o", "dataset.root=./data").returncode == 0
 
 
+@pytest.mark.parametrize("command", ["check conf.yml --simulate --build", SIMULATE])
+def test_the_remedy_for_a_file_beside_the_module_works(command, tmp_path):
+    Path("settings.json").write_text("{}")
+    Path("mine.py").write_text(LOADER.format(line="open('settings.json').close()"))
+    write_spec(tmp_path, "conf", CONF, 0, allow=["mine"])
+    failed = manager(*command.split())
+    text = " ".join((failed.stdout + failed.stderr).split())
+    offered = "pathlib.Path(__file__).parent / 'settings.json'"
+    assert failed.returncode and offered in text and "lacks" not in text
+    Path("mine.py").write_text(LOADER.format(line=f"open({offered}).close()"))
+    assert manager(*command.split()).returncode == 0
+
+
 @pytest.mark.parametrize(("module", "limit", "is_copied"), [("", 1 << 20, False), ("__file__", 1 << 20, True), ("__file__", 1000, False)])
 def test_the_dataset_is_copied_only_for_code_that_could_read_the_copy(module, limit, is_copied, tmp_path, monkeypatch):
     monkeypatch.setattr(own_modules, "MAX_BYTES", limit)
