@@ -14,7 +14,7 @@ from kuiper.cluster.prepare.compose import spec_hash
 from kuiper.config import compose
 from kuiper.config.load import load
 from kuiper.record.checkpoints import CheckpointManager
-from kuiper.runtime import checkpoint_timer
+from kuiper.runtime import checkpoint_policy, checkpoint_timer
 from tests.support import forked
 from tests.support.faults import wait_for
 from tests.support.jobs import events, gate_at, manager, only, own_choice, trajectory, write_spec
@@ -100,7 +100,8 @@ def test_a_checkpoint_that_cannot_be_written_changes_nothing(
     obstacle: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
     config = compose.compose(load(write_spec(tmp_path, "job", JOBS["momentum"], 0), simulate=True), True, "run")
-    config["job"]["default_checkpoints"] = 0.01
+    config["job"]["default_checkpoints"] = 1e-9
+    monkeypatch.setattr(checkpoint_policy, "SHARE", 1e9)  # A checkpoint is due after every step, however short.
     (folder := tmp_path / "run" / "ps").mkdir(parents=True)
     if obstacle == "MB free":
         monkeypatch.setattr(checkpoint_timer, "shutil", SimpleNamespace(disk_usage=lambda _: SimpleNamespace(free=50_000)))

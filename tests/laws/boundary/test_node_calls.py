@@ -89,9 +89,10 @@ def test_a_copy_of_a_recurrent_model_resumes(tmp_path):
 
 
 @pytest.mark.parametrize("name", ["PreviousModel", "PreviousWithNewLayer", *LOST])
-def test_default_checkpoints_that_could_not_be_resumed_are_skipped(name, tmp_path):
+def test_default_checkpoints_that_could_not_be_resumed_are_skipped(name, tmp_path, monkeypatch):
     config = configure(tmp_path, {"local_update": own(name), "checkpoint_interval": None})
-    config["job"]["default_checkpoints"] = 0.001
+    config["job"]["default_checkpoints"] = 1e-9
+    monkeypatch.setattr("kuiper.runtime.checkpoint_policy.SHARE", 1e9)  # A checkpoint is due after every round.
     skipped = run_config(config, tmp_path) / "ps" / "skipped_checkpoint.json"
     assert (skipped.exists() and "local_update.previous" in skipped.read_text()) == (name in LOST)
 
