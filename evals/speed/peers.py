@@ -56,10 +56,11 @@ def play(name: str, python: str | None, rounds: int) -> dict[str, tuple[float, f
     """Return the median seconds of a round, and the processor's seconds of the mean one, of each contender."""
     with tempfile.TemporaryDirectory() as folder, ExitStack() as stack:
         contenders: dict[str, tuple[Contender, int]] = {}
-        kuiper, _ = ours(name, "auto", rounds + WARM_UP, Path(folder))
+        # The default pool would count the turns of the other contenders as load, and leave a core to them.
+        kuiper, _ = ours(name, CORES, rounds + WARM_UP, Path(folder))
         stack.callback(kuiper.end)
         stack.callback(lambda: print(file=kuiper.go, flush=True))
-        contenders["kuiper"] = kuiper, pid_of(Path(folder) / "speed-auto")
+        contenders["kuiper"] = kuiper, pid_of(Path(folder) / f"speed-{CORES}")
         by_itself = by_hand(name, 1)
         stack.callback(by_itself.end)
         contenders[BY_HAND] = by_itself, by_itself.process.pid
