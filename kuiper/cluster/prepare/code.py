@@ -32,7 +32,13 @@ from kuiper.cluster.hosts.connect import connect
 from kuiper.cluster.hosts.host import Host
 from kuiper.cluster.hosts.parallel import in_parallel
 from kuiper.cluster.paths import absolute
-from kuiper.cluster.prepare.own_modules import dataset_files, own_files, path_module_files, possible_code
+from kuiper.cluster.prepare.own_modules import (
+    dataset_files,
+    files_named_by,
+    own_files,
+    path_module_files,
+    possible_code,
+)
 from kuiper.errors import HostError, KuiperError, SpecError
 from kuiper.files.user_paths import expanded
 from kuiper.identity.code_digest import MANIFEST, contents_of, digest_of, file_digest
@@ -262,10 +268,12 @@ def pack(
     """
     files = dict(_package_files(PACKAGE, "kuiper"))
     files |= weights or {}
-    paths = path_module_files(beside, allow) if beside else {}
-    files |= paths
+    paths: dict[str, Path] = {}
     if beside is not None:
-        files |= {f"{SPEC}/{name}": path for name, path in own_files(beside, allow, [*excluded, PACKAGE]).items()}
+        paths = path_module_files(beside, allow)
+        own = own_files(beside, allow, [*excluded, PACKAGE])
+        paths = files_named_by(paths.values(), beside, own) | paths
+        files |= paths | {f"{SPEC}/{name}": path for name, path in own.items()}
     is_installed = not {"site-packages", "dist-packages"}.isdisjoint(PACKAGE.parts)  # perhaps in the user's checkout
     git = None if is_installed else state(PACKAGE)
     return Snapshot({name: files[name].read_bytes() for name in sorted(files)}, beside, git, paths=paths)

@@ -192,6 +192,16 @@ def path_module_files(folder: Path, allow: Sequence[str]) -> dict[str, Path]:
     return found
 
 
+def files_named_by(modules: Iterable[Path], folder: Path, own: Mapping[str, Path]) -> dict[str, Path]:
+    """Select the files of `own` that are named by those of some modules that lie directly in the spec's folder.
+
+    If that folder is on PYTHONPATH, its modules run from beside the package, and look for their files there.
+    """
+    direct = (path for path in modules if path.suffix == ".py" and path.parent.resolve() == folder.resolve())
+    named = {name for path in direct for name in file_names_in(path)}
+    return {name: path for name, path in own.items() if path.name in named and path.suffix not in SUFFIXES}
+
+
 def locate(name: str) -> Path | None:
     """Find the folder of a package or the file of a module that is copied from the path of this process."""
     location = module_location(name)

@@ -117,6 +117,17 @@ def test_the_remedy_for_a_file_beside_the_module_works(command, tmp_path):
     assert manager(*command.split()).returncode == 0
 
 
+def test_a_module_finds_files_below_its_folder_if_that_is_on_pythonpath(tmp_path, monkeypatch):
+    Path("conf").mkdir()
+    Path("conf/width.txt").write_text("8")
+    Path("mine.py").write_text(LOADER.format(line="assert (pathlib.Path(__file__).parent / 'conf' / 'width.txt').read_text() == '8'"))
+    write_spec(tmp_path, "conf", CONF, 0, allow=["mine"])
+    monkeypatch.setenv("PYTHONPATH", ".")
+    monkeypatch.syspath_prepend(tmp_path)
+    done = manager(*SIMULATE.split())
+    assert done.returncode == 0, done.stdout + done.stderr
+
+
 @pytest.mark.parametrize(("module", "limit", "is_copied"), [("", 1 << 20, False), ("__file__", 1 << 20, True), ("__file__", 1000, False)])
 def test_the_dataset_is_copied_only_for_code_that_could_read_the_copy(module, limit, is_copied, tmp_path, monkeypatch):
     monkeypatch.setattr(own_modules, "MAX_BYTES", limit)
