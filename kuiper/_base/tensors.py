@@ -17,6 +17,12 @@ def named_tensors(module: nn.Module) -> dict[str, Tensor]:
     return {**dict(module.named_parameters()), **dict(module.named_buffers())}
 
 
+def in_eval_mode(module: nn.Module) -> nn.Module:
+    """Put a module in eval mode and return it. `eval()` returns None if an override of `train` does."""
+    module.eval()
+    return module
+
+
 def owner(module: nn.Module, name: str) -> tuple[Any, str]:
     """Return the layer that holds a tensor, and the tensor's attribute name in that layer."""
     path, _, attribute = name.rpartition(".")

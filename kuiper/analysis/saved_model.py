@@ -14,6 +14,7 @@ from typing import Any
 import torch
 from safetensors import SafetensorError
 
+from kuiper._base.tensors import in_eval_mode
 from kuiper.config.artifact_manifest import REMOTE_CODE
 from kuiper.config.instantiate import call, factory
 from kuiper.config.targets import mentioned
@@ -86,8 +87,7 @@ def load(folder: str | Path, allow: Sequence[str] = ()) -> torch.nn.Module:
         restore(module, load_state(folder / WEIGHTS))
     except Exception as error:  # safetensors' own is nothing more special
         raise damaged(folder / WEIGHTS, str(error).partition("\n")[0]) from error
-    built: torch.nn.Module = module.eval()
-    return built
+    return in_eval_mode(module)
 
 
 def _check_age(folder: Path, about: Mapping[str, Any]) -> None:

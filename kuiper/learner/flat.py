@@ -16,7 +16,7 @@ from torch.utils._pytree import tree_flatten, tree_map_only, tree_unflatten
 from kuiper import random
 from kuiper._base.kernel_settings import exact_kernels
 from kuiper._base.memory.pieces import Sink, is_aligned
-from kuiper._base.tensors import DerivedWeights, named_tensors, owner
+from kuiper._base.tensors import DerivedWeights, in_eval_mode, named_tensors, owner
 from kuiper._base.user_code import trial_calls
 from kuiper.aggregation.kernels.layouts import has_kernel
 from kuiper.boundary.guard import FrozenGuard
@@ -187,14 +187,14 @@ class FlatModel:
         if any(map(is_lazy, named_tensors(self.module).values())):
             with torch.no_grad():  # Lazy layers draw their weights now: on the CPU, like all others.
                 forward = call_module if key else self.task.forward
-                forward(self.module.cpu().eval(), to_device(inputs, "cpu"))
+                forward(in_eval_mode(self.module.cpu()), to_device(inputs, "cpu"))
             self.module.to(device)
             self._modes.apply()
 
         self.step.bind(self.module, classes, watch=not buffers)
         if key:
             with torch.no_grad(), eager(), recording_calls(self.module, [], self.forward_calls):
-                self.task.check(self.task.forward(self.module.eval(), inputs), targets, classes)
+                self.task.check(self.task.forward(in_eval_mode(self.module), inputs), targets, classes)
             self._modes.apply()
 
         recording = recording_calls(self.module, self.calls, self.forward_calls)

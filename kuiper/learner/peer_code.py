@@ -14,6 +14,7 @@ from torch import Tensor, nn
 
 from kuiper import random
 from kuiper._base.score.names import NUMBERS
+from kuiper._base.tensors import in_eval_mode
 from kuiper.boundary.calling import UserFunction
 from kuiper.boundary.functions import PEER_UPDATE
 from kuiper.boundary.kinds import Message
@@ -98,7 +99,7 @@ class PeerCode:
             no_batches = RoundBatches(lambda: iter(()), 0, 0, tuple)
             meter = WorkMeter(no_batches, "local_data" in self.function.takes)
             with calls.updating(), torch.enable_grad(), loading, meter.watching():
-                result = self.function.call(model.module.eval(), neighbours, **arguments)
+                result = self.function.call(in_eval_mode(model.module), neighbours, **arguments)
             model.read_back(PEER_UPDATE)
         if meter.has_trained():
             model.step.tally.add({node: meter.trained({})})

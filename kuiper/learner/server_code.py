@@ -18,7 +18,7 @@ from torch.utils._pytree import tree_flatten
 
 from kuiper._base.memory.buffers import empty_like
 from kuiper._base.memory.pieces import spans
-from kuiper._base.tensors import DerivedWeights, is_persistent, named_tensors, owner, same_values
+from kuiper._base.tensors import DerivedWeights, in_eval_mode, is_persistent, named_tensors, owner, same_values
 from kuiper._base.user_code import trial_calls
 from kuiper.aggregation.kernels import layouts
 from kuiper.boundary.calling import UserFunction
@@ -428,7 +428,7 @@ class ServerCode:
         for name in self._model.trainable:
             tensors[name].requires_grad_(trains).grad = None
         DerivedWeights(module).recompute()
-        return module.eval()
+        return in_eval_mode(module)
 
     def _read_back(self, theta: Tensor) -> Tensor:
         """Return the shared values (d,) of the module, into which theta was loaded."""

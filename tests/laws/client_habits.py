@@ -23,6 +23,12 @@ class Net(nn.Module):
         return F.linear(hidden[:, : self.width], self.last.weight[:, : self.width], self.last.bias)
 
 
+class NetWithOwnTrain(Net):
+    def train(self, mode=True):
+        """Return nothing, like many overrides that freeze BatchNorm. `eval()` then returns None too."""
+        super().train(mode)
+
+
 def train(model, batches, optimizer=None, penalty=lambda x: 0):
     optimizer = optimizer or torch.optim.SGD(model.parameters(), 0.3)
     for x, y in batches:
@@ -174,6 +180,15 @@ class PreviousInEvalMode(PreviousModel):
     def __call__(self, model, batches, node):
         super().__call__(model, batches, node)
         self.previous.eval()
+
+
+def reading_global(model, batches, node, global_model):
+    assert not global_model.training
+    return width(model, batches, node)
+
+
+def reloading(model, clients):
+    model.load_state_dict(model.state_dict())
 
 
 def masked_mix(model, neighbours, node):

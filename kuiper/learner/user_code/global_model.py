@@ -7,7 +7,7 @@ from typing import Any
 
 from torch import Tensor, nn
 
-from kuiper._base.tensors import DerivedWeights, named_tensors, owner
+from kuiper._base.tensors import DerivedWeights, in_eval_mode, named_tensors, owner
 from kuiper.boundary.objects import Objects
 from kuiper.boundary.references import References
 from kuiper.boundary.sandbox import Flags, Snapshot
@@ -69,4 +69,4 @@ def frozen_copy(module: nn.Module, original: nn.Module | None = None) -> nn.Modu
     shared: dict[int, Any] = {id(each): each for each in parameters if not each.requires_grad}
     for layer in module.modules():  # deepcopy refuses computed tensors, such as the weight under weight_norm
         shared |= {id(one): one.detach() for one in vars(layer).values() if isinstance(one, Tensor) and one.grad_fn}
-    return copy.deepcopy(module, shared).requires_grad_(False).eval()
+    return in_eval_mode(copy.deepcopy(module, shared).requires_grad_(False))

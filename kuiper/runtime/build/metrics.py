@@ -23,6 +23,7 @@ from kuiper._base.score.names import (
     server_primary,
     task_primary,
 )
+from kuiper._base.tensors import in_eval_mode
 from kuiper._base.user_code import trial_calls
 from kuiper.boundary.calling import UserFunction
 from kuiper.boundary.objects import Objects
@@ -82,7 +83,7 @@ def lead_by_trial(model: FlatModel, batch: Batch, size: int, conf: Mapping[str, 
     batches = EvaluationBatches(lambda: iter([to_device(batch, model.theta.device)]), range(size), size)
     scores: dict[str, float] = {}
     with suppress(Exception), trial_calls(), torch.no_grad(), sandbox(model.module, EVALUATION_KEY):
-        scores = own.evaluated(model.module.eval(), batches)  # The first evaluation reports any error.
+        scores = own.evaluated(in_eval_mode(model.module), batches)  # The first evaluation reports any error.
     lacks_loss = not (conf["loss"] or any(is_from("loss", name) for name in (*scores, *own.metrics)))
     if of_server := server_score(model.task, conf):
         if of_server.name in scores:

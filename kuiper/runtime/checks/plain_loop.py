@@ -16,7 +16,7 @@ from torch.utils._pytree import tree_map_only
 
 from kuiper import random, registry
 from kuiper._base.kernel_settings import exact_kernels
-from kuiper._base.tensors import DerivedWeights, named_tensors
+from kuiper._base.tensors import DerivedWeights, in_eval_mode, named_tensors
 from kuiper.boundary.links import find_links, restore_links
 from kuiper.boundary.objects import Objects
 from kuiper.boundary.sandbox import Flags, sandbox
@@ -77,7 +77,7 @@ def plain_loop(
     if any(map(is_lazy, named_tensors(module).values())):
         flags = Flags(module)
         with torch.no_grad():
-            call_module(module.eval(), to_device(data.example[0], "cpu"))
+            call_module(in_eval_mode(module), to_device(data.example[0], "cpu"))
         flags.restore()
     module.to(batches.device)
     if builder.conf["precision"] != "float32":

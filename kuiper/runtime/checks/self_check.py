@@ -28,7 +28,7 @@ from torch import Tensor
 from kuiper import registry
 from kuiper._base.kernel_settings import exact_kernels
 from kuiper._base.memory.allocator import trim
-from kuiper._base.tensors import named_tensors
+from kuiper._base.tensors import in_eval_mode, named_tensors
 from kuiper._base.user_code import trial_calls
 from kuiper.attacks.adversary import Adversary
 from kuiper.boundary import functions
@@ -356,8 +356,8 @@ class _Trial:
         if model.step.facts.key or self._builder.conf["task"]["_targets_"] != "tokens":
             return
         [(inputs, targets)] = next(self._clean.walks(np.array([node]), range(1, 2)))
-        predictions = model.task.predictions_in
-        if has_unshifted_labels(lambda given: predictions(call_module(model.module.eval(), given)), inputs, targets):
+        predictions, module = model.task.predictions_in, in_eval_mode(model.module)
+        if has_unshifted_labels(lambda given: predictions(call_module(module, given)), inputs, targets):
             raise SpecError(
                 "the labels equal the input ids of a causal model, which would learn to copy its input",
                 "if the model shifts them itself, as those of Hugging Face do, write `train_step: model_loss`; "

@@ -81,6 +81,14 @@ def test_a_habit_equals_the_plain_loop_and_resumes(name, tmp_path, caplog):
         torch.testing.assert_close(weights(run_config(config, tmp_path, resume=True)), whole, rtol=0, atol=0)
 
 
+@pytest.mark.parametrize("conf", [
+    {"local_update": own("reading_global"), "server_update": own("reloading")}, PEERS | {"local_update": own("width")},
+], ids=["server", "peers"])
+def test_the_result_of_a_models_train_method_is_not_used(conf, tmp_path):
+    run_dir = run(tmp_path, conf | {"model": own("NetWithOwnTrain")})
+    assert last_loss(run_dir) == expected_loss("width", peers="peer_update" in conf)
+
+
 def test_a_copy_of_a_recurrent_model_resumes(tmp_path):
     config = configure(tmp_path, {"local_update": own("PreviousModel"), "model": own("Recurrent")})
     whole = weights(run_config(config, tmp_path))
