@@ -24,7 +24,7 @@ TABLE = {
     "cli": Layer(
         "Commands",
         "agent analysis api.in_process api.sweep artifact cluster config data.datasets.download display files "
-        "record.perf registry results selection spec topology",
+        "kinds record.perf registry results selection spec topology",
     ),
     "api": Layer(
         "The commands as Python functions; a simulation in the calling process",
@@ -45,7 +45,11 @@ TABLE = {
         "cluster.prepare.edits config.bounds.metrics results spec.attack_search spec.study spec.validation "
         "config.local_work topology",
     ),
-    "cluster": Layer("Starts, watches and stops jobs", "agent config files identity registry results spec"),
+    "cluster": Layer("Starts, watches and stops jobs", "agent config files identity kinds registry results spec"),
+    "kinds": Layer(
+        "The manager's questions about a job, answered for training jobs and for scripts",
+        "agent config files registry results spec",
+    ),
     "config": Layer("Composition with Hydra, and checks", "files privacy.accountant registry results spec topology"),
     "spec": Layer("The spec as written", "files registry results"),
     "run warm": Layer(

@@ -18,9 +18,9 @@ import tempfile
 from pathlib import Path
 
 from evals.machine import measured_with
-from kuiper.cluster.prepare.run_files import KEEP_MEMORY
 from kuiper.config.compose import compose
 from kuiper.config.load import load
+from kuiper.kinds.training import KEEP_MEMORY
 
 RESULT = Path(__file__).with_suffix(".md")
 HIDDEN = 5700

@@ -24,6 +24,7 @@ from kuiper.cluster.runs.project import Project
 from kuiper.cluster.runs.saved_step import saved_step
 from kuiper.cluster.runs.start import end_defunct, rollback_on_failure, start_all
 from kuiper.cluster.runs.states import State
+from kuiper.kinds import kind_of
 from kuiper.results.early_end import HELD
 from kuiper.results.wandb_trial import Trial
 from kuiper.spec.hostnames import LOCAL
@@ -122,12 +123,12 @@ def _space_warnings(
 ) -> Iterator[str]:
     """Compare built-in models with the disks of their servers. The size of any other is known once its job starts."""
     from kuiper.config.bounds.saved_model import kept_model, space_warning
-    from kuiper.config.memory.sizes import FLOAT, sizes_of
+    from kuiper.config.memory.sizes import FLOAT
 
     needed = Counter[str]()
     for job, config in zip(jobs, configs, strict=True):
-        if kept_model(config) != "none":
-            needed[job.processes[0].host] += FLOAT * (sizes_of(config["conf"]).parameters or 0)
+        if kept_model(config) != "none" and (sizes := kind_of(config).sizes):
+            needed[job.processes[0].host] += FLOAT * (sizes.parameters or 0)
     for name, size in needed.items():
         if name == LOCAL:
             yield space_warning(size, str(jobs[0].paths.log_path), shutil.disk_usage(jobs[0].run_dir).free)

@@ -4,20 +4,20 @@ from contextlib import contextmanager
 from unittest.mock import patch
 
 from kuiper.cluster import submit
-from kuiper.cluster.prepare import attempt, run_files
 from kuiper.cluster.progress import silent
+from kuiper.kinds import training
 
 
 @contextmanager
-def stand_ins(configure, argv=run_files.process_argv):
+def stand_ins(configure, argv=training.process_argv):
     """Let `submit` take each job's configuration from `configure(spec of the job)`, and each command from `argv`."""
-    with (patch.object(run_files, "process_argv", argv), patch.object(attempt, "process_argv", argv),
+    with (patch.object(training, "process_argv", argv),
           patch.object(submit, "composed", lambda spec, *_: [(one, configure(one)) for one in spec.each()]),
           patch.object(submit, "_space_warnings", lambda *_: []),
           patch.object(submit, "check_memory", lambda *_: [])):  # the configuration may have no model
         yield
 
 
-def launch(spec, configure, progress=silent, argv=run_files.process_argv):
+def launch(spec, configure, progress=silent, argv=training.process_argv):
     with stand_ins(configure, argv):
         return submit.submit(spec, progress=progress)

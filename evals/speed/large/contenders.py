@@ -15,7 +15,7 @@ from typing import Any
 
 import yaml
 
-from kuiper.cluster.prepare.run_files import KEEP_MEMORY
+from kuiper.kinds.training import KEEP_MEMORY
 
 HERE = Path(__file__).parent
 MODULES = [HERE / f"{name}.py" for name in ("gate", "noise", "user_steps", "fedkd", "clusters", "without")]

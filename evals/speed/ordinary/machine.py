@@ -27,7 +27,7 @@ import psutil
 
 from evals.machine import measured_with
 from evals.speed.ordinary.jobs import Job, job_conf
-from kuiper.cluster.prepare.run_files import KEEP_MEMORY
+from kuiper.kinds.training import KEEP_MEMORY
 
 ROOT, CORES = Path(__file__).parents[3], len(os.sched_getaffinity(0))
 ENVIRONMENT = {name: value for name, value in os.environ.items() if not name.endswith("_NUM_THREADS")}

@@ -31,6 +31,7 @@ from kuiper.cluster.launchers.slurm_commands import (
     slurm_name,
 )
 from kuiper.errors import HostError
+from kuiper.kinds import kind_of
 from kuiper.results.wandb_run import KEY as WANDB_KEY
 
 WARNING = 90
@@ -203,7 +204,7 @@ def script(config: Mapping[str, Any], python: str, agent: str, folders: Sequence
     job = config["job"]
     chosen = job["launcher"]["slurm"]
     has_gpus = chosen.get("gpus") and job["mode"] == "cluster"
-    is_collective = config["conf"]["transport"] == "collective"
+    is_collective = kind_of(config).is_collective
     in_group = is_collective and config["processes"][0].get("role", SERVER) == SERVER
     tasks = chosen["workers"] if has_gpus and not in_group else len(folders)
     log = PurePosixPath(folders[0]).with_name("slurm.log")

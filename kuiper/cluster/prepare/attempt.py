@@ -18,7 +18,6 @@ from kuiper.cluster.prepare.hosts import PreparedHost
 from kuiper.cluster.prepare.run_files import (
     File,
     agent_orders,
-    process_argv,
     process_files,
     run_files,
     server_endpoint,
@@ -27,6 +26,8 @@ from kuiper.cluster.prepare.run_files import (
 from kuiper.cluster.runs.description import describe
 from kuiper.cluster.runs.ledger import Job
 from kuiper.cluster.runs.relocation import recorded_spec
+from kuiper.kinds import kind_of
+from kuiper.kinds.base import JobKind
 from kuiper.spec import source
 from kuiper.spec.hostnames import LOCAL
 from kuiper.spec.placement import PlacedProcess
@@ -59,7 +60,8 @@ def attempt_files(
         resumes: the processes continue from their checkpoints.
         keep_warm: see `Order`. An attempt never inherits it from an earlier one.
     """
-    placed = {process.name: _placed(orders[process.name], job, process, resumes) for process in job.processes}
+    kind = kind_of(config)
+    placed = {process.name: _placed(orders[process.name], kind, job, process, resumes) for process in job.processes}
     for order in placed.values():
         order.pop("keep_warm", None)
         if keep_warm and order.get("warm"):
@@ -78,10 +80,11 @@ def attempt_files(
     return [*shared, *process_files(job, config, placed, secrets)]
 
 
-def _placed(order: Order, job: Job, process: PlacedProcess, resumes: bool) -> Order:
-    command = process_argv(replace(process, python=order["argv"][0]), job.at(process).folder.parent)
+def _placed(order: Order, kind: JobKind, job: Job, process: PlacedProcess, resumes: bool) -> Order:
+    command = kind.command(replace(process, python=order["argv"][0]), order["cwd"], job.at(process).folder.parent)
     server = order.get("server") and server_endpoint(job, process)  # the code of 0.1.0 cannot use it
-    return {**order, "run_id": job.run_id, "argv": [*command, RESUME] if resumes else command, "server": server}
+    argv = [*command, RESUME] if resumes else command
+    return kind.order({**order, "run_id": job.run_id, "argv": argv, "server": server})
 
 
 def job_files(

@@ -16,13 +16,14 @@ from kuiper.agent.protocol import Survey
 from kuiper.agent.survey import gpus, memory_limit, torch_cuda, torch_installed
 from kuiper.cluster.hosts.connect import connect
 from kuiper.cluster.launchers.choice import request_of
-from kuiper.cluster.prepare.preflight import location_of
 from kuiper.cluster.prepare.trial_build import SOON, build_once
 from kuiper.config.bounds.state_size import state_size
 from kuiper.config.memory.peaks import Peak, largest_part, peaks, together
-from kuiper.config.memory.sizes import Sizes, sizes_of
+from kuiper.config.memory.sizes import Sizes
 from kuiper.errors import HostError, SpecError
 from kuiper.identity.gpus import MASK, preferred_gpu
+from kuiper.kinds import kind_of
+from kuiper.kinds.training.data_files import location_of
 from kuiper.spec.address import Address
 from kuiper.spec.hostnames import LOCAL
 from kuiper.spec.schema import InvalidSpec, Problem
@@ -124,7 +125,8 @@ def check_memory(
         return []
     warnings, built = [], dict[str, Sizes]()
     for one, config in zip(spec.each(), configs, strict=False):
-        sizes = measured or sizes_of(config["conf"])
+        if (sizes := measured or kind_of(config).sizes) is None:
+            continue
         if sizes.parameters is None and not _overridden():
             sizes = _built_if_needed(one, config, capacities, sizes, built)
         if demand := _worst(one, config, capacities, sizes):

@@ -3,15 +3,12 @@
 from __future__ import annotations
 
 import json
-import os
-import platform
 from collections.abc import Mapping, Sequence
 from dataclasses import asdict, dataclass, field, replace
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
 from kuiper import registry
-from kuiper._base.roles import WORKER
 from kuiper.agent import timeouts
 from kuiper.agent.protocol import Listen, Order
 from kuiper.cluster.hosts.agent import agent_folder
@@ -27,6 +24,7 @@ from kuiper.cluster.progress import Progress
 from kuiper.cluster.runs.ledger import Job
 from kuiper.compat import formats
 from kuiper.errors import FINAL
+from kuiper.kinds import kind_of
 from kuiper.spec.address import Address
 from kuiper.spec.hostnames import LOCAL
 from kuiper.spec.placement import PlacedProcess
@@ -37,10 +35,6 @@ if TYPE_CHECKING:
 
 YEAR = 365 * 86400.0
 LOOPBACK = "127.0.0.1"
-KEEP_MEMORY = {  # bytes; else glibc returns activations to the kernel after each step and faults them in again
-    "MALLOC_MMAP_THRESHOLD_": str(16 << 20),
-    "MALLOC_TRIM_THRESHOLD_": str(256 << 20),
-}
 PRIVATE = 0o600
 HANG_SECONDS, HANG_FACTOR = 600.0, 10.0
 WARM = "kuiper.warm"
@@ -200,7 +194,7 @@ def _certificates(
 
     They are valid as long as the job may run, or a year if it has no limit or is queued.
     """
-    if config["job"]["mode"] == "simulate" or config["conf"]["security"] != "tls":
+    if not kind_of(config).needs_certificates:
         return {}
     from kuiper.identity.certificates import issue  # brings cryptography, which other verbs do without
 
@@ -225,24 +219,8 @@ def agent_order(
     duration = spec.limits.duration
     if duration is not None and process.rank:  # it may start long before the server does
         duration += job.position * (duration + spec.limits.grace)
-    threads = str(config["conf"]["threads"])
-    env = {
-        "OMP_NUM_THREADS": threads, "MKL_NUM_THREADS": threads, "OPENBLAS_NUM_THREADS": threads,
-        "GOMP_SPINCOUNT": "0", "OMP_WAIT_POLICY": "passive", "PYTHONUNBUFFERED": "1",
-        # Large tensors in huge pages: a killed process closes its sockets only once its memory is freed, and
-        # that takes 100 ms a GB in small ones.
-        "THP_MEM_ALLOC_ENABLE": "1",
-        "PYTHONDONTWRITEBYTECODE": "",  # or every process would compile the snapshot again
-        **KEEP_MEMORY,
-    }  # fmt: skip
-    if process.device == "cpu":  # other processes choose among the visible GPUs themselves
-        env["CUDA_VISIBLE_DEVICES"] = ""
-    if config["job"]["mode"] == "simulate":  # OpenMP would bind all processes of a pool or a study to the same core
-        env["OMP_PROC_BIND"] = "false"
-    # the same bits on every x86 processor, also if the submitter's is of another kind
-    if process.host != LOCAL or platform.machine() in ("x86_64", "AMD64"):
-        env["ATEN_CPU_CAPABILITY"] = os.environ.get("ATEN_CPU_CAPABILITY", "avx2")
-    env |= {"PYTHONPATH": str(prepared.code), "PYTHONSAFEPATH": "1"}
+    kind, code = kind_of(config), str(prepared.code)
+    env = kind.variables(process, code)
     on_own_machine = config["job"]["mode"] == "simulate" and process.host == LOCAL
     setup = guarded(spec.setup_commands, env) if on_own_machine else spec.setup_commands
     recovers = registry.recovers(config)
@@ -254,7 +232,7 @@ def agent_order(
         "run_id": job.run_id, "process": process.name,
         **turn(job, prepared, env),
         "listen": _listen(job, config, process, prepared.server_address), "server": server_endpoint(job, process),
-        "argv": process_argv(process, job.at(process).folder.parent), "env": env, "cwd": str(prepared.code),
+        "argv": kind.command(process, code, job.at(process).folder.parent), "env": env, "cwd": code,
         "setup_commands": setup, "choose_python": not (spec.python_of(process.host) or prepared.environment),
         "duration": duration, "grace": spec.limits.grace, "join_timeout": config["conf"]["join_timeout"],
         "default_grace": (spec.document.data.get("limits") or {}).get("grace") is None,
@@ -278,11 +256,6 @@ def _recovery(spec: Spec, config: Mapping[str, Any]) -> Order:
     return order
 
 
-def process_argv(process: PlacedProcess, run_dir: Path) -> list[str]:
-    """Return the command of the data plane: python -m kuiper.run <run_dir> <rank>."""
-    return [process.python, "-m", "kuiper.run", str(run_dir), str(process.rank)]
-
-
 def series_path(job: Job, prepared: PreparedHost) -> str:
     """Return the path of series.json on a host, for a job of several of a submit."""
     return f"{prepared.run_dir(Path(job.first))}/series.json"
@@ -302,7 +275,7 @@ def turn(job: Job, prepared: PreparedHost, env: Mapping[str, str]) -> Order:
 
 def _listen(job: Job, config: Mapping[str, Any], process: PlacedProcess, address: str = "") -> Listen | None:
     """Return the address at which a process listens: a server, or each peer of an algorithm without one."""
-    if len(job.processes) == 1 or (process.role == WORKER and registry.has_server(config["conf"]["algorithm"])):
+    if len(job.processes) == 1 or not kind_of(config).listens(process):
         return None
     local = all(host_run.address == Address(LOCAL) for host_run in job.host_runs)
     on_one_host = len(job.host_runs) == 1 and not job.scheduled  # it may not know its own alias

@@ -14,10 +14,10 @@ from typing import TYPE_CHECKING, Any
 
 from kuiper.agent.protocol import OVERDUE, SETUP_FAILED
 from kuiper.cluster.prepare.code import PACKAGE, SPEC, snapshot_of
-from kuiper.cluster.prepare.preflight import location_of
 from kuiper.cluster.prepare.survey import ENDING, after_setup
 from kuiper.errors import SpecError
 from kuiper.identity.code_digest import NOT_THE_USERS
+from kuiper.kinds.training.data_files import location_of
 from kuiper.spec.hostnames import LOCAL
 from kuiper.spec.schema import InvalidSpec, Problem
 

@@ -7,7 +7,7 @@ from collections.abc import Mapping
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
-from kuiper.agent.inputs import MISSING, RECORD, SECONDS, UNKNOWN, fingerprint, sources
+from kuiper.agent.inputs import MISSING, RECORD, SECONDS, UNKNOWN, fingerprint
 from kuiper.agent.protocol import Fingerprint
 from kuiper.cluster.files import read_json
 from kuiper.cluster.hosts.connect import connect
@@ -18,6 +18,7 @@ from kuiper.cluster.prepare.survey import SETUP_TIMEOUT, ask_after_setup
 from kuiper.cluster.runs.ledger import Job, PlacedProcess
 from kuiper.errors import HostError
 from kuiper.files.user_paths import DEFAULT_ROOT
+from kuiper.kinds import kind_of
 from kuiper.spec.address import Address
 from kuiper.spec.hostnames import LOCAL
 
@@ -47,7 +48,7 @@ class InputFiles:
 
     def changes(self, job: Job, config: Mapping[str, Any]) -> dict[str, str]:
         """Return {file: CHANGED, NOT_FOUND or UNCHECKED} for an earlier run of the job that `config` describes."""
-        named, found = sources(config["conf"]), {}
+        named, found = kind_of(config).inputs, {}
 
         def compare(process: PlacedProcess) -> None:
             address = job.host_run(process).address

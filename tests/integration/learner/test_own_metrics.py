@@ -19,13 +19,13 @@ from kuiper.analysis.runs import load_runs
 from kuiper.analysis.study import Runs
 from kuiper.analysis.time_to_accuracy import time_to_accuracy
 from kuiper.analysis.tuning import choose
-from kuiper.cluster.prepare.compose import _refuse_blind_choice
 from kuiper.config.compose import compose, dump, problems
 from kuiper.config.load import load
 from kuiper.data import Dataset
 from kuiper.data.class_labels import with_class_labels
 from kuiper.display.output import evaluation_text
 from kuiper.errors import SpecError
+from kuiper.kinds.training.criterion import refuse_blind_choice
 from kuiper.record.perf import load_perf
 from kuiper.record.trackers.points import PointReader
 from kuiper.runtime.build import Builder
@@ -132,7 +132,7 @@ def test_a_study_is_tuned_by_any_metric(tmp_path):
     assert spec(tmp_path, study=study, primary_metric="h", **conf).study.tune["by"] == "validation_h"
     study["tune"]["by"] = "accuracy"
     with pytest.raises(SpecError, match="neither the task nor"):
-        _refuse_blind_choice(spec(tmp_path, study=study), [configure(tmp_path)])
+        refuse_blind_choice(spec(tmp_path, study=study), [configure(tmp_path)])
 
 
 def test_runs_are_labelled_by_the_argument_in_which_a_metric_differs(tmp_path):

@@ -6,10 +6,10 @@ import time
 from dataclasses import replace
 from pathlib import Path
 
-from kuiper.cluster.prepare.run_files import process_argv
 from kuiper.cluster.runs import watch
 from kuiper.config.compose import compose
 from kuiper.config.load import load
+from kuiper.kinds.training import process_argv
 from kuiper.spec.job import Spec
 from tests.support import fork_server
 from tests.support.jobs import events, follow, trajectory, write_spec

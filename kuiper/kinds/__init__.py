@@ -1,0 +1,14 @@
+"""The kinds of job. The manager learns what it needs to know about a job from `kind_of(config)`."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from typing import Any
+
+from kuiper.kinds.base import JobKind
+from kuiper.kinds.training import TrainingJob
+
+
+def kind_of(config: Mapping[str, Any]) -> JobKind:
+    """Return the job that a resolved configuration describes."""
+    return TrainingJob(config)

@@ -1,0 +1,106 @@
+"""The questions that the manager asks about a job."""
+
+from __future__ import annotations
+
+from abc import ABC, abstractmethod
+from collections.abc import Iterable, Mapping, Sequence
+from pathlib import Path
+from typing import TYPE_CHECKING, Any, ClassVar
+
+if TYPE_CHECKING:
+    from kuiper.agent.protocol import Order
+    from kuiper.config.memory.sizes import Sizes
+    from kuiper.spec.job import Spec
+    from kuiper.spec.placement import PlacedProcess
+    from kuiper.spec.problems import Problem
+
+Rows = list[tuple[str, str]]
+"""Labels and texts of the summary that `check` prints."""
+
+
+class JobKind(ABC):
+    """A job as the manager sees it.
+
+    Every kind has these keys in `conf`, and the manager reads them directly: seed, threads, device, tracker, stop_at,
+    patience, primary_metric, ports and join_timeout.
+
+    Attributes:
+        uses_engine: True if kuiper's engine trains the job. Only then does it have a model that kuiper can build,
+            checkpoints, and a need for torch on its hosts.
+    """
+
+    uses_engine: ClassVar[bool]
+
+    def __init__(self, config: Mapping[str, Any]) -> None:
+        self.config = config
+        self.conf: Mapping[str, Any] = config["conf"]
+
+    # What the job needs.
+
+    @property
+    @abstractmethod
+    def sizes(self) -> Sizes | None:
+        """The sizes from which its memory is estimated; None if there is no estimate."""
+
+    @property
+    @abstractmethod
+    def is_collective(self) -> bool:
+        """True if its processes may form a torch.distributed group, in which rank 0 needs a GPU too."""
+
+    @property
+    @abstractmethod
+    def needs_certificates(self) -> bool:
+        """True if its processes authenticate each other with TLS."""
+
+    @property
+    @abstractmethod
+    def inputs(self) -> dict[str, dict[str, Any]]:
+        """The data that it reads, in the form of `kuiper.agent.inputs.sources`."""
+
+    # How its processes start.
+
+    @abstractmethod
+    def listens(self, process: PlacedProcess) -> bool:
+        """Return True if a process of a job with several needs a port."""
+
+    @abstractmethod
+    def command(self, process: PlacedProcess, code: str, run_dir: Path) -> list[str]:
+        """Return the command of a process. `code` is the folder of the snapshot on its host."""
+
+    @abstractmethod
+    def variables(self, process: PlacedProcess, code: str) -> dict[str, str]:
+        """Return the environment variables that kuiper sets for a process."""
+
+    def order(self, common: Order) -> Order:
+        """Return the agent's order for one attempt of a process, given the entries that every job has."""
+        return common
+
+    # Checks before it starts.
+
+    @abstractmethod
+    def problems(self, spec: Spec) -> Iterable[Problem]:
+        """Check the files that it needs on this machine."""
+
+    @abstractmethod
+    def warnings(self, spec: Spec) -> Iterable[str]:
+        """Return warnings about its settings."""
+
+    @classmethod
+    @abstractmethod
+    def unused_settings(cls, spec: Spec, jobs: Sequence[tuple[Spec, dict[str, Any]]]) -> list[str]:
+        """Return a warning for each setting of a spec that none of its jobs uses."""
+
+    @classmethod
+    @abstractmethod
+    def check_criterion(cls, spec: Spec, configs: Sequence[Mapping[str, Any]]) -> None:
+        """Raise InvalidSpec if the jobs of a study do not record the metric by which it chooses values."""
+
+    # Its lines in `check`.
+
+    @abstractmethod
+    def rows(self, spec: Spec, built: Mapping[str, Any]) -> Rows:
+        """Describe the job. `built` is the result of a trial build, or empty."""
+
+    @abstractmethod
+    def compared_settings(self) -> dict[str, str]:
+        """Return its values by dotted key, from which `check` lists the differences within a study."""

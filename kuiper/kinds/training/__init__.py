@@ -1,0 +1,122 @@
+"""A job that kuiper's engine trains.
+
+Commands such as `status` import this module too, so the methods import what only a submit needs.
+"""
+
+from __future__ import annotations
+
+import os
+import platform
+from collections.abc import Iterable, Mapping, Sequence
+from pathlib import Path
+from typing import TYPE_CHECKING, Any
+
+from kuiper import registry
+from kuiper._base.roles import WORKER
+from kuiper.kinds.base import JobKind, Rows
+from kuiper.spec.hostnames import LOCAL
+
+if TYPE_CHECKING:
+    from kuiper.config.memory.sizes import Sizes
+    from kuiper.spec.job import Spec
+    from kuiper.spec.placement import PlacedProcess
+    from kuiper.spec.problems import Problem
+
+KEEP_MEMORY = {  # bytes; else glibc returns activations to the kernel after each step and faults them in again
+    "MALLOC_MMAP_THRESHOLD_": str(16 << 20),
+    "MALLOC_TRIM_THRESHOLD_": str(256 << 20),
+}
+
+
+def process_argv(process: PlacedProcess, run_dir: Path) -> list[str]:
+    """Return the command of the data plane: python -m kuiper.run <run_dir> <rank>."""
+    return [process.python, "-m", "kuiper.run", str(run_dir), str(process.rank)]
+
+
+class TrainingJob(JobKind):
+    """A job with an algorithm, a model and a dataset. Its processes run `kuiper.run`."""
+
+    uses_engine = True
+
+    @property
+    def sizes(self) -> Sizes:
+        from kuiper.config.memory.sizes import sizes_of
+
+        return sizes_of(self.conf)
+
+    @property
+    def is_collective(self) -> bool:
+        return bool(self.conf["transport"] == "collective")
+
+    @property
+    def needs_certificates(self) -> bool:
+        return bool(self.config["job"]["mode"] == "cluster" and self.conf["security"] == "tls")
+
+    @property
+    def inputs(self) -> dict[str, dict[str, Any]]:
+        from kuiper.agent.inputs import sources
+
+        return sources(self.conf)
+
+    def listens(self, process: PlacedProcess) -> bool:
+        return process.role != WORKER or not registry.has_server(self.conf["algorithm"])
+
+    def command(self, process: PlacedProcess, code: str, run_dir: Path) -> list[str]:
+        return process_argv(process, run_dir)
+
+    def variables(self, process: PlacedProcess, code: str) -> dict[str, str]:
+        threads = str(self.conf["threads"])
+        env = {
+            "OMP_NUM_THREADS": threads, "MKL_NUM_THREADS": threads, "OPENBLAS_NUM_THREADS": threads,
+            "GOMP_SPINCOUNT": "0", "OMP_WAIT_POLICY": "passive", "PYTHONUNBUFFERED": "1",
+            # Large tensors in huge pages: a killed process closes its sockets only once its memory is freed, and
+            # that takes 100 ms a GB in small ones.
+            "THP_MEM_ALLOC_ENABLE": "1",
+            "PYTHONDONTWRITEBYTECODE": "",  # or every process would compile the snapshot again
+            **KEEP_MEMORY,
+        }  # fmt: skip
+        if process.device == "cpu":  # other processes choose among the visible GPUs themselves
+            env["CUDA_VISIBLE_DEVICES"] = ""
+        if self.config["job"]["mode"] == "simulate":  # OpenMP would bind all processes of a pool or a study to one core
+            env["OMP_PROC_BIND"] = "false"
+        # the same bits on every x86 processor, also if the submitter's is of another kind
+        if process.host != LOCAL or platform.machine() in ("x86_64", "AMD64"):
+            env["ATEN_CPU_CAPABILITY"] = os.environ.get("ATEN_CPU_CAPABILITY", "avx2")
+        return env | {"PYTHONPATH": code, "PYTHONSAFEPATH": "1"}
+
+    def problems(self, spec: Spec) -> Iterable[Problem]:
+        from kuiper.kinds.training.data_files import file_problems
+
+        return file_problems(spec, self.config)
+
+    def warnings(self, spec: Spec) -> Iterable[str]:
+        from kuiper.config.bounds import peer_rounds
+        from kuiper.config.bounds.attack_share import share_warnings
+        from kuiper.config.warnings import warnings
+
+        conf = self.config["conf"]
+        return [*warnings(conf), *peer_rounds.warnings(spec, conf), *share_warnings(spec, self.config)]
+
+    @classmethod
+    def unused_settings(cls, spec: Spec, jobs: Sequence[tuple[Spec, dict[str, Any]]]) -> list[str]:
+        from kuiper.config.bounds.own_step import unused_optimizers
+        from kuiper.config.unused import unused_values
+
+        return [*unused_optimizers(jobs), *unused_values(spec, jobs)]
+
+    @classmethod
+    def check_criterion(cls, spec: Spec, configs: Sequence[Mapping[str, Any]]) -> None:
+        from kuiper.kinds.training.criterion import refuse_blind_choice
+
+        refuse_blind_choice(spec, configs)
+
+    def rows(self, spec: Spec, built: Mapping[str, Any]) -> Rows:
+        from kuiper.kinds.training.summary import summary_rows
+        from kuiper.results.settings import recorded
+
+        return summary_rows(dict(self.config), recorded(built), built.get("shape"), built.get("score"))
+
+    def compared_settings(self) -> dict[str, str]:
+        from kuiper.kinds.training.summary import compared_settings
+
+        return compared_settings(dict(self.config))
