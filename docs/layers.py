@@ -28,7 +28,7 @@ TABLE = {
     ),
     "api": Layer(
         "The commands as Python functions; a simulation in the calling process",
-        "agent analysis cluster config display files identity record.log record.perf record.trackers registry "
+        "agent analysis cluster config display files identity kinds record.log record.perf record.trackers registry "
         "results run runtime.process spec",
     ),
     "artifact": Layer(
@@ -45,17 +45,22 @@ TABLE = {
         "cluster.prepare.edits config.bounds.metrics results spec.attack_search spec.study spec.validation "
         "config.local_work topology",
     ),
-    "cluster": Layer("Starts, watches and stops jobs", "agent config files identity kinds registry results spec"),
+    "cluster": Layer(
+        "Starts, watches and stops jobs", "agent config files identity kinds registry results script spec"
+    ),
     "kinds": Layer(
         "The manager's questions about a job, answered for training jobs and for scripts",
-        "agent config files registry results spec",
+        "agent config files registry results script spec",
     ),
-    "config": Layer("Composition with Hydra, and checks", "files privacy.accountant registry results spec topology"),
+    "config": Layer(
+        "Composition with Hydra, and checks", "files privacy.accountant registry results script spec topology"
+    ),
     "spec": Layer("The spec as written", "files registry results"),
     "run warm": Layer(
         "Entry points: a job's process, and the process that study jobs are forked from",
         "agent data.kept files identity.used_files record results run runtime",
     ),
+    "script": Layer("Runs a user's command and reads its scores, without torch", "agent identity record results"),
     "runtime": Layer(
         "Builds, checks, runs and recovers a job",
         "agent algorithms config.bounds config.inferred config.instantiate config.sizes config.targets files identity "
@@ -87,7 +92,7 @@ TABLE = {
     "tasks": Layer("Losses and metrics", "data"),
     "topology": Layer("Graphs and mixing matrices", "files registry"),
     "identity": Layer(
-        "Digests of code and configurations; certificates", "results.corrections results.seed_references spec"
+        "Digests of code and configurations; certificates", "registry results.corrections results.seed_references spec"
     ),
     "registry": Layer("The table of choices", "files.yaml_text"),
     "results": Layer("Notes, caveats and other facts about runs", "files"),

@@ -133,7 +133,12 @@ def f_servers(conf: Mapping[str, Any]) -> int:
 
 def unit(conf: Mapping[str, Any]) -> str:
     """Return the name of an iteration of a resolved job: 'step' or 'round'."""
-    return "round" if conf.get("rounds") is not None else "step"
+    return "round" if conf.get("rounds") is not None or is_script(conf) else "step"
+
+
+def is_script(conf: Mapping[str, Any]) -> bool:
+    """Return True for the resolved job_conf of a script. A training job may have a user's group of that name."""
+    return "script" in conf and "algorithm" not in conf
 
 
 def is_federated(conf: Mapping[str, Any]) -> bool:

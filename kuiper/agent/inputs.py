@@ -110,6 +110,15 @@ def inputs_command(words: list[str]) -> int:
     return 0
 
 
+def which_command(words: list[str]) -> int:
+    """Run `which PROGRAM PYTHON`: print the program's `path`, or null. The folder of PYTHON comes first on PATH."""
+    import shutil  # slow to import, and rarely needed
+
+    folders = os.pathsep.join([os.path.dirname(words[1]), *os.get_exec_path()])
+    print(json.dumps({"path": shutil.which(words[0], path=folders)}))
+    return 0
+
+
 def first_missing(root: str, entry: str | Sequence[str]) -> str:
     """Return the first missing path of an entry, or its folder if that is missing too; "" if all exist."""
     for path in paths_of(entry):

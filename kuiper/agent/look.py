@@ -20,6 +20,7 @@ from .protocol import (
     INTERRUPTIONS,
     PRIVATE,
     RESUME_CHECK,
+    SCRIPT_STATE,
     SKIPPED,
     STOPPED_ELSEWHERE,
     UNRESUMABLE,
@@ -92,6 +93,8 @@ def _facts_of(folder: str, first_alive: Callable[[str], tuple[int, str] | None])
     }
     if proc and proc.get("attempt", 1) > 1 and has(folder, "training_perf"):  # rank 0, after a restart
         facts["resumed"] = last_resumed(os.path.join(folder, "metrics.jsonl"))
+    if script := read(folder, SCRIPT_STATE):
+        facts["script"] = script
     if interruptions := read(folder, INTERRUPTIONS):
         facts["interruptions"] = interruptions
     if agent_alive and agent.get("queued") and (waiting := read(folder, WAITING)):

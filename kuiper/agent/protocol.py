@@ -47,6 +47,7 @@ COMMANDS = {
     "copies": "copies:main",
     "datasets": "inputs:datasets_command",
     "inputs": "inputs:inputs_command",
+    "which": "inputs:which_command",
     "unpack": "copies:unpack_command",
     "refresh": "copies:refresh_command",
     "install": "__main__:install_command",
@@ -100,6 +101,7 @@ INTERRUPTIONS = "interruptions.json"  # of rank 0: why Slurm has ended each star
 NO_GPU = "waiting for a GPU"  # the beginning of that reason
 SKIPPED = "skipped_checkpoint.json"  # why the process has not written its last default checkpoint
 UNRESUMABLE = "unresumable.json"  # why the user's code could not continue from any checkpoint
+SCRIPT_STATE = "script.json"  # of a script job: the end of its output; on rank 0 also its patterns and their matches
 CHECKPOINT_PLAN = "checkpoint_plan.json"
 CHECKPOINTS = "checkpoint"  # a folder in that of a process
 STATE_FILES = "exit.json", "stop", "error.json", "proc.json", "heartbeat", "endpoint.json", "agent.lock", FINISHED
@@ -192,6 +194,7 @@ class Order(TypedDict, total=False):
     server: str | None  # the path of endpoint.json of a server on another host
     join_timeout: float  # seconds that a task of a batch scheduler waits for the server's agent
     requeued: list[Any]  # by a Slurm script: job id, newest checkpoint, and starts in a row that got no further
+    config: dict[str, Any]  # of a script job: config.yaml, since its process may have no PyYAML
     after: Any  # written only by 0.1.0
 
 
@@ -269,6 +272,7 @@ class _OptionalFacts(TypedDict, total=False):
     checkpoint_plan: CheckpointPlan
     checkpoint_times: dict[str, float]  # when each was written, by step
     disk_full: bool  # of a process that is not alive and has not succeeded
+    script: dict[str, Any]  # script.json
     resumed: str  # of rank 0 after a restart: the last `resumed` line of metrics.jsonl
 
 

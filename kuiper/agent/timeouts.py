@@ -13,6 +13,8 @@ SCALE = "KUIPER_TEST_TIME_SCALE"
 
 # Agents
 HEARTBEAT = 2.0
+SCRIPT_FOLLOWS = 10.0
+"""For the other scripts of a job to end after that of rank 0 has finished."""
 LEFTOVER_GRACE = 2.0
 """Between SIGTERM and SIGKILL for the processes that a job leaves behind."""
 SIGTERM_LAG = 1.0

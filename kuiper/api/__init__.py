@@ -189,12 +189,13 @@ def submit(spec: Spec, simulate: bool = False) -> Submitted:
     simulate = whole.mode == "simulate"
     await_cancelled(whole, trial)
     with guarded(whole, trial), cancelled_by_signals():
-        if whole.study is None:
+        if whole.study is None and not reuse.has_edited_scores(whole):
             jobs = submit_jobs(whole, simulate, _warn)
-        elif whole.study.search:
+        elif whole.study and whole.study.search:
             jobs = submit_search(whole, _warn)
         else:
             found = reuse.search(composed(whole, simulate))
+            reuse.apply_new_scores(found)
             left, reused = reuse.remaining(whole, found)
             if left is not None:
                 submit_rest(left, found, reused, _warn)

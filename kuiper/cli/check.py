@@ -77,6 +77,8 @@ def check(
         kind = kind_of(configs[0])
         notes += dict.fromkeys(line for each in configs for line in oversubscription(each))
         notes += dict.fromkeys(line for one, each in jobs if kind.uses_engine for line in nccl_hint(one, each))
+        if build:
+            kind.require_engine("build its model", "leave out --build; `kuiper run` starts the script")
         check_ports(configs[0], len(configs))
         capacities = known_capacities(spec, configs)
         memory = check_memory(spec, configs, capacities)

@@ -12,6 +12,7 @@ from kuiper.cli.options import AsJson, Checkpoints, JobOrSpec, Quiet, Verbose
 from kuiper.display.output import fail, note, print_json, short
 from kuiper.errors import KuiperError, PartlyDone, UsageError
 from kuiper.results.early_end import is_held
+from kuiper.results.notes import first_few
 
 if TYPE_CHECKING:
     from kuiper.artifact.archive import Artifact
@@ -103,6 +104,7 @@ def collect(
                     "files": [str(path) for path in each.files],
                     "bytes": each.bytes,
                     "failure": each.failure,
+                    **({"left": each.left} if each.left else {}),
                     "wandb_offline_runs": [str(run) for run in unsynced(one)],
                     **({"wandb_incomplete": True} if is_incomplete(one) else {}),
                 }
@@ -120,6 +122,8 @@ def collect(
             print(f"{one.job_name} {one.run_id}  {each.host}: {len(each.files)} files, {each.bytes} bytes")
         for one in jobs:
             print(f"  {short(one.run_dir)}")
+    if not (quiet or as_json) and (left := [f"{each.host}:{path}" for _, each in found for path in each.left]):
+        note(f"at most 50 MiB of a job's own files are copied; these stay on their hosts: {first_few(left)}")
     for line in () if quiet or as_json else sync_lines(jobs):
         print(line)
     if failures:

@@ -73,7 +73,7 @@ def plan(
     )
     reused: dict[str, str] = {}
     if spec.study or measure:
-        fit = not any(job["memory"]["refused"] for job in jobs)  # else measuring would run out of memory
+        fit = not any(job.get("memory", {}).get("refused") for job in jobs)  # else measuring would run out of memory
         needs, reused = _needs(spec, accept_code, measure and fit)
         jobs = [job | more for job, more in zip(jobs, needs, strict=True)]
     if as_json:
@@ -92,6 +92,7 @@ def plan(
     print("\n".join(_text(jobs[0], verbose)))
     if jobs[1:]:
         print(f"\nthe same for {len(jobs) - 1} more jobs, {jobs[0]['at_once']} at a time on a host")
+    if jobs[1:] and "memory" in jobs[0]:
         largest = max(jobs, key=lambda job: sum(host["bytes"] for host in job["memory"]["hosts"]))
         if largest["memory"]["processes"] != jobs[0]["memory"]["processes"]:
             print(f"\n{largest['job_name']} needs the most memory:", *memory_lines(largest["memory"]), sep="\n")
@@ -189,7 +190,7 @@ def _text(job: Mapping[str, Any], detailed: bool) -> Iterator[str]:
         yield f"  ends       after {limits['duration']:g} s, and {limits['grace']:g} s of grace"
     for host in job["hosts"]:
         yield from _host(host, detailed)
-    yield from memory_lines(job["memory"])
+    yield from memory_lines(job["memory"]) if "memory" in job else ()
     names = [process["name"] for host in job["hosts"] for process in host["processes"]]
     others = f" and reports its port, then {len(names) - 1} others" if len(names) > 1 else ""
     if detailed:

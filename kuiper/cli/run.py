@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import gc
 import sys
+import time
 import traceback
 from collections import Counter
 from collections.abc import Sequence
@@ -21,6 +22,7 @@ from kuiper.results.early_end import is_held
 
 if TYPE_CHECKING:
     from kuiper.cluster.runs.ledger import Job
+    from kuiper.spec.job import Spec
 
 PYTHON_GC_THRESHOLD = 700
 
@@ -54,11 +56,9 @@ def run(
     With --from-step, an earlier run or each run of a study is replayed instead, and nothing is recorded. Each
     evaluation's digest and scores are compared with the recorded ones. The exit code is 100 if one differs.
     """
-    from kuiper.api.in_process import job as in_process
     from kuiper.cluster.runs.watch import observe
     from kuiper.config.artifact_manifest import refuse_unneeded
     from kuiper.config.load import load
-    from kuiper.display.progress import progress
     from kuiper.display.summary import job_summary
 
     gc.set_threshold(PYTHON_GC_THRESHOLD)  # the command line collects too rarely for a training loop
@@ -74,6 +74,19 @@ def run(
     spec = load(path, override, simulate=True, arguments=arguments or (), allow=allow)
     for line in () if quiet else spec.brief_notes:
         note(line)
+    job = _run_script(spec, pdb, as_json, quiet) if spec.is_script else _train(spec, pdb, as_json, quiet, verbose)
+    [status] = observe([job], detailed=True)
+    if as_json:
+        print_json([job_json(job, status)])
+    else:
+        print("\n".join(job_summary(job, status, quiet)))
+    raise typer.Exit(exit_code_of([status]))
+
+
+def _train(spec: Spec, pdb: bool, as_json: bool, quiet: bool, verbose: bool) -> Job:
+    from kuiper.api.in_process import job as in_process
+    from kuiper.display.progress import progress
+
     with progress(hidden=quiet or as_json, brief=True) as display:
         job = in_process.stage(spec, display)
     try:
@@ -81,12 +94,39 @@ def run(
             in_process.run(job, spec.path.parent, quiet, is_command=True)
     except (Exception, SystemExit) as error:
         _examine(error, pdb, verbose)
-    [status] = observe([job], detailed=True)
-    if as_json:
-        print_json([job_json(job, status)])
-    else:
-        print("\n".join(job_summary(job, status, quiet)))
-    raise typer.Exit(exit_code_of([status]))
+    return job
+
+
+def _run_script(spec: Spec, pdb: bool, as_json: bool, quiet: bool) -> Job:
+    """Run a script job on this machine, and print its output until it ends. Ctrl-C stops it."""
+    from kuiper.cluster.commands.logs import merge_new, readers
+    from kuiper.cluster.runs.start import cancelled_by_signals
+    from kuiper.cluster.runs.stop import stop_all
+    from kuiper.cluster.runs.watch import observe
+    from kuiper.cluster.submit import submit
+    from kuiper.display.progress import progress
+
+    if spec.study:
+        remedy = "choose one job, for example with `-o study=null`; `kuiper submit` runs them all"
+        raise UsageError(f"{spec.job_name} is a study or has a list of seeds, and `run` takes a single job", remedy)
+    if pdb:
+        raise UsageError(
+            "--pdb cannot enter a script", "run the command that `kuiper check` prints under `python -m pdb`"
+        )
+    with cancelled_by_signals():
+        with progress(hidden=quiet or as_json, brief=True) as display:
+            [job] = submit(spec, progress=display)
+        logs, is_over = readers(job), False
+        try:
+            while not is_over:
+                time.sleep(0.1)
+                is_over = observe([job])[0].over
+                for line in () if quiet else merge_new(logs, whole=is_over):
+                    with _own_output(as_json):
+                        print(line.text, flush=True)
+        except (KeyboardInterrupt, SystemExit):
+            stop_all([job])
+    return job
 
 
 def _replay(

@@ -188,6 +188,7 @@ def _view(job: Job, seen: JobStatus) -> Group:
     from kuiper.cluster.runs.states import State
     from kuiper.display.devices import device_lines
     from kuiper.display.fitted_table import FittedTable
+    from kuiper.display.script_output import failure_lines, output_lines
     from kuiper.results.caveats import caveat_lines
 
     evaluation, queued, unit = seen.evaluation, seen.state is State.QUEUED, unit_of(job)
@@ -201,7 +202,7 @@ def _view(job: Job, seen: JobStatus) -> Group:
         *((f"\n{line}", "yellow") for line in caveat_lines(seen.caveats)),
         f"\n{first.name}: {times_text(first.step_time, unit)}" if first and first.step_time else "",
         f"\n{unit} {first.step}: {_clients(first.clients)}" if first and first.clients else "",
-        *(f"\n{line}" for line in device_lines(seen)),
+        *(f"\n{line}" for line in (*device_lines(seen), *output_lines(seen))),
     )  # fmt: skip
     columns = "process", "host", "state", "pid", unit, "rate", "training loss", "heartbeat"
     table = FittedTable(*columns, box=None, pad_edge=False)
@@ -218,7 +219,8 @@ def _view(job: Job, seen: JobStatus) -> Group:
         reasons = [seen.reason, *(reason for reason in reasons if reason not in seen.reason)]
     elif not any(process.reason and process.reason in seen.reason for process in seen.processes):
         reasons += [seen.reason] if seen.reason else []  # of the job alone: its submit gave up
-    return Group(head, table, *(Text(as_called(reason)) for reason in reasons if not queued))
+    lines = [*(as_called(reason) for reason in reasons if not queued), *failure_lines(seen)]
+    return Group(head, table, *map(Text, lines))
 
 
 def _clients(of: Mapping[str, float]) -> str:

@@ -80,6 +80,7 @@ def submit(
     from kuiper.cluster.runs.start import cancelled_by_signals
     from kuiper.cluster.runs.states import State
     from kuiper.cluster.runs.studies import save_labels
+    from kuiper.cluster.study.reuse import has_edited_scores
     from kuiper.cluster.study.search.submit import submit_search
     from kuiper.cluster.submit import submit as submit_jobs
     from kuiper.cluster.watch.trial_guard import await_cancelled, guarded
@@ -114,7 +115,7 @@ def submit(
     reused: dict[str, str] = {}
     found: list[Finding] = []
     searches = spec.study and spec.study.search and not smoke
-    if (needed or accept_code or spec.study) and not searches:
+    if (needed or accept_code or spec.study or has_edited_scores(spec)) and not searches:
         spec, reused, found = _left(spec, accept_code, as_json, quiet, trial)
     devices = DeviceWarnings()
     with guarded(spec, trial), cancelled_by_signals(), progress(hidden=quiet or as_json, brief=follow) as display:
@@ -184,10 +185,13 @@ def _left(
     from kuiper.cluster.runs.watch import observe
     from kuiper.cluster.study.finding import Need, own_files_first
     from kuiper.cluster.study.input_files import CHANGED
-    from kuiper.cluster.study.reuse import remaining, search
+    from kuiper.cluster.study.reuse import apply_new_scores, remaining, search
     from kuiper.results.caveats import counted_labels
 
     found = search(composed(spec, spec.mode == "simulate"), accept_code)
+    if (read_again := apply_new_scores(found)) and not quiet:
+        runs = "one run" if read_again == 1 else f"{read_again} runs"
+        note(f"script.scores has changed: the lines of {runs} were read again")
     jobs = [one.job for one in found if one.need is Need.DONE and one.job]
     statuses = observe(jobs)
     if len(jobs) > SHOWN:

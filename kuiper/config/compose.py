@@ -29,6 +29,7 @@ from kuiper.config.metadata import CARRIED, MISSING
 from kuiper.config.named_files import declare_own_files, resolve_named_files, resolve_paths
 from kuiper.config.references import References
 from kuiper.config.scoring import NO_TEST_SET
+from kuiper.config.script.compose import compose_script
 from kuiper.config.signatures import call_of
 from kuiper.config.weights_origin import weights_origin
 from kuiper.errors import SpecError
@@ -40,7 +41,7 @@ from kuiper.results.seed_references import PLACEHOLDER, SEED_REFERENCES, find_re
 from kuiper.results.wandb_run import with_variables
 from kuiper.spec import schema
 from kuiper.spec.job import Recover, Spec
-from kuiper.spec.placement import assign_processes
+from kuiper.spec.placement import assign_processes, assign_ranks
 from kuiper.spec.problems import Kind
 from kuiper.spec.schema import EVERY_JOB, VALUES, InvalidSpec, Key, Problem
 from kuiper.spec.source import OVERRIDES
@@ -61,6 +62,8 @@ def compose(spec: Spec, simulate: bool = False, run_id: str | None = None) -> di
     Raises:
         InvalidSpec: with everything that is wrong in job_conf.
     """
+    if spec.is_script:
+        return _script_config(spec, run_id)
     simulate = simulate or spec.mode == "simulate"
     composer = _Composer(spec, simulate)
     conf = composer.run()
@@ -72,10 +75,7 @@ def compose(spec: Spec, simulate: bool = False, run_id: str | None = None) -> di
     return {
         "format": FORMAT,
         "job": {
-            "job_name": spec.job_name,
-            "series": spec.job_name.partition("/")[0] if spec.cell else "",
-            "cell": spec.cell.labels if spec.cell else {},
-            "run_id": run_id or "",
+            **_names(spec, run_id),
             "mode": "simulate" if simulate else "cluster",
             "task": conf["task"].get("_kuiper_", "cv"),
             "spec_folder": str(spec.path.parent),
@@ -101,6 +101,38 @@ def compose(spec: Spec, simulate: bool = False, run_id: str | None = None) -> di
     }
 
 
+def _script_config(spec: Spec, run_id: str | None) -> dict[str, Any]:
+    made = compose_script(spec)
+    if made.problems:
+        raise InvalidSpec(made.problems)
+    return {
+        "format": FORMAT,
+        "job": {
+            **_names(spec, run_id),
+            "mode": spec.mode,
+            "spec_folder": str(spec.path.parent),
+            "allow": spec.allow,
+            "retry": spec.on_failure["retry"],
+            **({"recover": _recovery(spec, spec.recover, made.conf)} if spec.recover else {}),
+            RULES: CURRENT_RULES,
+            **({"launcher": spec.launcher} if spec.launcher else {}),
+            **made.job,
+            **({"settings": settings} if (settings := _new_settings(spec)) else {}),
+        },
+        "processes": [process.record() for process in assign_ranks(spec, made.conf["device"])],
+        "conf": made.conf,
+    }
+
+
+def _names(spec: Spec, run_id: str | None) -> dict[str, Any]:
+    return {
+        "job_name": spec.job_name,
+        "series": spec.job_name.partition("/")[0] if spec.cell else "",
+        "cell": spec.cell.labels if spec.cell else {},
+        "run_id": run_id or "",
+    }
+
+
 def _has_default_checkpoints(spec: Spec, conf: dict[str, Any]) -> bool:
     """Return True if a spec neither asks for checkpoints nor turns them off with `recover: false`."""
     return not (spec.recover or conf["checkpoint_interval"] or spec.document.data.get("recover") is False)
@@ -109,7 +141,7 @@ def _has_default_checkpoints(spec: Spec, conf: dict[str, Any]) -> bool:
 def _recovery(spec: Spec, recover: Recover, conf: dict[str, Any]) -> dict[str, Any]:
     """Return `job.recover`. A part of it is off if the spec sets the option that it stands for."""
     own = spec.document.data.get("on_failure")
-    is_automatic = not (recover.every or conf["checkpoint_interval"])
+    is_automatic = not (recover.every or conf.get("checkpoint_interval"))
     return {
         "every": _WATCHER_SECONDS if is_automatic else recover.every,
         **({"automatic": CHECKPOINT_SECONDS} if is_automatic else {}),
@@ -137,6 +169,9 @@ def problems(spec: Spec, simulate: bool = False) -> list[Problem]:
 
 def attempt(spec: Spec, simulate: bool) -> tuple[dict[str, Any], list[Problem]]:
     """Return a spec's job_conf, resolved as far as its problems allow, and those problems."""
+    if spec.is_script:
+        made = compose_script(spec)
+        return made.conf, made.problems
     composer = _Composer(spec, simulate or spec.mode == "simulate")
     return composer.run(), composer.problems
 

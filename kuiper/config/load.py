@@ -60,6 +60,7 @@ def load(
     if document is None:
         document = source.written(_resolved(path), IN_PYTHON) if isinstance(path, Mapping) else source.load(path)
     path = Path(IN_PYTHON if isinstance(path, Mapping) else path)
+    _refuse_top_level_command(document)
     files = {"servers": servers, "workers": workers}
     spec, problems, told = read(
         path, document, overrides, axes, simulate, files,
@@ -69,7 +70,7 @@ def load(
     )  # fmt: skip
     remote = [REMOTE_CODE] if "trust_remote_code" in str(spec.document.data) else []
     require_consent(spec.path.parent, [*spec.allow, *remote], allow)
-    if spec.study:
+    if spec.study and not spec.is_script:
         from kuiper.config.searched_keys import check_tune_on, with_applicable_keys
         from kuiper.config.study_cells import with_runnable_cells  # imports Hydra
 
@@ -81,6 +82,18 @@ def load(
         more = compose.problems(spec.each()[0], simulate)
         raise InvalidSpec([*problems, *(problem for problem in more if problem.key not in told)])
     return _with_criterion(spec, simulate)
+
+
+def _refuse_top_level_command(document: source.Document) -> None:
+    """Answer the top-level keys with which other launchers name a program. Training's keys would only add noise."""
+    data = document.data if isinstance(document.data, dict) else {}
+    for key in ("command", "script", "program", "entrypoint"):
+        if key in data and "algorithm" not in str(data.get("job_conf")):
+            given = data[key].get("command") if isinstance(data[key], dict) else data[key]
+            command = " ".join(given.split()) if isinstance(given, str) else "python main.py"
+            command = f"python {command}" if command.partition(" ")[0].endswith(".py") else command
+            remedy = f"write it as job_conf.script, with its settings in script.flags:{source.script_lines(command)}"
+            raise InvalidSpec([Problem(document.location(key), key, "is not a key of the top level", remedy)])
 
 
 def _with_criterion(spec: Spec, simulate: bool) -> Spec:
@@ -95,7 +108,8 @@ def _with_criterion(spec: Spec, simulate: bool) -> Spec:
     search, tune = study.search, study.tune or {}
     keys, by = (list(search.space), search.by) if search else ([tune["over"]], tune["by"])
     conf, problems = compose.attempt(spec.each()[0], simulate)  # Problems are reported later, for all jobs at once.
-    by = by or f"validation_{'top_1' if problems else primary_name(conf)}"
+    is_open = problems or (spec.is_script and not conf["primary_metric"])
+    by = by or f"validation_{('top_1' if is_open else primary_name(conf)).removeprefix('validation_')}"
     name, minimize = named_metric(by) or ("", None)
     lower = None if problems else must_fall(with_defaults(conf), name)
     if name in TUNING_COSTS:

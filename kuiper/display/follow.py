@@ -27,6 +27,7 @@ from kuiper.display.output import (
     number,
     score_text,
 )
+from kuiper.display.script_output import OutputNotices
 from kuiper.errors import HostError
 from kuiper.results.starting import TRYING
 
@@ -73,13 +74,15 @@ class Lines:
         if event.get("event") == "start":
             self.steps, self.unit = event.get("steps"), event.get("unit", "step")
             what = [str(event[key]) for key in ("algorithm", "model", "dataset") if event.get(key)]
-            note(f"running: {', '.join(what)}, {self.steps} {self.unit}s")
+            training = f"{', '.join(what)}, {self.steps} {self.unit}s"
+            note(f"running: {event.get('script', training)}")
         elif event.get("event") == "evaluation":
             now, diverged = event.get("time", 0.0), event.get("diverged") is not None
             if now < self._due and event.get("step") != self.steps and diverged == self._diverged:
                 return
             self._due, self._diverged = now + LINE_INTERVAL, diverged
-            note(f"{self.unit} {event.get('step')}/{self.steps}  {evaluation_text(event, self.unit)}")
+            length = f"/{self.steps}" if self.steps else ""
+            note(f"{self.unit} {event.get('step')}{length}  {evaluation_text(event, self.unit)}")
         elif event.get("event") == "diverged":
             note(f"{divergence_text(event.get('step'), self.unit)}: {event.get('reason')}")
 
@@ -107,7 +110,7 @@ class Bar:
         kind, step = event.get("event"), event.get("step")
         if kind == "start":
             self.total, self.unit = event.get("steps"), event.get("unit", "step")
-            self.progress.update(self.task, total=self.total, description=str(event.get("algorithm", "")))
+            self.progress.update(self.task, total=self.total, description=str(event.get("algorithm", "script")))
         elif kind == "step" and step is not None:
             self.recent.append((event.get("time", 0.0), step))
             while self.recent[-1][0] - self.recent[0][0] > self.WINDOW:
@@ -124,7 +127,7 @@ class Bar:
             self.progress.reset(self.task, completed=step or 0)  # forgets the speed, and so the time left
             self.progress.update(self.task, rate=event["reason"].partition(";")[0])
         elif kind == "end":
-            self.progress.update(self.task, completed=step if "early_end" in event else self.total)
+            self.progress.update(self.task, completed=step if "early_end" in event else self.total or step)
 
     def warn(self, line: str) -> None:
         self.progress.console.print(as_called(line), markup=False, highlight=False)
@@ -197,7 +200,7 @@ def follow(
     warnings = warnings or LogWarnings(job)
     offset, rest, observed_at, notices = 0, b"", 0.0, HostNotices([job])
     ended_at: float | None = None
-    trials = LongTrials()
+    trials, output = LongTrials(), OutputNotices()
     last = b""  # the end of a finished record, which is read again: a run that is trained longer rewrites it
     status: JobStatus | None = None
     is_stale = job.resumes > 0  # The record is that of the earlier attempt until rank 0 cuts it at its checkpoint.
@@ -210,7 +213,7 @@ def follow(
                 notices.tell(unreached([status]))
                 if status.stalled:
                     shown.show({"event": "stalled", "step": status.processes[0].step, "reason": status.reason})
-                for line in trials.new(status):
+                for line in trials.new(status) + output.new(status):
                     shown.warn(line)
                 for line in devices.new([job], [status]) + (conditions.new([job], [status]) if conditions else []):
                     shown.warn(line)

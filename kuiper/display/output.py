@@ -101,7 +101,9 @@ def job_json(job: Job, status: JobStatus) -> dict[str, Any]:
 
 
 def mode(job: Job) -> str:
-    """Return the mode of a job, with a mark for a smoke test."""
+    """Return the mode of a job, with a mark for a smoke test. Nothing about a script is simulated."""
+    if job.is_script:
+        return "script"
     return f"{job.mode}, smoke test" if job.smoke else job.mode
 
 
@@ -131,6 +133,7 @@ def status_json(job: Job, status: JobStatus) -> dict[str, Any]:
         "saving",
         "disk_full",
         "is_copy",
+        "script",
     )
     processes = [{key: value for key, value in asdict(one).items() if key not in internal} for one in status.processes]
     return {**job_json(job, status), "processes": processes}

@@ -18,6 +18,7 @@ from kuiper.display.dashboards import tracker_lines
 from kuiper.display.identical import identical_lines
 from kuiper.display.log_warnings import study_lines
 from kuiper.display.output import dated_score_text, evaluation_text, marks_text, short
+from kuiper.display.script_output import failure_lines, sharing_lines
 from kuiper.display.search import search_lines
 from kuiper.display.tuned import tuned_summary
 from kuiper.errors import KuiperError
@@ -41,6 +42,7 @@ def job_summary(job: Job, status: JobStatus, quiet: bool = False) -> Iterator[st
     if len(reason) > REASON_LINES:
         reason = [*reason[: REASON_LINES - 2], "...", reason[-1]]
     yield from (f"  {line}" for line in reason)
+    yield from (f"  {line}" for line in failure_lines(status))
     yield from _remedy(job, status)
     if status.evaluation:
         yield f"  {unit} {status.evaluation.get('step')}: {evaluation_text(status.evaluation, unit)}"
@@ -65,6 +67,7 @@ def study_summary(jobs: Sequence[Job], statuses: Sequence[JobStatus]) -> Iterato
     yield from (f"  {as_called(line)}" for line in study_lines(jobs, name))
     yield from _warnings(jobs)
     yield from (f"  {line}" for line in tracker_lines(jobs, statuses))
+    yield from (f"  {line}" for line in sharing_lines(jobs))
     yield from _breakdown(name, jobs)
     if lines := search_lines(jobs, statuses):
         yield from lines
@@ -145,6 +148,8 @@ def _metric_range(statuses: Sequence[JobStatus]) -> Iterator[str]:
 def _next_command(job: Job, status: JobStatus) -> str:
     if status.state.exit_code == FAILED:
         return f"logs {job.run_id} --errors"
+    if job.is_script and status.state is State.SUCCEEDED and (status.diverged is not None or not status.evaluation):
+        return f"logs {job.run_id}"
     if status.diverged is not None:
         return f"logs {job.run_id} --grep diverged"
     if status.state is State.STOPPED:

@@ -9,6 +9,7 @@ import json
 from collections.abc import Mapping
 from typing import Any
 
+from kuiper import registry
 from kuiper.compat.keys import ALWAYS_STORED, RELEASED_SETTINGS, comparable, fixed_pool, own_groups
 from kuiper.results.corrections.rules import KEEPS_FROZEN, RULES
 from kuiper.results.corrections.work_rule import WORK_RULE
@@ -17,14 +18,26 @@ from kuiper.spec.schema import SETTINGS, VALUES
 
 _LABELS = ("run_id", "spec_folder", "series", "cell", "wandb", "pause_at", "extended", "recover", "default_checkpoints")
 """Entries of the `job` section that only name, locate, display, pause or recover a run."""
-_REMARKS = ("weights_origin", "default_partition", SEED_REFERENCES)
-"""Entries that say where its settings came from."""
+_REMARKS = ("weights_origin", "default_partition", SEED_REFERENCES, "work")
+"""Entries that say where its settings and files came from."""
 
 
 def effective(conf: Mapping[str, Any]) -> dict[str, Any]:
     """Return a resolved job_conf for comparisons, without the keys that are not part of the identity."""
     ignored = _ignored_values(conf)
-    return {key: value for key, value in comparable(conf).items() if key not in ignored}
+    return {
+        key: value
+        for key, value in _computed(conf if registry.is_script(conf) else comparable(conf)).items()
+        if key not in ignored
+    }
+
+
+def _computed(conf: Mapping[str, Any]) -> dict[str, Any]:
+    """Leave out how a script's lines are read, unless its scores can end the run."""
+    if not registry.is_script(conf) or conf.get("stop_at") or conf.get("patience"):
+        return dict(conf)
+    script = {key: value for key, value in conf["script"].items() if key != "scores"}
+    return {key: value for key, value in conf.items() if key != "primary_metric"} | {"script": script}
 
 
 def hashed_sections(config: Mapping[str, Any]) -> tuple[dict[str, Any], dict[str, Any]]:
@@ -43,7 +56,7 @@ def hashed_sections(config: Mapping[str, Any]) -> tuple[dict[str, Any], dict[str
     if settings := new_settings(config):
         job["settings"] = settings
     ignored = _ignored_values(config["conf"]) - ALWAYS_STORED  # The hashes of stored runs cover all of these.
-    conf = {key: value for key, value in config["conf"].items() if key not in ignored}
+    conf = {key: value for key, value in _computed(config["conf"]).items() if key not in ignored}
     return job, conf | {"pool": fixed_pool(conf)} if "pool" in conf else conf
 
 

@@ -7,6 +7,8 @@ from collections.abc import Iterable, Mapping, Sequence
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, ClassVar
 
+from kuiper.errors import UsageError
+
 if TYPE_CHECKING:
     from kuiper.agent.protocol import Order
     from kuiper.config.memory.sizes import Sizes
@@ -35,6 +37,11 @@ class JobKind(ABC):
         self.config = config
         self.conf: Mapping[str, Any] = config["conf"]
 
+    def require_engine(self, action: str, remedy: str) -> None:
+        """Raise UsageError unless kuiper's engine trains the job. `action` completes "... cannot"."""
+        if not self.uses_engine:
+            raise UsageError(f"{self.config['job']['job_name']} runs a script, so kuiper cannot {action}", remedy)
+
     # What the job needs.
 
     @property
@@ -56,6 +63,11 @@ class JobKind(ABC):
     @abstractmethod
     def inputs(self) -> dict[str, dict[str, Any]]:
         """The data that it reads, in the form of `kuiper.agent.inputs.sources`."""
+
+    @property
+    def program(self) -> str:
+        """A program that its hosts must have beside Python, or ""."""
+        return ""
 
     # How its processes start.
 
@@ -87,8 +99,12 @@ class JobKind(ABC):
 
     @classmethod
     @abstractmethod
-    def unused_settings(cls, spec: Spec, jobs: Sequence[tuple[Spec, dict[str, Any]]]) -> list[str]:
-        """Return a warning for each setting of a spec that none of its jobs uses."""
+    def remarks(cls, spec: Spec, jobs: Sequence[tuple[Spec, dict[str, Any]]]) -> list[str]:
+        """Return the notes and warnings that concern all jobs of a spec, each with its prefix.
+
+        Raises:
+            InvalidSpec: what they have in common is wrong.
+        """
 
     @classmethod
     @abstractmethod

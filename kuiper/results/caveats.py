@@ -24,7 +24,10 @@ EXCHANGE_MISSED = "exchange missed"
 OLD_COPY = "old copy"
 NEGATIVE_VARIANCE = "negative variance"
 CLIENTS_MIXED, LEAKED = "clients mixed", "scored on trained samples"
+NO_SCORES, DOUBTFUL_SCORES, THINNED = "no scores", "doubtful scores", "curve thinned"
+PROCESSES_LEFT = "processes left"
 LABELS = (
+    *(NO_SCORES, DOUBTFUL_SCORES, THINNED, PROCESSES_LEFT),
     *(CLIENTS_MIXED, LEAKED),
     *(OLD_COPY, STATE_LOST, NEGATIVE_VARIANCE),
     *(MISSED, PARTLY_MISSED, NO_EFFECT, UNCHECKED, WRONG, POSSIBLY_WRONG, UNCHANGED),

@@ -33,5 +33,5 @@ def early_end_text(end: EarlyEnd | None, unit: str = "step") -> str:
         return ""
     if is_held(end):
         return "not started"
-    where = f"at {unit} {end['step']} of {end['steps']}"
+    where = f"at {unit} {end['step']}" + (f" of {end['steps']}" if end["steps"] else "")  # A script has no length.
     return f"paused {where}" if is_paused(end) else f"ended early {where}: {end['reason']}"

@@ -18,6 +18,8 @@ EXEMPT = frozenset({
     "eval_interval", "metrics", "primary_metric", "save_model", "scored_clients", "scores", "tracker",
 })  # fmt: skip
 """Settings that are not expected to change the model."""
+CURVE_DIGEST = "curve:"
+"""The beginning of a script's digests, which cover its primary metric in all rounds so far."""
 _TIMES = ("time", "clock", "train_clock")
 _SHOWN = 3
 

@@ -128,6 +128,7 @@ class Spec:
         launcher: the name of the batch scheduler mapped to its options; {} if kuiper's agents start the processes.
         data: each path is absolute or below `~`, so it names both the source here and the copy on a host.
         job_conf: as written. Keys may be dotted, and later ones win.
+        is_script: True if its jobs run `job_conf.script`, and False if kuiper's engine trains them.
         launcher_class: FILE:CLASS of the user's own launcher; "" otherwise.
         skip: names of the study's cells that need no job.
         cell: the cell of a study that this job runs; None for a single job.
@@ -219,6 +220,7 @@ class Spec:
     path: Path
     document: Document = field(repr=False, compare=False)
     launcher_class: str = ""
+    is_script: bool = field(default=False, repr=False)
     skip: frozenset[str] = frozenset()
     cell: Cell | None = None
     runs_on: Worker | None = None

@@ -26,6 +26,16 @@ SCORES = ("per_class", "confusion", "nodes", "client_models")
 
 
 @dataclass(frozen=True, eq=False, repr=False)
+class Script:
+    """The keys of `script`."""
+
+    command: str = declare("command line, as you would type it in the spec's folder", required=True)
+    flags: dict[str, Any] = declare("values to append to the command as --name value", default={})
+    scores: list[str] = declare('patterns of the lines with scores, such as "Test accuracy: {top_1}"', default=[])
+    files: list[str] = declare("globs of files that the script writes, which are read like its output", default=[])
+
+
+@dataclass(frozen=True, eq=False, repr=False)
 class JobConf:
     """The values of a resolved job_conf. Groups such as `optimizer` are not part of it."""
 
@@ -252,9 +262,17 @@ class JobConf:
         pattern=r"\d{1,5}-\d{1,5}",
         shape="a range such as '29600-29650'",
     )
+    script: dict[str, Any] | None = declare(
+        "your own program, which runs unchanged in place of kuiper's training: command, flags, scores and files"
+    )
 
 
 VALUES = keys_of(JobConf)
+SCRIPT = keys_of(Script)
+SCRIPT_VALUES = (
+    "seed", "threads", "device", "primary_metric", "stop_at", "patience", "tracker", "ports", "join_timeout",
+)  # fmt: skip
+"""The keys of job_conf that a script job has beside `script`."""
 DEFAULTS = {name: default_of(key) for name, key in VALUES.items()}
 LENGTHS = ("steps", "epochs", "rounds")
 """The keys that set the length of a job. A job has exactly one of them."""

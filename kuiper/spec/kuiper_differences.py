@@ -34,6 +34,7 @@ def differences(recipe: Recipe, chosen: Chosen) -> Iterator[str]:
 
 def _training(recipe: Recipe, chosen: Chosen) -> Iterator[str]:
     written, fedscale = recipe.written, recipe.dialect is FEDSCALE
+    yield "the scripts in exp_path are not run, nor your changes to them; `job_conf.script` runs a program unchanged"
     yield "random draws are kuiper's own, and all rounds train; there the last round does not"
     yield "a client's last incomplete batch is filled from its next pass; there it is dropped"
     if chosen("model") in ("torchvision", "resnet18", "resnet50") and "buffers" not in (*written, *recipe.replaced):

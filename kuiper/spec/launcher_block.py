@@ -92,7 +92,7 @@ def servers_lack_gpus(block: Mapping[str, Mapping[str, Any]]) -> bool:
 
 def cores_needed(conf: Mapping[str, Any]) -> int:
     """Return the cores that a process keeps busy with a resolved job_conf. A pool starts no loader workers."""
-    return int(conf["threads"] + (0 if isinstance(conf.get("pool"), int) else conf.get("loader_workers") or 0))
+    return int((conf["threads"] or 1) + (0 if isinstance(conf.get("pool"), int) else conf.get("loader_workers") or 0))
 
 
 def advice(config: Mapping[str, Any]) -> list[str]:

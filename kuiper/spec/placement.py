@@ -88,6 +88,16 @@ def assign_processes(
     return [replace(process, rank=rank) for rank, process in enumerate(placed)]
 
 
+def assign_ranks(spec: Spec, device: str) -> list[PlacedProcess]:
+    """Assign the processes of a script job to its hosts. They host no nodes."""
+    if spec.mode == "simulate":
+        return assign_processes(spec, 0, 1, True, device)
+    return [
+        PlacedProcess(f"worker_{rank}" if rank else FIRST, rank=rank, role=WORKER if rank else SERVER, **slot._asdict())
+        for rank, slot in enumerate(_slots([*spec.ps_ip, *spec.worker_ips], device))
+    ]
+
+
 def _slots(entries: Sequence[Worker], device: str) -> list[Slot]:
     """Return what there is to know of each process of the entries of worker_ips or ps_ip."""
     return [

@@ -12,7 +12,7 @@ from typing import Any
 from kuiper.errors import SpecError
 from kuiper.files.user_paths import expanded
 from kuiper.spec import schema
-from kuiper.spec.job import Environment
+from kuiper.spec.job import Environment, Spec
 from kuiper.spec.launcher_block import Reader
 
 INCLUDE = re.compile(r"(?:-r|--requirement)[\s=]*(.+)")
@@ -92,6 +92,20 @@ def data(reader: Reader, entries: Sequence[str], folder: Path) -> tuple[str, ...
         else:
             paths.append(path)
     return tuple(path for path in dict.fromkeys(paths) if not any(path.startswith(f"{other}/") for other in paths))
+
+
+def data_entries(spec: Spec) -> tuple[dict[str, str], list[str]]:
+    """Sort the paths of a spec's `data`.
+
+    Returns:
+        Those that are written as relative paths or lie below the spec's folder, by their paths from it; and the others.
+    """
+    folder, written = spec.path.parent, spec.document.data.get("data") or ()
+    relative = {portable(folder / entry) for entry in map(str, written) if not entry.startswith(("/", "~", "$"))}
+    linked = {os.path.relpath(expanded(path), folder): path for path in spec.data}
+    linked = {name: path for name, path in linked.items() if path in relative or not name.startswith("..")}
+    linked.pop(os.curdir, None)
+    return linked, [path for path in spec.data if path not in linked.values()]
 
 
 def portable(path: Path) -> str:

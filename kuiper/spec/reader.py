@@ -21,6 +21,7 @@ from kuiper.spec import (
     launcher_block,
     provision,
     schema,
+    script_jobs,
     study_block,
 )
 from kuiper.spec.hostnames import LOCAL, LOOPBACK, BadHost, canonical, split
@@ -271,11 +272,30 @@ class _Reader:
             ),
             data=provision.data(self, top["data"], folder),
         )
+        if script_jobs.names_script(spec.job_conf, study, folder):
+            return self.script_spec(replace(spec, is_script=True), simulate)
         if on_workers and not (spec.worker_ips or self.document.data.get("launcher")):
             self.problem(("worker_ips",), "is missing", "add the hosts of the simulations: `worker_ips: [node1:4]`")
         elif on_workers or not simulate:
             self.hosts(spec, servers=not on_workers)
         return spec
+
+    def script_spec(self, spec: Spec, stays_here: bool) -> Spec:
+        """Check the hosts of a script job. Without any, it runs on this machine."""
+        if spec.study and spec.study.on_workers:
+            if not (spec.worker_ips or self.document.data.get("launcher")):
+                self.problem(("worker_ips",), "is missing", "add the hosts of the jobs: `worker_ips: [node1:4]`")
+            self.hosts(spec, servers=False)
+        elif spec.worker_ips and not (spec.ps_ip or stays_here):
+            remedy = "add it for a script with several processes; `study.on_workers: true` spreads a study's jobs"
+            self.problem(("ps_ip",), "is missing", f"{remedy}; ps_ip alone names the host of a single process")
+        elif sum(server.processes for server in spec.ps_ip) > 1:
+            self.problem(
+                ("ps_ip",), "has several processes, and a script has one rank 0", "list the others in worker_ips"
+            )
+        elif not stays_here:
+            self.hosts(spec, servers=bool(spec.worker_ips))
+        return script_jobs.placed(spec, stays_here)
 
     def recover(self, block: Recover, scheduled: bool) -> Recover:
         """Read the spare hosts of `recover`."""

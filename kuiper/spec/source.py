@@ -11,6 +11,7 @@ import hashlib
 import os
 import re
 import reprlib
+import shlex
 from collections.abc import Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, field
@@ -196,6 +197,18 @@ def _builtin(value: Any, name: str, path: KeyPath) -> Any:
     raise _invalid(name, message, remedy, ".".join(map(str, path)))
 
 
+def script_lines(command: str) -> str:
+    """Return the lines of the shortest spec that runs a command, each after a line break."""
+    lines = [
+        "job_name: original",
+        "job_conf:",
+        "  script:",
+        f"    command: {command}",
+        '    scores: ["Accuracy: {top_1}"]',
+    ]
+    return "".join(f"\n       {line}" for line in lines)
+
+
 def load(path: str | Path) -> Document:
     """Read a YAML file.
 
@@ -213,6 +226,11 @@ def load(path: str | Path) -> Document:
         raise _invalid(name, "is a folder", "give the path of the YAML file in it") from None
     except (OSError, ValueError) as error:
         raise _invalid(name, f"cannot be read: {error}", "check the path and its permissions") from None
+    if name.endswith((".py", ".sh")):
+        command = shlex.join(["python" if name.endswith(".py") else "bash", os.path.basename(name)])
+        raise _invalid(
+            name, "is a program, and kuiper takes a spec", f"write conf.yml beside it:{script_lines(command)}"
+        )
     if len(raw) > MAX_BYTES:
         raise _invalid(name, f"has {size} bytes, and at most {MAX_BYTES} are read", "is it a job spec?")
     try:

@@ -62,6 +62,8 @@ def stage(spec: Spec, progress: Progress = silent) -> Job:
             f"{spec.job_name} is a study or has a list of seeds, and only a single job can run in this process",
             "choose one job, for example with `-o seed=1` or `-o study=null`; `kuiper submit` runs them all",
         )
+    if spec.is_script:
+        raise UsageError(f"{spec.job_name} runs a script, which cannot run in this process", "leave out `in_process`")
     ignored = {"setup_commands": spec.setup_commands, "limits.duration": spec.limits.duration}
     for key in filter(ignored.get, ignored):
         progress(f"warning: {key} has no effect on a job that runs in this process")

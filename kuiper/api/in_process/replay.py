@@ -31,6 +31,7 @@ from kuiper.config import targets
 from kuiper.config.artifact_manifest import REMOTE_CODE, edited_files
 from kuiper.errors import KuiperError, SpecError, UsageError, ungrouped
 from kuiper.identity.environment import drift, environment
+from kuiper.kinds import kind_of
 from kuiper.results.corrections import StoredRun, faults_of
 from kuiper.results.corrections.rules import release
 from kuiper.results.corrections.tensor_rule import with_used_rule
@@ -80,6 +81,7 @@ def replay(
     run = run.job_name if isinstance(run, Job) else run
     paths = RunPaths(job.run_dir if job else Path(run).absolute())
     config, state = relocated_config(paths.folder, read_config(paths.folder)), RunState(paths.folder, job)
+    kind_of(config).require_engine("replay it", f"`kuiper retry {config['job']['run_id']}` runs it again")
     config = config if "task" in config["conf"] else upgraded_config(config)
     if not state.events("start"):
         raise SpecError(

@@ -27,8 +27,8 @@ from kuiper.cluster.runs import ledger
 from kuiper.cluster.runs.ledger import Job
 from kuiper.cluster.runs.project import Project
 from kuiper.config.bounds.privacy import budget
-from kuiper.config.memory.sizes import sizes_of
 from kuiper.errors import SpecError
+from kuiper.kinds import kind_of
 from kuiper.spec.address import Address
 from kuiper.spec.hostnames import LOCAL
 from kuiper.spec.placement import PlacedProcess
@@ -101,7 +101,10 @@ def plan(
         })  # fmt: skip
         if spent := budget(config["conf"]):
             made[-1]["privacy"] = spent
-        sizes = sizes_of(config["conf"])
+        if measure:
+            kind_of(config).require_engine("measure its steps", "leave out --measure")
+        if (sizes := kind_of(config).sizes) is None:
+            continue
         if measure:
             key = _speed_key(config["conf"])
             built[key] = built.get(key) or build_once(one, config, parts=["costs"])

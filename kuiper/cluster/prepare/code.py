@@ -31,7 +31,7 @@ from kuiper.cluster.hosts.agent import carried
 from kuiper.cluster.hosts.connect import connect
 from kuiper.cluster.hosts.host import Host
 from kuiper.cluster.hosts.parallel import in_parallel
-from kuiper.cluster.paths import absolute
+from kuiper.cluster.paths import absolute, code_folder
 from kuiper.cluster.prepare.own_modules import (
     dataset_files,
     files_named_by,
@@ -41,7 +41,7 @@ from kuiper.cluster.prepare.own_modules import (
 )
 from kuiper.errors import HostError, KuiperError, SpecError
 from kuiper.files.user_paths import expanded
-from kuiper.identity.code_digest import MANIFEST, contents_of, digest_of, file_digest
+from kuiper.identity.code_digest import LAYOUT, MANIFEST, contents_of, digest_of, file_digest
 from kuiper.spec.address import Address
 from kuiper.spec.hostnames import LOCAL
 from kuiper.spec.weights import FOLDER as WEIGHTS
@@ -74,6 +74,7 @@ class Snapshot:
         git: state of the package's git checkout, None outside a checkout.
         project_git: the same of the spec's folder.
         paths: the originals of the user's files that are not beside the spec, by name.
+        private: the files of a script's project that may not reach another host.
         datasets: the files beside the spec that were left out because they belong to its dataset.
     """
 
@@ -83,6 +84,7 @@ class Snapshot:
     project_git: Mapping[str, Any] | None = None
     paths: Mapping[str, Path] = field(default_factory=dict, repr=False)
     datasets: Sequence[str] = ()
+    private: Sequence[str] = ()
     _archives: dict[tuple[str, ...], bytes] = field(default_factory=dict, init=False, repr=False, compare=False)
 
     @cached_property
@@ -131,6 +133,7 @@ class Snapshot:
             "project_git": self.project_git,
             "paths": {name: str(path) for name, path in self.paths.items()},
             **({"datasets": list(self.datasets)} if self.datasets else {}),
+            **({"private": list(self.private)} if self.private else {}),
         }
 
     @property
@@ -281,6 +284,10 @@ def pack(
 
 def pack_again(record: Mapping[str, Any], beside: Path | None, allow: Sequence[str], log_path: Path) -> Snapshot:
     """Pack today's version of the code of a run, given its `Snapshot.record`."""
+    if LAYOUT in record.get("files", ()) and beside:
+        names = [name.removeprefix(f"{SPEC}/") for name in record["files"] if name.startswith(f"{SPEC}/")]
+        layout = code_folder(log_path) / record["digest"] / LAYOUT
+        return _with_project(beside, [name for name in names if (beside / name).is_file()], layout.read_bytes())
     return pack(beside, allow, [log_path, *(beside / name for name in record.get("datasets", ()) if beside)])
 
 
@@ -290,6 +297,8 @@ def snapshot_of(spec: Spec) -> Snapshot:
     Raises:
         SpecError: the user's modules are too large to be code.
     """
+    if spec.is_script:
+        return _script_snapshot(spec)
     beside = spec.path.absolute().parent if spec.allow else None
     excluded, weights = [absolute(spec.log_path)], staged_weights(jobs := spec.each())
     datasets: list[str] = []
@@ -304,6 +313,21 @@ def snapshot_of(spec: Spec) -> Snapshot:
             raise
         snapshot = pack(beside, spec.allow, [*excluded, *(Path(expanded(path)) for path in spec.data)], weights)
     return replace(snapshot, project_git=_project_state(spec.path, snapshot), datasets=datasets)
+
+
+def _script_snapshot(spec: Spec) -> Snapshot:
+    from kuiper.kinds.script.project import project_of
+
+    project = project_of(spec)
+    snapshot = _with_project(project.root, project.sizes, json.dumps(project.layout(spec)).encode())
+    return replace(snapshot, project_git=state(project.root), private=project.private)
+
+
+def _with_project(root: Path, names: Iterable[str], layout: bytes) -> Snapshot:
+    """Pack the package and the files of a script's project."""
+    package = pack()
+    contents = {**package.contents, LAYOUT: layout, **{f"{SPEC}/{name}": (root / name).read_bytes() for name in names}}
+    return Snapshot(dict(sorted(contents.items())), root, package.git)
 
 
 def _dataset_places(jobs: Iterable[Spec], folder: Path) -> list[Path]:

@@ -83,9 +83,10 @@ def composed(spec: Spec, simulate: bool = False, progress: Progress = silent) ->
     _refuse_equal(both)
     reused = [one for one in spec.without(()).each() if one.cell and one.cell.name in spec.skip] if spec.skip else []
     compared = [*both, *((one, compose(one, simulate)) for one in reused)]
-    unused, builds = kind.unused_settings(spec, compared), kind.uses_engine and progress is not silent
-    for line in [*unused, *(difference_warnings(compared) if builds else [])]:
-        once(f"warning: {line}")
+    remarks = kind.remarks(spec, compared)
+    differences = difference_warnings(compared) if kind.uses_engine and progress is not silent else []
+    for line in [*remarks, *(f"warning: {line}" for line in differences)]:
+        once(line)
     return both
 
 
@@ -127,7 +128,7 @@ def _refuse_equal(jobs: Sequence[tuple[Spec, dict[str, Any]]]) -> None:
 def spec_hash(spec: Spec, config: Mapping[str, Any]) -> str:
     """Return the digest of a job's identity: what it computes, and on which hosts."""
     job, conf = hashed_sections(config)
-    beside = str(spec.path.parent) if spec.allow else ""
+    beside = str(spec.path.parent) if spec.allow or spec.is_script else ""
     processes = config["processes"] if config["job"]["mode"] == "cluster" else []  # wherever it is simulated
     whole = [job, processes, conf, spec.setup_commands, beside, *spec.environment.requirements]
     return hashlib.sha256(json.dumps(whole, sort_keys=True).encode()).hexdigest()[:20]

@@ -29,6 +29,7 @@ from kuiper.config.public_data import download_command
 from kuiper.config.sizes import has_client_datasets
 from kuiper.errors import HostError, SpecError, Unreachable
 from kuiper.files.user_paths import DEFAULT_ROOT, expanded
+from kuiper.kinds import kind_of
 from kuiper.spec.hostnames import LOCAL
 from kuiper.spec.provision import portable
 from kuiper.spec.schema import InvalidSpec, Problem
@@ -261,6 +262,8 @@ def sources_of(spec: Spec, hosts: Set[str]) -> list[Source]:
             message = "" if found else "has no files"
         except OSError as error:
             message = f"cannot be read: {error}"
+        if message == "has no files" and spec.is_script:  # It downloads them on each host.
+            continue
         if message:  # an empty folder, such as a disk that is not mounted, would empty the copies
             problems.append(Problem(spec.location("data"), "data", f"names {path}, which {message}", "correct that"))
         else:
@@ -303,14 +306,19 @@ def data_findings(host: Host, sources: Sequence[Source]) -> Iterator[Finding]:
 def dataset_findings(spec: Spec, config: Mapping[str, Any], pythons: Mapping[str, str]) -> Iterator[Finding]:
     """Check the data set: its path on each host, and hosts whose files differ from those of most hosts.
 
-    A data set without `_files_` in its yaml is not checked: it is made from the seed, comes with a package, or is the
-    user's own function. Processes always compare their samples when they join.
+    A script has no data set, and its program is looked for instead. A data set without `_files_` in its yaml is not
+    checked: it is made from the seed, comes with a package, or is the user's own function. Processes always
+    compare their samples when they join.
 
     Args:
         config: the resolved configuration.
         pythons: the interpreter of each host that answered.
     """
-    conf = config["conf"]
+    conf, kind = config["conf"], kind_of(config)
+    if kind.program:
+        yield from in_parallel(partial(_program_finding, spec, kind.program), pythons.items())
+    if not kind.uses_engine:
+        return
     if has_client_datasets(conf):  # only the server reads `dataset`
         pythons = {name: python for name, python in pythons.items() if name == config["processes"][0]["host"]}
     for parameter, files in conf["dataset"].get("_files_", {}).items():
@@ -328,6 +336,20 @@ def dataset_findings(spec: Spec, config: Mapping[str, Any], pythons: Mapping[str
         usual = held.most_common(1)[0][0] if held else ""
         for name, one in found.items():
             yield _dataset_finding(name, conf, parameter, one, usual)
+
+
+def _program_finding(spec: Spec, program: str, host: tuple[str, str]) -> Finding:
+    """Look for a program on a host, given with its interpreter, after the setup commands."""
+    name, python = host
+    try:
+        words = ["which", program, python]
+        path = ask_after_setup(spec, connect(spec.address(name, python=python)), words, SECONDS).json()["path"]
+    except (HostError, ValueError):  # The job itself reports a setup command that fails.
+        return Finding(name, "program", "warning", f"could not look for {program}", "log in by hand and try it")
+    if path:
+        return Finding(name, "program", "ok", path)
+    remedy = "install it, write its full path, or activate its environment in setup_commands"
+    return Finding(name, "program", "wrong", f"script.command runs {program}, and there is no such program", remedy)
 
 
 def _ask_dataset(spec: Spec, order: DatasetOrder, host: tuple[str, str]) -> Dataset | str:

@@ -90,15 +90,10 @@ def host_findings(spec: Spec, name: str, facts: Facts) -> Iterator[Finding]:
     """Check one host against the spec."""
     finding, python = partial(Finding, name), facts["executable"]
     yield finding("login", "ok", f"{facts['user']}, {facts['cores']} cores, {facts['machine']}")
-    if tuple(int(part) for part in facts["python"].split(".")[:2]) >= MIN_PYTHON:
+    if spec.is_script:  # It may need any Python, and no torch.
         yield finding("python", "ok", f"{python} is {facts['python']}")
     else:
-        remedy = f"kuiper needs {'.'.join(map(str, MIN_PYTHON))}: give another `python`"
-        yield finding("python", "wrong", f"{python} is {facts['python']}", remedy)
-    yield _torch(name, facts)
-    if facts.get("kuiper"):
-        remedy = "install kuiper's requirements there"
-        yield finding("packages", "wrong", f"{python} cannot import kuiper: {facts['kuiper']}", remedy)
+        yield from _engine_findings(name, facts)
     yield from _gpus(spec, name, facts)
     yield from queue_findings(spec, name, facts)
     yield _disk(spec, name, facts)
@@ -128,10 +123,24 @@ def host_findings(spec: Spec, name: str, facts: Facts) -> Iterator[Finding]:
         yield finding("clock", verdict, f"is {facts['skew']:+.1f} s from this machine's", remedy)
 
 
+def _engine_findings(name: str, facts: Facts) -> Iterator[Finding]:
+    """Check that a host has the Python and the packages of kuiper's engine."""
+    finding, python = partial(Finding, name), facts["executable"]
+    if tuple(int(part) for part in facts["python"].split(".")[:2]) >= MIN_PYTHON:
+        yield finding("python", "ok", f"{python} is {facts['python']}")
+    else:
+        remedy = f"kuiper needs {'.'.join(map(str, MIN_PYTHON))}: give another `python`"
+        yield finding("python", "wrong", f"{python} is {facts['python']}", remedy)
+    yield _torch(name, facts)
+    if facts.get("kuiper"):
+        remedy = "install kuiper's requirements there"
+        yield finding("packages", "wrong", f"{python} cannot import kuiper: {facts['kuiper']}", remedy)
+
+
 def device_findings(spec: Spec, name: str, facts: Facts) -> Iterator[Finding]:
     """Warn if `device: auto` would use the CPU although the host has an NVIDIA driver, or the job requests GPUs."""
     has_gpus = request_of(spec.launcher).may_have_gpus if spec.launcher else facts.get("nvidia")
-    if not has_gpus or not facts["torch"]:
+    if not has_gpus or not facts["torch"] or spec.is_script:
         return
     imported = "architectures" in facts
     torch, cuda, mask = f"torch {facts['torch']}", facts.get("cuda"), facts.get("gpu_mask")
@@ -195,6 +204,8 @@ def _oldest_driver(cuda: str) -> int:
 
 def node_findings(spec: Spec, name: str, login: Facts, node: Facts) -> Iterator[Finding]:
     """Check a node of a batch scheduler against its login node, `name`, and against the spec."""
+    if spec.is_script:
+        return
     if not node["torch"] or node.get("slow"):
         yield replace(_torch(name, node), subject="node versions")
         return
@@ -239,7 +250,7 @@ def _gpus(spec: Spec, name: str, facts: Facts) -> Iterator[Finding]:
     missing = [gpu for gpu in wanted if gpu >= there]
     if missing:
         yield Finding(name, "gpus", "wrong", f"there is no GPU {', '.join(map(str, missing))}: {has}", remedy)
-    elif (facts["torch"] or "").endswith("+cpu"):
+    elif (facts["torch"] or "").endswith("+cpu") and not spec.is_script:
         yield Finding(
             name,
             "gpus",

@@ -11,27 +11,31 @@ from kuiper.cluster.prepare.hosts import PreparedHost
 from kuiper.cluster.prepare.memory import Capacity
 from kuiper.config.memory.peaks import Peak, peaks, together
 from kuiper.config.memory.sizes import sizes_of
+from kuiper.kinds import kind_of
 
 if TYPE_CHECKING:
     from kuiper.spec.job import Spec
 
 MARGIN = 1.25
 """The factor by which the peak memory of a process may exceed its estimate."""
+UNKNOWN_MIB = 1024
+"""The claim of a process without an estimate."""
 CUDA_LIBRARIES = 1 << 30
 """Host memory that a process on a GPU is assumed to take beyond its estimate, which is for the CPU build of torch."""
 
 
 def gpu_orders(spec: Spec, config: Mapping[str, Any], hosts: Mapping[str, PreparedHost]) -> dict[str, GpuOrder]:
     """Return the GPU order of each process of a job by name; {} if none of them takes a card that nvidia-smi lists."""
-    on_gpus = _on_gpus(spec, config, hosts)
-    if not on_gpus:
+    claims = _claims(spec, config, hosts)
+    if not claims:
         return {}
-    is_unknown = sizes_of(config["conf"]).parameters is None and not (spec.study and spec.study.parallel)
+    sizes = kind_of(config).sizes
+    is_unknown = not (sizes and sizes.parameters is not None) and not (spec.study and spec.study.parallel)
     orders: dict[str, GpuOrder] = {}
     for process in config["processes"]:
-        peak, index = on_gpus.get(process["name"]), process["device"].partition(":")[2]
+        index = process["device"].partition(":")[2]
         orders[process["name"]] = {
-            "memory": _claimed(peak) if peak else 0,
+            "memory": claims.get(process["name"], 0),
             "index": int(index) if index else None,
             "mask": hosts[process["host"]].facts.get("gpu_mask") if spec.setup_commands else None,
             "alone": is_unknown and not index,
@@ -43,6 +47,9 @@ def gpu_orders(spec: Spec, config: Mapping[str, Any], hosts: Mapping[str, Prepar
 
 def jobs_that_fit(spec: Spec, config: Mapping[str, Any], hosts: Mapping[str, PreparedHost]) -> int:
     """Return how many such jobs of one process fit on their host when it is idle; 0 if they use no known GPU."""
+    if kind_of(config).sizes is None:
+        host = hosts[config["processes"][0]["host"]]
+        return len(for_computing(_cards(host))) if _claims(spec, config, hosts) else 0
     for peak in _on_gpus(spec, config, hosts).values():
         host, is_known = hosts[peak.host], sizes_of(config["conf"]).parameters is not None
         fit = sum(
@@ -56,6 +63,14 @@ def jobs_that_fit(spec: Spec, config: Mapping[str, Any], hosts: Mapping[str, Pre
 
 def _cards(host: PreparedHost) -> list[Card]:
     return usable(host.facts.get("cards", []), host.facts.get("gpu_mask"))
+
+
+def _claims(spec: Spec, config: Mapping[str, Any], hosts: Mapping[str, PreparedHost]) -> dict[str, int]:
+    """Return the MiB that each process on a card claims, by name."""
+    if kind_of(config).sizes is not None:
+        return {name: _claimed(peak) for name, peak in _on_gpus(spec, config, hosts).items()}
+    wanting = [process for process in config["processes"] if process["device"] != "cpu" and not spec.launcher]
+    return {each["name"]: UNKNOWN_MIB for each in wanting if each["host"] in hosts and _cards(hosts[each["host"]])}
 
 
 def _on_gpus(spec: Spec, config: Mapping[str, Any], hosts: Mapping[str, PreparedHost]) -> dict[str, Peak]:

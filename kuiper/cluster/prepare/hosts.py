@@ -38,6 +38,7 @@ from kuiper.cluster.prepare.survey import Facts, chooses_python, code_folder_nam
 from kuiper.cluster.progress import Progress, silent
 from kuiper.cluster.runs.ledger import HostRun
 from kuiper.errors import HostError, KuiperError
+from kuiper.kinds import kind_of
 from kuiper.spec.address import Address
 from kuiper.spec.hostnames import LOCAL
 
@@ -202,7 +203,8 @@ def compare_hosts(
     """Extend findings by comparing torch between hosts, and the data set where the copies of `data` are current."""
     outdated = {each.host for each in earlier if each.subject == "data" and each.verdict != "ok"}
     pythons = {name: facts["path"] for name, facts in surveys.items() if name not in outdated}
-    return [*earlier, *common_findings(surveys), *dataset_findings(spec, config, pythons)]
+    common = common_findings(surveys) if kind_of(config).uses_engine else ()
+    return [*earlier, *common, *dataset_findings(spec, config, pythons)]
 
 
 class Provisioner:
@@ -290,7 +292,7 @@ class Provisioner:
                 environment.build(self.session)
             facts = environment.survey(modules=self._imports.checked, system=True)
             self.session.report(f"environment is ready: {environment.folder}", name)
-        self.session.report(f"python {facts['python']}, torch {facts['torch']}", name)
+        self.session.report(f"python {facts['python']}" + (f", torch {facts['torch']}" if facts["torch"] else ""), name)
         findings = list(self.findings(name, facts))
         refuse_wrong(findings)
         for finding in (each for each in findings if each.subject in SHOWN):

@@ -22,6 +22,7 @@ from kuiper.files.user_paths import expanded
 from kuiper.kinds import kind_of
 from kuiper.spec.hostnames import LOCAL
 from kuiper.spec.launcher_block import advice
+from kuiper.spec.provision import data_entries
 from kuiper.spec.schema import InvalidSpec, Problem
 
 if TYPE_CHECKING:
@@ -52,9 +53,10 @@ def preflight(spec: Spec, config: Mapping[str, Any]) -> None:
 
 
 def missing_data(spec: Spec) -> Iterator[Problem]:
-    """Yield a problem for each path of `data` that this machine does not have."""
+    """Yield a problem for each path of `data` that this machine does not have. A script may download into a folder."""
+    created = [path for path in data_entries(spec)[0].values() if not Path(path).suffix] if spec.is_script else []
     for path in spec.data:
-        if not os.path.exists(expanded(path)):
+        if path not in created and not os.path.exists(expanded(path)):
             message = f"names {path}, and there is no {expanded(path)} on this machine"
             yield Problem(spec.location("data"), "data", message, "correct it; a relative path begins beside the spec")
 
@@ -64,7 +66,7 @@ def oversubscription(config: Mapping[str, Any]) -> list[str]:
     if config["job"].get("launcher"):
         return advice(config)
     conf, cores = config["conf"], len(usable_cores())
-    threads, pool = conf["threads"], fixed_pool(conf)
+    threads, pool = conf["threads"] or 1, fixed_pool(conf)
     if threads > cores:
         return [f"threads is {threads}, and this machine has {cores} cores: fewer threads are faster"]
     if config["job"]["mode"] == "simulate":

@@ -72,6 +72,7 @@ def draft_jobs(spec: Spec, configs: Sequence[Mapping[str, Any]], hosts: Mapping[
             spec_hash=spec_hash(one, config),
             smoke=spec.smoke_test,
             cell=one.cell.labels if one.cell else {},
+            is_script=spec.is_script,
         )
         jobs.append(job)
     return jobs
@@ -86,7 +87,7 @@ def runs_at_once(spec: Spec, config: Mapping[str, Any], hosts: Mapping[str, Prep
         return (spec.study.parallel or 1) * sum(entry.processes for entry in spec.worker_ips if entry.host == host)
     if spec.study and spec.study.parallel:
         return spec.study.parallel
-    if len(config["processes"]) > 1:
+    if config["job"]["mode"] == "cluster":
         return 1
     conf = config["conf"]
     cores = min(filter(None, (len(usable_cores()), cpu_limit(), allocated_cores())))

@@ -87,6 +87,8 @@ def setup_keys(spec: Spec) -> dict[str, Any]:
     left_out = ("study", "defaults") if spec.launcher else ("study", "defaults", "launcher")
     data = {key: value for key, value in spec.document.data.items() if key not in left_out}
     data |= {"mode": spec.mode, "job_conf": {key: value for key, value in spec.job_conf.items() if key == "device"}}
+    if spec.is_script:
+        data["job_conf"]["script"] = {}
     for name, entries in (("ps_ip", spec.ps_ip), ("worker_ips", spec.worker_ips)):
         data[name] = [
             {key: value for key, value in asdict(one).items() if value} for one in entries if not spec.launcher
@@ -222,8 +224,8 @@ def agent_order(
     kind, code = kind_of(config), str(prepared.code)
     env = kind.variables(process, code)
     on_own_machine = config["job"]["mode"] == "simulate" and process.host == LOCAL
-    setup = guarded(spec.setup_commands, env) if on_own_machine else spec.setup_commands
-    recovers = registry.recovers(config)
+    setup = guarded(spec.setup_commands, env) if on_own_machine and kind.uses_engine else spec.setup_commands
+    recovers = registry.recovers(config) or not kind.uses_engine  # A script begins again without a checkpoint.
     if prepared.environment:
         process = replace(process, python=f"{prepared.environment}/bin/python")
     elif process.host != LOCAL:
@@ -269,7 +271,7 @@ def turn(job: Job, prepared: PreparedHost, env: Mapping[str, str]) -> Order:
     """
     if not job.at_once:
         return {"series": None, "warm": None}
-    warm = WARM if len(job.processes) == 1 and env["OMP_NUM_THREADS"] == "1" else None
+    warm = WARM if len(job.processes) == 1 and env.get("OMP_NUM_THREADS") == "1" else None
     return {"series": {"file": series_path(job, prepared), "position": job.position}, "warm": warm}
 
 

@@ -66,16 +66,19 @@ class UsedCode:
         self._own |= {name for name in self._imported if not name.startswith(NOT_THE_USERS)}
         self._outside = [entry for record in watched for entry in record["outside"]]
         self._is_watched = bool(watched)
+        self._is_exact = any(record.get("is_exact") for record in watched)  # A script depends on nothing else.
         self._is_complete = bool(self._imported or (ends and watched))
 
     def uses(self, name: str) -> bool:
         """Return True if the run may have used a file of a snapshot. An unfinished run may still use any."""
+        if self._is_exact:
+            return name in self._own
         if name.startswith(NOT_THE_USERS):
             return name in self._imported if self._imported else not name.startswith(NO_CODE)
         return not self._is_complete or self._has_used(name)
 
     def _has_used(self, name: str) -> bool:
-        if name in self._own or name.endswith(".py") or name.startswith(f"{SPEC}/{GROUPS}/"):
+        if self._is_exact or name in self._own or name.endswith(".py") or name.startswith(f"{SPEC}/{GROUPS}/"):
             return name in self._own
         # Compiled libraries open files without Python's knowledge, so any file that the run could name counts.
         path, modules = PurePosixPath(name), [self._snapshot / each for each in self._own if each.endswith(".py")]

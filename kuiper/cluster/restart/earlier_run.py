@@ -100,7 +100,10 @@ def _for_this_machine(order: Order, job: Job) -> Order:
     if job.origin:
         relocation = Relocation.of(job.run_dir)
         python, code = relocation.path(python), relocation.path(order["cwd"])
-        order = order | {"cwd": code, "env": order["env"] | {"PYTHONPATH": code}}
+        order = order | {
+            "cwd": code,
+            "env": order["env"] | ({"PYTHONPATH": code} if "PYTHONPATH" in order["env"] else {}),
+        }
     is_gone = os.path.isabs(python) and not os.path.exists(python)
     if order.get("choose_python", True) and (job.origin or is_gone):
         python = sys.executable

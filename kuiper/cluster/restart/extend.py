@@ -14,6 +14,7 @@ from kuiper.cluster.runs.ledger import Job, config_of, unit_of
 from kuiper.cluster.runs.run_state import RunState
 from kuiper.errors import ConflictError, SpecError, Unreachable
 from kuiper.identity.configuration import differing
+from kuiper.kinds import kind_of
 from kuiper.results.early_end import EarlyEnd, early_end_text, is_paused
 from kuiper.spec.job_conf import LENGTHS
 
@@ -26,6 +27,7 @@ def extended(jobs: Sequence[Job], lengths: Mapping[str, Any]) -> dict[str, str]:
         ConflictError: a job has not finished, or has no checkpoint of its last step.
     """
     configs = [(job, config_of(job)) for job in jobs]
+    kind_of(configs[0][1]).require_engine("train it longer", "submit its spec with another value of the script's flag")
     shorter = [(job, config) for job, config in configs if {**config["conf"], **lengths} != config["conf"]]
     for name, job in {job.series: job for job, _ in shorter}.items():
         study = studies.load(job.paths.log_path / name) if name else None

@@ -26,6 +26,7 @@ from kuiper.config.bounds.fragments import synchronization_period
 from kuiper.config.bounds.held_out import refuse_leaks, split_warnings
 from kuiper.errors import ConflictError, SpecError, Unreachable, UsageError
 from kuiper.identity.configuration import configuration_key, differing
+from kuiper.kinds import kind_of
 from kuiper.results.caveats import caveat_lines, lost_at
 from kuiper.results.corrections import StoredRun, release_faults, rules_of_fork
 from kuiper.results.corrections.rules import RULES
@@ -64,6 +65,7 @@ def fork(
         raise UsageError("a fork has one parent, and this is a study", f"name one job, such as {jobs[0].job_name}")
     [job] = jobs
     old = config_of(job)
+    kind_of(old).require_engine("fork it from a checkpoint", "submit its spec with the other settings")
     name = f"{(job.series or job.job_name)[:95]}-fork"
     spec = whole_spec(job, old, [f"job_name={name}", *overrides], simulate, allow, arguments)
     for line in spec.notes:

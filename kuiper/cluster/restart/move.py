@@ -18,6 +18,7 @@ from typing import Any
 
 from kuiper.agent import timeouts
 from kuiper.cluster.credentials import secret_values
+from kuiper.cluster.files import read_json
 from kuiper.cluster.hosts.connect import connect
 from kuiper.cluster.hosts.parallel import try_each
 from kuiper.cluster.paths import code_folder
@@ -75,6 +76,12 @@ def move_to(job: Job, spec: Spec, number: int) -> Move:
         SpecError: the spec has another number of processes than the job.
     """
     servers, workers = slots_of(spec.ps_ip), slots_of(spec.worker_ips)
+    private = (read_json(job.paths.code) or {}).get("private")
+    if private and any(slot.host != LOCAL for slot in (*servers, *workers)):
+        raise SpecError(
+            f"the copy of the project of {job.job_name} has untracked files, such as {private[0]}, which stay here",
+            "submit its spec with the new hosts",
+        )
     if job.mode == "simulate":
         if not workers:
             raise SpecError(f"{job.job_name} is a simulation, which has no server", "name its host in worker_ips")

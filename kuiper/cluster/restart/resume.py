@@ -36,6 +36,7 @@ from kuiper.cluster.runs.start import end_defunct, rollback_on_failure, start_al
 from kuiper.cluster.runs.states import INTERRUPTED, JobStatus, State
 from kuiper.cluster.runs.stop import end_old_processes, withdraw_stops
 from kuiper.errors import ConflictError, JobFailed, JobStopped, SpecError, Unreachable
+from kuiper.kinds import kind_of
 from kuiper.results.caveats import caveat_lines
 from kuiper.results.corrections import release_faults
 
@@ -274,6 +275,8 @@ def _dead_hosts(job: Job, status: JobStatus) -> list[str]:
 
 def _begins_again(status: JobStatus, of_study: bool, config: Mapping[str, Any]) -> bool:
     """Return True if a job has no checkpoint, and runs again from the beginning instead of being refused."""
+    if not kind_of(config).uses_engine:
+        return True
     server, every = status.processes[0], config["job"].get("default_checkpoints")
     if every and any(one.skipped_checkpoint and one.checkpoint is None for one in status.processes):
         return of_study

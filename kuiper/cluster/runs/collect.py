@@ -17,6 +17,7 @@ from kuiper.cluster.hosts.parallel import in_parallel
 from kuiper.cluster.launchers.choice import launcher_of
 from kuiper.cluster.runs.fetch import OF_SUBMITTER, host_lock
 from kuiper.cluster.runs.ledger import HostRun, Job
+from kuiper.cluster.runs.written import collect_written
 from kuiper.errors import HostError
 from kuiper.results.wandb_run import OFFLINE_RUNS
 from kuiper.spec.hostnames import LOCAL
@@ -35,12 +36,14 @@ class Collected:
     Attributes:
         files: copied files; those that were here unchanged are not among them.
         failure: why copying failed, '' if it did not.
+        left: the files that the job has written and that stay on the host, because they are too large.
     """
 
     host: str
     files: list[Path] = field(default_factory=list)
     bytes: int = 0
     failure: str = ""
+    left: list[str] = field(default_factory=list)
 
     def include(self, job: Job, sizes: Mapping[Path, int]) -> None:
         """Count those of some further copied files that belong to the job's processes on this host."""
@@ -87,6 +90,9 @@ def _copy_from(job: Job, host_run: HostRun) -> Collected:
                 found.bytes += size
             if METRICS in files:
                 _drop_replaced(job.run_dir / Path(folder).relative_to(host_run.run_dir), files)
+        copied, found.left = collect_written(job, host_run, host)
+        found.files += copied
+        found.bytes += sum(copied.values())
     except HostError as error:
         found.failure = error.message
     except (ValueError, AttributeError, TypeError):

@@ -42,7 +42,7 @@ UNSEEN = 3600.0
 """Seconds for which a submitter on another machine counts as alive: it cannot be checked from here."""
 NOT_SUBMITTED = "not submitted: "
 """Beginning of the `failure` of a job that a scheduler's submit limit has left over."""
-_SINCE_0_4 = "recoveries", "moves", "former", "given_up", "branch", "submit_limit", "found"
+_SINCE_0_4 = "recoveries", "moves", "former", "given_up", "branch", "submit_limit", "found", "is_script"
 """Fields that job.json has only if they are set, because earlier releases cannot read a record with them."""
 
 
@@ -143,6 +143,7 @@ class Job:
     branch: str = ""
     submit_limit: str = ""
     found: Found | None = None
+    is_script: bool = False
 
     @property
     def lock(self) -> str:

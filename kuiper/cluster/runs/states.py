@@ -141,6 +141,7 @@ class ProcessStatus:
         saving: more about its checkpoints. Not part of the JSON.
         disk_full: True if it has ended without success, and its disk is full now. Not part of the JSON.
         is_copy: True if it was read from this machine's copy of its folder. Not part of the JSON.
+        script: of a script job: the content of script.json. Not part of the JSON.
     """
 
     name: str
@@ -184,6 +185,7 @@ class ProcessStatus:
     disk_full: bool = False
     saving: Saving = field(default_factory=Saving)
     is_copy: bool = False
+    script: dict[str, Any] = field(default_factory=dict)
 
     @property
     def is_unaccounted_for(self) -> bool:
@@ -321,6 +323,7 @@ def process_status(name: str, host: str, facts: ProcessFacts, boot_id: str, now:
         skipped_checkpoint=facts.get("skipped_checkpoint", ""),
         saving=Saving.of(facts, now),
         disk_full=facts.get("disk_full", False),
+        script=facts.get("script", {}),
         **_progress(events, since),
     )
     if state is not State.RUNNING or proc is None:
@@ -437,7 +440,7 @@ def _progress(events: list[dict[str, Any]], since: float = 0.0) -> dict[str, Any
 def parse_events(lines: str) -> list[dict[str, Any]]:
     """Parse the JSON objects among these lines; incomplete lines are skipped."""
     events = []
-    for line in lines.splitlines():
+    for line in (line for line in lines.splitlines() if "{" in line):  # A script's log has mostly other lines.
         try:
             event = json.loads(line)
         except ValueError:

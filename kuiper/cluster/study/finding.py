@@ -2,10 +2,10 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Iterable, Mapping
 from dataclasses import dataclass, field
 from enum import StrEnum
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Any
 
 from kuiper.cluster.runs.ledger import Job
 
@@ -51,6 +51,7 @@ class Finding:
             or else the job's newest run.
         obstacles: the settings and files that have changed since, so that it cannot be continued.
         doubt: why the run's own code may keep state outside its checkpoints, so that only `resume` continues it.
+        new_scores: the job's configuration, if its patterns have yet to be applied to the lines of a script's run.
     """
 
     spec: Spec
@@ -69,6 +70,7 @@ class Finding:
     obstacles: list[str] = field(default_factory=list)
     doubt: str = ""
     fault: str = ""
+    new_scores: Mapping[str, Any] | None = field(default=None, repr=False)
 
     @property
     def resumable(self) -> Job | None:
@@ -82,6 +84,8 @@ class Finding:
             return "the earlier run was interrupted; it continues from its checkpoint"
         if self.interrupted and not self.obstacles:
             return f"the earlier run was interrupted; only `resume` continues it, because {self.doubt}"
+        if self.new_scores:
+            return "its lines are read again with the new script.scores"
         if self.degraded:
             return "the earlier run is degraded"
         if self.wrong:

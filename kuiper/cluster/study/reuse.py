@@ -16,14 +16,17 @@ from kuiper.cluster.files import read_json
 from kuiper.cluster.hosts.parallel import in_parallel
 from kuiper.cluster.launchers.choice import request_of
 from kuiper.cluster.prepare.code import snapshot_of
+from kuiper.cluster.prepare.compose import composed
 from kuiper.cluster.prepare.run_files import setup_keys
 from kuiper.cluster.prepare.used_code import UsedCode
-from kuiper.cluster.runs import watch
+from kuiper.cluster.runs import ledger, watch
 from kuiper.cluster.runs.fetch import fetch_records, is_remote, missing_results
 from kuiper.cluster.runs.ledger import Job, PlacedProcess, config_of
+from kuiper.cluster.runs.project import Project
 from kuiper.cluster.runs.states import JobStatus
 from kuiper.cluster.study.finding import Finding, Need
 from kuiper.cluster.study.input_files import CHANGED, InputFiles
+from kuiper.cluster.study.new_scores import apply_scores, can_read_again, has_other_scores
 from kuiper.cluster.study.run_index import RunIndex, WantedJob, hashes_today
 from kuiper.errors import HostError
 from kuiper.identity.code_digest import NOT_THE_USERS
@@ -51,7 +54,9 @@ def search(
         partial: for a study with a search, also find the runs that it can continue or has pruned (`Need.PAUSED`).
     """
     wanted = [WantedJob(spec, config) for spec, config in jobs]
-    index = RunIndex(wanted, any_name=bool(accept_code or wanted[0].spec.allow), partial=partial)
+    index = RunIndex(
+        wanted, any_name=bool(accept_code or wanted[0].spec.allow or wanted[0].spec.is_script), partial=partial
+    )
     judge = _Judge(wanted, index, accept_code)
     found = [_find_result(job, index, judge) for job in wanted]
     return found if partial else _add_interrupted(wanted, found, index, judge)  # A search continues its own runs.
@@ -82,6 +87,9 @@ class _Judge:
             return Finding(job.spec, Need.AGAIN if files or inputs else Need.PAUSED, run, files=files, inputs=inputs)
         if files or inputs:
             return Finding(job.spec, Need.AGAIN, run, files=files, inputs=inputs, seconds=_seconds(run))
+        has_new_scores = has_other_scores(run, job.config)
+        if has_new_scores and not can_read_again(run, job.name.partition("/")[0]):
+            return Finding(job.spec, Need.AGAIN, run, keys=["script.scores"], seconds=_seconds(run))
         return Finding(
             job.spec,
             Need.DONE,
@@ -89,6 +97,7 @@ class _Judge:
             environment=_drift(run, self._environment),
             seconds=_seconds(run),
             superseded=not self._index.is_newest(run),
+            new_scores=job.config if has_new_scores else None,
         )
 
     def _flaw(self, job: WantedJob, run: Job) -> Finding | None:
@@ -224,6 +233,23 @@ def _missing(succeeded: Sequence[watch.Seen]) -> dict[str, str]:
         if status.evaluation and not (path := job.paths.process(job.processes[0].name).training_perf).exists():
             missing.setdefault(job.run_id, f"{path} was removed")
     return missing
+
+
+def has_edited_scores(spec: Spec) -> bool:
+    """Return True if a single script job differs from its latest run only in how its lines are read."""
+    runs = ledger.of_names([spec.job_name], Project.of_spec(spec)) if spec.is_script else []
+    if not runs:
+        return False
+    [found] = search(composed(spec))
+    return bool(found.new_scores and not found.superseded)
+
+
+def apply_new_scores(found: Sequence[Finding]) -> int:
+    """Read the lines of the reused script runs whose patterns were edited again. Return the number of these runs."""
+    edited = [(one.job, one.new_scores) for one in found if one.job and one.new_scores]
+    for run, config in edited:
+        apply_scores(run, config)
+    return len(edited)
 
 
 def remaining(spec: Spec, found: Sequence[Finding]) -> tuple[Spec | None, dict[str, str]]:

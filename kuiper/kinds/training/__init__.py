@@ -98,11 +98,11 @@ class TrainingJob(JobKind):
         return [*warnings(conf), *peer_rounds.warnings(spec, conf), *share_warnings(spec, self.config)]
 
     @classmethod
-    def unused_settings(cls, spec: Spec, jobs: Sequence[tuple[Spec, dict[str, Any]]]) -> list[str]:
+    def remarks(cls, spec: Spec, jobs: Sequence[tuple[Spec, dict[str, Any]]]) -> list[str]:
         from kuiper.config.bounds.own_step import unused_optimizers
         from kuiper.config.unused import unused_values
 
-        return [*unused_optimizers(jobs), *unused_values(spec, jobs)]
+        return [f"warning: {line}" for line in (*unused_optimizers(jobs), *unused_values(spec, jobs))]
 
     @classmethod
     def check_criterion(cls, spec: Spec, configs: Sequence[Mapping[str, Any]]) -> None:

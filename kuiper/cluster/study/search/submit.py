@@ -32,6 +32,7 @@ def submit_search(spec: Spec, progress: Progress = silent, accept_code: bool = F
     assert spec.study and spec.study.search
     search, simulate = spec.study.search, spec.mode == "simulate"
     found = reuse.search(composed(spec, simulate), accept_code, partial=True)
+    reuse.apply_new_scores(found)
     changed = sorted({name for one in found for name in (*one.files, *one.inputs)})
     if outdated := [one for one in found if (one.files or one.inputs) and _has_trained(one)]:
         name, count = min([*outdated[0].files, *outdated[0].inputs]), len(outdated)

@@ -1,0 +1,1 @@
+"""Composition of the job_conf of a script job. It has no groups, so Hydra has nothing to compose."""

@@ -1,0 +1,121 @@
+"""The command line of a script, from `script.command` and `script.flags`.
+
+Its words are templates for `string.Template`, since environment variables get their values on the job's host.
+"""
+
+from __future__ import annotations
+
+import re
+import shlex
+from collections.abc import Iterator, Mapping
+from typing import Any, TypedDict
+
+from kuiper.config.script.references import FLAGS, REFERENCE, References, as_text
+from kuiper.errors import SpecError
+from kuiper.script.command import RANK_VARIABLES
+
+_VARIABLE = r"\$(?:[A-Za-z_]\w*|\{[A-Z_][A-Z0-9_]*\})"
+_TOKEN = re.compile(
+    rf"""(?P<space>[ \t]+|\\\n|(?<!\S)\\[ ]|(?<!\S)\#.*)
+    |(?P<operator>[|&;<>`\n]+|\$\()
+    |(?P<reference>{REFERENCE})
+    |(?P<variable>{_VARIABLE})
+    |(?P<home>(?:(?<!\S)|(?<=^\w=))~(?=/|\s|$))
+    |'(?P<single>[^']*)'
+    |"(?P<double>(?:[^"\\]|\\.)*)"
+    |(?P<quote>['"])
+    |\\?(?P<text>.)""",
+    re.VERBOSE,
+)
+_IN_SINGLE_QUOTES = re.compile(rf"(?P<reference>{REFERENCE})|(?P<text>.)", re.DOTALL)
+_IN_DOUBLE_QUOTES = re.compile(
+    rf'(?P<operator>`|\$\()|(?P<reference>{REFERENCE})|(?P<variable>{_VARIABLE})|(?:\\(?=[$"\\`]))?(?P<text>.)',
+    re.DOTALL,
+)
+_RANK_VARIABLE = re.compile(r"\$(?:({0})\b|\{{({0})\}})|\$".format("|".join(RANK_VARIABLES)))
+_ASSIGNMENT = re.compile(r"([A-Za-z_]\w*)=(.*)", re.DOTALL)
+_SHELL_REMEDY = (
+    "put the commands into a shell script, and write `command: bash run.sh`; quotes keep such a sign as text"
+)
+
+
+class CommandLine(TypedDict):
+    """`job.command_line` of a resolved configuration."""
+
+    variables: dict[str, str]  # the leading assignments
+    words: list[str]
+    shown: str  # the line as a shell would take it
+
+
+def command_line(command: str, flags: Mapping[str, Any], references: References) -> CommandLine:
+    """Split a command as a shell would, resolve its references, and append the flags that it does not refer to.
+
+    Args:
+        flags: resolved values by name.
+
+    Raises:
+        SpecError: the command needs a shell, or names no program.
+    """
+    words, variables = _split(command.strip(), references), {}
+    while words and (assignment := _ASSIGNMENT.fullmatch(words[0])):
+        variables[assignment[1]] = re.sub(r"^~(?=/|$)", "${HOME}", assignment[2])
+        del words[0]
+    if not words or not words[0]:
+        raise SpecError("names no program", "write, for example, `command: python main.py`")
+    if words[0] in ("cd", "source", "export"):
+        raise SpecError(f"begins with {words[0]}, which only a shell can run", _SHELL_REMEDY)
+    for name, value in flags.items():
+        if FLAGS + name not in references.used:
+            words += _flag_words(name, value)
+    shown = [*(f"{name}={_shown(value)}" for name, value in variables.items()), *map(_shown, words)]
+    return {"variables": variables, "words": words, "shown": " ".join(shown)}
+
+
+def _split(command: str, references: References) -> list[str]:
+    words: list[list[str]] = [[]]
+    for token in _TOKEN.finditer(command):
+        if token.lastgroup == "space":
+            words.append([])
+        else:
+            words[-1].append(_template(token, references))
+    return ["".join(parts) for parts in words if parts]
+
+
+def _template(token: re.Match[str], references: References) -> str:
+    """Return the part of a word that a token stands for."""
+    kind = token.lastgroup or "text"
+    text = token[kind]
+    if kind == "operator":
+        what = "several lines" if text.isspace() else f"`{text.strip()}`"
+        remedy = "end each line but the last with a backslash; or " * text.isspace() + _SHELL_REMEDY
+        raise SpecError(f"has {what}, and no shell runs it", remedy)
+    if kind == "quote":
+        raise SpecError(f"has a {text} that is not closed", "close the quote")
+    if kind in ("single", "double"):
+        inner = (_IN_SINGLE_QUOTES if kind == "single" else _IN_DOUBLE_QUOTES).finditer(text)
+        return "".join(_template(each, references) for each in inner)
+    if kind == "reference":
+        return _value_template(references.resolve(text))
+    if kind in ("variable", "home"):
+        return "${HOME}" if kind == "home" else f"${{{text.strip('${}')}}}"
+    return text.replace("$", "$$")
+
+
+def _value_template(value: Any) -> str:
+    """Return a value as it is, except for the variables that differ between the processes of a job."""
+    return _RANK_VARIABLE.sub(lambda found: f"${{{found[1] or found[2]}}}" if found.lastindex else "$$", as_text(value))
+
+
+def _flag_words(name: str, value: Any) -> Iterator[str]:
+    if value is None or value is False:
+        return
+    yield (name if name.startswith("-") else f"--{name}").replace("$", "$$")
+    if value is not True:
+        yield from map(_value_template, value if isinstance(value, list) else [value])
+
+
+def _shown(word: str) -> str:
+    """Quote the text of a word, and leave its variables outside the quotes."""
+    parts = re.findall(r"\$\{\w+\}|(?:\$\$|[^$])+", word) or [""]
+    shown = [part if part.startswith("${") else shlex.quote(part.replace("$$", "$")) for part in parts]
+    return re.sub(r"^\$\{(\w+)\}$", r"$\1", "".join(shown))

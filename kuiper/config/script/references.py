@@ -1,0 +1,79 @@
+"""References such as `${seed}` and `${script.flags.lr}` in the settings of a script."""
+
+from __future__ import annotations
+
+import json
+import re
+from collections.abc import Mapping
+from typing import Any
+
+from kuiper.errors import SpecError
+from kuiper.spec import schema
+
+FLAGS = "script.flags."
+REFERENCE = r"\$\{(?![A-Z_][A-Z0-9_]*\})(?:[^{}]|\{[^{}]*\})*\}"
+"""A name in capitals, such as `${HOME}`, is an environment variable and no reference."""
+_ESCAPED_OR_REFERENCE = re.compile(rf"\\(\$\{{)|{REFERENCE}")
+
+
+def as_text(value: Any) -> str:
+    """Return a value as one word. Lists, true, false and null are written as Hydra reads them."""
+    if isinstance(value, str | float):
+        return str(value)
+    return json.dumps(value, separators=(",", ":"))
+
+
+class References:
+    """Resolves references to the keys of one job.
+
+    Args:
+        values: by dotted key.
+
+    Attributes:
+        used: the keys that were asked for directly.
+    """
+
+    def __init__(self, values: Mapping[str, Any]) -> None:
+        self._values = values
+        self._open: list[str] = []
+        self.used: set[str] = set()
+
+    def resolve(self, value: Any) -> Any:
+        """Return a value without references. One that is a single reference takes the type of its target.
+
+        Raises:
+            SpecError: a reference has no target.
+        """
+        if isinstance(value, list):
+            return [self.resolve(item) for item in value]
+        if not isinstance(value, str):
+            return value
+        if re.fullmatch(REFERENCE, value):
+            return self._target(value[2:-1].strip())
+        return _ESCAPED_OR_REFERENCE.sub(lambda found: found[1] or as_text(self.resolve(found[0])), value)
+
+    def _target(self, key: str) -> Any:
+        if key in self._open:
+            raise SpecError(f"refers to ${{{key}}}, which refers to itself", "write the value itself")
+        if not self._open:
+            self.used.add(key)
+        self._open.append(key)
+        try:
+            if key in self._values:
+                return self.resolve(self._values[key])
+            if ":" in key:
+                return _by_resolver(self.resolve(key))
+        finally:
+            self._open.pop()
+        remedy = f"give it a value in script.flags or in study.grid; {schema.nearest(key, self._values)}"
+        raise SpecError(f"refers to ${{{key}}}, which is not set", remedy)
+
+
+def _by_resolver(call: str) -> Any:
+    """Evaluate a reference such as `oc.env:HOME` with OmegaConf."""
+    from kuiper.config import tree  # imports Hydra
+
+    values: dict[str, Any] = {}
+    if reason := tree.assign(values, ["value"], f"${{{call}}}") or tree.resolve(values).get("value"):
+        raise SpecError(reason, "write the value itself")
+    return values["value"]

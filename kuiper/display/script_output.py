@@ -1,0 +1,70 @@
+"""What `status` and `--follow` show of a script's output."""
+
+from __future__ import annotations
+
+import os
+import time
+from collections import Counter
+from collections.abc import Iterator, Sequence
+from pathlib import PurePosixPath
+
+from kuiper.cluster.files import read_json
+from kuiper.cluster.runs.ledger import Job, config_of
+from kuiper.cluster.runs.states import JobStatus, State
+from kuiper.errors import Cause
+
+OUTPUT_INTERVAL = 10.0
+"""Seconds between two last lines of output in `--follow`."""
+
+
+def output_lines(status: JobStatus) -> Iterator[str]:
+    """Yield the first line that each pattern has matched, or the last line of output while none has."""
+    state = status.processes[0].script if status.processes else {}
+    for pattern, line in state.get("matched", {}).items():
+        yield f"{pattern!r} first matched: {line}"
+    if state.get("last_line") and not state.get("matched") and status.state is not State.FAILED:
+        yield f"last output: {state['last_line']}"
+
+
+def failure_lines(status: JobStatus) -> Iterator[str]:
+    """Yield the end of the output of the first script that has failed by itself."""
+    failed = [each for each in status.processes if each.cause in (Cause.ERROR, Cause.REPEATED, Cause.KILLED)]
+    for process in sorted(failed, key=lambda each: -(each.ended_ago or 0.0))[:1]:
+        if len(lines := process.script.get("output", ())) > 1:
+            yield f"the output{f' of {process.name}' if status.processes[1:] else ''} ends with:"
+            yield from (f"  {line}" for line in lines)
+
+
+class OutputNotices:
+    """Tells a follower each of `output_lines` once, and a new last line only every `OUTPUT_INTERVAL` seconds."""
+
+    def __init__(self) -> None:
+        self._shown: set[str] = set()
+        self._due = 0.0
+
+    def new(self, status: JobStatus) -> list[str]:
+        lines = [line for line in output_lines(status) if line not in self._shown]
+        if lines and not status.processes[0].script["matched"]:
+            if time.monotonic() < self._due and not status.state.final:
+                return []
+            self._due = time.monotonic() + OUTPUT_INTERVAL
+        self._shown.update(lines)
+        return lines
+
+
+def sharing_lines(jobs: Sequence[Job]) -> Iterator[str]:
+    """Yield the `data` line for the largest file that several scripts have written alike, such as a download."""
+    written = Counter[tuple[int, str, str]]()
+    for job in (job for job in jobs if job.is_script):
+        record = read_json(job.paths.process(job.processes[0].name).folder / "written.json") or {}
+        written.update((size, name, checksum) for name, size, checksum in record.get("files", ()) if checksum)
+        start = record.get("start", "")
+    if repeated := [file for file, count in written.items() if count > 1]:
+        size, name, _ = largest = max(repeated)
+        path = PurePosixPath(os.path.relpath(name, start))
+        shared = config_of(jobs[0])["job"]["work"]["data"]
+        # The highest folder that is not shared yet; a folder with modules shares only the entries that it had.
+        folders = [str(each) for each in (*path.parents[::-1], path) if each.name not in ("", "..")]
+        entry = next((each for each in folders if each not in shared), None)
+        if entry and entry != str(path):
+            yield f"{written[largest]} jobs each wrote {path} ({size / 1e6:.0f} MB): `data: [{entry}]` shares it"

@@ -1,0 +1,131 @@
+"""A job that runs a user's command.
+
+Commands such as `status` import this module too, so the methods import what only a submit needs.
+"""
+
+from __future__ import annotations
+
+import os
+import sys
+from collections.abc import Iterable, Mapping, Sequence
+from pathlib import Path
+from typing import TYPE_CHECKING, Any
+
+from kuiper.errors import JobFailed
+from kuiper.kinds.base import JobKind, Rows
+from kuiper.spec.hostnames import LOCAL
+
+if TYPE_CHECKING:
+    from kuiper.agent.protocol import Order
+    from kuiper.spec.job import Spec
+    from kuiper.spec.placement import PlacedProcess
+    from kuiper.spec.problems import Problem
+
+
+class ScriptJob(JobKind):
+    """A job with `job_conf.script`. Its processes run `kuiper.script`, which starts the command."""
+
+    uses_engine = False
+    sizes = None
+    is_collective = True
+    needs_certificates = False
+
+    @property
+    def inputs(self) -> dict[str, dict[str, Any]]:
+        from kuiper.script.provenance import data_sources
+
+        return data_sources(self.config)
+
+    @property
+    def program(self) -> str:
+        from kuiper.kinds.script.checks import program_of
+
+        return program_of(self.config)
+
+    def listens(self, process: PlacedProcess) -> bool:
+        return process.rank == 0
+
+    def command(self, process: PlacedProcess, code: str, run_dir: Path) -> list[str]:
+        return [process.python, f"{code}/kuiper/script/start.py", str(run_dir), str(process.rank)]
+
+    def variables(self, process: PlacedProcess, code: str) -> dict[str, str]:
+        from kuiper.script.start import AGENT_PYTHON
+
+        return {AGENT_PYTHON: sys.executable}
+
+    def order(self, common: Order) -> Order:
+        order = common | {"config": dict(self.config), "warm": None, "final_codes": [JobFailed.exit_code]}
+        if order.pop("hang_factor", None):  # A script may be silent for long, so only `on_failure.hang` limits that.
+            order["hang"] = None
+        return order
+
+    def problems(self, spec: Spec) -> Iterable[Problem]:
+        from kuiper.kinds.script.checks import program_problems
+
+        return program_problems(spec, self.config)
+
+    def warnings(self, spec: Spec) -> Iterable[str]:
+        return ()
+
+    @classmethod
+    def remarks(cls, spec: Spec, jobs: Sequence[tuple[Spec, dict[str, Any]]]) -> list[str]:
+        from kuiper.kinds.script.checks import card_warnings
+        from kuiper.kinds.script.project import project_of
+
+        project = project_of(spec)
+        warnings = card_warnings(spec, [config for _, config in jobs], project)
+        return [*(f"note: {line}" for line in project.notes), *(f"warning: {line}" for line in warnings)]
+
+    @classmethod
+    def check_criterion(cls, spec: Spec, configs: Sequence[Mapping[str, Any]]) -> None:
+        from kuiper.kinds.script.checks import criterion_problems
+        from kuiper.spec.schema import InvalidSpec
+
+        if problems := list(criterion_problems(spec, configs)):
+            raise InvalidSpec(problems)
+
+    def rows(self, spec: Spec, built: Mapping[str, Any]) -> Rows:
+        from kuiper.kinds.script.project import project_of
+
+        job, project = self.config["job"], project_of(spec)
+        rows = [("command", job["command_line"]["shown"]), *self._score_rows()]
+        size = sum(project.sizes.values()) / 2**20
+        rows.append(("folder", f"a copy of {project.root}: {len(project.sizes):,} files, {size:.1f} MiB"))
+        for name in job["work"]["data"]:
+            rows.append(("shared", name if (spec.path.parent / name).exists() else f"{name} (it will be created)"))
+        is_seeded = "seed_references" in job or "${seed}" in self.conf["script"]["command"]
+        rows.append(("seed", f"{self.conf['seed']}{'' if is_seeded else ', which the command does not use'}"))
+        rows.append(("threads", str(self.conf["threads"] or "as in your shell")))
+        processes = self.config["processes"]
+        if all(each["host"] == LOCAL for each in processes) and not (spec.setup_commands or spec.launcher):
+            rows.append(("python", os.path.dirname(spec.python_of(LOCAL) or sys.executable) + " comes first on PATH"))
+        if recover := job.get("recover"):
+            rows.append(("recovery", f"begins again, {recover['attempts']} attempts in a row"))
+        for rank, process in enumerate(processes):
+            where = f"through {next(iter(spec.launcher))}" if spec.launcher else f"on {process['host']}"
+            label, prefix = (process["name"], f"rank {rank} ") if processes[1:] else ("runs", "")
+            rows.append((label, f"{prefix}{where}, device {process['device']}"))
+        return rows
+
+    def _score_rows(self) -> Rows:
+        from kuiper._base.score.names import lower_is_better, read_target
+        from kuiper.script.curve import primary_score
+        from kuiper.script.patterns import STEP, Pattern, score_names
+
+        script, primary = self.conf["script"], primary_score(self.conf)
+        if not (names := score_names(script["scores"])):
+            return [("scores", "none; script.scores reads them from the output")]
+        is_numbered = any(STEP in Pattern(pattern).names for pattern in script["scores"])
+        rounds = "by the printed round" if is_numbered else "each counting its own rounds"
+        rows = [("scores", f"{', '.join(names)}, {rounds}, from {', '.join(['the output', *script['files']])}")]
+        rows.append(("primary", f"{primary.name}, {'lower' if primary.lower_is_better else 'higher'} is better"))
+        for name, target in (self.conf["stop_at"] or {}).items():
+            value, falls = read_target(target)
+            falls = lower_is_better(name, primary) if falls is None else falls
+            rows.append(("stops at", f"{name} {'<=' if falls else '>='} {value:g}"))
+        if patience := self.conf["patience"]:
+            rows.append(("stops at", f"no better validation_{primary.name} for {patience} evaluations"))
+        return rows
+
+    def compared_settings(self) -> dict[str, str]:
+        return {}  # A script's jobs differ only in what the study names.

@@ -1,0 +1,102 @@
+"""Checks of a script job on this machine, before anything starts."""
+
+from __future__ import annotations
+
+import os
+import re
+import shutil
+import sys
+from collections.abc import Iterator, Mapping, Sequence
+from typing import Any
+
+from kuiper._base.score.names import BYTES_TO_TARGET, TIME_TO_TARGET, VALIDATION, deciding_target, named_metric
+from kuiper.config.script.compose import has_direction, location_of
+from kuiper.kinds.script.project import ScriptProject
+from kuiper.script.command import MASK
+from kuiper.script.curve import primary_score
+from kuiper.script.patterns import score_names
+from kuiper.spec import schema
+from kuiper.spec.hostnames import LOCAL
+from kuiper.spec.job import Spec
+from kuiper.spec.schema import Problem
+
+_INTERPRETER = re.compile(r"python[\d.]*|bash|sh")
+_CONSTANT_CARDS = re.compile(rf"""(?m)^[^#\n]*\b{MASK}(?:["']\s*(?:\]\s*=|,)\s*["'][\d, ]+["']|=["']?\d)""")
+
+
+def program_of(config: Mapping[str, Any]) -> str:
+    """Return the program that a host must have; "" if the job brings it along, or only the host can tell its name."""
+    line = config["job"]["command_line"]
+    program: str = line["words"][0]
+    is_own = program in ("python", "python3") or ("/" in program and not os.path.isabs(program))
+    return "" if is_own or "$" in program or "PATH" in line["variables"] else program
+
+
+def program_problems(spec: Spec, config: Mapping[str, Any]) -> Iterator[Problem]:
+    """Yield a problem if the command's program, or the file that it gives an interpreter, does not exist."""
+
+    def problem(message: str, remedy: str) -> Problem:
+        return Problem(location_of(spec, "script.command"), "job_conf.script.command", message, remedy)
+
+    first, *arguments = config["job"]["command_line"]["words"]
+    folder = spec.path.parent
+    is_here = all(process["host"] == LOCAL for process in config["processes"]) and not spec.setup_commands
+    search_path = os.pathsep.join([os.path.dirname(spec.python_of(LOCAL) or sys.executable), *os.get_exec_path()])
+    if is_here and (program := program_of(config)) and not shutil.which(program, path=search_path):
+        remedy = "install it, write its full path, or activate its environment in setup_commands"
+        if (folder / program).is_file():
+            remedy = f"write `python {program}`" if program.endswith(".py") else f"write `./{program}`"
+        yield problem(f"runs {program}, and there is no such program on this machine", remedy)
+    is_own_program = "/" in first and not os.path.isabs(first)
+    is_interpreted = _INTERPRETER.fullmatch(os.path.basename(first)) and arguments[:1]
+    name = first if is_own_program and not is_interpreted else arguments[0] if is_interpreted else "-"
+    if name.startswith("-") or "$" in name or (os.path.isabs(name) and not is_here):
+        return
+    if not (folder / name).exists():
+        remedy = f"the command starts in the spec's folder; {schema.nearest(name, sorted(os.listdir(folder))[:200])}"
+        yield problem(f"runs {name}, and there is no such file in {folder}", remedy)
+    elif name == first and not os.access(folder / name, os.X_OK):
+        yield problem(f"runs {name}, which is not executable", f"run `chmod +x {name}`, or name its interpreter")
+
+
+def card_warnings(spec: Spec, configs: Sequence[Mapping[str, Any]], project: ScriptProject) -> Iterator[str]:
+    """Yield a warning if the script chooses its GPU by a constant, so that all jobs would take the same one."""
+    places = ["script.command"] * any(
+        re.fullmatch(r"[\d, ]+", config["job"]["command_line"]["variables"].get(MASK, "")) for config in configs
+    )
+    for name in project.named_by(spec):
+        text = (project.root / name).read_text(errors="replace")
+        if name.endswith((".py", ".sh")) and MASK in text and (found := _CONSTANT_CARDS.search(text)):
+            line = text.count("\n", 0, found.end()) + 1
+            places.append(f"{os.path.relpath(project.root / name, spec.path.parent)}:{line}")
+    if places and any(config["conf"]["device"] != "cpu" for config in configs):
+        yield (
+            f"{places[0]} sets {MASK} to a constant, so a job may not use the GPU that kuiper has chosen for it; "
+            "remove that, or write `device: cpu`"
+        )
+
+
+def criterion_problems(spec: Spec, configs: Sequence[Mapping[str, Any]]) -> Iterator[Problem]:
+    """Yield the reasons why a study cannot choose values by the scores of its scripts."""
+    tune, search = (spec.study.tune, spec.study.search) if spec.study else (None, None)
+    if search and search.factor:
+        message = "pauses runs, and a script cannot continue from a pause"
+        path = "study", "search", "halving"
+        yield Problem(spec.location(*path), ".".join(path), message, "write `race: true` in its place")
+    if not (named := named_metric(search.by if search else tune and tune["by"])):
+        return
+    (by, lower), path = named, ("study", "search" if search else "tune", "by")
+    for conf in (config["conf"] for config in configs):
+        names, primary = score_names(conf["script"]["scores"]), primary_score(conf)
+        reason = remedy = ""
+        if by == TIME_TO_TARGET and not deciding_target(conf["stop_at"], primary.name, primary):
+            reason, remedy = "and stop_at has no target", f"write `stop_at: {{{primary.name}: VALUE}}`"
+        elif by == BYTES_TO_TARGET or by not in (*names, TIME_TO_TARGET):
+            reason, remedy = "which no pattern reads", f"add a pattern with {{{by}}} to script.scores"
+            if by.startswith(VALIDATION) and by.removeprefix(VALIDATION) in names:
+                remedy += f"; `by: {by.removeprefix(VALIDATION)}` would choose on the test set"
+        elif by != TIME_TO_TARGET and lower is None and not has_direction(by):
+            reason, remedy = "whose direction is not stated", f"write `by: {{{by}: min}}`, or `max`"
+        if reason:
+            yield Problem(spec.location(*path), ".".join(path), f"is {by!r}, {reason}", remedy)
+            return

@@ -1,0 +1,96 @@
+"""The words and the environment of a script's command on its host."""
+
+from __future__ import annotations
+
+import os
+import shutil
+from collections.abc import Mapping
+from pathlib import Path
+from string import Template
+from typing import TYPE_CHECKING, Any
+
+from kuiper.agent.inputs import expanded
+from kuiper.agent.protocol import GPU
+from kuiper.errors import JobFailed
+from kuiper.script.work_folder import WorkFolder
+
+if TYPE_CHECKING:
+    from kuiper.script.group import Meeting
+
+MASK = "CUDA_VISIBLE_DEVICES"
+ALONE = {"RANK": "0", "WORLD_SIZE": "1", "LOCAL_RANK": "0", "LOCAL_WORLD_SIZE": "1", "MASTER_ADDR": "127.0.0.1"}
+"""The values of torchrun's variables in the command of a single process. Its environment does not get them."""
+RANK_VARIABLES = (*ALONE, "MASTER_PORT", MASK)
+"""The variables that kuiper may set for one process, and that the value of a flag may therefore name."""
+
+
+def environment(
+    config: Mapping[str, Any], rank: int, python: str, work: WorkFolder, meeting: Meeting | None
+) -> dict[str, str]:
+    """Return the variables of a script: those of this process, and what a job adds."""
+    env = {**os.environ, "PYTHONUNBUFFERED": "1", "MPLBACKEND": "Agg", "PWD": str(work.start)}
+    env["PATH"] = os.pathsep.join([os.path.dirname(python), env.get("PATH", os.defpath)])
+    if threads := config["conf"]["threads"]:
+        env |= dict.fromkeys(("OMP_NUM_THREADS", "MKL_NUM_THREADS", "OPENBLAS_NUM_THREADS"), str(threads))
+    if "PYTHONPATH" in env:
+        entries = env["PYTHONPATH"].split(os.pathsep)
+        env["PYTHONPATH"] = os.pathsep.join(_in_copy(entry, config, work) for entry in entries)
+    cards = [env.get(GPU, "")]
+    if meeting:
+        beside = [each for each, machine in enumerate(meeting.machines) if machine == meeting.machines[rank]]
+        env |= {"RANK": str(rank), "WORLD_SIZE": str(len(meeting.machines))}
+        env |= {"LOCAL_RANK": str(beside.index(rank)), "LOCAL_WORLD_SIZE": str(len(beside))}
+        env |= {"MASTER_ADDR": meeting.address, "MASTER_PORT": str(meeting.port)}
+        shared = [meeting.cards[each] for each in beside]
+        if all(shared) and len(set(shared)) == len(shared):  # As under torchrun, LOCAL_RANK selects the card.
+            cards = shared
+    return env | _visible_cards(config["processes"][rank]["device"], cards)
+
+
+def _in_copy(path: str, config: Mapping[str, Any], work: WorkFolder) -> str:
+    """Translate a path within the project to the copy, so that a job does not import files that are being edited."""
+    original = Path(expanded(config["job"]["work"]["folder"]))
+    project = Path(os.path.normpath(original / os.path.relpath(work.root, work.start)))
+    if not Path(path).is_relative_to(project):
+        return path
+    copy = work.root / Path(path).relative_to(project)
+    return str(copy) if copy.exists() else path
+
+
+def _visible_cards(device: str, uuids: list[str]) -> dict[str, str]:
+    """Return the variables that show a script the GPUs which the host's queue has chosen, or which the spec names."""
+    if device == "cpu":
+        return {MASK: ""}
+    if all(uuid.startswith("GPU-") for uuid in uuids):
+        from kuiper.agent.survey import ask_smi
+
+        rows = (
+            line.split(",") for line in (ask_smi("--query-gpu=index,uuid", "--format=csv,noheader") or "").split("\n")
+        )
+        indices = {row[1].strip(): row[0].strip() for row in rows if len(row) == 2}
+        names = [indices[uuid] for uuid in uuids] if indices.keys() >= set(uuids) else uuids  # Scripts expect numbers.
+        return {MASK: ",".join(names), "CUDA_DEVICE_ORDER": "PCI_BUS_ID"}
+    if index := device.partition(":")[2]:
+        visible = os.environ[MASK].split(",") if MASK in os.environ else None
+        return {MASK: index if visible is None else "".join(visible[int(index) : int(index) + 1])}
+    return {}
+
+
+def resolved(config: Mapping[str, Any], env: Mapping[str, str], python: str) -> tuple[list[str], dict[str, str]]:
+    """Return the words of the command with its variables filled in, and the environment with its assignments.
+
+    Raises:
+        JobFailed: the command names a variable that is not set.
+    """
+    line, env = config["job"]["command_line"], dict(env)
+    known = {**ALONE, MASK: "", **env}
+    try:
+        for name, value in line["variables"].items():
+            env[name] = known[name] = Template(value).substitute(known)
+        words = [Template(word).substitute(known) for word in line["words"]]
+    except KeyError as error:
+        message = f"script.command names ${error.args[0]}, which is not set on this host"
+        raise JobFailed(message, "export it in setup_commands, or list it in `secrets`") from None
+    if words[0] in ("python", "python3") and not shutil.which(words[0], path=os.path.dirname(python)):
+        words[0] = python
+    return words, env

@@ -1,0 +1,233 @@
+"""The scores of a script by round, read from its lines as they arrive."""
+
+from __future__ import annotations
+
+import math
+import re
+from collections.abc import Mapping
+from typing import Any
+
+from kuiper._base.score import ACCURACY, Score
+from kuiper._base.score.names import TRAINING, TRAINING_LOSS, VALIDATION, is_minimized, label_of, named_metric
+from kuiper.record.ending import Ending
+from kuiper.results.caveats import DOUBTFUL_SCORES, NO_SCORES, THINNED
+from kuiper.script.patterns import STEP, Pattern, candidate_lines, score_names
+
+MAX_VALUES = 10_000
+"""A score with more values keeps every second one, as often as needed, and always its latest."""
+MAX_ROUND = 2**53
+QUOTED = 160
+"""The number of characters to which a line is shortened in messages."""
+_COLOUR = re.compile(r"\x1b\[[0-9;?]*[A-Za-z]")
+_LAST_WORD = re.compile(r"[A-Za-z]*$")
+
+
+def is_accuracy(name: str) -> bool:
+    """Return True for the names of the scores that are in percent."""
+    return name.removeprefix(VALIDATION).removeprefix(TRAINING) in ("top_1", "top_5")
+
+
+def primary_score(conf: Mapping[str, Any]) -> Score:
+    """Return the primary metric of a script's resolved job_conf."""
+    name, lower = named_metric(conf["primary_metric"]) or (ACCURACY.name, None)
+    label = ACCURACY.label if name == ACCURACY.name else label_of(name)
+    return Score(name, label, "%" if is_accuracy(name) else "", is_minimized(name) if lower is None else lower)
+
+
+def plain_text(text: str) -> str:
+    """Return output without its colour codes."""
+    return _COLOUR.sub("", text) if "\x1b" in text else text
+
+
+def shortened(line: str) -> str:
+    """Return a line of output in a form that is safe to show."""
+    text = " ".join("".join(each if each.isprintable() else " " for each in plain_text(line)[:1000]).split())
+    return text if len(text) <= QUOTED else f"{text[: QUOTED - 3]}..."
+
+
+class _Series:
+    """The values of one name.
+
+    Attributes:
+        points: the value and the seconds of its line, by round.
+        stride: only every so-manyth value is kept.
+    """
+
+    def __init__(self) -> None:
+        self.points: dict[int, tuple[float, float]] = {}
+        self.stride = 1
+        self.last_line = ""
+        self._count = 0
+
+    def add(self, step: int, value: float, seconds: float) -> None:
+        if (self._count - 1) % self.stride:  # The previous value was kept only because it was the latest.
+            self.points.popitem()
+        elif len(self.points) >= MAX_VALUES and self._count % (2 * self.stride) == 1 % (2 * self.stride):
+            self.points = dict(list(self.points.items())[::2])
+            self.stride *= 2
+        self.points[step] = value, seconds
+        self._count += 1
+
+
+class _Position:
+    """The place of one source of lines in the run. The output and the files count their rounds separately."""
+
+    def __init__(self) -> None:
+        self.step = 0  # A score before the first round belongs to round 0.
+        self.step_line = ""
+        self.counts: dict[str, int] = {}
+        self.leads: dict[int, tuple[str, str]] = {}
+
+
+class Curve:
+    """Reads scores from lines, and decides when `stop_at` or `patience` ends the run.
+
+    Attributes:
+        names: those of the scores.
+        current: the latest round that has begun. Rounds before it get no more scores, as a rule.
+        matched: the first line that each pattern has matched.
+        early_end: why the run ends, see `kuiper.results.early_end`; None while it goes on.
+        is_over: True once the round of `early_end` has all its scores.
+    """
+
+    def __init__(self, conf: Mapping[str, Any]) -> None:
+        self._patterns = [Pattern(text) for text in conf["script"]["scores"]]
+        self._is_numbered = any(STEP in pattern.names for pattern in self._patterns)
+        self.names = score_names(conf["script"]["scores"])
+        self._score = primary_score(conf)
+        self._series = {name: _Series() for name in (STEP, *self.names)}
+        self._positions: dict[str, _Position] = {}
+        self._doubts: dict[str, str] = {}
+        targets = (conf["stop_at"] or {}).items()
+        self._endings = [Ending(stop_at={name: target}, score=self._score) for name, target in targets]
+        self._endings += [Ending(patience=conf["patience"], score=self._score)] if conf["patience"] else []
+        self.current = 0
+        self.matched: dict[str, str] = {}
+        self.early_end: dict[str, Any] | None = None
+        self.is_over = False
+
+    def read(self, text: str, seconds: float, source: str) -> None:
+        """Read whole lines, which a source has written so many seconds after the command began."""
+        position = self._positions.setdefault(source, _Position())
+        for line in candidate_lines(plain_text(text), self._patterns):
+            found = [
+                (start, index, values)
+                for index, pattern in enumerate(self._patterns)
+                if pattern.anchor in line
+                for start, values in pattern.matches(line)
+            ]
+            for start, index, values in sorted(found, key=lambda match: match[:2]):
+                if self.is_over:
+                    return
+                if self._patterns[index].text not in self.matched:
+                    self.matched[self._patterns[index].text] = shortened(line)
+                if not self._is_numbered:
+                    self._compare_kinds(position, index, line, start)
+                if STEP not in values or self._begin_round(position, values.pop(STEP), line, seconds):
+                    self._take(position, values, line, seconds)
+
+    def _compare_kinds(self, position: _Position, index: int, line: str, start: int) -> None:
+        """Notice a pattern that matches after different words. Counted rounds never collide, so nothing else would."""
+        word = _LAST_WORD.search(line[:start].rstrip()[-40:])
+        lead = word[0] if word else ""
+        first_lead, first_line = position.leads.setdefault(index, (lead, line))
+        if lead != first_lead:
+            self._doubt("kinds", f"{self._patterns[index].text!r} matches both", first_line, line)
+
+    def _begin_round(self, position: _Position, number: float, line: str, seconds: float) -> bool:
+        """Set the round of the following scores. Return False if the number is not that of a round."""
+        if not (number.is_integer() and 0 <= number <= MAX_ROUND):
+            self._doubt("fraction", "the round is not a whole number from 0 in", line)
+            return False
+        if number < position.step:
+            self._doubt("backwards", "the round goes backwards:", position.step_line, line)
+        position.step, position.step_line = int(number), line
+        if self.early_end and position.step > self.early_end["step"]:
+            self.is_over = True
+            return False
+        if position.step > self.current:
+            self.current = position.step
+            self._series[STEP].add(position.step, number, seconds)
+        return True
+
+    def _take(self, position: _Position, values: Mapping[str, float], line: str, seconds: float) -> None:
+        for name, value in values.items():
+            position.counts[name] = position.counts.get(name, 0) + 1
+            step, series = position.step if self._is_numbered else position.counts[name], self._series[name]
+            if self.early_end and step > self.early_end["step"]:
+                self.is_over |= name == self._score.name
+            elif step in series.points:  # The first value stays, since scripts repeat their best score at the end.
+                first = series.points[step][0]
+                if first != value and not (math.isnan(first) and math.isnan(value)):
+                    lines = [series.last_line, line] if step == next(reversed(series.points)) else [line]
+                    self._doubt("twice", f"{name} has two values in round {step}, and {first:g} counts:", *lines)
+            else:
+                series.add(step, value, seconds)
+                series.last_line = line
+                self.current = max(self.current, step) if name == self._score.name else self.current
+                if self._endings:
+                    self._judge(step, name)
+
+    def _judge(self, step: int, added: str) -> None:
+        """Apply each condition to a round once, when it has both the primary metric and the watched one."""
+        scores = self.scores_at(step)
+        for ending in () if self.early_end else self._endings:
+            needed = {self._score.name, *ending.watched}
+            if added in needed and needed <= scores.keys():
+                ending.judge(step, scores)
+                if end := ending.early_end():
+                    self.early_end = end | {"steps": None}
+                    break
+        if self.early_end and step == self.early_end["step"] and len(scores) == len(self.names):
+            self.is_over = True
+
+    def _doubt(self, kind: str, text: str, *lines: str) -> None:
+        if kind not in self._doubts:
+            self._doubts[kind] = f"{text} {' and '.join(repr(shortened(line)) for line in lines)}"
+
+    def rounds(self, first: int = 0) -> list[int]:
+        """Return the rounds from `first` on that have begun or have a score, in order."""
+        return sorted({step for series in self._series.values() for step in series.points if step >= first})
+
+    def scores_at(self, step: int) -> dict[str, float]:
+        """Return the scores of a round by name."""
+        return {name: self._series[name].points[step][0] for name in self.names if step in self._series[name].points}
+
+    def seconds_at(self, step: int) -> float:
+        """Return the time of a round's primary metric, or else of its last line."""
+        times = {name: series.points[step][1] for name, series in self._series.items() if step in series.points}
+        return times.get(self._score.name, max(times.values()))
+
+    @property
+    def score(self) -> Score:
+        """The primary metric. It loses its unit if a value is no percentage."""
+        is_outside = any(value < 0 or value > 100 for value in self._values(self._score.name))
+        return (
+            Score(self._score.name, self._score.label, "", self._score.lower_is_better) if is_outside else self._score
+        )
+
+    def _values(self, name: str) -> list[float]:
+        points = self._series[name].points.values() if name in self._series else ()
+        return [value for value, _ in points if not math.isnan(value)]
+
+    def caveats(self, is_complete: bool) -> dict[str, str]:
+        """Return the reasons to doubt the scores, by label. Some show only once the script has finished."""
+        doubts = list(self._doubts.values())
+        for name in filter(is_accuracy, self.names):
+            highest = max(self._values(name), default=math.nan)
+            if highest > 100:
+                doubts.append(f"{name} exceeds 100, and it is in percent")
+            elif highest <= 1 and is_complete:
+                doubts.append(f"{name} never exceeds 1, and it is in percent: write {{{name}*100}}")
+        idle = [pattern.text for pattern in self._patterns if pattern.text not in self.matched]
+        found = {}
+        if is_complete and self.names and not any(self._series[name].points for name in self.names):
+            found[NO_SCORES] = "no line gave a score; correct script.scores and submit again, which reruns nothing"
+        elif is_complete and idle and not self.early_end:
+            doubts.append(f"{idle[0]!r} matched no line")
+        if doubts:
+            found[DOUBTFUL_SCORES] = "; ".join(doubts)
+        if thinned := [name for name in self.names if self._series[name].stride > 1 and name != TRAINING_LOSS]:
+            stride = self._series[thinned[0]].stride
+            found[THINNED] = f"{thinned[0]} has over {MAX_VALUES:,} values: one in {stride} is kept, and the last"
+        return found

@@ -1,0 +1,64 @@
+"""The error of a script that has ended without success."""
+
+from __future__ import annotations
+
+import signal
+from collections.abc import Mapping, Sequence
+from pathlib import Path
+from typing import Any
+
+from kuiper.agent import files
+from kuiper.errors import Cause, JobFailed
+from kuiper.results.notes import first_few
+from kuiper.script.curve import shortened
+from kuiper.script.running import RunningScript
+
+SHOWN_LINES = 6
+_LAST_FAILURE = "last_failure.json"
+
+
+class ScriptFailed(JobFailed):
+    """A script has ended with an exit code other than 0, or by a signal.
+
+    Attributes:
+        code: the exit code, as a shell would report it.
+        output: its last lines.
+        is_final: True if another attempt would fail in the same way.
+    """
+
+    code = 1
+    output: Sequence[str] = ()
+    is_final = False
+
+
+def last_lines(output: bytes, count: int) -> list[str]:
+    """Return the last lines of some output that are not blank, in a form that is safe to show."""
+    lines = output.replace(b"\r", b"\n").decode(errors="replace").split("\n")
+    return list(filter(None, map(shortened, [line for line in lines if line.strip(" ^~")][-4 * count :])))[-count:]
+
+
+def script_failure(
+    script: RunningScript, step: int, folder: Path, config: Mapping[str, Any], left_out: Sequence[str]
+) -> ScriptFailed:
+    """Describe how a script has ended. Under `recover`, the same failure in the same round twice is final.
+
+    Args:
+        left_out: files of the project that this host did not get.
+    """
+    code, lines = script.code or 0, last_lines(script.tail, SHOWN_LINES)
+    message = f"killed by {_signal_name(-code)}" if code < 0 else lines[-1] if lines else "it has printed nothing"
+    remedy = f"untracked files such as {first_few(list(left_out))} reach a host only if `data` lists them"
+    error = ScriptFailed(message, remedy if left_out else "")
+    error.code, error.output = 128 - code if code < 0 else code, lines
+    if code < 0:
+        return error.because(Cause.KILLED)
+    if config["job"].get("recover"):
+        failure = {"code": code, "step": step}
+        error.is_final = files.read(str(folder), _LAST_FAILURE) == failure
+        files.write(str(folder / _LAST_FAILURE), {} if error.is_final else failure)
+    return error.because(Cause.REPEATED if error.is_final else Cause.ERROR)
+
+
+def _signal_name(number: int) -> str:
+    name = next((each.name for each in signal.Signals if each == number), f"signal {number}")
+    return f"{name}, which the kernel sends when memory runs out" if number == signal.SIGKILL else name

@@ -1,0 +1,46 @@
+"""The record of what a script has depended on and what it has left, written when it ends."""
+
+from __future__ import annotations
+
+import json
+import os
+from collections.abc import Mapping, Sequence
+from pathlib import Path
+from typing import Any
+
+from kuiper.agent import files, inputs
+from kuiper.identity.code_digest import file_digest
+from kuiper.identity.environment import environment
+from kuiper.script.work_folder import WRITTEN, WorkFolder
+
+_SOURCES = (".py", ".sh", ".yaml", ".yml", ".json", ".toml")
+
+
+def data_sources(config: Mapping[str, Any]) -> dict[str, dict[str, Any]]:
+    """Return the paths of a script's `data`, in the form of `kuiper.agent.inputs.sources`."""
+    work = config["job"].get("work", {})
+    named = work.get("data", {}) | {path: path for path in work.get("other_data", ())}
+    return {f"data.{name}": {"path": path, "below": []} for name, path in named.items()}
+
+
+def record(folder: Path, config: Mapping[str, Any], rank: int, work: WorkFolder, words: Sequence[str]) -> None:
+    """Write used.json, written.json, inputs.json and environment.json, and clear the work folder."""
+    if work.is_owner:
+        used = {"snapshot": work.files_read(), "outside": _named_outside(words), "is_exact": True}
+        files.write(str(folder / "used.json"), used, sync=False)
+        files.write(str(folder / WRITTEN), {"start": work.start_name, "files": work.keep_written()}, sync=False)
+    hosts = [process["host"] for process in config["processes"]]
+    if hosts.index(hosts[rank]) == rank and (sources := data_sources(config)):
+        found = {key: inputs.fingerprint(source, "") for key, source in sources.items()}
+        files.write_bytes(str(folder / inputs.RECORD), json.dumps(found, indent=2).encode(), sync=False)
+    if rank == 0:
+        files.write(str(folder.parent / "environment.json"), environment(), sync=False)
+
+
+def _named_outside(words: Sequence[str]) -> list[dict[str, Any]]:
+    """Describe the source files that a command names by their full paths. A job reads those, and not its copies."""
+    paths = [Path(word) for word in words if os.path.isabs(word) and word.endswith(_SOURCES) and os.path.isfile(word)]
+    return [
+        {"name": path.name, "path": str(path), "digest": file_digest(path.read_bytes()), "statements": None}
+        for path in paths
+    ]

@@ -1,0 +1,183 @@
+"""The record of a script's scores: metrics.jsonl, training_perf, caveats.json and script.json."""
+
+from __future__ import annotations
+
+import json
+import math
+import time
+import zlib
+from collections.abc import Mapping
+from pathlib import Path
+from typing import Any
+
+from kuiper._base.score.names import TRAINING_LOSS
+from kuiper.agent.protocol import SCRIPT_STATE
+from kuiper.record.atomic import write_json
+from kuiper.record.metrics import MetricsLog
+from kuiper.record.perf import TrainingPerf, dump_perf
+from kuiper.results import caveats
+from kuiper.results.identical import CURVE_DIGEST
+from kuiper.results.seed_references import SEED_REFERENCES
+from kuiper.script.curve import Curve
+
+LINES = "lines.jsonl"
+"""The lines that a script has written, in blocks: [seconds since the command began, source, text]."""
+MAX_KEPT_BYTES = 64 << 20
+FILES = (caveats.FILE, "training_perf", "metrics.jsonl", SCRIPT_STATE)
+"""The files that follow from the lines and the patterns. The last one names the patterns."""
+_PERF_SHARE = 0.02
+"""The largest share of the time that rewriting training_perf may take."""
+
+
+def reading_of(conf: Mapping[str, Any]) -> dict[str, Any]:
+    """Return the settings that decide how a script's lines are read."""
+    return {"scores": conf["script"]["scores"], "primary_metric": conf["primary_metric"]}
+
+
+class ScoreRecord:
+    """Writes the scores of a curve to the folder of rank 0, replacing those of an earlier attempt.
+
+    metrics.jsonl only grows, and its rounds never decrease, since trackers read it meanwhile. An evaluation is written
+    as soon as its primary metric is known, and once more if its round gets further scores.
+
+    Attributes:
+        state: the content of script.json, which `status` shows.
+    """
+
+    def __init__(self, folder: Path, config: Mapping[str, Any]) -> None:
+        self._folder, self._config = folder, config
+        self.curve = Curve(config["conf"])
+        for name in FILES:
+            (folder / name).unlink(missing_ok=True)
+        self._metrics = MetricsLog(folder / "metrics.jsonl")
+        self._metrics.event("start", steps=None, unit="round", script=config["job"]["command_line"]["shown"])
+        self.state: dict[str, Any] = reading_of(config["conf"]) | {"matched": {}, "last_line": "", "has_lines": True}
+        self.state["began"] = time.time()
+        self._written: dict[str, Any] = {}
+        self._next_step = 0
+        self._evaluated: tuple[int, int] = (-1, 0)  # the last round, and the number of its scores
+        self._digest = 0
+        self._diverged: int | None = None
+        self._caveats: dict[str, str] = {}
+        self._is_perf_stale, self._perf_due = False, 0.0
+
+    def update(self) -> None:
+        """Write what has become known since the last call."""
+        self._write_events(is_last=False)
+        self._write_caveats(self.curve.caveats(is_complete=False))
+        if self._is_perf_stale and time.monotonic() >= self._perf_due:
+            began = time.monotonic()
+            self._write_perf()
+            self._perf_due = began + (time.monotonic() - began) / _PERF_SHARE
+        self._write_state()
+
+    def close(self, has_succeeded: bool, more_caveats: Mapping[str, str]) -> None:
+        """Write the rest. The record of a run that has not succeeded keeps its scores, and gets no end."""
+        self._write_events(is_last=True)
+        self._write_caveats({**self.curve.caveats(is_complete=has_succeeded), **more_caveats})
+        self._write_perf()
+        self._write_state()
+        if has_succeeded:
+            early_end = {"early_end": self.curve.early_end} if self.curve.early_end else {}
+            self._metrics.event("end", step=max(self._next_step - 1, 0), **early_end)
+        self._metrics.close()
+
+    def _write_events(self, is_last: bool) -> None:
+        curve, score = self.curve, self.curve.score
+        for step in curve.rounds(max(self._next_step - 1, 0)):
+            if step > curve.current and not is_last:
+                return
+            scores, clock = curve.scores_at(step), curve.seconds_at(step)
+            is_closed = is_last or step < curve.current or len(scores) == len(curve.names)
+            if is_closed and step >= self._next_step:
+                self._next_step = step + 1
+                others = {name: value for name, value in scores.items() if name != TRAINING_LOSS}
+                logged = {"logged": others} if others and score.name not in scores else {}
+                loss = {"loss": scores[TRAINING_LOSS]} if TRAINING_LOSS in scores else {}
+                self._metrics.event("step", time=self.state["began"] + clock, step=step, clock=clock, **loss, **logged)
+            if score.name in scores and (step, len(scores)) > self._evaluated:
+                if step > self._evaluated[0]:
+                    self._digest = zlib.crc32(repr((step, scores[score.name])).encode(), self._digest)
+                if self._diverged is None and not math.isfinite(scores.get("loss", 0.0)):
+                    self._diverged = step
+                marks: dict[str, Any] = {} if self._diverged is None else {"diverged": self._diverged}
+                marks |= {"digest": f"{CURVE_DIGEST}{self._digest:08x}", "score": score.as_dict()}
+                self._metrics.event(
+                    "evaluation", time=self.state["began"] + clock, step=step, clock=clock, **scores, **marks
+                )
+                self._evaluated, self._is_perf_stale = (step, len(scores)), True
+
+    def _write_caveats(self, found: dict[str, str]) -> None:
+        if found != self._caveats:
+            self._caveats = found
+            write_json(self._folder / caveats.FILE, {"caveats": found})
+
+    def _write_state(self) -> None:
+        self.state["matched"] = dict(self.curve.matched)
+        if self.state != self._written:
+            self._written = dict(self.state)
+            write_json(self._folder / SCRIPT_STATE, self.state)
+
+    def _write_perf(self) -> None:
+        job, conf, score = self._config["job"], self._config["conf"], self.curve.score
+        perf = TrainingPerf(
+            data_set="",
+            model="",
+            sample_mode="",
+            gradient_policy="script",
+            task="",
+            job_name=job["job_name"],
+            run_id=job["run_id"],
+            seed=conf["seed"],
+            config=conf,
+            diverged=self._diverged,
+            score=score.as_dict(),
+            early_end=self.curve.early_end,
+            caveats=self._caveats,
+            seed_references=job.get(SEED_REFERENCES, {}),
+        )
+        for step in self.curve.rounds():
+            if score.name in (scores := self.curve.scores_at(step)):
+                seconds = self.curve.seconds_at(step)
+                perf.add(step, seconds, **scores, wall=seconds)
+        if perf.perf:
+            dump_perf(self._folder / "training_perf", perf.as_dict())
+        self._is_perf_stale = False
+
+
+class KeptLines:
+    """Appends a script's lines to lines.jsonl, so that other patterns can read them later.
+
+    Attributes:
+        is_complete: False once the lines have exceeded `MAX_KEPT_BYTES`. The file is then emptied.
+    """
+
+    def __init__(self, folder: Path) -> None:
+        self._file = open(folder / LINES, "wb")  # noqa: SIM115 - until `close`
+        self.is_complete = True
+
+    def add(self, text: str, seconds: float, source: str) -> None:
+        if self.is_complete:
+            self._file.write(json.dumps([seconds, source, text]).encode() + b"\n")
+            if self._file.tell() > MAX_KEPT_BYTES:
+                self.is_complete = False
+                self._file.truncate(0)
+
+    def close(self) -> None:
+        self._file.close()
+
+
+def read_again(
+    lines: bytes, config: Mapping[str, Any], state: Mapping[str, Any], earlier: Mapping[str, str], folder: Path
+) -> None:
+    """Write the record of a finished run to a folder, from its kept lines and the patterns of `config`.
+
+    Args:
+        state, earlier: the run's script.json and its caveats.
+    """
+    record = ScoreRecord(folder, config)
+    record.state |= {"last_line": state["last_line"], "began": state["began"]}
+    for block in lines.splitlines():
+        seconds, source, text = json.loads(block)
+        record.curve.read(text, seconds, source)
+    record.close(True, {label: text for label, text in earlier.items() if label == caveats.PROCESSES_LEFT})
