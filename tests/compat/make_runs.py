@@ -4,7 +4,7 @@
     python -m tests.compat.make_runs RELEASE VERSION
 
 0.1.0 is commit 8274e95, 0.2.0 is 391aecc, 0.3.0 is 25b73ab2, 0.4.0 is 3109a566, 0.5.0 is 7c185d81, 0.6.0 is 99d3f59d,
-0.7.0 is 6949d91d, 0.8.0 is a37b4a05 and 0.9.0 is 0adb0651.
+0.7.0 is 6949d91d, 0.8.0 is a37b4a05, 0.9.0 is 0adb0651 and 0.10.0 is a99bac56.
 0.2.0 needs tokenizers 1.0.0: install it with `pip install --target FOLDER`, and give FOLDER as a third argument.
 0.4.0 needs Optuna, and all releases from 0.4.0 on need sshd. Those from 0.8.0 on need dp-accounting.
 `clean` must not see other jobs, so on a shared machine use a shell from `unshare -pf --mount-proc`.
@@ -264,6 +264,26 @@ def masks():
     y[:, 0] = 3
     return TensorDataset(x[:40], y[:40]), TensorDataset(x[40:], y[40:])
 ''',
+    "specs/own_exchanges.py": '''"""Clients that report their loss before they train, and scale their step by its ratio to the mean."""
+from torch.nn.functional import cross_entropy
+from own_training import update
+
+def client(model, batches, optimizer, exchange, state, received, upload):
+    if exchange == 1:
+        x, y = next(iter(batches))
+        upload["loss"] = cross_entropy(model(x), y).detach()
+        state["loss"] = (state.get("loss", upload["loss"]) + upload["loss"]) / 2
+        return
+    optimizer.param_groups[0]["lr"] = 0.05 * float(state["loss"] / received["mean"])
+    update(model, batches, optimizer)
+
+def server(model, clients, state, exchange):
+    if exchange == 1:
+        state["mean"] = sum(client.upload["loss"] for client in clients) / len(clients)
+
+def message(model, state, exchange):
+    return {} if exchange == 1 else {"mean": state["mean"]}
+''',
     "specs/groups/schedule/stopping.yaml": "_target_: stopping.stopping\n",
     **{f"tables/{part}_towns.csv": "age,town,owns\n" + "".join(
         f"{20 + n * 7 % 50 if n % 9 else 'NA'},{WORDS[n % 3]},{'yes' if n * 7 % 50 + n % 3 * 10 > 36 else 'no'}\n" for n in rows)
@@ -356,6 +376,13 @@ JOBS: dict[str, dict[str, Any]] = {
     "defence": {**BASE, "steps": 4, "validation": 0.2, "aggregator": "median", "primary_metric": "loss"},
     "kept_optimizer": {**STOPPED, **FEDERATED, "local_update": {"_target_": "own_sites.KeepsOptimizer"}},
     **CASES,
+    "exchanges": {**STOPPED, "rounds": 8, "algorithm": {"fedavg": {"clients_per_round": 2, "local_steps": 2, "exchanges": 2}},
+                  "local_update": {"_target_": "own_exchanges.client"}, "server_update": {"_target_": "own_exchanges.server"},
+                  "server_message": {"_target_": "own_exchanges.message"}},
+    "asynchronous_messages": {**NESTED, "algorithm": {"fedbuff": {"buffer": 2, "concurrency": 4, "local_steps": 2}},
+                              "devices": "lognormal", "server_update": {"_target_": "nested.server"}},
+    "asynchronous_attributes": {**STOPPED, "rounds": 8, "algorithm": {"fedbuff": {"buffer": 2, "concurrency": 4, "local_steps": 2}},
+                                "devices": "lognormal", "local_update": {"_target_": "own_objects.Client"}},
 }
 PROJECT = {
     "carried": {**STOPPED, "steps": 8, "dataset": {"table": {"root": "tables", "train": "train.csv", "test": "test.csv", "label": "owns"}}},
@@ -378,7 +405,8 @@ SINCE = {"tokenizer": "0.2.0", "table": "0.3.0", "personalised": "0.3.0", "pytor
     "search", "moved"], "0.4.0"), **dict.fromkeys(["uploads", "race", "reused", "recover"], "0.5.0"),
     **dict.fromkeys(["nested_uploads", "server_class", "gossip_period"], "0.6.0"),
     **dict.fromkeys(["peer_update", "published"], "0.7.0"), **dict.fromkeys([*OWN_OBJECTS, "defence"], "0.8.0"),
-    **dict.fromkeys(["kept_optimizer", *CASES], "0.9.0")}
+    **dict.fromkeys(["kept_optimizer", *CASES], "0.9.0"),
+    **dict.fromkeys(["exchanges", "asynchronous_messages", "asynchronous_attributes"], "0.10.0")}
 """The first release that can run a job."""
 PROCESSES = {"ps_ip": "localhost", "worker_ips": ["localhost:1"]}
 
@@ -462,11 +490,13 @@ def main(release: Path, version: str, home: Path, libraries: list[str]) -> None:
             spec["study"] = {"search": SEARCH}
         if name == "uploads":
             spec["allow"] += ["own_server"]
-        if name in ("nested_uploads", "server_class"):
+        if name in ("nested_uploads", "server_class", "asynchronous_messages"):
             spec["allow"] += ["nested"]
         if name in ("peer_update", "published"):
             spec["allow"] += ["own_rounds"]
-        if name in OWN_OBJECTS:
+        if name == "exchanges":
+            spec["allow"] += ["own_exchanges"]
+        if name in (*OWN_OBJECTS, "asynchronous_attributes"):
             spec["allow"] += ["own_objects", "stopping"]
         if name == "kept_optimizer" or name in CASES:
             spec["allow"] += ["plain", "own_sites", "torch.nn", "torchvision.transforms"]

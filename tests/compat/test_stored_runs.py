@@ -34,7 +34,8 @@ def test_runs_and_studies_are_found_by_name_with_their_results(version: str, com
     assert states == {name: "SUCCEEDED" if name.startswith(FINISHED) else "STOPPED" for name in released}
     for name, state in states.items():
         [run] = kuiper.load(name)
-        end = None if state == "SUCCEEDED" else 3
+        held = 4 if name.startswith("asynchronous") else 3  # Stale clients reach the schedule's pause a round later.
+        end = None if state == "SUCCEEDED" else held
         assert list(run.loss) == released[name]["loss"][:end]
         assert [one["top_1"] for one in run.evaluations] == released[name]["top_1: "][:end]
     assert kuiper.load("study").axes == {"seed": ["1", "2"]}
@@ -86,7 +87,7 @@ def ran_code_of(run_dir: Path) -> str:
     ("0.2.0", "0.2.0", "tokenizer"), ("0.3.0", "0.3.0", "gossip"), ("0.3.0", "0.3.0", "personalised"),
     ("0.4.0", "0.4.0", "moved"), ("0.4.0", "0.4.0", "fork"), ("0.5.0", "0.5.0", "recover"), ("0.5.0", "0.5.0", "uploads"),
     ("0.6.0", "0.6.0", "recover"), ("0.6.0", "0.6.0", "server_class"), ("0.7.0", "0.7.0", "peer_update"),
-    ("0.8.0", "0.8.0", "default_checkpoints"), ("0.9.0", "0.9.0", "kept_optimizer"),
+    ("0.8.0", "0.8.0", "default_checkpoints"), ("0.9.0", "0.9.0", "kept_optimizer"), ("0.10.0", "0.10.0", "exchanges"),
 ])
 def test_resume_reaches_the_released_result(version: str, code: str, name: str, home: Path, command: Any) -> None:
     if code != version:
@@ -101,7 +102,7 @@ def test_resume_reaches_the_released_result(version: str, code: str, name: str, 
 
 @pytest.mark.parametrize(("version", "code"), [
     ("0.1.0", "0.1.0"), pytest.param("0.1.0", TODAY, id="0.1.0-today"), ("0.2.0", "0.2.0"), ("0.3.0", "0.3.0"), ("0.4.0", "0.4.0"),
-    ("0.5.0", "0.5.0"), ("0.6.0", "0.6.0"), ("0.7.0", "0.7.0"), ("0.8.0", "0.8.0"), ("0.9.0", "0.9.0")])
+    ("0.5.0", "0.5.0"), ("0.6.0", "0.6.0"), ("0.7.0", "0.7.0"), ("0.8.0", "0.8.0"), ("0.9.0", "0.9.0"), ("0.10.0", "0.10.0")])
 def test_retry_of_a_study_repeats_the_released_result(version: str, code: str, home: Path, command: Any) -> None:
     if code != version:
         shutil.rmtree(home / "checkout")
