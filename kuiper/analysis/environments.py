@@ -14,7 +14,7 @@ def environment_notes(runs: Sequence[Run]) -> list[Note]:
     """Return a sentence where runs had other libraries, processors or devices, which may change their numbers."""
     environments = [read_json(run.folder / "environment.json") for run in runs]
     known = [one for one in environments if one.get("packages")]
-    changed = dict.fromkeys(line for one in known[1:] for line in drift(known[0], one))
+    changed = dict.fromkeys(line for one in known[1:] for line in drift(known[0], one, speed=True))
     devices = dict.fromkeys(str(one["device"]) for one in known if one.get("device"))
     if len(devices) > 1:
         changed[" and ".join(devices)] = None

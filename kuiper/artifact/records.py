@@ -42,7 +42,7 @@ _JOB = (
 _PARENT = "job_name", "run_id", "step", "changed", "byzantine", "spent", "keeps_initial"
 _LEDGER = "series", "run_id", "mode", "created", "grace", "position", "seen", "smoke", "resumes"
 _FIELDS = {
-    "environment.json": ("python", "cpu", "cores", "packages", "code", "device", "gpu"),
+    "environment.json": ("python", "cpu", "cpu_kind", "cores", "packages", "code", "device", "gpu"),
     "exit.json": ("reason", "code", "signal", "started", "ended", "attempts", "error_cause"),
     "data.json": ("dataset", "held", "frozen"),
     "device.json": ("device",),

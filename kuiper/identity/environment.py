@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import os
 import platform
+import re
 import sys
 from collections.abc import Mapping
 from functools import cache
@@ -25,6 +26,8 @@ VARIABLES = (
     "GOMP_SPINCOUNT", "OMP_WAIT_POLICY", "MALLOC_MMAP_THRESHOLD_", "MALLOC_TRIM_THRESHOLD_",
     "THP_MEM_ALLOC_ENABLE", "CUDA_VISIBLE_DEVICES",
 )  # fmt: skip
+_INSTRUCTIONS = re.compile(r"sse|ssse|avx|amx|fma|f16c|asimd|sve|bf16|i8mm|fphp")
+"""Prefixes of the instruction sets for arithmetic, on x86 and ARM. Other flags also change with the kernel."""
 
 
 def environment(code: str | None = None, git: Mapping[str, Any] | None = None) -> dict[str, Any]:
@@ -41,7 +44,8 @@ def environment(code: str | None = None, git: Mapping[str, Any] | None = None) -
         "executable": sys.executable,
         "platform": platform.platform(),
         "hostname": platform.node(),
-        "cpu": _cpu_model(),
+        "cpu": _cpuinfo().get("model name") or platform.processor() or platform.machine(),
+        "cpu_kind": cpu_kind(_cpuinfo()),
         "cores": len(os.sched_getaffinity(0)) if hasattr(os, "sched_getaffinity") else os.cpu_count(),
         "packages": {name: _version(name) for name in PACKAGES},
         "code": code,
@@ -50,11 +54,55 @@ def environment(code: str | None = None, git: Mapping[str, Any] | None = None) -
     }
 
 
-def drift(before: Mapping[str, Any], now: Mapping[str, Any]) -> list[str]:
-    """Return what changed between two environments that may change bits: versions of libraries, and the processor."""
+def cpu_kind(cpuinfo: Mapping[str, str]) -> dict[str, str] | None:
+    """Return the facts by which libraries choose their kernels, or None if the system does not report them.
+
+    These facts decide how a CPU rounds. NumPy and oneDNN choose by instruction set, MKL also by vendor, and OpenBLAS
+    by family and model. The name does not tell: virtual machines call several generations "AMD EPYC".
+
+    Args:
+        cpuinfo: the fields of one processor in /proc/cpuinfo.
+    """
+    flags = cpuinfo.get("flags") or cpuinfo.get("Features")
+    if not flags:
+        return None
+    return {
+        "vendor": cpuinfo.get("vendor_id") or cpuinfo.get("CPU implementer", ""),
+        "family": cpuinfo.get("cpu family") or cpuinfo.get("CPU architecture", ""),
+        "model": cpuinfo.get("model") or cpuinfo.get("CPU part", ""),
+        "instructions": " ".join(sorted(filter(_INSTRUCTIONS.match, flags.split()))),
+    }
+
+
+def drift(before: Mapping[str, Any], now: Mapping[str, Any], *, speed: bool = False) -> list[str]:
+    """Return the differences between two environments that may change rounding: library versions and the CPU.
+
+    CPUs are compared by `cpu_kind`. If an environment lacks it, as up to 0.10.0, only their names are compared, and an
+    empty list does not show that they round alike.
+
+    Args:
+        speed: also report CPUs of one kind that have different names, since their times may differ.
+    """
     old, new = before.get("packages") or {}, now.get("packages") or {}
-    said = [f"{name} {old.get(name)} -> {new.get(name)}" for name in NUMERIC if old.get(name) != new.get(name)]
-    return said + ([f"{before.get('cpu')} -> {now.get('cpu')}"] if before.get("cpu") != now.get("cpu") else [])
+    changes = [f"{name} {old.get(name)} -> {new.get(name)}" for name in NUMERIC if old.get(name) != new.get(name)]
+    old_kind, new_kind = before.get("cpu_kind"), now.get("cpu_kind")
+    is_known = bool(old_kind and new_kind)
+    if before.get("cpu") != now.get("cpu") and (speed or not is_known or old_kind != new_kind):
+        changes.append(f"{before.get('cpu')} -> {now.get('cpu')}")
+    elif old_kind and new_kind and old_kind != new_kind:
+        changes.append(
+            f"{now.get('cpu')} with {_distinction(old_kind, new_kind)} -> {_distinction(new_kind, old_kind)}"
+        )
+    return changes
+
+
+def _distinction(kind: Mapping[str, str], other: Mapping[str, str]) -> str:
+    """Describe a CPU by the first fact that separates it from another one."""
+    for key in ("vendor", "family", "model"):
+        if kind.get(key) != other.get(key):
+            return f"{key} {kind.get(key)}"
+    own, others = (set(each.get("instructions", "").split()) for each in (kind, other))
+    return " ".join(sorted(own - others)) or "fewer instruction sets"
 
 
 @cache
@@ -68,10 +116,11 @@ def _version(package: str) -> str | None:
 
 
 @cache
-def _cpu_model() -> str:
+def _cpuinfo() -> dict[str, str]:
+    """Return the fields of the first processor; none on a system other than Linux."""
     try:
-        lines = Path("/proc/cpuinfo").read_text().splitlines()
+        first = Path("/proc/cpuinfo").read_text().partition("\n\n")[0]
     except OSError:
-        lines = []
-    models = (line.partition(":")[2].strip() for line in lines if line.startswith("model name"))
-    return next(models, platform.processor() or platform.machine())
+        return {}
+    fields = (line.partition(":") for line in first.splitlines())
+    return {key.strip(): value.strip() for key, _, value in fields}

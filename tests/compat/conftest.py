@@ -12,6 +12,7 @@ import pytest
 
 from kuiper.cli.app import run
 from tests.compat import stored
+from tests.support.releases import may_round_differently
 
 
 @pytest.fixture
@@ -38,7 +39,7 @@ def command(home: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureF
         out, call.stderr = capsys.readouterr()
         if "--from-step" in line and line.startswith("run ") and end.value.code == 100:
             replays = json.loads(out)  # Only another processor may round differently from the one that made the record.
-            fails = all(any("another CPU" in caveat for caveat in each["caveats"]) for each in replays)
+            fails = all(may_round_differently(each["caveats"]) for each in replays)
             assert all(score["difference"] < 1e-5 for each in replays for score in each["largest"].values())
         assert bool(end.value.code) == fails, (line, out, call.stderr)
         return json.JSONDecoder().raw_decode(out)[0]

@@ -12,6 +12,7 @@ from kuiper.results.caveats import caveats_in
 from kuiper.results.corrections import CURRENT_RULES, TABLE, WRONG, Affected, Correction, StoredRun, rules_of_fork
 from kuiper.results.corrections.rules import release
 from tests.support import fork_server
+from tests.support.releases import may_round_differently
 
 stored_by_0_9 = pytest.mark.parametrize("version", ["0.9.0"])
 
@@ -26,7 +27,7 @@ def test_new_runs_have_every_correction():
 def test_a_run_that_was_right_is_repeated(name, home):
     result = replay(f"case_{name}", 0)
     assert not any("corrected" in caveat for caveat in result.caveats)
-    if result.difference and any("another CPU" in caveat for caveat in result.caveats):  # It may round differently.
+    if result.difference and may_round_differently(result.caveats):
         assert all(each["difference"] < 1e-5 for each in result.largest.values())
     else:
         assert result.difference is None and len(result.equal) >= 3

@@ -16,7 +16,7 @@ from kuiper.record import load_perf
 from tests.compat.make_runs import OWN_OBJECTS
 from tests.compat.stored import VERSIONS, expected
 from tests.support import fork_server
-from tests.support.releases import assert_released_result
+from tests.support.releases import assert_released_result, may_round_differently
 
 pytestmark = pytest.mark.parametrize("version", VERSIONS[VERSIONS.index("0.8.0") :])
 
@@ -39,7 +39,7 @@ def test_a_fork_has_the_released_scores_bytes_and_times(version: str, name: str,
 def assert_replays(name: str, first: int, evaluations: list[int]) -> None:
     result = replay(name, first)
     assert result.first == first
-    if result.difference and any("another CPU" in caveat for caveat in result.caveats):  # It may round differently.
+    if result.difference and may_round_differently(result.caveats):
         assert result.difference["replayed"] is not None
         assert all(each["difference"] < 1e-5 for each in result.largest.values())
     else:

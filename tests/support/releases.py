@@ -8,9 +8,11 @@ from typing import Any
 
 import pytest
 
+from kuiper.api.in_process.replay import UNKNOWN_CPU
 from kuiper.compat.configs import OLD_METADATA
 from kuiper.compat.names import ARGUMENTS
 from kuiper.config.compose import dump
+from kuiper.identity.environment import environment
 from kuiper.record import load_perf
 from kuiper.run import read_config
 from tests.compat.stored import RELEASES, expected
@@ -24,6 +26,18 @@ def assert_released_result(version: str, run_dir: Path) -> None:
     released = (expected(version)["evaluations"] | expected(version).get("project", {}))[perf["job_name"]]
     for key in ("round", "loss", "top_1: "):
         assert [entry[key] for entry in perf["perf"].values()] == pytest.approx(released[key], rel=1e-5)
+
+
+def may_round_differently(caveats: list[str]) -> bool:
+    """Return True if the replay of a stored run need not be bitwise identical on this machine.
+
+    Releases up to 0.10.0 recorded only the CPU's name. Their "AMD EPYC" runs are bitwise identical on family 25, model 1,
+    which has no AVX-512. On that CPU, and under any other equal name, an unknown CPU excuses no difference.
+    """
+    here = environment()
+    if UNKNOWN_CPU in caveats:
+        return here["cpu"] == "AMD EPYC" and (here["cpu_kind"]["family"], here["cpu_kind"]["model"]) != ("25", "1")
+    return any("another CPU" in caveat for caveat in caveats)
 
 
 def as_made_by(version: str, run_dir: Path) -> None:

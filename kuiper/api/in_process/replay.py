@@ -42,6 +42,9 @@ from kuiper.spec.placement import FIRST, PlacedProcess
 from kuiper.spec.weights import weights_record
 
 WALL_CLOCK = "the wall clock decided which updates counted (a quorum, a deadline, overcommit or asynchrony)"
+UNKNOWN_CPU = (
+    "it possibly ran on another CPU (only the names can be compared, and CPUs of one name may round differently)"
+)
 
 
 def jobs_of(run: str | Path) -> list[Job]:
@@ -125,7 +128,8 @@ def replay(
             tell(f"warning: {host} cannot be reached, so only the files that were collected from it are used")
         tell(f"replaying {result.run_id} from " + (f"{result.unit} {first}" if first else "the beginning"))
         for caveat in caveats:
-            tell(f"equal results cannot be expected: {caveat}")
+            if caveat != UNKNOWN_CPU:  # Equal results are still likely, so it is only shown beside a difference.
+                tell(f"equal results cannot be expected: {caveat}")
         variables = recorded.get("variables") or {}
         name = "ATEN_CPU_CAPABILITY"
         stack.enter_context(interpreter.borrowed({name: variables[name]} if variables.get(name) else {}))
@@ -202,8 +206,11 @@ def _caveats(
     edited: list[str],
 ) -> Iterator[str]:
     conf, algorithm = config["conf"], config["conf"]["algorithm"]
-    if other := dict.fromkeys(line for each in environments if each for line in drift(each, environment())):
+    here, recorded = environment(), [each for each in environments if each]
+    if other := dict.fromkeys(line for each in recorded for line in drift(each, here)):
         yield f"it ran with another CPU or other libraries ({'; '.join(other)})"
+    elif not recorded or not all(each.get("cpu_kind") for each in (here, *recorded)):
+        yield UNKNOWN_CPU
     if on_gpu:
         yield "it ran on a GPU"
     races = algorithm.get("asynchronous") or registry.overcommit(conf) > 1 or algorithm.get("_clock_") == "virtual"

@@ -15,6 +15,7 @@ import pytest
 import yaml
 
 import kuiper
+from kuiper.identity.environment import environment
 from tests.support.artifacts import contents, says, traces, unpacked, written
 from tests.support.jobs import events, share_code
 
@@ -92,6 +93,8 @@ def test_a_study_is_read_and_verified_by_a_stranger(author, tmp_path, monkeypatc
     assert traces(tmp_path / "paper.zip", markers) == traces(tmp_path / "traces.zip", markers) == []
     files = contents(tmp_path / "paper.zip")
     assert files["helper.py"] == b"SCALE = 0.5\n" and not any(name.endswith((".safetensors", ".checkpoint")) for name in files)
+    kinds = [json.loads(data)["cpu_kind"] for name, data in files.items() if name.endswith("/environment.json")]
+    assert kinds == [environment()["cpu_kind"]] * 2
 
     shutil.rmtree(author.parent)
     unpacked(tmp_path / "traces.zip", tmp_path / "other", monkeypatch)

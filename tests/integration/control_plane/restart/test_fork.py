@@ -120,7 +120,7 @@ def test_a_replay_meets_the_failure_and_verifies_a_published_run(tmp_path: Path,
     assert manager("run", "published", "--from-step", "5", "--allow", "failing").stdout.startswith("all 3 digests")
     metrics, environment = published / "ps" / "metrics.jsonl", published / "environment.json"
     metrics.write_text(metrics.read_text().replace(events(published, "evaluation")[1]["digest"], "0" * 16))
-    environment.write_text(json.dumps(json.loads(environment.read_text()) | {"cpu": "Z80"}))
+    environment.write_text(json.dumps(json.loads(environment.read_text()) | {"cpu": "Z80", "cpu_kind": {"vendor": "Zilog"}}))
     ended = manager("run", "published", "--from-step", "0", "--allow", "failing")
     assert ended.returncode == 100 and "first difference at step 2: digest" in ended.stdout and "Z80" in ended.stdout
 

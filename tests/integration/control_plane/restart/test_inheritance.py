@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 import math
 from pathlib import Path
 from typing import Any
@@ -11,7 +12,7 @@ import pytest
 import yaml
 
 from kuiper import registry
-from kuiper.api.in_process.replay import replay
+from kuiper.api.in_process.replay import UNKNOWN_CPU, replay
 from kuiper.errors import SpecError
 from kuiper.optim.local_dp import Gaussian
 from tests.support import forked
@@ -174,3 +175,27 @@ def test_a_replay_says_when_equal_results_cannot_be_expected(tmp_path: Path) -> 
     (tmp_path / "ps" / "code.json").write_text('{"files": ["kuiper/run.py"]}')
     caveats = "\n".join(replay(tmp_path, 0).caveats)
     assert all(word in caveats for word in ("another CPU", "a GPU", "the wall clock", "other code (kuiper/run.py)"))
+
+
+@pytest.mark.skipif(not Path("/proc/cpuinfo").exists(), reason="only Linux reports the kind of CPU")
+def test_a_replay_tells_cpus_apart_by_their_kind(tmp_path: Path) -> None:
+    simulate(tmp_path, SMALL | {"steps": 1, "devices": "lognormal", "clock": "virtual"})
+    path, metrics = tmp_path / "environment.json", tmp_path / "ps" / "metrics.jsonl"
+    recorded, told = json.loads(path.read_text()), []
+    kind = recorded.pop("cpu_kind")
+
+    def replayed(**changes: Any) -> Any:
+        path.write_text(json.dumps(recorded | changes))
+        return replay(tmp_path, 0, tell=told.append)
+
+    assert replayed(cpu_kind=kind).caveats == replayed(cpu_kind=kind, cpu="another name").caveats == []
+    unknown = replayed()
+    assert (unknown.difference, unknown.caveats, unknown.details()) == (None, [UNKNOWN_CPU], [])
+    assert not any("CPU" in line for line in told)
+
+    clock = events(tmp_path, "evaluation")[-1]["clock"]  # With AVX-512, NumPy draws speeds that differ in the last bit.
+    metrics.write_text(metrics.read_text().replace(repr(clock), repr(math.nextafter(clock, 0))))
+    unknown = replayed()
+    assert unknown.difference["key"] == "clock" and "possibly ran on another CPU" in unknown.details()[-1]
+    [caveat] = replayed(cpu_kind=kind | {"instructions": kind["instructions"] + " avx1024"}).caveats
+    assert "another CPU" in caveat and "avx1024" in caveat and "possibly" not in caveat
