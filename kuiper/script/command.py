@@ -62,12 +62,10 @@ def _visible_cards(device: str, uuids: list[str]) -> dict[str, str]:
     if device == "cpu":
         return {MASK: ""}
     if all(uuid.startswith("GPU-") for uuid in uuids):
+        from kuiper.agent.cards import Reading
         from kuiper.agent.survey import ask_smi
 
-        rows = (
-            line.split(",") for line in (ask_smi("--query-gpu=index,uuid", "--format=csv,noheader") or "").split("\n")
-        )
-        indices = {row[1].strip(): row[0].strip() for row in rows if len(row) == 2}
+        indices = {card["uuid"]: str(card["index"]) for card in Reading(ask_smi).cards(set())}
         names = [indices[uuid] for uuid in uuids] if indices.keys() >= set(uuids) else uuids  # Scripts expect numbers.
         return {MASK: ",".join(names), "CUDA_DEVICE_ORDER": "PCI_BUS_ID"}
     if index := device.partition(":")[2]:

@@ -168,6 +168,7 @@ class ScriptProcess:
             step = self._scoring.record.curve.current if self._scoring else 0
             raise script_failure(script, step, self.folder, self._config, self._work.layout["left_out"])
         if self.group:
+            self.group.has_finished()  # A failure that came first counts, however short the time between them.
             self.group.announce_end(True, False)
             while self._rank and not self.group.has_finished():  # If another script fails, all begin again.
                 if self._is_stopped:

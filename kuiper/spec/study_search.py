@@ -163,6 +163,8 @@ def _rungs(reader: Reader, study: Study, job_conf: Mapping[str, Any], trials: in
     if varied := [key for key in study.keys if key in (*LENGTHS, "eval_interval")]:
         message = f"gives every method the same budget, and the grid varies {varied[0]}"
         reader.problem(at, message, f"set one value of {varied[0]} in job_conf")
+    elif length is None and any(key.partition(".")[0] == "script" for key in (*job_conf, *study.keys)):
+        reader.problem(at, "pauses runs, and a script cannot continue from a pause", "write `race: true` in its place")
     elif not all(type(value) is int and value > 0 for value in (length, interval)):
         message = "needs `steps` or `rounds`, and `eval_interval`, as whole numbers to place its rungs"
         reader.problem(at, message, "write `steps: 1000` in job_conf, in place of epochs or a reference")

@@ -12,6 +12,7 @@ from tests.cuda.jobs import devices_of, losses, run_on
 from tests.support import fork_server
 from tests.support.jobs import ROOT, follow
 from tests.support.pages import blocks
+from tests.support.scripts import WAITS, curve, project, submitted
 from tests.support.stand_in_cuda import CARDS, MIB
 
 
@@ -41,3 +42,14 @@ def test_the_gpu_checks_pass(tmp_path):
     assert "On Stand-in GPU" in results and "## Failed\n\n- nothing" in results
     for check in ("mlp", "batchnorm-aggregate", "batchnorm-reestimate", "batched", "server-update", "step-time"):
         assert f"| {check} | passed |" in results
+
+
+def test_each_script_of_a_study_gets_a_card_of_its_own(tmp_path):
+    source = WAITS + f"""
+import torch
+open({str(tmp_path)!r} + "/.card" + os.environ["CUDA_VISIBLE_DEVICES"], "x")
+wait_for({str(tmp_path / ".card0")!r}), wait_for({str(tmp_path / ".card1")!r})
+print("cards", torch.cuda.device_count(), "sum", torch.ones(3, device="cuda").sum().item())
+"""
+    jobs = submitted(project(tmp_path, source, {"scores": ["cards {cards} sum {total}"]}, study={"grid": {"seed": [1, 2]}}))
+    assert [(curve(job, "cards"), curve(job, "total")) for job in jobs] == [({1: 1}, {1: 3})] * 2

@@ -79,10 +79,6 @@ def card_warnings(spec: Spec, configs: Sequence[Mapping[str, Any]], project: Scr
 def criterion_problems(spec: Spec, configs: Sequence[Mapping[str, Any]]) -> Iterator[Problem]:
     """Yield the reasons why a study cannot choose values by the scores of its scripts."""
     tune, search = (spec.study.tune, spec.study.search) if spec.study else (None, None)
-    if search and search.factor:
-        message = "pauses runs, and a script cannot continue from a pause"
-        path = "study", "search", "halving"
-        yield Problem(spec.location(*path), ".".join(path), message, "write `race: true` in its place")
     if not (named := named_metric(search.by if search else tune and tune["by"])):
         return
     (by, lower), path = named, ("study", "search" if search else "tune", "by")

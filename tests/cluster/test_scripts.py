@@ -1,0 +1,155 @@
+"""Script jobs on SSH hosts and under Slurm."""
+
+import json
+import shutil
+import subprocess
+import sys
+from pathlib import Path
+
+import pytest
+
+from kuiper.cluster.runs import written
+from tests.cluster.jobs import few, nothing_left, status
+from tests.cluster.lab import SSHD
+from tests.support.faults import wait_for
+from tests.support.jobs import manager
+from tests.support.scripts import (
+    DDP,
+    RANKS,
+    RANKS_SCRIPT,
+    TRAIN,
+    WAITS,
+    curve,
+    git,
+    output,
+    project,
+    submitted,
+    write_files,
+)
+
+pytestmark = pytest.mark.skipif(SSHD is None, reason="needs sshd")
+STUDY = {"grid": {"seed": [1, 2, 3]}}
+SEEDED = {"flags": {"seed": "${seed}"}}
+
+
+def hosts_of(lab, python=None, count=3):
+    keys = few(lab, count).spec("job")
+    for entry in keys["ps_ip"] + keys["worker_ips"] if python else ():
+        entry["python"] = str(python)
+    return keys
+
+
+@pytest.fixture
+def bare_python(tmp_path):
+    """An interpreter without any package."""
+    subprocess.run([sys.executable, "-m", "venv", "--without-pip", tmp_path / "bare"], check=True)
+    return tmp_path / "bare" / "bin" / "python"
+
+
+@pytest.mark.in_ci
+def test_a_study_runs_on_hosts_without_torch_and_is_read_again_there(lab, tmp_path, bare_python):
+    folder, hosts = tmp_path / "project", hosts_of(lab, bare_python)
+    source = "import importlib.util, os\nassert not importlib.util.find_spec('torch') and not os.path.exists('token.txt')\n"
+    source += "assert open('data/samples.txt').read() == '1'\nopen('model.txt', 'w').write('trained')\n" + TRAIN
+    write_files(folder, {"token.txt": "secret", "data/samples.txt": "1"})
+    keys = {**hosts, "ps_ip": [], "data": ["data"], "study": STUDY | {"on_workers": True}}
+    spec = project(folder, source, SEEDED, **keys)
+    assert "token.txt" in output("check", spec)
+    assert "wrong" not in output("doctor", spec)
+
+    jobs = submitted(spec)
+    here = submitted(project(tmp_path / "here", TRAIN, SEEDED, study=STUDY, job_name="here"))
+    assert list(map(curve, jobs)) == list(map(curve, here))
+    assert not [path for host in lab.hosts for path in Path(host.home).rglob("token.txt")]
+
+    again = submitted(project(folder, source, SEEDED | {"scores": ["train loss {loss}"]}, **keys))
+    output("collect", again[0]["run_id"])
+    assert [job["run_id"] for job in again] == [job["run_id"] for job in jobs]
+    assert curve(again[0], "loss") == {1: 1.0, 2: 0.5, 3: 0.333}
+    assert Path(jobs[0]["run_dir"], "work", "project", "model.txt").read_text() == "trained"
+
+
+def test_collect_names_the_files_beyond_its_limit(lab, tmp_path):
+    source = f"open('small.txt', 'w').write('a')\nopen('large.bin', 'wb').truncate({written.MAX_BYTES})"
+    [job] = submitted(project(tmp_path, source, {"scores": []}, **hosts_of(lab) | {"worker_ips": []}))
+    assert "large.bin" in output("collect", job["run_id"])
+    assert [path.name for path in Path(job["run_dir"], "work").rglob("*.*")] == ["small.txt"]
+
+
+def test_a_missing_program_is_found_before_anything_starts(lab, tmp_path):
+    shown = output("submit", project(tmp_path, script={"command": "no-such-program"}, **hosts_of(lab)), code=4)
+    assert "no-such-program" in shown and not list((tmp_path / "logs").glob("job/*"))
+
+
+@pytest.mark.skipif(not shutil.which("git"), reason="needs git")
+def test_untracked_files_of_a_local_run_never_move_to_a_host(lab, tmp_path):
+    write_files(tmp_path, {"token.txt": "secret"})
+    spec = project(tmp_path, "raise SystemExit(1)", auth=hosts_of(lab)["auth"])
+    git(tmp_path, "main.py")
+    [job] = submitted(spec, code=100)
+    assert "untracked" in output("resume", job["run_id"], "-o", f"worker_ips={json.dumps(hosts_of(lab)['worker_ips'])}", code=3)
+
+
+@pytest.mark.in_ci
+def test_a_script_with_rank_and_master_runs_on_three_hosts(lab, tmp_path, bare_python):
+    [job] = submitted(project(tmp_path / "project", RANKS, RANKS_SCRIPT, **hosts_of(lab, bare_python)))
+    assert curve(job, "total") == {1: 3} and output("logs", job["run_id"]).count("local 0 of 1") == 3
+
+
+def test_a_ddp_script_on_two_hosts_equals_one_on_this_machine(lab, tmp_path):
+    script = {"command": "GLOO_SOCKET_IFNAME=lo python main.py", "scores": ["step {step} loss {loss}"]}
+    [there] = submitted(project(tmp_path / "there", DDP, script, **hosts_of(lab, count=2)))
+    [here] = submitted(project(tmp_path / "here", DDP, script, job_name="here", ps_ip="localhost", worker_ips=["localhost"]))
+    assert curve(there, "loss") == curve(here, "loss") and len(curve(here, "loss")) == 3
+
+
+def test_stop_ends_the_scripts_on_all_hosts_and_resume_begins_again(lab, tmp_path):
+    source = WAITS + f"print('Round 0\\nTest accuracy: 0.5')\nwait_for({str(tmp_path / '.go')!r})\nprint('Round 1\\nTest accuracy: 0.6')"
+    output("submit", project(tmp_path, source, **hosts_of(lab)))
+    wait_for(lambda: status("job")["evaluation"])
+    output("stop", "job")
+    job = status("job")
+    nothing_left(job)
+    assert {each["state"] for each in job["processes"]} == {"STOPPED"} and curve(job) == {1: 50}
+    (tmp_path / ".go").touch()
+    output("resume", "job", "--follow")
+    assert curve(job) == {1: 50, 2: 60}
+
+
+def test_a_worker_whose_setup_fails_ends_the_job(lab, tmp_path):
+    setup = ['test "$KUIPER_PROCESS" != worker_2 || test -e "$HOME/.tried" || { touch "$HOME/.tried"; false; }']
+    for host in lab.hosts:
+        Path(host.home, ".tried").unlink(missing_ok=True)
+    done = manager("submit", str(project(tmp_path, setup_commands=setup, **hosts_of(lab), job_conf={"join_timeout": "1h"})), "--follow")
+    assert done.returncode == 100 and "worker_2" in done.stdout + done.stderr
+
+
+@pytest.mark.slurm
+@pytest.mark.parametrize(("options", "study"), [({}, STUDY), ({"pack": 1, "cpus": 2}, STUDY | {"on_workers": True})], ids=["each", "packed"])
+def test_a_study_runs_under_slurm_with_one_process_per_job(slurm, tmp_path, options, study):
+    source = "import os\nassert 'SLURM_JOB_ID' in os.environ and 'RANK' not in os.environ\n" + TRAIN
+    jobs = submitted(project(tmp_path / "there", source, SEEDED, launcher={"slurm": options}, study=study))
+    here = submitted(project(tmp_path / "here", TRAIN, SEEDED, study=STUDY, job_name="here"))
+    assert list(map(curve, jobs)) == list(map(curve, here))
+
+
+@pytest.mark.slurm
+@pytest.mark.parametrize("gpus", [0, 1])
+def test_a_script_with_several_processes_runs_under_slurm(slurm, tmp_path, gpus):
+    source = "import os\nprint('cards', repr(os.getenv('CUDA_VISIBLE_DEVICES') or os.getenv('SLURM_STEP_GPUS')))\n" + RANKS
+    [job] = submitted(project(tmp_path, source, RANKS_SCRIPT, launcher={"slurm": {"workers": 2} | ({"gpus": 1} if gpus else {})}))
+    assert curve(job, "total") == {1: 3}
+    assert output("logs", job["run_id"]).count("cards '") == 3 * gpus
+
+
+@pytest.mark.slurm
+def test_a_requeued_script_begins_again(slurm, tmp_path):
+    source = WAITS + f"assert not os.path.exists('left')\nopen('left', 'w')\nprint('up')\nwait_for({str(tmp_path / '.go')!r})\n" + TRAIN
+    output("submit", project(tmp_path, source, launcher={"slurm": {}}, recover=True))
+    wait_for(lambda: "| up" in output("logs", "job"))
+    slurm.run("scontrol", "requeue", job_id := slurm.run("squeue", "-h", "-o", "%i").strip())
+    wait_for(lambda: slurm.run("squeue", "-h", "-o", "%T").strip() == "PENDING")
+    (tmp_path / ".go").touch()
+    slurm.run("scontrol", "update", f"jobid={job_id}", "starttime=now")
+    output("wait", "job")
+    assert len(curve(status("job"))) == 3 and output("logs", "job").count("| up") == 2

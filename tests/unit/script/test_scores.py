@@ -1,0 +1,140 @@
+"""Scores from printed lines: the patterns, the rounds, the caveats and the record."""
+
+import json
+import math
+import random
+from pathlib import Path
+
+import pytest
+
+from kuiper.record.metrics import read_metrics
+from kuiper.record.perf import load_perf, scores_by_name
+from kuiper.script import curve as curves
+from kuiper.script.curve import Curve
+from kuiper.script.patterns import score_names
+from kuiper.script.record import ScoreRecord
+from kuiper.script.sources import MAX_LINE, LineSplitter, WrittenFiles
+
+EXAMPLES = [json.loads(line) for line in Path(__file__).with_name("lines.jsonl").read_text().splitlines()]
+
+
+def conf_of(scores, **more):
+    names = score_names(scores)
+    primary = "top_1" if "top_1" in names else names[0]
+    return {"script": {"scores": scores}, "primary_metric": primary, "stop_at": None, "patience": None, "seed": 1} | more
+
+
+def read(scores, output, block=10**9, **more):
+    curve, lines, data = Curve(conf_of(scores, **more)), LineSplitter(), output.encode()
+    for start in range(0, len(data), block):
+        curve.read(lines.add(data[start : start + block]), 0.0, "output")
+    curve.read(lines.finish(), 0.0, "output")
+    return curve
+
+
+def scores_of(curve):
+    return {step: scores for step in curve.rounds() if (scores := curve.scores_at(step))}
+
+
+@pytest.mark.parametrize("block", [1, 7, 10**9])
+def test_the_styles_of_research_code_are_read_whatever_the_size_of_the_blocks(block):
+    for example in EXAMPLES:
+        curve = read(example["scores"], example["output"], block)
+        records = [
+            {"step": step, **{name: "nan" if math.isnan(value) else value for name, value in scores.items()}}
+            for step, scores in scores_of(curve).items()
+        ]
+        assert records == example["expected"], example["name"]
+        assert bool(curve.caveats(is_complete=True)) == example["caveat"], example["name"]
+
+
+@pytest.mark.parametrize(("scores", "output", "quoted"), [
+    (["Round {step}", "acc {top_1}"], "Round 1\nacc 10\nbest acc 20\n", ["'acc 10'", "'best acc 20'"]),
+    (["Round {step}", "acc {top_1}"], "Round 2\nacc 10\nRound 1\n", ["'Round 2'", "'Round 1'"]),
+    (["acc {top_1}"], "train acc 10\ntest acc 20\n", ["'train acc 10'", "'test acc 20'"]),
+    (["acc {top_1}", "loss {loss}"], "acc 10\n", ["'loss {loss}'"]),
+    (["acc {top_1}"], "acc 0.5\n", ["{top_1*100}"]),
+    (["acc {top_1*100}"], "acc 50\n", ["exceeds 100"]),
+    (["Round {step-1} acc {top_1}"], "Round 0 acc 5\nRound 1 acc 6\n", ["'Round 0 acc 5'"]),
+])
+def test_a_caveat_quotes_its_cause(scores, output, quoted):
+    text = read(scores, output).caveats(is_complete=True)["doubtful scores"]
+    assert all(each in text for each in quoted)
+
+
+@pytest.mark.timeout(60)
+@pytest.mark.parametrize("line", ["acc " + "1" * 60_000 + ".2.3", "a 1 " * 15_000, " " * 60_000 + "a"], ids=len)
+def test_a_long_line_that_nearly_matches_is_given_up(line):
+    assert not scores_of(read(["a{}a{}a{}a{}b {top_1}", "acc {loss} end"], line))
+
+
+def test_a_line_beyond_the_limit_is_skipped_and_the_next_is_read():
+    output = "acc 1\n" + "." * MAX_LINE + " acc 2\nacc 3\n"
+    for block in (1000, 10**9):
+        assert scores_of(read(["acc {top_1}"], output, block)) == {1: {"top_1": 1}, 2: {"top_1": 3}}
+
+
+def test_binary_output_hides_no_score():
+    curve, lines = Curve(conf_of(["acc {top_1}"])), LineSplitter()
+    curve.read(lines.add(random.Random(0).randbytes(1 << 20) + b"\nacc 7\n"), 0.0, "output")
+    assert scores_of(curve) == {1: {"top_1": 7}}
+
+
+@pytest.mark.parametrize("count", [8, 9, 10, 17, 100, 1001])
+def test_a_long_curve_is_thinned_evenly_and_keeps_its_end_and_the_rare_scores(monkeypatch, count):
+    monkeypatch.setattr(curves, "MAX_VALUES", 8)
+    output = "".join(f"step {step} loss {step}\n" + f"acc {step % 90 + 2}\n" * (step in (2, 6)) for step in range(1, count + 1))
+    curve = read(["step {step} loss {loss}", "acc {top_1}"], output)
+    kept = {step: scores["loss"] for step, scores in scores_of(curve).items() if "loss" in scores}
+    *regular, last = kept
+    assert len(kept) <= 12 and last == count and all(step == value for step, value in kept.items())
+    assert regular == list(range(1, count, regular[1] - 1))
+    assert [curve.scores_at(step)["top_1"] for step in (2, 6)] == [4, 8]
+    assert ("curve thinned" in curve.caveats(is_complete=True)) == (len(kept) < count)
+
+
+ROUNDS = "".join(f"Round {step}\nacc {acc}\nval {val}\n" for step, (acc, val) in enumerate([(10, 9), (50, 8), (70, 7), (90, 99)], 1))
+
+
+@pytest.mark.parametrize("numbered", [True, False])
+@pytest.mark.parametrize(("condition", "last"), [
+    ({"stop_at": {"top_1": 50}}, 2),
+    ({"stop_at": {"validation_top_1": {"at_most": 7}, "top_1": 95}}, 3),
+    ({"patience": 2}, 3),
+])
+def test_a_condition_ends_the_curve_with_the_whole_round_that_meets_it(numbered, condition, last):
+    curve = read(["Round {step}"] * numbered + ["acc {top_1}", "val {validation_top_1}"], ROUNDS, **condition)
+    assert curve.is_over and curve.early_end["step"] == last
+    assert [len(scores) for scores in scores_of(curve).values()] == [2] * last
+
+
+@pytest.mark.parametrize("seed", range(4))
+def test_the_record_is_the_same_whenever_it_is_updated(tmp_path, seed):
+    scores = ["Round {step}", "train {training_loss}", "acc {top_1}", "test {loss}"]
+    lines = [line for step in range(1, 7) for line in (f"Round {step}", f"train {step}", *[f"acc {step}0", f"test {step}.5"] * (step % 2 == 0))]
+    job = {"job_name": "a", "run_id": "b", "command_line": {"shown": "python main.py"}}
+    record, draws = ScoreRecord(tmp_path, {"job": job, "conf": conf_of(scores)}), random.Random(seed)
+    for seconds, line in enumerate(lines):
+        record.curve.read(line, float(seconds), "output")
+        if draws.random() < seed / 3:
+            record.update()
+    record.close(True, {})
+
+    events = read_metrics(tmp_path / "metrics.jsonl")
+    steps = [event["step"] for event in events[1:]]
+    assert steps == sorted(steps)
+    assert [(each["step"], each["loss"]) for each in events if each["event"] == "step"] == [(step, step) for step in range(1, 7)]
+    expected = {step: (10.0 * step, step + 0.5, lines.index(f"acc {step}0")) for step in (2, 4, 6)}
+    last = {each["step"]: each for each in events if each["event"] == "evaluation"}
+    for found in (last, scores_by_name(load_perf(tmp_path / "training_perf"))):
+        assert {step: (each["top_1"], each["loss"], each["clock"]) for step, each in found.items()} == expected
+
+
+def test_a_file_is_read_once_whether_it_grows_or_is_written_again(tmp_path):
+    path = tmp_path / "a.txt"
+    path.write_text("old 0\n")
+    files, seen = WrittenFiles(tmp_path, ["**/*.txt"]), []
+    for content in ("old 0\nacc 1\n", "", "old 0\nacc 1\nacc", "old 0\nacc 1\nacc 2\n", "old 0\nacc 3\nacc 4\n"):
+        path.write_text(content)
+        seen += [line for text in files.new() for line in text.splitlines()]
+    assert seen == ["acc 1", "acc 2", "old 0", "acc 3", "acc 4"]
