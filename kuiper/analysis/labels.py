@@ -9,10 +9,13 @@ from typing import Any, NamedTuple
 
 from kuiper._base.score.names import read_target
 from kuiper.identity.configuration import effective
+from kuiper.registry import is_script
 from kuiper.results.seed_references import conf_of_all_seeds
 
 OLDER_TASKS = {None: "classification", "cv": "classification"}
 ENGINE = "engine"
+COMMAND, OWN_TRAINING = "script.command", "kuiper"
+"""The key that tells scripts from kuiper's own training, and its value for the latter."""
 FUNCTIONS = ("train_step", "local_update", "server_update", "server_message", "server_select", "peer_update")
 """These keys are named only if they are set."""
 _SETS_ENGINE = ("model", "train_step", "local_update", "grad_accumulation")  # `engine: auto` follows from these
@@ -33,8 +36,10 @@ def labels(configs: Sequence[dict[str, Any]]) -> list[str]:
     first. Equal configurations fall back to the job's name, then to the run's id.
     """
     settings = [_flatten(config) for config in configs]
-    keys = _differing(settings)
+    keys = _differing(configs)
     if keys:
+        if is_mixed(configs):
+            settings = [{COMMAND: _Setting(OWN_TRAINING, True)} | each for each in settings]
         shown = _distinguishing(settings, keys)
         return [_join(each, shown) for each in settings]
     jobs = [config["job"] for config in configs]
@@ -42,6 +47,11 @@ def labels(configs: Sequence[dict[str, Any]]) -> list[str]:
     if len(names) > 1 and len(set(names)) == 1:
         return [f"{job['job_name']} {job['run_id']}" for job in jobs]
     return names
+
+
+def is_mixed(configs: Sequence[Mapping[str, Any]]) -> bool:
+    """Return True if some of the configurations are scripts, and others are kuiper's own training."""
+    return len({is_script(config["conf"]) for config in configs}) > 1
 
 
 def is_other_data(key: str) -> bool:
@@ -56,7 +66,7 @@ def differing_keys(configs: Sequence[dict[str, Any]]) -> set[str]:
 
     Where a choice differs, its parameters are not listed.
     """
-    found = set(_differing([_flatten(config) for config in configs]))
+    found = set(_differing(configs))
     return {key for key in found if "." not in key or key.partition(".")[0] not in found}
 
 
@@ -94,9 +104,15 @@ def label_on(axis: Collection[str], value: object) -> str:
 
 
 def settings_of(config: Mapping[str, Any]) -> dict[str, Any]:
-    """Return the job_conf of a run, with `metrics` as a group whose parameters are `f1`, `f1.average` and so on."""
+    """Return the job_conf of a run, with `metrics` as a group whose parameters are `f1`, `f1.average` and so on.
+
+    The settings of a script have dotted keys, such as `script.flags.lr`, because each is independent of the others.
+    """
     conf = effective(conf_of_all_seeds(config))
-    if (metrics := conf["metrics"]) and "_name_" not in metrics:  # else it is a group of the user's
+    if is_script(conf):
+        script = dotted_keys(conf.pop("script"), "script.")
+        conf = {COMMAND: script[COMMAND]} | {key: value for key, value in script.items() if value is not None} | conf
+    if (metrics := conf.get("metrics")) and "_name_" not in metrics:  # else it is a group of the user's
         conf["metrics"] = {"_name_": "+".join(metrics)} | {
             name if key == "_target_" else f"{name}.{key}": value
             for name, entry in metrics.items()
@@ -122,6 +138,8 @@ def _target_text(entry: Any) -> str:
 
 def _flatten(config: dict[str, Any]) -> dict[str, _Setting]:
     """Groups first (`aggregator`), then the mode, then values (`seed`) and parameters (`aggregator.m`)."""
+    if is_script(config["conf"]):
+        return {key: _Setting(show(value), key == COMMAND) for key, value in settings_of(config).items()}
     choices: dict[str, _Setting] = {}
     values = {"mode": _Setting(show(config["job"].get("mode")), True)}
     if "task" not in config["conf"]:  # of runs that older versions made
@@ -139,7 +157,22 @@ def _flatten(config: dict[str, Any]) -> dict[str, _Setting]:
     return {**choices, **values}
 
 
-def _differing(settings: Sequence[dict[str, _Setting]]) -> list[str]:
+def _differing(configs: Sequence[dict[str, Any]]) -> list[str]:
+    """Return the keys that differ among the training runs or among the scripts, and those that tell the two apart."""
+    scripts = [_flatten(config) for config in configs if is_script(config["conf"])]
+    trainings = [_flatten(config) for config in configs if not is_script(config["conf"])]
+    keys = _differing_in_training(trainings)
+    keys += [key for each in scripts for key in each if key not in keys and _varies(key, scripts)]
+    if scripts and trainings:
+        keys = [COMMAND, *keys, *["seed"] * _varies("seed", [*scripts, *trainings])]
+    return list(dict.fromkeys(keys))
+
+
+def _varies(key: str, settings: Sequence[dict[str, _Setting]]) -> bool:
+    return any(each.get(key) != settings[0].get(key) for each in settings)
+
+
+def _differing_in_training(settings: Sequence[dict[str, _Setting]]) -> list[str]:
     """Keys whose values differ. Where a choice differs, a parameter counts only between equal choices.
 
     Likewise, the engine counts only between runs that agree in the keys that choose it.
@@ -177,4 +210,4 @@ def _join(settings: dict[str, _Setting], keys: Sequence[str]) -> str:
         if key in settings and not (key in FUNCTIONS and settings[key].text == "none"):
             text, is_choice = settings[key]
             parts.append(text if is_choice else f"{word if last_words.count(word) == 1 else key}={text}")
-    return ", ".join(parts) or (settings["algorithm"].text if "algorithm" in settings else "")
+    return ", ".join(parts) or next((settings[key].text for key in ("algorithm", COMMAND) if key in settings), "")

@@ -149,6 +149,11 @@ class Run:
     _earlier: Mapping[Path, Sequence[str]] = field(default_factory=dict, repr=False, compare=False)
 
     @property
+    def is_script(self) -> bool:
+        """True for the run of a user's script. Its clock is real, and it has no traffic, epochs or `train_clock`."""
+        return registry.is_script(self.config["conf"])
+
+    @property
     def is_excluded(self) -> bool:
         """True if the run is left out of means because it is degraded."""
         return bool(self.degraded) and not self._included
@@ -284,9 +289,8 @@ def _load(
     if not (evaluations or without_evaluation):
         raise RecordError(f"{folder} has no evaluation yet", "wait for the first one")
     conf, events = config["conf"], read_metrics(metrics) if evaluations or metrics.exists() else []
-    virtual = conf.get("clock") == "virtual" or (
-        conf.get("clock", "auto") == "auto" and config["job"].get("mode") == "simulate"
-    )
+    clock = "wall" if registry.is_script(conf) else conf.get("clock", "auto")
+    virtual = clock == "virtual" or (clock == "auto" and config["job"].get("mode") == "simulate")
     early_end, state = early_end_in(events), _state(folder) if state is None else state
     state = "STOPPED" if is_paused(early_end) and state in ("SUCCEEDED", "") else state
     run = _run(
@@ -350,7 +354,7 @@ def _run(
         found = Series(score, f"test {score.label}", (), ())
     server = registry.has_server(conf.get("algorithm", {}))
     steps = traffic(events, server)
-    moved = {0: 0, **steps} if events else _moved(evaluations, server)
+    moved = {0: 0, **steps} if events and not registry.is_script(conf) else _moved(evaluations, server)
     clock = {event["step"]: event["clock"] for event in events if event.get("event") == "step" and "clock" in event}
     clock |= {each["round"]: each["clock"] for each in evaluations}
     train_clock = clock if virtual else _train_clock(evaluations, events)
