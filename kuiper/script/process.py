@@ -19,6 +19,7 @@ from kuiper.record.atomic import write_json
 from kuiper.record.log import bunyan_logger
 from kuiper.record.trackers import Trackers
 from kuiper.results.caveats import PROCESSES_LEFT
+from kuiper.results.wandb_run import trackers_of_job
 from kuiper.script import command, provenance
 from kuiper.script.failure import ScriptFailed, last_lines, script_failure
 from kuiper.script.record import KeptLines, ScoreRecord
@@ -49,7 +50,7 @@ class _Scoring:
         self.record, self._kept = ScoreRecord(folder, config), KeptLines(folder)
         self._output, self._files = LineSplitter(), WrittenFiles(start, config["conf"]["script"]["files"])
         tracked = {**config, "score": self.record.curve.score.as_dict()}
-        self._trackers = Trackers(config["conf"]["tracker"], folder, tracked, bunyan_logger(folder.name, sys.stderr))
+        self._trackers = Trackers(trackers_of_job(config), folder, tracked, bunyan_logger(folder.name, sys.stderr))
         self._trackers.start()
         _beat()
 
