@@ -38,7 +38,8 @@ class ScoreRecord:
     """Writes the scores of a curve to the folder of rank 0, replacing those of an earlier attempt.
 
     metrics.jsonl only grows, and its rounds never decrease, since trackers read it meanwhile. An evaluation is written
-    as soon as its primary metric is known, and once more if its round gets further scores.
+    as soon as its primary metric is known, and once more if its round gets further scores. The step event comes last,
+    and tells the trackers that the round is complete.
 
     Attributes:
         state: the content of script.json, which `status` shows.
@@ -88,13 +89,6 @@ class ScoreRecord:
             if step > curve.current and not is_last:
                 return
             scores, clock = curve.scores_at(step), curve.seconds_at(step)
-            is_closed = is_last or step < curve.current or len(scores) == len(curve.names)
-            if is_closed and step >= self._next_step:
-                self._next_step = step + 1
-                others = {name: value for name, value in scores.items() if name != TRAINING_LOSS}
-                logged = {"logged": others} if others and score.name not in scores else {}
-                loss = {"loss": scores[TRAINING_LOSS]} if TRAINING_LOSS in scores else {}
-                self._metrics.event("step", time=self.state["began"] + clock, step=step, clock=clock, **loss, **logged)
             if score.name in scores and (step, len(scores)) > self._evaluated:
                 if step > self._evaluated[0]:
                     self._digest = zlib.crc32(repr((step, scores[score.name])).encode(), self._digest)
@@ -106,6 +100,13 @@ class ScoreRecord:
                     "evaluation", time=self.state["began"] + clock, step=step, clock=clock, **scores, **marks
                 )
                 self._evaluated, self._is_perf_stale = (step, len(scores)), True
+            is_closed = is_last or step < curve.current or len(scores) == len(curve.names)
+            if is_closed and step >= self._next_step:
+                self._next_step = step + 1
+                others = {name: value for name, value in scores.items() if name != TRAINING_LOSS}
+                logged = {"logged": others} if others and score.name not in scores else {}
+                loss = {"loss": scores[TRAINING_LOSS]} if TRAINING_LOSS in scores else {}
+                self._metrics.event("step", time=self.state["began"] + clock, step=step, clock=clock, **loss, **logged)
 
     def _write_caveats(self, found: dict[str, str]) -> None:
         if found != self._caveats:
