@@ -12,7 +12,7 @@ from kuiper.results.identical import identical_results
 
 
 def identical_lines(jobs: Sequence[Job], statuses: Sequence[JobStatus]) -> list[str]:
-    """Return one indented line if configurations that differ in one setting have identical results."""
+    """Return indented lines on the settings, and on the seeds of a script, that have not changed the results."""
     newest = max(jobs, key=lambda job: job.created)
     study = studies.load(newest.paths.log_path / newest.series)
     if study is None or newest.smoke:

@@ -5,8 +5,13 @@ from __future__ import annotations
 from collections.abc import Collection, Mapping, Sequence
 from dataclasses import dataclass, field
 
+from kuiper._base.score.names import BUILT_IN
+
 FILE = "display_names.json"
 """Holds {"labels": {...}} of the latest submit, in the folder of a job or study."""
+FLAGS = "script.flags."
+ABSENT = "–"
+"""The value of a script on an axis that only training has, and the other way round."""
 _WORDS = {
     "lr": "learning rate", "num_byzantine": "number of Byzantine nodes", "num_workers": "number of nodes",
 }  # fmt: skip
@@ -33,6 +38,8 @@ class DisplayNames:
 
     def words(self, key: str) -> str:
         """Return the label of a key, or else the key in the words of a sentence: `learning rate` for `optimizer.lr`."""
+        if key.startswith(FLAGS):  # Its meaning is the script's.
+            return self._find(key, None) or key.removeprefix(FLAGS)
         group, _, name = key.partition(".")
         name = name.rpartition(".")[2]
         plain = _WORDS.get(name, name) if group in ("optimizer", "algorithm") and name else _WORDS.get(key)
@@ -48,13 +55,14 @@ class DisplayNames:
         Args:
             short_key: replaces a key that has no label.
         """
-        name, text = self._find(key, None) or short_key or key, self.value(key, value)
+        name, text = self._find(key, None) or short_key or key.removeprefix(FLAGS), self.value(key, value)
         if text == "none":
             return f"{_UNSET.get(key, 'no')} {name}"
         return text if text[:1].isalpha() and text not in ("true", "false") else f"{name}={text}"
 
     def needed(self, keys: Sequence[str], cell: Mapping[str, str], cells: Collection[Mapping[str, str]]) -> list[str]:
         """Return the keys that name one of the cells: all but the unlabelled ones that a labelled value determines."""
+        keys = [key for key in keys if cell.get(key) != ABSENT]
         labelled = [key for key in keys if self._find(key, cell.get(key, ""))]
 
         def is_implied(key: str) -> bool:
@@ -71,6 +79,11 @@ class DisplayNames:
             if same_key(own_key, key) and (not equals if value is None else same_value(own_value, value)):
                 return text
         return ""
+
+
+def with_samples(name: str, label: str, is_script: bool) -> str:
+    """Return the label of an evaluation's metric as `test accuracy`. A script's own names may be of any samples."""
+    return label if is_script and name not in BUILT_IN else f"test {label}"
 
 
 def same_key(first: str, second: str) -> bool:
