@@ -11,6 +11,7 @@ from kuiper.analysis.study import Runs, selection_notes
 from kuiper.analysis.tables import Table, table
 from kuiper.analysis.targets import target_of
 from kuiper.analysis.tuning import choose
+from kuiper.results.display_names import with_samples
 
 
 def cost_texts(runs: Runs, axes: Sequence[str], worst_over: str | None) -> dict[str, str]:
@@ -40,17 +41,18 @@ def tuned_lines(study: Runs) -> list[str]:
         row = ", ".join(choice.method[axis] for axis in axes)
         method = ", ".join(names.setting(axis, choice.method[axis]) for axis in axes)
         value = f"{choice.over} {choice.chosen}" if choice.decided else f"no {choice.over} chosen"
-        result = "; ".join(filter(None, [costs.get(row), _score_text(scores, row)]))
+        result = "; ".join(filter(None, [costs.get(row), _score_text(scores, row, runs[0].is_script)]))
         lines.append(": ".join(filter(None, [method, value, result])))
     return [*lines, *(f"warning: {note}" for note in selection_notes(runs) if isinstance(note, MethodsNote))]
 
 
-def _score_text(scores: Table, row: str) -> str:
+def _score_text(scores: Table, row: str, is_script: bool) -> str:
     entry = scores.cells[row, ""]
     if entry.mean is None:
         return entry.remark
     worst = f" (worst {scores.worst_over})" if scores.worst_over else ""
-    return f"test {scores.score.label} {scores.score.text(entry.mean)}{_mark(entry)}{worst}"
+    label = with_samples(scores.score.name, scores.score.label, is_script)
+    return f"{label} {scores.score.text(entry.mean)}{_mark(entry)}{worst}"
 
 
 def _mark(entry: Entry) -> str:

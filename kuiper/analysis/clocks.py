@@ -14,6 +14,7 @@ from kuiper.results.notes import Note
 TIMES = (X.TIME, X.TRAIN, X.WALL)
 MARKS = {STALL: "stalled", MOVE: "moved"}
 MOST_RUNS = 3  # that a note names
+SCRIPT_TIME = "a script's time is real, and includes its start-up and evaluation"
 _AGGREGATION = {"aggregator", "pre_aggregator", "server_update", "peer_update"}
 
 
@@ -25,6 +26,13 @@ def time_axis(runs: Iterable[Run]) -> X:
 
 def time_text(runs: Sequence[Run], x: X) -> str:
     """Return the sentence of a caption that says what the times on an axis count, without capital or period."""
+    trainings = [run for run in runs if not run.is_script]
+    if len(trainings) == len(runs):
+        return _training_time_text(runs, x)
+    return f"{_training_time_text(trainings, x)}; {SCRIPT_TIME}" if trainings else SCRIPT_TIME
+
+
+def _training_time_text(runs: Sequence[Run], x: X) -> str:
     if x is X.WALL:
         return "time is wall time, with evaluations and checkpoints"
     real = f"{'train_clock, without' if x is X.TRAIN else 'clock, with'} pauses for evaluations and checkpoints"

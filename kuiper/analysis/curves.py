@@ -93,7 +93,8 @@ class Curve:
         found = [run.along(x) for run in self.runs]
         missing = next((run for run, one in zip(self.runs, found, strict=True) if not one), None)
         if missing is not None:
-            raise UsageError(f"{missing.folder} has no record of {x}", "draw against steps with --x step")
+            subject = f"{missing.config['job']['job_name']} runs a script, and" if missing.is_script else missing.folder
+            raise UsageError(f"{subject} has no record of {x}", "draw against steps with --x step")
         if x is X.ROUND:
             return tuple(map(float, self.rounds))
         return _mean([_at(self.rounds, run, one) for run, one in zip(self.runs, found, strict=True)])
@@ -101,7 +102,7 @@ class Curve:
     @property
     def common_points(self) -> int:
         """The number of points up to the end of the shortest run. Only a `continued` curve has more."""
-        return bisect_right(self.rounds, min(run.rounds[-1] for run in self.runs))
+        return max(1, bisect_right(self.rounds, min(run.rounds[-1] for run in self.runs)))
 
     def without_early_ends(self) -> Curve:
         """Return the curve without the remark on early ends, for a figure whose caption counts them."""
@@ -208,9 +209,11 @@ def runs_of(curves: Sequence[Curve]) -> list[Run]:
     return [run for curve in curves for run in (*curve.runs, *curve.left_out)]
 
 
-def one_score_remedy(scores: Collection[Score]) -> str:
-    """Return the remedy for runs with these different primary metrics."""
-    if mean := next((score.name for score in scores if score.name in CLIENT_MEANS), None):
+def one_score_remedy(runs: Collection[Run]) -> str:
+    """Return the remedy for runs with different primary metrics."""
+    if any(run.is_script for run in runs):
+        return "give them one `primary_metric`, in one unit; a script's kept lines are read again at the next submit"
+    if mean := next((run.score.name for run in runs if run.score.name in CLIENT_MEANS), None):
         return f"to score all methods on the clients' own samples, write `primary_metric: {mean}` in job_conf"
     return ONE_TASK
 
@@ -225,7 +228,7 @@ def shared_score(curves: Sequence[Curve]) -> Score:
     if other is not None:
         raise UsageError(
             f"{first.label} has {first.score.label} and {other.label} {other.score.label}, which do not compare",
-            one_score_remedy([first.score, other.score]),
+            one_score_remedy([first.runs[0], other.runs[0]]),
         )
     return first.score
 
@@ -269,6 +272,7 @@ def mean_curve(group: Sequence[Run]) -> Curve:
     finished = [run for run in eligible if run.has_ended_early or (run.state and is_counted(run))]
     runs = tuple(run for run in eligible if run.rounds[-1] == last or run in finished)
     rounds = tuple(sorted(set.intersection(*(set(run.rounds) for run in runs))))  # budgets end at a step of each seed
+    rounds = rounds or (last,)  # A script may print one score, after a number of rounds that depends on the seed.
     config = copy.deepcopy(runs[0].config)
     if len(group) > 1:
         job = config["job"]

@@ -32,7 +32,7 @@ from kuiper.analysis.study import Cell, Runs, notes_on, selection_notes
 from kuiper.analysis.style import SIZES, Width, method_styles, styled
 from kuiper.analysis.tuning import choose
 from kuiper.errors import UsageError
-from kuiper.results.display_names import DisplayNames
+from kuiper.results.display_names import ABSENT, DisplayNames
 from kuiper.results.notes import CURVES, Note, facts_and_advice
 
 if TYPE_CHECKING:
@@ -305,7 +305,9 @@ def with_names(
         cell = cells.get(_key(curve), {})
         # Separate jobs may differ in a second key by accident, which a reader must see.
         shown = names.needed(axes, cell, cells.values()) if studied.issuperset(axes) else axes
-        label = ", ".join(names.setting(axis, cell[axis], short[axis]) for axis in shown if axis in cell)
+        label = ", ".join(
+            names.setting(axis, cell[axis], short[axis]) for axis in shown if cell.get(axis, ABSENT) != ABSENT
+        )
         found.append(replace(curve, label=label if label or panels else curve.label))
     return found
 

@@ -8,9 +8,10 @@ from typing import Any
 from kuiper.analysis.bands import BANDS, default_band
 from kuiper.analysis.clocks import time_text
 from kuiper.analysis.curves import Curve
-from kuiper.analysis.labels import differing_keys, is_other_data, show
+from kuiper.analysis.labels import COMMAND, differing_keys, is_other_data, show
 from kuiper.analysis.mismatches import differing_data
 from kuiper.analysis.panels import WHOLE, View, marks_note, start_note
+from kuiper.registry import is_script
 from kuiper.results.display_names import DisplayNames
 
 SEPARATOR = "  ·  "
@@ -23,7 +24,9 @@ def headline(curves: Sequence[Curve], measured: str = "", view: View = WHOLE) ->
         measured: the numbers that are drawn, where they are several.
     """
     different = differing_keys([curve.config for curve in curves])
-    conf, names = curves[0].config["conf"], curves[0].runs[0].display_names
+    # A script shares no model, data or nodes with other runs.
+    conf = next((curve for curve in curves if curve.runs[0].is_script), curves[0]).config["conf"]
+    names = curves[0].runs[0].display_names
 
     def shared(group: str) -> str | None:
         return None if group in different or group not in conf else names.value(group, show(conf[group].get("_name_")))
@@ -35,6 +38,8 @@ def headline(curves: Sequence[Curve], measured: str = "", view: View = WHOLE) ->
         title += f" on {shared('dataset')}"
     nodes, byzantine = (conf.get(key) for key in ("num_workers", "num_byzantine"))
     facts = [shared("algorithm"), shared("model")]
+    if is_script(conf) and COMMAND not in different:
+        facts.append(names.value(COMMAND, conf["script"]["command"]))
     facts += [
         shared(key)
         for key in ("train_step", "local_update", "server_update", "peer_update")

@@ -162,7 +162,8 @@ def _differing(configs: Sequence[dict[str, Any]]) -> list[str]:
     scripts = [_flatten(config) for config in configs if is_script(config["conf"])]
     trainings = [_flatten(config) for config in configs if not is_script(config["conf"])]
     keys = _differing_in_training(trainings)
-    keys += [key for each in scripts for key in each if key not in keys and _varies(key, scripts)]
+    flags_first = sorted(dict.fromkeys(key for each in scripts for key in each), key=lambda key: "." not in key)
+    keys += [key for key in flags_first if _varies(key, scripts)]
     if scripts and trainings:
         keys = [COMMAND, *keys, *["seed"] * _varies("seed", [*scripts, *trainings])]
     return list(dict.fromkeys(keys))

@@ -4,7 +4,8 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 
-from kuiper.analysis.labels import differing_keys, is_other_data
+from kuiper.analysis.clocks import SCRIPT_TIME
+from kuiper.analysis.labels import differing_keys, is_mixed, is_other_data
 from kuiper.analysis.runs import Run
 from kuiper.results.notes import Note
 
@@ -22,8 +23,12 @@ def mismatch_notes(runs: Sequence[Run]) -> list[Note]:
         texts[_DATA] = f"The runs have different {differing_data(different)}: their scores do not compare."
     if len(units := dict.fromkeys(f"{run.unit}s" for run in runs)) > 1:
         texts[_UNITS] = f"{' and '.join(units).capitalize()} share an axis, although a round has many local steps."
+        if any(run.is_script for run in runs):
+            texts[_UNITS] = "Steps share an axis with the rounds that a script prints, which may be of any length."
     if len({run.virtual for run in runs}) > 1:
         texts[_CLOCKS] = "Some clocks are virtual and others wall clocks: their times do not compare."
+    if is_mixed([run.config for run in runs]):
+        texts["script time"] = f"{SCRIPT_TIME.capitalize()}."
     if "mode" in different:
         texts[_MODES] = (
             "Traffic may differ: a simulation counts one message per node, while a real run may count one per process."

@@ -22,15 +22,23 @@ from kuiper.results.scoring_plan import NO_OWNERS_ADVICE, NO_OWNERS_FACT
 
 Cell = Mapping[str, str]
 
-FINDERS: tuple[Callable[[Sequence[Run]], list[Note]], ...] = (
+Finder = Callable[[Sequence[Run]], list[Note]]
+
+
+def _of_training(find: Finder) -> Finder:
+    """Return a finder that skips scripts."""
+    return lambda runs: find([run for run in runs if not run.is_script])
+
+
+FINDERS: tuple[Finder, ...] = (
     mismatch_notes,
     environment_notes,
     lambda runs: privacy_notes({run.folder: (run.config["conf"], run.evaluations) for run in runs}),
     code_notes,
     input_notes,
     fork_notes,
-    compression_notes,
-    difference_notes,
+    _of_training(compression_notes),
+    _of_training(difference_notes),
     lambda runs: condition_notes([Measured(run.folder, run.config, run.conditions, run.inferred) for run in runs]),
     share_notes,
     disturbance_notes,
@@ -60,7 +68,7 @@ def collect(runs: Sequence[Run], shown: Set[str], cells: Sequence[Cell] = (), gi
 
 
 def _identical_notes(runs: Sequence[Run], cells: Sequence[Cell]) -> list[Note]:
-    """Return one sentence if configurations that differ in one setting have identical results."""
+    """Return a note if configurations that differ in one setting have identical results, and one if seeds do."""
     evaluations = [run._last_evaluation if run.state == "SUCCEEDED" else None for run in runs]
     texts = identical_results(zip(cells, evaluations, strict=False))
     return [Note("identical", text, (run.folder for run in runs)) for text in texts]

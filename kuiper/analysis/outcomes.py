@@ -34,6 +34,7 @@ TOLERANCE = 0.1
 
 def outcome(run: Run, value: Any) -> Outcome:
     """Return a value of a run if it is complete, or else the reason why it is not."""
+    value = UNMEASURED if value is None and run.is_script else value  # It need not print every score.
     found = outcome_of(
         0.0 if value == UNMEASURED else value,
         run.state,
@@ -119,7 +120,8 @@ class Target:
             return []
         apart = f"{gap} {runs[0].unit}s apart"
         fact = f"Evaluations were {apart}, so up to {share:.0%} of a run's cost may lie after it reached the target."
-        return [Note("other", fact, advice="Lower eval_interval for exact costs.")]
+        has_interval = not all(run.is_script for run in runs)
+        return [Note("other", fact, advice="Lower eval_interval for exact costs." if has_interval else "")]
 
     def _unobserved(self, run: Run) -> tuple[float, int]:
         """Return the share of a run's steps to the target that may lie after it, and the gap between evaluations."""

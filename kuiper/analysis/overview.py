@@ -16,6 +16,7 @@ from kuiper.compat.keys import comparable
 from kuiper.identity.code_digest import changes
 from kuiper.identity.configuration import forked_at
 from kuiper.record.perf import load_perf, scores_by_name
+from kuiper.registry import is_script
 
 OF_ITS_OWN = ("job.run_id", "job.spec_folder", "job.code", "job.git", "code", "hostname", "executable")
 """What may differ between runs of the same experiment."""
@@ -72,15 +73,16 @@ def _differing(first: Mapping[str, Any], second: Mapping[str, Any]) -> dict[str,
 
 def settings(config: Mapping[str, Any]) -> dict[str, Any]:
     """A resolved configuration with dotted keys; a group's choice under the group's name, no metadata."""
-    conf = {}
-    for key, value in comparable(config["conf"]).items():
+    conf, job = {}, {f"job.{key}": value for key, value in config["job"].items() if key != "first_paths"}
+    if is_script(config["conf"]):
+        job.pop("job.mode", None)  # It only tells one process from several.
+    for key, value in (dotted_keys if is_script(config["conf"]) else comparable)(config["conf"]).items():
         if isinstance(value, Mapping):
             if choice := value.get("_name_", value.get("_target_")):  # `metrics` and `stop_at` have none
                 conf[key] = choice
             conf |= {f"{key}.{name}": each for name, each in value.items() if not name.startswith("_")}
         else:
             conf[key] = value
-    job = {f"job.{key}": value for key, value in config["job"].items() if key != "first_paths"}
     processes = {f"processes.{one['name']}": f"{one['host']} {one['device']}" for one in config["processes"]}
     return {**conf, **job, **processes}
 

@@ -53,7 +53,9 @@ def read_at(runs: Runs, metric: str, at: str | Budget) -> Readout:
     known = names([run.evaluations[-1] for run in runs if run.evaluations], ())
     if at in (LAST, f"{LAST}:1") or not known:
         return Readout(runs, "Scores are from the last evaluation." if metric in known else "")
-    known += sorted({TRAINING_LOSS, *(name for run in runs for name in run.step_numbers)})
+    known += sorted(
+        {TRAINING_LOSS, *(name for run in runs for name in (*run.step_numbers, *run._last_values))} - {*known}
+    )
     if metric not in known:
         raise UsageError(
             f"at is {at}, and {metric} is no score of the evaluations", f"tabulate one of {', '.join(known)}"
@@ -128,7 +130,7 @@ def _last(run: Run, count: int) -> list[int]:
         raise UsageError(
             f"at is {LAST}:{count}, and {run.config['job']['job_name']} has only {len(trained)} evaluations "
             "after its start",
-            "average fewer evaluations, or run it again with a lower eval_interval",
+            "average fewer evaluations" + ("" if run.is_script else ", or run it again with a lower eval_interval"),
         )
     return trained[-count:]
 
@@ -149,13 +151,14 @@ def _validation_score(run: Run) -> Score:
         from kuiper.config.bounds.metrics import primary_name
 
         name = VALIDATION + primary_name(run.config["conf"])
-    if name in last:
+    if any(name in each for each in run.evaluations):
         return replace(primary, name=name, label=f"validation {label}")
     if f"{VALIDATION}loss" in last:  # The task is the user's, and only the job knew its metric.
         return Score(f"{VALIDATION}loss", "validation loss", lower_is_better=True)
+    remedy = f"add a pattern with {{{name}}} to script.scores" if run.is_script else "run it with `validation: 0.1`"
     raise UsageError(
         f"at is {BEST_VALIDATION}, and {run.config['job']['job_name']} has no {name}",
-        f"run it with `validation: 0.1`, or choose {LAST}:K",
+        f"{remedy}, or choose {LAST}:K",
     )
 
 
@@ -166,7 +169,7 @@ def _with_mean(run: Run, metric: str, indices: Sequence[int]) -> Run:
         by_step = _step_values(run, "loss" if metric == TRAINING_LOSS else metric)
         values = [by_step.get(run.rounds[index], math.nan) for index in indices]
     mean = math.fsum(values) / len(values) if values and all(map(math.isfinite, values)) else UNMEASURED
-    return replace(run, evaluations=(*run.evaluations[:-1], run.evaluations[-1] | {metric: mean}), _training_loss=None)
+    return replace(run, evaluations=(*run.evaluations[:-1], run.evaluations[-1] | {metric: mean}), _last_values={})
 
 
 def _step_values(run: Run, name: str) -> dict[int, float]:

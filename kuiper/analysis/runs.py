@@ -15,8 +15,9 @@ import yaml
 
 from kuiper import registry
 from kuiper._base.score import ACCURACY, CLIENT_MEANS, Score
+from kuiper._base.score.names import TRAINING_LOSS, named_metric
 from kuiper.analysis.labels import labels
-from kuiper.analysis.measures import Series, mean_rejections, series, shared_primary, traffic
+from kuiper.analysis.measures import Series, describe, mean_rejections, series, shared_primary, traffic
 from kuiper.analysis.privacy import privacy_by_round
 from kuiper.cluster.prepare.edits import Edits
 from kuiper.cluster.runs.fetch import update_copies_in
@@ -34,10 +35,11 @@ from kuiper.results.attack_shares import AttackShares
 from kuiper.results.caveats import OLD_COPY, Caveats, caveats_in
 from kuiper.results.conditions import Conditions, conditions_in, unknown
 from kuiper.results.degraded import Absence, absences_in
-from kuiper.results.display_names import FILE, DisplayNames
+from kuiper.results.display_names import FILE, DisplayNames, with_samples
 from kuiper.results.disturbances import Disturbance, disturbances, train_clock_of
 from kuiper.results.early_end import EarlyEnd, early_end_in, is_paused
 from kuiper.results.scoring_plan import ScoringPlan
+from kuiper.results.script_scores import Scores, last_scores, scores_by_round
 from kuiper.results.settings import Settings, recorded
 
 if TYPE_CHECKING:
@@ -135,7 +137,7 @@ class Run:
     next_train_clock: tuple[float, ...] = field(default=(), compare=False)
     code_key: str = field(default="", repr=False, compare=False)
     is_primary: bool = field(default=True, repr=False)
-    _training_loss: float | None = field(default=None, repr=False, compare=False)
+    _last_values: Mapping[str, float] = field(default_factory=dict, repr=False, compare=False)  # after any evaluation
     _attack_shares: AttackShares = field(default_factory=dict, repr=False, compare=False)
     is_reestimated: bool = field(default=False, repr=False, compare=False)
     inferred: Settings = field(default_factory=dict, repr=False, compare=False, kw_only=True)
@@ -293,6 +295,8 @@ def _load(
     virtual = clock == "virtual" or (clock == "auto" and config["job"].get("mode") == "simulate")
     early_end, state = early_end_in(events), _state(folder) if state is None else state
     state = "STOPPED" if is_paused(early_end) and state in ("SUCCEEDED", "") else state
+    if stored is None and registry.is_script(conf):
+        score, _ = describe((named_metric(conf["primary_metric"]) or ("score",))[0], ACCURACY)
     run = _run(
         folder, config, primary or score, evaluations, events, virtual, state, _diverged(events, evaluations), measure
     )
@@ -347,16 +351,21 @@ def _run(
     events: Sequence[Mapping[str, Any]], virtual: bool, state: str, diverged: int | None, measure: str | None,
 ) -> Run:  # fmt: skip
     """Return the run with one of its numbers as its values."""
-    conf = config["conf"]
+    conf, is_script = config["conf"], registry.is_script(config["conf"])
+    printed = _printed(evaluations, events) if is_script else {}
     if evaluations:
-        found = series(measure or score.name, score, evaluations, events)
+        scored = [{"round": step, **scores} for step, scores in printed.items()] or evaluations
+        found = series(measure or score.name, score, scored, events)
     else:
         found = Series(score, f"test {score.label}", (), ())
+    if found.label.startswith("test "):
+        found = replace(found, label=with_samples(found.score.name, found.label.removeprefix("test "), is_script))
     server = registry.has_server(conf.get("algorithm", {}))
     steps = traffic(events, server)
-    moved = {0: 0, **steps} if events and not registry.is_script(conf) else _moved(evaluations, server)
+    moved = {0: 0, **steps} if events and not is_script else _moved(evaluations, server)
     clock = {event["step"]: event["clock"] for event in events if event.get("event") == "step" and "clock" in event}
     clock |= {each["round"]: each["clock"] for each in evaluations}
+    wall = clock if is_script else {each["round"]: each["wall"] for each in evaluations if "wall" in each}
     train_clock = clock if virtual else _train_clock(evaluations, events)
     # DiLoCo records only the steps that synchronize.
     following = {step: step + 1 for step in found.rounds} | dict(pairwise([0, *steps]))
@@ -391,7 +400,7 @@ def _run(
         unit=registry.unit(conf),
         state=state,
         diverged=diverged,
-        wall=at({each["round"]: each["wall"] for each in evaluations if "wall" in each}),
+        wall=at(wall),
         moved=at(moved),
         epochs=tuple(passes * step for step in found.rounds) if passes else (),
         evaluations=tuple(each | privacy.get(each["round"], {}) for each in evaluations),
@@ -399,7 +408,7 @@ def _run(
         next_moved=tuple(moved.get(following.get(step, -1), math.nan) for step in found.rounds),
         _rejections=mean_rejections([each for each in events if each.get("step", 0) > forked_at(config)]),
         _last_evaluation=next((event for event in reversed(events) if event.get("event") == "evaluation"), None),
-        _training_loss=last.get("loss"),
+        _last_values=last_scores(printed) or ({} if last.get("loss") is None else {TRAINING_LOSS: last["loss"]}),
         _primary=score,
         _scoring=ScoringPlan.recorded(begun),
         inferred=recorded(begun),
@@ -412,6 +421,12 @@ def _run(
         disturbances=tuple(disturbances(events, virtual)),
         is_primary=found.score == score,
     )
+
+
+def _printed(evaluations: Sequence[Mapping[str, Any]], events: Sequence[Mapping[str, Any]]) -> dict[int, Scores]:
+    """Return a script's scores by round. The primary metric comes from training_perf, which is rewritten later."""
+    steps = [event for event in events if event.get("event") == "step"]
+    return scores_by_round([*steps, *({**each, "event": "evaluation", "step": each["round"]} for each in evaluations)])
 
 
 def _is_returned_number(name: str, value: Any) -> bool:

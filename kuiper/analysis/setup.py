@@ -19,7 +19,7 @@ from kuiper.analysis.study import Runs, notes_on
 from kuiper.analysis.tuning import choose
 from kuiper.analysis.units import Unit, number
 from kuiper.compat.keys import with_defaults
-from kuiper.errors import KuiperError
+from kuiper.errors import KuiperError, UsageError
 from kuiper.results.conditions import NAMES
 from kuiper.results.display_names import same_key, same_value
 from kuiper.results.notes import ADVICE, Note, first_few
@@ -32,6 +32,7 @@ _SCORED_ON = {
 }  # fmt: skip
 _EXTREMES = {"smallest": min, "largest": max}
 _BESIDE_WORKERS = {"momentum": "optimizer momentum"}
+_NO_SCRIPTS = "Scripts are left out, because kuiper does not measure their set-up."
 _COLUMNS_PER_PAGE = 7
 _KEYS = {
     "nodes": "num_workers", "attackers": "num_byzantine", "fine-tuning steps": "fine_tune_steps",
@@ -54,7 +55,7 @@ class SetupTable(Table):
     """The conditions of each configuration. It has no `cells`; `records` has its values."""
 
     def __init__(self, runs: Runs) -> None:
-        runs = runs.without_chosen()
+        runs, has_scripts = _trainings(runs).without_chosen(), any(run.is_script for run in runs)
         axes = [axis for axis, values in runs.axes.items() if axis != SEED and len(values) > 1]
         rows = _rows(runs, axes)
         means = _means(rows)
@@ -65,6 +66,7 @@ class SetupTable(Table):
         names = [[*map(runs.display_names.value, axes, row.key)] or ["all runs"] for row in rows]
         super().__init__(",".join(keys), "", [*map(", ".join, names)], [*different], SETUP, runs[0].score)
         self.notes = [*_notes(runs, shared), *(note for note in notes_on(runs) if note.level != ADVICE)]
+        self.notes += [Note("other", _NO_SCRIPTS)] if has_scripts else []
         caption = " ".join(_caption(shared, different, unit))
         self._grid = replace(_grid(keys, names, shared, different), caption=caption, notes=[*self.notes])
         self._records = _records(axes, rows, means)
@@ -78,6 +80,13 @@ class SetupTable(Table):
 
     def grid(self) -> Grid:
         return self._grid
+
+
+def _trainings(runs: Runs) -> Runs:
+    """Return the runs without scripts. Raise UsageError if there are no others."""
+    if all(run.is_script for run in runs):
+        raise UsageError("these runs are scripts, whose set-up kuiper does not measure", "tabulate a score instead")
+    return runs.having([run for run in runs if not run.is_script], runs.gaps)
 
 
 class _Row(NamedTuple):
@@ -185,7 +194,10 @@ def for_page(grid: Grid) -> Grid:
 def anonymous_setup(name: str, clean: Callable[[str], str]) -> str:
     """Return the table of a job or study as Markdown for an artifact, without the notes, which may name hosts."""
     try:
-        grid = SetupTable(choose(load_chosen([name]))[0]).grid()
+        runs = choose(load_chosen([name]))[0]
+        if all(run.is_script for run in runs):
+            return f"{_NO_SCRIPTS}\n"
+        grid = SetupTable(runs).grid()
     except KuiperError:  # An artifact may hold failed runs.
         return "These runs have no results.\n"
 

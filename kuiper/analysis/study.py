@@ -12,7 +12,6 @@ from types import MappingProxyType
 from typing import TYPE_CHECKING, Any, NamedTuple, overload
 
 from kuiper._base.score import Score
-from kuiper._base.score.names import TRAINING_LOSS
 from kuiper.analysis.cells import CONDITIONS, SEED, cells, without_seed
 from kuiper.analysis.choice_names import with_choices
 from kuiper.analysis.clocks import time_marks
@@ -28,7 +27,7 @@ from kuiper.cluster.runs.fetch import update_copies, update_copies_in
 from kuiper.errors import RecordError, UsageError
 from kuiper.record.metrics import read_metrics
 from kuiper.results.caveats import OLD_COPY, CaveatWarning, counted_labels
-from kuiper.results.display_names import DisplayNames
+from kuiper.results.display_names import ABSENT, FLAGS, DisplayNames
 from kuiper.results.notes import NUMBERS, WARNING, Note, as_note
 
 if TYPE_CHECKING:
@@ -136,7 +135,7 @@ class Runs(Sequence[Run]):
         found = {run.score: run for run in self if run.evaluations}
         if len(found) > 1:
             names = " and ".join(f"{score.label} ({run.label})" for score, run in found.items())
-            raise UsageError(f"the runs have different leading scores: {names}", one_score_remedy(found))
+            raise UsageError(f"the runs have different leading scores: {names}", one_score_remedy(found.values()))
         return next(iter(found), self[0].score)
 
     @property
@@ -503,7 +502,7 @@ def _by_settings(runs: Sequence[Run], tuned: Mapping[Path, Collection[str]]) -> 
     names, chosen = made.display_names, []
     for axis in (axis for axis in made.axes if axis in every):
         untuned = [run for run in made if axis not in keys.get(run.folder, ())]
-        fixed = {made.axis(run, axis) for run in untuned} - {show(None)}
+        fixed = {made.axis(run, axis) for run in untuned} - {show(None), ABSENT}
         if len(fixed) == 1:
             said = (
                 f"Runs that were not tuned over the {names.words(axis)} have the value {names.value(axis, min(fixed))}."
@@ -520,7 +519,7 @@ def _by_settings(runs: Sequence[Run], tuned: Mapping[Path, Collection[str]]) -> 
 def _axis_name(key: str) -> str:
     """Return a key without the name of its choice: `optimizer.lr` for `optimizer.sgd.lr`."""
     parts = key.split(".")
-    return ".".join(parts[::2]) if len(parts) == 3 else key
+    return ".".join(parts[::2]) if len(parts) == 3 and not key.startswith(FLAGS) else key
 
 
 def _relabelled(run: Run, cell: Cell) -> Run:
@@ -643,9 +642,8 @@ def _summary(run: Run) -> dict[str, Any]:
         "job_name": job["job_name"], "run_id": job.get("run_id", ""), "run_dir": str(run.folder), "state": run.state,
         "diverged": run.diverged, "degraded": bool(run.degraded), "early_end": (run.early_end or {}).get("cause"),
         "caveats": ", ".join(run.caveats), "steps": last.get("round"), **run._rejections, **_scores(last),
-        **({} if run._training_loss is None else {TRAINING_LOSS: run._training_loss}),
-        f"best_{run.score.name}": run._best,
-        "clock": last.get("clock"), "wall": last.get("wall"), "bytes": run.bytes,
+        **run._last_values, f"best_{run.score.name}": run._best,
+        "clock": last.get("clock"), "wall": last.get("wall"), "bytes": None if run.is_script else run.bytes,
         "train_clock": run.train_clock[-1] if run.train_clock else None, "disturbed": ", ".join(time_marks(run)),
     }  # fmt: skip
 

@@ -64,19 +64,20 @@ def show(
     for each, one in zip(found, overviews, strict=True):
         if one["environment"] is None:
             away = each.host_run(each.processes[0]).address.host != LOCAL
+            event = "the script ends" if each.is_script else "training begins"
             note(
                 f"{each.job_name} {each.run_id}: its environment is not "
                 + (
                     f"here: `kuiper collect {each.run_id}` copies it"
                     if away
-                    else "on record: its first process writes it when training begins"
+                    else f"on record: its first process writes it when {event}"
                 )
             )
     if as_json:
         between = differences(*overviews) if other is not None else None
         print_json({"runs": overviews, "differences": between})
     elif other is None:
-        print_lines(_one(overviews[0] if verbose else _essentials(overviews[0]), quiet))
+        print_lines(_one(overviews[0] if verbose else _essentials(overviews[0]), quiet, found[0].is_script))
     else:
         print("\n".join(_two(overviews, differences(*overviews))))
 
@@ -109,7 +110,7 @@ def _essentials(run: Mapping[str, Any]) -> dict[str, Any]:
     return {**run, "config": config, "environment": environment}
 
 
-def _one(run: Mapping[str, Any], quiet: bool) -> Iterator[str]:
+def _one(run: Mapping[str, Any], quiet: bool, is_script: bool) -> Iterator[str]:
     yield (
         f"{run['job_name']}  {run['run_id']}"
         + ("  (smoke test)" if run["smoke"] else "")
@@ -125,7 +126,7 @@ def _one(run: Mapping[str, Any], quiet: bool) -> Iterator[str]:
         if part == "result":
             values["degraded"] = degraded_text(values["degraded"]).removeprefix("degraded: ")
             values["caveats"] = "; ".join(caveat_lines(values["caveats"]))
-            unit = "round" if run["config"].get("rounds") else "step"
+            unit = "round" if run["config"].get("rounds") or is_script else "step"
             values["early_end"] = early_end_text(values["early_end"], unit)
             values["disturbances"] = disturbances_text(values["disturbances"], unit)
         known = {key: value for key, value in values.items() if value is not None and value != ""}

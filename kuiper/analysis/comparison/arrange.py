@@ -10,7 +10,7 @@ from kuiper.analysis.comparison.request import Request
 from kuiper.analysis.labels import label_on
 from kuiper.analysis.study import Cell, Runs
 from kuiper.errors import UsageError
-from kuiper.results.display_names import DisplayNames, names_value
+from kuiper.results.display_names import ABSENT, DisplayNames, names_value
 
 Position = tuple[str, str]
 """The row and the column of an entry."""
@@ -53,7 +53,7 @@ class Arrangement:
 
     def entry_name(self, row: str, column: str) -> str:
         """Return the name of an entry in a sentence."""
-        return " ".join([", ".join(self.row_text(row)), *self.column_text(column)])
+        return " ".join([", ".join(text for text in self.row_text(row) if text != ABSENT), *self.column_text(column)])
 
     @property
     def baseline_name(self) -> str:

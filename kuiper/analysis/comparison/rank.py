@@ -10,6 +10,7 @@ from kuiper.analysis.comparison.arrange import Arrangement, Position
 from kuiper.analysis.comparison.measure import Measurement
 from kuiper.analysis.entries import Entry, mark_best
 from kuiper.analysis.study import Runs
+from kuiper.results.display_names import ABSENT
 
 
 @dataclass(frozen=True)
@@ -53,6 +54,8 @@ def _bases(runs: Runs, arrangement: Arrangement) -> dict[Position, Position]:
 def _matched_axes(runs: Runs, arrangement: Arrangement) -> list[str]:
     """Return the axes that identify a baseline. Tuned keys, and settings that only follow the method, do not."""
     shown = axis_names(f"{arrangement.rows},{arrangement.columns}")
+    bases = runs.where(arrangement.baseline)
+    shown = [axis for axis in shown if bases.axes.get(axis) != [ABSENT] or axis in arrangement.baseline]
     untuned = set(shown) - set(runs.chosen_axes)
 
     def follows(axis: str) -> bool:

@@ -36,6 +36,7 @@ from kuiper.analysis.study import Runs, caption_notes, notes_on, selection_notes
 from kuiper.analysis.targets import target_of
 from kuiper.analysis.tuning import Choice, choose
 from kuiper.errors import UsageError
+from kuiper.results.display_names import ABSENT
 from kuiper.results.notes import REMARK
 
 
@@ -74,13 +75,15 @@ def compose(
     if baseline:
         speedups = speedup_parts(runs, layout, value if is_cost else None, target=target, baseline=baseline, **options)
         is_about_target |= value not in UNITS
-    costs = Section("Time and data to a target", _cost_parts(whole, runs, layout, goal, target))
+    has_traffic = not all(run.is_script for run in runs)
+    spent, equal = ("Time and data", "steps, time and data") if has_traffic else ("Time", "rounds and time")
+    costs = Section(f"{spent} to a target", _cost_parts(whole, runs, layout, goal, target))
     scores = [
         Section("Breakdown", _breakdown_parts(runs, metric, **options)),
         Section("Scores", score_parts(runs, layout, metric, target=target, **options)),
         Section("Attack success", _attack_parts(runs, layout, metric, **options)),
         *_tuning_sections(whole, choices),
-        Section("Scores at equal steps, time and data", budget_grids(runs, layout, options.get("std", False))),
+        Section(f"Scores at equal {equal}", budget_grids(runs, layout, options.get("std", False))),
         Section("Progress", curve_parts(_begun(runs), layout, goal if is_about_target else None)),
     ]
     results = [costs, *scores] if runs.goal else [*scores, costs]
@@ -175,7 +178,7 @@ def _attack_parts(runs: Runs, layout: Layout, value: str | None, **options: Any)
 
 def _facts(runs: Runs) -> list[str]:
     """Return what all runs share, and the extent of the comparison."""
-    axes = [f"{len(runs.axes[axis])} × {runs.display_names.key(axis)}" for axis in differing(runs)]
+    axes = [f"{len({*runs.axes[axis]} - {ABSENT})} × {runs.display_names.key(axis)}" for axis in differing(runs)]
     seeds = len(runs.axes.get(SEED, ())) or 1
     extent = f"{len(runs)} run{'s' if len(runs) != 1 else ''}"
     extent += f": {', '.join([*axes, f'{seeds} seeds' if seeds > 1 else 'one seed'])}"

@@ -18,6 +18,7 @@ from kuiper.analysis.runs import Run, X
 from kuiper.analysis.study import Runs, notes_on
 from kuiper.analysis.units import Unit
 from kuiper.results.caveats import counted_labels
+from kuiper.results.display_names import with_samples
 from kuiper.results.notes import ADVICE
 
 
@@ -32,11 +33,14 @@ def target_grid(runs: Runs, layout: Layout, target: Target) -> Grid:
 
     time = time_axis(runs)
     columns = [[*map(_reached_by, steps, groups)]]
-    for x, unit in ((X.ROUND, ""), (time, "s"), (X.WALL, "s"), (X.BYTES, "B")):
+    costs = [(f"{runs[0].unit}s", X.ROUND, ""), (_clock_name(runs), time, "s")]
+    if not all(run.is_script for run in runs):
+        costs += [("wall time", X.WALL, "s"), ("data moved", X.BYTES, "B")]
+    for _, x, unit in costs:
         columns.append(_cost_texts([cost_entry(group, target, x) for group in groups], steps, unit))
     rows = [[*values, *texts] for values, *texts in zip(keys.values(), *columns, strict=True)]
 
-    header = [*axes, "reached by", f"{runs[0].unit}s", _clock_name(runs), "wall time", "data moved"]
+    header = [*axes, "reached by", *(name for name, _, _ in costs)]
     notes = [note for note in notes_on(runs) if note.level != ADVICE and note.code != UNEQUAL_TIMES]
     grid = Grid.plain(header, rows, _caption(runs, target, time), keys=len(axes))
     return replace(grid, notes=[*notes, *target.notes(runs)])
@@ -69,7 +73,8 @@ def _clock_name(runs: Runs) -> str:
 
 def _caption(runs: Runs, target: Target, time: X) -> str:
     better = "less" if target.score.lower_is_better else "more"
-    metric = f"test {runs.score.label}" if target.score == runs.score else target.score.label
+    primary = with_samples(runs.score.name, runs.score.label, runs[0].is_script)
+    metric = primary if target.score == runs.score else target.score.label
     return (
         f"First evaluation with a {metric} of {target.score.text(target.value)} or {better}: "
         f"means over the seeds, shown only if no seed fell short of it. {capitalised(time_text(runs, time))}."

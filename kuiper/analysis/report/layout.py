@@ -8,13 +8,14 @@ from dataclasses import dataclass
 from itertools import product
 
 from kuiper.analysis.cells import CONDITIONS, SEED, axis_names, joined
-from kuiper.analysis.labels import ENGINE
+from kuiper.analysis.labels import COMMAND, ENGINE
 from kuiper.analysis.runs import Run
 from kuiper.analysis.study import Runs
 from kuiper.results.display_names import DisplayNames
 
 METHODS = (
-    "aggregator", "algorithm", "selector", "server_optimizer", "pre_aggregator", "worker_momentum", "optimizer",
+    COMMAND, "aggregator", "algorithm", "selector", "server_optimizer", "pre_aggregator", "worker_momentum",
+    "optimizer",
 )  # fmt: skip
 """Axes that are compared, which stand in the rows unless said otherwise."""
 MOST_TABLES = 12  # with more values of what is left, all of it stands in the rows

@@ -30,7 +30,7 @@ def partition_parts(runs: Runs) -> list[Picture | str]:
     first: dict[str, tuple[Run, dict[str, Any]]] = {}
     for run in runs:
         split = repr(list(map(comparable(run.config["conf"]).get, SPLIT_BY)))
-        if split not in first and (labels := read_labels(run.folder / "ps" / LABELS)):
+        if split not in first and run.folder.is_dir() and (labels := read_labels(run.folder / "ps" / LABELS)):
             first[split] = run, labels
     parts: list[Picture | str] = [
         Picture(f"labels-{number}", f"Training samples per node and class in {run.label}.", partial(draw, labels))

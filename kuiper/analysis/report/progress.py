@@ -24,6 +24,7 @@ from kuiper.analysis.runs import Run, X
 from kuiper.analysis.study import Runs
 from kuiper.analysis.style import method_styles
 from kuiper.results.caveats import counted_labels
+from kuiper.results.display_names import ABSENT
 from kuiper.results.notes import BYTES, SCORE, TIME
 from kuiper.results.seeds import LOST
 
@@ -162,7 +163,10 @@ def _facets(runs: Runs, layout: Layout) -> list[_Facet]:
         curves: dict[str, Curve] = {}
         for row, parts in combinations(runs, layout.rows).items():
             if curve := _line([run for run in part if layout.row_of(runs, run) == row]):
-                name = ", ".join(map(names.setting if names.labels else names.value, axis_names(layout.rows), parts))
+                text = names.setting if names.labels or curve.runs[0].is_script else names.value
+                name = ", ".join(
+                    text(*pair) for pair in zip(axis_names(layout.rows), parts, strict=True) if pair[1] != ABSENT
+                )
                 curves[f"{name} ({row})" if name in curves else name] = _thinned(curve)
         if curves:
             title = sentence(dict(zip(axis_names(layout.columns), values, strict=True)), names).removesuffix(". ")
