@@ -12,7 +12,7 @@ from kuiper.cluster.runs.states import JobStatus, State
 from kuiper.cluster.study.search.state import SearchState, result_text, searches_among, state_of
 from kuiper.display.called import program
 from kuiper.errors import KuiperError
-from kuiper.results.display_names import DisplayNames
+from kuiper.results.display_names import DisplayNames, with_samples
 from kuiper.results.seeds import FAILED, Outcome, outcome_of, over_seeds
 from kuiper.spec.search_plan import planned_methods, planned_runs
 from kuiper.spec.study import Study
@@ -105,7 +105,8 @@ def _test_score(state: SearchState, method: str) -> str:
     result = over_seeds({seed: map(outcome, runs) for seed, runs in seeds.items()}, score.lower_is_better)
     skipped = ", without its skipped jobs" if method in map(state.search.method_of, state.record.skipped) else ""
     worst = f" (worst {state.search.worst_over}{skipped})" if state.search.worst_over else ""
-    return f"test {score.label} {result_text(result, score)}{worst}"
+    label = with_samples(score.name, score.label, any(job.is_script for job, _ in state.runs.values()))
+    return f"{label} {result_text(result, score)}{worst}"
 
 
 def search_lines(jobs: Sequence[Job], statuses: Sequence[JobStatus]) -> list[str]:

@@ -11,6 +11,7 @@ from kuiper._base.score.names import TIME_TO_TARGET
 from kuiper.cluster.runs.ledger import Job, config_of
 from kuiper.cluster.runs.states import parse_events
 from kuiper.errors import RecordError
+from kuiper.results.script_scores import Scores, last_scores, scores_by_round
 from kuiper.results.seeds import UNREACHED, Outcome
 
 _COSTS: dict[tuple[Any, ...], Outcome] = {}
@@ -35,6 +36,14 @@ def evaluation_from(job: Job, step: int) -> dict[str, Any]:
     lines = (line for text in _copies(job) for line in text.splitlines() if '"evaluation"' in line)
     events = (event for line in lines for event in parse_events(line))
     return next((each for each in events if each["event"] == "evaluation" and each["step"] >= step), {})
+
+
+def final_scores(job: Job) -> Scores:
+    """Read the last value of each score of a script that has succeeded."""
+    for events in map(parse_events, _copies(job)):
+        if any(each["event"] == "end" for each in events):
+            return last_scores(scores_by_round(events))
+    raise RecordError(f"the metrics of {job.job_name} are incomplete", "restore its metrics.jsonl")
 
 
 def cost_to_target(job: Job, last_step: int, cost: str, metric: Score, target: float) -> Outcome:

@@ -25,9 +25,9 @@ from kuiper.cluster.runs.states import JobStatus, State
 from kuiper.cluster.study.search.advice import Bounds, bounds_of, edge_warning, gap_warning, tie_warning, time_warning
 from kuiper.cluster.study.search.halving import PENDING, Rung, Standing, halve, setbacks
 from kuiper.cluster.study.search.race import race
-from kuiper.cluster.study.search.records import cost_to_target, evaluation_from
+from kuiper.cluster.study.search.records import cost_to_target, evaluation_from, final_scores
 from kuiper.errors import HostError, RecordError, SpecError
-from kuiper.results.display_names import FILE, DisplayNames
+from kuiper.results.display_names import FILE, DisplayNames, with_samples
 from kuiper.results.early_end import is_held, is_paused
 from kuiper.results.notes import Note, as_note
 from kuiper.results.seeds import DIVERGED, FAILED, LOST, UNREACHED, Outcome, Result, over_seeds
@@ -77,7 +77,8 @@ class SearchState:
         if self._cost:  # The primary metric decides if no candidate reaches the target.
             name, lower = VALIDATION + primary._per_model().name, None
             name = name if name in self._evaluation else primary.name
-        self.score = self._metric = _score(name, lower, primary)
+        self.score = self._metric = _score(name, lower, primary, any(job.is_script for job in jobs))
+        self._final_scores: dict[str, dict[str, float]] = {}
         self.scores: dict[str, Score] = {}
         self._targets: dict[str, tuple[Score, float]] = {}
         self.labels = {key: record.axes[key] for key in self.search.space}
@@ -359,6 +360,8 @@ class SearchState:
             return DIVERGED
         if not (reached or complete):  # A run that ended on a result keeps its last score at later rungs.
             return FAILED if watch.has_failed(job, status) else PENDING
+        if job.is_script:  # Its last evaluation need not be of its last round.
+            evaluation = self._final_scores[cell] = self._final_scores.get(cell) or final_scores(job)
         if self._metric.name not in evaluation:
             message = f"{job.job_name} has no {self._metric.name} at {'its end' if rung is None else f'step {rung}'}"
             raise RecordError(message, "set study.search.by to a metric that every job records")
@@ -401,13 +404,13 @@ def _last_step(status: JobStatus) -> int:
     return int((status.evaluation or {}).get("step", 0))
 
 
-def _score(name: str, lower: bool | None, primary: Score) -> Score:
+def _score(name: str, lower: bool | None, primary: Score, is_script: bool) -> Score:
     """Return the metric that `by` names, with the direction that the spec or else the run gives it."""
     plain = name.removeprefix(VALIDATION)
     primary = primary if name == primary.name else primary._per_model()
     label, unit = (primary.label, primary.unit) if plain == primary.name else (label_of(plain), "")
-    samples = "test" if plain == name else "validation"
-    return Score(name, f"{samples} {label}", unit, lower_is_better(name, primary) if lower is None else lower)
+    label = with_samples(name, label, is_script) if plain == name else f"validation {label}"
+    return Score(name, label, unit, lower_is_better(name, primary) if lower is None else lower)
 
 
 def record_of(name: str, jobs: Sequence[Job]) -> studies.StudyRecord | None:
