@@ -9,8 +9,10 @@ from itertools import islice
 from pathlib import Path
 from typing import Any, NamedTuple
 
+from kuiper._base.score.names import TRAINING
 from kuiper.compat import formats
 from kuiper.results.phases import PHASES
+from kuiper.results.script_scores import runs_script, scores_of
 
 _TRAFFIC = ("bytes_in", "bytes_out", "rows", "late")
 _COMPUTE = "seconds/compute"
@@ -95,6 +97,8 @@ class PointReader:
     @classmethod
     def of(cls, folder: Path, config: Mapping[str, Any]) -> PointReader:
         """Return a reader for rank 0's folder of a run with this configuration."""
+        if runs_script(config):
+            return _ScriptReader(folder / "metrics.jsonl", None)
         others = [folder.parent / process["name"] for process in config.get("processes", ())[1:]]
         return cls(folder / "metrics.jsonl", config["conf"].get("eval_interval"), others)
 
@@ -126,6 +130,25 @@ class PointReader:
         return step == self._last_step or bool(self._eval_interval and step % self._eval_interval == 0)
 
 
+class _ScriptReader(PointReader):
+    """Gives one point for each round of a script, because wandb cannot add to a step once it has its evaluation.
+
+    A round may have several evaluations, and its step event comes last. Scores that are not finite are NaN.
+    """
+
+    def new(self, limit: int | None = None) -> Iterator[Point]:
+        for event in self._events.new(limit):
+            if event["event"] not in ("step", "evaluation"):
+                continue
+            values = self._held.values if self._held and self._held.step == event["step"] else {}
+            values |= {score_name(name): value for name, value in scores_of(event).items()}
+            values["train/clock" if event["event"] == "step" else "test/clock"] = event["clock"]
+            self._held = Point(event["step"], values, event["time"])
+            if event["event"] == "step" or event["step"] == self._last_step:
+                self._last_step = event["step"]
+                yield self._held._replace(values=dict(values))
+
+
 def _point(event: Mapping[str, Any]) -> Point:
     name = _step_name if event["event"] == "step" else _evaluation_name
     numbers = {key: value for key, value in event.items() if isinstance(value, int | float) and key not in _NO_METRICS}
@@ -142,6 +165,11 @@ def _step_name(key: str) -> str:
     if key.startswith("train_"):  # a number that the user's step returned
         return f"train/{key.removeprefix('train_')}" if key != "train_clock" else f"train/{key}"
     return f"{'seconds' if key in PHASES else 'traffic' if key in _TRAFFIC else 'train'}/{key}"
+
+
+def score_name(key: str) -> str:
+    """Return the name of a primary metric, or of any score of a script."""
+    return f"train/{key.removeprefix(TRAINING)}" if key.startswith(TRAINING) else _evaluation_name(key)
 
 
 def _evaluation_name(key: str) -> str:

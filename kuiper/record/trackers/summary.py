@@ -7,14 +7,16 @@ from collections.abc import Mapping
 from typing import Any
 
 from kuiper._base.score import Score
+from kuiper.record.trackers.points import score_name
 
 
 class Summary:
     """The last value of each metric, and for the primary metric on the test set {max or min, last}."""
 
-    def __init__(self, score: Score) -> None:
+    def __init__(self, score: Score, is_script: bool = False) -> None:
         self.values: dict[str, Any] = {}
-        self.primary = f"test/{score.name}"
+        self.primary = score_name(score.name)
+        self._is_script = is_script  # Its points have NaN, and lack only what it has not printed.
         self._score, self._step = score, -1
 
     def add(self, step: int, values: Mapping[str, float]) -> None:
@@ -22,7 +24,8 @@ class Summary:
         if step < self._step:
             self.values = {}
         self._step, earlier = step, self.values.get(self.primary, {})
-        if "test/clock" in values:  # Points lack values that are not finite. An older value must not pass for the last.
+        # Points lack values that are not finite. An older value must not pass for the last.
+        if "test/clock" in values and not self._is_script:
             names = {f"{split}/{name}" for split in ("test", "validation") for name in (self._score.name, "loss")}
             values = {**dict.fromkeys(names & self.values.keys(), math.nan), **values}
         self.values.update(values)

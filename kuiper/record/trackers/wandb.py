@@ -43,6 +43,7 @@ from kuiper.record.trackers.wandb_sent import SentValues, run_ids
 from kuiper.results import degraded
 from kuiper.results.caveats import LABELS, caveat_lines, caveats_in
 from kuiper.results.early_end import early_end_in, early_end_text, is_paused
+from kuiper.results.script_scores import runs_script
 from kuiper.results.wandb_run import OFFLINE_RUNS, STATE, STOP_REQUEST, WandbRun, readable_settings, with_variables
 from kuiper.results.wandb_sync import is_partly_synced, note_partial_syncs, offline_logs, sync_marks
 from kuiper.results.wandb_trial import trial_of
@@ -96,7 +97,7 @@ class Wandb:
             # wandb refuses to change a value, so `wandb.config.update({"seed": 1})` would fail in the user's code.
             for name in readable_settings(self._config).keys() - _own_keys(self._config).keys():
                 run.config._items.pop(name, None)
-        self._log_row, self._summary = run.log, Summary(self._score)
+        self._log_row, self._summary = run.log, Summary(self._score, runs_script(self._config))
         _share(run)
         self._sent, self._previous = SentValues(self._folder, run_id), (-1, False)
         if self._chosen.uploads:
@@ -132,7 +133,7 @@ class Wandb:
 
     def log(self, step: int, values: Mapping[str, float], time: float) -> None:
         evaluated = "test/clock" in values  # nothing more comes for this step
-        score = values.get(f"test/{self._score.name}")
+        score = values.get(self._summary.primary)
         results = values.get("train/loss"), values.get("test/loss"), score  # times differ in every attempt
         previous, was_evaluated = self._previous
         if step > previous and not was_evaluated and self._sent.has_evaluation(previous):  # The record has dropped it.
@@ -218,7 +219,9 @@ class Wandb:
             self._mark_degraded()
             self._mark_caveats()
             self._mark_early_end()
-            self._tag("diverged", bool(self._events("diverged")))
+            self._tag(
+                "diverged", any("diverged" in (each["event"], *each) for each in self._events("diverged", "evaluation"))
+            )
             self._tag("stopped", stopped)
         self._sent.close()
         _share(None)
@@ -372,7 +375,11 @@ def _init(
     job, conf = config["job"], config["conf"]
     cell: Mapping[str, str] = job.get("cell") or {}
     values = [f"{axis}={value}" for axis, value in cell.items()]
-    tags = [job["mode"], *(conf[group]["_name_"] for group in _TAGGED if group in conf), *values]
+    tags = [
+        "script" if runs_script(config) else job["mode"],
+        *(conf[group]["_name_"] for group in _TAGGED if group in conf),
+        *values,
+    ]
     options = with_variables(job.get("wandb", {}), os.environ)
     name = " ".join(filter(None, [options.get("name"), ",".join(values)])) or f"{job['job_name']} {job['run_id']}"
     tags += options.get("tags", [])
