@@ -45,6 +45,7 @@ plugins:
 
 nav:
   - Overview: index.md
+  - scripts.md
   - tutorial.md
   - Running jobs:
       - cluster.md

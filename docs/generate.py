@@ -46,6 +46,7 @@ TOPICS = {
     "Your own code": (
         "train_step local_update server_update server_message server_select peer_update evaluate metrics self_check"
     ),
+    "A script in place of training": "script",
     "Saving and loading": "init_from save_model checkpoint_interval",
     "Time and stragglers": "clock quorum deadline compression_cost",
     "Divergence and timeouts": "on_nan on_divergence join_timeout silence",

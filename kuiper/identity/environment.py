@@ -8,7 +8,6 @@ import re
 import sys
 from collections.abc import Mapping
 from functools import cache
-from importlib import metadata
 from pathlib import Path
 from typing import Any
 
@@ -109,10 +108,36 @@ def _distinction(kind: Mapping[str, str], other: Mapping[str, str]) -> str:
 def _version(package: str) -> str | None:
     if package == "kuiper":  # the metadata of an editable install or of a host may be of another version
         return kuiper.__version__
+    if (installed := _installed()) is not None:
+        return installed.get(_normalized(package))
+    from importlib import metadata
+
     try:
         return metadata.version(package)
     except metadata.PackageNotFoundError:
         return None
+
+
+@cache
+def _installed() -> dict[str, str] | None:
+    """Return the versions in the names of .dist-info folders; None if a package is installed in another way.
+
+    This takes a twentieth of the time of `importlib.metadata`, which a short job would notice.
+    """
+    versions: dict[str, str] = {}
+    wanted = set(map(_normalized, PACKAGES)) - {"kuiper"}
+    for folder in (each for each in sys.path if os.path.isdir(each) and os.access(each, os.R_OK)):
+        for stem, suffix in map(os.path.splitext, os.listdir(folder)):
+            name, _, version = stem.partition("-")
+            if suffix in (".egg-info", ".egg") and _normalized(name) in wanted:
+                return None
+            if suffix == ".dist-info":
+                versions.setdefault(_normalized(name), version)
+    return versions
+
+
+def _normalized(name: str) -> str:
+    return re.sub(r"[-_.]+", "_", name).lower()
 
 
 @cache

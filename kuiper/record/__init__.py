@@ -1,8 +1,21 @@
 """The records of a run: training_perf, metrics.jsonl, the log and the environment."""
 
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Any
+
 from kuiper.compat.names import moved_names
 from kuiper.record.perf import load_perf
-from kuiper.record.recorder import Recorder
+
+if TYPE_CHECKING:
+    from kuiper.record.recorder import Recorder
 
 __all__ = ["Recorder", "load_perf"]
-__getattr__ = moved_names(__name__)
+
+
+def __getattr__(name: str) -> Any:
+    if name == "Recorder":  # It needs PyYAML, which the hosts of a script may lack.
+        from kuiper.record.recorder import Recorder
+
+        return Recorder
+    return moved_names(__name__)(name)

@@ -16,10 +16,7 @@ from kuiper.agent.grace import grace_of
 from kuiper.agent.protocol import FOLLOWS, PULSE, SCRIPT_STATE
 from kuiper.errors import JobFailed, KuiperError
 from kuiper.record.atomic import write_json
-from kuiper.record.log import bunyan_logger
-from kuiper.record.trackers import Trackers
 from kuiper.results.caveats import PROCESSES_LEFT
-from kuiper.results.wandb_run import trackers_of_job
 from kuiper.script import command, provenance
 from kuiper.script.failure import ScriptFailed, last_lines, script_failure
 from kuiper.script.record import KeptLines, ScoreRecord
@@ -28,6 +25,7 @@ from kuiper.script.sources import FILES, OUTPUT, LineSplitter, WrittenFiles
 from kuiper.script.work_folder import WorkFolder
 
 if TYPE_CHECKING:
+    from kuiper.record.trackers import Trackers
     from kuiper.script.group import Group
 
 TICK = 0.25
@@ -49,9 +47,7 @@ class _Scoring:
     def __init__(self, folder: Path, config: Mapping[str, Any], start: Path) -> None:
         self.record, self._kept = ScoreRecord(folder, config), KeptLines(folder)
         self._output, self._files = LineSplitter(), WrittenFiles(start, config["conf"]["script"]["files"])
-        tracked = {**config, "score": self.record.curve.score.as_dict()}
-        self._trackers = Trackers(trackers_of_job(config), folder, tracked, bunyan_logger(folder.name, sys.stderr))
-        self._trackers.start()
+        self._trackers = _start_trackers(folder, {**config, "score": self.record.curve.score.as_dict()})
         _beat()
 
     def add_output(self, data: bytes, seconds: float) -> None:
@@ -74,13 +70,25 @@ class _Scoring:
     def close(self, has_succeeded: bool, caveats: Mapping[str, str]) -> None:
         self._kept.close()
         self.record.close(has_succeeded, caveats)
-        self._trackers.close(failed=not has_succeeded)
+        if self._trackers:
+            self._trackers.close(failed=not has_succeeded)
 
     def _read(self, text: str, seconds: float, source: str) -> None:
         if text:
             _beat()
             self._kept.add(text, seconds, source)
             self.record.curve.read(text, seconds, source)
+
+
+def _start_trackers(folder: Path, config: Mapping[str, Any]) -> Trackers | None:
+    if not config["conf"]["tracker"]:
+        return None
+    from kuiper.record.log import bunyan_logger  # Jobs without a tracker start faster without these.
+    from kuiper.record.trackers import Trackers
+
+    trackers = Trackers(config["conf"]["tracker"], folder, config, bunyan_logger(folder.name, sys.stderr))
+    trackers.start()
+    return trackers
 
 
 class ScriptProcess:
@@ -241,6 +249,8 @@ def main(arguments: list[str], python: str) -> int:
 
 def _report(error: KuiperError, process: ScriptProcess) -> int:
     """Write error.json and the last line of the log, and return the exit code that tells the agent what to do."""
+    from kuiper.record.log import bunyan_logger
+
     report: dict[str, Any] = {"type": type(error).__name__, "message": error.message, "remedy": error.remedy}
     report |= {"node": process.folder.name, "cause": error.cause, "peers": error.peers}
     print(file=sys.stderr)  # The script's last line may lack its end.

@@ -125,7 +125,7 @@ def test_a_worker_whose_setup_fails_ends_the_job(lab, tmp_path):
 
 
 @pytest.mark.slurm
-@pytest.mark.parametrize(("options", "study"), [({}, STUDY), ({"pack": 1, "cpus": 2}, STUDY | {"on_workers": True})], ids=["each", "packed"])
+@pytest.mark.parametrize(("options", "study"), [({}, STUDY), ({"pack": 1}, STUDY | {"on_workers": True})], ids=["each", "packed"])
 def test_a_study_runs_under_slurm_with_one_process_per_job(slurm, tmp_path, options, study):
     source = "import os\nassert 'SLURM_JOB_ID' in os.environ and 'RANK' not in os.environ\n" + TRAIN
     jobs = submitted(project(tmp_path / "there", source, SEEDED, launcher={"slurm": options}, study=study))

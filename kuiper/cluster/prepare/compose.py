@@ -36,11 +36,9 @@ def compose_checked(spec: Spec, simulate: bool, progress: Progress = silent) -> 
     except InvalidSpec as error:  # report every problem at once
         count = 1 + sum(worker.processes for worker in spec.worker_ips)
         raise InvalidSpec([*error.problems, *log_path_problems(spec, count)]) from error
-    kind = kind_of(config)
-    if kind.uses_engine:
-        follow_copies(spec, config)
+    follow_copies(spec, config)
     preflight(spec, config)
-    for line in [*kind.warnings(spec), *weights_fit(spec, config)]:
+    for line in [*kind_of(config).warnings(spec), *weights_fit(spec, config)]:
         progress(f"warning: {line}")
     return config
 

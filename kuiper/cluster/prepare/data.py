@@ -275,6 +275,8 @@ def sources_of(spec: Spec, hosts: Set[str]) -> list[Source]:
 
 def follow_copies(spec: Spec, config: Mapping[str, Any]) -> None:
     """Point the files that were found beside the spec at their copies, which are below each host's own home."""
+    if not kind_of(config).uses_engine:
+        return
     dataset, beside = config["conf"]["dataset"], portable(spec.path.parent)
     is_copied = any(f"{path}/".startswith(f"{beside}/") or beside.startswith(f"{path}/") for path in spec.data)
     if is_copied and "_files_" in dataset and dataset.get("root") == str(spec.path.parent):

@@ -30,7 +30,8 @@ def gpu_orders(spec: Spec, config: Mapping[str, Any], hosts: Mapping[str, Prepar
     if not claims:
         return {}
     sizes = kind_of(config).sizes
-    is_unknown = not (sizes and sizes.parameters is not None) and not (spec.study and spec.study.parallel)
+    shares_cards = (spec.document.data.get("study") or {}).get("parallel")  # The spec of one job has no `study`.
+    is_unknown = not (sizes and sizes.parameters is not None) and not shares_cards
     orders: dict[str, GpuOrder] = {}
     for process in config["processes"]:
         index = process["device"].partition(":")[2]

@@ -87,7 +87,7 @@ def test_the_tutorial_ports_its_script_and_ends_in_a_study(clone):
 
 
 @pytest.mark.docs
-@pytest.mark.parametrize("page", ["simulation", "robustness", "federated", "gossip", "communication", "training-step", "server-step", "exchanges"])
+@pytest.mark.parametrize("page", ["simulation", "robustness", "federated", "gossip", "communication", "training-step", "server-step", "exchanges", "scripts"])
 def test_a_guide_runs_as_pasted(page, clone):
     fork_from_now_on(clone)
     steps = [(language, text.replace("submit defence.yml", f"submit defence.yml {SMALL_DEFENCE}")) for language, text in blocks(f"docs/{page}.md")]
