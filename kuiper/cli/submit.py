@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
-from collections import Counter
-from collections.abc import Mapping, Sequence
+from collections.abc import Iterator, Mapping, Sequence
+from contextlib import contextmanager
 from types import MappingProxyType
 from typing import TYPE_CHECKING, Annotated
 
@@ -28,7 +28,7 @@ from kuiper.cli.options import (
 )
 from kuiper.display.called import program
 from kuiper.display.notices import leave
-from kuiper.display.output import console, divergence_text, exit_code_after, job_json, note, print_json, short
+from kuiper.display.output import console, exit_code_after, job_json, note, print_json, short
 from kuiper.display.wrapping import print_lines
 from kuiper.errors import UsageError
 
@@ -36,8 +36,8 @@ SHOWN = 5
 """Jobs that are named one by one."""
 
 if TYPE_CHECKING:
+    from kuiper.cli.reused import Remaining
     from kuiper.cluster.runs.ledger import Job
-    from kuiper.cluster.study.finding import Finding
     from kuiper.cluster.watch.watcher import Watcher
     from kuiper.display.devices import DeviceWarnings
     from kuiper.display.log_warnings import LogWarnings
@@ -77,18 +77,11 @@ def submit(
     --follow shows a progress bar on a terminal. In a file or pipe it prints the first and last evaluation, and at most
     one every 30 seconds in between.
     """
-    from kuiper.cluster.runs.start import cancelled_by_signals
-    from kuiper.cluster.runs.states import State
-    from kuiper.cluster.runs.studies import save_labels
+    from kuiper.cli.reused import Remaining, remaining_work
     from kuiper.cluster.study.reuse import has_edited_scores
-    from kuiper.cluster.study.search.submit import submit_search
-    from kuiper.cluster.submit import submit as submit_jobs
-    from kuiper.cluster.watch.trial_guard import await_cancelled, guarded
     from kuiper.config.artifact_manifest import refuse_unneeded
     from kuiper.config.load import load
     from kuiper.display.devices import DeviceWarnings
-    from kuiper.display.progress import progress
-    from kuiper.results.wandb_trial import Trial
 
     if follow and detach:
         raise UsageError("--follow and --detach exclude each other", "give one; --detach is the default")
@@ -97,27 +90,68 @@ def submit(
     spec = load(path, override, simulate, servers, workers, axes, arguments or (), multirun, allow=allow)
     for line in () if quiet else spec.brief_notes:
         note(line)
+    spec, trial = _join_sweep(_adjusted(spec, skip_unreachable, smoke), detach)
+    follow = follow or trial is not None  # The sweep's agent starts its next trial when this command ends.
+    work = Remaining(spec, {})
+    if (needed or accept_code or spec.study or has_edited_scores(spec)) and not _is_search(spec):
+        work = remaining_work(spec, accept_code, as_json, quiet, trial)
+    devices = DeviceWarnings()
+    jobs = _start(work, trial, accept_code, devices, as_json=as_json, quiet=quiet, follow=follow)
+    if _is_search(spec) and not (quiet or as_json):
+        _describe_search(spec, jobs, follow)
+    with _reporting_to(trial, work.spec, jobs):
+        show(jobs, follow, as_json, quiet, checkpoints=checkpoints, devices=devices)
+
+
+def _adjusted(spec: Spec, skip_unreachable: bool, smoke: bool) -> Spec:
+    """Apply the options that change the spec after it has been read."""
     if skip_unreachable:
         from kuiper.cluster.restart.move import without_silent_workers
 
         spec = without_silent_workers(spec, lambda line, host="": note(line))
-    if smoke:
-        spec = spec.smoke()
-    trial = None if smoke else Trial.current()
+    return spec.smoke() if smoke else spec
+
+
+def _join_sweep(spec: Spec, detach: bool) -> tuple[Spec, Trial | None]:
+    """Return the trial of the wandb sweep that runs this command, if any, and the spec under a name that is free."""
+    from kuiper.cluster.watch.trial_guard import await_cancelled
+    from kuiper.results.wandb_trial import Trial
+
+    trial = None if spec.smoke_test else Trial.current()
     if trial and detach:
         note("warning: with --detach, the sweep cannot stop this trial and gets no mean over seeds")
-        trial = None
-    if trial:  # The agent starts its next trial when this command ends.
-        from kuiper.api.sweep import as_trial, with_free_name
+    if not trial or detach:
+        return spec, None
+    from kuiper.api.sweep import with_free_name
 
-        spec, follow = with_free_name(spec, trial), True
-        await_cancelled(spec, trial)
-    reused: dict[str, str] = {}
-    found: list[Finding] = []
-    searches = spec.study and spec.study.search and not smoke
-    if (needed or accept_code or spec.study or has_edited_scores(spec)) and not searches:
-        spec, reused, found = _left(spec, accept_code, as_json, quiet, trial)
-    devices = DeviceWarnings()
+    spec = with_free_name(spec, trial)
+    await_cancelled(spec, trial)
+    return spec, trial
+
+
+def _is_search(spec: Spec) -> bool:
+    return bool(spec.study and spec.study.search and not spec.smoke_test)
+
+
+def _start(
+    work: Remaining,
+    trial: Trial | None,
+    accept_code: bool,
+    devices: DeviceWarnings,
+    *,
+    as_json: bool,
+    quiet: bool,
+    follow: bool,
+) -> list[Job]:
+    """Start or continue the remaining jobs, and show the progress. Ctrl-C cancels them meanwhile."""
+    from kuiper.cluster.runs.start import cancelled_by_signals
+    from kuiper.cluster.runs.studies import save_labels
+    from kuiper.cluster.study.search.submit import submit_search
+    from kuiper.cluster.submit import submit as submit_jobs
+    from kuiper.cluster.watch.trial_guard import guarded
+    from kuiper.display.progress import progress
+
+    spec = work.spec
     with guarded(spec, trial), cancelled_by_signals(), progress(hidden=quiet or as_json, brief=follow) as display:
 
         def shown(line: str, host: str = "") -> None:
@@ -126,27 +160,40 @@ def submit(
             display(line, host)
 
         try:
-            if searches:
+            if _is_search(spec):
                 jobs = submit_search(spec, shown, accept_code)
-            elif any(one.interrupted for one in found):
+            elif any(one.interrupted for one in work.found):
                 from kuiper.cluster.study.rest import submit_rest
 
-                jobs = submit_rest(spec, found, reused, shown)
+                jobs = submit_rest(spec, work.found, work.reused, shown)
             else:
-                jobs = submit_jobs(spec, spec.mode == "simulate", shown, reused)
+                jobs = submit_jobs(spec, spec.mode == "simulate", shown, work.reused)
         except KeyboardInterrupt:
             note("the submit was cancelled")
             raise
     save_labels(spec)
-    if searches and not (quiet or as_json) and all(job.series != spec.job_name for job in jobs):
+    return jobs
+
+
+def _describe_search(spec: Spec, jobs: Sequence[Job], follow: bool) -> None:
+    if all(job.series != spec.job_name for job in jobs):
         _show_reused_search(spec.job_name, jobs)
-    if searches and not (follow or quiet or as_json or spec.recover):
+    if not (follow or spec.recover):
         note(f"a search moves on only while it is watched: `{program()} wait {spec.job_name}`")
-    if not trial:
-        return show(jobs, follow, as_json, quiet, checkpoints=checkpoints, devices=devices)
+
+
+@contextmanager
+def _reporting_to(trial: Trial | None, spec: Spec, jobs: Sequence[Job]) -> Iterator[None]:
+    """Give a sweep's trial the score of the jobs that a block follows. The block ends with `typer.Exit`."""
+    if trial is None:
+        yield
+        return
+    from kuiper.api.sweep import as_trial
+    from kuiper.cluster.runs.states import State
+
     with as_trial(spec, jobs, trial):
         try:
-            show(jobs, follow, as_json, quiet, checkpoints=checkpoints, devices=devices)
+            yield
         except typer.Exit as end:
             code = end.exit_code
     raise typer.Exit(0 if code == State.STOPPED.exit_code else code)  # The agent gives up after a few failures.
@@ -167,76 +214,6 @@ def require_follow(checkpoints: bool, follow: bool) -> None:
     """Refuse --checkpoints without --follow."""
     if checkpoints and not follow:
         raise UsageError("--checkpoints needs --follow", "add it, or run `kuiper wait JOB --checkpoints` later")
-
-
-def _left(
-    spec: Spec, accept_code: bool, as_json: bool, quiet: bool, trial: Trial | None
-) -> tuple[Spec, dict[str, str], list[Finding]]:
-    """Leave out the jobs that have already succeeded; exit with 0 if no job remains.
-
-    Returns:
-        The spec with the others; the cells whose run has another name, with its run directory; and all findings.
-    """
-    from kuiper.cluster.paths import absolute
-    from kuiper.cluster.prepare.compose import composed
-    from kuiper.cluster.prepare.run_dirs import record_study
-    from kuiper.cluster.runs.ledger import unit_of
-    from kuiper.cluster.runs.studies import of_spec, save_labels
-    from kuiper.cluster.runs.watch import observe
-    from kuiper.cluster.study.finding import Need, own_files_first
-    from kuiper.cluster.study.input_files import CHANGED
-    from kuiper.cluster.study.reuse import apply_new_scores, remaining, search
-    from kuiper.results.caveats import counted_labels
-
-    found = search(composed(spec, spec.mode == "simulate"), accept_code)
-    if (read_again := apply_new_scores(found)) and not quiet:
-        runs = "one run" if read_again == 1 else f"{read_again} runs"
-        note(f"script.scores has changed: the lines of {runs} were read again")
-    jobs = [one.job for one in found if one.need is Need.DONE and one.job]
-    statuses = observe(jobs)
-    if len(jobs) > SHOWN:
-        labels = counted_labels((status.caveats for status in statuses), len(jobs))
-        note("; ".join([f"{len(jobs)} of {len(found)} jobs have already succeeded", *labels]))
-    for job, status in zip(jobs, statuses, strict=True) if len(jobs) <= SHOWN else ():
-        diverged = "" if status.diverged is None else f"; it {divergence_text(status.diverged, unit_of(job))}"
-        if not quiet or diverged or status.caveats:
-            marks = "".join(f"; {label}" for label in status.caveats)
-            note(f"{job.job_name} has already succeeded as {job.run_id} in {short(job.run_dir)}{diverged}{marks}")
-    if degraded := sum(one.degraded for one in found):
-        note(f"degraded runs are not reused: {'one job runs' if degraded == 1 else f'{degraded} jobs run'} again")
-    for fault, wrong in Counter(one.fault for one in found if one.wrong).items():
-        again = "one job runs" if wrong == 1 else f"{wrong} jobs run"
-        note(f"{again} again, since an earlier result may be wrong: {fault}")
-    if lost := [one for one in found if one.missing]:
-        which = lost[0].spec.job_name + (f" and of {len(lost) - 1} more jobs" if len(lost) > 1 else "")
-        note(f"the results of {which} are not here ({lost[0].missing}): {'they run' if lost[1:] else 'it runs'} again")
-    changed = own_files_first({name for one in found for name in one.files})
-    if changed:
-        files = f"{changed[0]} has" if len(changed) == 1 else f"{changed[0]} and {len(changed) - 1} other files have"
-        count = sum(bool(one.files) for one in found)
-        jobs_run = "one job runs" if count == 1 else f"{count} jobs run"
-        note(f"{files} changed: {jobs_run} again; --accept-code keeps earlier results")
-    for (name, how), count in Counter(each for one in found for each in one.inputs.items()).most_common(SHOWN):
-        keep = "" if how == CHANGED else "; --accept-code keeps earlier results"
-        note(f"{name} {how}: {'one job runs' if count == 1 else f'{count} jobs run'} again{keep}")
-    left, reused = remaining(spec, found)
-    if left is not None:
-        if queued := len(left.skip) - len(jobs):
-            note(f"{queued} of {len(found)} jobs are already queued or running")
-        return left, reused, found
-    if study := of_spec(spec, reused):
-        record_study(study, absolute(spec.log_path), lambda line, host="": note(line), smoke=spec.smoke_test)
-    save_labels(spec)
-    if trial:
-        from kuiper.api.sweep import as_trial
-
-        with as_trial(spec, jobs, trial):
-            pass  # The trial gets the score of the reused runs.
-    if as_json:
-        print_json([job_json(job, status) for job, status in zip(jobs, statuses, strict=True)])
-    else:
-        print("\n".join(job.run_id for job in jobs) if quiet else "nothing to do: every run has already succeeded")
-    raise typer.Exit(0)
 
 
 def show(

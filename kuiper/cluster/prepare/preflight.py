@@ -17,6 +17,7 @@ from kuiper.agent.survey import has_driver
 from kuiper.cluster.paths import absolute
 from kuiper.cluster.prepare.torch_builds import pip_arguments
 from kuiper.compat.keys import fixed_pool
+from kuiper.config.locality import runs_here
 from kuiper.errors import ConflictError
 from kuiper.files.user_paths import expanded
 from kuiper.kinds import kind_of
@@ -155,8 +156,6 @@ def missing_libraries(spec: Spec, config: Mapping[str, Any]) -> Iterator[Problem
 
     A process that runs in another environment reports a missing library itself, when it starts.
     """
-    from kuiper.config.compose import runs_here  # only commands that compose pay for its import
-
     for group, choice in config["conf"].items() if runs_here(spec, config["job"]["mode"] == "simulate") else ():
         required = choice.get("_requires_", {}) if isinstance(choice, Mapping) else {}
         if missing := [name for name in required if find_spec(name) is None]:

@@ -256,17 +256,21 @@ def _check_metrics(made: ScriptComposition) -> None:
             remedy = f"add a pattern with {{{name}}} to script.scores" + f", or name {' or '.join(names)}" * bool(names)
             made.report(key, f"needs the metric {schema.shown(name)}, which no pattern reads", remedy)
     for name, target in (conf["stop_at"] or {}).items():
-        value, falls = read_target(target)
-        if type(value) not in (int, float) or not math.isfinite(value):
-            made.report("stop_at", f"gives {schema.shown(target)} for {name}", "write a number: `stop_at: {top_1: 90}`")
-        elif is_accuracy(name) and not 1 <= value <= 100:
-            made.report("stop_at", f"gives {value:g} for {name}, which is in percent", "write a number from 1 to 100")
-        elif falls is None and not (has_direction(name) or (name == primary and lower is not None)):
-            remedy = f"write `stop_at: {{{name}: {{at_most: {value}}}}}`, or `at_least`"
-            made.report("stop_at", f"watches {name!r}, whose direction is not stated", remedy)
+        _check_target(made, name, target, is_directed=has_direction(name) or (name == primary and lower is not None))
     if conf["patience"] and primary and lower is None and not has_direction(primary):
         remedy = f"write `primary_metric: {{{primary}: min}}`, or `max`"
         made.report("patience", "watches the primary metric, whose direction is not stated", remedy)
+
+
+def _check_target(made: ScriptComposition, name: str, target: Any, is_directed: bool) -> None:
+    value, falls = read_target(target)
+    if type(value) not in (int, float) or not math.isfinite(value):
+        made.report("stop_at", f"gives {schema.shown(target)} for {name}", "write a number: `stop_at: {top_1: 90}`")
+    elif is_accuracy(name) and not 1 <= value <= 100:
+        made.report("stop_at", f"gives {value:g} for {name}, which is in percent", "write a number from 1 to 100")
+    elif falls is None and not is_directed:
+        remedy = f"write `stop_at: {{{name}: {{at_most: {value}}}}}`, or `at_least`"
+        made.report("stop_at", f"watches {name!r}, whose direction is not stated", remedy)
 
 
 def has_direction(name: str) -> bool:

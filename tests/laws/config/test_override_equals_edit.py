@@ -9,8 +9,11 @@ import pytest
 from omegaconf import OmegaConf
 
 from kuiper import registry
-from kuiper.config import choices, metadata
-from kuiper.config.compose import _Composer, compose
+from kuiper.config import metadata
+from kuiper.config.compose import compose
+from kuiper.config.composition import checks, defaults, groups, keys, resolve
+from kuiper.config.composition.draft import Draft
+from kuiper.config.composition.steps import used_settings
 from kuiper.config.load import load
 from kuiper.spec import schema
 
@@ -32,9 +35,13 @@ def spec(conf, **keys):
 def resolved(content, *options, **more):
     """Resolve a job without the checks across groups, which would refuse most generated jobs."""
     [job] = load(content, options, **more).each()
-    composer, known = _Composer(job, True), choices.catalogue(Path())
-    conf = composer.compose(known, composer.read(known))
-    return conf, sorted((problem.key, problem.message) for problem in composer.problems)
+    draft = Draft(job, True)
+    values = defaults.fill_in_defaults(draft, keys.sort_keys(draft))
+    if composed := groups.compose_groups(draft, values):
+        resolve.resolve(draft, composed, values)
+        checks.check_values(draft, composed.conf)
+        checks.check_choices(draft, composed)
+    return composed and used_settings(draft, composed), sorted((problem.key, problem.message) for problem in draft.problems)
 
 
 def overridden(conf, key, value):

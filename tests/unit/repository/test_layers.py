@@ -128,7 +128,7 @@ def test_the_control_plane_runs_without_torch() -> None:
     heavy = {"torch", "torchvision", "sklearn", "matplotlib", "numpy"}
     composing = {"kuiper.spec.arguments", "kuiper.spec.inheritance", "kuiper.spec.repository"}  # imported on demand
     assert not _loaded(*set(control) - composing) & {*heavy, "hydra", "cryptography", "fabric", "psutil"}  # status and stop answer at once
-    assert not _loaded("kuiper.config.compose", *composing) & heavy
+    assert not _loaded("kuiper.config.compose", "kuiper.config.composition.steps", *composing) & heavy
     assert "torch" not in _loaded("kuiper.selection.testing")
     assert not _loaded("kuiper") & {*heavy, "pandas", "yaml", "kuiper.api"}
     assert not _loaded("kuiper.api", "kuiper.display.notebook") & {"torch", "matplotlib", "pandas", "IPython"}

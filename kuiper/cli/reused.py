@@ -1,0 +1,119 @@
+"""The part of `kuiper submit` that leaves out the jobs that have already succeeded, and says why others run again."""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Iterator, Sequence
+from typing import NamedTuple
+
+import typer
+
+from kuiper.cluster.paths import absolute
+from kuiper.cluster.prepare.compose import composed
+from kuiper.cluster.prepare.run_dirs import record_study
+from kuiper.cluster.runs.ledger import Job, unit_of
+from kuiper.cluster.runs.states import JobStatus
+from kuiper.cluster.runs.studies import of_spec, save_labels
+from kuiper.cluster.runs.watch import observe
+from kuiper.cluster.study.finding import Finding, Need, own_files_first
+from kuiper.cluster.study.input_files import CHANGED
+from kuiper.cluster.study.reuse import apply_new_scores, remaining, search
+from kuiper.display.output import divergence_text, job_json, note, print_json, short
+from kuiper.results.caveats import counted_labels
+from kuiper.results.wandb_trial import Trial
+from kuiper.spec.job import Spec
+
+SHOWN = 5
+"""Jobs that are named one by one."""
+
+
+class Remaining(NamedTuple):
+    """The work that a submit has left.
+
+    Attributes:
+        spec: without the jobs that need no run.
+        reused: the run directory of each cell whose run has another name.
+        found: the result of the search for each job.
+    """
+
+    spec: Spec
+    reused: dict[str, str]
+    found: Sequence[Finding] = ()
+
+
+def remaining_work(spec: Spec, accept_code: bool, as_json: bool, quiet: bool, trial: Trial | None) -> Remaining:
+    """Leave out the jobs that have already succeeded; exit with 0 if no job remains."""
+    found = search(composed(spec, spec.mode == "simulate"), accept_code)
+    if (read_again := apply_new_scores(found)) and not quiet:
+        runs = "one run" if read_again == 1 else f"{read_again} runs"
+        note(f"script.scores has changed: the lines of {runs} were read again")
+    jobs = [one.job for one in found if one.need is Need.DONE and one.job]
+    statuses = observe(jobs)
+    for line in (*_success_lines(jobs, statuses, len(found), quiet), *_flaw_lines(found), *_change_lines(found)):
+        note(line)
+    left, reused = remaining(spec, found)
+    if left is None:
+        _record_reuse(spec, reused, jobs, trial)
+        _print_reused(jobs, statuses, as_json, quiet)
+        raise typer.Exit(0)
+    if queued := len(left.skip) - len(jobs):
+        note(f"{queued} of {len(found)} jobs are already queued or running")
+    return Remaining(left, reused, found)
+
+
+def _success_lines(jobs: Sequence[Job], statuses: Sequence[JobStatus], total: int, quiet: bool) -> Iterator[str]:
+    """Yield a line for each reused run, or one for all of many. `quiet` keeps only those with a mark."""
+    if len(jobs) > SHOWN:
+        labels = counted_labels((status.caveats for status in statuses), len(jobs))
+        yield "; ".join([f"{len(jobs)} of {total} jobs have already succeeded", *labels])
+        return
+    for job, status in zip(jobs, statuses, strict=True):
+        diverged = "" if status.diverged is None else f"; it {divergence_text(status.diverged, unit_of(job))}"
+        if not quiet or diverged or status.caveats:
+            marks = "".join(f"; {label}" for label in status.caveats)
+            yield f"{job.job_name} has already succeeded as {job.run_id} in {short(job.run_dir)}{diverged}{marks}"
+
+
+def _flaw_lines(found: Sequence[Finding]) -> Iterator[str]:
+    """Yield the reasons why earlier runs cannot be reused, although nothing has changed."""
+    if degraded := sum(one.degraded for one in found):
+        yield f"degraded runs are not reused: {_run_again(degraded)}"
+    for fault, count in Counter(one.fault for one in found if one.wrong).items():
+        yield f"{_run_again(count)}, since an earlier result may be wrong: {fault}"
+    if lost := [one for one in found if one.missing]:
+        which = lost[0].spec.job_name + (f" and of {len(lost) - 1} more jobs" if len(lost) > 1 else "")
+        yield f"the results of {which} are not here ({lost[0].missing}): {'they run' if lost[1:] else 'it runs'} again"
+
+
+def _change_lines(found: Sequence[Finding]) -> Iterator[str]:
+    """Yield the code and the input files that have changed since the earlier runs."""
+    if changed := own_files_first({name for one in found for name in one.files}):
+        files = f"{changed[0]} has" if len(changed) == 1 else f"{changed[0]} and {len(changed) - 1} other files have"
+        count = sum(bool(one.files) for one in found)
+        yield f"{files} changed: {_run_again(count)}; --accept-code keeps earlier results"
+    for (name, how), count in Counter(each for one in found for each in one.inputs.items()).most_common(SHOWN):
+        keep = "" if how == CHANGED else "; --accept-code keeps earlier results"
+        yield f"{name} {how}: {_run_again(count)}{keep}"
+
+
+def _run_again(count: int) -> str:
+    return "one job runs again" if count == 1 else f"{count} jobs run again"
+
+
+def _record_reuse(spec: Spec, reused: dict[str, str], jobs: Sequence[Job], trial: Trial | None) -> None:
+    """Record a study and its labels although none of its jobs starts."""
+    if study := of_spec(spec, reused):
+        record_study(study, absolute(spec.log_path), lambda line, host="": note(line), smoke=spec.smoke_test)
+    save_labels(spec)
+    if trial:
+        from kuiper.api.sweep import as_trial
+
+        with as_trial(spec, jobs, trial):
+            pass  # The trial gets the score of the reused runs.
+
+
+def _print_reused(jobs: Sequence[Job], statuses: Sequence[JobStatus], as_json: bool, quiet: bool) -> None:
+    if as_json:
+        print_json([job_json(job, status) for job, status in zip(jobs, statuses, strict=True)])
+    else:
+        print("\n".join(job.run_id for job in jobs) if quiet else "nothing to do: every run has already succeeded")

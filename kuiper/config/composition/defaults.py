@@ -1,0 +1,89 @@
+"""The second step: choose for the groups that the spec leaves open, and check the names of the written choices."""
+
+from __future__ import annotations
+
+import difflib
+from functools import partial
+from typing import Any
+
+from kuiper import registry
+from kuiper.compat.keys import added_values
+from kuiper.config import inferred, targets
+from kuiper.config.bounds import own_step
+from kuiper.config.choices import Choice
+from kuiper.config.composition.draft import Draft
+from kuiper.config.composition.keys import SortedKeys
+from kuiper.config.metadata import MISSING
+from kuiper.config.scoring import NO_TEST_SET
+from kuiper.spec import schema
+from kuiper.spec.schema import EVERY_JOB
+
+
+def fill_in_defaults(draft: Draft, written: SortedKeys) -> dict[str, Any]:
+    """Complete the draft's choices, and return the plain values with those that follow from the choices."""
+    _follow_own_data(draft, written.values)
+    values = written.values | _default_buffers(draft, written.values)
+    own_groups = added_values().keys() & draft.known.groups  # They have the name of a newer key.
+    job_conf = {key: value for key, value in draft.spec.job_conf.items() if key.partition(".")[0] not in own_groups}
+    if job_conf.get("train_step") == "lightning" and "optimizer" not in draft.chosen:
+        at = draft.spec.location("job_conf", "train_step")
+        draft.chosen["optimizer"] = Choice("configure_optimizers", at, {"_target_": own_step.LIGHTNING_OPTIMIZER})
+    for group in draft.known.groups:
+        if group not in draft.chosen and group in draft.known.defaults:
+            _choose_default(draft, group, job_conf)
+        if group in draft.chosen:
+            _check_name(draft, group)
+        elif group in EVERY_JOB:  # Whether any other group is needed, the algorithm says.
+            draft.missing(group)
+    for key in written.nulls:
+        if (choice := draft.chosen.get(key.partition(".")[0])) and not choice.is_inline:
+            draft.choose(key, None, partial(draft.spec.location, "job_conf", key))
+    return values
+
+
+def _follow_own_data(draft: Draft, values: dict[str, Any]) -> None:
+    """Keep the clients that the user's data has: those of `client_dataset`, or the third item of a dataset."""
+    of_clients = draft.chosen.get("client_dataset")
+    if (of_clients and of_clients.is_inline) or values.get("client_dataset") is not None:
+        draft.known.defaults["partition"] = "natural"
+        without = Choice(NO_TEST_SET, draft.location("client_dataset"), {"_target_": NO_TEST_SET})
+        draft.chosen.setdefault("dataset", without)
+    dataset = draft.chosen.get("dataset")
+    if dataset and dataset.is_inline and targets.returns_three(dataset.parameters["_target_"], draft.spec.path.parent):
+        draft.known.defaults["partition"] = "natural"
+
+
+def _default_buffers(draft: Draft, values: dict[str, Any]) -> dict[str, Any]:
+    """Return `buffers` if the spec leaves it open, and the user's code or the algorithm needs another default."""
+    named = values | {key: each.parameters for key, each in draft.chosen.items() if each and each.is_inline}
+    algorithm = draft.chosen.get("algorithm")
+    named["algorithm"] = registry.table("algorithm").get(algorithm.name, {}) if algorithm else {}
+    buffers = inferred.default_buffers(named, inferred.takes_global_model(named, draft.spec.path.parent))
+    return {"buffers": buffers.value} if buffers.cause and "buffers" not in values else {}
+
+
+def _choose_default(draft: Draft, group: str, job_conf: dict[str, Any]) -> None:
+    default, dataset = draft.known.defaults[group], draft.chosen.get("dataset")
+    if group == "task":
+        of_dataset = draft.known.tasks.get(dataset.name) if dataset else default
+        default = inferred.default_task(job_conf, of_dataset, default).value
+    draft.chosen[group] = Choice(default, draft.spec.location("job_conf"))
+    draft.unset.add(group)
+
+
+def _check_name(draft: Draft, group: str) -> None:
+    """Drop a choice that does not exist, or whose file has a problem."""
+    files, choice = draft.known.files[group], draft.chosen[group]
+    if choice is None or choice.is_inline:
+        return
+    if choice.name == MISSING:
+        draft.missing(group)
+    elif choice.name not in files:
+        near = registry.elsewhere(group, choice.name)
+        near = near or schema.nearest(choice.name, files, page=f"`kuiper choices {group}`")
+        if not difflib.get_close_matches(choice.name, files, cutoff=0.8):  # more than a typo
+            near += f" (your own would be groups/{group}/{choice.name}.yaml beside the spec)"
+        draft.report(group, f"is {schema.shown(choice.name)}, and there is no such {group}", near)
+        draft.chosen[group] = None
+    elif files[choice.name] in draft.known.broken:
+        draft.chosen[group] = None
