@@ -12,7 +12,7 @@ from kuiper.cluster.runs import studies
 from kuiper.cluster.runs.ledger import Job, config_of
 from kuiper.cluster.study.search.submit import submit_search
 from kuiper.cluster.submit import submit
-from kuiper.config.artifact_manifest import require_consent
+from kuiper.config.artifact_manifest import SCRIPT, require_consent
 from kuiper.config.load import load
 from kuiper.errors import ConflictError
 from kuiper.spec.job import Spec
@@ -42,7 +42,9 @@ def _submitted(spec: Spec, jobs: Sequence[Job], progress: Progress) -> list[Job]
 def resume(jobs: Sequence[Job], overrides: Sequence[str], allow: Sequence[str], progress: Progress) -> list[Job]:
     """Continue one run as a simulated fork."""
     job = jobs[0]
-    require_consent(job.project.folder, config_of(job)["job"]["allow"], allow)
+    require_consent(job.project.folder, [*config_of(job)["job"]["allow"], *[SCRIPT] * job.is_script], allow)
+    if job.is_script:
+        raise ConflictError(f"{job.job_name} runs a script, which has no checkpoints", "`retry` runs it again")
     if not any(job.run_dir.glob("ps/checkpoint/*")):
         remedy = "`retry` starts from the beginning; the author can add them with `collect --checkpoints`"
         raise ConflictError(f"the artifact has no checkpoints of {job.job_name}", remedy)

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import hashlib
 import json
+import os
 from collections.abc import Iterable, Mapping, Sequence
 from contextlib import suppress
 from pathlib import Path, PurePosixPath
@@ -15,6 +16,14 @@ FILE = "kuiper-artifact.json"
 """Its `files` has the digest of every other file."""
 REMOTE_CODE = "transformers_modules."
 """The package into which transformers imports the code that comes with a model."""
+SCRIPT = "script."
+"""Stands for the command of a script job among the modules that need consent."""
+
+
+def artifact_of(folder: Path) -> Path | None:
+    """Return the top of the unpacked artifact that holds a folder. A script's spec may lie in a subfolder."""
+    folder = folder.resolve()
+    return next((each for each in (folder, *folder.parents) if os.path.exists(each / FILE)), None)
 
 
 def digest(name: str, content: bytes | Path) -> str:
@@ -39,6 +48,7 @@ def listed_files(project: Path) -> dict[str, str]:
 
 def edited_files(project: Path, run_dir: Path) -> list[str]:
     """Return the files that have changed since the artifact was written. Of its other runs, only missing ones count."""
+    run_dir, project = project.resolve() / run_dir.relative_to(project), artifact_of(project) or project
     if not (files := listed_files(project)):
         return []
     runs = {PurePosixPath(name).parent for name in files if name.endswith("/job.json")}
@@ -61,9 +71,9 @@ def allow_options(modules: Iterable[str]) -> str:
 def require_consent(project: Path, needed: Sequence[str], given: Sequence[str]) -> None:
     """Raise SpecError if a project is an artifact, and the user has not allowed all the modules that it needs."""
     allowed = tuple(f"{name.rstrip('.')}." for name in given)
-    if (project / FILE).exists() and (refused := [name for name in needed if not name.startswith(allowed)]):
+    if (top := artifact_of(project)) and (refused := [name for name in needed if not name.startswith(allowed)]):
         raise SpecError(
-            f"{project} is an artifact, which cannot allow its own code: {', '.join(each[:-1] for each in refused)}",
+            f"{top} is an artifact, which cannot allow its own code: {', '.join(each[:-1] for each in refused)}",
             f"if you trust that code, add{allow_options(needed)} to `submit`, `run`, `resume` or `retry`; "
             f"deleting {FILE} makes the folder an ordinary project",
         )
@@ -71,5 +81,5 @@ def require_consent(project: Path, needed: Sequence[str], given: Sequence[str]) 
 
 def refuse_unneeded(given: Sequence[str], project: Path) -> None:
     """Raise UsageError if the user allows modules in an ordinary project, where that has no effect."""
-    if given and not (project / FILE).exists():
+    if given and not artifact_of(project):
         raise UsageError("--allow belongs to --from-step or an artifact", "list the modules under `allow:` in the spec")

@@ -10,7 +10,7 @@ from typing import Any
 from kuiper._base.score.names import TUNING_COSTS, is_maximized, is_minimized, named_metric
 from kuiper.compat.keys import with_defaults
 from kuiper.config import advice
-from kuiper.config.artifact_manifest import REMOTE_CODE, require_consent
+from kuiper.config.artifact_manifest import REMOTE_CODE, SCRIPT, require_consent
 from kuiper.config.choices import catalogue
 from kuiper.errors import UsageError
 from kuiper.spec import source
@@ -69,7 +69,7 @@ def load(
         arguments=arguments, multirun=multirun,
     )  # fmt: skip
     remote = [REMOTE_CODE] if "trust_remote_code" in str(spec.document.data) else []
-    require_consent(spec.path.parent, [*spec.allow, *remote], allow)
+    require_consent(spec.path.parent, [*spec.allow, *remote, *[SCRIPT] * spec.is_script], allow)
     if spec.study and not spec.is_script:
         from kuiper.config.searched_keys import check_tune_on, with_applicable_keys
         from kuiper.config.study_cells import with_runnable_cells  # imports Hydra
