@@ -10,6 +10,7 @@ from collections.abc import Collection, Iterator
 from dataclasses import dataclass, field
 from pathlib import Path, PurePosixPath
 
+from kuiper.config.artifact_manifest import artifact_of, listed_files
 from kuiper.files.user_paths import expanded
 from kuiper.results.notes import first_few
 from kuiper.script.work_folder import Layout
@@ -120,6 +121,9 @@ def _may_run_elsewhere(spec: Spec) -> bool:
 def _checkout_of(folder: Path) -> tuple[Path, set[str]]:
     """Return the git checkout that holds a folder, and its tracked files. Without one, return the folder itself."""
     top = next((each for each in (folder, *folder.parents) if (each / ".git").exists()), None)
+    artifact = artifact_of(folder)
+    if artifact and folder.is_relative_to(artifact) and not (top and top.is_relative_to(artifact)):
+        return artifact, set(listed_files(artifact))  # It has the layout of the author's checkout.
     if top is None or (top == Path.home() and top != folder):  # That is a checkout of the user's settings.
         return folder, set()
     command = ["git", "--no-optional-locks", "-C", str(top), "ls-files", "-z", "--recurse-submodules"]
