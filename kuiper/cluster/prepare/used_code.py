@@ -165,8 +165,10 @@ class UsedCode:
             top, _, below = name.partition("/")
             if top == SPEC:
                 beside = relocation.path(self._record.get("beside") or "")
-                if os.path.isdir(beside) and (Path(beside, below).exists() or not is_without_project):
-                    yield below, self._version(name), Path(beside, below)
+                # The spec's folder may have been renamed within a script's checkout.
+                original = Path(relocation.path(os.path.join(self._record.get("beside") or "", below)))
+                if os.path.isdir(beside) and (original.exists() or not is_without_project):
+                    yield below, self._version(name), original
             elif path := located(name, self._record.get("paths", {}).get(name, "")):
                 yield name, self._version(name), path
         for entry in self._outside:  # Generated modules, and those that only a host has, cannot be compared.
