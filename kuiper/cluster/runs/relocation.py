@@ -37,7 +37,7 @@ class Relocation:
         """Compare where a run is with where its records say that it is."""
         run = RunPaths(absolute(run_dir))
         try:
-            origin = origin_of(run.folder, read_json(run.job) or {})
+            origin = origin_of(run.folder, record := read_json(run.job) or {})
         except (KeyError, TypeError):  # The results of a run with a damaged job.json can still be read.
             origin = None
         if origin is None:
@@ -50,7 +50,9 @@ class Relocation:
             new_root = new.parents[len(below) - 1]
             spec = new_root / spec.relative_to(root)
             if spec.parent.is_dir():
-                return cls(((old, new), (root, new_root)), spec.read_text(errors="replace") if spec.is_file() else "")
+                checkout = _moved_checkout(run, root, new_root) if record.get("is_script") else ()
+                text = spec.read_text(errors="replace") if spec.is_file() else ""
+                return cls(((old, new), (root, new_root), *checkout), text)
         return cls(((old, new),))  # Only the log_path has moved.
 
     def path(self, path: str) -> str:
@@ -71,9 +73,19 @@ class Relocation:
             return [self.values(each) for each in value]
         if not isinstance(value, str) or not value.startswith(("/", "~/")):
             return value
-        if re.search(re.escape(value) + r"(?![\w/.-])", self.spec_text) and os.path.exists(expanded(value)):
+        if self._is_named(value):
             return value
         return self.path(value) if value.startswith("/") else self._below_home(value)
+
+    def work(self, work: Mapping[str, Any], folder: Path) -> dict[str, Any]:
+        """Return `job.work` for the new folder of a spec. Its `data` may not exist yet, or lie outside the project."""
+        from kuiper.spec.provision import portable
+
+        data = {name: path if self._is_named(path) else portable(folder / name) for name, path in work["data"].items()}
+        return {**work, "folder": portable(folder), "data": data}
+
+    def _is_named(self, path: str) -> bool:
+        return bool(re.search(re.escape(path) + r"(?![\w/.-])", self.spec_text)) and os.path.exists(expanded(path))
 
     def _below_home(self, path: str) -> str:
         """Translate `~/...`. The home folder may have been another user's, so each one above the project is tried."""
@@ -84,6 +96,13 @@ class Relocation:
             if (new := self.path(old)) != old and os.path.exists(new):
                 return portable(Path(new))
         return path
+
+
+def _moved_checkout(run: RunPaths, old: Path, new: Path) -> list[tuple[Path, Path]]:
+    """Return the old and the new place of a script's checkout, if it has moved together with a folder in it."""
+    top = Path((read_json(run.code) or {}).get("beside") or old)
+    below = old.relative_to(top).parts if top in old.parents else ()
+    return [(top, new.parents[len(below) - 1])] if below and new.parts[-len(below) :] == below else []
 
 
 def origin_of(run_dir: Path, record: Mapping[str, Any]) -> Path | None:
@@ -117,6 +136,8 @@ def relocated_config(run_dir: Path, config: dict[str, Any]) -> dict[str, Any]:
         return config
     job, conf = relocation.values(config["job"]), relocation.values(config["conf"])
     spec = recorded_spec(RunPaths(run_dir))
+    if spec and "work" in job:
+        job["work"] = relocation.work(job["work"], Path(relocation.path(str(spec))).parent)
     first = config["job"].get("first_paths", {"spec": spec and str(spec), "conf": {}})
     changed = {key: value for key, value in config["conf"].items() if conf[key] != value}
     return {**config, "job": job | {"first_paths": first | {"conf": changed | first["conf"]}}, "conf": conf}
