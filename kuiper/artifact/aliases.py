@@ -3,14 +3,17 @@
 from __future__ import annotations
 
 import os
+import re
 from collections.abc import Mapping
 from pathlib import Path, PurePosixPath
 from typing import Any
 
+from kuiper import registry
 from kuiper.agent.inputs import PATH_STARTS
 from kuiper.cluster.paths import ARTIFACT
 from kuiper.config.public_data import NAMES as PUBLIC_DATASETS
 from kuiper.files.user_paths import expanded
+from kuiper.results.seed_references import conf_of_all_seeds
 from kuiper.spec.hostnames import LOCAL
 from kuiper.spec.study import folder_name
 from kuiper.spec.weights import staged_name
@@ -18,6 +21,10 @@ from kuiper.spec.weights import staged_name
 LOGS = "logs"
 INPUTS = "inputs"
 """The folder of the files that were outside the project."""
+_START = r"(?:/(?![/\s]|dev/)|~\w*/|\$HOME\b|\$\{HOME\})"
+_PATH_IN_TEXT = re.compile(
+    rf"""(?<=["']){_START}[^"']+|(?:(?<![^\s=:,\[])|(?<=file://)){_START}(?:\$\{{[^}}]*\}}|\\.|[^\s"',:\]])+"""
+)
 
 
 class Aliases:
@@ -65,6 +72,8 @@ class Aliases:
     def conf(self, config: Mapping[str, Any]) -> dict[str, Any]:
         """Return the job_conf of a resolved configuration, with paths below `ARTIFACT`."""
         conf = config["conf"] | {"ports": None}
+        if registry.is_script(conf):
+            return conf | {"script": self._script(config)}
         if conf["dataset"]["_name_"] in PUBLIC_DATASETS and conf["dataset"].get("root"):
             self._public_roots.add(self.located(conf["dataset"]["root"]))
             conf["dataset"] = conf["dataset"] | {"root": None}
@@ -74,6 +83,35 @@ class Aliases:
         if str((graph := conf.get("topology", {})).get("path")).startswith("../"):
             conf["topology"] = graph | {"path": str(self.located(graph["path"]))}
         return dict(self.resolved(conf))
+
+    def _script(self, config: Mapping[str, Any]) -> dict[str, Any]:
+        """Return the resolved `script`. The seeds of a study share the alias of a path that refers to the seed."""
+        script, seed = config["conf"]["script"], str(config["conf"]["seed"])
+        flags = dict(script["flags"])
+        for name, value in conf_of_all_seeds(config)["script"]["flags"].items():
+            if (alias := self.of_script(value)) != value:
+                flags[name] = alias.replace("${seed}", seed) if isinstance(alias, str) else self.of_script(flags[name])
+        return {**script, "command": self.of_script(script["command"], "command"), "flags": flags}
+
+    def of_script(self, value: Any, key: str = "") -> Any:
+        """Replace the absolute paths in a script's settings, also within words, by paths from the spec's folder."""
+        if isinstance(value, Mapping):
+            return {name: self.of_script(each, str(name)) for name, each in value.items()}
+        if isinstance(value, list):
+            return [self.of_script(each, key) for each in value]
+        if not isinstance(value, str) or key in ("scores", "script.scores"):
+            return value
+        if not key.endswith("command") and _PATH_IN_TEXT.match(value):  # A flag's value is one word, even with spaces.
+            return self._argument(value)
+        return _PATH_IN_TEXT.sub(lambda found: self._argument(found[0]), value)
+
+    def _argument(self, text: str) -> str:
+        """Return the alias of a path in a command. It keeps the name of a program, and the parts with references."""
+        path = self.located(text)
+        if path.parent.name == "bin" and (path.name.startswith("python") or not path.is_relative_to(self.project)):
+            return self._spellings.setdefault(text, path.name)
+        folder, *below = re.split(r"(?=/[^/]*\$\{(?!HOME\}|USER\}))", text, maxsplit=1)
+        return self.path(folder) + "".join(below) + "/" * folder.endswith("/") if folder else text
 
     def resolved(self, value: Any) -> Any:
         """Replace the paths in nested settings by paths below `ARTIFACT`."""

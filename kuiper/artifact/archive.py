@@ -87,14 +87,15 @@ def write_artifact(
         parts.append(specs := Specs(records[key], study, sources))
         files |= {f"{run.folder}/{name}": each for run in specs.runs for name, each in specs.of_run(run).items()}
         files |= _study_files(specs.name, study, specs.runs, aliases)
-        files |= {f"setup/{specs.name}.md": setup(key, aliases.labels).encode()} if setup else {}
+        if setup and not ordered[key][0].is_script:
+            files[f"setup/{specs.name}.md"] = setup(key, aliases.labels).encode()
         sources.older.update(specs.unsubmitted_files())
-    files |= sources.files
+    files = {sources.from_top(name): content for name, content in (files | sources.files).items()}
     digests = {name: artifact_manifest.digest(name, files[name]) for name in sorted(files)}
     files[artifact_manifest.FILE] = encoded(artifact_manifest.FILE, {"files": digests})
     files["ARTIFACT.md" if "README.md" in files else "README.md"] = readme(parts[::-1], started, sources).encode()
     published = [each.name.partition("/")[0] for each in parts]
-    _write(path, "artifact" if parts[1:] else published[0], files)
+    _write(path, "artifact" if parts[1:] else published[0], files, sources)
     found = findings(files, clues_of(runs, aliases))
     own = sorted(name for name in sources.files if not name.startswith(f"{LOGS}/"))
     size, warnings = path.stat().st_size, [*sorted(sources.warnings), *_outdated(started, sources, published)]
@@ -144,14 +145,18 @@ def _study_files(name: str, study: studies.StudyRecord | None, runs: Sequence[Ru
     return files
 
 
-def _write(path: Path, folder: str, files: Files) -> None:
-    """Write the archive atomically. It has no times, owners or modes of the original files."""
+def _write(path: Path, folder: str, files: Files, sources: Sources) -> None:
+    """Write the archive atomically. It has no times, owners or modes of the original files but executable bits."""
+    executables = set(map(sources.from_top, sources.executables))
     temporary = path.with_name(f".{path.name}.{os.getpid()}")
     try:
         with zipfile.ZipFile(temporary, "w") as archive:
+            for name in sorted(set(map(sources.from_top, sources.folders)) - {"."}):
+                archive.mkdir(f"{folder}/{name}", 0o755)
             for name, content in sorted(files.items()):
+                mode = 0o100755 if name in executables else 0o100644
                 entry = zipfile.ZipInfo(f"{folder}/{name}")
-                entry.compress_type, entry.external_attr = zipfile.ZIP_DEFLATED, 0o100644 << 16
+                entry.compress_type, entry.external_attr = zipfile.ZIP_DEFLATED, mode << 16
                 entry.file_size = len(content) if isinstance(content, bytes) else content.stat().st_size
                 original = io.BytesIO(content) if isinstance(content, bytes) else content.open("rb")
                 with original, archive.open(entry, "w") as copy:

@@ -39,6 +39,9 @@ def experiment_of(runs: Sequence[RunRecords], record: StudyRecord | None) -> dic
         conf = laid(conf, {key: known[key, newest.cell[key]]}, groups)
     if any(run.config["job"].get("extended") for run in runs):
         conf |= {key: _shared(runs, key, value) for key, value in some(conf, LENGTHS).items()}
+    for key in ("script.scores", "primary_metric") if newest.is_script else ():  # A later submit may have edited them.
+        if current := _shared(runs, key, None):
+            conf = laid(conf, {key: current}, groups)
     study = _study(written["study"] or {}, record or StudyRecord("", axes, cells={"": newest.cell}), known)
     for key in [key for key in conf if key not in axes and key.partition(".")[0] in axes]:
         if _shared(runs, key, ...) == conf[key]:  # A choice in the grid drops a parameter, unless that was an argument.

@@ -10,7 +10,7 @@ from kuiper.artifact.records import RunRecords
 from kuiper.artifact.sources import Sources
 from kuiper.artifact.specs import Specs
 from kuiper.cluster.files import read_json
-from kuiper.config.artifact_manifest import REMOTE_CODE, allow_options
+from kuiper.config.artifact_manifest import REMOTE_CODE, SCRIPT, allow_options
 from kuiper.config.public_data import NAMES as PUBLIC_DATASETS
 from kuiper.identity.configuration import forked_at
 from kuiper.record.metrics import read_metrics
@@ -18,19 +18,17 @@ from kuiper.record.metrics import read_metrics
 _TEXT = """\
 # {name}
 
-This folder holds the results of {count}, with the spec and the code that were used. Run the commands here.
+This folder holds the results of {count}, with the spec and the code that were used. Run the commands {place}.
 
 ## Tables and figures
 
-These commands read the records in `logs/` and run no code from this folder. `setup/NAME.md` shows the
-conditions that each method had.
+These commands read the records in `logs/` and run no code from this folder.{setup}
 
 {tables}
 
 ## Verify the results
 
-`kuiper run` repeats the start of each run, and compares the model and the scores with the record.
-Leave out `--until-step` to repeat whole runs, or name a single run. Any `submit` command trains new runs.
+{method}
 
 {commands}
 {consent}
@@ -40,10 +38,16 @@ Leave out `--until-step` to repeat whole runs, or name a single run. Any `submit
 
 ## Data
 
-Datasets are not included. A replay compares the digests of the samples that it reads with these:
-
-{data}
+Datasets are not included.{data}
 """
+_REPLAY = """\
+`kuiper run` repeats the start of each run, and compares the model and the scores with the record.
+Leave out `--until-step` to repeat whole runs, or name a single run. Any `submit` command trains new runs."""
+_DIGESTS = " A replay compares the digests of the samples that it reads with these:\n\n"
+_RERUN = """\
+`kuiper submit` runs a script's jobs again. `report` then shows the new runs, so save the table first.
+`--allow script` lets kuiper execute the command in the spec, so read the spec and the files that it runs."""
+_OF_SCRIPT = "A script prints the same numbers if it seeds itself, and has the same versions, threads and hardware."
 _ON_CPU = """\
 Results are bitwise identical with the same versions on the same kind of processor. Elsewhere the replay reports how far
 the scores differ."""
@@ -56,8 +60,13 @@ def readme(parts: Sequence[Specs], runs: Sequence[RunRecords], sources: Sources)
     """Return the README of some jobs or studies, given all their runs."""
     modules = [name for part in parts for spec in part.specs.values() for name in spec.get("allow", ())]
     modules += [prefix for run in runs for prefix in run.config["job"]["allow"]]
-    modules += [REMOTE_CODE] * any(run.conf["model"].get("trust_remote_code", False) for run in runs)
-    allow = allow_options(modules)
+    trained = [run for run in runs if not run.job.is_script]
+    has_scripts = len(trained) < len(runs)
+    modules += [REMOTE_CODE] * any(run.conf["model"].get("trust_remote_code", False) for run in trained)
+    commands = [f"kuiper {command}" for part in parts for command in _commands(part, allow_options(modules))]
+    if executables := sorted(sources.executables & sources.files.keys()):  # Some programs unpack without modes.
+        commands.insert(0, shlex.join(["chmod", "+x", *executables]))
+    promises = [_ON_GPU if any(map(_used_gpu, trained)) else _ON_CPU] * bool(trained) + [_OF_SCRIPT] * has_scripts
     specs = [(read_json(part.runs[0].job.paths.setup) or {}).get("spec", {}) for part in parts]
     required = {each for spec in specs for each in spec.get("requirements") or ()}
     requirements = sorted(each for each in required if not re.search(r"[/@:]|\.txt$", each))  # no URLs or paths
@@ -70,13 +79,17 @@ def readme(parts: Sequence[Specs], runs: Sequence[RunRecords], sources: Sources)
         name=", ".join(part.name for part in parts),
         count="one run" if len(runs) == 1 else f"{len(runs)} runs",
         tables="\n".join(f"    kuiper {command}" for part in parts for command in _reports(part)),
-        commands="\n".join(f"    kuiper {command}{allow}" for part in parts for command in _commands(part)),
-        promise=_ON_GPU if any(map(_used_gpu, runs)) else _ON_CPU,
+        setup=" `setup/NAME.md` shows the\nconditions that each method had." * bool(trained),
+        place="here" if sources.start == "." else f"in `{sources.start}`, where all paths below begin",
+        method="\n\n".join([_REPLAY] * bool(trained) + [_RERUN] * has_scripts),
+        commands="\n".join(f"    {command}" for command in commands),
+        promise="\n".join(promises),
         consent="\n`--allow` lets kuiper run the Python files in this folder, so read them first.\n" * bool(modules),
         environments="\n".join(environments),
-        data="\n".join(sorted(set(filter(None, map(_dataset, runs))))),
+        data=_DIGESTS * bool(trained) + "\n".join(sorted(set(filter(None, map(_dataset, trained))))),
     )
-    return text + "\n".join(["", "A replay needs these files or folders here:", "", *missing, ""]) * bool(missing)
+    needs = f"{'New runs need' if has_scripts else 'A replay needs'} these files or folders here:"
+    return text + "\n".join(["", needs, "", *missing, ""]) * bool(missing)
 
 
 def _reports(part: Specs) -> list[str]:
@@ -86,16 +99,19 @@ def _reports(part: Specs) -> list[str]:
     return [
         f"report {part.name}",
         f"report {part.name} --table{worst}",
-        f"report {part.name} --setup",
+        *([] if part.runs[0].job.is_script else [f"report {part.name} --setup"]),
         f"plot {part.name}{figure}",
     ]
 
 
-def _commands(part: Specs) -> list[str]:
+def _commands(part: Specs, allow: str) -> list[str]:
     specs = [] if part.runs[0].config["job"].get("parent") else sorted(part.specs)  # A spec does not describe a fork.
     sweep = ["-m", *part.sweep] if part.sweep else []
+    submits = [f"submit {shlex.join([spec, *sweep])} --simulate -f" for spec in specs]
+    if part.runs[0].job.is_script:
+        return [submit + allow_options([SCRIPT]) for submit in submits]
     replay = f"run {part.name} --from-step 0 --until-step {max(map(_first_step, part.runs))}"
-    return [replay, *(f"submit {shlex.join([spec, *sweep])} --simulate -f" for spec in specs)]
+    return [command + allow for command in (replay, *submits)]
 
 
 def _first_step(run: RunRecords) -> int:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 import pickle
+import re
 from collections.abc import Collection, Iterator, Mapping
 from pathlib import Path, PurePosixPath
 from typing import Any
@@ -20,7 +21,7 @@ from kuiper.config.compose import dump
 from kuiper.record.metrics import read_metrics
 from kuiper.record.perf import PROTOCOL, load_perf
 from kuiper.results import display_names
-from kuiper.results.caveats import UNCHECKED
+from kuiper.results.caveats import DOUBTFUL_SCORES, UNCHECKED
 from kuiper.results.early_end import is_held
 from kuiper.results.phases import PHASES
 from kuiper.results.preprocessing import PREPROCESSING
@@ -51,6 +52,7 @@ _FIELDS = {
 }
 _DIGITS = dict.fromkeys((*PHASES, "cpu"), 6) | {"time": 3}
 """Further digits of these wall times are noise, which would make up most of the archive."""
+_QUOTED = re.compile(r"""(['"])(?:\\.|(?!\1).)*\1""")
 
 
 def encoded(name: str, content: Mapping[str, Any]) -> bytes:
@@ -68,6 +70,7 @@ class RunRecords:
 
     Attributes:
         conf: its resolved job_conf in the artifact.
+        data: the paths of a script's `data` in the artifact.
         labels: those with which its job or study was last submitted.
     """
 
@@ -75,6 +78,8 @@ class RunRecords:
         self.job, self.config, self._status, self._aliases = job, config, status, aliases
         self.has_started = not is_held(status.early_end)
         self.conf = aliases.conf(config)
+        work = config["job"].get("work", {})
+        self.data: list[str] = [*work.get("data", ()), *map(aliases.path, work.get("other_data", ()))]
         latest = formats.read_json(job.paths.log_path / job.job_name.partition("/")[0] / display_names.FILE)
         self.labels: dict[str, str] = (latest or config["job"].get("settings", {})).get("labels") or {}
 
@@ -120,6 +125,8 @@ class RunRecords:
             some(job, ("recover", "default_checkpoints", "first_placement", "lost_state", "keeps_frozen"))
         )
         kept |= self._seed_references()
+        if "command_line" in job:  # Readers recognize a script by it. Its words have the author's paths and variables.
+            kept["command_line"] = {}
         if self.labels:
             kept["settings"] = {"labels": aliases.labels(self.labels)}
         if weights := job.get("weights"):
@@ -145,14 +152,14 @@ class RunRecords:
         job, status, run_dir = self.job, self._status, str(ARTIFACT / self.folder)
         results = {name: getattr(status, name) for name in ("evaluation", "diverged", "degraded", "early_end")}
         final = {"state": status.state.value, "reason": "", "causes": sorted(map(str, status.causes))}
-        return some(vars(job), _LEDGER) | {
+        return some(vars(job), (*_LEDGER, *["is_script"] * job.is_script)) | {
             "job_name": self.name,
             "cell": self._aliases.labels(job.cell),
             "run_dir": run_dir,
             "first": job.first and self._aliases.numbered("submit", job.first),
             "processes": [{"name": process.name, "host": LOCAL} for process in job.processes],
             "sites": [{"address": {"host": LOCAL, "python": "python"}, "run_dir": run_dir}],
-            "final": final | self._permitted(results) | {"caveats": _caveats(status.caveats)},
+            "final": final | self._permitted(results) | {"caveats": self._caveats(status.caveats)},
         }
 
     def _records(self, folder: Path) -> Iterator[tuple[str, bytes]]:
@@ -163,6 +170,7 @@ class RunRecords:
                     kept["variables"] = some(content["variables"], ("ATEN_CPU_CAPABILITY", "OMP_NUM_THREADS"))
                 yield name, encoded(name, kept)
         if inputs := formats.read_json(folder / "inputs.json"):
+            inputs = {self._aliases.labels(key): each for key, each in inputs.items()}  # A key of `data` is a path.
             digests = {key: {"name": key, "digest": each["digest"], "modified": 0.0} for key, each in inputs.items()}
             yield "inputs.json", encoded("inputs.json", digests)
         if (folder / "metrics.jsonl").exists():
@@ -170,7 +178,7 @@ class RunRecords:
         if (folder / "training_perf").exists():
             perf = load_perf(folder / "training_perf")
             kept = self._permitted(perf) | {"job_name": self.name, "config": self.conf} | self._seed_references()
-            kept |= {"caveats": _caveats(perf["caveats"])} if "caveats" in perf else {}
+            kept |= {"caveats": self._caveats(perf["caveats"])} if "caveats" in perf else {}
             yield "training_perf", pickle.dumps(kept, PROTOCOL)
 
     def _metrics(self, path: Path) -> bytes:
@@ -196,7 +204,10 @@ class RunRecords:
             elif path.is_file() and path.suffix != ".md":  # A model card names the path of its base model.
                 yield name, path
 
-
-def _caveats(caveats: Mapping[str, str]) -> dict[str, str]:
-    """Return the caveats without the one explanation that may quote an exception."""
-    return {label: "a check could not be made" if label == UNCHECKED else text for label, text in caveats.items()}
+    def _caveats(self, caveats: Mapping[str, str]) -> dict[str, str]:
+        """Return the caveats without the exceptions and the lines of output that they quote."""
+        kept = {label: "a check could not be made" if label == UNCHECKED else text for label, text in caveats.items()}
+        if doubts := kept.get(DOUBTFUL_SCORES):
+            patterns = [repr(pattern) for pattern in self.conf["script"]["scores"]]
+            kept[DOUBTFUL_SCORES] = _QUOTED.sub(lambda found: found[0] if found[0] in patterns else "'...'", doubts)
+        return kept

@@ -2,15 +2,17 @@
 
 from __future__ import annotations
 
+import os
 import re
 from collections import Counter
-from collections.abc import Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from pathlib import Path, PurePosixPath
 from typing import Any
 
 from kuiper.agent import inputs
 from kuiper.artifact.aliases import LOGS, Aliases, is_path
 from kuiper.artifact.records import Files, RunRecords, encoded, some
+from kuiper.artifact.scripts import ScriptFiles
 from kuiper.cluster.files import read_json
 from kuiper.cluster.paths import ARTIFACT, code_folder
 from kuiper.cluster.prepare.code import SPEC
@@ -40,6 +42,8 @@ class Sources:
         warnings: for the author.
         older: the files whose text is not today's.
         with_older_code: the number of runs whose code differs from the files beside the spec.
+        start: the spec's folder in the archive. All other names begin there, so those of a script may have `..`.
+        executables, folders: the files that a script may execute, and the folders that it writes to.
     """
 
     def __init__(self, runs: Sequence[RunRecords], aliases: Aliases, checkpoints: bool) -> None:
@@ -51,11 +55,42 @@ class Sources:
         self._of_kuiper = self._differing_in_kuiper()
         self.older: set[str] = set()
         self.with_older_code = 0
+        self.start, self.executables, self.folders = ".", set[str](), set[str]()
 
     def of_run(self, run: RunRecords) -> Files:
         """Add the code and inputs of a run. Return its records, by their names in its folder."""
+        if run.job.is_script:
+            return self._add_project(run, ScriptFiles(run.job, _snapshot(run)))
         self._add_inputs(run)
-        return self._add_code(run, run.files(self._checkpoints))
+        own = self._used[run.job.run_id].own_files()
+        for name, (_, content, _) in list(own.items()):
+            is_absent = any(map(PurePosixPath(name).is_relative_to, self.absent)) or len(content or b"") > SMALL_BYTES
+            if is_absent and not name.endswith(SUFFIXES):
+                self.absent.setdefault(name, "the code")
+                del own[name]
+        return self._add_code(run, own)
+
+    def _add_project(self, run: RunRecords, project: ScriptFiles) -> Files:
+        """Add the files of its project that a script has read, and note what else it needs."""
+        read = self._used[run.job.run_id].own_files()
+        for name in map(project.from_spec, read.keys() & project.private):
+            self.absent[name] = "the script"
+            self.warnings.add(
+                f"{name} is left out, although the runs read it: git did not track it, so it may be secret"
+            )
+        self.start = max(self.start, project.start, key=lambda folder: len(PurePosixPath(folder).parts))
+        self.executables.update(map(project.from_spec, project.executables))
+        self.folders |= project.output_folders()
+        records = self._add_code(run, some(read, project.permitted), project.from_spec)
+        for path, name in self.aliases.paths.items():
+            if path.exists() and name != "." and name not in self.files and name in str(run.conf["script"]):
+                self.absent.setdefault(name, "the command")
+        self.absent |= dict.fromkeys(run.data, "data")
+        return records
+
+    def from_top(self, name: str) -> str:
+        """Return the path of a file from the top of the archive."""
+        return os.path.normpath(f"{self.start}/{name}")
 
     def add_groups(self, run: RunRecords, spec: Mapping[str, Any]) -> None:
         """Add the files of the user's choices that the spec names. Processes never read these."""
@@ -83,31 +118,31 @@ class Sources:
         }
         return {name for name, count in Counter(name for name, _ in versions).items() if count > 1}
 
-    def _add_code(self, run: RunRecords, records: Files) -> Files:
-        """Add the newest version of each file beside the spec, and every version to `logs/.code`."""
+    def _add_code(self, run: RunRecords, own: Mapping[str, Any], from_spec: Callable[[str], str] = str) -> Files:
+        """Add the newest version of each file to the project, and every version to `logs/.code`.
+
+        Args:
+            own: some of `UsedCode.own_files`.
+            from_spec: returns the path from the spec's folder for one of their names.
+        """
+        records = run.files(self._checkpoints)
         used, copy = self._used[run.job.run_id], f"{LOGS}/.code/{_snapshot(run).name}/{SPEC}"
         digests, is_newest = {}, True
-        for name, (digest, content, is_current) in used.own_files().items():
-            is_data = not name.endswith(SUFFIXES)
-            if is_data and (
-                any(map(PurePosixPath(name).is_relative_to, self.absent)) or len(content or b"") > SMALL_BYTES
-            ):
-                self.absent.setdefault(name, "the code")
-                continue
+        for name, (digest, content, is_current) in own.items():
             digests[f"{SPEC}/{name}"] = digest if content is None else file_digest(content)
             if content is None:
                 self.warnings.add(f"{name} is left out, because the version that the runs used is gone")
             else:
                 self.files[f"{copy}/{name}"] = content
-                is_newest &= self.files.setdefault(name, content) == content
+                is_newest &= self.files.setdefault(from_spec(name), content) == content
                 if not is_current:
-                    self.older |= {each for each in (name, f"{copy}/{name}") if self.files[each] == content}
+                    self.older |= {each for each in (from_spec(name), f"{copy}/{name}") if self.files[each] == content}
                 if isinstance(about := records.get(_MODEL), bytes):  # `load_model` compares the model's source files.
                     records[_MODEL] = about.replace(digest[:16].encode(), file_digest(content)[:16].encode())
         of_kuiper = {name: each.digest for name, each in used.versions().items() if name in self._of_kuiper}
         of_kuiper |= some((read_json(run.job.paths.code) or {}).get("files", {}), [_VERSION])
         self.with_older_code += run.has_started and not is_newest
-        beside = str(ARTIFACT if is_newest else ARTIFACT / copy)
+        beside = str(ARTIFACT / (from_spec(".") if is_newest else copy))
         record = {"digest": _snapshot(run).name, "files": of_kuiper | digests, "beside": beside, "paths": {}}
         return records | {
             "code.json": encoded("code.json", record),

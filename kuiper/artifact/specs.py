@@ -26,7 +26,7 @@ from kuiper.spec.reserved import RESERVED_KEYS
 from kuiper.spec.schema import VALUES
 from kuiper.spec.study import folder_name, short_values
 
-_KEYS = "job_name", "mode", "allow", "labels", "study", "job_conf"
+_KEYS = "job_name", "mode", "allow", "data", "labels", "study", "job_conf"
 _GLOBAL = "# @package _global_\n"
 
 
@@ -57,6 +57,7 @@ class Specs:
         """Return the spec files whose settings were edited after the last submit, which may have reused all runs."""
         job = self._newest.job
         times = [path.stat().st_mtime for path in (job.paths.log_path / self.name).glob(display_names.FILE)]
+        times += [job.paths.config.stat().st_mtime] * job.is_script  # A submit with edited scores rewrites it.
         submitted = max(job.created, self.study.submitted if self.study else 0, *times)
         return [name for name in edited_files(job) if (job.project.folder / name).stat().st_mtime > submitted]
 
@@ -76,7 +77,8 @@ class Specs:
         return files
 
     def _written(self, run: RunRecords, settings: Any, folder: str = ".") -> Any:
-        return self._aliases.written(Relocation.of(run.job.run_dir).values(settings), folder)
+        settings = Relocation.of(run.job.run_dir).values(settings)
+        return self._aliases.of_script(settings) if run.job.is_script else self._aliases.written(settings, folder)
 
     def _add_spec(self, run: RunRecords) -> str:
         """Add the newest spec, and return its name. A sweep over files of several folders has one per combination."""
@@ -113,7 +115,8 @@ class Specs:
         lost = [path for path, alias in self._aliases.paths.items() if str(path).count("${") > alias.count("${")]
         if lost or ENVIRONMENT in str(settings):
             what = lost[0] if lost else "oc.env"
-            self._sources.warnings.add(f"{name} lacks the values of {what} in each run, so only a replay repeats them")
+            effect = "it does not repeat them" if self._newest.job.is_script else "only a replay repeats them"
+            self._sources.warnings.add(f"{name} lacks the values of {what} in each run, so {effect}")
 
     def _with_file_names(self, spec: Mapping[str, Any]) -> dict[str, Any]:
         """Move the values of an axis to files such as `optimizer/fast.yml`, if only those give the jobs their names."""
@@ -143,7 +146,7 @@ class Specs:
             data = source.parse(text, name).data
             if "\n# Submitted with\n" in text or "defaults" in data:
                 self._sources.warnings.add(f"{name} lacks its overrides, which runs before 0.7.0 did not record")
-        spec = some(data, _KEYS) | {"mode": run.job.mode}
+        spec = some(data, _KEYS) | {"mode": run.job.mode, "data": run.data}
         if isinstance(spec["job_conf"], dict):  # In the format of Oort's scripts it is a list.
             spec["job_conf"] = _without_site(spec["job_conf"]) | _trackers(run)
         if study := spec.get("study"):

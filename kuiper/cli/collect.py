@@ -146,4 +146,4 @@ def _show_artifact(written: Artifact, path: Path, as_json: bool, quiet: bool) ->
         print(f"{path}: {runs}, {written.files} files, {written.bytes / 1e6:.2f} MB")
         print(f"  your files: {', '.join(written.included)}")
         if written.left_out:
-            print(f"  not included, and needed for a replay: {', '.join(written.left_out)}")
+            print(f"  not included, and needed to repeat the runs: {', '.join(written.left_out)}")
