@@ -74,7 +74,7 @@ def init(
     source: Annotated[
         str | None,
         typer.Option(
-            "--from", metavar="NAME", help="simulation, study, method, defence, or any example or shipped spec."
+            "--from", metavar="NAME", help="simulation, study, method, defence, script, or any example or shipped spec."
         ),
     ] = None,
 ) -> None:
@@ -84,7 +84,8 @@ def init(
 
     With --from simulation, study or method, it runs at once as a simulation. `method` also writes method.py, with a
     client's step and an aggregator, and its spec compares them with FedAvg. `defence` writes an aggregator and a study
-    of it under strong attacks. Other names copy an example, such as moon, or a shipped spec, such as d_psgd.
+    of it under strong attacks. `script` writes train.py, an ordinary program, and a study that runs it unchanged.
+    Other names copy an example, such as moon, or a shipped spec, such as d_psgd.
     Oort's workloads are openimage, speech and stackoverflow. No file is overwritten.
 
     `logs/` is added to .gitignore.
@@ -123,7 +124,7 @@ def init(
         return
     print(path, *copies, sep="\n")
     if source and not quiet:
-        simulate = "" if "\nmode: simulate" in text else " --simulate"
+        simulate = "" if "\nmode: simulate" in text or source == "script" else " --simulate"
         note(f"now `kuiper submit {shlex.quote(str(path))}{simulate} --follow`")
     elif not quiet:
         first = "edit its addresses, then" if local is None else "now"

@@ -13,7 +13,7 @@ from tests.cuda.jobs import assert_like_on_cpu
 from tests.support.jobs import ROOT
 from tests.support.pages import blocks
 
-EXAMPLES = sorted({source.parent.name for source in ROOT.glob("examples/*/*.py")} - {"flora"})  # It needs the extra `pretrained`.
+EXAMPLES = sorted({source.parent.name for source in ROOT.glob("examples/*/*.py")} - {"flora", "script"})  # One needs the extra `pretrained`, and one has no tensors.
 IN_PLACE_OF_STUDY = {
     "method": ["~study", "local_update={_target_: method.client}", "aggregator={_target_: method.clipped_mean}"],
     "defence": ["~study", "num_byzantine=6", "attack={ipm: {eps: 10}}", "aggregator={_target_: defence.clip_to_median, tau: 0.1}"],

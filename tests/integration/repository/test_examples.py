@@ -548,7 +548,8 @@ def test_subgraphs(tmp_path):
     assert job.scores["nodes_mean"] == pytest.approx(np.mean([100 * (z.argmax(1) == y).float().mean().item() for z, y in tests]), abs=1e-3)
 
 
-ELSEWHERE = {"silos": ("tests/integration/data/test_client_dataset.py", "test_the_example_equals_a_plain_loop"),
+ELSEWHERE = {"script": ("tests/integration/cli/test_script_template.py", "test_the_template_gives_the_numbers_of_runs_by_hand"),
+             "silos": ("tests/integration/data/test_client_dataset.py", "test_the_example_equals_a_plain_loop"),
              "flora": ("tests/pretrained/test_flora_example.py", "test_the_example_equals_a_plain_loop"),
              "dispfl": ("tests/laws/algorithms/test_peer_rounds.py", "test_a_published_method_equals_a_plain_loop")}
 
@@ -632,7 +633,7 @@ def test_the_defences_that_we_teach_cover_batch_norm(name, tmp_path):
     assert events(tmp_path / "run", "evaluation")[-1]["top_1"] > 80 and not caveats_in(tmp_path / "run")
 
 
-@pytest.mark.parametrize("name", ["README", *(name for name in NAMES if name != "flora")])  # It needs peft; see tests/pretrained.
+@pytest.mark.parametrize("name", ["README", *(name for name in NAMES if name not in ("flora", "script"))])  # One needs peft (see tests/pretrained), and one has no tensors.
 def test_the_emulated_gpu_gives_the_losses_of_the_cpu(name, tmp_path):
     spec, overrides, unit = shipped(name, tmp_path)
     overrides += [f"{unit}={2 if unit == 'rounds' else 10}", "self_check=false"]
