@@ -178,3 +178,20 @@ def test_the_paths_in_a_command_get_aliases(command):
     pattern = ["{step} /epoch"]
     script = Aliases(Path("/project")).of_script({"command": command, "scores": pattern})
     assert script == {"command": COMMANDS[command] or command, "scores": pattern}
+
+
+STUDIES = {
+    "search": lambda _: {"search": {"space": {"script.flags.lr": {"log": [0.1, 3]}}, "trials": 2}},
+    "commands": lambda home: {"grid": {"script.command": ["python main.py", f"python main.py --lr 2 --out {home}/out"]}},
+    "paths": lambda home: {"grid": {"script.flags.out": [f"{home}/first/out", f"{home}/second/out"]}},
+}
+
+
+@pytest.mark.parametrize("name", STUDIES)
+def test_other_studies_hide_their_paths_and_give_the_same_numbers(name, author, tmp_path, monkeypatch):
+    script = {"scores": ["Round {step} acc {top_1}", "acc {validation_top_1}"]}
+    theirs = curves("submit", write_script_spec("paper", script, study=STUDIES[name](tmp_path / "home-marker")))
+    assert written("paper", tmp_path / "paper.zip")["findings"] == []
+    assert traces(tmp_path / "paper.zip", ["marker", str(tmp_path), tmp_path.name]) == []
+    top = opened(tmp_path / "paper.zip", tmp_path, monkeypatch)
+    assert sorted(follow_readme(top).values()) == sorted(theirs.values())
