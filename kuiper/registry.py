@@ -138,7 +138,7 @@ def unit(conf: Mapping[str, Any]) -> str:
 
 def is_script(conf: Mapping[str, Any]) -> bool:
     """Return True for the resolved job_conf of a script. A training job may have a user's group of that name."""
-    return "script" in conf and "algorithm" not in conf
+    return conf.get("script") is not None and "algorithm" not in conf
 
 
 def is_federated(conf: Mapping[str, Any]) -> bool:
