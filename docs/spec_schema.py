@@ -203,7 +203,7 @@ def _choices(name: str) -> Iterable[tuple[str, Mapping[str, Any]]]:
 
 def _dotted() -> str:
     """Return the pattern of the keys that set one parameter, such as `optimizer.lr`."""
-    return rf"^({'|'.join(sorted({*schema.GROUPS, *inline.GROUPS, 'metrics', 'tracker'}))})\."
+    return rf"^({'|'.join(sorted({*schema.GROUPS, *inline.GROUPS, 'metrics', 'script', 'tracker'}))})\."
 
 
 def _their_keys() -> list[str]:
