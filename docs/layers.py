@@ -32,7 +32,8 @@ TABLE = {
         "results run runtime.process spec",
     ),
     "artifact": Layer(
-        "Anonymous archives of results", "agent cluster config files identity record.metrics record.perf results spec"
+        "Anonymous archives of results",
+        "agent cluster config files identity record.metrics record.perf registry results script.work_folder spec",
     ),
     "display": Layer(
         "Progress in a terminal or notebook",

@@ -138,6 +138,7 @@ def test_the_summary_shows_the_values_that_are_used_if_they_matter(tmp_path, cap
 
 def test_no_template_or_example_has_a_hidden_difference():
     studies = [path for pattern in ("configs/*.yml", "examples/*/*.yml") for path in ROOT.glob(pattern) if "\nstudy:" in path.read_text()]
+    studies.remove(ROOT / "examples/script/script.yml")  # kuiper infers no settings of a script.
     assert studies
     for path in studies:
         configs = [compose(each, True) for each in load(path, ["seed=1"], simulate=True).each()]
