@@ -38,8 +38,8 @@ class DisplayNames:
 
     def words(self, key: str) -> str:
         """Return the label of a key, or else the key in the words of a sentence: `learning rate` for `optimizer.lr`."""
-        if key.startswith(FLAGS):  # Its meaning is the script's.
-            return self._find(key, None) or key.removeprefix(FLAGS)
+        if key.startswith(FLAGS):  # A script's num_workers, for example, need not be a number of nodes.
+            return self._find(key, None) or (_WORDS["lr"] if key == f"{FLAGS}lr" else key.removeprefix(FLAGS))
         group, _, name = key.partition(".")
         name = name.rpartition(".")[2]
         plain = _WORDS.get(name, name) if group in ("optimizer", "algorithm") and name else _WORDS.get(key)
