@@ -4,8 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 
-from kuiper.analysis.clocks import SCRIPT_TIME
-from kuiper.analysis.labels import differing_keys, is_mixed, is_other_data
+from kuiper.analysis.labels import differing_keys, is_other_data
 from kuiper.analysis.runs import Run
 from kuiper.results.notes import Note
 
@@ -27,8 +26,6 @@ def mismatch_notes(runs: Sequence[Run]) -> list[Note]:
             texts[_UNITS] = "Steps share an axis with the rounds that a script prints, which may be of any length."
     if len({run.virtual for run in runs}) > 1:
         texts[_CLOCKS] = "Some clocks are virtual and others wall clocks: their times do not compare."
-    if is_mixed([run.config for run in runs]):
-        texts["script time"] = f"{SCRIPT_TIME.capitalize()}."
     if "mode" in different:
         texts[_MODES] = (
             "Traffic may differ: a simulation counts one message per node, while a real run may count one per process."

@@ -193,6 +193,8 @@ def _note_target(found: PlotInput, given: float | None, *, has_default_metric: b
 def _print_results(
     drawing: Drawing, target: float | None, output: Path, *, with_caption: bool, as_json: bool, quiet: bool
 ) -> None:
+    from kuiper.analysis.clocks import SCRIPT_TIME
+    from kuiper.analysis.labels import is_mixed
     from kuiper.analysis.mismatches import as_caution
     from kuiper.analysis.summary import compare
     from kuiper.display.curve_table import print_table
@@ -204,6 +206,8 @@ def _print_results(
         print_json({"output": path, "configurations": rows, "caption": drawing.caption, "cautions": cautions})
     elif not quiet:
         print_table(rows, final_only=target is None and drawing.listed[0].score.name.endswith(_WITHOUT_TARGET))
+        if is_mixed([curve.config for curve in drawing.listed]):
+            print(SCRIPT_TIME)
         _print_file(output, drawing.caption if with_caption else "")
 
 

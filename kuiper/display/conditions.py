@@ -37,7 +37,7 @@ class ConditionNotices:
         return [f"{'warning' if note.level == WARNING else 'note'}: {note}" for note in notes]
 
     def _read(self, job: Job, is_final: bool) -> None:
-        if job.cell.get("seed") != self._seed or self._was_final.get(job.run_id) == is_final:
+        if job.is_script or job.cell.get("seed") != self._seed or self._was_final.get(job.run_id) == is_final:
             return
         self._was_final[job.run_id], first = is_final, job.processes[0]
         with suppress(KuiperError):  # It has failed early, or its host cannot be reached.

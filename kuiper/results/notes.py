@@ -33,7 +33,6 @@ KINDS = dict.fromkeys(LABELS, Kind(level=WARNING)) | {
     "different data": Kind({CURVES}),
     "different units": Kind({CURVES}),
     "different clocks": Kind({TIME}),
-    "script time": Kind({CURVES}),  # Tables and the figures of reports say it in their captions.
     "different modes": Kind({BYTES}),
     "different environments": Kind(),
     "different code": Kind(),
