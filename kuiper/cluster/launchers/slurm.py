@@ -31,7 +31,6 @@ from kuiper.cluster.launchers.slurm_commands import (
     slurm_name,
 )
 from kuiper.errors import HostError
-from kuiper.kinds import kind_of
 from kuiper.results.wandb_run import KEY as WANDB_KEY
 
 WARNING = 90
@@ -201,6 +200,8 @@ def script(config: Mapping[str, Any], python: str, agent: str, folders: Sequence
     With GPUs, only the workers are tasks, and servers run beside them (see agent/slurm.py): given fewer GPUs than
     tasks, Slurm may put the cores on one node and the GPUs on another. A server in an NCCL group is a task too.
     """
+    from kuiper.kinds import kind_of  # imports YAML, which `list` and `stop` do without
+
     job = config["job"]
     chosen = job["launcher"]["slurm"]
     has_gpus = chosen.get("gpus") and job["mode"] == "cluster"

@@ -102,6 +102,7 @@ def test_each_key_is_said_at_its_line(read: Read) -> None:
         "schedule.ahead 1, schedule.floor 0.0025",
         ": num_workers 100, as many as take part in a round",
         *(f": differs from Kuiper: {line}" for line in (
+            "the scripts in exp_path are not run, nor your changes to them; `job_conf.script` runs a program unchanged",
             "random draws are kuiper's own, and all rounds train; there the last round does not",
             "a client's last incomplete batch is filled from its next pass; there it is dropped",
             "BatchNorm statistics are re-estimated for each evaluation; there they stay in each worker process",
