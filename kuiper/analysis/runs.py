@@ -425,7 +425,7 @@ def _run(
 
 def _printed(evaluations: Sequence[Mapping[str, Any]], events: Sequence[Mapping[str, Any]]) -> dict[int, Scores]:
     """Return a script's scores by round. The primary metric comes from training_perf, which is rewritten later."""
-    steps = [event for event in events if event.get("event") == "step"]
+    steps = [event for event in events if event.get("event") in ("step", "late")]
     return scores_by_round([*steps, *({**each, "event": "evaluation", "step": each["round"]} for each in evaluations)])
 
 
@@ -487,7 +487,8 @@ def read_json(path: Path) -> dict[str, Any]:
 def _evaluations(path: Path, content: dict[str, Any]) -> tuple[Score, list[dict[str, Any]]]:
     """Return the leading score, and the evaluations of `perf` in the order of rounds, scores under their names."""
     score, perf = Score.of(content), scores_by_name(content)
-    range_ = (0.0, 100.0) if score.unit == "%" else NUMBERS
+    is_printed = content.get("gradient_policy") == "script"  # A caveat reports a percentage above 100.
+    range_ = (0.0, 100.0) if score.unit == "%" and not is_printed else NUMBERS
     optional = {"worst", "train_clock", *(() if score.name == "loss" or "format" not in content else ["loss"])}
     for key_of_perf, each in perf.items():
         for key, (low, high) in (RANGES | {score.name: range_, "worst": range_}).items():

@@ -18,8 +18,8 @@ def runs_script(config: Mapping[str, Any]) -> bool:
 
 
 def scores_of(event: Mapping[str, Any]) -> Scores:
-    """Return the scores of a step or an evaluation by name, with NaN for those that were not finite."""
-    if event.get("event") == "step":
+    """Return the scores of an event by name, with NaN for those that were not finite."""
+    if event.get("event") in ("step", "late"):
         event = event.get("logged", {}) | ({TRAINING_LOSS: event["loss"]} if "loss" in event else {})
     return {name: math.nan if value is None else value for name, value in event.items() if name not in _NO_SCORES}
 
@@ -28,7 +28,7 @@ def scores_by_round(events: Iterable[Mapping[str, Any]]) -> dict[int, Scores]:
     """Return all scores of each round, in the order of the rounds."""
     found: dict[int, Scores] = {}
     for event in events:
-        if event.get("event") in ("step", "evaluation"):
+        if event.get("event") in ("step", "late", "evaluation"):
             found.setdefault(event["step"], {}).update(scores_of(event))
     return dict(sorted(found.items()))
 

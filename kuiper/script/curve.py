@@ -84,6 +84,7 @@ class Curve:
 
     Attributes:
         names: those of the scores.
+        score: the primary metric.
         current: the latest round that has begun. Rounds before it get no more scores, as a rule.
         matched: the first line that each pattern has matched.
         early_end: why the run ends, see `kuiper.results.early_end`; None while it goes on.
@@ -94,13 +95,13 @@ class Curve:
         self._patterns = [Pattern(text) for text in conf["script"]["scores"]]
         self._is_numbered = any(STEP in pattern.names for pattern in self._patterns)
         self.names = score_names(conf["script"]["scores"])
-        self._score = primary_score(conf)
+        self.score = primary_score(conf)
         self._series = {name: _Series() for name in (STEP, *self.names)}
         self._positions: dict[str, _Position] = {}
         self._doubts: dict[str, str] = {}
         targets = (conf["stop_at"] or {}).items()
-        self._endings = [Ending(stop_at={name: target}, score=self._score) for name, target in targets]
-        self._endings += [Ending(patience=conf["patience"], score=self._score)] if conf["patience"] else []
+        self._endings = [Ending(stop_at={name: target}, score=self.score) for name, target in targets]
+        self._endings += [Ending(patience=conf["patience"], score=self.score)] if conf["patience"] else []
         self.current = 0
         self.matched: dict[str, str] = {}
         self.early_end: dict[str, Any] | None = None
@@ -155,7 +156,7 @@ class Curve:
             position.counts[name] = position.counts.get(name, 0) + 1
             step, series = position.step if self._is_numbered else position.counts[name], self._series[name]
             if self.early_end and step > self.early_end["step"]:
-                self.is_over |= name == self._score.name
+                self.is_over |= name == self.score.name
             elif step in series.points:  # The first value stays, since scripts repeat their best score at the end.
                 first = series.points[step][0]
                 if first != value and not (math.isnan(first) and math.isnan(value)):
@@ -164,7 +165,7 @@ class Curve:
             else:
                 series.add(step, value, seconds)
                 series.last_line = line
-                self.current = max(self.current, step) if name == self._score.name else self.current
+                self.current = max(self.current, step) if name == self.score.name else self.current
                 if self._endings:
                     self._judge(step, name)
 
@@ -172,7 +173,7 @@ class Curve:
         """Apply each condition to a round once, when it has both the primary metric and the watched one."""
         scores = self.scores_at(step)
         for ending in () if self.early_end else self._endings:
-            needed = {self._score.name, *ending.watched}
+            needed = {self.score.name, *ending.watched}
             if added in needed and needed <= scores.keys():
                 ending.judge(step, scores)
                 if end := ending.early_end():
@@ -196,15 +197,11 @@ class Curve:
     def seconds_at(self, step: int) -> float:
         """Return the time of a round's primary metric, or else of its last line."""
         times = {name: series.points[step][1] for name, series in self._series.items() if step in series.points}
-        return times.get(self._score.name, max(times.values()))
+        return times.get(self.score.name, max(times.values()))
 
-    @property
-    def score(self) -> Score:
-        """The primary metric. It loses its unit if a value is no percentage."""
-        is_outside = any(value < 0 or value > 100 for value in self._values(self._score.name))
-        return (
-            Score(self._score.name, self._score.label, "", self._score.lower_is_better) if is_outside else self._score
-        )
+    def rounds_with(self, name: str) -> list[int]:
+        """Return the rounds that have a score, in the order of their lines."""
+        return list(self._series[name].points)
 
     def _values(self, name: str) -> list[float]:
         points = self._series[name].points.values() if name in self._series else ()

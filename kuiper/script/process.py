@@ -21,6 +21,7 @@ from kuiper.script import command, provenance
 from kuiper.script.failure import ScriptFailed, last_lines, script_failure
 from kuiper.script.record import KeptLines, ScoreRecord
 from kuiper.script.running import RunningScript
+from kuiper.script.shared_data import SharedData
 from kuiper.script.sources import FILES, OUTPUT, LineSplitter, WrittenFiles
 from kuiper.script.work_folder import WorkFolder
 
@@ -47,6 +48,7 @@ class _Scoring:
     def __init__(self, folder: Path, config: Mapping[str, Any], start: Path) -> None:
         self.record, self._kept = ScoreRecord(folder, config), KeptLines(folder)
         self._output, self._files = LineSplitter(), WrittenFiles(start, config["conf"]["script"]["files"])
+        self._data = SharedData(config["job"]["work"]["data"])
         self._trackers = _start_trackers(folder, {**config, "score": self.record.curve.score.as_dict()})
         _beat()
 
@@ -59,6 +61,7 @@ class _Scoring:
         if not self.record.curve.matched:
             self.record.state["last_line"] = "".join(last_lines(script.tail, 1))
         self.record.update()
+        self._data.update()
 
     def finish(self, script: RunningScript, is_whole: bool) -> None:
         """Read the rest. A last line without an end counts only if the script was not cut off while it wrote."""
@@ -69,7 +72,7 @@ class _Scoring:
 
     def close(self, has_succeeded: bool, caveats: Mapping[str, str]) -> None:
         self._kept.close()
-        self.record.close(has_succeeded, caveats)
+        self.record.close(has_succeeded, {**caveats, **self._data.caveats()})
         if self._trackers:
             self._trackers.close(failed=not has_succeeded)
 

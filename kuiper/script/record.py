@@ -39,7 +39,8 @@ class ScoreRecord:
 
     metrics.jsonl only grows, and its rounds never decrease, since trackers read it meanwhile. An evaluation is written
     as soon as its primary metric is known, and once more if its round gets further scores. The step event comes last,
-    and tells the trackers that the round is complete.
+    and tells the trackers that the round is complete. A score that arrives after it, as from a buffered file, gets an
+    event of the kind `late`.
 
     Attributes:
         state: the content of script.json, which `status` shows.
@@ -56,6 +57,7 @@ class ScoreRecord:
         self.state["began"] = time.time()
         self._written: dict[str, Any] = {}
         self._next_step = 0
+        self._newest: dict[str, int] = {}  # the last round of each score at the previous update
         self._evaluated: tuple[int, int] = (-1, 0)  # the last round, and the number of its scores
         self._digest = 0
         self._diverged: int | None = None
@@ -84,6 +86,7 @@ class ScoreRecord:
         self._metrics.close()
 
     def _write_events(self, is_last: bool) -> None:
+        self._write_late_scores()
         curve, score = self.curve, self.curve.score
         for step in curve.rounds(max(self._next_step - 1, 0)):
             if step > curve.current and not is_last:
@@ -92,7 +95,7 @@ class ScoreRecord:
             if score.name in scores and (step, len(scores)) > self._evaluated:
                 if step > self._evaluated[0]:
                     self._digest = zlib.crc32(repr((step, scores[score.name])).encode(), self._digest)
-                if self._diverged is None and not math.isfinite(scores.get("loss", 0.0)):
+                if self._diverged is None and not math.isfinite(scores[score.name] + scores.get("loss", 0.0)):
                     self._diverged = step
                 marks: dict[str, Any] = {} if self._diverged is None else {"diverged": self._diverged}
                 marks |= {"digest": f"{CURVE_DIGEST}{self._digest:08x}", "score": score.as_dict()}
@@ -107,6 +110,14 @@ class ScoreRecord:
                 logged = {"logged": others} if others and score.name not in scores else {}
                 loss = {"loss": scores[TRAINING_LOSS]} if TRAINING_LOSS in scores else {}
                 self._metrics.event("step", time=self.state["began"] + clock, step=step, clock=clock, **loss, **logged)
+
+    def _write_late_scores(self) -> None:
+        for name in self.curve.names:
+            rounds = self.curve.rounds_with(name)
+            for step in (step for step in rounds if self._newest.get(name, -1) < step < self._next_step):
+                self._metrics.event("late", step=step, logged={name: self.curve.scores_at(step)[name]})
+                self._is_perf_stale = True
+            self._newest[name] = max(rounds, default=-1)
 
     def _write_caveats(self, found: dict[str, str]) -> None:
         if found != self._caveats:
@@ -181,4 +192,5 @@ def read_again(
     for block in lines.splitlines():
         seconds, source, text = json.loads(block)
         record.curve.read(text, seconds, source)
-    record.close(True, {label: text for label, text in earlier.items() if label == caveats.PROCESSES_LEFT})
+    of_scores = (caveats.NO_SCORES, caveats.DOUBTFUL_SCORES, caveats.THINNED)
+    record.close(True, {label: text for label, text in earlier.items() if label not in of_scores})

@@ -62,7 +62,9 @@ class InputFiles:
             recorded = self._recorded(job, process)
             for key, source in named.items():
                 now = self._now(address, source) or Fingerprint(name=key, digest=UNKNOWN, modified=0.0)
-                if how := UNCHECKED if recorded is None else _difference(recorded.get(key), now, job.created):
+                # A script that ran without an entry of `data` may have done something else in its place.
+                is_unknown = recorded is None or (job.is_script and key not in recorded)
+                if how := UNCHECKED if is_unknown else _difference((recorded or {}).get(key), now, job.created):
                     found[now["name"] + ("" if address.host == LOCAL else f" on {address.host}")] = how
 
         if named or self._sources:

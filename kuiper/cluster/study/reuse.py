@@ -32,6 +32,7 @@ from kuiper.errors import HostError
 from kuiper.identity.code_digest import NOT_THE_USERS
 from kuiper.identity.configuration import differing, placement
 from kuiper.identity.environment import drift, environment
+from kuiper.results.caveats import DATA_REWRITTEN
 from kuiper.results.corrections import MEASURED_WORK
 from kuiper.results.corrections.work_rule import WORK_RULE
 
@@ -101,9 +102,11 @@ class _Judge:
         )
 
     def _flaw(self, job: WantedJob, run: Job) -> Finding | None:
-        """Return AGAIN for a run that is degraded, or that a later release has corrected."""
+        """Return AGAIN for a run that is degraded, whose data was rewritten, or that a later release has corrected."""
         if self._index.status(run).degraded:
             return Finding(job.spec, Need.AGAIN, run, degraded=True)
+        if DATA_REWRITTEN in self._index.status(run).caveats:
+            return Finding(job.spec, Need.AGAIN, run, inputs={"data": CHANGED})
         for fault in sorted(
             self._index.faults(run), key=lambda each: (not each.correction.is_marked, not each.is_certain)
         ):

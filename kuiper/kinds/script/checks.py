@@ -89,7 +89,7 @@ def criterion_problems(spec: Spec, configs: Sequence[Mapping[str, Any]]) -> Iter
             reason, remedy = "and stop_at has no target", f"write `stop_at: {{{primary.name}: VALUE}}`"
         elif by == BYTES_TO_TARGET or by not in (*names, TIME_TO_TARGET):
             reason, remedy = "which no pattern reads", f"add a pattern with {{{by}}} to script.scores"
-            if by.startswith(VALIDATION) and by.removeprefix(VALIDATION) in names:
+            if not search and by.startswith(VALIDATION) and by.removeprefix(VALIDATION) in names:
                 remedy += f"; `by: {by.removeprefix(VALIDATION)}` would choose on the test set"
         elif by != TIME_TO_TARGET and lower is None and not has_direction(by):
             reason, remedy = "whose direction is not stated", f"write `by: {{{by}: min}}`, or `max`"

@@ -186,9 +186,12 @@ def _remedy(project: ScriptProject, spec_folder: Path) -> str:
         by_files = sum(sizes.values()) <= MAX_BYTES
         weights = Counter[str]()
         for name, size in sizes.items():
-            weights[_entry_of(name, project, spec_folder)] += 1 if by_files else size
-        largest = weights.most_common(1)[0][0]
-        inside = [name for name in sizes if _entry_of(name, project, spec_folder) == largest]
+            weights.update(dict.fromkeys(_entries_of(name, project, spec_folder), 1 if by_files else size))
+        # The deepest folder with most of the weight, since a script may write to the folders beside it.
+        most = 0.9 * max(weights.values())
+        heavy = [entry for entry in weights if weights[entry] >= most]
+        largest = max(heavy, key=lambda entry: (entry.count("/"), weights[entry]))
+        inside = [name for name in sizes if f"{name}/".startswith(f"{largest}/")]
         amount = f"{len(inside):,} files" if by_files else f"{weights[largest] / 2**20:,.0f} MiB"
         entries.append((os.path.relpath(project.root / largest, spec_folder), amount))
         for name in inside:
@@ -198,12 +201,9 @@ def _remedy(project: ScriptProject, spec_folder: Path) -> str:
     return f"{named}: add `data: [{line}]` to share instead of copying, or move what the script does not need"
 
 
-def _entry_of(name: str, project: ScriptProject, spec_folder: Path) -> str:
-    """Return the highest folder of a file that does not also hold the spec, or else the file itself."""
-    path = Path(name)
-    return str(
-        next(each for each in (*path.parents[::-1], path) if not spec_folder.is_relative_to(project.root / each))
-    )
+def _entries_of(name: str, project: ScriptProject, spec_folder: Path) -> list[str]:
+    """Return the folders of a file that do not also hold the spec, or else the file itself."""
+    return [str(each) for each in Path(name).parents if not spec_folder.is_relative_to(project.root / each)] or [name]
 
 
 def _words(text: str) -> set[str]:

@@ -137,6 +137,17 @@ def test_nan_and_early_ends_are_marked() -> None:
     assert all("ended early at round 4" in text and "None" not in text for text in texts)
 
 
+def test_a_primary_metric_that_is_nan_is_a_divergence_everywhere() -> None:
+    summary = submit("grid", {"grid": {"script.flags.nan": [3]}}, scores=["Round {step} train {training_loss}"])
+    assert "diverged" in summary and "diverged" in output("report", "grid", "--table")
+
+
+def test_one_accuracy_above_100_leaves_the_study_readable() -> None:
+    submit("grid", {"grid": {"script.flags.shift": [0, 50]}})
+    with pytest.warns(CaveatWarning, match="exceeds 100"):
+        assert means(kuiper.table(kuiper.load("grid"))) == {"0": accuracy(0.1, 1), "50": accuracy(0.1, 1) + 50}
+
+
 def test_a_script_without_scores_is_reported_as_not_evaluated() -> None:
     submit("silent", scores=["nothing {reward}"])
     with pytest.warns(CaveatWarning, match="No scores"):

@@ -9,6 +9,7 @@ import pytest
 
 from kuiper.record.metrics import read_metrics
 from kuiper.record.perf import load_perf, scores_by_name
+from kuiper.results.script_scores import scores_by_round
 from kuiper.script import curve as curves
 from kuiper.script.curve import Curve
 from kuiper.script.patterns import score_names
@@ -128,6 +129,19 @@ def test_the_record_is_the_same_whenever_it_is_updated(tmp_path, seed):
     last = {each["step"]: each for each in events if each["event"] == "evaluation"}
     for found in (last, scores_by_name(load_perf(tmp_path / "training_perf"))):
         assert {step: (each["top_1"], each["loss"], each["clock"]) for step, each in found.items()} == expected
+
+
+@pytest.mark.parametrize("numbered", [False, True])
+def test_scores_that_arrive_after_their_rounds_are_recorded(tmp_path, numbered):
+    job = {"job_name": "a", "run_id": "b", "command_line": {"shown": "python main.py"}}
+    record = ScoreRecord(tmp_path, {"job": job, "conf": conf_of(["Round {step}"] * numbered + ["acc {top_1}", "val {validation_top_1}"])})
+    for source, name, rounds in (("output", "acc", (1, 2, 3, 4)), ("a.log", "val", (1, 2))):
+        for step in rounds:
+            record.curve.read(f"Round {step}\n{name} {step}0\n", 0.0, source)
+            record.update()
+    record.close(True, {})
+    expected = {step: {"top_1": 10 * step} | ({"validation_top_1": 10 * step} if step < 3 else {}) for step in (1, 2, 3, 4)}
+    assert scores_by_round(read_metrics(tmp_path / "metrics.jsonl")) == expected
 
 
 def test_a_file_is_read_once_whether_it_grows_or_is_written_again(tmp_path):

@@ -163,15 +163,15 @@ def test_check_prints_the_command_and_warns_of_a_constant_gpu(tmp_path, capsys, 
 
 
 def test_a_project_that_is_too_large_is_refused_with_a_data_line_that_works(tmp_path):
-    write_files(tmp_path, {f"images/{index}.png": "" for index in range(projects.MAX_FILES)})
+    write_files(tmp_path, {f"data/images/{index % 2}/{index}.png": "" for index in range(projects.MAX_FILES)} | {"data/splits/a": ""})
     with open(tmp_path / "big file.npz", "wb") as file:
         file.truncate(projects.MAX_BYTES + 1)
     spec = project(tmp_path)
     [problem] = problems_of(spec)
     line = problem.remedy.split("`")[1]
-    assert line == "data: ['big file.npz', images]"
+    assert line == "data: ['big file.npz', data/images]"
     spec.write_text(f"{line}\n{spec.read_text()}")
-    assert set(projects.project_of(load(spec)).sizes) == {"main.py", "conf.yml"}
+    assert set(projects.project_of(load(spec)).sizes) == {"main.py", "conf.yml", "data/splits/a"}
 
 
 @needs_git
