@@ -125,6 +125,21 @@ def fork_notes(runs: Iterable[Run]) -> list[Note]:
     return [Note("fork", text, (run.folder for run in forks))] if forks else []
 
 
+def length_notes(runs: Iterable[Run]) -> list[Note]:
+    """Return a sentence that names the scripts which have succeeded after fewer rounds than another of their seeds."""
+    whole = [run for run in runs if run.is_script and run.state == "SUCCEEDED" and run.rounds and not run.early_end]
+    short = {
+        run.folder: f"{run.config['job']['job_name']} at round {run.rounds[-1]} of {last}"
+        for seeds in by_configuration(whole)
+        for last in [max(run.rounds[-1] for run in seeds)]
+        for run in seeds
+        if run.rounds[-1] < last
+    }
+    fact = f"Some scripts ended before their other seeds: {first_few(list(short.values()))}."
+    advice = "See their `logs`; a shell script hides a failure unless it has `set -eo pipefail`."
+    return [Note("different rounds", fact, short, advice=advice)] if short else []
+
+
 def compression_notes(runs: Iterable[Run]) -> list[Note]:
     """Return a sentence that names the compressors that took no time on a virtual clock, if there are any."""
     confs = {run.folder: with_defaults(run.config["conf"]) for run in runs}

@@ -9,7 +9,14 @@ from kuiper.analysis.budget import overshoot_notes
 from kuiper.analysis.clocks import TIMES, disturbance_notes, one_pass_notes
 from kuiper.analysis.environments import environment_notes, fallback_notes
 from kuiper.analysis.fairness import Measured, condition_notes
-from kuiper.analysis.groups import caveat_notes, code_notes, compression_notes, difference_notes, fork_notes
+from kuiper.analysis.groups import (
+    caveat_notes,
+    code_notes,
+    compression_notes,
+    difference_notes,
+    fork_notes,
+    length_notes,
+)
 from kuiper.analysis.history import earlier_notes, edit_notes
 from kuiper.analysis.inputs import input_notes
 from kuiper.analysis.measures import SECONDS
@@ -37,6 +44,7 @@ FINDERS: tuple[Finder, ...] = (
     code_notes,
     input_notes,
     fork_notes,
+    length_notes,
     _of_training(compression_notes),
     _of_training(difference_notes),
     lambda runs: condition_notes([Measured(run.folder, run.config, run.conditions, run.inferred) for run in runs]),

@@ -81,7 +81,7 @@ def settings(config: Mapping[str, Any]) -> dict[str, Any]:
             if choice := value.get("_name_", value.get("_target_")):  # `metrics` and `stop_at` have none
                 conf[key] = choice
             conf |= {f"{key}.{name}": each for name, each in value.items() if not name.startswith("_")}
-        elif key != "script":  # `comparable` gives a training job this key too.
+        else:
             conf[key] = value
     processes = {f"processes.{one['name']}": f"{one['host']} {one['device']}" for one in config["processes"]}
     return {**conf, **job, **processes}

@@ -150,7 +150,8 @@ def own_groups(conf: Mapping[str, Any]) -> list[str]:
 def comparable(conf: Mapping[str, Any]) -> dict[str, Any]:
     """Return a resolved `conf` in a form that is equal for equal settings, whichever release composed it."""
     missing = {key: default for key, default in added_values().items() if key not in conf}
-    return {key: _comparable_choice(key, as_stored(value)) for key, value in conf.items()} | missing
+    found = {key: _comparable_choice(key, as_stored(value)) for key, value in conf.items()} | missing
+    return {key: value for key, value in found.items() if key != "script" or value}  # It is no setting of training.
 
 
 def _is_group_file(value: Any) -> bool:

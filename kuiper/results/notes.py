@@ -40,6 +40,7 @@ KINDS = dict.fromkeys(LABELS, Kind(level=WARNING)) | {
     "hidden difference": Kind(level=WARNING),
     "unequal defaults": Kind(level=WARNING),
     "different samples": Kind(level=WARNING),
+    "different rounds": Kind(level=WARNING),
     "different work": Kind({SCORE, TIME}),
     "different optimizers": Kind({SCORE}),
     "unmeasured optimizer": Kind({SCORE}),

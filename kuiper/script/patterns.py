@@ -12,6 +12,7 @@ FIELD = re.compile(r"\{([A-Za-z_]\w*)\s*(?:([*+-])\s*(\d+\.?\d*))?\}")
 _DIGITS = r"(?:\d++\.?\d*+|\.\d++)(?:[eE][-+]?\d+)?"
 # A number is neither the end of a word or of another number, nor the beginning of one.
 _NUMBER = rf"(?:(?<![\w-])[-+])?(?:(?<![\d.]){_DIGITS}(?!\.?\d)|\b(?i:nan|inf)\b)"
+_GROUPED = r"(?<![\d.])-?[1-9]\d{0,2}(?:,\d{3})+(?:\.\d+)?(?!\d)"  # 1,020.5
 _WRAPPER = r"(?:(?:tensor|np\.float\d+)\()?"
 
 
@@ -79,7 +80,8 @@ def _compile(piece: str, is_first: bool) -> re.Pattern[str]:
     position = 0
     for field in FIELD.finditer(piece):
         parts += map(re.escape, piece[position : field.start()].split())
-        parts.append(f"{_WRAPPER}({_NUMBER})")
+        is_beside_comma = piece[: field.start()].endswith(",") or piece[field.end() :].startswith(",{")
+        parts.append(f"{_WRAPPER}({_NUMBER})" if is_beside_comma else f"{_WRAPPER}({_GROUPED}|{_NUMBER})")
         position = field.end()
     expression = r"\s*".join([*parts, *map(re.escape, piece[position:].split())])
     begins_with_word = is_first and re.match(r"\s*\w", piece)
@@ -87,7 +89,7 @@ def _compile(piece: str, is_first: bool) -> re.Pattern[str]:
 
 
 def _convert(text: str, conversion: tuple[str, float]) -> float:
-    value, (operator, operand) = float(text), conversion
+    value, (operator, operand) = float(text.replace(",", "")), conversion
     if not operator:
         return value
     converted = value * operand if operator == "*" else value + operand if operator == "+" else value - operand

@@ -12,6 +12,7 @@ import stat
 import zlib
 from collections.abc import Iterator, Mapping, Sequence
 from contextlib import suppress
+from itertools import count
 from pathlib import Path
 from typing import TypedDict
 
@@ -76,8 +77,8 @@ class WorkFolder:
         for earlier in self._top.parent.glob(f".{WORK}-*"):
             if earlier != claim:
                 shutil.rmtree(earlier, ignore_errors=True)
-        if self._top.exists():
-            shutil.rmtree(self._top)
+        if self._top.exists():  # An earlier attempt's files may be the script's own checkpoints.
+            self._top.rename(next(path for n in count(1) if not (path := Path(f"{self._top}.{n}")).exists()))
         names = self.layout["files"]
         for folder in {self.layout["start"], *self.layout["folders"], *map(os.path.dirname, names)}:
             (self.root / folder).mkdir(parents=True, exist_ok=True)

@@ -263,7 +263,10 @@ def report_changes(job: Job, allow: list[str], progress: Progress) -> None:
         count = sum(not name.startswith(f"{WEIGHTS}/") for name in changes(old, now)) if old else 0
         if count:
             files = "file" if count == 1 else "files"
+            verb = (
+                "`kuiper submit` runs" if job.is_script else f"`kuiper fork {job.run_id}` continues from a checkpoint"
+            )
             progress(
                 f"{count} {files} of the code here changed since {job.run_id}: this run uses the code of that time; "
-                f"`kuiper fork {job.run_id}` continues from a checkpoint with the new code"
+                f"{verb} with the new code"
             )

@@ -215,7 +215,7 @@ def _reasons(job: Job, spec: Spec, config: Mapping[str, Any]) -> list[str]:
     if keys := differing(stored, config):
         return keys
     labels = {"mode": "mode", "tolerate": "on_failure.tolerate", "retry": "on_failure.retry", "parent": "its parent"}
-    labels[WORK_RULE] = MEASURED_WORK.subject
+    labels |= {WORK_RULE: MEASURED_WORK.subject, "variables": "a variable of script.command"}
     if keys := [label for key, label in labels.items() if stored["job"].get(key) != config["job"].get(key)]:
         return keys
     if placement(stored) != placement(config):

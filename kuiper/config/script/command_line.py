@@ -5,9 +5,12 @@ Its words are templates for `string.Template`, since environment variables get t
 
 from __future__ import annotations
 
+import hashlib
+import os
 import re
 import shlex
-from collections.abc import Iterator, Mapping
+from collections.abc import Collection, Iterator, Mapping
+from string import Template
 from typing import Any, TypedDict
 
 from kuiper.config.script.references import FLAGS, REFERENCE, References, as_text
@@ -69,6 +72,15 @@ def command_line(command: str, flags: Mapping[str, Any], references: References)
             words += _flag_words(name, value)
     shown = [*(f"{name}={_shown(value)}" for name, value in variables.items()), *map(_shown, words)]
     return {"variables": variables, "words": words, "shown": " ".join(shown)}
+
+
+def variable_digests(line: CommandLine, environment: Mapping[str, str], secrets: Collection[str]) -> dict[str, str]:
+    """Return a digest of each variable of a command that the user has set, so that another value is another job."""
+    names = {
+        name for word in (*line["words"], *line["variables"].values()) for name in Template(word).get_identifiers()
+    }
+    names = (names & environment.keys()) - {"HOME", "USER", "PWD", *RANK_VARIABLES, *secrets}
+    return {name: hashlib.sha256(os.fsencode(environment[name])).hexdigest()[:8] for name in sorted(names)}
 
 
 def _split(command: str, references: References) -> list[str]:

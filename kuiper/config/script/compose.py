@@ -19,7 +19,7 @@ from kuiper._base.score.names import (
     read_target,
 )
 from kuiper.config import trackers
-from kuiper.config.script.command_line import command_line
+from kuiper.config.script.command_line import command_line, variable_digests
 from kuiper.config.script.references import FLAGS, References
 from kuiper.errors import SpecError
 from kuiper.results.seed_references import PLACEHOLDER, SEED_REFERENCES, find_references
@@ -217,12 +217,18 @@ def _resolve(made: ScriptComposition, script: Mapping[str, Any]) -> None:
         made.job["command_line"] = command_line(
             script["command"], made.conf["script"]["flags"], references(made.conf["seed"])
         )
+        if digests := variable_digests(made.job["command_line"], os.environ, made.spec.secrets):
+            made.job["variables"] = digests
     if found := dict(find_references({"script": resolved(PLACEHOLDER)}, made.conf["seed"])):
         made.job[SEED_REFERENCES] = found
     for pattern in made.conf["script"]["files"]:
         if pattern.startswith(("/", "~")):
             message = f"has {pattern!r}, which all jobs would share"
             made.report("script.files", message, "let the script write below its folder, and give that relative path")
+        for entry in data_entries(made.spec)[0]:
+            if f"{os.path.normpath(pattern)}/".startswith(f"{os.path.normpath(entry)}/"):
+                message = f"has {pattern!r}, and all jobs share {entry}, so each would read the others' scores"
+                made.report("script.files", message, f"remove {entry} from `data`; if it is large, move its old files")
 
 
 def _check_scores(made: ScriptComposition) -> None:

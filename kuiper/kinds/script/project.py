@@ -96,7 +96,9 @@ def project_of(spec: Spec) -> ScriptProject:
     if project.is_too_large:
         message = f"runs in a copy of {folder}, which {_excess(project)}"
         raise InvalidSpec([Problem(spec.location("job_conf"), "job_conf.script", message, _remedy(project, folder))])
-    project.private = sorted(project.sizes.keys() - tracked - set(project.named_by(spec)))
+    public = {os.path.realpath(project.root / name) for name in tracked}  # also where a link leads to them
+    untracked = {name for name in project.sizes if os.path.realpath(project.root / name) not in public}
+    project.private = sorted(untracked - set(project.named_by(spec)))
     if _may_run_elsewhere(spec):
         for name in project.private:
             del project.sizes[name]

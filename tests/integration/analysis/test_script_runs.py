@@ -14,7 +14,7 @@ import kuiper
 from kuiper.errors import UsageError
 from kuiper.results.caveats import CaveatWarning
 from tests.support.jobs import manager
-from tests.support.scored_scripts import LR, accuracy, output, submit
+from tests.support.scored_scripts import LR, SOURCE, accuracy, output, submit
 
 OF_TRAINING = re.compile(r"simulat|virtual|algorithm|dataset|(?<!cpu_kind\.)\bmodel|workers|nodes|traffic|data moved|bytes|eval_interval")
 GRID = {"grid": {LR: [0.1, 0.2], "seed": [1, 2]}}
@@ -140,6 +140,12 @@ def test_nan_and_early_ends_are_marked() -> None:
 def test_a_primary_metric_that_is_nan_is_a_divergence_everywhere() -> None:
     summary = submit("grid", {"grid": {"script.flags.nan": [3]}}, scores=["Round {step} train {training_loss}"])
     assert "diverged" in summary and "diverged" in output("report", "grid", "--table")
+
+
+def test_a_seed_whose_failure_a_pipe_hides_is_named() -> None:
+    source = SOURCE.replace("    if r % 2 == 0:", "    if a.seed == 2 and r == 3:\n        break\n    if r % 2 == 0:")
+    texts = [submit("grid", {"grid": {"seed": [1, 2, 3]}}, source=source), output("report", "grid", "--table"), output("plot", "grid")]
+    assert all("before their other seeds: grid/seed=2 at round 2 of 6." in text for text in texts)
 
 
 def test_one_accuracy_above_100_leaves_the_study_readable() -> None:

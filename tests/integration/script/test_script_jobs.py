@@ -196,6 +196,7 @@ def test_a_failure_shows_the_end_of_the_output_and_resume_begins_in_a_fresh_fold
     assert "reading the split" in output("status", "job") and curve(status()) == {1: 25}
     (tmp_path / "later").touch()
     assert "SUCCEEDED" in output("resume", "job", "--follow")
+    assert Path(status()["run_dir"], "work.1/project/left.txt").exists()
     assert "SUCCEEDED" in output("retry", "job", "--follow")
     for command in (["fork", "job"], ["run", "job", "--from-step", "0"], ["check", tmp_path / "conf.yml", "--build"]):
         assert "runs a script" in output(*command, code=2)
@@ -242,6 +243,14 @@ def test_run_prints_the_output(tmp_path):
 def test_two_jobs_that_download_the_same_file_get_the_data_line(tmp_path):
     source = "import os\nos.makedirs('cache/raw')\nopen('cache/raw/set.bin', 'wb').write(bytes(2 << 20))\n" + TRAIN
     assert "`data: [cache]`" in output("submit", project(tmp_path, source, SEEDED, study=PAIR), "--follow")
+
+
+def test_another_value_of_a_variable_is_another_job(tmp_path, monkeypatch):
+    spec = project(tmp_path, script={"command": "python main.py --lr $RATE"}, study={"grid": {"seed": [1]}})
+    for rate, runs in (("0.1", 1), ("0.2", 2), ("0.1", 2)):
+        monkeypatch.setenv("RATE", rate)
+        [job] = submitted(spec)
+        assert curve(job) == by_hand(tmp_path, "--lr", rate) and len(run_ids(tmp_path)) == runs
 
 
 def test_a_new_entry_of_data_takes_effect(tmp_path):

@@ -171,8 +171,8 @@ def codes(*names: str | Path) -> list[str]:
     return [note.code for note in notes_on(kuiper.load(*names), {*NUMBERS, CURVES})]
 
 
-# The notes on budgets depend on `at`, see test_time_to_accuracy.py.
-@pytest.mark.parametrize("code", [code for code in KINDS if code not in ("other", "unequal times", "sparse evaluations")])
+# The notes on budgets depend on `at`, see test_time_to_accuracy.py. Only scripts have different rounds, see test_script_runs.py.
+@pytest.mark.parametrize("code", [code for code in KINDS if code not in ("other", "unequal times", "sparse evaluations", "different rounds")])
 def test_every_output_has_the_notes_on_what_it_shows(code: str, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture) -> None:
     def command(*words: str) -> Any:
         assert called(monkeypatch, *words, *names) == 0, capsys.readouterr().err

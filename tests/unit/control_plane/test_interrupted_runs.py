@@ -15,7 +15,7 @@ from kuiper.display import cells
 
 def test_a_job_without_a_checkpoint_begins_again_after_hours_of_loading() -> None:
     server = ProcessStatus("ps", "localhost", State.STOPPED, step=10, started=0.0, last_active=7200.0)
-    assert _begins_again(JobStatus(State.STOPPED, "", (server,)), False, {"job": {"default_checkpoints": 30}})
+    assert _begins_again(JobStatus(State.STOPPED, "", (server,)), False, {"job": {"default_checkpoints": 30}, "conf": {}})
 
 
 def test_the_score_of_a_running_job_of_a_study_names_its_step(tmp_path: Path) -> None:

@@ -144,6 +144,14 @@ def test_scores_that_arrive_after_their_rounds_are_recorded(tmp_path, numbered):
     assert scores_by_round(read_metrics(tmp_path / "metrics.jsonl")) == expected
 
 
+@pytest.mark.parametrize(("pattern", "line", "expected"), [
+    ("ppl {a}", "ppl 1,020.5", {"a": 1020.5}), ("ppl {a}, acc {b}", "ppl 12,020, acc 3,5", {"a": 12020, "b": 3}),
+    ("{a},{b}", "1,200.5", {"a": 1, "b": 200.5}), ("ppl {a}", "ppl 0,123", {"a": 0}), ("ppl {a}", "ppl 7,1234", {"a": 7}),
+])
+def test_a_comma_groups_thousands_unless_the_pattern_separates_numbers_by_it(pattern, line, expected):
+    assert scores_of(read([pattern], line)) == {1: expected}
+
+
 def test_a_file_is_read_once_whether_it_grows_or_is_written_again(tmp_path):
     path = tmp_path / "a.txt"
     path.write_text("old 0\n")

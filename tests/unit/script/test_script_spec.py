@@ -162,6 +162,20 @@ def test_check_prints_the_command_and_warns_of_a_constant_gpu(tmp_path, capsys, 
     assert (".py:2 sets CUDA_VISIBLE_DEVICES" in printed.err) == warns
 
 
+def test_scores_cannot_be_read_from_a_folder_that_jobs_share(tmp_path):
+    [problem] = problems_of(project(tmp_path, script={"files": ["./results/*.txt", "results2/*.txt"]}, data=["results"]))
+    assert problem.key == "job_conf.script.files" and "remove results from `data`" in problem.remedy
+
+
+@needs_git
+def test_tracked_files_reach_other_hosts_through_a_link_too(tmp_path):
+    write_files(tmp_path, {"lib/rule.cpp": "", "lib/token.txt": ""})
+    (tmp_path / "linked").symlink_to("lib")
+    spec = project(tmp_path, ps_ip="node1")
+    git(tmp_path, "main.py", "lib/rule.cpp", "linked")
+    assert set(projects.project_of(load(spec)).sizes) == {"main.py", "lib/rule.cpp", "linked/rule.cpp"}
+
+
 def test_a_project_that_is_too_large_is_refused_with_a_data_line_that_works(tmp_path):
     write_files(tmp_path, {f"data/images/{index % 2}/{index}.png": "" for index in range(projects.MAX_FILES)} | {"data/splits/a": ""})
     with open(tmp_path / "big file.npz", "wb") as file:
