@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Mapping
 from dataclasses import dataclass, field
 from functools import cache
 from pathlib import Path
@@ -154,83 +154,104 @@ def choose(
     names, at = known.files.get(group, {}), location_of()
     is_set = choice is not None
     choice = choice or Choice(known.defaults.get(group, MISSING), at)
-    path: tuple[str, ...] = ()
-    parameters: Any = {}
-    if key != group:
+    if key == group:
+        parameters, path = _read_whole(group, value, location_of, known, choice)
+        for name, given in parameters.items():
+            _set_parameter(group, choice, name, given, location_of(*path, name), is_dotted=False)
+    else:
         parameter = key.removeprefix(f"{group}.")
         of, _, rest = parameter.partition(".")
         if rest and of in names and (not is_set or of == choice.name):
             choice.name, parameter = of, rest
-        parameters = {parameter: value}
-    elif isinstance(value, str):
+        _set_parameter(group, choice, parameter, value, at, is_dotted=True)
+    if choice.is_inline:
+        _complete_inline(group, choice, at, names)
+    return choice
+
+
+def _read_whole(
+    group: str, value: Any, location_of: Callable[..., str], known: Catalogue, choice: Choice
+) -> tuple[dict[str, Any], tuple[str, ...]]:
+    """Read the value of a group's own key, and give `choice` the name that it chooses.
+
+    Returns:
+        The parameters, and the keys below the group under which they are written.
+    """
+    names, at = known.files.get(group, {}), location_of()
+    if isinstance(value, str):
         choice.name, choice.location = value, at
-    elif group in known.numbers and isinstance(value, int | float) and not isinstance(value, bool):
+        return {}, ()
+    if group in known.numbers and isinstance(value, int | float) and not isinstance(value, bool):
         choice.name, parameter = known.numbers[group]
-        choice.location, parameters = at, {parameter: value}
-    elif isinstance(value, dict) and value:
-        first, inner = next(iter(value.items()))
-        if inline.is_inline(value):
-            choice.location, parameters = at, value
-        elif len(value) == 1 and (first in names or isinstance(inner, dict)):
-            choice.name, choice.location, path = first, location_of(first), (first,)
-            parameters = {} if inner is None else inner
-        elif any(name in names for name in value):
-            raise _invalid(
-                at,
-                group,
-                f"makes a choice and has more keys ({', '.join(value)})",
-                f"write the parameters below the choice: `{group}: {{name: {{parameter: ...}}}}`",
-            )
-        else:
-            parameters = value
-    else:
+        choice.location = at
+        return {parameter: value}, ()
+    if not (isinstance(value, dict) and value):
         raise _invalid(
             at,
             group,
             f"is {schema.shown(value)}, and must be a choice",
             f"write `{group}: name` or `{group}: {{name: {{parameter: value}}}}`; {schema.nearest('', names)}",
         )
-    if not isinstance(parameters, dict):
-        raise _invalid(
-            location_of(*path),
-            f"{group}.{choice.name}",
-            f"is {schema.shown(parameters)}, and must hold parameters",
-            f"write `{group}: {{{choice.name}: {{parameter: value}}}}`",
-        )
-    for name, given in parameters.items():
-        location = location_of(*path, name) if key == group else at
-        is_override, is_null = location.startswith(source.OVERRIDES), key != group and given is None
-        if name in choice.nulls and not is_override:
-            continue
-        if name in choice.locations and not (is_override or is_null):
+    if inline.is_inline(value):
+        choice.location = at
+        return value, ()
+    first, inner = next(iter(value.items()))
+    if len(value) == 1 and (first in names or isinstance(inner, dict)):
+        choice.name, choice.location = first, location_of(first)
+        if not isinstance(inner, dict | None):
             raise _invalid(
-                location, f"{group}.{name}", f"is set twice; first at {choice.locations[name]}", "keep one of the two"
+                choice.location,
+                f"{group}.{first}",
+                f"is {schema.shown(inner)}, and must hold parameters",
+                f"write `{group}: {{{first}: {{parameter: value}}}}`",
             )
-        choice.nulls = choice.nulls | {name} if is_null else choice.nulls - {name}
-        if is_null:  # Earlier keys within a mapping, such as `lora.r`, must not bring it back.
-            choice.parameters = {at: one for at, one in choice.parameters.items() if not str(at).startswith(f"{name}.")}
-        if key != group and "." in name and name not in choice.parameters:
-            choice._nested[name] = given
-        choice.parameters[name], choice.locations[name] = given, location
-    for name in choice.nulls if choice.is_inline else ():
+        return inner or {}, (first,)
+    if any(name in names for name in value):
+        raise _invalid(
+            at,
+            group,
+            f"makes a choice and has more keys ({', '.join(value)})",
+            f"write the parameters below the choice: `{group}: {{name: {{parameter: ...}}}}`",
+        )
+    return value, ()
+
+
+def _set_parameter(group: str, choice: Choice, name: str, value: Any, location: str, is_dotted: bool) -> None:
+    """Set one parameter of a choice. Only an override, or a dotted key with null, may set it again."""
+    is_override, is_null = location.startswith(source.OVERRIDES), is_dotted and value is None
+    if name in choice.nulls and not is_override:
+        return
+    if name in choice.locations and not (is_override or is_null):
+        raise _invalid(
+            location, f"{group}.{name}", f"is set twice; first at {choice.locations[name]}", "keep one of the two"
+        )
+    choice.nulls = choice.nulls | {name} if is_null else choice.nulls - {name}
+    if is_null:  # Earlier keys within a mapping, such as `lora.r`, must not bring it back.
+        choice.parameters = {at: one for at, one in choice.parameters.items() if not str(at).startswith(f"{name}.")}
+    if is_dotted and "." in name and name not in choice.parameters:
+        choice._nested[name] = value
+    choice.parameters[name], choice.locations[name] = value, location
+
+
+def _complete_inline(group: str, choice: Choice, location: str, names: Mapping[str, Path]) -> None:
+    """Name a choice after its `_target_`, and move the values of dotted keys into its nested parameters."""
+    for name in choice.nulls:
         if not inline.is_argument(group, name):
             choice.parameters.pop(name, None)
-    if choice.is_inline:
-        if group not in inline.GROUPS:
-            raise _invalid(
-                at,
-                group,
-                f"names a _target_, which only {', '.join(inline.GROUPS)} can do in job_conf",
-                f"choose by name ({schema.nearest('', names)}); for an object of your own write "
-                f"groups/{group}/<name>.yaml beside the spec, and its module into `allow:`",
-            )
-        choice.name = str(choice.parameters["_target_"])
-        for name in sorted(choice._nested, key=lambda name: name.count(".")):
-            choice.parameters.pop(name, None)
-            choice.parameters = _with_value(
-                choice.parameters, name, choice._nested[name], group, choice.locations[name]
-            )
-    return choice
+    if not choice.is_inline:  # A null has removed the target.
+        return
+    if group not in inline.GROUPS:
+        raise _invalid(
+            location,
+            group,
+            f"names a _target_, which only {', '.join(inline.GROUPS)} can do in job_conf",
+            f"choose by name ({schema.nearest('', names)}); for an object of your own write "
+            f"groups/{group}/<name>.yaml beside the spec, and its module into `allow:`",
+        )
+    choice.name = str(choice.parameters["_target_"])
+    for name in sorted(choice._nested, key=lambda name: name.count(".")):
+        choice.parameters.pop(name, None)
+        choice.parameters = _with_value(choice.parameters, name, choice._nested[name], group, choice.locations[name])
 
 
 def _with_value(container: Any, key: str, value: Any, above: str, location: str) -> Any:

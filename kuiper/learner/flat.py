@@ -144,39 +144,63 @@ class FlatModel:
         self.forward_calls: list[str] = []
         """Those of a single forward pass."""
         self.behaviour = Behaviour() if example is None else self._probe(example, device, buffers)
-        self.rewritten = frozenset[str]() if _sends_rewritten else self.behaviour.rewritten
-        if self.rewritten:
-            with trial_calls(), eager():
-                self.rewritten -= changed_by(lambda: self.step.late_trial(*to_device(example, device)[:2]), module)
+        self.rewritten = frozenset[str]() if _sends_rewritten else self._confirm_rewritten(example, device)
         facts = self.step.facts
         buffers = buffers or bool(facts.reads_statistics)
+        may_branch = self.behaviour.skips_parameters or facts.may_branch
 
-        tensors, batch_norm = named_tensors(module), batch_norm_buffers(module)
         self.trainable = {name: each for name, each in module.named_parameters() if each.requires_grad}
-        others = {name: each for name, each in tensors.items() if name not in self.trainable and name not in batch_norm}
-        running = running_tensors(others, set(self.behaviour.running) - self.rewritten, running_buffers)
-        self.frozen = {name: each for name, each in others.items() if name not in running}
+        self.frozen, running = self._frozen_and_running(running_buffers)
         self.statistics = batch_norm_statistics(module, buffers) | running
         self.reestimated = [] if buffers else list(batch_norm_layers(module).values())
         self.has_blank_statistics = False
-        not_kept = [each for name, each in batch_norm.items() if not (buffers and name in self.statistics)]
-        self._initial_statistics = [(each, each.clone()) for each in not_kept if facts.key or self.node_calls.mixes]
-        require_separate_memory(tensors, {*self.trainable, *running})
-        branches = self.behaviour.skips_parameters or facts.may_branch
-        skips = unused_parameters == "skip" or (unused_parameters == "auto" and branches)
-        self.flags = len(self.trainable) if skips and not facts.gives_update else 0
-        self._expects_all_gradients = example is not None and unused_parameters == "auto" and not skips
+        self._remember_unkept_buffers(holds_statistics=buffers)
+        require_separate_memory(named_tensors(module), {*self.trainable, *running})
+        self._choose_flags(unused_parameters, may_branch, is_probed=example is not None)
         self._lay_out({**self.trainable, **(self.statistics if buffers else running)}, running, channels_last, device)
         if not self.theta.is_cpu:
             keep_weights_in_place(module)
-        by_value = branches or bool(facts.key or self.rewritten) or self.node_calls.mixes
+
+        by_value = may_branch or bool(facts.key or self.rewritten) or self.node_calls.mixes
         self.guard = FrozenGuard(module, {} if example is None else self.frozen, by_value)
-        plain = precision is torch.float32 and accumulation == 1 and not (self.keeps_statistics or self._copies)
-        self._counts = [(each, each.clone()) for each in not_kept if not each.is_floating_point()]
         if example is not None:
             self.node_calls.bind(module, example[2])
         self._early = EarlyGradients(self.trainable, self.slices)
-        self.written_out = task.backpropagation(module) if plain and self.streams and not self.frozen else None
+        self.written_out = task.backpropagation(module) if self._allows_written_out() else None
+
+    def _confirm_rewritten(self, example: tuple[Any, Any, int] | None, device: torch.device | str) -> frozenset[str]:
+        """Return the tensors to which the probe wrote their own values, except those that a late step changes."""
+        if not self.behaviour.rewritten:
+            return frozenset()
+        with trial_calls(), eager():
+            changed = changed_by(lambda: self.step.late_trial(*to_device(example, device)[:2]), self.module)
+        return self.behaviour.rewritten - changed
+
+    def _frozen_and_running(self, patterns: Sequence[str]) -> tuple[dict[str, Tensor], dict[str, Tensor]]:
+        """Split the tensors that are neither trained nor BatchNorm's into constant ones and those that change."""
+        excluded = {*self.trainable, *batch_norm_buffers(self.module)}
+        others = {name: each for name, each in named_tensors(self.module).items() if name not in excluded}
+        running = running_tensors(others, set(self.behaviour.running) - self.rewritten, patterns)
+        return {name: each for name, each in others.items() if name not in running}, running
+
+    def _remember_unkept_buffers(self, holds_statistics: bool) -> None:
+        """Copy the BatchNorm buffers that theta does not hold, so that `reset_statistics` and `load` can reset them."""
+        held = self.statistics if holds_statistics else {}
+        buffers = [each for name, each in batch_norm_buffers(self.module).items() if name not in held]
+        is_seen_by_user = self.step.facts.key or self.node_calls.mixes
+        self._initial_statistics = [(each, each.clone()) for each in buffers if is_seen_by_user]
+        self._counts = [(each, each.clone()) for each in buffers if not each.is_floating_point()]
+
+    def _choose_flags(self, unused_parameters: str, may_branch: bool, is_probed: bool) -> None:
+        """Decide whether a gradient flags the parameters that got one, or a missing gradient is an error."""
+        skips = unused_parameters == "skip" or (unused_parameters == "auto" and may_branch)
+        self.flags = len(self.trainable) if skips and not self.step.facts.gives_update else 0
+        self._expects_all_gradients = is_probed and unused_parameters == "auto" and not skips
+
+    def _allows_written_out(self) -> bool:
+        """Return True if the task may compute gradients without autograd."""
+        is_plain = self.precision is torch.float32 and self.accumulation == 1
+        return is_plain and self.streams and not (self.keeps_statistics or self._copies or self.frozen)
 
     @trial_calls()
     def _probe(self, example: tuple[Any, Any, int], device: torch.device | str, buffers: bool) -> Behaviour:

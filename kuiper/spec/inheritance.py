@@ -50,12 +50,8 @@ def inherit(
     selecting = {
         key: edit for key, edit in latest.items() if key in listed and not edit.prefix and files.has(key, edit.value)
     }
-    options = {key: edit.value for key, edit in selecting.items()}
-    sweeps = {key: edit for key, edit in latest.items() if edit.is_sweep}
-    axes = {key: edit for key, edit in _axes(merged, latest).items() if key not in sweeps} | sweeps
-    for key, axis in axes.items():  # Such an axis replaces the default file on purpose, so its values are not unused.
-        if key in listed and axis.value and all(files.has(key, value) for value in axis.value):
-            options.setdefault(key, axis.value[0])
+    axes = _swept_keys(merged, latest)
+    options = _selected_files(files, listed, selecting, axes)
     settings = {
         key: files.settings(key, axis, selections, options)
         for key, axis in axes.items()
@@ -63,23 +59,60 @@ def inherit(
     }
     read = {*listed, *settings, *(selection.key_or_group for selection in selections)}
     unread = [files.unread(key, edit) for key, edit in (axes | latest).items() if key not in read]
+
     if options:
         merged, order = files.compose(selections, options)
     _replace_names(merged, settings)
-    document.locations, document.files, document.file_values = {}, order, settings
+    document.files, document.file_values = order, settings
     document.dropped = files.dropped[tuple(options.items())]
+    _store_merged(document, merged, files, selecting.values(), selections)
+    notes = [*unread, *files.notes[tuple(options.items())]]
+    return _remaining_edits(edits, replacing, selecting.values(), settings), [line for line in notes if line]
+
+
+def _swept_keys(spec: Node, overrides: Mapping[str, Edit]) -> dict[str, Edit]:
+    """Return the axes of the study block and the overrides that sweep, by key. Such an override replaces an axis."""
+    sweeps = {key: edit for key, edit in overrides.items() if edit.is_sweep}
+    return {key: edit for key, edit in _axes(spec, overrides).items() if key not in sweeps} | sweeps
+
+
+def _selected_files(
+    files: _Files, listed: Collection[str], selecting: Mapping[str, Edit], axes: Mapping[str, Edit]
+) -> dict[str, str]:
+    """Return the files that replace those of the defaults list, by key: an override's, or the first one of an axis."""
+    options = {key: edit.value for key, edit in selecting.items()}
+    for key, axis in axes.items():  # Such an axis replaces the default file on purpose, so its values are not unused.
+        if key in listed and axis.value and all(files.has(key, value) for value in axis.value):
+            options.setdefault(key, axis.value[0])
+    return options
+
+
+def _store_merged(
+    document: Document, merged: Node, files: _Files, selecting: Collection[Edit], selections: Sequence[Override]
+) -> None:
+    """Give a document the merged settings, with their locations and the digests of their files."""
     document.digests = {path: digest for each in files.documents.values() for path, digest in each.digests.items()}
+    document.locations = {}
     document.data = Node(merged.value, document.name).plain(document.locations)
-    document.locations.update({edit.path: edit.location for edit in selecting.values()})  # This fixes a grid's axis.
+    document.locations.update({edit.path: edit.location for edit in selecting})  # This fixes a grid's axis.
     for added in (selection for selection in selections if selection.key_or_group in files.keys):
         document.locations["job_conf", added.key_or_group] = f"{source.ARGUMENT}{added.input_line}`"
     document.text = "# Merged with the files of its defaults list.\n" + source.dump(document.data)
-    remaining = [
+
+
+def _remaining_edits(
+    edits: Sequence[Edit],
+    replacing: Collection[Edit],
+    selecting: Collection[Edit],
+    settings: Mapping[str, Mapping[str, Any]],
+) -> list[Edit]:
+    """Return the edits that no selected file stands for. In a sweep, the names of files become their settings."""
+    selected = [edit.path for edit in selecting]
+    return [
         replace(edit, value=_replaced(edit.value, settings.get(edit.path[-1], {}))) if edit.is_sweep else edit
         for edit in edits
-        if edit not in replacing or edit.path not in (one.path for one in selecting.values())
+        if edit not in replacing or edit.path not in selected
     ]
-    return remaining, [line for line in (*unread, *files.notes[tuple(options.items())]) if line]
 
 
 def _dropped_conditions(new: Node, old: Node) -> str:

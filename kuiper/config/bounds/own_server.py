@@ -53,21 +53,12 @@ def allow_for_uploads(algorithm: dict[str, Any], update: Conf, spec: Spec) -> No
 
 def refusals(conf: Conf, takes: Takes, plan: ScoringPlan) -> Iterator[tuple[str, str, str]]:
     """Yield the key, message and remedy of each setting that cannot go with the server's functions and messages."""
-    algorithm, reads = conf["algorithm"], scoring_reads(conf, takes)
-    used = [(key, "is set") for key in KEYS if conf[key]]
-    used += [(key, f"takes `{name}`") for key, names in takes.items() if key in ON_NODES for name in sorted(names)]
+    used = _server_features(conf, takes)
     yield from _against_client_models(conf, takes)
-    if has_peers(algorithm):
-        used = [each for each in used if each not in _accepted_from_peers(conf)]
-        if ("local_update", "takes `upload`") in used and not any(conf[key] for key in KEYS):
-            yield "local_update", "takes `upload`, which only a peer_update reads", "add one, with `algorithm: d_psgd`"
-            return
-    if unsupported := {key: said for key, said in used if _unsupported(algorithm, key)}:
-        remedy = "choose a federated algorithm with rounds, such as fedavg, fedper or local_only"
-        for key, said in unsupported.items():
-            yield key, f"{said}, and algorithm {algorithm['_name_']} {_unsupported(algorithm, key)}", remedy
+    if unsupported := list(_against_algorithm(conf, used)):
+        yield from unsupported
         return
-    if "concurrency" in algorithm and conf["clock"] == "wall":
+    if "concurrency" in conf["algorithm"] and conf["clock"] == "wall":
         for key, said in {key: said for key, said in used if key != SERVER_UPDATE}.items():
             message = f"{said}, and on the wall clock no checkpoint matches asynchronous clients and their messages"
             yield key, message, "write `clock: virtual`"
@@ -83,13 +74,38 @@ def refusals(conf: Conf, takes: Takes, plan: ScoringPlan) -> Iterator[tuple[str,
     if "received" in {*takes["local_update"], *takes["train_step"]} and "root" in rule.get("_context_", ()):
         message = f"is {rule['_name_']}, and the server gets no `received` to train on root data with"
         yield "aggregator", message, "choose another aggregator"
+    yield from _against_scoring(conf, takes, plan)
+
+
+def _server_features(conf: Conf, takes: Takes) -> list[tuple[str, str]]:
+    """Return the key and a phrase for each function and argument of the job that needs a federated server."""
+    used = [(key, "is set") for key in KEYS if conf[key]]
+    used += [(key, f"takes `{name}`") for key, names in takes.items() if key in ON_NODES for name in sorted(names)]
+    accepted = _accepted_from_peers(conf) if has_peers(conf["algorithm"]) else []
+    return [each for each in used if each not in accepted]
+
+
+def _against_algorithm(conf: Conf, used: list[tuple[str, str]]) -> Iterator[tuple[str, str, str]]:
+    algorithm = conf["algorithm"]
+    if has_peers(algorithm) and ("local_update", "takes `upload`") in used and not any(conf[key] for key in KEYS):
+        yield "local_update", "takes `upload`, which only a peer_update reads", "add one, with `algorithm: d_psgd`"
+        return
+    remedy = "choose a federated algorithm with rounds, such as fedavg, fedper or local_only"
+    for key, said in dict(used).items():
+        if reason := _unsupported(algorithm, key):
+            yield key, f"{said}, and algorithm {algorithm['_name_']} {reason}", remedy
+
+
+def _against_scoring(conf: Conf, takes: Takes, plan: ScoringPlan) -> Iterator[tuple[str, str, str]]:
+    reads, among_peers = scoring_reads(conf, takes), has_peers(conf["algorithm"])
     is_scored = plan.scores_clients or "client_models" in conf["scores"] or conf["client_dataset"]
-    if (names := sorted(reads - {"received"})) and not (is_scored or has_peers(algorithm)):
+    if (names := sorted(reads - {"received"})) and not (is_scored or among_peers):
         message = f"takes `{names[0]}`, and no client is scored on its own data"
         remedy = "write `partition: natural` if the dataset has a test set per client, or else `client_holdout: 0.25`"
         yield "evaluate", message, f"{remedy} or `scores: [client_models]`; or remove that argument"
-    for key in ("eval_at_time", "eval_at_bytes") if reads - (set() if has_peers(algorithm) else {"node"}) else ():
-        if conf[key]:
+    needs_last_round = bool(reads if among_peers else reads - {"node"})
+    for key in ("eval_at_time", "eval_at_bytes"):
+        if conf[key] and needs_last_round:
             yield key, f"is set, and scores need `{max(reads)}`, which is not kept for earlier rounds", "leave it out"
 
 
