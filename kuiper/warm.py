@@ -19,7 +19,8 @@ from kuiper.agent.survey import has_driver
 from kuiper.compat.keys import data_seed
 from kuiper.data import kept
 from kuiper.run import read_config
-from kuiper.runtime.build.data import DataBuilder
+from kuiper.runtime.build.data import load_data
+from kuiper.runtime.build.settings import Settings, Site
 from kuiper.runtime.process import Process
 from kuiper.runtime.trial_run import compute_limit
 
@@ -60,7 +61,7 @@ def prepare(words: Sequence[str]) -> None:
             _seen.update(chosen)
             _try(config)
         elif _splits[split] == 2 and 0 < _split_bytes.get(dataset, 0) <= room:
-            DataBuilder(config).dataset()
+            load_data(Settings.of(config), Site())
     _split_bytes[dataset] = max(_split_bytes.get(dataset, 0), room - kept.room())
 
 

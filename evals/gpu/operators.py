@@ -17,7 +17,9 @@ from evals.gpu.training import samples, spec
 from kuiper.config.compose import compose
 from kuiper.config.load import load
 from kuiper.models.cifar_resnet import cifar_resnet
-from kuiper.runtime.build import Builder
+from kuiper.runtime.build.optimizer import build_optimizer
+from kuiper.runtime.build.settings import Settings, Site
+from kuiper.runtime.build_steps import build_local
 
 SHAPE, BATCH, LIMIT = (3, 16, 16), 2, 1.2
 CASES = [
@@ -66,9 +68,9 @@ def counts(
         "dataset": {"npz": {"path": str(samples(folder / "operators.npz", SHAPE, 20, 10))}}, "batch_size": BATCH,
         "model": {"cifar_resnet": model}, "buffers": buffers, "optimizer": {"sgd": {"lr": LR, "momentum": momentum}},
     }  # fmt: skip
-    builder = Builder(compose(load(spec(folder, "operators", **conf), simulate=True), simulate=True))
-    learner = builder.learner(builder.adversary(), device)
-    theta, optimizer = learner.model.theta.clone(), builder.optimizer(learner)
+    settings = Settings.of(compose(load(spec(folder, "operators", **conf), simulate=True), simulate=True))
+    learner = build_local(settings, Site(device, runs_self_check=False)).learner
+    theta, optimizer = learner.model.theta.clone(), build_optimizer(settings, learner.model)
     ours = partial(learner.updates, theta, np.arange(1), 1, optimizer=optimizer, lr_scale=1.0)
     plain = partial(plain_steps, cifar_resnet(SHAPE, CLASSES, **model).to(device), momentum, device)
 

@@ -11,9 +11,8 @@ from kuiper._base.kernel_settings import settings_restored
 from kuiper.config.compose import compose
 from kuiper.config.load import load
 from kuiper.errors import SpecError
-from kuiper.runtime.build import Builder
-from kuiper.runtime.checks.self_check import checked_learner
-from kuiper.runtime.learner_setup import configure_torch
+from kuiper.runtime.build.settings import Settings, Site, configure_torch
+from kuiper.runtime.build_steps import build_local
 
 REPEATS, SECONDS = 20, 60
 
@@ -28,14 +27,16 @@ def measure(session: Session, folder: Path) -> None:
     conf |= {"dataset": {"npz": {"path": str(images)}}, "batch_size": batch, "num_workers": 2, "steps": 3}
     verdicts = Counter[str]()
     for seed in range(1, repeats + 1):
-        builder = Builder(compose(load(spec(folder, "self-check", **conf, seed=seed), simulate=True), simulate=True))
+        settings = Settings.of(
+            compose(load(spec(folder, "self-check", **conf, seed=seed), simulate=True), simulate=True)
+        )
         try:
             with settings_restored():
-                configure_torch(builder, session.device)
-                checked_learner(builder, builder.adversary(), session.device)
+                configure_torch(settings, session.device)
+                found = build_local(settings, Site(session.device)).verdict
         except SpecError as error:
             session.fail(f"self-check with seed {seed}", error.message)
             verdicts["refused"] += 1
         else:
-            verdicts["unchecked" if builder.unchecked else "passed" if builder.shortcuts else "without shortcuts"] += 1
+            verdicts["unchecked" if found.unchecked else "passed" if found.shortcuts else "without shortcuts"] += 1
     session.show("", f"Self-check of a correct job: {', '.join(f'{n} {name}' for name, n in verdicts.items())}.")

@@ -35,7 +35,7 @@ class TaskContext:
         allow: the spec's `allow`.
         earlier_modules: the names of the modules that were imported before any of the user's.
         peer_code: the job's, if any.
-        builder: of the job. Some parts refer to it, but tasks use none of the other objects that it has built.
+        settings: of the job. Some parts refer to them, and they are not searched for the user's objects.
     """
 
     inherited_types: tuple[type, ...] = (Learner, Sequential, Batched, Poisoned)
@@ -46,11 +46,11 @@ class TaskContext:
         optimizer: Optimizer,
         allow: Collection[str],
         earlier_modules: Collection[str],
-        builder: object,
+        settings: object,
         peer_code: PeerCode | None = None,
     ) -> None:
         self._learner, self._optimizer, self._allow, self._earlier = learner, optimizer, allow, earlier_modules
-        self._builder, self._peer_code = builder, peer_code
+        self._settings, self._peer_code = settings, peer_code
         self._generators: tuple[object, ...] = ()  # in a worker, as its last task has left them
         self._model, self._adversary, data = learner.model, learner.batches.adversary, learner.data
         samples = data.train_x, data.train_y, data.test_x, data.test_y, data.validation_x, data.validation_y
@@ -93,7 +93,17 @@ class TaskContext:
         watch = Watch(
             roots,
             self._learner.data,
-            [model, step, model.messages, model.node_calls, self._adversary, self._builder, *loaded, *frozen, *managed],
+            [
+                model,
+                step,
+                model.messages,
+                model.node_calls,
+                self._adversary,
+                self._settings,
+                *loaded,
+                *frozen,
+                *managed,
+            ],
             ignored,
             self._allow,
             model.node_calls.undone_tensors(),

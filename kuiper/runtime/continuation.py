@@ -14,7 +14,7 @@ from kuiper.record.checkpoints import CheckpointManager
 from kuiper.record.metrics import read_metrics
 from kuiper.results.caveats import ATTRIBUTES_LOST
 from kuiper.results.disturbances import FORK, RESUME, ROLLBACK
-from kuiper.runtime.build import Builder
+from kuiper.runtime.build.settings import Settings
 from kuiper.runtime.checks.length import schedule_difference
 from kuiper.runtime.start_plan import StartPlan
 
@@ -35,14 +35,14 @@ class Continuation:
         start: StartPlan,
         run_id: str,
         rank: int,
-        builder: Builder,
+        settings: Settings,
         recorder: Recorder,
         start_record: Callable[[JobParts], None],
         evaluates: Callable[[int], bool],
     ) -> None:
         self._start, self._run_id, self._rank = start, run_id, rank
-        self._builder, self._recorder, self._start_record = builder, recorder, start_record
-        self._evaluates, self._unit = evaluates, registry.unit(builder.conf)
+        self._settings, self._recorder, self._start_record = settings, recorder, start_record
+        self._evaluates, self._unit = evaluates, registry.unit(settings.conf)
 
     def load(self, job: JobParts, step: int, now: float | None) -> None:
         """Load the state after `step`, from which the roles begin; step 0 is the start of the run.
@@ -69,7 +69,7 @@ class Continuation:
 
     def record_move(self, step: int) -> None:
         """On rank 0, record a move if the steps after `step` run on other hosts or devices than the record says."""
-        config, metrics = self._builder.config, self._recorder.metrics
+        config, metrics = self._settings.config, self._recorder.metrics
         if self._rank or "first_placement" not in config["job"]:
             return
         first, now = (
@@ -94,7 +94,7 @@ class Continuation:
         """
         if self._rank or (before := saved.get("steps", job.steps)) == job.steps:
             return False
-        if reason := schedule_difference(self._builder, job, before, range(step)):
+        if reason := schedule_difference(self._settings, job, before, range(step)):
             remedy = f"continue it as a new run: `kuiper fork {self._run_id}`"
             raise SpecError(f"the run cannot be trained longer with the result of a longer run: {reason}", remedy)
         if extra := step == before and not self._evaluates(step):
@@ -127,7 +127,7 @@ class Continuation:
         if self._start.is_timed:
             is_early = checkpoints.has_at_most_first()
         else:
-            is_early = self._start.recovers and own < 2 * self._builder.conf["checkpoint_interval"]
+            is_early = self._start.recovers and own < 2 * self._settings.conf["checkpoint_interval"]
         if own > 0 and not is_early:
             raise JobFailed(
                 f"it ended at {self._unit} {trained[-1]}, and no checkpoint of it can be used: none is there "

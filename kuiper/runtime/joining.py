@@ -27,7 +27,7 @@ from kuiper.link.transport.mesh.handshake import SIDE, Handshaker, Hello
 from kuiper.link.transport.mesh.peers import Mesh
 from kuiper.link.transport.mesh.transport import MeshTransport
 from kuiper.results.starting import WAITING, announce
-from kuiper.runtime.build import Builder
+from kuiper.runtime.build.settings import Settings
 from kuiper.runtime.pulse import Pulse
 from kuiper.runtime.rollback import Rollback, mesh_name
 from kuiper.runtime.run_data import RunData
@@ -89,7 +89,7 @@ class Joining:
 
     def link(
         self,
-        builder: Builder,
+        settings: Settings,
         job: JobParts,
         algorithm: Algorithm,
         adversary: Adversary,
@@ -98,7 +98,7 @@ class Joining:
     ) -> tuple[Link, Mesh]:
         """Build the link to the other processes, and its mesh, which is not connected yet."""
         conf, restarts = self._conf, registry.restarts(self._config)
-        clock, collective = builder.clock(), conf["transport"] == "collective"
+        clock, collective = settings.clock(), conf["transport"] == "collective"
         channels = network_channels(algorithm.channels, clock, algorithm.several_quorums)
         if collective:
             channels = announcements(channels)
@@ -123,7 +123,7 @@ class Joining:
             attempt,
             restarts,
             self._data.holding,
-            int(builder.values.silence),
+            int(settings.values.silence),
         )
         if start.recovers:
             mesh.on_end = partial(rollback.ended, mesh)
@@ -161,3 +161,12 @@ class Joining:
     def _endpoint(self) -> tuple[str, int]:
         endpoint = json.loads((self._run_dir / "ps" / "endpoint.json").read_text())
         return endpoint["host"], endpoint["port"]
+
+
+def describe_end(folder: Path) -> str:
+    """Describe how the process with this folder has ended, from its agent's exit.json. Return '' without that file."""
+    try:
+        end = json.loads((folder / "exit.json").read_bytes())
+    except (OSError, ValueError):
+        return ""
+    return f"ended by signal {end['signal']}" if end["signal"] else f"ended with exit code {end['code']}"

@@ -16,7 +16,8 @@ from kuiper.learner.pool.memory import sharing_obstacle
 from kuiper.learner.pool.pool import Pool, system_failure
 from kuiper.learner.pool.tasks import Runner
 from kuiper.learner.task_context import TaskContext
-from kuiper.runtime.build import Builder, inferred
+from kuiper.runtime.build import inferred
+from kuiper.runtime.build.settings import Settings
 from kuiper.runtime.cores import Cores
 
 log = logging.getLogger(__name__)
@@ -24,14 +25,14 @@ log.setLevel(logging.INFO)
 
 
 @contextmanager
-def pooled(builder: Builder, job: JobParts, cores: Cores | None, earlier_modules: Collection[str]) -> Iterator[None]:
+def pooled(settings: Settings, job: JobParts, cores: Cores | None, earlier_modules: Collection[str]) -> Iterator[None]:
     """Let a simulation use more processes within a `with` block, as its `pool` says.
 
     Args:
         cores: None for a job in the user's own process, which gets no pool.
         earlier_modules: see `TaskContext`.
     """
-    model, setting = job.learner.model, builder.conf["pool"]
+    model, setting = job.learner.model, settings.conf["pool"]
     if cores is None or not job.in_process or setting in (None, 1):
         yield
         return
@@ -40,9 +41,7 @@ def pooled(builder: Builder, job: JobParts, cores: Cores | None, earlier_modules
         explain("pool: the simulation runs in one process, because %s", reason)
         yield
         return
-    context = TaskContext(
-        job.learner, job.optimizer, builder.config["job"]["allow"], earlier_modules, builder, job.peer_code
-    )
+    context = TaskContext(job.learner, job.optimizer, settings.allow, earlier_modules, settings, job.peer_code)
     processes = cores.processes if setting == "auto" else lambda *memory: int(setting)
     try:
         pool = model.pool = Pool(context, processes, setting != "auto", _announce)
@@ -76,10 +75,10 @@ def _obstacle(job: JobParts, cores: Cores, is_automatic: bool) -> str:
     return sharing_obstacle()
 
 
-def advise_on_gpus(builder: Builder) -> None:
+def advise_on_gpus(settings: Settings) -> None:
     """Tell how a simulation that sees several GPUs can use all of them. The jobs of a study each get their own."""
-    count = min(torch.cuda.device_count(), builder.n)
-    if count > 1 and builder.config["job"]["mode"] == "simulate" and not builder.config["job"].get("series"):
+    count = min(torch.cuda.device_count(), settings.n)
+    if count > 1 and settings.config["job"]["mode"] == "simulate" and not settings.config["job"].get("series"):
         inferred.log.info(
             "a simulation uses one of the %d GPUs. To use all with the same virtual clock, submit without `--simulate` "
             "or `mode: simulate`, and write `ps_ip: localhost`, `worker_ips: [localhost:%d]` and, in job_conf, "

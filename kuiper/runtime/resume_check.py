@@ -33,7 +33,7 @@ from kuiper.boundary.watch import IncidentalName, Watch
 from kuiper.learner.pool.isolation import EFFECTS
 from kuiper.learner.task_context import TaskContext
 from kuiper.results.caveats import ATTRIBUTES_LOST, STATE_LOST, UnsavedChange, lost_at, recorded
-from kuiper.runtime.build import Builder
+from kuiper.runtime.build.settings import Settings
 
 _CHECKED_KEYS = frozenset({
     "model", "dataset", "client_dataset", "partition", "loss", "train_step", "local_update", "server_update",
@@ -82,13 +82,13 @@ class ResumeCheck:
         return replace(job, schedule=checked) if self._is_on and _has_own_target(self._conf["schedule"]) else job
 
     @contextmanager
-    def watching(self, builder: Builder, job: JobParts, earlier_modules: Collection[str]) -> Iterator[None]:
+    def watching(self, settings: Settings, job: JobParts, earlier_modules: Collection[str]) -> Iterator[None]:
         """Watch the user's objects and files while a block trains. See `TaskContext` for `earlier_modules`."""
         with ExitStack() as stack:
             if self._is_on:
                 self._job, self._modules = job, set(sys.modules)
                 self._generators, self._seeds = global_states(), job.learner.model.seeds
-                self._watch = self._snapshot(builder, earlier_modules)
+                self._watch = self._snapshot(settings, earlier_modules)
                 stack.callback(setattr, self, "_watch", None)
             if self._is_on and self._watches_files:
                 sys.addaudithook(self._audit)
@@ -98,14 +98,14 @@ class ResumeCheck:
                         setattr(sys.modules[module], name, partial(self._write_natively, writer))
             yield
 
-    def _snapshot(self, builder: Builder, earlier_modules: Collection[str]) -> Watch:
+    def _snapshot(self, settings: Settings, earlier_modules: Collection[str]) -> Watch:
         job = self._job
         if not self._watches_files:
             self._note("kuiper has not checked the files that your code uses")
         for key, value in self._conf.items():
             if key not in _CHECKED_KEYS and _has_own_target(value):
                 self._note(f"kuiper cannot check your {key}")
-        if builder.values.loader_workers and not job.learner.data.in_memory:
+        if settings.values.loader_workers and not job.learner.data.in_memory:
             self._note("kuiper cannot check the dataset in its loader_workers")
         managed: list[Any] = [self, job.recorder, job.checkpoints, job.saved]
         if self._conf["optimizer"]["_target_"].startswith("torch.optim."):
@@ -120,7 +120,7 @@ class ResumeCheck:
             }
             if code.message_function:  # Its module is loaded before each call, and restored afterwards.
                 managed += [code.module, code.message_function]
-        context = TaskContext(job.learner, job.optimizer, self._allow, earlier_modules, builder, job.peer_code)
+        context = TaskContext(job.learner, job.optimizer, self._allow, earlier_modules, settings, job.peer_code)
         watch = context.watch_objects(roots, managed)
         self._note(watch.obstacle)
         return watch

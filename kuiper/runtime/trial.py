@@ -1,7 +1,8 @@
 """`python -m kuiper.runtime.trial [model|shards|steps|costs]`: build a job once, and print what fails as JSON.
 
-The resolved configuration comes on stdin. Each part is made as a process of the job makes it, and used
-once: a gradient, a score, the rule and the attack on rows of noise.
+The resolved configuration comes on stdin. The job is built by `build_steps`, as in a process, and each part is used
+once: a gradient, a score, the rule and the attack on rows of noise. A build ends at its first error, so the parts that
+do not depend on each other are first tried one by one.
 """
 
 from __future__ import annotations
@@ -15,6 +16,7 @@ import sys
 import tempfile
 from collections.abc import Callable, Mapping
 from contextlib import ExitStack, redirect_stdout
+from dataclasses import replace
 from functools import partial
 from pathlib import Path
 from typing import Any
@@ -28,6 +30,7 @@ from kuiper._base import user_code
 from kuiper._base.score import undefined
 from kuiper._base.tensors import stored_values
 from kuiper.algorithms.base import Algorithm
+from kuiper.attacks.adversary import Adversary
 from kuiper.compression import Compressor
 from kuiper.config.bounds.own_server import shares_no_weights
 from kuiper.config.bounds.rows import arrival, expected
@@ -41,19 +44,32 @@ from kuiper.learner.evaluation.batch_pass import batch_size
 from kuiper.learner.evaluation.evaluate import evaluate
 from kuiper.learner.module.tensors import batch_norm_layers
 from kuiper.record import Recorder
-from kuiper.record.checkpoints import CheckpointManager
 from kuiper.record.trackers.user_log import capturing_wandb
-from kuiper.runtime.build import Builder, inferred
+from kuiper.runtime.build import inferred
+from kuiper.runtime.build.adversary import build_adversary
+from kuiper.runtime.build.aggregators import build_rule
+from kuiper.runtime.build.algorithm import build_component, private_tensors
+from kuiper.runtime.build.batches import split_data
+from kuiper.runtime.build.data import Data, load_data
+from kuiper.runtime.build.job import Outputs
 from kuiper.runtime.build.label_counts import label_counts
+from kuiper.runtime.build.model import build_model, build_module
+from kuiper.runtime.build.optimizer import build_optimizer, build_schedule, count_steps
+from kuiper.runtime.build.server import message_sizes
+from kuiper.runtime.build.settings import Settings, Site
 from kuiper.runtime.build.torch_objects import is_torch_optimizer
+from kuiper.runtime.build.user_code import UserCode
+from kuiper.runtime.build_steps import LocalParts, build_job, build_local
 from kuiper.runtime.calibration import coding_ns, forward_ms, optimizer_ms
 from kuiper.runtime.checks.data_use import report_data_use
-from kuiper.runtime.checks.self_check import checked_learner
 from kuiper.runtime.checks.state_size import built_in_bytes
 from kuiper.runtime.missing_files import missing_file_remedy
 from kuiper.runtime.trial_memory import MemoryMeter
 from kuiper.runtime.trial_run import extrapolate, first_round
 
+log = logging.getLogger("kuiper.runtime.trial")  # This module also runs as __main__.
+
+_THIS_MACHINE = "localhost"
 SCORED = 1000  # test samples
 FEW, PROBED = 4, 128  # test samples from which the memory of a large model's evaluation is extrapolated
 LARGE = 64 << 20  # bytes that stand out from the allocator's noise
@@ -84,22 +100,27 @@ def trial(
         problems: each with key, message and remedy; warnings: those that the log of a run would have;
         job: a description of what was built, if nothing failed.
     """
-    kept, log = _Kept(logging.WARNING), logging.getLogger("kuiper")
-    log.addHandler(kept)
+    kept, package = _Kept(logging.WARNING), logging.getLogger("kuiper")
+    package.addHandler(kept)
     inferred.log.addHandler(announced := _Kept(logging.INFO))
     try:
         with capturing_wandb(config), tempfile.TemporaryDirectory(prefix="kuiper-trial-") as folder:
-            tried = _Trial(config, Path(folder), costs)
-            tried.has_data = steps or tried.builder._keep_to_this_machine()
-            whole = tried.count_steps if steps and _takes_gpu(config) else tried.run
-            (tried.run_model if only_model else tried.run_shards if only_shards else whole)()
-            if costs and tried.algorithm and not tried.problems:
-                tried.built["ms_per_sample"] += tried.attempt("optimizer", partial(optimizer_ms, tried.algorithm)) or 0
-                tried.built["compression_cost"] = tried.attempt("compressor", partial(coding_ns, tried.algorithm))
+            settings = Settings.of(config)
+            tried = _Trial(settings, Site() if steps else _this_machine(settings), Path(folder), costs)
+            if only_model:
+                tried.run_model()
+            elif only_shards:
+                tried.run_shards()
+            elif steps and _takes_gpu(config):
+                tried.count_steps()
+            else:
+                tried.run()
+            if costs:
+                tried.measure_costs()
         if steps and not tried.problems:
             tried.built |= tried.attempt("algorithm", lambda: extrapolate(config, tried.steps)) or {}
     finally:
-        log.removeHandler(kept)
+        package.removeHandler(kept)
         inferred.log.removeHandler(announced)
     lines = [line for line in announced.lines if line not in kept.lines]
     if lines or "sizes" in tried.built:
@@ -109,6 +130,29 @@ def trial(
 
 def _takes_gpu(config: Mapping[str, Any]) -> bool:
     return config["processes"][0]["device"] != "cpu" and torch.cuda.is_available()
+
+
+def _this_machine(settings: Settings) -> Site:
+    """Return a site that reads only the `client_dataset` of the processes on this machine, with a warning of others."""
+    if not settings.values.client_dataset:
+        return Site()
+    processes, n = settings.config["processes"], settings.n
+    hosts_server = processes[0]["host"] == _THIS_MACHINE
+    here = {node for each in processes if each["host"] == _THIS_MACHINE for node in each["nodes"] if node < n}
+    if settings.config["job"]["mode"] == "simulate" and hosts_server:
+        here = set(range(n))
+    if not here:
+        log.warning(
+            "client_dataset: all clients are on other hosts, so the data and the model were not built; "
+            "add --simulate to build them from files on this machine"
+        )
+    elif len(here) < n:
+        log.warning(
+            "client_dataset: %d clients are on other hosts, and this build uses the data of client %d for them",
+            n - len(here),
+            min(here),
+        )
+    return Site(readable_clients=here, loads_test_set=hosts_server)
 
 
 class _Kept(logging.Handler):
@@ -124,78 +168,106 @@ class _Kept(logging.Handler):
 
 
 class _Trial:
-    def __init__(self, config: Mapping[str, Any], folder: Path, costs: bool = False) -> None:
-        self.config, self.conf, self.folder = config, config["conf"], folder
-        self.builder, self.costs = Builder(config), costs
+    def __init__(self, settings: Settings, site: Site, folder: Path, costs: bool = False) -> None:
+        self.settings, self.site, self.folder, self.costs = settings, site, folder, costs
+        self.config, self.conf = settings.config, settings.config["conf"]
+        self.code = UserCode(settings)
         self.problems: list[Problem] = []
         self.built: dict[str, Any] = {}
-        self.has_data = True
         self.steps = 0
         self.algorithm: Algorithm | None = None
         self.meter = MemoryMeter()
 
     def run(self) -> None:
-        """Try first the parts that need no other, then those made of them, up to the first that fails."""
-        conf, builder = self.conf, self.builder
-        torch.set_num_threads(conf["threads"])
-        adversary = self.attempt("attack", builder.adversary)
-        self.attempt("devices", builder.clock)
-        self.attempt("loss", lambda: builder.task)
-        if not conf["schedule"].get("_inline_"):
-            self.attempt("schedule", lambda: self.schedule(builder.factory("schedule")))
-        if not is_torch_optimizer(conf["optimizer"]):
-            self.attempt("optimizer", lambda: builder.make("optimizer"))
-        for group in registry.groups_passed(conf["algorithm"]):
-            self.attempt(group, self.selector if group == "selector" else partial(builder.part, group))
-        data = self.attempt("dataset", self.dataset)
-        if data is None:
+        """Try the independent parts, then build the job and use it, up to the first stage that fails."""
+        settings = self.settings
+        torch.set_num_threads(self.conf["threads"])
+        adversary = self.attempt("attack", partial(build_adversary, settings))
+        self.try_parts_without_data()
+        if (data := self.load_data()) is None:
             return
-        largest_shard = self.attempt("partition", lambda: max(map(len, builder.shards(data))))
-        report_data_use(builder, data)
-        self.attempt("model", lambda: self.builder.model(data, "cpu", largest_shard))
+        self.try_parts_with_data(data)
         if self.problems:
             return
-        learner = self.attempt("engine", lambda: checked_learner(builder, adversary, "cpu", data))
-        if learner is None:
+
+        build = partial(build_local, settings, self.site, code=self.code, adversary=adversary, data=data)
+        if (local := self.attempt("engine", build)) is None:
             return
-        if (optimizer := self.attempt("optimizer", lambda: builder.optimizer(learner))) is not None:
-            self.attempt("schedule", lambda: self.schedule(builder.schedule(learner, optimizer)))
+        learner = local.learner
+        if (optimizer := self.attempt("optimizer", partial(build_optimizer, settings, learner.model))) is not None:
+            self.attempt("schedule", lambda: self.schedule(build_schedule(settings, learner, optimizer)))
         if self.problems:
             return
         self.attempt("model", lambda: self.learn(learner))
-        self.attempt("loss", lambda: self.score(learner, data))
-        self.built["sizes"] = self.sizes(learner, data)
-        self.attempt("algorithm", lambda: self.rule(learner, adversary))
-        if adversary.acts_on in ("gather", "rows", "batches") and not shares_no_weights(conf["algorithm"]):
+        self.attempt("loss", lambda: self.score(learner, data.dataset))
+        self.built["sizes"] = self.sizes(learner, data.dataset)
+
+        self.attempt("algorithm", partial(self.try_algorithm, local))
+        if adversary.acts_on in ("gather", "rows", "batches") and not shares_no_weights(self.conf["algorithm"]):
             self.attempt("attack", lambda: self.attack(learner, adversary))
-        nodes = np.arange(min(builder.n, BATCHED if conf["engine"] == "batched" else 1))
-        self.steps = builder.steps(learner)
-        self.built |= {
+        self.steps = count_steps(settings, learner)
+        self.built |= self.describe(learner, data.dataset)
+        if self.algorithm and not self.problems:
+            self.measure_state(self.algorithm)
+
+    def try_parts_without_data(self) -> None:
+        conf, settings = self.conf, self.settings
+        self.attempt("devices", settings.clock)
+        self.attempt("loss", lambda: self.code.task)
+        if not conf["schedule"].get("_inline_"):
+            self.attempt("schedule", lambda: self.schedule(settings.factory("schedule")))
+        if not is_torch_optimizer(conf["optimizer"]):
+            self.attempt("optimizer", lambda: settings.factory("optimizer")())
+        for group in registry.groups_passed(conf["algorithm"]):
+            self.attempt(group, self.selector if group == "selector" else partial(build_component, settings, group))
+
+    def try_parts_with_data(self, data: Data) -> None:
+        settings, dataset = self.settings, data.dataset
+        largest_shard = self.attempt("partition", lambda: max(map(len, split_data(settings, dataset).shards)))
+        report_data_use(settings, dataset, data.digests)
+        self.attempt("model", partial(build_model, settings, self.code, dataset, "cpu", largest_shard))
+
+    def describe(self, learner: Learner, data: Dataset) -> dict[str, Any]:
+        """Return the facts on the model and the data that `check --build` shows, and time a forward pass."""
+        settings = self.settings
+        nodes = np.arange(min(settings.n, BATCHED if self.conf["engine"] == "batched" else 1))
+        return {
             "parameters": learner.parameters,
-            "tensors": tensor_kinds(learner.model, [] if self.problems else builder.private_tensors(learner.model)),
+            "tensors": tensor_kinds(learner.model, [] if self.problems else private_tensors(settings, learner.model)),
             "samples": len(learner.data.train),
             "shape": list(data.shape),
             "classes": data.classes,
             "unit": UNITS[kind_of(data.targets)],
             "smallest_shard": int(learner.batches.sizes.min()),
-            "labels": None if builder.values.client_dataset else label_counts(learner.batches),
+            "labels": None if settings.values.client_dataset else label_counts(learner.batches),
             "ms_per_sample": self.attempt("model", lambda: forward_ms(learner, nodes, self.costs or len(nodes) > 1)),
         }
-        self.built["sizes"] |= builder.message_sizes
-        is_simulated_here = self.config["job"]["mode"] == "simulate" and builder.loads_test_set
-        has_all_data = is_simulated_here or not builder.values.client_dataset
-        if builder.message_sizes and has_all_data and not self.problems:
-            self.built["sizes"] |= self.attempt("algorithm", partial(first_round, self.config)) or {}
-        self.built["sizes"]["private"] = 4 * sum(self.built["tensors"].get("private", {}).values())
+
+    def measure_state(self, algorithm: Algorithm) -> None:
+        """Add the sizes of the user's messages, of the private tensors and of a node's state."""
+        sizes, model = self.built["sizes"], algorithm.job.learner.model
+        sizes |= (messages := message_sizes(self.settings, algorithm.job))
+        is_simulated_here = self.config["job"]["mode"] == "simulate" and self.site.loads_test_set
+        if messages and (is_simulated_here or not self.settings.values.client_dataset):
+            sizes |= self.attempt("algorithm", partial(first_round, self.config)) or {}
+        if self.problems:
+            return
+        sizes["private"] = 4 * sum(self.built["tensors"].get("private", {}).values())
+        if getattr(model.step, "keeps_optimizer", False):  # The earlier calls have not kept it.
+            self.attempt("algorithm", algorithm.warm_up_rows)
+        sizes["node_state"] = built_in_bytes(algorithm) + model.node_calls.trial_bytes
+
+    def measure_costs(self) -> None:
+        """Time the optimizer and the compressor of a job that has been built."""
         if self.algorithm and not self.problems:
-            if getattr(learner.model.step, "keeps_optimizer", False):  # The earlier calls have not kept it.
-                self.attempt("algorithm", self.algorithm.warm_up_rows)
-            self.built["sizes"]["node_state"] = built_in_bytes(self.algorithm) + learner.model.node_calls.trial_bytes
+            self.built["ms_per_sample"] += self.attempt("optimizer", partial(optimizer_ms, self.algorithm)) or 0
+            self.built["compression_cost"] = self.attempt("compressor", partial(coding_ns, self.algorithm))
 
     def count_steps(self) -> None:
         """Find the length of a job that is timed on a GPU. Its code sees that GPU, so nothing is tried on the CPU."""
-        builder = self.builder
-        self.steps = self.attempt("model", lambda: builder.steps(builder.learner(builder.adversary(), "cuda")))
+        site = replace(self.site, device="cuda", runs_self_check=False)
+        if local := self.attempt("model", partial(build_local, self.settings, site)):
+            self.steps = count_steps(self.settings, local.learner)
 
     def run_model(self) -> None:
         """Try the model with the weights that it starts from; read the data set only where its yaml has no shape."""
@@ -203,9 +275,9 @@ class _Trial:
         sides, classes = shape(dataset), dataset.get("_classes_")
         if sides is not None and classes is not None and dataset.get("_inputs_", "numbers") == "numbers":
             known = sides, dataset.get(classes, classes), {"tokens": 0, "per_token": False, "causal": False}
-            module = self.attempt("model", lambda: self.builder.module(*known))
-        elif (data := self.attempt("dataset", self.dataset)) is not None:
-            module = self.attempt("model", lambda: self.builder.model(data, "cpu").module)
+            module = self.attempt("model", lambda: build_module(self.settings, *known))
+        elif (data := self.load_data()) is not None:
+            module = self.attempt("model", lambda: build_model(self.settings, self.code, data.dataset, "cpu").module)
         else:
             return
         if module is not None:
@@ -218,9 +290,9 @@ class _Trial:
 
     def run_shards(self) -> None:
         """Find out whether the nodes differ in size. Clients' own datasets may be on other hosts, and are not read."""
-        if self.builder.values.client_dataset or (data := self.attempt("dataset", self.dataset)) is None:
+        if self.settings.values.client_dataset or (data := self.load_data()) is None:
             return
-        if (shards := self.attempt("partition", lambda: self.builder.shards(data))) is not None:
+        if (shards := self.attempt("partition", lambda: split_data(self.settings, data.dataset).shards)) is not None:
             sizes = np.array([len(each) for each in shards])
             self.built["has_unequal_clients"] = inferred.are_unequal(sizes, self.conf["partition"])
 
@@ -270,18 +342,20 @@ class _Trial:
                 raise SpecError(f"gives {scale!r} at step {step} of {steps}", "return a finite number", key="schedule")
 
     def selector(self) -> None:
-        clients, selector = np.arange(self.builder.n), self.builder.part("selector")
+        clients, selector = np.arange(self.settings.n), build_component(self.settings, "selector")
         selector.register(clients, np.ones(len(clients)), np.ones(len(clients)))
-        chosen = np.asarray(selector.select(1, min(2, len(clients)), clients, self.builder.seed))
+        chosen = np.asarray(selector.select(1, min(2, len(clients)), clients, self.settings.seed))
         if not np.isin(chosen, clients).all():
             raise SpecError(
                 f"selects {chosen.tolist()} of clients 0 to {len(clients) - 1}", "return ids of clients", key="selector"
             )
 
-    def dataset(self) -> Dataset | None:
-        if self.has_data and "weights_origin" in self.config["job"]:  # Only then are the slow digests needed.
-            return self.builder.dataset()
-        return self.builder.split(self.builder.samples()) if self.has_data else None
+    def load_data(self) -> Data | None:
+        """Return the data; None if it fails to load, or if this machine has no client's data."""
+        if self.site.readable_clients is not None and not self.site.readable_clients:
+            return None
+        with_digests = "weights_origin" in self.config["job"]
+        return self.attempt("dataset", partial(load_data, self.settings, self.site, with_digests))
 
     def learn(self, learner: Learner) -> None:
         """Compute one gradient, of an attacker if there is one, and take one step along it."""
@@ -293,7 +367,7 @@ class _Trial:
                 learner.rehearse(learner.model.theta, nodes)
                 return
             learner.stream(learner.model.theta, nodes, 1, lambda _: lambda offset, values: None)
-        optimizer = self.builder.optimizer(learner)
+        optimizer = build_optimizer(self.settings, learner.model)
 
         def step() -> None:
             theta = learner.model.theta.clone()[None]
@@ -311,7 +385,7 @@ class _Trial:
         """Evaluate on as many test samples as one forward pass of an evaluation takes."""
         count = SCORED if data.in_memory else min(SCORED, max(learner.batch_size, VALUES // data.sample_values))
         first = data.test.subset(np.arange(min(len(data.test), learner.model.eval_batch_size or count)))
-        if not self.builder.values.client_dataset:
+        if not self.settings.values.client_dataset:
             learner.data = Dataset.from_sources(data.train, first, data.classes)
         if learner.model.reestimated:  # More batches would only refine a score that is discarded.
             learner.trusted = learner.trusted[:1]
@@ -345,13 +419,15 @@ class _Trial:
         peaks["evaluation"] = low + (high - low) * (whole - FEW) // (PROBED - FEW)
         return high - low >= LARGE
 
-    def rule(self, learner: Learner, adversary: Any) -> None:
-        """Let the algorithm warm up, which aggregates zeros, and check that the rule returns a vector."""
+    def try_algorithm(self, local: LocalParts) -> None:
+        """Finish the build, let the algorithm warm up on zeros, and check that the aggregator returns a vector."""
+        learner = local.learner
         with Recorder(self.folder, "trial") as recorder:
-            job = self.builder.job(adversary, learner, recorder, CheckpointManager())
+            build = build_job(self.settings, self.site, local, Outputs(recorder))
+            job = build.job
             self.built["settings"] = inferred.used_settings(self.config, job)
             self.built["score"] = job.node_scoring.plan.describe(learner.model.task.leading)
-            algorithm = self.algorithm = self.builder.algorithm(job, records=False)
+            algorithm = self.algorithm = build.algorithm(records=False)
             self.attempt("algorithm", lambda: (algorithm.channels, algorithm.stateful))  # these build its state
             if job.compressor is not None and self.conf["compressor"].get("_inline_"):
                 self.attempt("compressor", partial(self.compress, job.compressor, job.learner.size))
@@ -365,15 +441,15 @@ class _Trial:
 
     def aggregate(self, learner: Learner) -> None:
         """Apply the rule to noise, with as many rows as arrive."""
-        rows, f = arrival(self.conf).rows, expected(self.conf, self.builder.f, arrival(self.conf).rows)
-        rule = self.builder.rule(learner)
+        rows, f = arrival(self.conf).rows, expected(self.conf, self.settings.f, arrival(self.conf).rows)
+        rule = build_rule(self.settings, learner)
         if rule is None or rows * learner.size > VALUES:
             return
         noise = torch.randn(rows, learner.size, generator=torch.Generator().manual_seed(0))
         rule(noise, f, 1)
 
-    def attack(self, learner: Learner, adversary: Any) -> None:
-        n, attackers = self.builder.n, adversary.byzantine
+    def attack(self, learner: Learner, adversary: Adversary) -> None:
+        n, attackers = self.settings.n, adversary.byzantine
         if n > VALUES // 8 or not len(attackers):
             return
         width = min(learner.size, max(8, VALUES // n))

@@ -19,6 +19,7 @@ from kuiper.errors import ungrouped
 from kuiper.record.metrics import read_metrics
 from kuiper.results.corrections.tensor_rule import sending_rewritten
 from kuiper.results.wandb_run import untracked
+from kuiper.runtime.build.server import message_sizes
 from kuiper.runtime.process import Process
 
 FEWEST, SECONDS = 2, 1.0
@@ -68,7 +69,7 @@ def first_round(config: Mapping[str, Any]) -> dict[str, int]:
             if isinstance(error, TimeoutError):
                 return {}
             raise error from error.__cause__
-    return process.builder.message_sizes
+    return message_sizes(process.settings, process.build.job)
 
 
 def extrapolate(config: Mapping[str, Any], steps: int) -> dict[str, float]:

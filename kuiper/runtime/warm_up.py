@@ -1,7 +1,7 @@
 """Load libraries and kernels before a wall clock starts, by calling the parts of a job once on random updates.
 
 The choice of a kernel depends on shapes and dtypes, so these are the real ones: the warm-up holds the updates of one
-gather, as a step does. The user's own functions are left out, because they may keep state.
+gather, as a step does. `rehearse` leaves out the user's own functions, because they may keep state.
 """
 
 from __future__ import annotations
@@ -24,8 +24,23 @@ from kuiper.algorithms.base import Algorithm, Gather
 from kuiper.attacks.adversary import Adversary
 from kuiper.compression.feedback import Residual
 from kuiper.errors import KuiperError
+from kuiper.learner.user_code.short_data import succeeds_on_short_data
 from kuiper.link import Channel
 from kuiper.record.train_clock import TrainClock
+
+
+def warm_up_training(algorithm: Algorithm) -> None:
+    """Make one training call for a node of this process, on short data if the user's step allows that."""
+    learner = algorithm.job.learner
+    model = learner.model
+
+    def train() -> bool:
+        with model.node_calls.restoring_globals(model.module):
+            algorithm.warm_up_rows()
+        return True
+
+    if len(learner.batches.hosted) and not succeeds_on_short_data(train, model.step.facts.short_lengths):
+        train()
 
 
 def rehearse(conf: Mapping[str, Any], algorithm: Algorithm, adversary: Adversary, nodes: np.ndarray) -> None:

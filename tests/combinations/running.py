@@ -6,7 +6,7 @@ import json
 import math
 import signal
 import tempfile
-from contextlib import suppress
+from contextlib import nullcontext, suppress
 from dataclasses import dataclass
 from functools import partial
 from pathlib import Path
@@ -26,12 +26,12 @@ from kuiper.record.metrics import read_metrics
 from kuiper.record.perf import load_perf
 from kuiper.results.phases import PHASES
 from kuiper.runtime import checkpoint_policy, stopping
-from kuiper.runtime.build import Builder
 from kuiper.runtime.build.model import offered
 from kuiper.runtime.cores import Cores
 from kuiper.runtime.process import Process
 from tests.combinations.jobs import Job, loaded
 from tests.support import forked
+from tests.support.building import PartBuilder, wrapping_modules
 from tests.support.simulating import simulate, ungrouped
 
 MEASURED = {*PHASES, "phases", "cpu", "wall", "time"}
@@ -100,7 +100,7 @@ def _configure(job: Job, root: Path) -> dict[str, Any]:
 def _with_initial_weights(job: Job, root: Path, folder: Path) -> Job:
     if "init_from" not in job.conf:
         return job
-    builder = Builder(_configure(job.changed(init_from=None), root))
+    builder = PartBuilder(_configure(job.changed(init_from=None), root))
     data = builder.dataset()
     module = builder.module(data.shape, data.classes, offered(data))
     state = {name: (0.8 * each).to(each.dtype).contiguous() for name, each in module.state_dict().items()}
@@ -113,15 +113,16 @@ def _run(config: dict[str, Any], run_dir: Path, resume: bool, stop: int | None, 
     handler = signal.getsignal(signal.SIGTERM)
     try:
         waiting_for_ever = mock.patch.multiple(stopping, PATIENCE=math.inf, grace_of=lambda folder: (math.inf, False))
-        with ungrouped(), mock.patch.object(checkpoint_policy, "REQUESTED_SHARE", math.inf), waiting_for_ever:
-            simulate(run_dir, config=config, resume=resume, pool=pool, prepare=partial(_disturb, stop=stop, nudge=nudge))
+        nudging = wrapping_modules(partial(_nudged, nudge)) if nudge else nullcontext()
+        with ungrouped(), mock.patch.object(checkpoint_policy, "REQUESTED_SHARE", math.inf), waiting_for_ever, nudging:
+            simulate(run_dir, config=config, resume=resume, pool=pool, prepare=partial(_stop_at, stop))
     finally:
         signal.signal(signal.SIGTERM, handler)
 
 
-def _disturb(process: Process, stop: int | None, nudge: int) -> None:
-    """Make a process stop at a step, and change the last bits of its initial weights."""
-    record, build = process.recorder.step, process.builder.module
+def _stop_at(stop: int | None, process: Process) -> None:
+    """Make a process stop at a step."""
+    record = process.recorder.step
 
     def leave():
         raise _Stopped
@@ -133,16 +134,18 @@ def _disturb(process: Process, stop: int | None, nudge: int) -> None:
         if stop and number >= stop:
             process.terminate(leave)
 
-    @torch.no_grad()
-    def nudged(*arguments):
-        module, generator = build(*arguments), torch.Generator().manual_seed(nudge)
-        size = 1e-3 if process.config["conf"]["precision"] == "bfloat16" else 1e-6  # 1e-6 is lost in the cast to bfloat16
-        for parameter in module.parameters():
-            parameter *= 1 + size * torch.randn(parameter.shape, generator=generator)
-        return module
-
-    process.recorder.step, process.builder.module = step, nudged if nudge else build
+    process.recorder.step = step
     signal.signal(signal.SIGTERM, lambda *_: process.terminate(leave))
+
+
+@torch.no_grad()
+def _nudged(nudge: int, build, settings, *arguments):
+    """Build a module, and change the last bits of its initial weights."""
+    module, generator = build(settings, *arguments), torch.Generator().manual_seed(nudge)
+    size = 1e-3 if settings.conf["precision"] == "bfloat16" else 1e-6  # 1e-6 is lost in the cast to bfloat16
+    for parameter in module.parameters():
+        parameter *= 1 + size * torch.randn(parameter.shape, generator=generator)
+    return module
 
 
 def _events(run_dir: Path) -> list[dict[str, Any]]:

@@ -16,7 +16,7 @@ from kuiper.link.transport import wire
 from kuiper.link.transport.mesh.handshake import RECEIVES, SENDS, Handshaker, Hello
 from kuiper.link.transport.mesh.holding import pack
 from kuiper.link.transport.wire import Header
-from kuiper.runtime.build import Builder
+from tests.support.building import PartBuilder
 
 
 def lie(rank: int, node: int, server: int, gradient: Channel) -> bytes:
@@ -41,9 +41,7 @@ def main() -> int:
     names = [process["name"] for process in config["processes"]]
     door = Handshaker(config["job"]["run_id"], names, run_dir / names[rank] / "tls")
     endpoint = json.loads((run_dir / "ps" / "endpoint.json").read_text())
-    builder = Builder(config)
-    builder.dataset()
-    data = pack(builder.digests)
+    data = pack(PartBuilder(config).data().digests)
     out, into = (
         door.dial(0, endpoint["host"], endpoint["port"], Hello(rank, 0, door.run, 0, direction, data=data), 60)
         for direction in (SENDS, RECEIVES))

@@ -12,8 +12,8 @@ from kuiper import random
 from kuiper.boundary.seeding import seed_globals
 from kuiper.config.compose import compose
 from kuiper.config.load import load
-from kuiper.runtime.build import Builder
 from tests.laws import own_steps as mine
+from tests.support.building import PartBuilder
 from tests.support.jobs import write_spec
 from tests.support.simulating import simulate
 
@@ -54,8 +54,8 @@ class Plain:
     """The start of a plain loop for node 0 of a job. Only the sample indices and the seeds are taken from kuiper."""
 
     def __init__(self, folder, conf, make=mine.net):
-        builder = Builder(configure(folder, conf))
-        self._indices = builder.learner(builder.adversary(), "cpu").batches.indices
+        builder = PartBuilder(configure(folder, conf))
+        self._indices = builder.learner().batches.indices
         self.sets = mine.data(builder.conf["dataset"].get("kind", "pairs"))
         self.collate = self.sets.get("collate_fn", default_collate)
         random.seed_torch(1, "initial weights")

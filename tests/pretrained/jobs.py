@@ -12,7 +12,7 @@ from PIL import Image
 
 from kuiper.config.compose import compose
 from kuiper.config.load import load
-from kuiper.runtime.build import Builder
+from tests.support.building import PartBuilder
 
 WORDS = ["red", "green", "blue", "one", "two", "three", "four", "five", "a"]
 CLASSES = ["blue", "green", "red"]
@@ -49,5 +49,5 @@ def write_spec(folder: Path, allow: Any = (), **job_conf: Any) -> Path:
     return folder / "job.yml"
 
 
-def builder(folder: Path, *overrides: str, **job_conf: Any) -> Builder:
-    return Builder(compose(load(write_spec(folder, **job_conf), list(overrides)), simulate=True))
+def builder(folder: Path, *overrides: str, **job_conf: Any) -> PartBuilder:
+    return PartBuilder(compose(load(write_spec(folder, **job_conf), list(overrides)), simulate=True))

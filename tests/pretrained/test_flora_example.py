@@ -13,8 +13,8 @@ from kuiper import random
 from kuiper.boundary.seeding import seed_globals
 from kuiper.results.caveats import caveats_in
 from kuiper.run import read_config
-from kuiper.runtime.build import Builder
 from tests.emulated_gpu import emulated_gpu
+from tests.support.building import PartBuilder
 from tests.support.jobs import ROOT, events
 from tests.support.simulating import simulate, ungrouped
 
@@ -30,8 +30,8 @@ def forward(weights, biases, x):
 
 
 def test_the_example_equals_a_plain_loop(tmp_path, monkeypatch):
-    builder = Builder(read_config(simulate(tmp_path, spec=SPEC, overrides=SHORT)))
-    batches = builder.learner(builder.adversary(), "cpu").batches
+    builder = PartBuilder(read_config(simulate(tmp_path, spec=SPEC, overrides=SHORT)))
+    batches = builder.learner().batches
     monkeypatch.syspath_prepend(SPEC.parent)
     random.seed_torch(1, "initial weights")
     start = importlib.import_module("flora").network((1, 8, 8), 10).state_dict()

@@ -230,7 +230,7 @@ def test_hosts_with_their_own_texts_agree_on_the_form_of_samples(models, tmp_pat
     for rows in (ROWS, ROWS[3:]):
         made = builder(tmp_path, model=model(models / "bert"), dataset=text_table(tmp_path))
         (tmp_path / "rows.jsonl").write_text("\n".join(map(json.dumps, rows)))
-        forms.append((made.dataset().shape, made.form))
+        forms.append(((data := made.data()).dataset.shape, data.form))
     assert forms[0][0] != forms[1][0] and forms[0][1] == forms[1][1]
 
 

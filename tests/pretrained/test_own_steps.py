@@ -36,7 +36,7 @@ def run(folder, data, **conf):
     """Simulate one worker. Return its run directory, and the batches that it drew from `data`."""
     conf |= {"allow": ["real_models"], "num_workers": 1, "steps": STEPS, "buffers": "aggregate"}
     run_dir, built = simulate(spec=write_spec(folder, **conf)), builder(folder, **conf)
-    indices = built.learner(built.adversary(), "cpu").batches.indices(np.array([0]), 1, STEPS).reshape(STEPS, -1)
+    indices = built.learner().batches.indices(np.array([0]), 1, STEPS).reshape(STEPS, -1)
     return run_dir, [data.get("collate_fn", default_collate)([data["train"][index] for index in row]) for row in indices]
 
 

@@ -19,7 +19,7 @@ def test_tokens_are_those_of_the_changed_text(hf, models, tmp_path, name, length
     data = made.dataset()
     triggered = word_trigger("five a", data)(data.test.take(np.arange(6))[0], count)
     texts = [("five a " if index < count else "") + row["text"] for index, row in enumerate(ROWS[:6])]
-    expected = made.preprocessor.tokenizer(texts, pair and [row[pair] for row in ROWS[:6]], padding=True, truncation=True,
+    expected = made.settings.preprocessor.tokenizer(texts, pair and [row[pair] for row in ROWS[:6]], padding=True, truncation=True,
                                            max_length=length, return_attention_mask=True, return_tensors="pt")
     torch.testing.assert_close(triggered, dict(expected), rtol=0, atol=0)
 

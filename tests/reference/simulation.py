@@ -4,12 +4,14 @@ from __future__ import annotations
 
 from pathlib import Path
 from typing import Any
+from unittest import mock
 
 import numpy as np
 
 from kuiper.config.compose import compose, dump
 from kuiper.config.load import load
 from kuiper.record.metrics import read_metrics
+from kuiper.runtime.build_steps import build_job
 from kuiper.runtime.process import Process
 
 N, FEATURES, CLASSES, BATCH, STEPS, LR, DECAY, SEED = 7, 4, 3, 4, 6, 0.3, 0.8, 3
@@ -41,15 +43,14 @@ class Simulation:
         (folder / "ps").mkdir(parents=True, exist_ok=resume)
         (folder / "config.yaml").write_text(dump(config))
         process = Process(config, folder, 0, resume=resume)
-        self.folder, self.evaluated, build = folder, [], process.builder.job
+        self.folder, self.evaluated = folder, []
 
-        def watched(adversary: Any, learner: Any, *others: Any) -> Any:
-            self.learner, evaluate = learner, learner.evaluate
+        def watched(settings: Any, site: Any, local: Any, outputs: Any) -> Any:
+            self.learner, evaluate = local.learner, local.learner.evaluate
             self.learner.evaluate = lambda theta: self.evaluated.append(theta.double().numpy()) or evaluate(theta)
-            return build(adversary, learner, *others)
+            return build_job(settings, site, local, outputs)
 
-        process.builder.job = watched
-        with process.recorder:
+        with process.recorder, mock.patch("kuiper.runtime.process.build_job", watched):
             process.run()
         self.ms_per_sample = process.builder.clock().profiles.ms_per_sample
         self.start = self.evaluated[0]

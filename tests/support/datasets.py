@@ -12,13 +12,13 @@ from kuiper.config.compose import compose
 from kuiper.config.load import load
 from kuiper.data import Dataset
 from kuiper.data.from_torch import from_torch
-from kuiper.runtime.build import Builder
+from tests.support.building import PartBuilder
 
 LIBRARIES = {"stackoverflow_tags": "h5py"}
 
 
-def builder_of(spec: Path, *overrides: str) -> Builder:
-    return Builder(compose(load(spec, list(overrides), simulate=True), simulate=True))
+def builder_of(spec: Path, *overrides: str) -> PartBuilder:
+    return PartBuilder(compose(load(spec, list(overrides), simulate=True), simulate=True))
 
 
 def touch_datasets(root: Path) -> None:

@@ -11,7 +11,7 @@ import torch
 from torch import Tensor
 from torch.utils.data import DataLoader, Dataset, TensorDataset
 
-from kuiper.runtime.build import Builder
+from tests.support.building import PartBuilder
 
 
 @dataclass
@@ -35,8 +35,8 @@ def full_batches(x: Tensor, y: Tensor, shards: Sequence[Any]) -> NodeData:
 
 def sampled_batches(config: dict[str, Any]) -> NodeData:
     """Return a job's data, with the partition and the sample indices that kuiper draws for it."""
-    builder = Builder(config)
-    batches = builder.learner(builder.adversary(), "cpu").batches
+    builder = PartBuilder(config)
+    batches = builder.learner().batches
     shards = [batches.samples[start : start + size] for start, size in zip(batches.starts, batches.sizes)]
 
     def positions(node: int, number: int) -> list[int]:

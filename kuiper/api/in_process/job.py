@@ -14,7 +14,6 @@ import time
 from bdb import BdbQuit
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import ExitStack, contextmanager, redirect_stderr
-from dataclasses import replace
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, TextIO
 
@@ -152,7 +151,6 @@ def run_here(process: Process, handlers: Sequence[logging.Handler]) -> None:
     """Run a simulation in this thread, with its log going to `handlers`."""
     with messages_to(handlers):
         process.recorder.log.handlers = list(handlers)
-        process.builder.values = replace(process.builder.values, loader_workers=0)  # for breakpoints in a Dataset
         with process.recorder:
             process.run()
 
@@ -162,6 +160,8 @@ def simulation(config: Mapping[str, Any], run_dir: Path) -> Process:
     from kuiper.runtime.process import Process  # imports torch
 
     class Interruptible(Process):
+        uses_loader_workers = False  # so that breakpoints in a Dataset work
+
         async def simulate(self, *parts: Any, **named: Any) -> None:
             try:
                 await super().simulate(*parts, **named)

@@ -1,3 +1,1 @@
-"""Build the parts of a job from its resolved configuration: data, model, metrics, aggregators and algorithm."""
-
-from kuiper.runtime.build.builder import Builder as Builder
+"""The functions that build the parts of a job. `kuiper.runtime.build_steps` calls them in order."""

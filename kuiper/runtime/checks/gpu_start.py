@@ -27,7 +27,7 @@ from kuiper.config.instantiate import factory, offer
 from kuiper.errors import JobFailed
 from kuiper.learner.device import gpu_settings, name_of
 from kuiper.record.atomic import write_json
-from kuiper.runtime.build import Builder
+from kuiper.runtime.build.settings import Settings
 
 log = logging.getLogger(__name__)
 
@@ -38,7 +38,7 @@ TOLERANCE, WRONG = 1e-4, 1e-2
 """Differences that give a warning and that stop the job, as fractions of the largest value."""
 
 
-def start_on_gpu(builder: Builder, parameters: int, environment: Path) -> None:
+def start_on_gpu(settings: Settings, parameters: int, environment: Path) -> None:
     """Add the GPU's settings to environment.json, and run the self-check.
 
     Call it after the model is built, because the user's code may change the settings. The check uses objects of its
@@ -48,27 +48,27 @@ def start_on_gpu(builder: Builder, parameters: int, environment: Path) -> None:
         JobFailed: an aggregator or the compressor fails on the GPU, or differs from the CPU.
     """
     announce_context()
-    settings = gpu_settings() | {"matmul_tf32": multiplies_in_tf32()}
-    write_json(environment, json.loads(environment.read_text()) | {"gpu": settings})
-    conf, width = builder.conf, min(parameters, WIDTH)
+    gpu = gpu_settings() | {"matmul_tf32": multiplies_in_tf32()}
+    write_json(environment, json.loads(environment.read_text()) | {"gpu": gpu})
+    conf, width = settings.conf, min(parameters, WIDTH)
     if "aggregator" in conf:
-        _check_rule(builder, conf["aggregator"], conf["pre_aggregator"], width)
+        _check_rule(settings, conf["aggregator"], conf["pre_aggregator"], width)
     if model_rule := conf["algorithm"].get("model_rule"):
-        _check_rule(builder, model_rule, [], width)
+        _check_rule(settings, model_rule, [], width)
     if "compressor" in conf:
-        make = partial(offer, builder.factory("compressor"), seed=0, shapes=[(32, width // 32)])
+        make = partial(offer, settings.factory("compressor"), seed=0, shapes=[(32, width // 32)])
         _compare(f"compressor {conf['compressor']['_name_']}", partial(_compressed, make), [_rows(2, width)])
 
 
-def _check_rule(builder: Builder, rule: registry.Conf, pre: list[registry.Conf], width: int) -> None:
+def _check_rule(settings: Settings, rule: registry.Conf, pre: list[registry.Conf], width: int) -> None:
     """Check a rule on few rows, or on as many as the job has if its parameters need more."""
-    build, f = partial(factory, allow=builder.config["job"]["allow"]), min(builder.f, 1)
+    build, f = partial(factory, allow=settings.allow), min(settings.f, 1)
 
     def aggregated(rows_nd: Tensor) -> Tensor:
         made = Rule(rule, pre, f, 0, build)
         return torch.stack([made(rows_nd, step=step) for step in (1, 2)])  # the second call has a state
 
-    counts = max(ROWS, registry.min_rows_of_chain(pre, rule, f)), min(builder.n, MOST_ROWS)
+    counts = max(ROWS, registry.min_rows_of_chain(pre, rule, f)), min(settings.n, MOST_ROWS)
     _compare(f"aggregator {registry.names([*pre, rule])}", aggregated, (_rows(n, width) for n in counts))
 
 

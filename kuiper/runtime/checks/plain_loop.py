@@ -36,9 +36,10 @@ from kuiper.learner.user_code.global_model import frozen_copy
 from kuiper.learner.user_code.round_batches import RoundBatches
 from kuiper.learner.user_code.steps import UserUpdate, autocast
 from kuiper.optim._nested import load_snapshot, snapshot
-from kuiper.runtime.build import Builder
-from kuiper.runtime.build.model import offered
+from kuiper.runtime.build.model import uses_channels_last
+from kuiper.runtime.build.settings import Settings
 from kuiper.runtime.build.torch_objects import is_torch_optimizer, plain_optimizers
+from kuiper.runtime.build.user_code import UserCode
 from kuiper.runtime.checks.score_check import Scored, Scores, plainly
 from kuiper.tasks._own_step import following_training
 from kuiper.tasks.calling import call_module
@@ -59,12 +60,21 @@ def numbers_of(call: int, batches_per_call: int) -> range:
 
 
 def plain_loop(
-    builder: Builder, batches: Batches, node: int, calls: int, batches_per_call: int, like: Scored, nudge: int = 0
+    settings: Settings,
+    code: UserCode,
+    module: nn.Module,
+    batches: Batches,
+    *,
+    node: int,
+    calls: int,
+    batches_per_call: int,
+    like: Scored,
+    nudge: int = 0,
 ) -> tuple[dict[str, Tensor], Scores]:
-    """Build the model and train it on a node's first batches.
+    """Train a new module on a node's first batches.
 
     Args:
-        builder: whose objects nothing else has used.
+        code: the user's objects, which nothing else has used.
         batches_per_call: of a `local_update`; otherwise 1.
         like: the result of the same steps through kuiper.
         nudge: 1 or -1 to disturb the initial weights as much as rounding does, in opposite directions.
@@ -72,28 +82,17 @@ def plain_loop(
     Returns:
         The parameters and buffers that `like` has, on the CPU, and the scores of its weights in this module.
     """
-    data = batches.data
-    module = builder.module(data.shape, data.classes, offered(data))
-    if any(map(is_lazy, named_tensors(module).values())):
-        flags = Flags(module)
-        with torch.no_grad():
-            call_module(in_eval_mode(module), to_device(data.example[0], "cpu"))
-        flags.restore()
-    module.to(batches.device)
-    if builder.conf["precision"] != "float32":
-        keep_out_of_autocast(module, on_gpu=batches.device.type != "cpu")
-    if builder.channels_last(module, batches.device):
-        module.to(memory_format=torch.channels_last)  # type: ignore[call-overload]
+    _move_to_device(settings, module, batches)
     with eager(), exact_kernels(batches.device), restoring(module):
-        loop = _Loop(builder, module, batches, node)
+        loop = _Loop(settings, code, module, batches, node)
         for parameter in loop.trainable.values() if nudge else ():
             parameter.detach().mul_(1 + nudge * _NUDGE * torch.finfo(parameter.dtype).eps * torch.randn_like(parameter))
         layers = [module.get_submodule(name) for name in like.reestimated]
         loop.unkept = [(each, each.clone()) for layer in layers for each in layer.buffers()]
         counts = {name: each.clone() for name, each in module.named_buffers() if name.endswith("num_batches_tracked")}
-        objects = loop.objects = step.calls.snapshot(module) if (step := builder.user_step) else None
+        objects = loop.objects = step.calls.snapshot(module) if (step := code.step) else None
         for number in range(1, calls + 1):
-            with following_training(builder.task):
+            with following_training(code.task):
                 loop.step(number, numbers_of(number, batches_per_call))
             if objects and step and (number == calls or step.first_round_only):
                 objects.restore()  # The server scores a module of its own.
@@ -101,7 +100,21 @@ def plain_loop(
         trained = {name: tensors[name].detach().to("cpu", torch.float32, copy=True) for name in like.weights}
         for name, initial in counts.items():  # No node sends them.
             tensors[name].copy_(initial)
-        return trained, plainly(builder, module, like) if like.scores else {}
+        return trained, plainly(code, module, like) if like.scores else {}
+
+
+def _move_to_device(settings: Settings, module: nn.Module, batches: Batches) -> None:
+    """Initialize lazy layers on the CPU, and give the module the device and the memory format of the job's model."""
+    if any(map(is_lazy, named_tensors(module).values())):
+        flags = Flags(module)
+        with torch.no_grad():
+            call_module(in_eval_mode(module), to_device(batches.data.example[0], "cpu"))
+        flags.restore()
+    module.to(batches.device)
+    if settings.conf["precision"] != "float32":
+        keep_out_of_autocast(module, on_gpu=batches.device.type != "cpu")
+    if uses_channels_last(settings, module, batches.device):
+        module.to(memory_format=torch.channels_last)  # type: ignore[call-overload]
 
 
 def restoring(module: nn.Module) -> AbstractContextManager[None]:
@@ -110,10 +123,11 @@ def restoring(module: nn.Module) -> AbstractContextManager[None]:
 
 
 class _Loop:
-    def __init__(self, builder: Builder, module: nn.Module, batches: Batches, node: int) -> None:
+    def __init__(self, settings: Settings, code: UserCode, module: nn.Module, batches: Batches, node: int) -> None:
         TrainingModes(module)
         self.trainable = {name: each for name, each in module.named_parameters() if each.requires_grad}
-        self._builder, self._conf, self._step = builder, builder.conf, builder.user_step
+        self._conf, self._allow = settings.conf, settings.allow
+        self._code, self._step = code, code.step
         self._module, self._batches, self._node = module, batches, node
         self._updates = self._step is not None and self._step.facts.gives_update
         self._in_one_round = registry.is_federated(self._conf) and not self._updates
@@ -160,7 +174,7 @@ class _Loop:
         needed = "optimizer" in own.facts.takes if own and self._updates else is_torch_optimizer(group)
         is_new, earlier = step == 1 or registry.is_federated(self._conf), self._optimizers
         if needed and (is_new or (self._updates and len(earlier[0].param_groups) > self._groups)):
-            self._optimizers = plain_optimizers(group, self._builder.config["job"]["allow"], self._module)
+            self._optimizers = plain_optimizers(group, self._allow, self._module)
             self._arguments["optimizer"] = self._optimizers[0]
             if not is_new:
                 load_snapshot(self._optimizers[0], snapshot(earlier[0], self._groups))
@@ -184,10 +198,10 @@ class _Loop:
                 parameter.grad = gradient if parameter.grad is None else gradient + parameter.grad
             return
         with autocast(self._batches.device, getattr(torch, self._conf["precision"])):
-            outputs = self._builder.task.forward(self._module, batch[0])
+            outputs = self._code.task.forward(self._module, batch[0])
         if self._conf["precision"] != "float32":
             outputs = tree_map_only(Tensor, lambda each: each.float() if each.is_floating_point() else each, outputs)
-        self._builder.task.loss(outputs, batch[1]).backward()
+        self._code.task.loss(outputs, batch[1]).backward()
 
     def _call(self, given: Any) -> None:
         assert self._step is not None

@@ -22,7 +22,7 @@ from kuiper.data.source import Batch, cloned
 from kuiper.learner import FlatModel
 from kuiper.learner.evaluation.evaluate import EVALUATION_KEY, estimate_statistics, evaluate, scoring_passes
 from kuiper.learner.evaluation.user_metrics import EvaluationBatches
-from kuiper.runtime.build import Builder
+from kuiper.runtime.build.user_code import UserCode
 from kuiper.tasks._own_step import StepTask
 
 Scores = dict[str, Any]
@@ -68,13 +68,13 @@ def through_kuiper(model: FlatModel, theta: Tensor, samples: OneBatch, classes: 
 
 
 @torch.no_grad()
-def plainly(builder: Builder, module: nn.Module, like: Scored) -> Scores:
+def plainly(code: UserCode, module: nn.Module, like: Scored) -> Scores:
     """Load the same weights into a module that a plain loop has trained, and score it. This may change the module."""
-    task, samples, tensors = builder.task, like.samples, named_tensors(module)
+    task, samples, tensors = code.task, like.samples, named_tensors(module)
     for name, values in like.weights.items():
         tensors[name].copy_(values if tensors[name].is_floating_point() else values.round())
-    if builder.user_step is not None:
-        builder.user_step.bind(module, like.classes)
+    if code.step is not None:
+        code.step.bind(module, like.classes)
     module.eval()
 
     def read() -> Iterator[Batch]:

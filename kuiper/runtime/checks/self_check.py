@@ -19,11 +19,11 @@ from contextlib import contextmanager
 from dataclasses import dataclass
 from functools import partial
 from pathlib import Path
-from typing import Any
+from typing import Any, NamedTuple
 
 import numpy as np
 import torch
-from torch import Tensor
+from torch import Tensor, nn
 
 from kuiper import registry
 from kuiper._base.kernel_settings import exact_kernels
@@ -32,22 +32,24 @@ from kuiper._base.tensors import in_eval_mode, named_tensors
 from kuiper._base.user_code import trial_calls
 from kuiper.attacks.adversary import Adversary
 from kuiper.boundary import functions
+from kuiper.config.bounds.saved_model import kept_model
 from kuiper.config.targets import mentioned
-from kuiper.data import Dataset
 from kuiper.data.source import tensors_in
 from kuiper.errors import KuiperError, SpecError
-from kuiper.learner import Batches, Learner
+from kuiper.learner import Batches, FlatModel, Learner
 from kuiper.learner.engines.poisoned import PoisonedBatches
 from kuiper.learner.flat import micro_batches
 from kuiper.learner.module.probe import eager
 from kuiper.learner.saved import WEIGHTS, ModelWriter
 from kuiper.learner.user_code.given_optimizer import Keeping
 from kuiper.learner.user_code.short_data import succeeds_on_short_data
-from kuiper.learner.user_code.steps import UserUpdate
+from kuiper.learner.user_code.steps import UserStep, UserUpdate
 from kuiper.models.state_file import load_state, restore
-from kuiper.optim import Optimizer
-from kuiper.runtime.build import Builder
+from kuiper.runtime.build.model import build_learner, build_model, build_module, offered
+from kuiper.runtime.build.optimizer import build_optimizer, count_steps
+from kuiper.runtime.build.settings import Settings, Site
 from kuiper.runtime.build.torch_objects import is_torch_optimizer
+from kuiper.runtime.build.user_code import UserCode
 from kuiper.runtime.checks import score_check
 from kuiper.runtime.checks.plain_loop import STEPS, calls_of, numbers_of, plain_loop, restoring
 from kuiper.runtime.checks.verdict import Verdict, checked_once
@@ -85,65 +87,81 @@ _HELD_BYTES = 1 << 29
 _SKIP = "`self_check: false` skips this check"
 
 
-def checked_learner(
-    builder: Builder, adversary: Adversary, device: str, data: Dataset | None = None, folder: Path | None = None
-) -> Learner:
-    """Return `builder.learner`, after the self-check if the job uses the user's objects.
+class Checked(NamedTuple):
+    """The result of the self-check.
 
-    Args:
-        folder: of a process that is about to train. Its check may use short data, and is recorded there.
+    Attributes:
+        learner: the job's own learner if the check has had to build it, or else None.
+    """
+
+    verdict: Verdict = Verdict()
+    learner: Learner | None = None
+
+
+def self_check(settings: Settings, site: Site, code: UserCode, batches: Batches) -> Checked:
+    """Compare a job with a plain loop, if it uses the user's objects and trains at this site.
+
+    The check of a process that is about to run may use short data, and is recorded in its folder.
 
     Raises:
         SpecError: the job would not train as a plain loop does.
     """
-    targets = [target for key in _OBJECTS for target in mentioned(builder.conf.get(key))]
-    step = builder.user_step
-    if not (builder.values.self_check and (step or not all(each.startswith("kuiper.") for each in targets))):
-        return builder.learner(adversary, device, data)
-    batches = builder._batches(adversary, device, data or builder.dataset())
-    if not len(batches.hosted):
-        return builder._learner(batches, device)
-    may_be_short = folder is not None and isinstance(step, UserUpdate) and "local_data" in step.facts.takes
-    learner = builder._learner(batches, device) if may_be_short else None
-    del step
+    if not (site.runs_self_check and _is_needed(settings, code) and len(batches.hosted)):
+        return Checked()
+    learner = build_learner(settings, code, batches) if site.folder and _takes_local_data(code) else None
 
     def check() -> Verdict:
         nonlocal learner
         lengths = learner.model.step.facts.short_lengths if learner else ()
         if learner and sum(each.nbytes for each in named_tensors(learner.model.module).values()) > _HELD_BYTES:
             learner = None
-            _forget_objects(builder)
+            code.release_model()
             gc.collect()
-        return _check(builder, batches, lengths)
+        return _check(settings, code, batches, lengths)
 
-    conf, attack = builder.conf, builder.conf["attack"] if _attacks_data(batches) else None
-    subject = [batches.device.type, registry.is_federated(conf), attack, *map(conf.get, (*_OBJECTS, *_SETTINGS))]
-    builder.shortcuts, builder.unchecked = checked_once(check, subject, builder.config["job"].get("series"), folder)
-    if builder.unchecked:
+    verdict = checked_once(check, _subject(settings, batches), settings.config["job"].get("series"), site.folder)
+    if verdict.unchecked:
         log.warning(
             "self_check: %s, so the job is not checked. A likely cause is global state in your code, which the nodes "
             "of a process would share: keep it in a buffer of the model, or in the `state` argument of your function%s",
-            builder.unchecked,
-            "" if device == "cpu" else ". A GPU kernel that has no deterministic form is a harmless cause",
+            verdict.unchecked,
+            "" if site.device == "cpu" else ". A GPU kernel that has no deterministic form is a harmless cause",
         )
-    if learner is None:
-        return builder._learner(batches, device)
-    learner.model.reattach()  # The user's function may have given the same module to the check.
-    return learner
+    if learner is not None:
+        learner.model.reattach()  # The user's function may have given the same module to the check.
+    return Checked(verdict, learner)
+
+
+def _is_needed(settings: Settings, code: UserCode) -> bool:
+    targets = [target for key in _OBJECTS for target in mentioned(settings.conf.get(key))]
+    has_own_objects = code.step is not None or not all(each.startswith("kuiper.") for each in targets)
+    return settings.values.self_check and has_own_objects
+
+
+def _takes_local_data(code: UserCode) -> bool:
+    return isinstance(code.step, UserUpdate) and "local_data" in code.step.facts.takes
+
+
+def _subject(settings: Settings, batches: Batches) -> list[Any]:
+    """Return the settings and the kind of device that a verdict depends on."""
+    conf = settings.conf
+    attack = conf["attack"] if _attacks_data(batches) else None
+    return [batches.device.type, registry.is_federated(conf), attack, *map(conf.get, (*_OBJECTS, *_SETTINGS))]
 
 
 @trial_calls()
-def _check(builder: Builder, batches: Batches, short_lengths: Sequence[int] = ()) -> Verdict:
+def _check(settings: Settings, code: UserCode, batches: Batches, short_lengths: Sequence[int] = ()) -> Verdict:
     """Check on short data first. That can pass a job, but only the whole check can refuse one."""
 
     def passes() -> bool:
-        with builder._node_calls.restoring_globals():
-            return _Runs(builder, batches).agree_after_training()
+        with code.calls.restoring_globals():
+            return _Runs(settings, code, batches).agree_after_training()
 
     if succeeds_on_short_data(passes, short_lengths):
         return Verdict()
-    with builder._node_calls.restoring_globals() as changed:
-        verdict = _compare(builder, batches)
+    with code.calls.restoring_globals() as changed:
+        runs = _Runs(settings, code, batches)
+        verdict = Verdict() if runs.agree() else _explain_difference(settings, runs, batches.device)
     if verdict.unchecked and changed:
         cause = f"your code changes {', '.join(changed[:3])}, which no checkpoint holds"
         return verdict._replace(unchecked=f"{verdict.unchecked} ({cause})")
@@ -153,29 +171,40 @@ def _check(builder: Builder, batches: Batches, short_lengths: Sequence[int] = ()
 class _Runs:
     """The first steps of a node through kuiper and in a plain loop. Each run has objects of its own."""
 
-    def __init__(self, builder: Builder, batches: Batches) -> None:
-        self._builder, self._batches, self._clean = builder, batches, copy.copy(batches)
+    def __init__(self, settings: Settings, code: UserCode, batches: Batches) -> None:
+        self._settings, self._code, self._batches, self._clean = settings, code, batches, copy.copy(batches)
         vars(self._clean).update(adversary=Adversary(np.empty(0, np.int64)), poisoning=None)
         self._node, self._other = int(batches.hosted[0]), int(batches.hosted[-1])
         if _attacks_data(batches):
             self._other = int(np.intersect1d(batches.adversary.byzantine, batches.hosted)[0])
+        self._modules = weakref.WeakSet[nn.Module]()
         self.result = self.through_kuiper(shortcuts=True)
         self.expected, self.scores = self.plain()
         self.wrong_scores = score_check.differing(self.result.scored.scores, self.scores, _SCORES)
 
     def through_kuiper(self, shortcuts: bool) -> _Result:
-        with _fresh(self._builder) as fresh:
-            fresh.shortcuts = shortcuts
-            return _Trial(fresh, self._clean).run(self._node, self._other, self._batches)
+        settings = _with_plain_optimizer(self._settings)
+        with self._new_objects(settings) as code:
+            return self._trial(settings, code, shortcuts).run(self._node, self._other, self._batches)
 
     def plain(self, nudge: int = 0) -> tuple[Weights, score_check.Scores]:
-        like = self.result
-        with _fresh(self._builder) as fresh:
-            if nudge:  # Under autocast, the larger part of rounding is that of the lower precision.
-                fresh.conf = fresh.conf | {"precision": "float32"}
-            if isinstance(fresh.user_step, UserUpdate):  # It makes no trial calls of its own.
-                fresh.user_step.keeping = like.keeping
-            return plain_loop(fresh, self._clean, self._node, like.calls, like.batches_per_call, like.scored, nudge)
+        settings, like = _with_plain_optimizer(self._settings), self.result
+        if nudge:  # Under autocast, the larger part of rounding is that of the lower precision.
+            settings = settings.changed(precision="float32")
+        with self._new_objects(settings) as code:
+            if isinstance(code.step, UserUpdate):  # The loop makes no trial calls of its own.
+                code.step.keeping = like.keeping
+            return plain_loop(
+                settings,
+                code,
+                self._module(),
+                self._clean,
+                node=self._node,
+                calls=like.calls,
+                batches_per_call=like.batches_per_call,
+                like=like.scored,
+                nudge=nudge,
+            )
 
     def agree(self) -> bool:
         return not (self.result.leak() or self.result.mismatch(self.expected) or self.wrong_scores)
@@ -185,88 +214,111 @@ class _Runs:
         changes = (_distances(each, self.result.initial) for each in (self.expected, self.result.before))
         return self.agree() and all(0 < sum(each.values()) < np.inf for each in changes)
 
+    def rounding_noise(self) -> dict[str, float]:
+        """Return how far each tensor of the plain loop moves if its initial weights are rounded differently."""
+        noise = _distances(self.plain(nudge=1)[0], self.expected)
+        if self.result.leak(noise) or self.result.mismatch(self.expected, noise):
+            more = _distances(self.plain(nudge=-1)[0], self.expected)  # One nudge may hardly move a small tensor.
+            noise = {name: max(noise[name], more[name]) for name in more}
+        return noise
 
-def _compare(builder: Builder, batches: Batches) -> Verdict:
-    runs = _Runs(builder, batches)
-    if runs.agree():
-        return Verdict()
-    result, expected, scores, wrong_scores = runs.result, runs.expected, runs.scores, runs.wrong_scores
-    plain, through_kuiper = runs.plain, runs.through_kuiper
-    again, scores_again = plain()
-    unsteady = score_check.differing(scores, scores_again, _SCORES_AGAIN)  # It may be a duration, for example.
+    def _trial(self, settings: Settings, code: UserCode, shortcuts: bool) -> _Trial:
+        clean = self._clean
+        model = build_model(settings, code, clean.data, str(clean.device), int(clean.sizes.max()), shortcuts)
+        self._modules.add(model.module)
+        return _Trial(settings, model, clean)
+
+    def _module(self) -> nn.Module:
+        data = self._clean.data
+        module = build_module(self._settings, data.shape, data.classes, offered(data))
+        self._modules.add(module)
+        return module
+
+    @contextmanager
+    def _new_objects(self, settings: Settings) -> Iterator[UserCode]:
+        """Yield the user's code for one run, and free its model afterwards. Warnings are left to the job's objects."""
+        code, package = self._code.for_another_model(settings), logging.getLogger("kuiper")
+        level = package.level
+        package.setLevel(logging.ERROR)
+        try:
+            yield code
+        finally:
+            package.setLevel(level)
+            code.release_model()
+            _accepts.cache_clear()  # It refers to the model.
+            for generation in (1, 2):  # A full collection takes a third of a second.
+                if self._modules:
+                    gc.collect(generation)
+            self._modules.clear()
+            trim()
+
+
+def _with_plain_optimizer(settings: Settings) -> Settings:
+    """Replace a built-in optimizer, which needs no check, by SGD. A `local_update` gets a torch optimizer anyway."""
+    if is_torch_optimizer(settings.conf["optimizer"]) or settings.values.local_update:
+        return settings
+    return settings.changed(optimizer=registry.table("optimizer")["sgd"] | {"lr": settings.factory("optimizer")().lr})
+
+
+def _explain_difference(settings: Settings, runs: _Runs, device: torch.device) -> Verdict:
+    """Find out with more runs whether a difference is due to randomness, rounding, shared state or a shortcut."""
+    result, expected = runs.result, runs.expected
+    again, scores_again = runs.plain()
+    unsteady = score_check.differing(runs.scores, scores_again, _SCORES_AGAIN)  # It may be a duration, for example.
     name = _first_difference(again, expected, result.initial, _AGREEMENT, result.precision)
-    if name := name or next((each for each in wrong_scores if each in unsteady and each == result.primary), ""):
+    if not name and result.primary in runs.wrong_scores and result.primary in unsteady:
+        name = result.primary
+    if name:
         return Verdict(unchecked=f"a plain loop does not repeat its own result for {name}")
-    noise = _distances(plain(nudge=1)[0], expected)
-    if result.leak(noise) or result.mismatch(expected, noise):  # One nudge may hardly move a small tensor by chance.
-        noise = {name: max(noise[name], more) for name, more in _distances(plain(nudge=-1)[0], expected).items()}
+
+    noise = runs.rounding_noise()
     if name := result.leak(_distances(again, expected)):
         # Some GPU kernels add in random order whatever is asked of them, and one repeat may show none of that noise.
-        if batches.device.type != "cpu" and not (name == result.leak(noise) == through_kuiper(True).leak(noise)):
+        if device.type != "cpu" and not (name == result.leak(noise) == runs.through_kuiper(True).leak(noise)):
             return Verdict(unchecked=f"two equal steps change {name} slightly differently")
-        raise SpecError(
-            f"fails: a node's step changes {name} differently after another node has trained",
-            "the loss, the step, the optimizer or the model keeps state that nodes would share; "
-            "keep it in a buffer of the model, or in the `state` argument of a `train_step`; "
-            f"create an object of a library in the first call of a callable class, and keep it on `self`; {_SKIP}",
-            key="self_check",
-        )
-    if (differed := result.mismatch(expected, noise)) and (still := through_kuiper(False).mismatch(expected, noise)):
-        remedy = "write the loop as a `local_update`, which kuiper runs as it is"
-        if builder.values.local_update:
-            remedy = (
-                "keep what the function needs in its next call in its `state` argument; if it changes the lr, "
-                "assign that at the start of every call, for example from `optimizer.defaults`"
-            )
-        raise SpecError(
-            f"fails: after a node's first steps, {still} differs from that of a plain PyTorch loop",
-            f"{remedy}; {_SKIP}",
-            key="self_check",
-        )
-    if name := next((each for each in wrong_scores if each not in unsteady), ""):
-        raise SpecError(
-            f"fails: the score {name} is {result.scored.scores[name]:.6g}, and {scores[name]:.6g} with the "
-            "same parameters and buffers after a plain PyTorch loop",
-            "scoring reads something that training leaves outside them, such as a plain attribute; "
-            f"register it with `register_buffer`; {_SKIP}",
-            key="self_check",
-        )
+        raise _shared_state_error(name)
+    differed = result.mismatch(expected, noise)
+    if differed and (name := runs.through_kuiper(shortcuts=False).mismatch(expected, noise)):
+        raise _mismatch_error(name, bool(settings.values.local_update))
+    if name := next((each for each in runs.wrong_scores if each not in unsteady), ""):
+        raise _score_error(name, result.scored.scores[name], runs.scores[name])
     if differed:
         log.warning("self_check: %s differed from a plain loop, so this job runs without kuiper's shortcuts", differed)
     return Verdict(shortcuts=not differed)
 
 
-@contextmanager
-def _fresh(builder: Builder) -> Iterator[Builder]:
-    """Yield a builder that makes new objects. Their warnings are left to those of the job."""
-    fresh, package = copy.copy(builder), logging.getLogger("kuiper")
-    _forget_objects(fresh)
-    if not (is_torch_optimizer(builder.conf["optimizer"]) or builder.values.local_update):  # It is kuiper's.
-        sgd = registry.table("optimizer")["sgd"] | {"lr": builder.make("optimizer").lr}
-        fresh.conf = builder.conf | {"optimizer": sgd}
-    modules = weakref.WeakSet[torch.nn.Module]()
-
-    def module(*arguments: Any) -> torch.nn.Module:
-        modules.add(made := builder.module(*arguments))
-        return made
-
-    vars(fresh)["module"], level = module, package.level
-    package.setLevel(logging.ERROR)
-    try:
-        yield fresh
-    finally:
-        package.setLevel(level)
-        vars(fresh).clear()
-        _accepts.cache_clear()  # It refers to the model.
-        for generation in (1, 2):  # A full collection takes a third of a second.
-            if modules:
-                gc.collect(generation)
-        trim()
+def _shared_state_error(tensor: str) -> SpecError:
+    return SpecError(
+        f"fails: a node's step changes {tensor} differently after another node has trained",
+        "the loss, the step, the optimizer or the model keeps state that nodes would share; "
+        "keep it in a buffer of the model, or in the `state` argument of a `train_step`; "
+        f"create an object of a library in the first call of a callable class, and keep it on `self`; {_SKIP}",
+        key="self_check",
+    )
 
 
-def _forget_objects(builder: Builder) -> None:
-    for name in ("task", "user_step", "_evaluate", "_node_calls"):
-        vars(builder).pop(name, None)
+def _mismatch_error(tensor: str, has_local_update: bool) -> SpecError:
+    remedy = "write the loop as a `local_update`, which kuiper runs as it is"
+    if has_local_update:
+        remedy = (
+            "keep what the function needs in its next call in its `state` argument; if it changes the lr, "
+            "assign that at the start of every call, for example from `optimizer.defaults`"
+        )
+    return SpecError(
+        f"fails: after a node's first steps, {tensor} differs from that of a plain PyTorch loop",
+        f"{remedy}; {_SKIP}",
+        key="self_check",
+    )
+
+
+def _score_error(name: str, found: float, expected: float) -> SpecError:
+    return SpecError(
+        f"fails: the score {name} is {found:.6g}, and {expected:.6g} with the "
+        "same parameters and buffers after a plain PyTorch loop",
+        "scoring reads something that training leaves outside them, such as a plain attribute; "
+        f"register it with `register_buffer`; {_SKIP}",
+        key="self_check",
+    )
 
 
 @dataclass(frozen=True)
@@ -296,12 +348,11 @@ class _Result:
 class _Trial:
     """Steps through kuiper's learner and optimizer, as the job's algorithm takes them."""
 
-    def __init__(self, builder: Builder, clean: Batches) -> None:
-        self._builder, self._clean = builder, clean
-        model = builder.model(clean.data, str(clean.device), int(clean.sizes.max()))
-        self._learner = Learner(model, clean.data, clean, builder.conf["engine"])
-        self._optimizer: Optimizer = builder.optimizer(self._learner)
-        self._theta = self._learner.model.theta.clone()
+    def __init__(self, settings: Settings, model: FlatModel, clean: Batches) -> None:
+        self._settings, self._clean = settings, clean
+        self._learner = Learner(model, clean.data, clean, settings.values.engine)
+        self._optimizer = build_optimizer(settings, model)
+        self._theta = model.theta.clone()
         trim()  # Large vectors cannot reuse the memory that the trial calls have freed.
 
     def run(self, node: int, other: int, batches: Batches) -> _Result:
@@ -335,7 +386,7 @@ class _Trial:
                 for number in range(first, first + steps):
                     numbers = numbers_of(number, learner.trial_batches)
                     theta = learner.updates(theta, nodes, numbers.start, len(numbers), optimizer, 1.0)[0][0].add_(theta)
-            elif registry.is_federated(self._builder.conf):
+            elif registry.is_federated(self._settings.conf):
                 theta = theta + learner.updates(theta, nodes, first, steps, optimizer, 1.0)[0][0]
             else:
                 state = optimizer.init(theta)
@@ -347,13 +398,13 @@ class _Trial:
         model = self._learner.model
         [batch] = next(self._clean.walks(np.array([node]), range(1, 2)))
         batch = batch if model.accumulation == 1 else micro_batches(batch, model.accumulation)[0]
-        samples = score_check.OneBatch(batch, self._builder.values.batch_size)
+        samples = score_check.OneBatch(batch, self._settings.values.batch_size)
         return score_check.through_kuiper(model, theta, samples, self._clean.data.classes)
 
     @torch.no_grad()
     def _check_labels(self, node: int) -> None:
         model = self._learner.model
-        if model.step.facts.key or self._builder.conf["task"]["_targets_"] != "tokens":
+        if model.step.facts.key or self._settings.conf["task"]["_targets_"] != "tokens":
             return
         [(inputs, targets)] = next(self._clean.walks(np.array([node]), range(1, 2)))
         predictions, module = model.task.predictions_in, in_eval_mode(model.module)
@@ -375,7 +426,7 @@ class _Trial:
             walks = (next(each.walks(np.array([attacker]), numbers)) for each in (attacked, self._clean))
             return not all(all(map(torch.equal, *map(tensors_in, pair))) for pair in zip(*walks, strict=True))
 
-        late = self._builder.steps(learner)  # The step may use the labels only after a first phase.
+        late = count_steps(self._settings, learner)  # The step may use the labels only after a first phase.
         starts = (next(filter(changed, range(start, start + _SEARCHED)), None) for start in (1, late))
         numbers = [number for number in starts if number is not None]
         for number in numbers:
@@ -384,10 +435,12 @@ class _Trial:
                 clean, self._theta.cpu()
             ):
                 return
-        step = self._builder.user_step
-        if numbers and not (step and step.first_round_only):  # Otherwise no later step could be tried.
+        step = learner.model.step
+        if numbers and not (
+            isinstance(step, UserStep) and step.first_round_only
+        ):  # Otherwise no later step could be tried.
             raise SpecError(
-                f"{self._builder.conf['attack']['_name_']} changes the batch and not the gradient, "
+                f"{self._settings.conf['attack']['_name_']} changes the batch and not the gradient, "
                 "so the loss does not use what it changes",
                 "if the model computes its loss from its inputs, write `train_step: model_loss`; "
                 f"otherwise choose another attack; {_SKIP}",
@@ -395,8 +448,8 @@ class _Trial:
             )
 
     def _check_saving(self) -> None:
-        builder, model = self._builder, self._learner.model
-        if builder.preprocessor or builder.model_writer(self._clean.data, Path()).keep == "none":
+        model = self._learner.model
+        if self._settings.preprocessor or kept_model(self._settings.config) == "none":
             return
         model.reestimated = []  # It would take a pass over many samples.
         with tempfile.TemporaryDirectory(prefix="kuiper-check-") as folder:

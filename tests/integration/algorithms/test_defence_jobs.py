@@ -20,8 +20,9 @@ from kuiper.config.memory.copies import CopyCounter
 from kuiper.errors import KuiperError, SpecError
 from kuiper.link import Gathered
 from kuiper.record import Recorder
-from kuiper.record.checkpoints import CheckpointManager
-from kuiper.runtime.build import Builder
+from kuiper.runtime.build.job import Outputs
+from kuiper.runtime.build.settings import Settings, Site
+from kuiper.runtime.build_steps import build_job, build_local
 from tests.reference import defences
 from tests.reference.simulation import BASE, N, Simulation, lr
 from tests.support.jobs import write_spec
@@ -109,10 +110,9 @@ def configured(conf: dict[str, Any]) -> dict[str, Any]:
 
 
 def built(conf: dict[str, Any], folder: Path) -> Algorithm:
-    builder = Builder(configured(conf))
-    adversary = builder.adversary()
+    settings, site = Settings.of(configured(conf)), Site(runs_self_check=False)
     with Recorder(folder, "ps") as recorder:
-        return builder.algorithm(builder.job(adversary, builder.learner(adversary, "cpu"), recorder, CheckpointManager()), False)
+        return build_job(settings, site, build_local(settings, site), Outputs(recorder)).algorithm(records=False)
 
 
 def test_root_data_is_stratified_and_clean_under_attack(tmp_path: Path) -> None:

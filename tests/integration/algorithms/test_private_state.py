@@ -15,8 +15,8 @@ from torch.nn.functional import cross_entropy
 from kuiper.config.compose import compose
 from kuiper.config.load import load
 from kuiper.errors import SpecError
-from kuiper.runtime.build import Builder
 from tests.support import forked
+from tests.support.building import PartBuilder
 from tests.support.jobs import events, manager, write_spec
 from tests.support.resuming import forget_last_checkpoint
 from tests.support.simulating import simulate
@@ -101,8 +101,8 @@ def results(run: Path, *of_steps: str) -> list[Any]:
 ])
 def test_training_and_scores_equal_a_plain_loop(variant: str, options: dict, conf: dict, tmp_path: Path) -> None:
     path = spec(tmp_path, variant, options, **conf)
-    run, builder = simulate(spec=path), Builder(compose(load(path, simulate=True), True))
-    learner = builder.learner(builder.adversary(), "cpu")
+    run, builder = simulate(spec=path), PartBuilder(compose(load(path, simulate=True), True))
+    learner = builder.learner()
     data, shards = learner.data, builder.shards(learner.data)
     private = options["head"].split() if "head" in options else HEAD
     initial = builder.module(data.shape, data.classes, {})

@@ -20,9 +20,9 @@ from kuiper.config.compose import compose, problems
 from kuiper.config.load import load
 from kuiper.config.warnings import warnings
 from kuiper.errors import DifferentData, SpecError
-from kuiper.runtime.build import Builder
 from kuiper.runtime.trial import trial
 from tests.integration import hospitals
+from tests.support.building import PartBuilder
 from tests.support.faults import at_step, kill, wait_for
 from tests.support.jobs import events, follow, manager, only, trajectory, wait_over, write_spec
 from tests.support.resuming import Killed
@@ -58,8 +58,8 @@ def spec_of(folder: Path, conf: dict[str, Any], processes: int = 0, name: str = 
 
 
 def built(folder: Path, conf: dict[str, Any]) -> Any:
-    builder = Builder(compose(load(spec_of(folder, {**FEDAVG, **conf}), simulate=True), True))
-    return builder.learner(builder.adversary(), "cpu")
+    builder = PartBuilder(compose(load(spec_of(folder, {**FEDAVG, **conf}), simulate=True), True))
+    return builder.learner()
 
 
 def test_fedavg_equals_a_plain_loop(tmp_path: Path) -> None:
@@ -135,8 +135,8 @@ def test_the_example_equals_a_plain_loop(tmp_path: Path, monkeypatch: Any) -> No
     monkeypatch.syspath_prepend(folder)
     silos = importlib.import_module("silos")
     run_dir = simulate(tmp_path / "run", spec=folder / "silos.yml")
-    builder = Builder(compose(load(folder / "silos.yml", simulate=True), True))
-    learner, conf = builder.learner(builder.adversary(), "cpu"), builder.conf
+    builder = PartBuilder(compose(load(folder / "silos.yml", simulate=True), True))
+    learner, conf = builder.learner(), builder.conf
     model, batches, steps = copy.deepcopy(learner.model.module), learner.batches, conf["algorithm"]["local_steps"]
     clients = [silos.load(client) for client in range(3)]
     tables = [train.dataset.tensors for train, _ in clients]

@@ -10,9 +10,9 @@ from kuiper.config.compose import compose
 from kuiper.config.load import load
 from kuiper.errors import SpecError
 from kuiper.identity.configuration import configuration_key
-from kuiper.runtime.build import Builder
 from tests.integration.data import own_groups
 from tests.integration.data.own_groups import FORMS, LISTS
+from tests.support.building import PartBuilder
 from tests.support.jobs import events, follow, write_spec
 from tests.support.simulating import simulate
 
@@ -40,7 +40,7 @@ def spec(folder, changes):
 
 
 def built(folder, changes):
-    return Builder(compose(load(spec(folder, changes), simulate=True), True))
+    return PartBuilder(compose(load(spec(folder, changes), simulate=True), True))
 
 
 def held(builder):

@@ -11,8 +11,8 @@ from kuiper.config.load import load
 from kuiper.errors import DifferentData
 from kuiper.identity.configuration import configuration_key, hashed_sections
 from kuiper.results.caveats import CLIENTS_MIXED, LEAKED, WRONG, caveats_in
-from kuiper.runtime.build import Builder
 from tests.integration.data.own_data import mine
+from tests.support.building import PartBuilder
 from tests.support.jobs import events
 from tests.support.simulating import simulate
 
@@ -26,8 +26,8 @@ def config_of(**changes):
 
 def samples_of(config):
     """Return the numbers of the samples that a job trains on, and of those that it scores on."""
-    builder = Builder(config)
-    batches = builder._batches(builder.adversary(), "cpu", builder.dataset())
+    builder = PartBuilder(config)
+    batches = builder.batches()
     data = batches.data
     held_out = [data.train.subset(each) for each in data.held_out or ()]
     parts = [data.train.subset(batches.samples)], filter(None, [data.test, data.validation, *held_out])

@@ -10,8 +10,8 @@ from kuiper.config.compose import compose
 from kuiper.config.load import load
 from kuiper.errors import SpecError
 from kuiper.learner.user_code.local_data import label_counts, of_node
-from kuiper.runtime.build import Builder
 from tests.integration.data.own_data import X, Y, mine, model
+from tests.support.building import PartBuilder
 from tests.support.jobs import events
 from tests.support.simulating import simulate
 
@@ -26,8 +26,8 @@ def config_of(*overrides, **changes):
 
 
 def batches_of(config):
-    builder = Builder(config)
-    return builder._batches(builder.adversary(), "cpu", builder.dataset())
+    builder = PartBuilder(config)
+    return builder.batches()
 
 
 def labels_of(batches):

@@ -28,11 +28,11 @@ from kuiper.display.output import evaluation_text
 from kuiper.errors import SpecError
 from kuiper.record.perf import load_perf
 from kuiper.record.trackers.points import PointReader
-from kuiper.runtime.build import Builder
 from kuiper.runtime.process import Process
 from kuiper.runtime.trial import trial
 from kuiper.tasks import Binary, Classification
 from tests.laws import own_metrics as mine
+from tests.support.building import PartBuilder
 from tests.support.jobs import events, write_spec
 
 
@@ -262,8 +262,8 @@ def test_auc_counts_ties_half_and_needs_both_classes():
 
 def test_label_flip_inverts_binary_float_targets(tmp_path):
     conf = {"dataset": own("small_digits"), "model": own("linear", outputs=1), "loss": BCE, "num_workers": 2}
-    builder = Builder(configure(tmp_path, num_byzantine=1, byzantine=[1], attack="label_flip", **conf))
-    batches, nodes = builder.learner(builder.adversary(), "cpu").batches, np.arange(2)
+    builder = PartBuilder(configure(tmp_path, num_byzantine=1, byzantine=[1], attack="label_flip", **conf))
+    batches, nodes = builder.learner().batches, np.arange(2)
     truth = (TRAIN_Y < 3).float()[batches.indices(nodes, 1)]
     honest, flipped = (next(walk)[1] for walk in batches.walks(nodes, range(1, 2)))
     assert torch.equal(honest, truth[0]) and torch.equal(flipped, 1 - truth[1])
@@ -274,7 +274,7 @@ def test_label_flip_inverts_binary_float_targets(tmp_path):
     ({"dataset": own("mixed_digits")}, TRAIN_Y),
 ])
 def test_partitions_see_the_classes_of_float_targets(tmp_path, conf, classes):
-    builder = Builder(configure(tmp_path, num_workers=2, partition={"shards": {"shards_per_node": 1}}, **conf))
+    builder = PartBuilder(configure(tmp_path, num_workers=2, partition={"shards": {"shards_per_node": 1}}, **conf))
     low, high = sorted((classes[shard] for shard in builder.shards(builder.dataset())), key=torch.sum)
     assert low.max() <= high.min()
 

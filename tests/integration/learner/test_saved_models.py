@@ -17,8 +17,9 @@ from kuiper.config.load import load as read_spec
 from kuiper.data.datasets.small import digits
 from kuiper.errors import RecordError, SpecError
 from kuiper.learner.saved import ModelWriter
-from kuiper.runtime.build import Builder
+from kuiper.runtime.build.saving import build_model_writer
 from tests.support import forked
+from tests.support.building import PartBuilder
 from tests.support.jobs import events, follow, manager, only, trajectory, write_spec
 
 COMMON = {"dataset": "digits", "model": {"mlp": {"hidden": [16], "norm": "batch"}}, "batch_size": 16, "seed": 3,
@@ -109,7 +110,8 @@ def test_a_study_saves_no_models_unless_it_is_asked_to(tmp_path: Path) -> None:
     for overrides, cell in ([], None), ([], {"seed": "3"}), (["save_model=best"], {"seed": "3"}):
         config = compose(read_spec(spec, overrides, simulate=True))
         config["job"]["cell"] = cell
-        kept.append(Builder(config).model_writer(digits(3), tmp_path).keep)
+        builder = PartBuilder(config)
+        kept.append(build_model_writer(builder.settings, builder.learner(), tmp_path).keep)
     assert kept == ["last", "none", "best"]
     with pytest.raises(RecordError, match="saved no model"):
         load(tmp_path)

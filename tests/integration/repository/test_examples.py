@@ -24,9 +24,9 @@ from kuiper import random
 from kuiper.boundary.seeding import seed_globals
 from kuiper.results.caveats import caveats_in
 from kuiper.run import read_config
-from kuiper.runtime.build import Builder
 from tests.emulated_gpu import emulated_gpu
 from tests.laws import own_servers
+from tests.support.building import PartBuilder
 from tests.support.jobs import ROOT, events
 from tests.support.pages import blocks
 from tests.support.simulating import simulate
@@ -56,8 +56,8 @@ class Job:
     """A finished simulation of an example's own spec."""
 
     def __init__(self, name, folder, overrides=()):
-        builder = Builder(read_config(simulate(folder, spec=EXAMPLES / name / f"{name}.yml", overrides=overrides)))
-        self.batches = builder.learner(builder.adversary(), "cpu").batches
+        builder = PartBuilder(read_config(simulate(folder, spec=EXAMPLES / name / f"{name}.yml", overrides=overrides)))
+        self.batches = builder.learner().batches
         self.folder, self.scores = folder, events(folder, "evaluation")[-1]
         [source] = (EXAMPLES / name).glob("*.py")
         self.code = importlib.import_module(source.stem)

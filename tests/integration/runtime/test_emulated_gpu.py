@@ -13,7 +13,7 @@ import torch
 from kuiper import registry
 from kuiper.data import Dataset
 from kuiper.data.augment import AUGMENTATIONS
-from kuiper.runtime.build import Builder
+from kuiper.runtime.build import data
 from tests.emulated_gpu import DeviceError, counted, emulated_gpu
 from tests.support import collective, forked, tasks, virtual
 from tests.support.families import FAMILIES, NORMALISED
@@ -80,7 +80,7 @@ PLACED = FAMILIES | VIRTUAL | {name: conf for name, conf in JOBS.items() if "com
 @pytest.fixture(autouse=True)
 def made_up_samples(monkeypatch: pytest.MonkeyPatch) -> None:
     """Replace the data sets that need files; the images get every augmentation."""
-    rng, clients, read = np.random.default_rng(0), torch.arange(12) % 3, Builder.samples
+    rng, clients, read = np.random.default_rng(0), torch.arange(12) % 3, data.read_dataset
     images = torch.from_numpy(rng.standard_normal((12, 3, 32, 32), np.float32))
     texts, tags = torch.from_numpy(rng.integers(20, size=(12, 8))), torch.eye(3)[clients]
     made = {
@@ -89,7 +89,7 @@ def made_up_samples(monkeypatch: pytest.MonkeyPatch) -> None:
         "stackoverflow_tags": Dataset(texts, tags, texts, tags, 3, tokens=20),
     }
     monkeypatch.syspath_prepend(Path(__file__).parents[2] / "laws")  # for plain_pytorch
-    monkeypatch.setattr(Builder, "samples", lambda self: made.get(self.conf["dataset"]["_name_"]) or read(self))
+    monkeypatch.setattr(data, "read_dataset", lambda settings, site: made.get(settings.conf["dataset"]["_name_"]) or read(settings, site))
 
 
 @pytest.mark.parametrize("job", JOBS)

@@ -7,8 +7,8 @@ from evals.gpu.operators import CASES, counts
 from evals.gpu.training import samples, spec
 from kuiper.config.compose import compose
 from kuiper.config.load import load
-from kuiper.runtime.build import Builder
 from tests.emulated_gpu import emulated_gpu
+from tests.support.building import PartBuilder
 
 
 @pytest.mark.parametrize(("depth", "norm", "buffers", "momentum"), [*((*case, 0.0) for case in CASES), (20, "group", "aggregate", 0.9)])
@@ -25,8 +25,8 @@ def test_only_group_norm_on_a_gpu_leaves_channels_last_and_the_update_is_the_sam
             "batch_size": 4, "model": {"cifar_resnet": {"depth": 20, "width": 6, "norm": norm}}, "buffers": "aggregate"}
 
     def trained(device):
-        builder = Builder(compose(load(spec(tmp_path, "job", **conf), simulate=True), simulate=True))
-        learner = builder.learner(builder.adversary(), device)
+        builder = PartBuilder(compose(load(spec(tmp_path, "job", **conf), simulate=True), simulate=True))
+        learner = builder.learner(device)
         rows, _ = learner.updates(learner.model.theta.clone(), np.arange(1), 1, 2, builder.optimizer(learner), 1.0)
         return rows.cpu(), learner.model.module.conv1.weight.is_contiguous()
 

@@ -15,11 +15,10 @@ from kuiper.aggregation import batched
 from kuiper.aggregation.rlr import rlr
 from kuiper.errors import JobFailed, SpecError
 from kuiper.learner.device import gpu_settings
-from kuiper.runtime.build import Builder
 from kuiper.runtime.checks import gpu_start
-from kuiper.runtime.checks.self_check import checked_learner
 from tests.emulated_gpu import emulated_gpu, unordered_convolutions
 from tests.laws.own_jobs import configure, own, run, weights
+from tests.support.building import PartBuilder
 from tests.support.gpu_jobs import losses
 
 ADAM = {"_target_": "torch.optim.Adam", "lr": 0.001}
@@ -40,13 +39,13 @@ def _settings() -> Iterator[None]:
 
 
 def verdict(config: dict[str, Any], seed: int, **noise: Any) -> str:
-    builder = Builder(config | {"conf": config["conf"] | {"seed": seed}})
+    builder = PartBuilder(config | {"conf": config["conf"] | {"seed": seed}})
     try:
         with emulated_gpu(), unordered_convolutions(seed, **noise):
-            checked_learner(builder, builder.adversary(), "cuda")
+            found = builder.checked("cuda").verdict
     except SpecError as error:
         return error.message
-    return "unchecked" if builder.unchecked else "passed" if builder.shortcuts else "without shortcuts"
+    return "unchecked" if found.unchecked else "passed" if found.shortcuts else "without shortcuts"
 
 
 @pytest.mark.parametrize("first", range(0, 100, 5))

@@ -19,9 +19,10 @@ from kuiper.config import compose
 from kuiper.config.load import load
 from kuiper.errors import JobFailed
 from kuiper.learner import FlatModel
-from kuiper.runtime.build import Builder
+from kuiper.runtime.build.settings import Settings
 from kuiper.runtime.checks import gpu_start
 from tests.emulated_gpu import emulated_gpu
+from tests.support.building import wrapping_modules
 from tests.support.gpu_jobs import ATTACKED, SERVER, losses, spec_of
 from tests.support.jobs import events
 from tests.support.simulating import simulate
@@ -31,24 +32,21 @@ def start(conf: dict[str, Any], folder: Path, parameters: int = 100) -> dict[str
     """Start on the GPU; return the settings that are recorded."""
     path = folder / "environment.json"
     path.write_text("{}")
-    builder = Builder(compose.compose(load(spec_of(conf, folder), simulate=True), True))
+    settings = Settings.of(compose.compose(load(spec_of(conf, folder), simulate=True), True))
     with emulated_gpu():
-        gpu_start.start_on_gpu(builder, parameters, path)
+        gpu_start.start_on_gpu(settings, parameters, path)
     return json.loads(path.read_text())["gpu"]
 
 
 def test_settings_are_recorded_as_the_users_code_leaves_them(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    build = Builder.module
-
-    def tuned(*arguments: Any) -> nn.Module:
+    def tuned(build: Any, *arguments: Any) -> nn.Module:
         monkeypatch.setattr(torch.backends.cudnn, "benchmark", True)
         monkeypatch.setattr(torch.backends.cudnn, "allow_tf32", False)
         return build(*arguments)
 
     names = ("matmul_tf32", "cudnn_conv_tf32", "cudnn_rnn_tf32", "cudnn_benchmark", "cudnn_deterministic")
     assert [start(SERVER, tmp_path)[name] for name in names] == [False, True, True, False, False]  # torch's defaults
-    monkeypatch.setattr(Builder, "module", tuned)
-    with emulated_gpu():
+    with emulated_gpu(), wrapping_modules(tuned):
         run_dir = simulate(tmp_path / "run", spec=spec_of(SERVER, tmp_path))
     found = json.loads((run_dir / "environment.json").read_text())
     assert [found["gpu"][name] for name in names] == [False, False, False, True, False] and found["python"]

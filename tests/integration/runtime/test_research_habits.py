@@ -15,8 +15,8 @@ from torch.utils.data import TensorDataset
 from kuiper.config.compose import compose
 from kuiper.config.load import load
 from kuiper.errors import KuiperError
-from kuiper.runtime.build.builder import Builder
 from kuiper.runtime.trial import trial
+from tests.support.building import PartBuilder
 from tests.support.jobs import events, write_spec
 from tests.support.simulating import simulate
 
@@ -161,7 +161,7 @@ def drawn(tmp_path, monkeypatch):
     def build(key, line, seed):
         (tmp_path / "seeds_itself.py").write_text(SEEDED.format(tests=__name__, line=line))
         conf = {"model": "softmax", "dataset": "digits", "seed": seed, key: {"_target_": f"seeds_itself.{key}"}}
-        builder = Builder(configured(tmp_path, "seeds_itself", **conf))
+        builder = PartBuilder(configured(tmp_path, "seeds_itself", **conf))
         builder.shards(builder.dataset())
         builder.module((4,), 3, {})
         return sys.modules.pop("seeds_itself").drawn[0]

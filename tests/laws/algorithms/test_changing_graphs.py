@@ -9,11 +9,12 @@ import torch
 from scipy.stats import chisquare
 
 from kuiper.errors import SpecError
-from kuiper.runtime.build import Builder
+from kuiper.runtime.build.algorithm import build_component
 from kuiper.topology.random_neighbours import random_pull
 from tests.laws import own_graphs
 from tests.laws.own_jobs import configure, run, spec, weights
 from tests.support import forked
+from tests.support.building import PartBuilder
 from tests.support.jobs import trajectory
 
 ALLOW = {"allow": ["tests.laws.own_graphs", "networkx"]}
@@ -30,7 +31,7 @@ def job(topology, **changes):
 
 
 def built(folder, topology, **changes):
-    return Builder(configure(folder, job(topology, **changes), **ALLOW))
+    return PartBuilder(configure(folder, job(topology, **changes), **ALLOW))
 
 
 def test_every_set_of_neighbours_is_equally_likely():
@@ -41,7 +42,7 @@ def test_every_set_of_neighbours_is_equally_likely():
 @pytest.mark.parametrize("topology", [PUSH, PULL, REDRAWN, own("drawn"), own("shifting")], ids=str)
 def test_d_psgd_equals_a_plain_loop(topology, tmp_path):
     builder = built(tmp_path, topology)
-    learner, graph, seen = builder.learner(builder.adversary(), "cpu"), builder.topology(), set()
+    learner, graph, seen = builder.learner(), build_component(builder.settings, "topology"), set()
     models = [copy.deepcopy(learner.model.module) for _ in range(5)]
     for step in range(1, 7):
         for model, index in zip(models, learner.batches.indices(np.arange(5), step)):
@@ -68,14 +69,14 @@ def test_processes_agree_on_the_graph(topology, tmp_path):
 
 @pytest.mark.parametrize("form", ["list", "torch", "sparse", "networkx"])
 def test_every_form_gives_the_same_weights(form, tmp_path):
-    graph = built(tmp_path, own("shifting", form=form)).topology()
+    graph = build_component(built(tmp_path, own("shifting", form=form)).settings, "topology")
     for mixing in (graph.mixing(2), graph.shares(2)):
         np.testing.assert_allclose(mixing.matrix(5).toarray(), own_graphs.shifting(5, 2), atol=1e-6)
 
 
 @pytest.mark.parametrize("topology", [{"_target_": "networkx.path_graph"}, own("constant", value=[[0, 1, 0], [1, 0, 1], [0, 1, 0]], weights="metropolis")], ids=str)
 def test_plain_edges_get_metropolis_weights(topology, tmp_path):
-    graph = built(tmp_path, topology, num_workers=3, algorithm="relay_sgd").topology()
+    graph = build_component(built(tmp_path, topology, num_workers=3, algorithm="relay_sgd").settings, "topology")
     np.testing.assert_allclose(3 * graph.mixing(1).matrix(3).toarray(), [[2, 1, 0], [1, 1, 1], [0, 1, 2]])
 
 
@@ -90,4 +91,4 @@ def test_plain_edges_get_metropolis_weights(topology, tmp_path):
 ], ids=lambda each: str(each)[-25:])
 def test_refusals(algorithm, topology, says, tmp_path):
     with pytest.raises(SpecError, match=says):
-        built(tmp_path, topology, algorithm=algorithm).topology()
+        build_component(built(tmp_path, topology, algorithm=algorithm).settings, "topology")

@@ -17,8 +17,8 @@ from kuiper.config.compose import compose
 from kuiper.config.load import load
 from kuiper.config.warnings import warnings
 from kuiper.errors import SpecError
-from kuiper.runtime.build import Builder
 from tests.reference.simulation import BASE, Simulation
+from tests.support.building import PartBuilder
 from tests.support.resuming import forget_last_checkpoint
 
 COHORT = {"clients_per_round": 5, "overcommit": 1, "weighting": "uniform", "local_steps": 2}
@@ -160,6 +160,6 @@ def test_the_head_of_fedper_is_last_in_the_forward_pass(layers, expected, change
     conf = personal("fedper") | {"algorithm": {"fedper": COHORT | {"private_layers": layers}},
                                  "model": {"_target_": f"{__name__}.HeadFirst"}} | change
     spec = {"job_name": "job", "mode": "simulate", "allow": [__name__], "job_conf": BASE | IMAGES | conf}
-    builder = Builder(compose(load(spec)))
-    private = builder.private_tensors(builder.model(builder.dataset(), "cpu"))
+    builder = PartBuilder(compose(load(spec)))
+    private = builder.private_tensors()
     assert {name.rpartition(".")[0] for name in private} == expected

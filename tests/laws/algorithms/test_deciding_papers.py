@@ -11,7 +11,6 @@ from torch.nn.utils import vector_to_parameters
 from kuiper.random import numpy_generator
 from kuiper.results.caveats import caveats_in
 from kuiper.run import read_config
-from kuiper.runtime.build import Builder
 from kuiper.runtime.cores import Cores
 from tests.laws.deciding_servers import (
     BATCH,
@@ -31,6 +30,7 @@ from tests.laws.deciding_servers import (
 )
 from tests.laws.own_jobs import weights
 from tests.support import forked
+from tests.support.building import PartBuilder
 from tests.support.jobs import events, write_spec
 from tests.support.simulating import simulate
 
@@ -160,8 +160,8 @@ def shards_of(run_dir):
     (x, y), config = data()[0].tensors, read_config(run_dir)
     labels = y.split(SIZES)
     if config["conf"].get("label_noise"):
-        builder = Builder(config)
-        noise = builder.learner(builder.adversary(), "cpu").batches.noise
+        builder = PartBuilder(config)
+        noise = builder.learner().batches.noise
         labels = [noise.apply(i, index.numpy(), y[index]) for i, index in enumerate(torch.arange(len(y)).split(SIZES))]
         assert (torch.cat(labels) != y).any()
     return list(zip(x.split(SIZES), labels))

@@ -12,11 +12,11 @@ from kuiper.config.compose import compose
 from kuiper.config.load import load
 from kuiper.config.warnings import warnings
 from kuiper.errors import KuiperError, ProtocolError
-from kuiper.runtime.build import Builder
 from tests.emulated_gpu import emulated_gpu
 from tests.laws.deciding_servers import CLIENTS, FEDBUFF, JOB, ROUNDS, Net, algorithm, data, fn
 from tests.laws.own_jobs import weights
 from tests.support import forked
+from tests.support.building import PartBuilder
 from tests.support.jobs import events, trajectory, write_spec
 from tests.support.simulating import simulate, ungrouped
 
@@ -182,7 +182,7 @@ def test_stale_clients_have_their_own_weights(run, clock, processes):
 
 @pytest.mark.parametrize(("conf", "count"), [(SCALE, 0), ({"algorithm": FEDBUFF}, 0), (SCALE | {"algorithm": FEDBUFF}, 1)])
 def test_scale_draws_a_warning_under_fedbuff(tmp_path, conf, count):
-    assert sum("`scale`" in each for each in warnings(Builder(checked(tmp_path, conf)).conf)) == count
+    assert sum("`scale`" in each for each in warnings(PartBuilder(checked(tmp_path, conf)).conf)) == count
 
 
 @pytest.mark.parametrize("conf", [{}, HELD_OUT | {"algorithm": algorithm("fedper")}, {"local_update": fn("train"), "evaluate": fn("score_named_like_the_servers")}])

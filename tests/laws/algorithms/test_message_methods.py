@@ -18,7 +18,7 @@ from kuiper import random
 from kuiper.config.compose import compose
 from kuiper.config.load import load
 from kuiper.results.caveats import caveats_in
-from kuiper.runtime.build import Builder
+from tests.support.building import PartBuilder
 from tests.support.jobs import ROOT, events
 from tests.support.simulating import simulate
 
@@ -43,8 +43,8 @@ def test_a_method_equals_its_plain_loop_and_its_bytes_are_those_of_its_tensors(m
         (tmp_path / folder).symlink_to(ROOT / folder)
     functions = {"local_update": "client", "server_update": "server", "server_message": "message"}
     simulate(tmp_path, CONF | {key: {"_target_": f"{method.__name__}.{name}"} for key, name in functions.items()}, allow=["evals", "examples", "tests.laws"])
-    builder = Builder(compose(load(tmp_path / "job.yml", simulate=True), True, "run"))
-    batches = builder.learner(builder.adversary(), "cpu").batches
+    builder = PartBuilder(compose(load(tmp_path / "job.yml", simulate=True), True, "run"))
+    batches = builder.learner().batches
     random.seed_torch(1, "initial weights")
     first, state, uploaded = BodyAndHead((1, 28, 28), 10), {}, set()
     models = [copy.deepcopy(first) for _ in range(CLIENTS)]

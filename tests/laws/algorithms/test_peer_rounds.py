@@ -16,10 +16,10 @@ from kuiper.config.load import load
 from kuiper.errors import KuiperError
 from kuiper.learner.user_code.local_data import of_node
 from kuiper.results.caveats import UNCHECKED, caveats_in
-from kuiper.runtime.build import Builder
 from tests.emulated_gpu import counted, emulated_gpu
 from tests.laws import own_peers
 from tests.support import forked
+from tests.support.building import PartBuilder
 from tests.support.jobs import ROOT, events, trajectory, write_spec
 from tests.support.node_data import sampled_batches
 from tests.support.plain_loop import complete, plain_loop, ring
@@ -169,14 +169,14 @@ def test_a_peer_update_with_hidden_state_gets_a_caveat(tmp_path):
     {"local_update": own("data_update")},
 ])
 def test_local_data_is_the_nodes_training_set(changes, tmp_path):
-    builder = Builder(compose(load(spec(tmp_path, changes), simulate=True), True, "run"))
+    builder = PartBuilder(compose(load(spec(tmp_path, changes), simulate=True), True, "run"))
     assert events(run(tmp_path, changes), "step")[0]["train_labels"] == pytest.approx(float(builder.dataset().train_y.sum()) / N)
 
 
 @pytest.mark.parametrize("attack", ["label_flip", {"backdoor": {"fraction": 0.5, "target": 0}}])
 def test_local_data_is_attacked(attack, tmp_path):
-    builder = Builder(compose(load(spec(tmp_path, {"attack": attack, "byzantine": [1], "num_byzantine": 1}), simulate=True), True, "run"))
-    batches = builder.learner(builder.adversary(), "cpu").batches
+    builder = PartBuilder(compose(load(spec(tmp_path, {"attack": attack, "byzantine": [1], "num_byzantine": 1}), simulate=True), True, "run"))
+    batches = builder.learner().batches
     for node in (0, 1):
         true = batches.data.train_y[batches.samples[batches.starts[node] :][: batches.sizes[node]]]
         seen = torch.stack([label for _, label in of_node(batches, node, 1)])
@@ -253,7 +253,7 @@ def test_a_second_exchange_needs_a_name_of_its_own(tmp_path):
 @pytest.mark.parametrize("buffers", ["aggregate", "reestimate"])
 def test_a_step_that_calls_backward_is_scored_by_the_task(buffers, tmp_path):
     run_dir = run(tmp_path, {"train_step": own("signed"), "task": "classification", "buffers": buffers, "algorithm": "all_reduce", "topology": None})
-    model, data = own_peers.net().eval(), Builder(yaml.safe_load((run_dir / "config.yaml").read_text())).dataset()
+    model, data = own_peers.net().eval(), PartBuilder(yaml.safe_load((run_dir / "config.yaml").read_text())).dataset()
     model.load_state_dict(load_file(run_dir / "ps" / "model.safetensors"))
     assert events(run_dir, "evaluation")[-1]["loss"] == pytest.approx(torch.nn.functional.cross_entropy(model(data.test_x), data.test_y).item())
 

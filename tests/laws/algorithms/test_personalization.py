@@ -21,9 +21,10 @@ from kuiper.data.client_holdout import split_shards
 from kuiper.errors import SpecError
 from kuiper.optim import SGD
 from kuiper.record import checkpoint
-from kuiper.runtime.build import Builder
+from kuiper.runtime.build.optimizer import count_steps
 from kuiper.runtime.trial import trial
 from tests.support import forked
+from tests.support.building import PartBuilder
 from tests.support.jobs import events, write_spec
 from tests.support.quadratics import ALL, Quadratics
 from tests.support.resuming import forget_last_checkpoint
@@ -62,8 +63,8 @@ class Plain:
     """The job's data and initial model, with training and scoring in plain PyTorch."""
 
     def __init__(self, path: Path) -> None:
-        builder = Builder(config_of(path))
-        learner = builder.learner(builder.adversary(), "cpu")
+        builder = PartBuilder(config_of(path))
+        learner = builder.learner()
         self.data, self.batches = learner.data, learner.batches
         self.initial = builder.module(self.data.shape, self.data.classes, {})
         used = [self.batches.indices(np.array([k]), 1, 100) for k in range(N)]  # several epochs
@@ -212,12 +213,12 @@ def test_no_node_trains_on_a_sample_that_any_node_holds_out() -> None:
 def test_batch_norm_and_epochs_leave_held_out_samples_out(tmp_path: Path) -> None:
     conf = {**CONF, "algorithm": "all_reduce", "rounds": None, "epochs": 12, "model": NORMALISED["model"]}
     path = write_spec(tmp_path, "job", conf, 0)
-    builder, plain = Builder(config_of(path)), Plain(path)
-    learner = builder.learner(builder.adversary(), "cpu")
+    builder, plain = PartBuilder(config_of(path)), Plain(path)
+    learner = builder.learner()
     before = learner.evaluate(learner.model.theta.clone())
     learner.data.train_x[np.concatenate(plain.held_out)] = 100.0
     assert learner.evaluate(learner.model.theta.clone()) == before
-    assert builder.steps(learner) == -(-sum(plain.sizes) // 6)
+    assert count_steps(builder.settings, learner) == -(-sum(plain.sizes) // 6)
 
 
 def test_scores_from_training_samples_are_refused_or_announced(tmp_path: Path) -> None:

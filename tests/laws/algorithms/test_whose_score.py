@@ -19,10 +19,10 @@ from kuiper.errors import KuiperError
 from kuiper.learner.evaluation.local_samples import matched_validation_samples
 from kuiper.results.corrections import POSSIBLY_WRONG, release_faults
 from kuiper.run import read_config
-from kuiper.runtime.build import Builder
 from tests.laws import sites
 from tests.laws.sites import SITES, train
 from tests.support import forked
+from tests.support.building import PartBuilder
 from tests.support.jobs import events, trajectory, write_spec
 from tests.support.releases import as_made_by
 from tests.support.simulating import simulate, ungrouped
@@ -112,8 +112,8 @@ class Plain:
     """Trains and scores in plain PyTorch. It takes the initial model, the batches and the split from a job."""
 
     def __init__(self, run_dir):
-        builder = Builder(read_config(run_dir))
-        learner = builder.learner(builder.adversary(), "cpu")
+        builder = PartBuilder(read_config(run_dir))
+        learner = builder.learner()
         self.data, self.batches = learner.data, learner.batches
         self.initial = builder.module(self.data.shape, self.data.classes, {})
 

@@ -47,7 +47,7 @@ def attack(**parameters):
 
 def learner_of(folder, **conf):
     builder = jobs.builder(folder, **conf)
-    return builder.learner(builder.adversary(), "cpu")
+    return builder.learner()
 
 
 def painted(images, patches, white):
@@ -134,7 +134,7 @@ def test_model_replacement_installs_the_attackers_model_if_honest_updates_are_ze
     updates = []
     for boost in (None, 4):
         builder = jobs.builder(tmp_path, **conf, attack=attack(boost=boost))
-        learner = builder.learner(builder.adversary(), "cpu")
+        learner = builder.learner()
         updates += learner.updates(learner.model.theta.clone(), np.array([1]), 1, 2, builder.optimizer(learner), 1.0)[:1]
     assert updates[0][0, learner.parameters :].any()
     torch.testing.assert_close(torch.cat([updates[1], *torch.zeros(3, 1, learner.size)]).mean(0), updates[0][0])

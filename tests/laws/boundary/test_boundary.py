@@ -11,7 +11,8 @@ from kuiper.config.bounds.step_needs import lineage_of, needs_of
 from kuiper.config.compose import compose, dump
 from kuiper.config.load import load
 from kuiper.errors import JobFailed, SpecError
-from kuiper.runtime.build import Builder
+from kuiper.runtime.build.adversary import build_adversary
+from kuiper.runtime.build.settings import Settings
 from kuiper.runtime.trial import trial
 from tests.laws import boundary_cases as mine
 from tests.laws.own_jobs import weights
@@ -97,7 +98,7 @@ def test_a_module_and_its_optimizer_resume(tmp_path):
 
 
 def test_the_draws_of_an_attacker_do_not_depend_on_the_others_in_its_process(tmp_path):
-    adversary = Builder(configure(tmp_path, {"num_byzantine": 2, "byzantine": [0, 1], "f": 0, "attack": own("noise", _acts_on_="rows")})).adversary()
+    adversary = build_adversary(Settings.of(configure(tmp_path, {"num_byzantine": 2, "byzantine": [0, 1], "f": 0, "attack": own("noise", _acts_on_="rows")})))
     together, alone = adversary.leaving(np.arange(2), torch.zeros(2, 5), 1), adversary.leaving(np.array([1]), torch.zeros(1, 5), 1)
     assert torch.equal(together[1], alone[0]) and not torch.equal(*together)
 

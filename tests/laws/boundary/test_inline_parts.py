@@ -8,9 +8,9 @@ from kuiper.config.compose import compose
 from kuiper.config.load import load
 from kuiper.errors import SpecError
 from kuiper.record.metrics import read_metrics
-from kuiper.runtime.build import Builder
 from kuiper.runtime.trial import trial
 from tests.support import own_parts
+from tests.support.building import PartBuilder
 from tests.support.simulating import simulate
 
 DATA = {"dataset": {"synthetic": {"samples": 96, "test_samples": 32, "features": 6, "classes": 3}}, "batch_size": 4,
@@ -125,7 +125,7 @@ def test_a_defence_is_warned_of_the_state_of_a_torch_optimizer(momentum):
 
 
 def test_a_partition_may_return_tensors_and_cannot_change_the_labels():
-    builder = Builder(checked(ROUNDS | {"partition": mine("growing")}))
+    builder = PartBuilder(checked(ROUNDS | {"partition": mine("growing")}))
     labels = (data := builder.dataset()).labels.clone()
     assert [each.tolist() for each in builder.shards(data)[:2]] == [[0, 1, 2, 3], [10, 11, 12, 13, 14]]
     assert torch.equal(data.labels, labels)

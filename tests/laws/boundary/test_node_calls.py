@@ -14,12 +14,12 @@ from kuiper.errors import JobFailed, SpecError
 from kuiper.learner.user_code.local_data import of_node
 from kuiper.random import keys
 from kuiper.results.caveats import ATTRIBUTES_LOST, UNCHECKED, caveats_in
-from kuiper.runtime.build import Builder
 from tests.emulated_gpu import emulated_gpu
 from tests.laws import client_habits as mine
 from tests.laws import ways
 from tests.laws.own_jobs import weights
 from tests.support import forked
+from tests.support.building import PartBuilder
 from tests.support.jobs import events, write_spec
 from tests.support.node_data import full_batches
 from tests.support.plain_loop import plain_loop, ring
@@ -229,8 +229,8 @@ def test_evaluate_sees_no_batch_counts_of_other_nodes(tmp_path):
 
 
 def local_data(folder, kind, device="cpu", **conf):
-    builder = Builder(configure(folder, {"dataset": own("noisy", kind=kind), "local_update": own("width"), **conf}))
-    return of_node(builder._batches(builder.adversary(), device, builder.dataset()), 1, 3)
+    builder = PartBuilder(configure(folder, {"dataset": own("noisy", kind=kind), "local_update": own("width"), **conf}))
+    return of_node(builder.batches(device), 1, 3)
 
 
 @pytest.mark.parametrize("kind", ["fixed", "torch", "all", "lengths"])
@@ -283,9 +283,9 @@ def test_on_a_gpu_the_error_of_a_worker_names_the_remedy(tmp_path):
 
 
 def test_on_a_gpu_the_error_of_pin_memory_names_the_remedy(tmp_path):
-    builder = Builder(configure(tmp_path, {"local_update": own("pinning"), "model": own("net", "ways")}))
+    builder = PartBuilder(configure(tmp_path, {"local_update": own("pinning"), "model": own("net", "ways")}))
     with emulated_gpu(), pytest.raises(JobFailed, match="pin_memory=False"):
-        builder.learner(builder.adversary(), "cuda")
+        builder.learner("cuda")
 
 
 def test_a_client_with_its_own_model_is_scored_with_its_own_attributes(tmp_path):

@@ -15,7 +15,7 @@ from kuiper.config.load import load
 from kuiper.data import single_samples
 from kuiper.learner.user_code import local_data
 from kuiper.random import keys
-from kuiper.runtime.build import Builder
+from tests.support.building import PartBuilder
 from tests.support.jobs import write_spec
 
 HERE = "tests.laws.boundary.test_single_reads"
@@ -67,8 +67,8 @@ def client(model, batches, local_data):
 def of_second_node(folder, kind):
     conf = {"algorithm": {"fedavg": {"clients_per_round": 2}}, "num_workers": 2, "rounds": 1, "seed": 0, "partition": "natural", "model": "softmax", "batch_size": 4,
             "dataset": {"_target_": f"{HERE}.data", "kind": kind}, "local_update": {"_target_": f"{HERE}.client"}}
-    builder = Builder(compose(load(write_spec(folder, "job", conf, 0, allow=["tests"]), [], simulate=True), True, "run"))
-    return local_data.of_node(builder._batches(builder.adversary(), "cpu", builder.dataset()), 1, 3)
+    builder = PartBuilder(compose(load(write_spec(folder, "job", conf, 0, allow=["tests"]), [], simulate=True), True, "run"))
+    return local_data.of_node(builder.batches(), 1, 3)
 
 
 def items(sample):

@@ -8,8 +8,8 @@ from torch.utils.data import TensorDataset
 from kuiper.config.bounds.held_out import refuse_leaks
 from kuiper.data import Dataset
 from kuiper.errors import SpecError
-from kuiper.runtime.build import Builder
 from tests.laws.own_jobs import configure, run
+from tests.support.building import PartBuilder
 from tests.support.jobs import events
 
 X, Y = torch.arange(600.0)[:, None].repeat(1, 2), torch.arange(600) % 4
@@ -38,8 +38,8 @@ def job(kind="tensors", **changes):
 
 
 def batches_of(folder, conf):
-    builder = Builder(configure(folder, conf, **ALLOW))
-    return builder.learner(builder.adversary(), "cpu").batches
+    builder = PartBuilder(configure(folder, conf, **ALLOW))
+    return builder.learner().batches
 
 
 def ids(source, indices=None):
@@ -92,5 +92,5 @@ def test_a_fork_cannot_start_or_stop_pooling(tmp_path):
 
 @pytest.mark.parametrize("head, private", [(["*.bias"], ["1.bias", "3.bias"]), (["[23]"], ["3.weight", "3.bias"]), (["*eigh*"], ["1.weight", "3.weight"])])
 def test_a_head_takes_patterns(head, private, tmp_path):
-    builder = Builder(configure(tmp_path, job(algorithm={"fedper": {"clients_per_round": 4, "head": head}}, client_test="matched"), **ALLOW))
-    assert builder.private_tensors(builder.model(builder.dataset(), "cpu")) == private
+    builder = PartBuilder(configure(tmp_path, job(algorithm={"fedper": {"clients_per_round": 4, "head": head}}, client_test="matched"), **ALLOW))
+    assert builder.private_tensors() == private

@@ -24,7 +24,7 @@ from kuiper.optim.in_place import is_elementwise, step_in_place
 from kuiper.optim.layout import to_flat
 from kuiper.optim.model_optimizer import ModelOptimizer
 from kuiper.optim.torch_optimizer import TorchOptimizer
-from kuiper.runtime.build import Builder
+from kuiper.runtime.build_steps import Build
 from tests.reference.simulation import Simulation
 
 
@@ -135,7 +135,7 @@ def test_a_subclass_of_the_parameter_server_gets_every_gradient(tmp_path, large,
             shapes.append(answers.rows.shape)
             return super().aggregating(server, answers)
 
-    monkeypatch.setattr(Builder, "algorithm", lambda self, job, records: Watching(job, records=records))
+    monkeypatch.setattr(Build, "algorithm", lambda self, records: Watching(self.job, records=records))
     run = Simulation(tmp_path, BASE)
     assert shapes == [(7, run.learner.size)] * 3
 

@@ -14,11 +14,11 @@ from kuiper import random
 from kuiper.config.compose import compose
 from kuiper.config.load import load
 from kuiper.errors import SpecError
-from kuiper.runtime.build import Builder
 from kuiper.runtime.process import Process
 from kuiper.tasks.ready_steps import lightning
 from tests.laws import lightning_modules as mine
 from tests.laws.own_jobs import weights
+from tests.support.building import PartBuilder
 from tests.support.jobs import events, write_spec
 
 EPOCHS, PER_EPOCH = 4, mine.STEPS_PER_EPOCH
@@ -42,8 +42,8 @@ class Job:
         return self._folder
 
     def fit(self):
-        builder, data = Builder(self._config), mine.points()
-        indices = builder._batches(builder.adversary(), "cpu", builder.dataset()).indices
+        builder, data = PartBuilder(self._config), mine.points()
+        indices = builder.batches().indices
 
         class Epoch:
             def __len__(self):

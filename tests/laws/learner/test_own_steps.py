@@ -17,10 +17,10 @@ from kuiper.errors import KuiperError, SpecError
 from kuiper.learner.node_states import NodeStates
 from kuiper.record.state_store import StateStore
 from kuiper.record.trackers.points import PointReader
-from kuiper.runtime.build import Builder
 from tests.laws import own_steps as mine
 from tests.laws.own_jobs import ROUNDS, Plain, configure, own, run, spec, weights
 from tests.support import forked
+from tests.support.building import PartBuilder
 from tests.support.jobs import events, trajectory
 from tests.support.resuming import forget_last_checkpoint
 
@@ -401,8 +401,8 @@ def test_oort_uses_the_batch_loss_where_there_is_none_per_sample(function, tmp_p
     conf = job("fedavg") | {"selector": "oort", "batch_size": 15} | function
     run(tmp_path, conf)
     assert "use the batch loss" in caplog.text or "uses the loss of the batch" in caplog.text
-    builder = Builder(configure(tmp_path, conf))
-    learner = builder.learner(builder.adversary(), "cpu")
+    builder = PartBuilder(configure(tmp_path, conf))
+    learner = builder.learner()
     _, columns = learner.updates(learner.model.theta.clone(), np.arange(4), 1, 1, builder.optimizer(learner), 1.0, utility=True)
     assert columns["utility"] == pytest.approx(15 * columns["loss"])
 

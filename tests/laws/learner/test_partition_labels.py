@@ -6,8 +6,8 @@ import torch
 from torch.utils.data import TensorDataset
 
 from kuiper.errors import SpecError
-from kuiper.runtime.build import Builder
 from tests.laws.own_jobs import configure
+from tests.support.building import PartBuilder
 
 X, Y = torch.arange(600.0)[:, None].repeat(1, 2), torch.arange(600) % 2
 TARGETS = {"integers": Y, "floats": Y.float(), "column": Y.float()[:, None], "signs": 2.0 * Y - 1, "one-hot": torch.eye(2)[Y], "real": X[:, 0] / 7}
@@ -30,7 +30,7 @@ def by_label(labels, nodes, rng):
 def shards(folder, kind, conf):
     folder.mkdir()
     base = {"algorithm": "fedavg", "num_workers": 10, "steps": None, "rounds": 1, "model": "mlp", "partition": {"dirichlet": {"alpha": 0.1, "sizes": "equal"}}}
-    builder = Builder(configure(folder, base | {"dataset": {"_target_": f"{__name__}.data", "kind": kind}} | conf, allow=[__name__]))
+    builder = PartBuilder(configure(folder, base | {"dataset": {"_target_": f"{__name__}.data", "kind": kind}} | conf, allow=[__name__]))
     return [each.tolist() for each in builder.shards(builder.dataset())]
 
 
@@ -56,6 +56,6 @@ def test_a_split_by_classes_warns_if_there_are_none(tmp_path, caplog):
 def test_label_flip_refuses_a_table_whose_labels_are_read_as_floats(tmp_path):
     (table := tmp_path / "rows.csv").write_text("x,label\n" + "".join(f"{row},{row % 2}\n" for row in range(100)))
     conf = STEP | {"dataset": {"table": {"train": str(table), "test": str(table), "label": "label"}}, "model": "mlp", "attack": "label_flip", "num_workers": 4, "num_byzantine": 1}
-    builder = Builder(configure(tmp_path, conf, allow=[__name__]))
+    builder = PartBuilder(configure(tmp_path, conf, allow=[__name__]))
     with pytest.raises(SpecError, match=r"(?s)label_flip.*task: classification"):
-        builder.learner(builder.adversary(), "cpu")
+        builder.learner()

@@ -20,11 +20,11 @@ from kuiper.config.load import load
 from kuiper.config.warnings import warnings
 from kuiper.errors import JobFailed, SpecError
 from kuiper.learner import FlatModel
-from kuiper.runtime.build import Builder
 from kuiper.runtime.process import Process
 from kuiper.runtime.trial import trial
 from kuiper.tasks import Classification
 from tests.laws import plain_pytorch as mine
+from tests.support.building import PartBuilder
 from tests.support.jobs import events
 from tests.support.own_pytorch import SGD, of_torch, own, spec
 
@@ -58,8 +58,8 @@ def follows(folder, conf, optimizers=lambda model: [optim.SGD(model.parameters()
             scheduler=None, every=1, tolerance=1e-5):
     """Compare a job with a plain loop. Only the sample indices and the seeds are taken from kuiper."""
     config = configure(folder, **conf)
-    conf, builder = config["conf"], Builder(config)
-    batches = builder.learner(builder.adversary(), "cpu").batches
+    conf, builder = config["conf"], PartBuilder(config)
+    batches = builder.learner().batches
     train_set, test_set = mine.data(conf["dataset"].get("kind", "images"))
     random.seed_torch(1, "initial weights")
     name = conf["model"]["_target_"].partition(".")[2]
@@ -200,8 +200,8 @@ def test_frozen_parameters_neither_change_nor_travel(conf, tmp_path):
     random.seed_torch(1, "initial weights")
     for name, initial in mine.frozen_backbone().named_parameters():
         assert torch.equal(trained[name], initial) != initial.requires_grad, name
-    builder = Builder(config)
-    assert builder.learner(builder.adversary(), "cpu").size == 12 * 4 + 4
+    builder = PartBuilder(config)
+    assert builder.learner().size == 12 * 4 + 4
     torch.testing.assert_close(load_model(tmp_path, ["plain_pytorch."]).state_dict(), trained)
 
 
@@ -265,9 +265,9 @@ def test_a_buffer_that_changes_only_later_ends_the_job_with_the_remedy(tmp_path)
 
 
 def test_evaluation_keeps_to_its_batch_size_and_leaves_the_test_set_unchanged(tmp_path):
-    builder = Builder(configure(tmp_path, model=own("ChangesInput"), eval_batch_size=10,
+    builder = PartBuilder(configure(tmp_path, model=own("ChangesInput"), eval_batch_size=10,
                                 dataset={"synthetic": {"features": 72, "classes": 4, "samples": 50, "test_samples": 24}}))
-    learner, sizes = builder.learner(builder.adversary(), "cpu"), []
+    learner, sizes = builder.learner(), []
     learner.model.module.register_forward_hook(lambda module, inputs, output: sizes.append(len(output)))
     assert learner.evaluate(learner.model.theta) == learner.evaluate(learner.model.theta)
     assert sizes == [10, 10, 4] * 2

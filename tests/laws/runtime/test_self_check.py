@@ -11,12 +11,11 @@ from torch.nn import functional as F
 
 from kuiper.errors import SpecError
 from kuiper.learner import FlatModel
-from kuiper.runtime.build import Builder
-from kuiper.runtime.checks import self_check
 from kuiper.runtime.trial import trial
 from kuiper.tasks.chain import Chain
 from tests.laws import own_steps as mine
 from tests.laws.own_jobs import ROUNDS, Plain, configure, own, run, weights
+from tests.support.building import PartBuilder, wrapping_modules
 from tests.support.jobs import events, trajectory
 
 close = partial(torch.testing.assert_close, rtol=0, atol=1e-5)
@@ -90,9 +89,7 @@ def test_a_new_fault_in_a_shortcut_turns_the_shortcuts_off(conf, tmp_path, monke
 def test_a_loop_that_does_not_repeat_itself_only_warns(conf, tmp_path, caplog):
     assert events(run(tmp_path, conf), "end")
     assert "does not repeat its own result" in caplog.text and "likely cause is global state" in caplog.text
-    builder = Builder(configure(tmp_path, conf))
-    self_check.checked_learner(builder, builder.adversary(), "cpu")
-    assert "does not repeat its own result" in builder.unchecked
+    assert "does not repeat its own result" in PartBuilder(configure(tmp_path, conf)).checked().verdict.unchecked
 
 
 def test_a_fault_in_the_running_statistics_is_found(tmp_path, monkeypatch):
@@ -126,8 +123,8 @@ def test_the_check_does_not_change_results(conf, tmp_path, caplog):
 
 
 def test_a_model_that_is_built_once_starts_untrained(tmp_path):
-    before, builder = {name: each.clone() for name, each in mine.SINGLE.state_dict().items()}, Builder(configure(tmp_path, {"model": own("singleton")}))
-    learner = self_check.checked_learner(builder, builder.adversary(), "cpu")
+    before, builder = {name: each.clone() for name, each in mine.SINGLE.state_dict().items()}, PartBuilder(configure(tmp_path, {"model": own("singleton")}))
+    learner = builder.checked().learner
     close(learner.model.module.state_dict(), before, atol=0)
 
 
@@ -144,10 +141,10 @@ def test_the_check_holds_one_model_at_a_time_and_takes_ten_steps(tmp_path, monke
 
     net.__module__ = mine.__name__
     monkeypatch.setattr(mine, "net", net)
-    builder = Builder(configure(tmp_path, FLIPPED | {"train_step": own("step")}))
+    builder = PartBuilder(configure(tmp_path, FLIPPED | {"train_step": own("step")}))
     gc.disable()
     try:
-        self_check.checked_learner(builder, builder.adversary(), "cpu")
+        builder.checked()
     finally:
         gc.enable()
     assert most == [0, 0, 0] and len(steps) == 10 + 2 + 1  # two scores, and the trial step of the job's own model
@@ -157,13 +154,12 @@ def test_a_study_checks_each_set_of_objects_once(tmp_path, monkeypatch):
     monkeypatch.setenv("KUIPER_CACHE", str(tmp_path / "cache"))
     built, code = [], ["first"]
     monkeypatch.setattr("kuiper.runtime.checks.verdict.running", lambda: code[0])
-    monkeypatch.setattr(Builder, "module", lambda *given, module=Builder.module: built.append(1) or module(*given))
 
     def checks(conf):
         config, before = configure(tmp_path, conf), len(built)
         config["job"]["series"] = "study"
-        builder = Builder(config)
-        self_check.checked_learner(builder, builder.adversary(), "cpu")
+        with wrapping_modules(lambda build, *given: built.append(1) or build(*given)):
+            PartBuilder(config).checked()
         return len(built) - before > 1
 
     assert [checks(conf) for conf in ({}, {"seed": 2, "aggregator": "median"}, {"model": own("mlp")}, FLIPPED, FLIPPED)] == [True, False, True, True, False]

@@ -9,7 +9,7 @@ import torch
 from kuiper.boundary import fingerprints
 from kuiper.display.follow import LongTrials
 from kuiper.errors import SpecError
-from kuiper.runtime import learner_setup
+from kuiper.runtime import build_steps
 from kuiper.runtime.checks import self_check
 from kuiper.runtime.trial import trial
 from tests.laws import own_jobs
@@ -135,7 +135,7 @@ def test_a_resume_reuses_the_verdict_of_the_same_code(code, is_checked, tmp_path
 
 def test_follow_says_once_what_a_job_with_long_trials_is_doing(tmp_path, monkeypatch):
     announced, now, trials = [], [100.0], LongTrials()
-    monkeypatch.setattr(learner_setup, "announce", lambda folder, doing: announced.append((doing, len(LENGTHS))))
+    monkeypatch.setattr(build_steps, "announce", lambda folder, doing: announced.append((doing, len(LENGTHS))))
     run(tmp_path, job("ordinary", rounds=1))
     [(doing, calls_so_far)] = announced
     monkeypatch.setattr("kuiper.display.follow.time", SimpleNamespace(monotonic=lambda: now[0]))

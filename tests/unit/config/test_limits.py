@@ -7,17 +7,16 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-import torch
 from typer.testing import CliRunner
 
 from kuiper.cli.app import app
 from kuiper.config.bounds import memory
 from kuiper.config.compose import compose
 from kuiper.config.load import load
-from kuiper.runtime.build import Builder
 from kuiper.spec import schema, source, study
 from kuiper.spec.schema import InvalidSpec
 from kuiper.topology import limits
+from tests.support.building import PartBuilder
 
 CONF = {"algorithm": "parameter_server", "num_workers": 2, "dataset": "iris", "model": "softmax", "steps": 2}
 MANY = {"num_workers": 10**5, "dataset": {"synthetic": {"samples": 10**7}}}
@@ -75,8 +74,8 @@ def test_large_real_jobs_pass(changes: dict[str, Any]) -> None:
 ])
 def test_the_estimate_is_a_close_lower_bound_of_what_torch_counts(changes: dict[str, Any]) -> None:
     config = composed(changes)
-    builder = Builder(config)
-    counted = sum(tensor.numel() for tensor in builder.learner(builder.adversary(), torch.device("cpu")).model.module.parameters())
+    builder = PartBuilder(config)
+    counted = sum(tensor.numel() for tensor in builder.learner().model.module.parameters())
     assert counted / 2 < memory.parameters(config["conf"]) <= counted
 
 

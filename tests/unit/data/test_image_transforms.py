@@ -15,8 +15,8 @@ from kuiper.data.image_transforms import with_transforms
 from kuiper.errors import SpecError
 from kuiper.models._torchvision import import_torchvision
 from kuiper.results.corrections import release_faults
-from kuiper.runtime.build import Builder
 from tests.laws.own_jobs import configure
+from tests.support.building import PartBuilder
 
 T = import_torchvision().transforms
 import_module("torchvision.transforms.v2")
@@ -33,8 +33,8 @@ def batch(folder, *augment, storage="auto"):
     y = np.arange(16) % 2
     np.savez(folder / "x.npz", x_train=PIXELS.numpy(), y_train=y, x_test=PIXELS.numpy(), y_test=y)
     dataset = {"npz": {"path": str(folder / "x.npz"), "augment": list(augment), "storage": storage}}
-    builder = Builder(configure(folder, {"dataset": dataset, "model": "softmax", "num_workers": 2}))
-    batches, node = builder.learner(builder.adversary(), "cpu").batches, np.array([1])
+    builder = PartBuilder(configure(folder, {"dataset": dataset, "model": "softmax", "num_workers": 2}))
+    batches, node = builder.learner().batches, np.array([1])
     [[(alone, _)]] = batches.walks(node, range(3, 4))
     assert torch.equal(batches.stacked(np.arange(2), 3)[0][1], alone)
     return alone, PIXELS[batches.indices(node, 3)[0]]
@@ -71,8 +71,8 @@ def test_a_transform_equals_torchvisions_pipeline(name, arguments, tmp_path):
 
 
 def test_the_white_of_digits_is_that_of_torchvision(tmp_path):
-    builder = Builder(configure(tmp_path, {"dataset": {"digits": {"augment": [inline("RandomInvert", p=1)]}}, "model": "softmax"}))
-    data = builder.learner(builder.adversary(), "cpu").batches.data
+    builder = PartBuilder(configure(tmp_path, {"dataset": {"digits": {"augment": [inline("RandomInvert", p=1)]}}, "model": "softmax"}))
+    data = builder.learner().batches.data
     images, [invert] = data.train_x[:8], data.augment
     torch.testing.assert_close(invert(images, 0), data.train_x.max() + data.train_x.min() - images, atol=0.01, rtol=0)
 
@@ -136,8 +136,8 @@ def test_normalize_replaces_the_normalization_of_both_sets(white, storage, tmp_p
     np.savez(tmp_path / "x.npz", x_train=x, y_train=y, x_test=x, y_test=y)
     dataset = {"npz": {"path": str(tmp_path / "x.npz"), "augment": END if white == 255 else END[1:], "storage": storage}}
     config = configure(tmp_path, {"dataset": dataset, "model": "softmax", "num_workers": 2})
-    builder = Builder(config)
-    data = builder.learner(builder.adversary(), "cpu").batches.data
+    builder = PartBuilder(config)
+    data = builder.learner().batches.data
     for source in (data.train, data.test):
         assert_close(source.take(np.arange(16))[0], list(PLAIN_END[1](PIXELS / 255)))
     assert not data.augment and data._preprocessing["std"] == pytest.approx([white * each for each in STATISTICS["std"]])
@@ -146,4 +146,4 @@ def test_normalize_replaces_the_normalization_of_both_sets(white, storage, tmp_p
     del config["job"]["rules"], config["job"]["keeps_frozen"]  # as in a run of 0.8.0
     (tmp_path / "config.yaml").write_text(dump(config))
     assert "Normalize" in str(release_faults(tmp_path))
-    assert_close(Builder(config).dataset().test.take(np.arange(16))[0], list(NORMALIZE(PIXELS.float())))
+    assert_close(PartBuilder(config).dataset().test.take(np.arange(16))[0], list(NORMALIZE(PIXELS.float())))

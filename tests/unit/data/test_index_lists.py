@@ -14,8 +14,8 @@ from kuiper.data.clients import with_client_map
 from kuiper.data.from_torch import as_dataset
 from kuiper.errors import SpecError
 from kuiper.files.client_maps import client_sizes
-from kuiper.runtime.build import Builder
 from tests.laws.own_jobs import configure
+from tests.support.building import PartBuilder
 
 
 def from_numpy(content):
@@ -76,7 +76,7 @@ def test_clients_may_share_samples(validation, tmp_path):
     lists = [list(range(40)), [20, *range(20, 60)], list(range(60))]
     (tmp_path / "map.txt").write_text(repr(dict(enumerate(lists))))
     partition = {"client_map": {"path": str(tmp_path / "map.txt")}}
-    builder = Builder(configure(tmp_path, {"dataset": "synthetic", "partition": partition, "num_workers": 3, "validation": validation}))
+    builder = PartBuilder(configure(tmp_path, {"dataset": "synthetic", "partition": partition, "num_workers": 3, "validation": validation}))
     whole, data = builder.samples().train_x, builder.dataset()
     held = data.validation_x.tolist() if validation else []
     for listed, shard in zip(lists, builder.shards(data), strict=True):

@@ -31,7 +31,7 @@ def test_a_job_learns_from_every_layout(layout: str, tmp_path: Path) -> None:
     if library and importlib.util.find_spec(library) is None:
         pytest.skip(f"{library} is not installed")
     builder = builder_of(make(layout, tmp_path / "data"))
-    learner = builder.learner(builder.adversary(), "cpu")
+    learner = builder.learner()
     nodes, optimizer, theta = np.arange(CLIENTS), builder.optimizer(learner), learner.model.theta.clone()
     assert learner.samples(nodes).tolist() == np.bincount(learner.data.train_clients).tolist()
     before = learner.evaluate(theta)["loss"]

@@ -16,7 +16,7 @@ from kuiper.config.load import load
 from kuiper.data.partition import class_ratios, dirichlet, gamma_similarity, iid, label_groups, long_tail, shards, zipf
 from kuiper.errors import SpecError
 from kuiper.random import numpy_generator
-from kuiper.runtime.build import Builder
+from tests.support.building import PartBuilder
 
 PARTITIONS = {
     "iid": iid,
@@ -145,7 +145,7 @@ def test_data_of_honest_workers_only(tmp_path: Path) -> None:
         "job_name: trial\njob_conf: {algorithm: parameter_server, num_workers: 7, byzantine: [1, 4], num_byzantine: 2, model: softmax, "
         "attack: label_flip, dataset: digits, partition: shards, partition_among: honest, steps: 1}"
     )
-    builder = Builder(compose(load(spec, [], simulate=True), simulate=True))
+    builder = PartBuilder(compose(load(spec, [], simulate=True), simulate=True))
     data = builder.dataset()
     parts = builder.shards(data)
     assert np.array_equal(np.sort(np.concatenate([parts[node] for node in (0, 2, 3, 5, 6)])), np.arange(1500))

@@ -16,7 +16,7 @@ from kuiper.config.compose import compose
 from kuiper.config.load import load
 from kuiper.data import partition
 from kuiper.errors import SpecError
-from kuiper.runtime.build import Builder
+from tests.support.building import PartBuilder
 
 NAMES = ("dirichlet", "class_ratios", "long_tail")
 RELEASED = {
@@ -60,7 +60,7 @@ def config(folder: Path, choice: Any, **top: Any) -> dict[str, Any]:
 
 
 def shards(resolved: dict[str, Any]) -> list[list[int]]:
-    builder = Builder(resolved)
+    builder = PartBuilder(resolved)
     return [part.tolist() for part in builder.shards(builder.dataset())]
 
 

@@ -60,7 +60,7 @@ def test_storage_does_not_change_results(layout: str, tmp_path: Path) -> None:
     builder, results = builder_of(make(layout, tmp_path / "data"), "validation=0.1"), []
     for storage in ["auto", "mmap"] + ["files"] * (layout in ("openimage", "femnist", "google_speech")):
         builder.conf["dataset"]["storage"] = storage
-        learner, nodes = builder.learner(builder.adversary(), "cpu"), np.arange(CLIENTS)
+        learner, nodes = builder.learner(), np.arange(CLIENTS)
         assert learner.data.in_memory == (storage == "auto")
         theta = learner.model.theta.clone()
         updates = learner.updates(theta, nodes[1:3], 2, 2, builder.optimizer(learner), 1.0)
@@ -181,7 +181,7 @@ def test_only_batches_move_to_a_gpu(engine: str, tmp_path: Path) -> None:
     builder = builder_of(make("femnist", tmp_path / "data"), *overrides, f"engine={engine}")
 
     def results(device: str) -> Any:
-        learner = builder.learner(builder.adversary(), device)
+        learner = builder.learner(device)
         theta, nodes = learner.model.theta.clone(), np.arange(CLIENTS)
         assert learner.data.train_y.is_cpu and learner.batches.stacked(nodes, 1)[0].device == theta.device
         return learner.gradients(theta, nodes, 1)[0].cpu(), learner.evaluate(theta), learner.evaluate_nodes(theta, nodes)[1]

@@ -115,8 +115,8 @@ def test_a_new_key_is_refused_by_the_families_that_do_not_use_it(edited):
 def test_a_new_key_reaches_an_algorithm(copy, tmp_path):
     attribute, argument = re.findall(r"`(warm_up[:=][^`]+)`", (ROOT / "CONTRIBUTING.md").read_text())
     declare_in(copy / "kuiper/algorithms/parts.py", "peer_code", attribute)
-    builder = copy / "kuiper/runtime/build/builder.py"
-    builder.write_text(builder.read_text().replace("return Messaging(", f"return Messaging({argument},"))
+    assembly = copy / "kuiper/runtime/build/job.py"
+    assembly.write_text(assembly.read_text().replace("return Messaging(", f"return Messaging({argument},"))
     (tmp_path / "mine.py").write_text(ALGORITHM)
     (tmp_path / "groups/algorithm").mkdir(parents=True)
     (tmp_path / "groups/algorithm/mine.yaml").write_text("defaults: [parameter_server, _self_]\n_target_: mine.Mine\n")

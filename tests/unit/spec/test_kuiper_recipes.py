@@ -22,8 +22,8 @@ from kuiper.data.datasets.user_texts import user_texts
 from kuiper.data.make import make
 from kuiper.errors import SpecError
 from kuiper.models._torchvision import import_torchvision
-from kuiper.runtime.build import Builder
 from kuiper.spec import kuiper_recipes
+from tests.support.building import PartBuilder
 
 OORT, FEDSCALE = {"epochs": 2, "total_worker": 2}, {"rounds": 2, "num_participants": 2}
 NLP = {"task": "nlp", "data_set": "blog", "model": "albert-base-v2", "learning_rate": 4e-5}
@@ -64,7 +64,7 @@ def test_images_equal_those_of_their_torchvision_transforms(
             Image.fromarray(rng.integers(0, 256, (50, 120, 3), np.uint8)).convert(mode).save(root / part / f"{label}.png")
         rows = "".join(f"0,{part}/{label}.png,{label},{label}\n" for label in (0, 1))
         (root / "client_data_mapping" / f"{part}.csv").write_text(f"client_id,sample_path,label_name,label_id\n{rows}")
-    data = Builder(translate({**program, "data_set": data_set})[0]).samples()
+    data = PartBuilder(translate({**program, "data_set": data_set})[0]).samples()
     T = import_torchvision().transforms
     moments = ((0.4914, 0.4822, 0.4465), (0.2023, 0.1994, 0.2010)) if data_set == "openImg" else (0.1307, 0.3081)
     reference = T.Compose([T.Resize((size, size)), T.ToTensor(), T.Normalize(*moments)])
@@ -110,7 +110,7 @@ def test_speech_is_augmented_in_training_only_and_by_key(translate: Any, tmp_pat
     with wave.open(str(root / "_background_noise_" / "white.wav"), "w") as file:
         file.setparams((1, 2, RATE, 0, "NONE", ""))
         file.writeframes(np.random.default_rng(0).bytes(5 * RATE))
-    data, plain = Builder(translate(speech)[0]).samples(), google_speech(1, str(root), normalize={"mean": 0, "std": 1})
+    data, plain = PartBuilder(translate(speech)[0]).samples(), google_speech(1, str(root), normalize={"mean": 0, "std": 1})
     index = np.arange(8)
     first, again, other = (data.train.take(index, key)[0] for key in (1, 1, 2))
     assert torch.equal(first, again) and not torch.equal(first, other)

@@ -6,8 +6,8 @@ import pytest
 
 from kuiper.cluster.prepare.compose import composed
 from kuiper.config.load import load
-from kuiper.runtime.build import Builder
 from kuiper.spec.problems import InvalidSpec
+from tests.support.building import PartBuilder
 from tests.support.jobs import write_spec
 
 SOURCE = """
@@ -43,5 +43,5 @@ def test_replacing_it_is_reported(function, is_replaced, tmp_path, monkeypatch, 
     monkeypatch.syspath_prepend(tmp_path)
     [(_, config), _] = tuned(tmp_path, function, validation=0.25)
     with caplog.at_level(logging.WARNING):
-        assert len(Builder(config).dataset().validation) == 10
+        assert len(PartBuilder(config).dataset().validation) == 10
     assert ("own validation set" in caplog.text) == is_replaced
