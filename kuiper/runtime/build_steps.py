@@ -9,7 +9,7 @@ Results depend on the order in which the user's objects are created and called, 
 from __future__ import annotations
 
 from collections.abc import Mapping
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from typing import Any
 
 from kuiper.algorithms.base import Algorithm
@@ -84,6 +84,7 @@ def build_local(
     verdict, learner = self_check(settings, site, code, batches)
     if learner is None:  # Some checks need the job's own learner, and have built it.
         learner = build_learner(settings, code, batches, verdict.shortcuts)
+    data = replace(data, dataset=batches.data)  # The batches may have moved it to a GPU. The original is not kept.
     return LocalParts(code, adversary, data, verdict, learner, changed_attribute(learner.model))
 
 

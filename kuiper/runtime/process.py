@@ -187,10 +187,9 @@ class Process:
 
     def _open_record(self) -> None:
         """Import the user's modules, and open the record."""
+        uses_wandb = self.rank == 0 and "wandb" in trackers_of_job(self.config)
         with ExitStack() as stack:  # The user's modules may bind `wandb.log` at import, so it is captured first.
-            stack.enter_context(
-                capturing_wandb(self.config, self.rank == 0 and "wandb" in trackers_of_job(self.config))
-            )
+            stack.enter_context(capturing_wandb(self.config, uses_wandb))
             self._code.load()
             capture = stack.pop_all()
         placed, header = self.plan[self.rank], self.header() if self.rank == 0 else None
@@ -231,7 +230,7 @@ class Process:
             with self._errors.watched(), self.second_start.watching():
                 self._build()
                 self._prepare_first_step()
-                self._train()
+                self._run_training()
         except BaseException:
             if self._stopping:  # A signal that has also reached helper processes and peers may have caused the error.
                 self._stopping.end()
@@ -313,7 +312,7 @@ class Process:
         self.start(job)
         self._continuation.record_move(0)
 
-    def _train(self) -> None:
+    def _run_training(self) -> None:
         """Run all roles of a simulation, or else the role of this process, to the last step."""
         job, run = self.build.job, self.simulate if self._is_simulation else self.deploy
         try:
