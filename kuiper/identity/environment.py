@@ -53,6 +53,18 @@ def environment(code: str | None = None, git: Mapping[str, Any] | None = None) -
     }
 
 
+def environment_of(python: str | None) -> dict[str, Any]:
+    """Return `environment()`, with the packages of another virtual or conda environment if that is a script's."""
+    prefix = Path(python or sys.executable).parent.parent
+    folders = sorted(prefix.glob("lib/python3*/site-packages"))
+    if prefix == Path(sys.prefix) or not folders:
+        return environment()
+    installed = (_installed((str(folders[-1]),)) or {}) | {"kuiper": kuiper.__version__}
+    packages = {name: installed.get(_normalized(name)) for name in PACKAGES}
+    version = folders[-1].parent.name.removeprefix("python")
+    return environment() | {"python": version, "executable": python, "packages": packages}
+
+
 def cpu_kind(cpuinfo: Mapping[str, str]) -> dict[str, str] | None:
     """Return the facts by which libraries choose their kernels, or None if the system does not report them.
 
@@ -108,7 +120,7 @@ def _distinction(kind: Mapping[str, str], other: Mapping[str, str]) -> str:
 def _version(package: str) -> str | None:
     if package == "kuiper":  # the metadata of an editable install or of a host may be of another version
         return kuiper.__version__
-    if (installed := _installed()) is not None:
+    if (installed := _installed(tuple(sys.path))) is not None:
         return installed.get(_normalized(package))
     from importlib import metadata
 
@@ -119,14 +131,14 @@ def _version(package: str) -> str | None:
 
 
 @cache
-def _installed() -> dict[str, str] | None:
+def _installed(folders: tuple[str, ...]) -> dict[str, str] | None:
     """Return the versions in the names of .dist-info folders; None if a package is installed in another way.
 
     This takes a twentieth of the time of `importlib.metadata`, which a short job would notice.
     """
     versions: dict[str, str] = {}
     wanted = set(map(_normalized, PACKAGES)) - {"kuiper"}
-    for folder in (each for each in sys.path if os.path.isdir(each) and os.access(each, os.R_OK)):
+    for folder in (each for each in folders if os.path.isdir(each) and os.access(each, os.R_OK)):
         for stem, suffix in map(os.path.splitext, os.listdir(folder)):
             name, _, version = stem.partition("-")
             if suffix in (".egg-info", ".egg") and _normalized(name) in wanted:

@@ -24,6 +24,13 @@ RANK_VARIABLES = (*ALONE, "MASTER_PORT", MASK)
 """The variables that kuiper may set for one process, and that the value of a flag may therefore name."""
 
 
+def active_python() -> str | None:
+    """Return the `python` of the user's shell if it belongs to a virtual or conda environment."""
+    found = shutil.which("python")
+    is_active = found and any((Path(found).parent.parent / name).exists() for name in ("pyvenv.cfg", "conda-meta"))
+    return found if is_active else None
+
+
 def environment(
     config: Mapping[str, Any], rank: int, python: str, work: WorkFolder, meeting: Meeting | None
 ) -> dict[str, str]:

@@ -99,12 +99,13 @@ class ScriptProcess:
     """Runs one attempt of one process.
 
     Args:
-        python: the job's interpreter.
+        python: the job's interpreter. An active environment takes its place, unless the spec has chosen it.
     """
 
     def __init__(self, run_dir: Path, rank: int, python: str) -> None:
         order = files.read(str(run_dir), f"worker_{rank}" if rank else "ps", "agent.json")
-        self._config, self._rank, self._python = order["config"], rank, python
+        self._config, self._rank = order["config"], rank
+        self._python = (order["choose_python"] and command.active_python()) or python
         self.folder = run_dir / self._config["processes"][rank]["name"]
         self._work = WorkFolder(run_dir, Path(order["cwd"]), self._config["job"]["work"]["data"])
         self.group: Group | None = None
@@ -147,7 +148,7 @@ class ScriptProcess:
                 self._scoring.close(has_succeeded, self._caveats)
             if self.group:
                 self.group.leave()
-            provenance.record(self.folder, self._config, self._rank, self._work, words)
+            provenance.record(self.folder, self._config, self._rank, self._work, words, self._python)
 
     def _start(self) -> list[str]:
         """Make the work folder and start the script, together with the other processes. Return its words."""

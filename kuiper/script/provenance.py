@@ -10,7 +10,7 @@ from typing import Any
 
 from kuiper.agent import files, inputs
 from kuiper.identity.code_digest import file_digest
-from kuiper.identity.environment import environment
+from kuiper.identity.environment import environment_of
 from kuiper.script.work_folder import WRITTEN, WorkFolder
 
 _SOURCES = (".py", ".sh", ".yaml", ".yml", ".json", ".toml")
@@ -23,7 +23,9 @@ def data_sources(config: Mapping[str, Any]) -> dict[str, dict[str, Any]]:
     return {f"data.{name}": {"path": path, "below": []} for name, path in named.items()}
 
 
-def record(folder: Path, config: Mapping[str, Any], rank: int, work: WorkFolder, words: Sequence[str]) -> None:
+def record(
+    folder: Path, config: Mapping[str, Any], rank: int, work: WorkFolder, words: Sequence[str], python: str
+) -> None:
     """Write used.json, written.json, inputs.json and environment.json, and clear the work folder."""
     if work.is_owner:
         used = {"snapshot": work.files_read(), "outside": _named_outside(words), "is_exact": True}
@@ -34,7 +36,7 @@ def record(folder: Path, config: Mapping[str, Any], rank: int, work: WorkFolder,
         found = {key: inputs.fingerprint(source, "") for key, source in sources.items()}
         files.write_bytes(str(folder / inputs.RECORD), json.dumps(found, indent=2).encode(), sync=False)
     if rank == 0:
-        files.write(str(folder.parent / "environment.json"), environment(), sync=False)
+        files.write(str(folder.parent / "environment.json"), environment_of(python), sync=False)
 
 
 def _named_outside(words: Sequence[str]) -> list[dict[str, Any]]:

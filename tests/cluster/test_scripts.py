@@ -97,7 +97,7 @@ def test_a_script_with_rank_and_master_runs_on_three_hosts(lab, tmp_path, bare_p
 
 
 def test_a_ddp_script_on_two_hosts_equals_one_on_this_machine(lab, tmp_path):
-    script = {"command": "GLOO_SOCKET_IFNAME=lo python main.py", "scores": ["step {step} loss {loss}"]}
+    script = {"command": f"GLOO_SOCKET_IFNAME=lo {sys.executable} main.py", "scores": ["step {step} loss {loss}"]}
     [there] = submitted(project(tmp_path / "there", DDP, script, **hosts_of(lab, count=2)))
     [here] = submitted(project(tmp_path / "here", DDP, script, job_name="here", ps_ip="localhost", worker_ips=["localhost"]))
     assert curve(there, "loss") == curve(here, "loss") and len(curve(here, "loss")) == 3

@@ -31,10 +31,11 @@ from kuiper.cluster.study.run_index import RunIndex, WantedJob, hashes_today
 from kuiper.errors import HostError
 from kuiper.identity.code_digest import NOT_THE_USERS
 from kuiper.identity.configuration import differing, placement
-from kuiper.identity.environment import drift, environment
+from kuiper.identity.environment import drift, environment_of
 from kuiper.results.caveats import DATA_REWRITTEN
 from kuiper.results.corrections import MEASURED_WORK
 from kuiper.results.corrections.work_rule import WORK_RULE
+from kuiper.script.command import active_python
 
 if TYPE_CHECKING:
     from kuiper.spec.job import Spec
@@ -69,7 +70,7 @@ class _Judge:
     def __init__(self, wanted: Sequence[WantedJob], index: RunIndex, accept_code: bool) -> None:
         self._index, self._accept_code = index, accept_code
         self._code = snapshot_of(wanted[0].spec)
-        self._environment = environment()
+        self._environment = environment_of(active_python() if wanted[0].spec.is_script else None)
         self._inputs = InputFiles(wanted[0].spec, index.hosts)
         results = {run.run_id: run for job in wanted for run in index.results(job) if not self._flaw(job, run)}
         self._missing = _missing([(run, index.status(run)) for run in results.values()])

@@ -86,6 +86,7 @@ class ScriptJob(JobKind):
 
     def rows(self, spec: Spec, built: Mapping[str, Any]) -> Rows:
         from kuiper.kinds.script.project import project_of
+        from kuiper.script.command import active_python
 
         job, project = self.config["job"], project_of(spec)
         rows = [("command", job["command_line"]["shown"]), *self._score_rows()]
@@ -98,7 +99,8 @@ class ScriptJob(JobKind):
         rows.append(("threads", str(self.conf["threads"] or "as in your shell")))
         processes = self.config["processes"]
         if all(each["host"] == LOCAL for each in processes) and not (spec.setup_commands or spec.launcher):
-            rows.append(("python", os.path.dirname(spec.python_of(LOCAL) or sys.executable) + " comes first on PATH"))
+            python = spec.python_of(LOCAL) or active_python() or sys.executable
+            rows.append(("python", f"{os.path.dirname(python)} comes first on PATH"))
         if recover := job.get("recover"):
             rows.append(("recovery", f"begins again, {recover['attempts']} attempts in a row"))
         for rank, process in enumerate(processes):

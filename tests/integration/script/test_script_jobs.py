@@ -151,6 +151,16 @@ def test_a_script_gets_the_users_environment_and_none_of_trainings(tmp_path, mon
     assert [typed, *values] == ["", threads, None, None, None, None, f"{folder}/lib:/elsewhere", "set up", "set up"]
 
 
+@pytest.mark.parametrize("keys", [{}, {"setup_commands": ["source ENV/bin/activate"]}])
+def test_python_is_that_of_the_active_environment(tmp_path, monkeypatch, keys):
+    subprocess.run([sys.executable, "-m", "venv", "--without-pip", tmp_path / "env"], check=True)
+    monkeypatch.setenv("PATH", f"{tmp_path}/env/bin:{os.environ['PATH']}")
+    keys = {key: [line.replace("ENV", str(tmp_path / "env")) for line in lines] for key, lines in keys.items()}
+    [job] = submitted(project(tmp_path / "code", f"import sys; print('prefix', sys.prefix)\n{TRAIN}", **keys))
+    assert f"prefix {tmp_path / 'env'}\n" in log_of(job)
+    assert json.loads(Path(job["run_dir"], "environment.json").read_text())["packages"]["torch"] is None
+
+
 def test_a_script_may_use_a_python_that_is_too_old_for_kuiper(tmp_path):
     old = next(Path.home().glob(".pyenv/versions/3.[789].*/bin"), None)
     if old is None:
@@ -293,7 +303,7 @@ def test_a_script_with_rank_and_master_runs_on_three_processes(tmp_path):
 
 
 def test_an_unchanged_ddp_script_gives_the_losses_of_torchrun(tmp_path):
-    spec = project(tmp_path, DDP, {"scores": ["step {step} loss {loss}"]}, ps_ip="localhost", worker_ips=["localhost"])
+    spec = project(tmp_path, DDP, {"command": f"{sys.executable} main.py", "scores": ["step {step} loss {loss}"]}, ps_ip="localhost", worker_ips=["localhost"])
     torchrun = ["-m", "torch.distributed.run", "--standalone", "--local-addr=127.0.0.1", "--nproc-per-node=2", "--tee=1", "--local-ranks-filter=0"]
     printed = subprocess.run([sys.executable, *torchrun, "main.py"], cwd=tmp_path, capture_output=True, text=True).stdout
     [job] = submitted(spec)
