@@ -78,7 +78,8 @@ class WorkFolder:
             if earlier != claim:
                 shutil.rmtree(earlier, ignore_errors=True)
         if self._top.exists():  # An earlier attempt's files may be the script's own checkpoints.
-            self._top.rename(next(path for n in count(1) if not (path := Path(f"{self._top}.{n}")).exists()))
+            kept = (Path(f"{self._top}.{number}") for number in count(1))
+            self._top.rename(next(each for each in kept if not each.exists()))
         names = self.layout["files"]
         for folder in {self.layout["start"], *self.layout["folders"], *map(os.path.dirname, names)}:
             (self.root / folder).mkdir(parents=True, exist_ok=True)

@@ -54,6 +54,7 @@ NOT_RUN = {
     "model=pretrained": "it needs the extra `pretrained` and a download; see tests/pretrained",
     "device=cuda": "it needs a GPU",
     "tracker=wandb": "it starts a service for each run; see tests/unit/record/test_trackers.py",
+    "script": "it is another kind of job; see test_script_pairs.py",
     "pool": "it is one of the exact changes of every job",
 }
 LARGE = {f"model={name}" for name in ("bucketing_cnn", "cnn", "preact_resnet18", "resnet18", "resnet50", "torchvision", "mnist_cnn",
