@@ -48,9 +48,10 @@ def gpu_orders(spec: Spec, config: Mapping[str, Any], hosts: Mapping[str, Prepar
 
 def jobs_that_fit(spec: Spec, config: Mapping[str, Any], hosts: Mapping[str, PreparedHost]) -> int:
     """Return how many such jobs of one process fit on their host when it is idle; 0 if they use no known GPU."""
+    if not _claims(spec, config, hosts):
+        return 0
     if kind_of(config).sizes is None:
-        host = hosts[config["processes"][0]["host"]]
-        return len(for_computing(_cards(host))) if _claims(spec, config, hosts) else 0
+        return len(for_computing(_cards(hosts[config["processes"][0]["host"]])))
     for peak in _on_gpus(spec, config, hosts).values():
         host, is_known = hosts[peak.host], sizes_of(config["conf"]).parameters is not None
         fit = sum(
@@ -68,9 +69,11 @@ def _cards(host: PreparedHost) -> list[Card]:
 
 def _claims(spec: Spec, config: Mapping[str, Any], hosts: Mapping[str, PreparedHost]) -> dict[str, int]:
     """Return the MiB that each process on a card claims, by name."""
+    if spec.launcher or not any(map(_cards, hosts.values())):
+        return {}
     if kind_of(config).sizes is not None:
         return {name: _claimed(peak) for name, peak in _on_gpus(spec, config, hosts).items()}
-    wanting = [process for process in config["processes"] if process["device"] != "cpu" and not spec.launcher]
+    wanting = [process for process in config["processes"] if process["device"] != "cpu"]
     return {each["name"]: UNKNOWN_MIB for each in wanting if each["host"] in hosts and _cards(hosts[each["host"]])}
 
 

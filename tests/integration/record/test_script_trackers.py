@@ -59,16 +59,16 @@ def test_wandb_gets_every_score_once(mode: str, server: WandbServer) -> None:
     assert json.loads(sent.summary)["test/top_1"] == {"max": 81, "last": 81}
 
 
-@pytest.mark.parametrize(("scores", "name", "summary", "is_diverged"), [
-    (["train {training_loss}"], "train/loss", {"min": 2.1, "last": None}, False),
-    (["Round {step}", "acc {top_1}", "loss {loss}"], "test/top_1", {"max": 71, "last": 71}, True),
+@pytest.mark.parametrize(("scores", "name", "summary"), [
+    (["train {training_loss}"], "train/loss", {"min": 2.1, "last": None}),
+    (["Round {step}", "acc {top_1}", "loss {loss}"], "test/top_1", {"max": 71, "last": 71}),
 ], ids=["training_loss", "loss"])
-def test_wandb_shows_a_score_that_became_nan(scores: list[str], name: str, summary: dict, is_diverged: bool, server: WandbServer) -> None:
+def test_wandb_shows_a_score_that_became_nan(scores: list[str], name: str, summary: dict, server: WandbServer) -> None:
     log_in(server)
     submit("s", scores=scores, flags={"nan": 4}, tracker={"wandb": {"mode": "online"}})
     [sent] = server.runs.values()
     assert json.loads(sent.summary)[name] == summary  # wandb sends NaN as null.
-    assert ("diverged" in sent.tags) is is_diverged
+    assert "diverged" in sent.tags
 
 
 def test_tensorboard_gets_every_score_once_without_torch() -> None:
