@@ -126,7 +126,7 @@ def _checkout_of(folder: Path) -> tuple[Path, set[str]]:
     artifact = artifact_of(folder)
     if artifact and folder.is_relative_to(artifact) and not (top and top.is_relative_to(artifact)):
         return artifact, set(listed_files(artifact))  # It has the layout of the author's checkout.
-    if top is None or (top == Path.home() and top != folder):  # That is a checkout of the user's settings.
+    if top is None or (top != folder and (top == Path.home() or _is_kuiper(top))):  # Those hold no project of a script.
         return folder, set()
     command = ["git", "--no-optional-locks", "-C", str(top), "ls-files", "-z", "--recurse-submodules"]
     try:
@@ -146,6 +146,8 @@ def _listed(root: Path, spec: Spec, tracked: Collection[str]) -> ScriptProject:
     def visit(name: str, above: tuple[str, ...]) -> None:
         path = root / name
         real = os.path.realpath(path)
+        if name in ("kuiper", "tests") and _is_kuiper(root):
+            return
         if real in shared:
             project.sizes |= {str(module.relative_to(root)): module.stat().st_size for module in _modules(path)}
         elif os.path.isfile(real) and os.access(real, os.R_OK):
@@ -166,6 +168,11 @@ def _listed(root: Path, spec: Spec, tracked: Collection[str]) -> ScriptProject:
 
     visit("", ())
     return project
+
+
+def _is_kuiper(folder: Path) -> bool:
+    """Return True for a clone of kuiper, where users of `manager.py` keep their specs."""
+    return (folder / "manager.py").is_file() and (folder / "kuiper" / "__init__.py").is_file()
 
 
 def _modules(folder: Path) -> Iterator[Path]:

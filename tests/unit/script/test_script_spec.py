@@ -176,6 +176,14 @@ def test_tracked_files_reach_other_hosts_through_a_link_too(tmp_path):
     assert set(projects.project_of(load(spec)).sizes) == {"main.py", "lib/rule.cpp", "linked/rule.cpp"}
 
 
+@needs_git
+@pytest.mark.parametrize(("folder", "others"), [(".", {"manager.py"}), ("mine", set())])
+def test_a_clone_of_kuiper_is_not_part_of_the_project(tmp_path, folder, others):
+    write_files(tmp_path, {"manager.py": "", "kuiper/__init__.py": "", "tests/test_a.py": ""})
+    git(tmp_path, ".")
+    assert set(projects.project_of(load(project(tmp_path / folder))).sizes) == {"main.py", "conf.yml", *others}
+
+
 def test_a_project_that_is_too_large_is_refused_with_a_data_line_that_works(tmp_path):
     write_files(tmp_path, {f"data/images/{index % 2}/{index}.png": "" for index in range(projects.MAX_FILES)} | {"data/splits/a": ""})
     with open(tmp_path / "big file.npz", "wb") as file:
