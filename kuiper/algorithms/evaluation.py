@@ -112,11 +112,10 @@ class Evaluator:
             digest=digest(models),
         )
         if nodes is not None:
-            self.save_model(step, models[0], each[0], f"server {nodes[0]}, the first honest one")
+            self.save_model(step, models[0], each[0], f"server {nodes[0]}, the first honest one", of_nodes)
         else:
-            self.save_model(
-                step, mean, average, f"the mean of {len(models)} honest peers" if len(models) > 1 else "a peer"
-            )
+            source = f"the mean of {len(models)} honest peers" if len(models) > 1 else "a peer"
+            self.save_model(step, mean, average, source, of_nodes)
 
     def observe(self, step: int, models: torch.Tensor) -> None:
         """Record if the scored models (m, d) still have their initial parameters, or have a negative variance."""
@@ -176,12 +175,28 @@ class Evaluator:
         """Return True if the run is finished after a step, which it is not at a pause."""
         return step == (self.recording.ending.stopped or self.training.steps)
 
-    def save_model(self, step: int, theta: torch.Tensor, scores: Mapping[str, Any], source: str) -> None:
-        """Write the model theta (d,) of an evaluation, if the job keeps it."""
+    def save_model(
+        self,
+        step: int,
+        theta: torch.Tensor,
+        scores: Mapping[str, Any],
+        source: str,
+        of_nodes: Mapping[str, Any] | None = None,
+    ) -> None:
+        """Write the model theta (d,) of an evaluation, if the job keeps it. See `ModelWriter.offer`."""
         learner, saved = self.training.learner, self.recording.saved
         with self.recording.recorder.phase("evaluate"):
             saved._provisional = self.recording.ending._is_extra(step) and self.recording.checkpoints.is_on
-            saved.offer(step, self.is_final(step), scores, source, lambda: learner.state(theta, saved.saves))
+            saved.offer(
+                step,
+                self.is_final(step),
+                scores,
+                source,
+                lambda: learner.state(theta, saved.saves),
+                buffers=learner.non_persistent_buffers,
+                of_nodes=of_nodes,
+                primary=self.recording.recorder.primary_metric,
+            )
 
 
 def digest(models: torch.Tensor) -> str:

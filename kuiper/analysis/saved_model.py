@@ -14,14 +14,14 @@ from typing import Any
 import torch
 from safetensors import SafetensorError
 
-from kuiper._base.tensors import in_eval_mode
+from kuiper._base.tensors import in_eval_mode, owner
 from kuiper.config.artifact_manifest import REMOTE_CODE
 from kuiper.config.instantiate import call, factory
 from kuiper.config.targets import mentioned
 from kuiper.data.preprocessing import read_preprocessing
 from kuiper.data.table.predict import Preprocessing
 from kuiper.errors import RecordError, SpecError
-from kuiper.learner.saved import ABOUT, EXPORT, WEIGHTS, damaged, read_about, source_digests
+from kuiper.learner.saved import ABOUT, ATTRIBUTES, EXPORT, WEIGHTS, damaged, read_about, source_digests
 from kuiper.models import pretrained
 from kuiper.models.pretrained.checkpoint import Checkpoint
 from kuiper.models.pretrained.export import load_export
@@ -29,6 +29,7 @@ from kuiper.models.pretrained.model import PRETRAINED
 from kuiper.models.state_file import load_state, restore
 from kuiper.record.metrics import read_metrics
 from kuiper.results.caveats import CaveatWarning, caveat_lines, caveats_in
+from kuiper.results.corrections import model_faults
 from kuiper.results.model_copy import replaced_at
 from kuiper.results.preprocessing import PREPROCESSING
 
@@ -60,11 +61,13 @@ def load(folder: str | Path, allow: Sequence[str] = ()) -> torch.nn.Module:
     _check_age(folder, about)
     for line in caveat_lines(caveats_in(folder.absolute().parent)) if folder.name == "ps" else ():
         warnings.warn(f"{folder.parent}: {line}", CaveatWarning, stacklevel=2)
+    for sentence in model_faults(folder.absolute().parent) if folder.name == "ps" else ():
+        warnings.warn(f"{folder.parent}: {sentence}", CaveatWarning, stacklevel=2)
     try:
         group, shape = dict(about["model"]), tuple(int(side) for side in about["shape"])
         offered, classes = dict(about["offered"]), int(about["classes"])
         if group["_target_"] == PRETRAINED:
-            return _load_pretrained(folder / EXPORT, group, offered, allow)
+            return _with_attributes(_load_pretrained(folder / EXPORT, group, offered, allow), folder, about)
         if any(str(target).startswith(pretrained.__name__) for target in mentioned(group)):
             raise ValueError("it names a loader, which could run a model's own code")
         for target in mentioned(group) if group.get("_inline_") else ():  # nested calls could combine helper functions
@@ -87,7 +90,20 @@ def load(folder: str | Path, allow: Sequence[str] = ()) -> torch.nn.Module:
         restore(module, load_state(folder / WEIGHTS))
     except Exception as error:  # safetensors' own is nothing more special
         raise damaged(folder / WEIGHTS, str(error).partition("\n")[0]) from error
-    return in_eval_mode(module)
+    return in_eval_mode(_with_attributes(module, folder, about))
+
+
+def _with_attributes(module: torch.nn.Module, folder: Path, about: Mapping[str, Any]) -> torch.nn.Module:
+    """Set the changed buffers and attributes that are not in a module's state dict, and warn of those not saved."""
+    if lacking := about.get("lacks"):
+        text = f"server_update set {', '.join(lacking)}, which cannot be saved without pickle"
+        warnings.warn(f"{folder}: {text}; the model may score differently than in the run", CaveatWarning, stacklevel=3)
+    try:
+        for name, value in load_state(folder / ATTRIBUTES).items() if about.get("attributes") else ():
+            setattr(*owner(module, name), value)
+    except (OSError, AttributeError, TypeError, SafetensorError) as error:
+        raise damaged(folder / ATTRIBUTES, str(error).partition("\n")[0]) from error
+    return module
 
 
 def _check_age(folder: Path, about: Mapping[str, Any]) -> None:

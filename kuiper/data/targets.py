@@ -33,6 +33,11 @@ def are_soft_labels(targets: Any) -> bool:
     return bool((targets >= 0).all() and ((targets.sum(1) - 1).abs() < 1e-2).all())
 
 
+def has_integer_rows(targets: Any) -> bool:
+    """Return True for integers or booleans (N, k), which are tokens unless the task says that they are tags."""
+    return kind_of(targets) == "tokens" and targets.ndim == 2
+
+
 def is_label_column(targets: Any) -> bool:
     """Return True for integers (N, 1), such as the labels of MedMNIST."""
     return kind_of(targets) == "tokens" and targets.shape[1:] == (1,)

@@ -12,6 +12,7 @@ import numpy as np
 import torch
 
 from kuiper._base.memory.pieces import Sink
+from kuiper._base.tensors import is_persistent, owner
 from kuiper._base.user_code import trial_calls
 from kuiper.aggregation.sums import partial_sum
 from kuiper.compat.names import keeps_old_names
@@ -326,6 +327,13 @@ class Learner:
             if name.endswith("num_batches_tracked") and not kept:
                 state[name].zero_()  # unused, and a count of what this process happened to compute
         return state
+
+    def non_persistent_buffers(self) -> dict[str, torch.Tensor]:
+        """Return the module's buffers that training changes, and that `state` leaves out."""
+        module = self.model.module
+        return {
+            name: getattr(*owner(module, name)) for name in self.model.statistics if not is_persistent(module, name)
+        }
 
     @cached_property
     def trusted(self) -> list[torch.Tensor]:

@@ -13,6 +13,7 @@ import time
 import zlib
 from collections.abc import Callable, Iterable, Mapping
 from contextlib import suppress
+from dataclasses import replace
 from functools import partial
 from pathlib import Path
 from typing import Any
@@ -20,19 +21,22 @@ from typing import Any
 import torch
 from safetensors import SafetensorError
 from torch.nn.parameter import is_lazy
+from torch.utils._pytree import tree_map_only
 
 from kuiper._base.score import ACCURACY, Score
 from kuiper.compat import formats
 from kuiper.compat.names import moved_names
 from kuiper.errors import RecordError
 from kuiper.models.pretrained.export import Exporter
-from kuiper.models.state_file import is_dense, save_state
+from kuiper.models.state_file import is_dense, is_storable, save_state
 from kuiper.record.atomic import REMEDY, as_record_error, replacing, write_json
 from kuiper.record.plain import finite, plain
 from kuiper.results.preprocessing import PREPROCESSING
 
 WEIGHTS, ABOUT = "model.safetensors", "model.json"
 PRIVATE_WEIGHTS, SERVER_TENSORS = "private.safetensors", "server.safetensors"
+ATTRIBUTES = "attributes.safetensors"
+"""Buffers and attributes that training has changed, and that the model's state dict leaves out."""
 PRIVATE_FILE_BYTES = 1 << 26
 """Size from which on the private tensors of further clients go to another file."""
 FORMAT = formats.VERSIONS[ABOUT]
@@ -47,7 +51,7 @@ _BACKUP_SECONDS, _BACKUP_BYTES_PER_SECOND = 60.0, 200e3
 class ModelWriter:
     """Writes the model that an evaluation has scored: the last of a run, or the best so far.
 
-    The best one is chosen by the leading score on the validation set; where there is none, on the test set.
+    The best one is chosen by `score` on the validation set; where there is none, by the primary metric.
 
     Args:
         folder: of the two files.
@@ -80,6 +84,8 @@ class ModelWriter:
         """The step of the model that this attempt has written or kept."""
         self.server_tensors: Callable[[], dict[str, torch.Tensor]] = dict
         """Returns what the user's `server_update` holds beside the model."""
+        self.server_attributes: Callable[[], dict[str, Any]] = dict
+        """Returns the attributes that the user's `server_update` has set on the model, by name."""
         self._exporter = exporter
         self._preprocessing = preprocessing
         self._until_last = until_last
@@ -102,6 +108,10 @@ class ModelWriter:
         scores: Mapping[str, Any],
         source: str,
         state: Callable[[], dict[str, torch.Tensor]],
+        *,
+        buffers: Callable[[], dict[str, torch.Tensor]] = dict,
+        of_nodes: Mapping[str, Any] | None = None,
+        primary: Score | None = None,
     ) -> None:
         """Write a model if it is to be kept.
 
@@ -111,27 +121,37 @@ class ModelWriter:
             scores: of this model.
             source: the node, or nodes, that it is of.
             state: puts it into the module and returns its tensors by name; called only if it is written.
+            buffers: returns the changed buffers that are not persistent; called after `state`.
+            of_nodes: metrics over the nodes at this step, where they are not among `scores`.
+            primary: the primary metric of the run; None if it is the writer's `score`.
 
         Raises:
             RecordError: it cannot be written.
         """
         about = {**self._about, "of": source, "step": step, "saved": self.keep}
         if self.keep == "best":
-            by = self._chosen_by(scores)
-            value = float(scores[by])
-            if value != value or (self._best is not None and self._score.reaches(self._best, value)):
+            candidates = {**scores, **(of_nodes or {})}
+            by = self._chosen_by(candidates, primary or self._score)
+            value = float(candidates[by.name])
+            if value != value or (self._best is not None and by.reaches(self._best, value)):
                 return
             if self._provisional and self._best is not None:
                 _copy_model(self._folder, self._folder / _EARLIER_BEST)
             self._best = value
-            about |= {"by": by, "best": value}
+            about |= {"by": by.name, "best": value}
         elif self.keep == "none" or not (last or step):
             return
         about["scores"] = {name: value for name, value in scores.items() if isinstance(value, int | float)}
         of_server = {name: _storable(each) for name, each in self.server_tensors().items()}
         tensors = state()
+        changed = buffers() | self.server_attributes()
+        attributes = {name: _copied(each) for name, each in changed.items() if is_storable(each)}
+        if lacking := sorted(changed.keys() - attributes.keys()):
+            about["lacks"] = lacking
+        if attributes:
+            about["attributes"] = list(attributes)
         with self._lock:
-            self._held = partial(self._write, tensors, of_server, about)
+            self._held = partial(self._write, tensors, {SERVER_TENSORS: of_server, ATTRIBUTES: attributes}, about)
         size = sum(each.nbytes for each in tensors.values() if is_dense(each))
         if self.keep == "best" or last or self._until_last == "write":
             self.write_held()
@@ -147,10 +167,11 @@ class ModelWriter:
                 self._held()
                 self._held = None  # Not before: a signal handler that interrupts the write has to repeat it.
 
-    def _write(self, state: dict[str, torch.Tensor], of_server: dict[str, torch.Tensor], about: dict[str, Any]) -> None:
+    def _write(self, state: dict[str, torch.Tensor], beside: dict[str, dict[str, Any]], about: dict[str, Any]) -> None:
         _write_tensors(self._folder / WEIGHTS, state)
-        if of_server:
-            _write_tensors(self._folder / SERVER_TENSORS, of_server)
+        for name, entries in beside.items():
+            if entries:
+                _write_tensors(self._folder / name, entries)
         if self._exporter is not None:
             _export(self._exporter, self._folder / EXPORT, state)
         if self._preprocessing:
@@ -185,9 +206,15 @@ class ModelWriter:
         self.step = about.get("step", 0)
         self._best = about.get("best") if self.step <= step else None
 
-    def _chosen_by(self, scores: Mapping[str, Any]) -> str:
+    def _chosen_by(self, scores: Mapping[str, Any], primary: Score) -> Score:
         held_out = f"validation_{self._score.name}"
-        return held_out if held_out in scores else self._score.name
+        return replace(self._score, name=held_out) if held_out in scores else primary
+
+
+def _copied(value: Any) -> Any:
+    """Return a copy of an attribute, with its tensors on the CPU."""
+    copy = tree_map_only(torch.Tensor, lambda each: each.detach().to("cpu", copy=True), value)
+    return copy.contiguous() if is_dense(copy) else copy
 
 
 def _storable(tensor: torch.Tensor) -> torch.Tensor:
@@ -210,7 +237,8 @@ def _copy_model(source: Path, folder: Path) -> None:
         folder.mkdir(parents=True, exist_ok=True)
         if (source / EXPORT).is_dir():
             shutil.copytree(source / EXPORT, folder / EXPORT, dirs_exist_ok=True)
-        for name in (WEIGHTS, *[SERVER_TENSORS] * (source / SERVER_TENSORS).exists(), ABOUT):
+        optional = [name for name in (SERVER_TENSORS, ATTRIBUTES) if (source / name).exists()]
+        for name in (WEIGHTS, *optional, ABOUT):
             with replacing(folder / name) as temporary:
                 shutil.copyfile(source / name, temporary)
     except OSError as error:

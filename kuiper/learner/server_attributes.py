@@ -6,8 +6,10 @@ import base64
 from collections.abc import Callable, Iterable, Iterator
 from contextlib import AbstractContextManager, ExitStack, contextmanager, nullcontext
 from functools import partial
+from typing import Any
 
 import numpy as np
+from torch import nn
 
 from kuiper.boundary.codec.lost import Lost
 from kuiper.boundary.codec.reading import load
@@ -80,6 +82,17 @@ def packed_attributes(model: FlatModel, objects: Objects) -> list[np.ndarray]:
             encoded.append(data)
             room -= len(data)
     return encoded
+
+
+def changed_attribute(module: nn.Module, change: Change) -> tuple[str, Any]:
+    """Return the name and the whole value of the layer's attribute that a change lies in."""
+    names, layer = change.name.split(".")[1:], module
+    for depth, name in enumerate(names, 1):
+        value = getattr(layer, name, Lost(change.name))
+        if not isinstance(value, nn.Module):
+            return ".".join(names[:depth]), value
+        layer = value
+    return ".".join(names), layer
 
 
 @contextmanager

@@ -36,7 +36,12 @@ from kuiper.boundary.state import adopted, decode, encode, flatten, leaves_by_pa
 from kuiper.data.silos import Silos
 from kuiper.errors import JobFailed
 from kuiper.learner.flat import FlatModel
-from kuiper.learner.server_attributes import packed_attributes, with_packed_attributes, with_server_attributes
+from kuiper.learner.server_attributes import (
+    changed_attribute,
+    packed_attributes,
+    with_packed_attributes,
+    with_server_attributes,
+)
 from kuiper.learner.server_function import ServerFunction
 from kuiper.learner.user_code.global_model import frozen_copy
 from kuiper.learner.user_code.work import with_training_steps
@@ -157,6 +162,11 @@ class ServerCode:
     def trained(self) -> dict[str, Tensor]:
         """Return the tensors that the server holds beside the model, by paths such as `self/head/weight`."""
         return _kept_tensors(self.values, self.update_function.function if self.update_function else None)
+
+    def attributes(self) -> dict[str, Any]:
+        """Return the attributes that `server_update` has set or changed on its module, by name."""
+        changes = self._attributes.objects.changes() if self._attributes else ()
+        return dict(changed_attribute(self.module, change) for change in changes)
 
     def select(self, available: np.ndarray, **offered: Any) -> Any:
         """Return the result of `server_select`."""

@@ -59,6 +59,15 @@ def is_dense(value: Any) -> bool:
     return strided and not value.is_quantized and value.dtype is not torch.complex128
 
 
+def is_storable(value: Any) -> bool:
+    """Return True if `save_state` can write a value."""
+    try:
+        _encode(value, "", {})
+    except (SpecError, RecursionError):
+        return False
+    return True
+
+
 def _encode(value: Any, name: str, parts: dict[str, Tensor]) -> Any:
     """Return a value as JSON, and add its dense tensors to `parts`."""
     if value is None or isinstance(value, str | int | float):

@@ -77,6 +77,11 @@ def load_weights(module: nn.Module, file: Path, name: str = "") -> None:
         log.warning("%s: %d weights are not in the model: %s", name, len(unused), ", ".join(unused[:10]))
 
 
+def weight_names(file: Path) -> list[str]:
+    """Return the names of the weights in a file of `load_weights`."""
+    return list(_read(file, str(file)))
+
+
 def _read(file: Path, name: str) -> Mapping[str, Any]:
     """Return tensors and extra state by name."""
     try:

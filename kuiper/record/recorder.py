@@ -98,6 +98,11 @@ class Recorder:
     def __exit__(self, *_: object) -> None:
         self.close()
 
+    @property
+    def primary_metric(self) -> Score:
+        """The metric that leads in the records."""
+        return Score.of({"score": self._score})
+
     def set_primary_metric(self, score: Score) -> None:
         """Replace the score that leads, before the first line is recorded."""
         self._score.clear()  # Trackers and `training_perf` hold this dict.

@@ -68,6 +68,11 @@ class Custom(Task):
     def check(self, outputs: Any, targets: Any, classes: int) -> None:
         if self._task is not None:
             self._task.check(self.predictions_in(outputs), targets, classes)
+        if isinstance(self._task, Segmentation) and self.predictions_in(outputs).shape[1] == 1:
+            function = getattr(self._loss, "func", self._loss)
+            if function is nn.functional.cross_entropy or isinstance(function, nn.CrossEntropyLoss):
+                remedy = "use torch.nn.BCEWithLogitsLoss, or give the model two channels"
+                raise SpecError("needs a channel per class, and the model has one channel", remedy, key="loss")
 
     def loss(self, outputs: Any, targets: Any) -> Tensor:
         if isinstance(self._loss, nn.Module | partial) and (device := _device_of(targets, outputs)) != self._device:

@@ -72,14 +72,17 @@ class LossTerms(TorchFunctionMode):
     Attributes:
         indices: the `ignore_index` of each cross entropy, by its number of classes.
         calls: those of the cross entropies. Within `with_modules`, a loss module replaces the calls inside it.
+        takes_logits: True if a term is a binary cross entropy of logits.
     """
 
     def __init__(self) -> None:
         super().__init__()
         self.indices: dict[int, set[int]] = defaultdict(set)
         self.calls: list[LossCall] = []
+        self.takes_logits = False
 
     def __torch_function__(self, function: Any, types: Any, args: Any = (), kwargs: Any = None) -> Any:
+        self.takes_logits |= function is functional.binary_cross_entropy_with_logits
         if function in (functional.cross_entropy, functional.nll_loss) and _are_logits_and_targets(args):
             index = kwargs["ignore_index"]
             self.indices[args[0].shape[1]].add(index)

@@ -19,6 +19,7 @@ from kuiper.tasks.ignored_targets import LossCall, LossTerms
 from kuiper.tasks.task import PredictionTask
 
 log = logging.getLogger("kuiper.inferred")
+_OF_PROBABILITIES = "probabilities: "
 
 
 class Segmentation(PredictionTask):
@@ -27,6 +28,9 @@ class Segmentation(PredictionTask):
     Scores: mean_iou, the intersection over union in percent, averaged over the classes that occur in the targets or
     the predictions and are not ignored; top_1, the percentage of correct positions; and the mean cross entropy.
 
+    A single output channel is the logit of class 1, which is predicted if it is positive. It is taken as a probability,
+    with a threshold of 0.5, if the user's loss does not show that it is a logit and all outputs lie from 0 to 1.
+
     Args:
         ignore_index: the target of positions that do not count. With the default, those that the user's loss ignores
             do not count either.
@@ -34,6 +38,7 @@ class Segmentation(PredictionTask):
 
     leading = Score("mean_iou", "mean IoU", "%")
     _ignored_by_loss: list[int] | None = None
+    _takes_logits = True
 
     def __init__(self, ignore_index: int = IGNORED) -> None:
         self._ignored = ignore_index
@@ -42,15 +47,19 @@ class Segmentation(PredictionTask):
     def following_loss(self, call: LossCall | None = None) -> Iterator[None]:
         """Take the ignored targets from the loss in the first such block, unless the task has its own.
 
+        The block also shows whether the loss takes a single channel as a logit.
+
         Args:
             call: that of the user's loss. None if the block calls the user's step, which computes the loss itself.
         """
-        if self._ignored != IGNORED or self._ignored_by_loss is not None:
+        if self._ignored_by_loss is not None:
             yield
             return
         with LossTerms() as terms, nullcontext() if call else terms.with_modules():
             yield
-        self._ignored_by_loss = sorted(terms.ignored_pixels([call] if call else terms.calls) - {IGNORED})
+        self._takes_logits, self._ignored_by_loss = terms.takes_logits, []
+        if self._ignored == IGNORED:
+            self._ignored_by_loss = sorted(terms.ignored_pixels([call] if call else terms.calls) - {IGNORED})
         for index in self._ignored_by_loss:
             log.info("task: the scores leave out the target %d, which is the ignore_index of the loss", index)
 
@@ -65,8 +74,16 @@ class Segmentation(PredictionTask):
 
     def check(self, outputs: Any, targets: Any, classes: int) -> None:
         super().check(outputs, targets, outputs.shape[1])  # Masks stay on disk, so their classes are not counted.
+        if outputs.shape[1] == 1 and self._ignored in (0, 1):
+            raise SpecError(
+                f"is {self._ignored}, which leaves a model with one output channel only one class to predict",
+                "leave it out; the channel is scored as the logit of class 1",
+                key="task.ignore_index",
+            )
 
     def torch_loss_arguments(self, outputs: Tensor, targets: Tensor) -> tuple[Tensor, Tensor]:
+        if outputs.shape[1] == 1:
+            return outputs[:, 0], targets.to(outputs.dtype)
         return outputs, targets.long()
 
     def losses(self, outputs: Tensor, targets: Tensor) -> Tensor:
@@ -79,12 +96,22 @@ class Segmentation(PredictionTask):
     def sums(self, outputs: Tensor, targets: Tensor) -> dict[str, Any]:
         for index in self._ignored_by_loss or ():
             targets = targets.long().masked_fill(targets.long() == index, IGNORED)
-        classes, counted = outputs.shape[1], targets.long() != self._ignored
+        sums = self._sums(outputs, targets)
+        if outputs.shape[1] == 1 and not self._takes_logits:  # Only the whole set tells logits from probabilities.
+            sums |= {_OF_PROBABILITIES + name: each for name, each in self._sums(outputs.logit(1e-7), targets).items()}
+            sums["logits"] = int(((outputs < 0) | (outputs > 1)).sum())
+        return sums
+
+    def _sums(self, outputs: Tensor, targets: Tensor) -> dict[str, Any]:
+        logits = _by_class(outputs)
+        classes, counted = logits.shape[1], targets.long() != self._ignored
         loss = self._by_position(outputs, targets).sum(dtype=torch.float64).item()
-        pairs = (targets.long() * classes + outputs.argmax(1))[counted]
+        pairs = (targets.long() * classes + logits.argmax(1))[counted]
         return {"confusion": pairs.bincount(minlength=classes**2).view(classes, classes).double().cpu(), "loss": loss}
 
     def scores(self, sums: Mapping[str, Any]) -> dict[str, float]:
+        if sums.get("logits") == 0:
+            sums = {name: sums[_OF_PROBABILITIES + name] for name in ("confusion", "loss")}
         confusion = sums["confusion"]
         correct, total = confusion.diag(), confusion.sum().item() or math.nan
         union = confusion.sum(0) + confusion.sum(1) - correct
@@ -96,14 +123,21 @@ class Segmentation(PredictionTask):
         }
 
     def _by_position(self, outputs: Tensor, targets: Tensor) -> Tensor:
-        targets, classes = targets.long(), outputs.shape[1]
+        logits = _by_class(outputs)
+        targets, classes = targets.long(), logits.shape[1]
         try:
-            return functional.cross_entropy(outputs, targets, ignore_index=self._ignored, reduction="none")
+            return functional.cross_entropy(logits, targets, ignore_index=self._ignored, reduction="none")
         except IndexError as error:
             if not len(outside := targets[(targets != self._ignored) & ((targets < 0) | (targets >= classes))]):
                 raise
             raise SpecError(
                 f"a mask has the target {int(outside[0])}, and the model predicts {classes} classes",
+                f"if it is a class, number the classes from 0 to {classes - 1}; "
                 f"if it means unlabelled, write `task: {{segmentation: {{ignore_index: {int(outside[0])}}}}}`",
                 key="task",
             ) from error
+
+
+def _by_class(outputs: Tensor) -> Tensor:
+    """Return logits (B, classes, ...). A single channel is the logit of class 1 against class 0."""
+    return torch.cat([torch.zeros_like(outputs), outputs], 1) if outputs.shape[1] == 1 else outputs

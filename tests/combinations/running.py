@@ -102,7 +102,7 @@ def _with_initial_weights(job: Job, root: Path, folder: Path) -> Job:
         return job
     builder = PartBuilder(_configure(job.changed(init_from=None), root))
     data = builder.dataset()
-    module = builder.module(data.shape, data.classes, offered(data))
+    module = builder.module(data.shape, data.classes, offered(builder.conf, data))
     state = {name: (0.8 * each).to(each.dtype).contiguous() for name, each in module.state_dict().items()}
     save_file(state, folder / "initial.safetensors")
     return job.changed(init_from=str(folder / "initial.safetensors"))

@@ -7,9 +7,19 @@ from kuiper.cluster.prepare import run_files
 from kuiper.cluster.restart.fork import fork
 from kuiper.cluster.restart.resume import resume
 from kuiper.cluster.runs import ledger
+from kuiper.config.compose import dump
 from kuiper.results import corrections
 from kuiper.results.caveats import caveats_in
-from kuiper.results.corrections import CURRENT_RULES, TABLE, WRONG, Affected, Correction, StoredRun, rules_of_fork
+from kuiper.results.corrections import (
+    CURRENT_RULES,
+    POSSIBLY_WRONG,
+    TABLE,
+    WRONG,
+    Affected,
+    Correction,
+    StoredRun,
+    rules_of_fork,
+)
 from kuiper.results.corrections.rules import release
 from tests.support import fork_server
 from tests.support.releases import may_round_differently
@@ -38,6 +48,19 @@ def test_a_run_that_was_right_is_repeated(name, home):
 def test_the_replay_of_an_affected_run_names_the_correction(name, subject, home):
     result = replay(f"case_{name}", 0)
     assert result.difference and any("0.10.0" in caveat and subject in caveat for caveat in result.caveats)
+
+
+@pytest.mark.parametrize("arguments, label", [("model, batches", None), ("model, batches, state", POSSIBLY_WRONG)])
+def test_a_renamed_project_keeps_its_verdict(tmp_path, arguments, label):
+    run_dir, copy = tmp_path / "old/logs/job/run", tmp_path / "old/logs/.code/abc/spec"
+    run_dir.mkdir(parents=True), copy.mkdir(parents=True)
+    conf = {"algorithm": {"_target_": "kuiper.FedAvg", "_cohort_": True}, "partition": {"_by_client_": True}, "evaluate": {"_target_": "mine.test"}}
+    (run_dir / "config.yaml").write_text(dump({"job": {"keeps_frozen": True, "spec_folder": str(copy)}, "conf": conf}))
+    (run_dir / "code.json").write_text('{"digest": "abc"}')
+    (copy / "mine.py").write_text(f"def test({arguments}): ...")
+    before = caveats_in(run_dir)
+    (tmp_path / "old").rename(tmp_path / "new")
+    assert caveats_in(tmp_path / "new/logs/job/run") == before and list(before) == [label] * bool(label)
 
 
 @pytest.mark.parametrize("version, name, expected", [

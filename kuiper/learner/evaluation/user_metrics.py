@@ -19,8 +19,10 @@ from kuiper._base.score.undefined import warn_once
 from kuiper.boundary.functions import EVALUATE
 from kuiper.data.loader_like import LoaderLike
 from kuiper.data.source import Batch, cloned, tensors_in, to_device
+from kuiper.data.targets import is_label_column
 from kuiper.data.whole_batch import whole_batch
 from kuiper.errors import KuiperError, SpecError
+from kuiper.learner.evaluation.label_column import needs_column
 from kuiper.learner.evaluation.undefined_metrics import macro_averages, named_results, undefined_binary
 from kuiper.learner.user_code.local_data import uncollated
 from kuiper.learner.user_code.results import read_result
@@ -157,6 +159,8 @@ class UserMetrics:
     as_given: Collection[str] = ()
     samples_on_cpu: bool = False
     _last: list[Batch] = field(default_factory=list, compare=False)
+    _flattens: dict[str, bool] = field(default_factory=dict, compare=False)
+    """True for each metric that gets a column of labels (B, 1) as (B,)."""
 
     def only(self, name: str) -> UserMetrics:
         """Return those that may produce one metric."""
@@ -172,20 +176,36 @@ class UserMetrics:
         if self.binary is not None:
             predictions, targets = self.binary.for_metrics(predictions, targets)
         self._last[:] = [(predictions, targets)]
-        self._update(self.metrics, predictions, targets)
+        is_column = targets.shape[1:] == (1,) if self.binary else is_label_column(targets) and predictions.dim() <= 2
+        for name in self.metrics:
+            if is_column and name not in self._flattens:
+                is_logit = not (self.binary and self.binary._ends_in_sigmoid)
+                self._flattens[name] = not needs_column(partial(self._trial, name), predictions, targets, is_logit)
+            self._update(name, predictions, targets)
 
-    def _update(self, metrics: Mapping[str, Any], predictions: Tensor, targets: Any) -> None:
+    def _update(self, name: str, predictions: Tensor, targets: Any) -> None:
+        metric = self.metrics[name]
+        if self._flattens.get(name):
+            targets = targets.flatten()
         if isinstance(targets, Tensor) and predictions.numel() == targets.numel():
             predictions = predictions.reshape_as(targets)  # (B,) and (B, 1) would broadcast to (B, B)
-        for name, metric in metrics.items():
-            given = predictions, targets
-            if isinstance(metric, nn.Module):
-                if self.probabilities is not None:
-                    probabilities = self.probabilities(predictions)
-                    given = probabilities, (targets > 0.5).long().reshape_as(probabilities)
-                metric.to(predictions.device)
-            with _blamed(name, given):
-                metric.update(*cloned(given))
+        given = predictions, targets
+        if isinstance(metric, nn.Module):
+            if self.probabilities is not None:
+                probabilities = self.probabilities(predictions)
+                given = probabilities, (targets > 0.5).long().reshape_as(probabilities)
+            metric.to(predictions.device)
+        with _blamed(name, given):
+            metric.update(*cloned(given))
+
+    @_without_process_group()
+    def _trial(self, name: str, predictions: Tensor, targets: Tensor) -> list[float]:
+        """Return the values of one metric for one batch, and reset it."""
+        try:
+            self._update(name, predictions, targets)
+            return list(_numbers(name, named_results(name, self.metrics[name])).values())
+        finally:
+            self.metrics[name].reset()
 
     @_without_process_group()
     def compute(self) -> dict[str, float]:
@@ -214,7 +234,7 @@ class UserMetrics:
             labels = targets.new_tensor([0, 0, 1, 1]).reshape(4, *targets.shape[1:])
             outputs = predictions.new_tensor([[1, -1], [1, -1], [-1, 1], [-1, 1]])[:, -predictions[0].numel() :]
             outputs = outputs.clamp(min=0) if self.binary and self.binary._ends_in_sigmoid else outputs * _CERTAIN
-            self._update({name: self.metrics[name]}, outputs.reshape(4, *predictions.shape[1:]), labels)
+            self._update(name, outputs.reshape(4, *predictions.shape[1:]), labels)
 
     @_without_process_group()
     def evaluated(self, module: nn.Module, batches: EvaluationBatches) -> dict[str, float]:

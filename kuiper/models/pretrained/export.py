@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import copy
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Collection, Mapping, Sequence
 from functools import partial
 from pathlib import Path
 from typing import Any
@@ -20,6 +20,7 @@ from kuiper.models.pretrained.tuning import freeze_in_bfloat16, freeze_parameter
 
 BASE_CONFIG = "base_config.json"
 """The configuration of an adapter's base model. As config.json it would make the folder look like a whole model."""
+ADAPTER = "adapter_model.safetensors"
 CLASSIFIER = "classifier.safetensors"
 """The linear layer of `MeanPooled`, for which transformers has no class."""
 
@@ -31,15 +32,19 @@ class Exporter:
         module: as `pretrained` returned it.
         preprocessor: of that model.
         names: of the classes; () if they are only numbered.
+        changed: names of the tensors that may differ from those of the pretrained model.
     """
 
-    def __init__(self, module: Any, preprocessor: Preprocessor, names: Sequence[str] = ()) -> None:
+    def __init__(
+        self, module: Any, preprocessor: Preprocessor, names: Sequence[str] = (), changed: Collection[str] = ()
+    ) -> None:
         self._module, self._preprocessor, self._names = module, preprocessor, names
+        self._changed = changed
         self._adapter = has_adapter(module)
 
     def saves(self, name: str) -> bool:
-        """Tell whether a tensor of the state dict is saved; those of an adapter's base model are not."""
-        return not self._adapter or in_adapter(name)
+        """Tell whether a tensor of the state dict is saved. Of an adapter's base model, only changed ones are."""
+        return not self._adapter or in_adapter(name) or name in self._changed
 
     def write(self, folder: Path, weights: Mapping[str, Tensor]) -> None:
         """Write the module with `weights`, which are copies of its saved tensors."""
@@ -53,12 +58,16 @@ class Exporter:
             module.config.label2id = {name: number for number, name in enumerate(self._names)}
         tied: dict[int, Tensor] = {}
         state = module.state_dict(keep_vars=True)
-        for name in filter(self.saves, state):
+        saved = [name for name in state if self.saves(prefix + name)]
+        for name in saved:
             state[name] = tied.setdefault(id(state[name]), weights[prefix + name])
         with quiet():
             if self._adapter:
                 module.save_pretrained(folder, state_dict=state, save_embedding_layers=False)
                 (folder / "README.md").unlink(missing_ok=True)  # an empty model card
+                if of_base := {name: weights[prefix + name] for name in saved if not in_adapter(name)}:
+                    # peft writes only the adapter, but loads every tensor of the file.
+                    save_file(load_file(folder / ADAPTER) | of_base, folder / ADAPTER, {"format": "pt"})
             else:
                 module.save_pretrained(folder, state_dict=state)
             module.config.dtype = torch.float32  # transformers would round the trained tensors to that of frozen ones
@@ -98,7 +107,7 @@ def _load_model(folder: Path, base: Checkpoint, auto_class: Callable[[Any], str]
         folder / BASE_CONFIG, trust_remote_code=base.trust_remote_code
     )
     module, _ = load_checkpoint(base, auto_class(settings), settings)
-    (folder / "adapter_model.safetensors").stat()  # without it, peft would try a pickle and then the Hub
+    (folder / ADAPTER).stat()  # without it, peft would try a pickle and then the Hub
     module = library("peft").PeftModel.from_pretrained(module, folder, torch_device="cpu")
     return module
 

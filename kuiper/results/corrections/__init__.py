@@ -10,9 +10,9 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Any, Literal
 
-from kuiper.results.corrections import detectors, own_models, statistics
+from kuiper.results.corrections import detectors, own_models, saved_models, statistics
 from kuiper.results.corrections.detectors import Affected
-from kuiper.results.corrections.ignored_pixels import scored_ignored_pixels
+from kuiper.results.corrections.ignored_pixels import scored_ignored_pixels, scored_only_background
 from kuiper.results.corrections.rules import release, rules_of, version_text
 from kuiper.results.corrections.stored_run import StoredRun
 
@@ -30,7 +30,7 @@ class Correction:
         sentence: what went wrong in an affected run. It may contain {own_step}.
         detect: tells whether a run that lacks the correction is affected.
         condition: completes "if ..." before the sentence, for a run that is possibly affected.
-        affects: the results that may differ.
+        affects: the results that may differ. If only the saved model does, only loading that model warns.
         is_marked: False if an affected run gets no caveat, because most such runs are right or have one already.
         is_kept: True if forks and replays of earlier runs keep the earlier behaviour. A new row sets this only if
             their checkpoints could not be read otherwise.
@@ -42,7 +42,7 @@ class Correction:
     sentence: str
     detect: Callable[[StoredRun], Affected]
     condition: str = ""
-    affects: Literal["scores", "time"] = "scores"
+    affects: Literal["scores", "time", "model"] = "scores"
     is_marked: bool = True
     is_kept: bool = False
     kept_for: str = ""
@@ -212,9 +212,42 @@ TABLE = (
         detectors.unshifted_client_labels,
         condition="the labels equal the input ids of a causal model",
     ),
+    Correction(
+        "0.11.0",
+        "the tensors that are saved with an adapter",
+        "its saved adapter lacks the `running_buffers` of the base model, and does not score what the run recorded",
+        saved_models.lacks_base_tensors,
+        affects="model",
+    ),
+    Correction(
+        "0.11.0",
+        "the non-persistent buffers and the attributes of a saved model",
+        "its saved model lacks the non-persistent buffers that training changed, and attributes from server_update",
+        detectors.unrecognised,
+        affects="model",
+    ),
+    Correction(
+        "0.11.0",
+        "the metric that chooses the best model",
+        "its saved model is not that of the best mean over clients, which is the primary metric",
+        saved_models.chosen_by_other_metric,
+        affects="model",
+    ),
+    Correction(
+        "0.11.0",
+        "the scores of segmentation with one output channel",
+        "its model has one output channel, so only the background was scored, always with 100%",
+        scored_only_background,
+    ),
+    Correction(
+        "0.11.0",
+        "the shape in which `metrics` get labels of shape (N, 1)",
+        "a metric for flat labels compared each prediction with the labels of all samples",
+        detectors.unrecognised,
+    ),
 )
 
-CURRENT_RULES = "0.10.0"
+CURRENT_RULES = "0.11.0"
 """The marker of a new run. It is never older than a row of the table."""
 
 
@@ -227,10 +260,12 @@ class Fault:
     sentence: str
 
 
-def faults_of(run: StoredRun, only_marked: bool = False) -> list[Fault]:
-    """Return the faults of a run, in the order of the table."""
+def faults_of(run: StoredRun, only_marked: bool = False, of_model: bool = False) -> list[Fault]:
+    """Return the faults of a run's records, or those of its saved model, in the order of the table."""
     faults = []
     for row in TABLE:
+        if (row.affects == "model") != of_model:
+            continue
         if run.rules >= release(row.release) or (only_marked and not row.is_marked):
             continue
         if affected := row.detect(run):
@@ -247,6 +282,11 @@ def release_faults(run_dir: Path) -> dict[str, str]:
     for fault in faults_of(StoredRun(run_dir), only_marked=True):
         sentences.setdefault(WRONG if fault.is_certain else POSSIBLY_WRONG, []).append(fault.sentence)
     return {label: "; ".join([*each, "submit the spec again"]) for label, each in sentences.items()}
+
+
+def model_faults(run_dir: Path) -> list[str]:
+    """Return a warning for each fault of a run's saved model."""
+    return [f"{fault.sentence}; submit the spec again" for fault in faults_of(StoredRun(run_dir), of_model=True)]
 
 
 def rules_of_fork(parent: StoredRun) -> str:

@@ -1,4 +1,4 @@
-"""Detect segmentation runs whose scores counted the pixels that their loss ignores."""
+"""Detect segmentation runs whose scores counted the wrong pixels."""
 
 from __future__ import annotations
 
@@ -22,3 +22,12 @@ def scored_ignored_pixels(run: StoredRun) -> Affected:
         return NO
     sources = run.own_sources()
     return POSSIBLY if not sources or any(map(_MAY_IGNORE_A_CLASS.search, sources)) else NO
+
+
+def scored_only_background(run: StoredRun) -> Affected:
+    """With one output channel, a job ran only if it ignored the foreground. The cross entropy of one class is 0."""
+    if not run.mentions("segmentation"):
+        return NO
+    first = next(run.events("evaluation"), {})
+    is_trivial = run.choice("task").get("ignore_index") == 1 or first.get("loss") == 0
+    return yes_if(is_trivial and all(each.get("mean_iou") == 100 for each in (first, *run.events("evaluation"))))

@@ -8,7 +8,6 @@ from __future__ import annotations
 import ast
 from collections.abc import Mapping
 from contextlib import suppress
-from pathlib import Path
 from typing import Any
 
 from kuiper.results.corrections.detectors import NO, POSSIBLY, Affected, is_validated
@@ -78,7 +77,6 @@ def may_take(run: StoredRun, key: str, argument: str) -> bool:
 
 def _definition(run: StoredRun, key: str) -> ast.stmt | None:
     module, _, name = run.choice(key).get("_target_", "").rpartition(".")
-    path = Path(run.config["job"].get("spec_folder", run.folder), module.replace(".", "/") + ".py")
-    with suppress(OSError, SyntaxError, ValueError):
-        return {getattr(each, "name", ""): each for each in ast.parse(path.read_bytes()).body}.get(name)
+    with suppress(SyntaxError, ValueError):
+        return {getattr(each, "name", ""): each for each in ast.parse(run.own_source(module)).body}.get(name)
     return None

@@ -100,6 +100,14 @@ class StoredRun:
         parts = (part for code in self._code_folders() for part in code.glob("*") if part.name != "kuiper")
         return [_text(path) for part in parts for path in part.rglob("*.py")]
 
+    def own_source(self, module: str) -> bytes:
+        """Return the text of a module beside its spec; b"" if it is lost. The copy of its code moves with a run."""
+        folders = [code / "spec" for code in self._code_folders()]
+        for folder in (*folders, self.config["job"].get("spec_folder", self.folder)):
+            with suppress(OSError):
+                return Path(folder, module.replace(".", "/") + ".py").read_bytes()
+        return b""
+
     def events(self, kind: str) -> Iterator[dict[str, Any]]:
         """Yield the events of one kind in its record, up to the first damaged one."""
         wanted = f'"{kind}"'.encode()

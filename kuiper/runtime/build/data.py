@@ -24,6 +24,7 @@ from kuiper.data.image_transforms import with_normalization
 from kuiper.data.preprocessing import compare_with_saved, read_preprocessing, reusable
 from kuiper.data.sample_cache import CacheBudget
 from kuiper.data.silos import SERVER, ClientData, Report, Silos, describe, joined
+from kuiper.data.targets import has_integer_rows
 from kuiper.errors import KuiperError, SpecError
 from kuiper.files.messages import for_key
 from kuiper.results.corrections import NORMALIZATION
@@ -128,11 +129,18 @@ def _read(settings: Settings, budget: CacheBudget, key: str, convert: Callable[.
         data = with_normalization(data, partial(build_transform, settings), preprocess)
     if (task := settings.conf.get("task", {}).get("_target_")) in LEARNS_CLASSES:
         data = with_class_labels(data, binary=task.endswith("Binary"))
+    elif learns_tags(settings.conf) and has_integer_rows(data.targets):
+        data = replace(data, classes=data.targets.shape[1])
     if weights:
         compare_with_saved(saved, data, str(settings.values.init_from))
     if preprocessor is not None:
         preprocessor._check_classes(data.names, listed=bool(group.get("classes")))
     return data
+
+
+def learns_tags(conf: registry.Conf) -> bool:
+    """Return True if the job's task reads each row of targets as tags, whatever its dtype."""
+    return bool(conf.get("task", {}).get("_targets_") == "tags")
 
 
 def _offered_to_dataset(settings: Settings, group: registry.Conf) -> dict[str, Any]:

@@ -32,6 +32,7 @@ from kuiper.results.corrections.rules import KEEPS_FROZEN
 from kuiper.results.corrections.work_rule import WORK_RULE
 from kuiper.runtime.build import inferred, own_step
 from kuiper.runtime.build.adversary import reveal_updates
+from kuiper.runtime.build.data import learns_tags
 from kuiper.runtime.build.metrics import lead_by_trial
 from kuiper.runtime.build.settings import Settings
 from kuiper.runtime.build.user_code import UserCode
@@ -61,7 +62,7 @@ def build_model(
     values = settings.values
     _require_precision(values.precision, device)
     _expect_predictions(settings, code, data)
-    module = build_module(settings, data.shape, data.classes, offered(data))
+    module = build_module(settings, data.shape, data.classes, offered(settings.conf, data))
     _check_lightning(settings, module, code.step)
 
     is_limited = not own_step.trial_decides_cohort(settings.config, code.step)
@@ -116,9 +117,9 @@ def build_module(settings: Settings, shape: tuple[int, ...], classes: int, offer
     return module
 
 
-def offered(data: Dataset) -> dict[str, Any]:
+def offered(conf: Mapping[str, Any], data: Dataset) -> dict[str, Any]:
     """Return the optional arguments for a model's function. It receives those that its signature names."""
-    per_token = kind_of(data.targets) == "tokens"
+    per_token = kind_of(data.targets) == "tokens" and not learns_tags(conf)
     return {"tokens": data.vocabulary, "per_token": per_token, "causal": data.next_token}
 
 

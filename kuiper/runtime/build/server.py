@@ -71,6 +71,7 @@ def build_own_server(
         primary=plan.server_metric,
     )
     recording.saved.server_tensors = server.code.trained
+    recording.saved.server_attributes = server.code.attributes
     if site.loads_test_set:
         _warn_of_unused_messages(conf, takes)
         _warn_of_blank_statistics(conf, learner)

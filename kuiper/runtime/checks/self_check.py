@@ -230,7 +230,7 @@ class _Runs:
 
     def _module(self) -> nn.Module:
         data = self._clean.data
-        module = build_module(self._settings, data.shape, data.classes, offered(data))
+        module = build_module(self._settings, data.shape, data.classes, offered(self._settings.conf, data))
         self._modules.add(module)
         return module
 

@@ -39,7 +39,7 @@ def run(folder, column, conf):
         "batch_size": 10,
         "rounds": 2,
     }
-    last = events(simulate(folder, base | conf, allow=[__name__]), "evaluation")[-1]
+    last = events(simulate(folder, base | conf, allow=[__name__, "torchmetrics"]), "evaluation")[-1]
     return {name: value for name, value in last.items() if name not in ("time", "wall", "phases")}
 
 
@@ -66,3 +66,69 @@ def test_own_code_gets_the_column_and_the_scores_are_those_of_pytorch(tmp_path):
 )
 def test_a_column_gives_the_results_of_flat_labels(tmp_path, conf):
     assert run(tmp_path / "column", True, conf) == run(tmp_path / "flat", False, conf)
+
+
+def for_flat(predictions, targets):
+    return (predictions.argmax(1) == targets).float().mean()
+
+
+def top_1_of_manual(predictions, targets):
+    return (predictions.topk(1).indices == targets[:, None]).any(1).float().mean()
+
+
+def squeezing(predictions, targets):
+    return for_flat(predictions, targets.squeeze(1))
+
+
+def flattening(predictions, targets):
+    return for_flat(predictions, targets.view(-1))
+
+
+def for_column(predictions, targets):
+    return (predictions.argmax(1, keepdim=True) == targets).float().mean()
+
+
+def with_numpy(y_true, y_score):
+    return (y_score.numpy().argmax(1) == y_true.numpy()).mean()
+
+
+def test_metrics_for_either_shape_give_the_accuracy(tmp_path):
+    functions = for_flat, top_1_of_manual, squeezing, flattening, for_column, with_numpy
+    metrics = {each.__name__: {"_target_": f"{__name__}.{each.__name__}"} for each in functions}
+    metrics["micro_f1"] = {"_target_": "torchmetrics.F1Score", "task": "multiclass", "num_classes": 3, "average": "micro"}
+    scores = run(tmp_path, True, {"metrics": metrics, "eval_batch_size": 13, "rounds": 10, "optimizer": {"sgd": {"lr": 0.5}}})
+    trained, [(x, y)] = model(), DataLoader(data(False)[1], 40)
+    trained.load_state_dict(load_file(tmp_path / "ps" / "model.safetensors"))
+    accuracy = (trained(x).argmax(1) == y).float().mean().item()
+    assert accuracy > 0.5 and {name: scores[name] for name in metrics} == pytest.approx(dict.fromkeys(metrics, accuracy))
+
+
+def two_classes(column):
+    return tuple(TensorDataset(part.tensors[0], (part.tensors[1] > 0).float()) for part in data(column))
+
+
+def one_logit():
+    return nn.Sequential(nn.Flatten(), nn.Linear(64, 1))
+
+
+def binary_for_flat(predictions, targets):
+    return ((predictions.flatten() > 0) == targets).float().mean()
+
+
+def binary_for_column(predictions, targets):
+    return ((predictions.view(-1, 1) > 0) == targets).float().mean()
+
+
+def binary_squeezing(predictions, targets):
+    return ((predictions.squeeze(1) > 0) == targets[:, 0]).float().mean()
+
+
+def test_binary_metrics_for_either_shape_give_the_accuracy(tmp_path):
+    metrics = {each.__name__: {"_target_": f"{__name__}.{each.__name__}"} for each in (binary_for_flat, binary_for_column, binary_squeezing)}
+    job = {"dataset": {"_target_": f"{__name__}.two_classes", "column": True}, "model": {"_target_": f"{__name__}.one_logit"}}
+    scores = run(tmp_path, True, job | {"task": "binary", "metrics": metrics, "rounds": 10, "optimizer": {"sgd": {"lr": 0.2}}})
+    trained, [(x, y)] = one_logit(), DataLoader(two_classes(False)[1], 40)
+    trained.load_state_dict(load_file(tmp_path / "ps" / "model.safetensors"))
+    predicted = trained(x)[:, 0] > 0
+    assert 0 < predicted.sum() < 40
+    assert {name: scores[name] for name in metrics} == pytest.approx(dict.fromkeys(metrics, (predicted == y).float().mean().item()))
