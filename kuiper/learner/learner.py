@@ -328,6 +328,12 @@ class Learner:
                 state[name].zero_()  # unused, and a count of what this process happened to compute
         return state
 
+    def reestimate(self, theta: torch.Tensor, batches: list[torch.Tensor]) -> dict[str, torch.Tensor]:
+        """Return the BatchNorm statistics that theta (d,) does not hold, estimated on batches of sample indices."""
+        model = self.model
+        put(model, theta, self.data, batches)
+        return {name: each.to("cpu", copy=True) for name, each in model.statistics.items() if name not in model.slices}
+
     def non_persistent_buffers(self) -> dict[str, torch.Tensor]:
         """Return the module's buffers that training changes, and that `state` leaves out."""
         module = self.model.module

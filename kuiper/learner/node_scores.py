@@ -199,3 +199,11 @@ class NodeScorer:
         shard = torch.from_numpy(batches.samples[batches.starts[node] :][: batches.sizes[node]])
         own = trusted_batches(batches.data.labels.cpu()[shard], batches.seed)
         return [shard[batch] for batch in own] or self._whole.trusted
+
+    def reestimated_statistics(self, model: torch.Tensor, node: int) -> dict[str, torch.Tensor]:
+        """Return copies of the re-estimated BatchNorm statistics with which a node's own model is scored, if it is."""
+        flat = self._whole.model
+        if not flat.reestimated or node not in self._samples:
+            return {}
+        with flat.scoring_at(node), flat.messages.scoring(node):
+            return self._whole.reestimate(model, self._own_batches(node))

@@ -174,8 +174,13 @@ class ClientScoring:
         saved = self._evaluator.recording.saved
         if saved.keep != "none" and self._names:
             with self._recorder.phase("evaluate"):
-                models = ((node, self._model(theta, node, states)) for node in states.trained(link.nodes).tolist())
-                saved.write_private(self._learner.named(model, self._names, f"{node}/") for node, model in models)
+                saved.write_private(self._private(theta, node, states) for node in states.trained(link.nodes).tolist())
+
+    def _private(self, theta: torch.Tensor, node: int, states: ClientStates) -> State:
+        """Return the tensors in which the scored model of a client differs from the server's, as `CLIENT/TENSOR`."""
+        model = self._model(theta, node, states)
+        tensors = self._learner.named(model, self._names, "") | self._scorer.reestimated_statistics(model, node)
+        return {f"{node}/{name}": each for name, each in tensors.items()}
 
     def _model(self, theta: torch.Tensor, node: int, states: ClientStates) -> torch.Tensor:
         return self._model_of(theta, {name: each[0] for name, each in states.of(np.array([node])).items()})

@@ -221,8 +221,8 @@ TABLE = (
     ),
     Correction(
         "0.11.0",
-        "the non-persistent buffers and the attributes of a saved model",
-        "its saved model lacks the non-persistent buffers that training changed, and attributes from server_update",
+        "the buffers and attributes of saved models",
+        "its saved models lack non-persistent buffers, attributes from server_update, or the clients' own statistics",
         detectors.unrecognised,
         affects="model",
     ),

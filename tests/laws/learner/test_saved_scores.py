@@ -151,8 +151,8 @@ def test_a_saved_model_scores_what_its_run_recorded(tmp_path, layer, server, alg
     assert plain_scores(model, torch.utils.data.ConcatDataset(sites()[1])) == pytest.approx(expected, rel=1e-5)
 
 
-@pytest.mark.parametrize("algorithm, layer", [("fedper", layer) for layer in LAYERS if layer != "re-estimated statistics"]
-                         + [("fedbn", "aggregated statistics"), ("ditto", "running buffer"), ("ditto", "non-persistent buffer")])
+@pytest.mark.parametrize("algorithm, layer", [("fedper", layer) for layer in LAYERS]
+                         + [("ditto", layer) for layer in LAYERS] + [("fedbn", "aggregated statistics")])
 def test_the_private_tensors_give_each_client_the_model_that_was_scored(tmp_path, algorithm, layer):
     run_dir = run(tmp_path, layer, "none", "fedper", algorithm={algorithm: ROUND}, primary_metric="loss")
     private, losses = load_file(run_dir / "ps" / "private.safetensors"), []
