@@ -193,7 +193,7 @@ class Evaluator:
                 scores,
                 source,
                 lambda: learner.state(theta, saved.saves),
-                buffers=learner.non_persistent_buffers,
+                buffers=lambda: learner.non_persistent_buffers(),
                 of_nodes=of_nodes,
                 primary=self.recording.recorder.primary_metric,
             )
