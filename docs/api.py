@@ -19,8 +19,8 @@ SECTIONS: dict[str, dict[str, str]] = {
         "kuiper:load": "",
         "kuiper:table": "",
         "kuiper:plot": "",
-        "kuiper.analysis.study:Runs": "__getitem__ __iter__ __len__ axes evaluations model preprocessing rows score "
-        "steps summary tune where",
+        "kuiper.analysis.study:Runs": "__getitem__ __iter__ __len__ axes clients evaluations model preprocessing rows "
+        "score steps summary tune where",
         "kuiper.analysis.runs:Run": "bytes caveats clock config degraded disturbances diverged early_end epochs "
         "evaluations folder label loss model moved preprocessing rounds score state train_clock unit values wall worst",
         "kuiper.analysis.tables:Table": "caption cells columns frame notes records rows score worst_over",

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import hashlib
-from collections.abc import Mapping, Sequence
+from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import Any
 
@@ -12,13 +12,16 @@ import torch
 
 from kuiper._base.memory import buffers
 from kuiper._base.memory.pieces import is_large, spans
-from kuiper._base.score.undefined import mean_of_defined
+from kuiper._base.score import PEERS
+from kuiper._base.score.names import NODES_EACH, VALIDATION
+from kuiper._base.score.undefined import mean_of_defined, mean_over_nodes
 from kuiper.aggregation.sums import ordered_mean
 from kuiper.algorithms.parts import JobParts, Nodes, Recording, Training
 from kuiper.data.silos import ClientData
 from kuiper.learner.client_scorer import ClientScorer
-from kuiper.learner.node_scores import NodeScorer, mean_validation
-from kuiper.results.caveats import NEGATIVE_VARIANCE
+from kuiper.learner.evaluation.evaluate import evaluate_samples
+from kuiper.learner.node_scores import NodeScorer, NodeScores, node_scores, returned_names
+from kuiper.results.caveats import NEGATIVE_VARIANCE, OTHER_MODEL
 from kuiper.results.scoring_plan import TRAINING
 
 
@@ -44,11 +47,11 @@ class Evaluator:
             self.observe(step, theta[None])
             each = []
             if peers and not isinstance(learner.data, ClientData):  # Such data has no common test set.
-                for node in peers:
-                    with learner.model.messages.scoring(node):
-                        each.append(learner.evaluate(theta))
+                each = [learner.evaluate_own(theta, node) for node in peers]
             scores = mean_of_defined(each) if each else learner.evaluate(theta)
             scores |= self.scores_of_nodes(theta, [one[learner.model.task.leading.name] for one in each or [scores]])
+            if not step and self.recording.node_scoring.plan.only_evaluate and NODES_EACH not in scores:
+                self._note_returned_on_test_set(theta)
         scores |= self.server_scores
         recorder.evaluation(step, clock=clock, **scores, digest=digest(theta))
         self.save_model(step, theta, scores, "the server")
@@ -88,9 +91,10 @@ class Evaluator:
             if (scorer := self.scorer_of_peers(owners)) is None:
                 of_nodes = self.scores_of_nodes(models[0], values)
             else:
-                own, validation = self._scores_of_peers(scorer, list(map(int, owners)), models, reported)
-                of_nodes = validation | scorer.summary([own[node] for node in scorer.nodes.tolist()])
+                by_node = self._scores_of_peers(scorer, list(map(int, owners)), models, reported)
+                of_nodes = self.summarize(scorer, by_node)
                 if self.recording.node_scoring.plan.client_mean:
+                    own = {node: scorer.primary(scores) for node, scores in by_node.items()}
                     values = [np.nan if np.isinf(own.get(node, np.nan)) else own.get(node, np.nan) for node in owners]
                     worst = of_nodes["nodes_worst"]
         scores = mean_of_defined(each) | of_nodes
@@ -140,8 +144,36 @@ class Evaluator:
         if not self.recording.scores_nodes:
             return {}
         if not self.training.own_models or self._scores_own_samples:
-            return self.node_scorer().of_shared(theta)
+            scorer = self.node_scorer()
+            return self.summarize(scorer, scorer.of_shared(theta))
         return {**self.training.learner.model.task.leading.spread(values), "nodes_set": "test"}
+
+    def summarize(self, scorer: NodeScorer, by_node: Mapping[int, NodeScores]) -> dict[str, Any]:
+        """Return the mean validation scores of some nodes, and the metrics `nodes_...` if the job records them."""
+        validation = mean_over_nodes([scores["validation"] for scores in by_node.values()])
+        measured = [name for scores in by_node.values() for name in scores["own"]]
+        self._note_returned(returned_names(by_node.values()), measured)
+        return validation | (scorer.summary(by_node) if self.recording.scores_nodes else {})
+
+    def _note_returned_on_test_set(self, theta: torch.Tensor) -> None:
+        """Do `_note_returned` in a job that scores no node on samples of its own."""
+        learner = self.training.learner
+        if not isinstance(learner.data, ClientData):
+            scored = evaluate_samples(learner.model, theta, learner.data, learner.trusted, learner.data.test)
+            self._note_returned(scored.returned, scored.values)
+
+    def _note_returned(self, returned: Sequence[str], measured: Iterable[str]) -> None:
+        """Record which metrics describe the clients' models, if only `evaluate` has those, and warn of the others."""
+        plan, recorder = self.recording.node_scoring.plan, self.recording.recorder
+        if not (plan.only_evaluate and returned):
+            return
+        leading = self.training.learner.model.task.leading
+        if plan.common_model != PEERS and not plan.server_metric:
+            recorder.set_primary_metric(plan.primary(leading).with_returned(returned))
+        deciding = [leading.name, *(name.removeprefix(VALIDATION) for name in self.recording.ending.watched)]
+        # A study can tune by any validation metric, also after the run.
+        others = [name for name in measured if name in deciding or (plan.validation and name != "top_5")]
+        recorder.set_caveats({OTHER_MODEL: plan.caveat(returned, [name for name in others if name not in returned])})
 
     @property
     def _scores_own_samples(self) -> bool:
@@ -155,16 +187,14 @@ class Evaluator:
 
     def _scores_of_peers(
         self, scorer: NodeScorer, owners: list[int], models: torch.Tensor, reported: Sequence[Mapping[str, Any]]
-    ) -> tuple[dict[int, float], dict[str, Any]]:
-        """Return the primary metric of each scored peer's model on its own samples, and the mean validation scores."""
-        by_owner = zip(owners, reported, strict=False)
-        known = {node: (scores["own"], scores["validation"]) for node, scores in by_owner if "own" in scores}
+    ) -> dict[int, NodeScores]:
+        """Return the metrics of each scored peer's model on its own samples."""
+        known = {node: scores["own"] for node, scores in zip(owners, reported, strict=False) if "own" in scores}
         if not (reported and self.training.learner.model.messages.read_in_scoring):  # Else only the peers can score.
             rest = [node for node in scorer.nodes.tolist() if node not in known]
-            each = scorer.each(scorer.of_peer, (models[owners.index(node)] for node in rest), np.array(rest, np.int64))
+            each = scorer.each(scorer.score, (models[owners.index(node)] for node in rest), np.array(rest, np.int64))
             known |= zip(rest, each, strict=True)
-        own = dict.fromkeys(scorer.nodes.tolist(), np.nan) | {node: score for node, (score, _) in known.items()}
-        return own, mean_validation([validation for _, validation in known.values()])
+        return known | {node: node_scores() for node in scorer.nodes.tolist() if node not in known}
 
     def node_scorer(self, nodes: np.ndarray | None = None) -> NodeScorer:
         """Return the scorer of some nodes, by default of all honest ones."""

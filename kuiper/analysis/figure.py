@@ -28,6 +28,7 @@ from kuiper.analysis.outcomes import COSTS, parse_target
 from kuiper.analysis.panels import Limits, View, named
 from kuiper.analysis.plot import check_clocks, check_output, default_axes, for_notebook, save
 from kuiper.analysis.runs import Run, X, load_runs, read_json
+from kuiper.analysis.scored_models import model_notes
 from kuiper.analysis.study import Cell, Runs, notes_on, selection_notes
 from kuiper.analysis.style import SIZES, Width, method_styles, styled
 from kuiper.analysis.tuning import choose
@@ -268,7 +269,8 @@ def _explain(
     facts, _ = facts_and_advice(shown.notes[:1])
     text = " ".join([caption(numbers[0], measured, view), *facts])
     affected = {CURVES, *quantities(*other_values, *(curves[0].score.name for curves in numbers))}
-    return text, list(dict.fromkeys([*notes_on(shown.runs, affected), *shown.notes]))
+    on_models = [note for curves in numbers for note in model_notes(shown.runs, curves[0].score.name)]
+    return text, list(dict.fromkeys([*notes_on(shown.runs, affected), *on_models, *shown.notes]))
 
 
 def _default_xs(shown: _Selection, panels: str | None, time: X, width: Width | None) -> list[X]:

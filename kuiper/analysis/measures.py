@@ -5,14 +5,18 @@ from __future__ import annotations
 import difflib
 import math
 from collections.abc import Mapping, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from itertools import accumulate
 from typing import Any
 
 from kuiper._base.score import ATTACK_SUCCESS, CLIENT_MEANS, REJECTED, SERVER, Score
+from kuiper._base.score.holders import other_holder, with_holder
 from kuiper._base.score.names import (
     NODE_COUNTS,
     NODES,
+    NODES_MEAN,
+    NUMBERS,
+    SERVER_NUMBERS,
     TRAINING,
     TRAINING_LOSS,
     VALIDATION,
@@ -42,6 +46,7 @@ STEP_LABELS = {
 }
 CENTRAL_EPSILON = "epsilon (server's models only; not training losses, cohorts)"
 SECONDS = ("compute", "wait", "aggregate", "communicate", "evaluate", "checkpoint", "read")
+_STEP_COUNTS = ("rows", "late", "offline", "participants", "lr", *REJECTED)
 
 
 @dataclass(frozen=True)
@@ -91,11 +96,13 @@ def series(
         raise UsageError(
             f"no {name!r} is on record", f"did you mean {near[0]}?" if near else f"there are {', '.join(known)}"
         )
-    score, label = describe(name, leading, any("noise_multiplier" in each for each in events))
+    is_scored = name in names(evaluations, ())
+    has_central_dp = any("noise_multiplier" in each for each in events)
+    score, label = describe(name, leading if is_scored else leading._per_model(), has_central_dp)
     if name.startswith(NODES) and any(each.get("nodes_set") == "train" for each in evaluations):
         label += " (training samples)"
     entries = [(each["round"], each[name]) for each in evaluations if _is_number(each.get(name))]
-    if entries and not name_fault(name) and not label.startswith("test "):
+    if entries and not name_fault(name) and "test" not in label.split() and not holder_of(name, leading):
         label = f"test {label}"
     if not entries:
         key = "loss" if name == TRAINING_LOSS else name
@@ -114,6 +121,10 @@ def shared_primary(runs: Sequence[tuple[Score, Mapping[str, Any]]]) -> Score | N
     means = [score for score, _ in runs if score.name in CLIENT_MEANS]
     if len(scores) < 2 or len({score._per_model() for score, _ in runs}) > 1:
         return None
+    if len({score.name for score in scores}) == 1 and any(score._returned for score, _ in runs):
+        return min(
+            (score for score, _ in runs), key=lambda score: score.label.startswith(SERVER)
+        )  # Caveats mark others.
     if not all(mean._is_optional and mean == means[0] for mean in means):
         return None
     if means and len({last.get("nodes_set") for _, last in runs}) == 1:
@@ -144,7 +155,10 @@ def describe(name: str, leading: Score, central_dp: bool = False) -> tuple[Score
         return REJECTED[name], REJECTED[name].label
     if name == leading.name:
         return leading, f"test {leading.label}"
-    plain = name.removeprefix(VALIDATION).removeprefix(TRAINING)
+    if name.startswith(NODES_MEAN):
+        metric, _ = describe(name.removeprefix(NODES_MEAN), leading._per_model())
+        return replace(metric, name=name, label=f"client {metric.label}"), f"client {metric.label}"
+    plain, holder = name.removeprefix(VALIDATION).removeprefix(TRAINING), holder_of(name, leading)
     if leading.name not in CLIENT_MEANS:  # The other numbers need not be those of the server's model.
         leading = leading._per_model()
     of_nodes = name == "worst" or (name.startswith(NODES) and name not in NODE_COUNTS)
@@ -153,11 +167,18 @@ def describe(name: str, leading: Score, central_dp: bool = False) -> tuple[Score
     word = leading.label if plain == leading.name else PERCENT.get(plain, STEP_LABELS.get(plain, label_of(plain)))
     if of_nodes:
         per_node = leading.label.removeprefix("weighted " if leading.name == f"{NODES}weighted_mean" else "")
-        word = f"{per_node}, {name.removeprefix(NODES).replace('_', ' ')} of the nodes"
+        word = f"{per_node.removeprefix(f'{SERVER} ')}, {name.removeprefix(NODES).replace('_', ' ')} of the nodes"
     before = next((prefix.replace("_", " ") for prefix in (VALIDATION, TRAINING) if name.startswith(prefix)), "")
-    if not before and (name in ("loss", "perplexity", "rmse", "r2") or name in PERCENT):
+    if not before and holder in ("", SERVER) and (name in ("loss", "perplexity", "rmse", "r2") or name in PERCENT):
         before = "test "
-    return Score(name, word, unit, lower_is_better(name, leading)), f"{before}{word}"
+    score = Score(name, with_holder(word, holder), unit, lower_is_better(name, leading))
+    return score, with_holder(f"{before}{word}", holder)
+
+
+def holder_of(name: str, primary: Score) -> str:
+    """Return `other_holder` for any number of a run, including those of its steps."""
+    is_of_steps = name in (*STEP_LABELS, *SECONDS, *_STEP_COUNTS) or name.startswith((NUMBERS, SERVER_NUMBERS))
+    return "" if is_of_steps or name.endswith("_left_out") else other_holder(name, primary)
 
 
 def _is_number(value: Any) -> bool:

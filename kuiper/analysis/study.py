@@ -12,6 +12,7 @@ from types import MappingProxyType
 from typing import TYPE_CHECKING, Any, NamedTuple, overload
 
 from kuiper._base.score import Score
+from kuiper._base.score.names import NODES_EACH
 from kuiper.analysis.cells import CONDITIONS, SEED, cells, without_seed
 from kuiper.analysis.choice_names import with_choices
 from kuiper.analysis.clocks import time_marks
@@ -40,7 +41,7 @@ if TYPE_CHECKING:
 Cell = Mapping[str, str]
 """axis -> short value."""
 _SAME_SEEDS = "The same seeds were used for tuning and for the reported results."
-_NOT_SCORES = {"round", "clock", "train_clock", "wall", "phases", "bytes_in", "bytes_out"}
+_NOT_SCORES = {"round", "clock", "train_clock", "wall", "phases", "bytes_in", "bytes_out", NODES_EACH}
 
 
 class Untuned(dict[str, str]):
@@ -278,6 +279,19 @@ class Runs(Sequence[Run]):
         columns are train_clock and disturbed, as in `summary`.
         """
         return _frame([self._axes_of(run, row) for run in self for row in _evaluations(run)])
+
+    def clients(self) -> pandas.DataFrame:
+        """Return a row for each scored client or peer of each finished run: the axes, run_id, client, and its metrics.
+
+        The values are those of the last evaluation, for the client's own model on its own test samples.
+        """
+        rows = []
+        for run in self:
+            for client, scores in scores_by_client(run).items():
+                rows.append(
+                    self._axes_of(run, {"run_id": run.config["job"].get("run_id", ""), "client": client, **scores})
+                )
+        return _frame(rows)
 
     def steps(self) -> pandas.DataFrame:
         """Return a row for each step on record: the axes, run_id, and the numbers of its line in metrics.jsonl."""
@@ -630,6 +644,15 @@ def _parsed(name: str, study: Mapping[str, Any]) -> Cell:
     axes: Mapping[str, Sequence[str]] = study["axes"]
     whole = len(values) == len(axes) and all(value in known for value, known in zip(values, axes.values(), strict=True))
     return dict(zip(axes, values, strict=True)) if whole else {}
+
+
+def scores_by_client(run: Run) -> dict[int, dict[str, float]]:
+    """Return the metrics of each client in a run's last evaluation; {} if the record has none."""
+    each = (run.evaluations[-1] if run.evaluations else {}).get(NODES_EACH) or {"nodes": []}
+    return {
+        client: {name: values[index] for name, values in each["scores"].items()}
+        for index, client in enumerate(each["nodes"])
+    }
 
 
 def _scores(evaluation: Mapping[str, Any]) -> dict[str, Any]:

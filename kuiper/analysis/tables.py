@@ -45,7 +45,8 @@ def table(
 
     Args:
         rows, columns: axes, or several with a comma between them. Without rows, all that columns does not have; without
-            columns, what methods are compared under, such as the attack; "" for a single column.
+            columns, what methods are compared under, such as the attack; "" for a single column; client for a
+            column per client and one for their mean.
         value: a column of `Runs.summary`, or steps_to_target, rounds_to_target, time_to_target or bytes_to_target.
             None: the leading score, or steps_to_target if there is a target or a baseline.
             setup: the measured conditions of each configuration; the other arguments do not apply.

@@ -7,6 +7,7 @@ from dataclasses import dataclass, field
 
 TRAIN_STEP, LOCAL_UPDATE, PEER_UPDATE, EVALUATE = "train_step", "local_update", "peer_update", "evaluate"
 SERVER_UPDATE, SERVER_MESSAGE, SERVER_SELECT = "server_update", "server_message", "server_select"
+PERSONAL_MODEL = "personal_model"
 EXCHANGE = "exchange"
 """The argument that numbers the exchanges of a round, from 1."""
 
@@ -54,6 +55,7 @@ ON_NODES = {
     ),
     PEER_UPDATE: Signature(("model", "neighbours"), offered=("node", "step", "state"), if_required=_OF_NODE),
     EVALUATE: Signature(("model", "batches"), with_messages=("node", "state", "received"), if_required=_OF_NODE),
+    PERSONAL_MODEL: Signature(("model",), offered=("node", "state", "received", "local_data")),
 }
 ON_SERVER = {
     SERVER_UPDATE: Signature(

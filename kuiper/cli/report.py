@@ -44,7 +44,12 @@ def report(
         str | None, typer.Option(metavar="AXIS", help="The settings for table rows: aggregator, or several as a,b.")
     ] = None,
     columns: Annotated[
-        str | None, typer.Option(metavar="AXIS", help="The settings for table columns and figure panels, likewise.")
+        str | None,
+        typer.Option(
+            metavar="AXIS",
+            help="The settings for table columns and figure panels, likewise. With --table, client gives a column per "
+            "client.",
+        ),
     ] = None,
     value: Annotated[
         str | None,

@@ -20,11 +20,12 @@ from kuiper.config.bounds.own_server import READING_MODELS
 from kuiper.config.bounds.peer_rounds import round_key
 from kuiper.config.scoring import expected_plan
 from kuiper.registry import Conf
-from kuiper.results.scoring_plan import EVALUATED, FINE_TUNED, PRIVATE, SENT, ScoringPlan
+from kuiper.results.scoring_plan import DECLARED, EVALUATED, FINE_TUNED, PRIVATE, SENT, ScoringPlan
 from kuiper.results.settings import Setting, Settings
 
 _POOLED = "the global model is scored with statistics from all nodes' pooled training samples"
 _OWN_MODEL_KEYS = {PRIVATE: "algorithm", FINE_TUNED: "fine_tune_steps", EVALUATED: "evaluate", SENT: "server_message"}
+_OWN_MODEL_KEYS[DECLARED] = "personal_model"
 
 
 @dataclass(frozen=True)

@@ -12,12 +12,13 @@ from pathlib import Path
 from typing import Any
 
 from kuiper._base.score import CLIENTS, PEERS, SERVER
-from kuiper._base.score.names import client_mean, named_metric, server_primary
-from kuiper.boundary.functions import EVALUATE, SERVER_MESSAGE
+from kuiper._base.score.names import BUILT_IN, client_mean, named_metric, server_primary
+from kuiper.boundary.functions import EVALUATE, PERSONAL_MODEL, SERVER_MESSAGE
 from kuiper.config.arguments import Takes, read_takes, scoring_reads, sends_own_weights
 from kuiper.registry import Conf
 from kuiper.results.scoring_plan import (
     COMMON,
+    DECLARED,
     EVALUATED,
     FINE_TUNED,
     HELD_OUT,
@@ -92,6 +93,7 @@ def scoring_plan(conf: Conf, facts: ScoringFacts) -> ScoringPlan:
         server_metric=facts.server_metric,
         has_common_set=conf["dataset"]["_target_"] != NO_TEST_SET,
         at_clients=at_clients,
+        only_evaluate=_is_only_in_evaluate(conf, facts, at_clients),
     )
     validation = _validation(conf, facts, plan)
     is_natural = conf["partition"].get("_by_client_") and samples in (OWN, HELD_OUT)
@@ -103,7 +105,8 @@ def requires_client_mean(conf: Conf) -> bool:
     """Return True if the spec itself asks for the mean over clients, whatever the code and the data are."""
     sets_samples_aside = conf.get("client_holdout") or conf.get("client_test")
     is_personal = conf.get("fine_tune_steps") or conf["algorithm"].get("_personal_")
-    return bool(sets_samples_aside or is_personal or client_mean(conf))
+    declares_model = conf.get(PERSONAL_MODEL) and "client_models" not in conf["scores"] and not _has_peers(conf)
+    return bool(sets_samples_aside or is_personal or declares_model or client_mean(conf))
 
 
 def needing_one_model(conf: Mapping[str, Any]) -> dict[str, str]:
@@ -123,6 +126,8 @@ def _has_peers(conf: Conf) -> bool:
 def _own_models(conf: Conf, facts: ScoringFacts) -> str:
     """Return the source of the clients' own models, or "". Peers have none, since they estimate one common model."""
     takes = facts.takes
+    if conf[PERSONAL_MODEL]:
+        return DECLARED
     if facts.keeps_tensors:
         return PRIVATE
     if conf["fine_tune_steps"]:
@@ -131,6 +136,12 @@ def _own_models(conf: Conf, facts: ScoringFacts) -> str:
         return EVALUATED
     reads_own_message = "received" in takes[EVALUATE] and "client" in takes[SERVER_MESSAGE]
     return SENT if sends_own_weights(takes) or reads_own_message else ""
+
+
+def _is_only_in_evaluate(conf: Conf, facts: ScoringFacts, at_clients: bool) -> bool:
+    """Return True if the module that kuiper scores has neither a client's own weights nor its attributes."""
+    has_attribute = facts.model_attribute and (at_clients or _has_peers(conf))
+    return _own_models(conf, facts) in (EVALUATED, SENT) and not (sends_own_weights(facts.takes) or has_attribute)
 
 
 def _client_samples(conf: Conf, facts: ScoringFacts) -> str:
@@ -145,7 +156,11 @@ def _obstacle(conf: Conf, facts: ScoringFacts, own_models: str) -> str:
     """Return the key that ties the primary metric to the server's model, although each client is sent its own."""
     keys = list(needing_one_model(conf)) if sends_own_weights(facts.takes) else []
     if own_models == SENT:
-        keys += [key for key in ("primary_metric", "allow_different_data") if conf[key]]
+        name, _ = named_metric(conf["primary_metric"]) or ("", None)
+        if facts.server_metric or (name in BUILT_IN and name not in (conf["metrics"] or ())):
+            keys.append("primary_metric")
+        if conf["allow_different_data"]:
+            keys.append("allow_different_data")
     return keys[0] if keys else ""
 
 
@@ -153,8 +168,10 @@ def _is_scored_at_clients(conf: Conf, facts: ScoringFacts, scores_clients: bool)
     """Return True if a score needs something that only the process of a federated client has."""
     if _has_peers(conf):
         return False
-    may_read_attribute = facts.model_attribute and _own_models(conf, facts) == EVALUATED
+    may_read_attribute = facts.model_attribute and _own_models(conf, facts) in (EVALUATED, DECLARED)
     if may_read_attribute and _client_samples(conf, facts) != TRAINING and not needing_one_model(conf):
+        return True
+    if conf[PERSONAL_MODEL] and "client_models" in conf["scores"]:
         return True
     reads = scoring_reads(conf, facts.takes)
     scores_sent = sends_own_weights(facts.takes) and (scores_clients or "client_models" in conf["scores"])
@@ -186,8 +203,7 @@ def _validation(conf: Conf, facts: ScoringFacts, plan: ScoringPlan) -> str:
     has_own_samples = facts.has_validation_owners and plan.client_samples in (OWN, HELD_OUT)
     if has_own_samples and (plan.at_clients or _leads_with_own_models(plan)):
         return OWN
-    is_per_client = plan.at_clients or conf["fine_tune_steps"] or (_has_peers(conf) and plan.client_mean)
-    return MATCHED if is_per_client else COMMON
+    return MATCHED if plan.at_clients or _leads_with_own_models(plan) else COMMON
 
 
 def _reason(plan: ScoringPlan, obstacle: str) -> str:

@@ -12,7 +12,8 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any, NoReturn
 
 from kuiper._base.score import ATTACK_SUCCESS, CLIENT_MEANS, CLIENTS, PEERS, SERVER, Score
-from kuiper._base.score.names import label_of, name_fault
+from kuiper._base.score.holders import other_holder
+from kuiper._base.score.names import NODES_MEAN, label_of, name_fault
 from kuiper.display.called import all_as_called, as_called
 from kuiper.display.wrapping import wrapped
 from kuiper.results.degraded import degraded_text
@@ -214,11 +215,19 @@ def evaluation_text(evaluation: Mapping[str, Any], unit: str = "step") -> str:
     ]
     others = [key for key, value in evaluation.items() if isinstance(value, float) and not name_fault(key)]
     others = [key for key in others if key not in (*names, *_NOT_LISTED)]
-    holder = _HOLDERS.get(score._common_model, "")
-    parts += [f"{holder}{label_of(key)} {evaluation[key]:.4g}" for key in others[:_MOST_LISTED]]
-    parts.append(_attack_text(evaluation))
+    holders = {key: _HOLDERS.get(other_holder(key, score), "") for key in (*others, "loss", ATTACK_SUCCESS.name)}
+    for key in others[:_MOST_LISTED]:
+        mean = evaluation.get(NODES_MEAN + key) if score.name in CLIENT_MEANS else None
+        if mean is not None and mean != evaluation[score.name]:
+            parts.append(f"client {label_of(key)} {mean:.4g}")
+        parts.append(f"{holders[key]}{label_of(key)} {evaluation[key]:.4g}")
+    if attack := _attack_text(evaluation):
+        parts.append(holders[ATTACK_SUCCESS.name] + attack)
     if evaluation.get("consensus_distance") is not None:
         parts.append(f"RMS distance to consensus {evaluation['consensus_distance'] ** 0.5:.3g}")
     pattern = "{:.4f}" if abs(evaluation.get("loss") or 0) < 1e6 else "{:.4g}"
-    parts += [loss_text(evaluation, pattern, f"{holder}test loss"), divergence_text(evaluation.get("diverged"), unit)]
+    parts += [
+        loss_text(evaluation, pattern, f"{holders['loss']}test loss"),
+        divergence_text(evaluation.get("diverged"), unit),
+    ]
     return ", ".join(filter(None, parts))

@@ -351,6 +351,11 @@ class FlatModel:
 
     def read_back(self, key: str = "local_update", bypass: bool = False) -> None:
         """Copy the module's tensors to theta, after the user's function with this key has changed them. See `load`."""
+        self.read_tensors(key, bypass)
+        self._verify_trial()
+
+    def read_tensors(self, key: str, bypass: bool = False) -> None:
+        """Do `read_back` after a call whose other changes are undone later, and therefore need no check."""
         tensors = named_tensors(self.module)
         for name in self.slices:
             if name in self.trainable and tensors.get(name) is not self.trainable[name]:
@@ -362,7 +367,6 @@ class FlatModel:
         self.reattach()
         skipped = self.bypassed if bypass else ()
         copy_all((view, tensors[name].detach()) for name, (_, view) in self._copies.items() if name not in skipped)
-        self._verify_trial()
 
     def _verify_trial(self) -> None:
         """Raise JobFailed if training has contradicted what the trial step concluded about a tensor."""

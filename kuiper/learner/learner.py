@@ -27,6 +27,7 @@ from kuiper.learner.engines.user import StepEngine, UpdateEngine, plain_steps
 from kuiper.learner.evaluation.client_scores import mean_over_clients, scored_set
 from kuiper.learner.evaluation.evaluate import evaluate, evaluate_nodes, is_put, put, trusted_batches
 from kuiper.learner.evaluation.local_samples import local_samples
+from kuiper.learner.evaluation.personal_model import personal_weights
 from kuiper.learner.evaluation.score_threads import scoring_pool
 from kuiper.learner.flat import FlatModel
 from kuiper.learner.pool.tasks import Task
@@ -296,10 +297,15 @@ class Learner:
     def evaluate_client(self, theta: torch.Tensor, client: int) -> dict[str, Any]:
         """Return the scores of a whole model on the `client_dataset` of a client that this process hosts."""
         with self.model.messages.scoring(client):
-            return self._evaluate_on(theta, scored_set(cast(ClientData, self.data), client))
+            return self._evaluate_on(theta, scored_set(cast(ClientData, self.data), client), of_client=True)
 
-    def _evaluate_on(self, theta: torch.Tensor, data: Dataset) -> dict[str, Any]:
-        return evaluate(self.model, theta, data, self.trusted, self.by_class, self.batches.poisoning)
+    def _evaluate_on(self, theta: torch.Tensor, data: Dataset, of_client: bool = False) -> dict[str, Any]:
+        return evaluate(self.model, theta, data, self.trusted, self.by_class, self.batches.poisoning, of_client)
+
+    def evaluate_own(self, theta: torch.Tensor, node: int) -> dict[str, Any]:
+        """Return `evaluate` of a node's model (d,), with that node's arguments and its `personal_model`."""
+        with personal_weights(self.model, theta, node, self.batches.seed) as own:
+            return self.evaluate(own)
 
     def evaluate_nodes(self, theta: torch.Tensor, nodes: np.ndarray) -> tuple[str, list[float]]:
         """Return the leading score of theta (d,) on each node's own samples, see `local_samples`.
@@ -309,7 +315,8 @@ class Learner:
         """
         part, index, _ = local_samples(self.data, self.batches, nodes)
         shards = list(index.values())
-        return part, evaluate_nodes(self.model, theta, self.data, self.trusted, part, shards, self.batches.seed)
+        each = evaluate_nodes(self.model, theta, self.data, self.trusted, part, shards, self.batches.seed)
+        return part, [scored.values[self.model.task.leading.name] for scored in each]
 
     def state(self, theta: torch.Tensor, wanted: Callable[[str], bool] | None = None) -> dict[str, torch.Tensor]:
         """Return copies of the parameters and buffers of the module at theta (d,), by name, as it is evaluated."""

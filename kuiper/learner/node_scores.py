@@ -1,25 +1,26 @@
-"""The primary metric of each node's model on that node's own samples, after optional fine-tuning."""
+"""All metrics of each node's model on that node's own test and validation samples."""
 
 from __future__ import annotations
 
 import logging
 import math
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Callable, Iterable, Iterator, Mapping
+from contextlib import contextmanager
 from dataclasses import dataclass, field
 from functools import cached_property, partial
 from itertools import repeat
-from typing import Any
+from typing import Any, TypedDict
 
 import numpy as np
 import torch
 
-from kuiper._base.score import PEERS
-from kuiper._base.score.undefined import has_diverged, mean_of_defined, warn_once
-from kuiper.data import Dataset, Source
-from kuiper.data.silos import ClientData
+from kuiper._base.score import SERVER
+from kuiper._base.score.names import NODES_EACH, NODES_MEAN, VALIDATION
+from kuiper._base.score.undefined import has_diverged, mean_over_nodes, warn_once
+from kuiper.data import Source
 from kuiper.errors import SpecError
 from kuiper.learner.evaluation.client_scores import NODE_SCORES
-from kuiper.learner.evaluation.evaluate import evaluate, evaluate_nodes, evaluate_validation, trusted_batches
+from kuiper.learner.evaluation.evaluate import Scored, evaluate_nodes, evaluate_samples, trusted_batches
 from kuiper.learner.evaluation.local_samples import (
     NODES,
     local_samples,
@@ -27,14 +28,17 @@ from kuiper.learner.evaluation.local_samples import (
     own_validation_samples,
     warn_of_unscored,
 )
+from kuiper.learner.evaluation.personal_model import personal_weights
 from kuiper.learner.evaluation.score_threads import scoring_pool
 from kuiper.learner.learner import Learner
 from kuiper.learner.personal import PersonalLearner
 from kuiper.learner.pool.tasks import Task
 from kuiper.optim import Optimizer
-from kuiper.results.scoring_plan import MATCHED, OWN, ScoringPlan
+from kuiper.results.scoring_plan import DECLARED, MATCHED, OWN, ScoringPlan
 
 log = logging.getLogger(__name__)
+_OnSamples = Callable[[torch.Tensor, list[torch.Tensor], int], Scored]
+"""(whole model, batches for BatchNorm statistics, node) -> its metrics on one kind of the node's samples."""
 
 
 @dataclass(frozen=True)
@@ -54,16 +58,37 @@ class NodeScoring:
     fine_tune_lr: float | None = None
 
 
-def mean_validation(each: Sequence[dict[str, Any]]) -> dict[str, Any]:
-    """Return the mean of the nodes' validation scores. A node without any is counted in `NAME_left_out`."""
-    undefined = {name: math.nan for scores in each for name in scores}
-    return mean_of_defined([undefined | scores for scores in each])
+class NodeScores(TypedDict):
+    """All metrics of one node's model. It is a plain dict, so that it can travel between processes.
+
+    Attributes:
+        own: on the node's test samples. NaN stands for undefined.
+        validation: on its validation samples, as `validation_NAME`; empty if it has none.
+        returned: the names of the metrics that come from the user's `evaluate`.
+    """
+
+    own: dict[str, float]
+    validation: dict[str, float]
+    returned: list[str]
+
+
+def node_scores(own: Scored | None = None, validation: Scored | None = None) -> NodeScores:
+    """Join the results on a node's two sets of samples. None stands for a set on which it was not scored."""
+    own, validation = own or Scored({}), validation or Scored({})
+    return {
+        "own": {name: float(value) for name, value in own.values.items()},
+        "validation": {VALIDATION + name: float(value) for name, value in validation.values.items()},
+        "returned": list(own.returned),
+    }
+
+
+def returned_names(each: Iterable[NodeScores]) -> list[str]:
+    """Return the names that `evaluate` has returned at any node."""
+    return list(dict.fromkeys(name for scores in each for name in scores["returned"]))
 
 
 class NodeScorer:
     """Scores the nodes that `local_samples` chooses among some nodes (n,).
-
-    A node's score is NaN where it is undefined, and infinite if its model has diverged.
 
     Attributes:
         part: the kind of samples, see `LocalSamples`.
@@ -87,18 +112,24 @@ class NodeScorer:
             raise SpecError("is 0, and the clients of this dataset have no test samples", remedy, key="client_holdout")
         log.warning("scores: nodes are scored on samples that they train on; %s", remedy)
 
-    def of_shared(self, theta: torch.Tensor) -> dict[str, Any]:
-        """Return the `summary` of nodes that all have the server's model theta (d,)."""
+    def of_shared(self, theta: torch.Tensor) -> dict[int, NodeScores]:
+        """Return the scores of nodes that all begin with the server's model theta (d,)."""
         model = self._learner.with_initial(theta) if isinstance(self._learner, PersonalLearner) else theta
-        if self._settings.fine_tune_steps:
-            scores, each = zip(*self.each(self.with_validation, repeat(model)), strict=True)
-            return mean_validation(each) | self.summary(list(scores))
-        plan, validation = self._settings.plan, {}
-        if plan.validation == OWN or (plan.validation == MATCHED and plan.common_model == PEERS):
-            validation = mean_validation(self.each(self._validate_server_model, repeat(model)))
+        nodes, plan = self.nodes.tolist(), self._settings.plan
+        if self._settings.fine_tune_steps or plan.own_models == DECLARED:
+            return dict(zip(nodes, self.each(self.score, repeat(model)), strict=True))
         if self._whole.model.messages.read_in_scoring:
-            return validation | self.summary(self.each(self._of_server_model, repeat(model)))
-        return validation | self.summary(self._evaluate(model, self._whole.trusted, list(self._samples.values())))
+            own = self.each(partial(self._of_server_model, self._test), repeat(model))
+        else:
+            own = self._test_all(model, self._whole.trusted, nodes)
+        validation = {}
+        # Before clients have trained, the initial model stands for all of them, and is validated on the whole set.
+        is_initial = plan.at_clients and plan.validation == MATCHED and not plan.only_evaluate
+        if self._validation and not is_initial:
+            validate = partial(self._of_server_model, self._validate)
+            each = self.each(validate, repeat(model), np.array(list(self._validation)))
+            validation = dict(zip(self._validation, each, strict=True))
+        return {node: node_scores(scored, validation.get(node)) for node, scored in zip(nodes, own, strict=True)}
 
     def each(
         self, score: Callable[[torch.Tensor, int], Any], models: Iterable[torch.Tensor], nodes: np.ndarray | None = None
@@ -108,69 +139,35 @@ class NodeScorer:
         tasks = (Task(partial(score, model, node), [node]) for node, model in pairs)
         return list(scoring_pool(self._whole.model).map(NODE_SCORES, tasks))
 
-    def _of_server_model(self, model: torch.Tensor, node: int) -> float:
-        return self._evaluate_node(model, self._whole.trusted, node)
+    def score(self, model: torch.Tensor, node: int) -> NodeScores:
+        """Return all metrics of a node, given the whole model that the algorithm has for it."""
+        with self._own_model(model, node) as own:
+            validation = self._of_own_model(self._validate, own, node) if node in self._validation else None
+            return node_scores(self._of_own_model(self._test, own, node), validation)
 
-    def _validate_server_model(self, model: torch.Tensor, node: int) -> dict[str, Any]:
-        return self._validate(model, self._whole.trusted, node)
+    def primary(self, scores: NodeScores) -> float:
+        """Return a node's primary metric: NaN where it is undefined, and infinite if its model has diverged."""
+        value = scores["own"].get(self._whole.model.task.leading.name, math.nan)
+        return math.inf if math.isnan(value) and has_diverged(scores["own"]) else value
 
-    def _validate(self, model: torch.Tensor, trusted: list[torch.Tensor], node: int) -> dict[str, Any]:
-        if node not in self._validation:
-            return {}
-        with self._whole.model.messages.scoring(node):
-            return evaluate_validation(self._whole.model, model, self._whole.data, trusted, self._validation[node])
+    def summary(self, by_node: Mapping[int, NodeScores]) -> dict[str, Any]:
+        """Return the metrics `nodes_...` of the scores of `nodes`. Those that have not answered may be missing."""
+        answered = np.isin(self.nodes, list(by_node))
+        nodes = self.nodes[answered].tolist()
+        each = [by_node[node] for node in nodes]
+        names = list(dict.fromkeys(name for scores in each for name in scores["own"]))
+        if self._settings.plan.only_evaluate:
+            names = returned_names(each)
+        means = mean_over_nodes([scores["own"] for scores in each])
+        summary = self._spread([self.primary(scores) for scores in each], self._sizes[answered])
+        for name in names:
+            summary |= {NODES_MEAN + key: means[key] for key in (name, f"{name}_left_out") if key in means}
+        values = {name: [scores["own"].get(name, math.nan) for scores in each] for name in names}
+        if (leading := self._whole.model.task.leading.name) not in names:
+            values[f"{SERVER}_{leading}"] = [scores["own"].get(leading, math.nan) for scores in each]
+        return summary | {NODES_EACH: {"nodes": nodes, "scores": values}}
 
-    def of_own(self, model: torch.Tensor, node: int) -> float:
-        """Return the score of one node with its own whole model."""
-        with self._whole.model.scoring_at(None):
-            return self._evaluate_node(self._fine_tuned(model, node), self._own_batches(node), node)
-
-    def with_validation(self, model: torch.Tensor, node: int) -> tuple[float, dict[str, Any]]:
-        """Return `of_own`, and the same model's scores on the node's part of the validation set, if there is one."""
-        if node not in self._validation:
-            return self.of_own(model, node), {}
-        with self._whole.model.scoring_at(None):
-            model, trusted = self._fine_tuned(model, node), self._own_batches(node)
-            validation = self._validate(model, trusted, node)
-            return self._evaluate_node(model, trusted, node), validation
-
-    def of_peer(self, model: torch.Tensor, node: int) -> tuple[float, dict[str, Any]]:
-        """Return `with_validation`, without its validation scores if peers are validated on the whole set."""
-        if self._settings.plan.validation in (OWN, MATCHED):
-            return self.with_validation(model, node)
-        return self.of_own(model, node), {}
-
-    def validation_names(self, model: torch.Tensor) -> list[str]:
-        """Return the names of the scores of `with_validation`, given any whole model."""
-        whole, some = self._whole, list(self._validation.values())
-        return list(evaluate_validation(whole.model, model, whole.data, whole.trusted, some[0])) if some else []
-
-    @cached_property
-    def _validation(self) -> dict[int, Source]:
-        data = self._whole.data
-        if isinstance(data, ClientData) or data.validation is None:  # Such clients lack the server's samples.
-            return {}
-        if self._settings.plan.validation == OWN:
-            return own_validation_samples(self._whole.batches, self.nodes)
-        return matched_validation_samples(data.validation, self._whole.batches, self.nodes)
-
-    def _evaluate_node(self, model: torch.Tensor, trusted: list[torch.Tensor], node: int) -> float:
-        with self._whole.model.messages.scoring(node):
-            [score] = self._evaluate(model, trusted, [self._samples[node]])
-        return score
-
-    def _fine_tuned(self, model: torch.Tensor, node: int) -> torch.Tensor:
-        if steps := self._settings.fine_tune_steps:
-            lr = self._settings.fine_tune_lr
-            scale = 1.0 if lr is None else lr / self._optimizer.lr
-            return self._whole.fine_tuned(model, node, steps, self._optimizer, scale)
-        return model
-
-    def summary(self, scores: list[float]) -> dict[str, Any]:
-        """Return the metrics `nodes_...` of the scores of all `nodes`."""
-        return self._summary(scores, self._sizes)
-
-    def _summary(self, scores: list[float], sizes: np.ndarray) -> dict[str, Any]:
+    def _spread(self, scores: list[float], sizes: np.ndarray) -> dict[str, Any]:
         leading, batches, defined = self._whole.model.task.leading, self._whole.batches, ~np.isnan(scores)
         if undefined := len(scores) - int(defined.sum()):
             message = f"scores: {leading.name} is undefined at {undefined} of {len(scores)} nodes"
@@ -181,15 +178,46 @@ class NodeScorer:
         left_out = warn_of_unscored(batches, self._candidates) + len(self.nodes) - len(values)
         return {**summary, "nodes_set": self.part} | ({"nodes_left_out": left_out} if left_out else {})
 
-    def _evaluate(self, model: torch.Tensor, trusted: list[torch.Tensor], shards: list[np.ndarray]) -> list[float]:
-        whole, data = self._whole, self._whole.data
-        scores = evaluate_nodes(whole.model, model, data, trusted, self.part, shards, whole.batches.seed)
-        if suspects := [shard for shard, score in zip(shards, scores, strict=True) if math.isnan(score)]:
-            samples = (data.test if self.part == "test" else data.train).subset(np.concatenate(suspects))
-            own = Dataset.from_sources(data.train, samples, data.classes, tokens=data.tokens)
-            if has_diverged(evaluate(whole.model, model, own, trusted)):
-                return [math.inf if math.isnan(score) else score for score in scores]
-        return scores
+    @contextmanager
+    def _own_model(self, model: torch.Tensor, node: int) -> Iterator[torch.Tensor]:
+        """Yield the weights with which a node is scored, after any `personal_model` and fine-tuning."""
+        whole, steps, lr = self._whole, self._settings.fine_tune_steps, self._settings.fine_tune_lr
+        with whole.model.scoring_at(None), personal_weights(whole.model, model, node, whole.batches.seed) as own:
+            scale = 1.0 if lr is None else lr / self._optimizer.lr
+            yield whole.fine_tuned(own, node, steps, self._optimizer, scale) if steps else own
+
+    def _of_server_model(self, on_samples: _OnSamples, model: torch.Tensor, node: int) -> Scored:
+        with self._whole.model.messages.scoring(node):
+            return on_samples(model, self._whole.trusted, node)
+
+    def _of_own_model(self, on_samples: _OnSamples, model: torch.Tensor, node: int) -> Scored:
+        """Score a node's model with its own BatchNorm statistics. The server's model keeps those of the server."""
+        scored, plan = on_samples(model, self._own_batches(node), node), self._settings.plan
+        of_server = scored.values.keys() - scored.returned if plan.only_evaluate and plan.at_clients else ()
+        if not (of_server and self._whole.model.reestimated):
+            return scored
+        returned = {name: scored.values[name] for name in scored.returned}
+        return Scored(on_samples(model, self._whole.trusted, node).values | returned, scored.returned)
+
+    def _test(self, model: torch.Tensor, trusted: list[torch.Tensor], node: int) -> Scored:
+        return self._test_all(model, trusted, [node])[0]
+
+    def _test_all(self, model: torch.Tensor, trusted: list[torch.Tensor], nodes: list[int]) -> list[Scored]:
+        whole, shards = self._whole, [self._samples[node] for node in nodes]
+        return evaluate_nodes(whole.model, model, whole.data, trusted, self.part, shards, whole.batches.seed)
+
+    def _validate(self, model: torch.Tensor, trusted: list[torch.Tensor], node: int) -> Scored:
+        return evaluate_samples(self._whole.model, model, self._whole.data, trusted, self._validation[node])
+
+    @cached_property
+    def _validation(self) -> dict[int, Source]:
+        """The validation samples of each node that has some; empty if one model is validated on the whole set."""
+        kind, data, batches = self._settings.plan.validation, self._whole.data, self._whole.batches
+        if data.validation is None or kind not in (OWN, MATCHED):
+            return {}
+        if kind == OWN:
+            return own_validation_samples(batches, self.nodes)
+        return matched_validation_samples(data.validation, batches, self.nodes)
 
     def _own_batches(self, node: int) -> list[torch.Tensor]:
         """Return the samples from which BatchNorm statistics of a node's own model are re-estimated: its own."""

@@ -65,7 +65,7 @@ class PeerCode:
 
     Attributes:
         function: the `peer_update`, if any.
-        scores_at_peers: True if `evaluate` takes an argument that belongs to a peer.
+        scores_at_peers: True if the job has a `personal_model`, or `evaluate` takes an argument of a peer.
         checks_itself: True if one call may be repeated, to find state that is kept elsewhere.
     """
 
@@ -125,17 +125,17 @@ class PeerCode:
     def scores(self, scorer: NodeScorer | None, node: int, theta: Tensor) -> dict[str, Any]:
         """Return the scores of a peer's model (d,) with its own state and attributes; {} if they need neither.
 
-        `test` has those on the common test set, unless peers lack it. `own` is the primary metric on the peer's own
-        samples, if a scorer has chosen some, and `validation` has the scores on its part of the validation set.
+        `test` has those on the common test set, unless peers lack it. `own` has its `NodeScores`, if a scorer
+        has chosen samples of its own.
         """
         learner, found = self._learner, dict[str, Any]()
         if not (self.scores_at_peers or learner.model.node_calls.changes_model(node)):
             return found
         with learner.model.messages.scoring(node), learner.model.scoring_at(node):
             if not isinstance(learner.data, ClientData):
-                found["test"] = learner.evaluate(theta)
+                found["test"] = learner.evaluate_own(theta, node)
             if scorer is not None and node in scorer.nodes:
-                found["own"], found["validation"] = scorer.of_peer(theta, node)
+                found["own"] = scorer.score(theta, node)
         return found
 
     def packed_attributes(self, node: int) -> np.ndarray:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import copy
 import math
 from collections.abc import Mapping
 from dataclasses import dataclass, field
@@ -129,6 +130,14 @@ class Ending:
             self.schedule.step(values[self.schedule.metric])
         if why := self._reached(values) or self._stagnated(values):
             self.stopped, self._why = step, why
+
+    def is_final(self, step: int, scores: Mapping[str, Any]) -> bool:
+        """Return True if the run is finished after an evaluation that has not been judged yet."""
+        if step == self.steps or not self.judges(step):
+            return step == self.steps
+        values = self._of_step | _numbers(scores)
+        is_validated = VALIDATION + self.score.name in values
+        return bool(self._reached(values) or (is_validated and copy.copy(self)._stagnated(values)))
 
     def _reached(self, values: Mapping[str, float]) -> dict[str, str]:
         for name, entry in self.stop_at.items():

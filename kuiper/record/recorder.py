@@ -11,6 +11,7 @@ from typing import Any, Self
 
 from kuiper._base.reading_time import READING
 from kuiper._base.score import ACCURACY, Score
+from kuiper._base.score.names import NODES_EACH
 from kuiper.errors import Cause, JobFailed
 from kuiper.record.atomic import write_json
 from kuiper.record.attack_totals import AttackTotals
@@ -30,7 +31,7 @@ from kuiper.results.disturbances import disturbances, train_clock_of
 from kuiper.results.early_end import early_end_text, is_paused
 from kuiper.results.phases import PHASES
 
-LONG = ("per_class", "per_class_left_out", "confusion", "peers")
+LONG = ("per_class", "per_class_left_out", "confusion", "peers", NODES_EACH)
 """What metrics.jsonl and training_perf have, and the log leaves out: a number or a row for each class or peer."""
 
 
@@ -99,7 +100,7 @@ class Recorder:
         self.close()
 
     def set_primary_metric(self, score: Score) -> None:
-        """Replace the score that leads, before the first line is recorded."""
+        """Replace the score that leads. Once lines are recorded, only its label may change."""
         self._score.clear()  # Trackers and `training_perf` hold this dict.
         self._score.update(score.as_dict())
 
@@ -314,6 +315,8 @@ class Recorder:
         train_clock = clock if self.train_clock.virtual else self.train_clock.last_recorded
         if train_clock is not None:
             scores["train_clock"] = train_clock
+        if NODES_EACH in scores and not self._ending.is_final(step, scores):  # It would dominate the record's size.
+            del scores[NODES_EACH]
         diverges = self._diverges(step, loss, "test loss")
         self._note_misses()
         marks = self._mark() | logged(step, is_evaluation=True)

@@ -22,6 +22,7 @@ ATTRIBUTES_LOST, STATE_LOST = "attributes lost", "state lost"
 CLIENTS_DROPPED = "largest clients dropped"
 EXCHANGE_MISSED = "exchange missed"
 OLD_COPY = "old copy"
+OTHER_MODEL = "shared model scored"
 NEGATIVE_VARIANCE = "negative variance"
 CLIENTS_MIXED, LEAKED = "clients mixed", "scored on trained samples"
 NO_SCORES, DOUBTFUL_SCORES, THINNED = "no scores", "doubtful scores", "curve thinned"
@@ -32,7 +33,7 @@ LABELS = (
     *(OLD_COPY, STATE_LOST, NEGATIVE_VARIANCE),
     *(MISSED, PARTLY_MISSED, NO_EFFECT, UNCHECKED, WRONG, POSSIBLY_WRONG, UNCHANGED),
     *(UNUSED, UNADAPTED, UNDEFENDED, BYPASSED, MISJUDGED, WORK_ESTIMATED, ATTRIBUTES_LOST, CLIENTS_DROPPED),
-    EXCHANGE_MISSED,
+    *(EXCHANGE_MISSED, OTHER_MODEL),
 )
 
 Caveats = dict[str, str]

@@ -15,7 +15,9 @@ ABSENT = "–"
 _WORDS = {
     "lr": "learning rate", "num_byzantine": "number of Byzantine nodes", "num_workers": "number of nodes",
 }  # fmt: skip
-_FUNCTIONS = ("train_step", "local_update", "server_update", "server_message", "peer_update", "evaluate")
+_FUNCTIONS = (
+    "train_step", "local_update", "server_update", "server_message", "peer_update", "evaluate", "personal_model",
+)  # fmt: skip
 _UNSET = {"primary_metric": "default", **dict.fromkeys(_FUNCTIONS, "built-in")}
 """The word for an unset key that leaves something in its place, so that "no" would be wrong."""
 

@@ -48,6 +48,7 @@ KINDS = dict.fromkeys(LABELS, Kind(level=WARNING)) | {
     "different utilities": Kind({SCORE, TIME}),
     "one initial model": Kind({SCORE}),
     "unweighted": Kind({SCORE}),
+    "scored model": Kind({SCORE}),
     "buffers": Kind({SCORE}),
     "privacy": Kind({SCORE}),
     "fork": Kind(),

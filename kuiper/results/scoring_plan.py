@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, fields, replace
 from typing import Any
 
@@ -10,6 +10,8 @@ from kuiper._base.score import CLIENTS, PEERS, SERVER, Score
 
 PRIVATE, FINE_TUNED, EVALUATED, SENT = "private", "fine_tuned", "evaluated", "sent"
 """Sources of own models: tensors that the algorithm keeps, fine-tuning, the user's `evaluate`, or `server_message`."""
+DECLARED = "declared"
+"""The source of own models in a job with a `personal_model`."""
 COMMON, OWN, HELD_OUT, MATCHED, TRAINING = "common", "own", "held_out", "matched", "training"
 """Kinds of samples."""
 
@@ -37,6 +39,7 @@ class ScoringPlan:
         server_metric: a number from `server_update` that is the primary metric in place of these; or "".
         has_common_set: False if the test metrics are means over the clients' data.
         at_clients: True if each federated client is scored in its own process.
+        only_evaluate: True if the own models exist only within `evaluate`, so that no other metric describes them.
         validation: the samples that a model is validated on; "" without a validation set.
         lacks_owners: True if natural clients have own models, but the data names no owners of validation samples.
         reason: why this model leads, or the setting that scores the other one.
@@ -54,6 +57,7 @@ class ScoringPlan:
     validation: str = ""
     lacks_owners: bool = False
     reason: str = ""
+    only_evaluate: bool = False
 
     @classmethod
     def recorded(cls, event: Mapping[str, Any]) -> ScoringPlan | None:
@@ -71,6 +75,16 @@ class ScoringPlan:
             _averaged=metric.name,
             _common_model=self.common_model if self.has_common_set or self.common_model == SERVER else "",
             _is_optional=self.own_models == SENT or not self.is_required,
+        )
+
+    def caveat(self, returned: Sequence[str], others: Sequence[str]) -> str:
+        """Return the caveat under `only_evaluate`, given the deciding metrics that `evaluate` does not return."""
+        if not others:
+            return ""
+        model = "the peers' shared models" if self.common_model == PEERS else _MODELS[SERVER]
+        return (
+            f"evaluate returns only {', '.join(returned)}, so the scores of {', '.join(dict.fromkeys(others))} are "
+            f"those of {model}; load each client's own model in a `personal_model`"
         )
 
     def describe(self, metric: Score) -> str:

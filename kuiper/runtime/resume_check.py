@@ -38,6 +38,7 @@ from kuiper.runtime.build.settings import Settings
 _CHECKED_KEYS = frozenset({
     "model", "dataset", "client_dataset", "partition", "loss", "train_step", "local_update", "server_update",
     "peer_update", "evaluate", "metrics", "schedule", "aggregator", "attack", "server_select", "server_message",
+    "personal_model",
 })  # fmt: skip
 """The user's code under any other key may get its objects only during training, where the check cannot reach them."""
 _NATIVE_WRITERS = {

@@ -167,6 +167,9 @@ class JobConf:
         "compare a job that uses your own objects with a plain PyTorch loop before it starts", default=True
     )
     evaluate: dict[str, Any] | None = declare("your own evaluation (model, batches) as {_target_: ...}")
+    personal_model: dict[str, Any] | None = declare(
+        "your function (model) that loads the weights with which a client is scored, as {_target_: ...}"
+    )
     metrics: dict[str, Any] | None = declare("your own metrics by name, each as {_target_: ...}")
     primary_metric: Choice | None = declare(
         "metric that plots, status and targets use; empty: the task's", shape="a metric's name, or {NAME: min}"

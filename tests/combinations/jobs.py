@@ -266,8 +266,8 @@ def with_own(job: Job, key: str, name: str = "own") -> Job:
             return job.changed(local_update=mine(key, name=job.loss))
         case "server_update", _:
             return job.changed(server_update=mine(key))
-        case "peer_update", _:
-            return job.changed(peer_update=mine(key))
+        case "peer_update" | "personal_model", _:
+            return job.changed(**{key: mine(key)})
         case "server_select", _:
             return job.changed(server_select=mine(key, count="${algorithm.clients_per_round}"))
         case "server_message", "send":

@@ -156,6 +156,10 @@ def metric(predictions, targets, task):
     return METRICS[task][1](predictions, targets)
 
 
+def personal_model(model, node):
+    """Leave every client the model that the algorithm has for it."""
+
+
 def evaluate(model, batches, task, name):
     outputs, targets = map(torch.cat, zip(*((logits(model(x)), y) for x, y in batches)))
     return {METRICS[task][0]: metric(outputs, targets, task), "loss": loss(outputs, targets, name)}

@@ -77,6 +77,8 @@ TWINS = {
     "local_update with global_model": Twin("local_update", None, mine(twins.fedprox, mu=0.5), (BUFFERS,),
                                            also={"algorithm": [{"fedprox": COHORT | {"proximal_mu": 0.5}}, {"fedavg": COHORT}]}),
     "evaluate": Twin("evaluate", None, mine(own.evaluate, task="classification", name="classification cross_entropy")),
+    "personal_model": Twin("personal_model", None, mine(own.personal_model), job=FEDAVG | {"client_holdout": 0.25, "buffers": "aggregate"}),
+    "personal_model in gossip": Twin("personal_model", None, mine(own.personal_model), job=GOSSIP),
     "metrics": Twin("metrics", None, {"top_1": mine(own.metric, task="classification")}),
     "server_update": Twin("server_update", None, mine(own.weighted_mean), (BUFFERS,)),
     "server_message": Twin("server_message", None, mine(twins.server_message), (BUFFERS,)),

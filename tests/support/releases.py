@@ -41,10 +41,12 @@ def may_round_differently(caveats: list[str]) -> bool:
 
 
 def as_made_by(version: str, run_dir: Path) -> None:
-    """Give a run of today's code the version of a release up to 0.9.0, and that release's entries in config.yaml."""
+    """Give a run of today's code the version of a release up to 0.10.0, and that release's entries in config.yaml."""
     config = read_config(run_dir)
     del config["job"]["rules"]
-    if version != "0.9.0":
+    if version == "0.10.0":
+        config["job"]["rules"] = version
+    elif version != "0.9.0":
         del config["job"]["keeps_frozen"]
     (run_dir / "config.yaml").write_text(dump(config))
     (run_dir / "environment.json").write_text(json.dumps({"packages": {"kuiper": version}}))

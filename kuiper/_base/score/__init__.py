@@ -9,7 +9,7 @@ from typing import Any
 
 SERVER, PEERS, CLIENTS = "server", "peers", "clients"
 """The holders of the models that a metric describes."""
-_OPTIONAL = ("directions", "averaged", "common_model", "is_optional")
+_OPTIONAL = ("directions", "averaged", "common_model", "is_optional", "returned")
 """Keys of a record for the private fields of `Score`. It has those that are set."""
 
 
@@ -36,6 +36,8 @@ class Score:
     """The holder of the model that the test metrics beside a mean over clients describe."""
     _is_optional: bool = field(default=False, compare=False, repr=False)
     """True if the averaged metric is reported too, and may replace the mean over clients in a comparison."""
+    _returned: Sequence[str] = field(default=(), compare=False, repr=False)
+    """The metrics that `evaluate` returns, if only these describe the clients' own models."""
 
     @classmethod
     def of(cls, record: Mapping[str, Any]) -> Score:
@@ -93,11 +95,19 @@ class Score:
     def of_server(self) -> Score:
         """Return the metric of the server's model, with a label that tells it from that of the clients' models."""
         metric = self._per_model()
-        return replace(metric, label=f"{SERVER} {metric.label}")
+        return replace(metric, label=f"{SERVER} {metric.label}", _common_model=SERVER)
+
+    def with_returned(self, names: Sequence[str]) -> Score:
+        """Return the primary metric of a job in which only `evaluate`, which returns these, has the clients' models."""
+        metric = self._per_model()
+        label = self.label if metric.name in names else metric.of_server().label
+        return replace(self, label=label, _returned=list(names))
 
     def _per_model(self) -> Score:
         """Return the metric of a single model, with a label that names no holder."""
-        label = self.label.removeprefix(f"{CLIENT_MEANS.get(self.name, SERVER)} ")
+        label = self.label.removeprefix(f"{SERVER} ")
+        if self.name in CLIENT_MEANS:
+            label = label.removeprefix(f"{CLIENT_MEANS[self.name]} ")
         return Score(self._averaged or self.name, label, self.unit, self.lower_is_better, self._directions)
 
     def text(self, value: float) -> str:

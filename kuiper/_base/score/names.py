@@ -14,7 +14,11 @@ NUMBERS = "train_"
 """Prefix of the numbers that the user's functions on nodes return, in messages and records."""
 SERVER_NUMBERS = "server_"
 """Prefix of the numbers that the user's `server_update` returns."""
-NODE_COUNTS = (f"{NODES}scored", f"{NODES}left_out")
+NODE_COUNTS = (f"{NODES}scored", f"{NODES}left_out", f"{NODES}untrained")
+NODES_MEAN = f"{NODES}mean_"
+"""Prefix of a metric's mean over the clients."""
+NODES_EACH = f"{NODES}each"
+"""Key of the last evaluation: {"nodes": ids, "scores": {metric: a value per id}}."""
 TRAINING_LOSS = f"{TRAINING}loss"
 """The loss of the steps; `loss` is that of the test set."""
 BUILT_IN = ("top_1", "top_5", "loss", "perplexity", "rmse", "r2", "mean_iou", "f1", "auc")
@@ -67,11 +71,14 @@ def _has_word(name: str, known: str) -> bool:
 
 def summarizes_primary(name: str) -> bool:
     """Return True if a name is that of the primary metric over several nodes or models."""
-    return name in ("worst", "best", "average_model") or (name.startswith(NODES) and name not in NODE_COUNTS)
+    of_nodes = name.startswith(NODES) and not name.startswith(NODES_MEAN) and name not in NODE_COUNTS
+    return of_nodes or name in ("worst", "best", "average_model")
 
 
 def lower_is_better(name: str, primary: Score) -> bool:
     """Return the direction of any number that a run with this primary metric records."""
+    if name.startswith(NODES_MEAN):
+        return lower_is_better(name.removeprefix(NODES_MEAN), primary._per_model())
     plain = name.removeprefix(VALIDATION).removeprefix(TRAINING)
     if summarizes_primary(name) and NODES in primary._directions:  # Nodes have the task's metric, not the server's.
         return primary._directions[NODES] or name == f"{NODES}std"
@@ -82,6 +89,8 @@ def lower_is_better(name: str, primary: Score) -> bool:
 
 def has_direction(name: str, primary: Score) -> bool:
     """Return False if `lower_is_better` can only guess."""
+    if name.startswith(NODES_MEAN):
+        return has_direction(name.removeprefix(NODES_MEAN), primary._per_model())
     plain = name.removeprefix(VALIDATION).removeprefix(TRAINING)
     is_declared = plain in (primary.name, *BUILT_IN, *primary._directions, *REJECTED) or summarizes_primary(name)
     return is_declared or is_minimized(plain) or is_maximized(plain)
@@ -106,7 +115,18 @@ def named_metric(value: Any) -> tuple[str, bool | None] | None:
 
 def client_mean(conf: Mapping[str, Any]) -> str | None:
     """Return the mean over clients that `primary_metric` names, if it names one."""
+    if _averaged_primary(conf):
+        return "nodes_mean"
     return next((name for name in CLIENT_MEANS if name == conf.get("primary_metric")), None)
+
+
+def _averaged_primary(conf: Mapping[str, Any]) -> Any:
+    """Return `f1` for `primary_metric: nodes_mean_f1`, with any direction; None for other settings."""
+    name, lower = named_metric(conf.get("primary_metric")) or ("", None)
+    if not name.startswith(NODES_MEAN):
+        return None
+    name = name.removeprefix(NODES_MEAN)
+    return name if lower is None else {name: "min" if lower else "max"}
 
 
 def server_primary(conf: Mapping[str, Any]) -> Any:
@@ -119,7 +139,7 @@ def server_primary(conf: Mapping[str, Any]) -> Any:
 
 def task_primary(conf: Mapping[str, Any]) -> Any:
     """Return `primary_metric`, unless it is the server's, or says how to average the task's metric over clients."""
-    return None if client_mean(conf) or server_primary(conf) else conf.get("primary_metric")
+    return _averaged_primary(conf) if client_mean(conf) or server_primary(conf) else conf.get("primary_metric")
 
 
 def read_target(target: Any) -> tuple[Any, bool | None]:

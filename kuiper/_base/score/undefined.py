@@ -34,6 +34,12 @@ def mean_of_defined(each: Sequence[Mapping[str, Any]]) -> dict[str, Any]:
     return mean
 
 
+def mean_over_nodes(each: Sequence[Mapping[str, Any]]) -> dict[str, Any]:
+    """Return `mean_of_defined`, with a score that a node lacks counted as undefined there."""
+    undefined = {name: math.nan for scores in each for name in scores}
+    return mean_of_defined([{**undefined, **scores} for scores in each])
+
+
 def warn_once(owner: object, subject: str, message: str) -> None:
     """Log the first warning about a subject for as long as `owner` lives, and not again at each evaluation."""
     warned = vars(owner).setdefault("_warned_of", set())

@@ -348,7 +348,7 @@ class FederatedMethod(Clients):
         if self._scoring is None:
             await super()._evaluate_step(server)
         else:
-            await self._scoring.evaluate(server.link, server.step, server.theta)
+            await self._scoring.evaluate(server.link, server.step, server.theta, server.state["counted"])
 
     def _changed_workers(self, server: Server) -> np.ndarray:
         nodes = np.unique(server.usable.nodes)

@@ -7,7 +7,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Awaitable, Callable
-from functools import cached_property, partial
+from functools import partial
 from typing import Any
 
 import numpy as np
@@ -15,11 +15,12 @@ import torch
 
 from kuiper._base.roles import SERVER, WORKER
 from kuiper._base.score import CLIENTS
-from kuiper._base.score.undefined import mean_of_defined
+from kuiper._base.score.undefined import mean_over_nodes
 from kuiper.algorithms.evaluation import Evaluator, digest
 from kuiper.algorithms.federated.client_states import ClientStates
 from kuiper.algorithms.own_server import OwnServer
 from kuiper.algorithms.sent_weights import SentWeights
+from kuiper.boundary.messages import EMPTY, MAX_BYTES, check, pack, unpack
 from kuiper.data.silos import ClientData
 from kuiper.errors import JobFailed, SpecError
 from kuiper.learner import Learner
@@ -33,7 +34,6 @@ from kuiper.topology import Exchange
 
 PersonalModel = Callable[[torch.Tensor, State], torch.Tensor]
 """(shared model (d,), one client's state without the client dimension) -> that client's whole model."""
-_LOCAL = "on own samples"
 _POLL_SECONDS = 1.0
 
 
@@ -75,6 +75,9 @@ class ClientScoring:
         self._model_of, self._names = model_of, names
         self._clients, self._star = nodes.nodes, Exchange.complete(nodes.servers, nodes.nodes)
         self.model = Channel("evaluated model", 100, learner.size, SERVER, WORKER, SHARED, charged=False)
+        self.scores = Channel(
+            "client scores", 101, 0, WORKER, SERVER, charged=False, attached=MAX_BYTES, check_attached=check
+        )
         self._messages = learner.model.messages
         self._sent = own_server.sent if own_server else SentWeights(0)
         sends = own_server and own_server.code.message_function and (self._messages.read_in_scoring or self._sent.size)
@@ -89,13 +92,6 @@ class ClientScoring:
     def channels(self) -> tuple[Channel, ...]:
         return (self.model, self.scores, *([self._message] if self._own_server else []))
 
-    @cached_property
-    def scores(self) -> Channel:
-        # A task names its scores by computing them.
-        names = self._learner.evaluate(self._learner.theta) if self._tests_clients else {}
-        names = names | dict.fromkeys(self._scorer.validation_names(self._learner.with_initial(self._learner.theta)))
-        return Channel("client scores", 101, 0, WORKER, SERVER, columns=(*names, _LOCAL), charged=False)
-
     def require_all(self, link: Link) -> None:
         """End the job if a process was lost: nothing can replace the private tensors of its clients."""
         if lost := self._clients[link.losses(self._clients) > 0].tolist():
@@ -104,8 +100,12 @@ class ClientScoring:
                 "continue from a checkpoint with `kuiper resume JOB`",
             )
 
-    async def evaluate(self, link: Link, step: int, theta: torch.Tensor) -> None:
-        """At the server, record the scores of the clients' models with the shared values theta (d,)."""
+    async def evaluate(self, link: Link, step: int, theta: torch.Tensor, counted: torch.Tensor) -> None:
+        """At the server, record the scores of the clients' models with the shared values theta (d,).
+
+        Args:
+            counted: (n,) the number of rounds in which each client's update has counted.
+        """
         clock = link.now()
         with self._recorder.phase("evaluate"):
             link.expect(self.scores, lambda step: self._star.back, step)
@@ -116,15 +116,17 @@ class ClientScoring:
             while not gathering.done():  # it would wait forever for a restarted process, which missed the model
                 await asyncio.wait([gathering], timeout=_POLL_SECONDS)
                 self.require_all(link)
-            columns = {name: each[self._scorer.nodes] for name, each in gathering.result().gathered.columns.items()}
-            of_nodes = self._scorer.summary(columns.pop(_LOCAL).tolist())
-            each = [dict(zip(columns, row, strict=True)) for row in zip(*columns.values(), strict=True)]
-            scores = mean_of_defined(each)
-            if not self._tests_clients:
+            attached, cpu = gathering.result().gathered.columns[ATTACHED], torch.device("cpu")
+            answers = {node: unpack(attached[node], cpu)["scores"] for node in self._scorer.nodes.tolist()}
+            if self._tests_clients:
+                scores = mean_over_nodes([each["test"] for each in answers.values()])
+            else:
                 with self._learner.scoring_server():
-                    scores = self._evaluator.training.learner.evaluate(theta) | scores
+                    scores = self._evaluator.training.learner.evaluate(theta)
+            scores |= self._evaluator.summarize(self._scorer, {node: each["own"] for node, each in answers.items()})
             self._evaluator.observe(step, theta[None])
-        scores |= of_nodes if self._evaluator.recording.scores_nodes else {}
+        untrained = int((counted.cpu().numpy()[self._scorer.nodes] == 0).sum())
+        scores |= {"nodes_untrained": untrained} if untrained else {}
         scores |= self._evaluator.server_scores
         self._recorder.evaluation(step, clock=clock, **scores, digest=digest(theta))
         self._evaluator.save_model(step, theta, scores, "the server; clients were scored with their private tensors")
@@ -152,16 +154,15 @@ class ClientScoring:
         link.expect(self.model, lambda step: self._star, step)
         [theta] = (await link.gather(self.model, step, self._star)).gathered.rows
         sent = {} if self._own_server is None else await self._receive_messages(link, step)
-        columns = {name: np.full(len(link.nodes), np.nan) for name in self.scores.columns}
+        packed = dict.fromkeys(link.nodes.tolist(), EMPTY)
         with self._recorder.phase("evaluate"):
             nodes = np.intersect1d(link.nodes, self._scorer.nodes)
             score = partial(_client_scores, self._scorer, self._learner.whole, self._tests_clients)
             models = (self._model(sent.get(node, theta).to(theta.device), node, states) for node in nodes.tolist())
             results = self._scorer.each(score, models, nodes)
-            for node, (scores, local, validation) in zip(nodes.tolist(), results, strict=True):
-                scores |= {name: value for name, value in validation.items() if name in columns}
-                for name, value in (scores | {_LOCAL: local}).items():
-                    columns[name][np.searchsorted(link.nodes, node)] = value
+            for node, scores in zip(nodes.tolist(), results, strict=True):
+                packed[node] = pack({"scores": scores}, "evaluate")
+        columns = {ATTACHED: attached_column(list(packed.values()))}
         no_rows = theta.new_empty(len(link.nodes), 0)
         if final := self._evaluator.is_final(step):  # before the server can end
             self._save(link, theta, states)
@@ -181,9 +182,7 @@ class ClientScoring:
         return self._model_of(theta, {name: each[0] for name, each in states.of(np.array([node])).items()})
 
 
-def _client_scores(
-    scorer: NodeScorer, learner: Learner, tests: bool, model: torch.Tensor, node: int
-) -> tuple[dict[str, Any], float, dict[str, Any]]:
-    """Return the scores of a client's model on the test set if it `tests`, and those of `with_validation`."""
+def _client_scores(scorer: NodeScorer, learner: Learner, tests: bool, model: torch.Tensor, node: int) -> dict[str, Any]:
+    """Return the scores of a client's model on the common test set if it `tests`, and its `NodeScores`."""
     with learner.model.scoring_at(node), learner.model.messages.scoring(node):
-        return learner.evaluate(model) if tests else {}, *scorer.with_validation(model, node)
+        return {"test": learner.evaluate_own(model, node) if tests else {}, "own": scorer.score(model, node)}

@@ -15,6 +15,7 @@ from kuiper.analysis.notes import quantities
 from kuiper.analysis.outcomes import TARGET_LOST, TOLERANCE
 from kuiper.analysis.readout import LAST, Readout
 from kuiper.analysis.runs import X
+from kuiper.analysis.scored_models import model_notes
 from kuiper.analysis.study import Runs, notes_on
 from kuiper.results.notes import Note, first_few
 
@@ -28,6 +29,7 @@ def explain(
         *_on_seeds(runs, arrangement, measurement),
         *_on_early_ends(runs, request, measurement),
         *_on_score(runs, measurement),
+        *model_notes(runs, (measurement.target or measurement).score.name.removeprefix("best_")),
         *_on_budget(arrangement, measurement),
         *measurement.readout.notes,
         *_on_ranking(arrangement, ranking),

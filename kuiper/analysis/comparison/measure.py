@@ -6,12 +6,14 @@ from collections.abc import Mapping
 from dataclasses import dataclass
 
 from kuiper._base.score import Score
+from kuiper._base.score.names import NODES
 from kuiper.analysis.comparison.arrange import Arrangement, Position
 from kuiper.analysis.comparison.request import Request
 from kuiper.analysis.entries import Entry, axis_of, cost_named, entries, score_named
 from kuiper.analysis.outcomes import COSTS, Target
 from kuiper.analysis.readout import Readout, read_at
 from kuiper.analysis.runs import X
+from kuiper.analysis.scored_models import mixes_models
 from kuiper.analysis.study import Runs
 from kuiper.analysis.targets import target_of
 
@@ -56,7 +58,10 @@ def measure(runs: Runs, arrangement: Arrangement, request: Request) -> Measureme
 
 def _metric(runs: Runs, name: str) -> Score:
     has_central_dp = any("noise_multiplier" in run.evaluations[-1] for run in runs if run.evaluations)
-    return score_named(name, runs.score, has_central_dp)
+    is_mixed = (
+        mixes_models(runs, name) and name != runs.score.name and not name.startswith(NODES)
+    )  # A note names each model.
+    return score_named(name, runs.score._per_model() if is_mixed else runs.score, has_central_dp)
 
 
 def _count_untried(found: Mapping[Position, Entry]) -> None:

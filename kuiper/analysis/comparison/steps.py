@@ -6,6 +6,7 @@ from dataclasses import replace
 
 from kuiper.analysis.clocks import TIMES, time_text
 from kuiper.analysis.comparison.arrange import arrange
+from kuiper.analysis.comparison.by_client import CLIENT, request_of_mean, with_clients
 from kuiper.analysis.comparison.explain import explain
 from kuiper.analysis.comparison.measure import measure
 from kuiper.analysis.comparison.rank import rank
@@ -18,7 +19,10 @@ from kuiper.analysis.study import Runs
 
 
 def tabulate(runs: Runs, request: Request) -> Table:
-    """Return the table of a request: that of all speed-ups, one with a column for the worst case, or a plain one."""
+    """Return the table of a request: by client, of all speed-ups, with a column for the worst case, or plain."""
+    if request.columns == CLIENT and CLIENT not in runs.axes:
+        request = request_of_mean(runs, request)
+        return with_clients(_plain_table(runs, request), select(runs, request), request)
     if request.baseline and request.value is None:
         return _all_speedups(runs, request)
     if request.worst_over and request.worst_over == request.columns:

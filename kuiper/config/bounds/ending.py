@@ -11,6 +11,7 @@ from kuiper._base.score import ACCURACY, ATTACK_SUCCESS, REJECTED
 from kuiper._base.score.names import (
     BUILT_IN,
     NODES,
+    NODES_MEAN,
     NUMBERS,
     SERVER_NUMBERS,
     TRAINING,
@@ -61,6 +62,7 @@ def must_fall(conf: Mapping[str, Any], name: str) -> bool | None:
 
     A name that stands for the task's own primary metric gives False, whatever the task.
     """
+    name = name.removeprefix(NODES_MEAN)
     of_server = None if summarizes_primary(name) else server_primary(conf)
     primary, lower = named_metric(of_server or task_primary(conf)) or ("", None)
     plain = primary if _is_primary(name) else name.removeprefix(VALIDATION).removeprefix(TRAINING)
@@ -133,8 +135,11 @@ def _unrecorded(conf: Mapping[str, Any], name: str, spec: Spec) -> str:
         return "write `validation: 0.1` in job_conf"
     if plain in _OF_ATTACKS and not conf["num_byzantine"] and plain != ATTACK_SUCCESS.name:
         return "it needs Byzantine workers"
-    if name in _OF_NODES and not expected_plan(conf, spec.path.parent).scores_clients:
+    is_of_nodes = name in _OF_NODES or name.startswith(NODES_MEAN)
+    if is_of_nodes and not expected_plan(conf, spec.path.parent).scores_clients:
         return "write `scores: [nodes]` in job_conf"
+    if name.startswith(NODES_MEAN):
+        return unknown_metric(conf, name.removeprefix(NODES_MEAN), NODES_MEAN)
     if name == "epsilon" and not mechanism(conf) and conf.get("local_dp", {}).get("_name_", "none") == "none":
         return "it needs central_dp or local_dp"
     if name == f"{NUMBERS}loss":

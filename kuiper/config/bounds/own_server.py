@@ -13,6 +13,7 @@ from kuiper.boundary.functions import (
     FUNCTIONS,
     ON_NODES,
     ON_SERVER,
+    PERSONAL_MODEL,
     SERVER_MESSAGE,
     SERVER_SELECT,
     SERVER_UPDATE,
@@ -81,6 +82,7 @@ def _server_features(conf: Conf, takes: Takes) -> list[tuple[str, str]]:
     """Return the key and a phrase for each function and argument of the job that needs a federated server."""
     used = [(key, "is set") for key in KEYS if conf[key]]
     used += [(key, f"takes `{name}`") for key, names in takes.items() if key in ON_NODES for name in sorted(names)]
+    used = [(key, "is set" if (key, said) == (PERSONAL_MODEL, "takes `node`") else said) for key, said in used]
     accepted = _accepted_from_peers(conf) if has_peers(conf["algorithm"]) else []
     return [each for each in used if each not in accepted]
 
@@ -101,8 +103,12 @@ def _against_scoring(conf: Conf, takes: Takes, plan: ScoringPlan) -> Iterator[tu
     is_scored = plan.scores_clients or "client_models" in conf["scores"] or conf["client_dataset"]
     if (names := sorted(reads - {"received"})) and not (is_scored or among_peers):
         message = f"takes `{names[0]}`, and no client is scored on its own data"
-        remedy = "write `partition: natural` if the dataset has a test set per client, or else `client_holdout: 0.25`"
-        yield "evaluate", message, f"{remedy} or `scores: [client_models]`; or remove that argument"
+        remedy = "write `client_holdout: 0.25`"
+        if not conf["partition"].get("_by_client_"):
+            remedy += ", or `partition: natural` if the dataset has a test set per client"
+        if "state" in names:
+            remedy += ", or `scores: [client_models]`"
+        yield "evaluate", message, f"{remedy}; or remove that argument"
     needs_last_round = bool(reads if among_peers else reads - {"node"})
     for key in ("eval_at_time", "eval_at_bytes"):
         if conf[key] and needs_last_round:
@@ -120,11 +126,10 @@ def against_server_primary(conf: Conf) -> Iterator[tuple[str, str, str]]:
 def _against_client_models(conf: Conf, takes: Takes) -> Iterator[tuple[str, str, str]]:
     algorithm = conf["algorithm"]
     may_be_personal = algorithm.get("_personal_") or not algorithm["_target_"].startswith("kuiper.")
-    keeps_models = algorithm.get("_cohort_") and ("state" in takes[EVALUATE] or sends_own_weights(takes))
+    has_models = conf[PERSONAL_MODEL] or "state" in takes[EVALUATE] or sends_own_weights(takes)
+    keeps_models = algorithm.get("_cohort_") and has_models
     if "client_models" in conf["scores"] and not (may_be_personal or keeps_models):
-        remedy = (
-            "leave it out, or load a federated client's model in an `evaluate` that takes `state` without a default"
-        )
+        remedy = "leave it out, or load a federated client's model in a `personal_model`"
         yield "scores", f"has client_models, and {algorithm['_name_']} keeps no personal models on clients", remedy
 
 
@@ -167,6 +172,7 @@ def warnings(conf: Conf) -> Iterator[str]:
 
 def _accepted_from_peers(conf: Conf) -> list[tuple[str, str]]:
     accepted = [("evaluate", f"takes `{name}`") for name in ON_NODES[EVALUATE].optional if name != "received"]
+    accepted += [(PERSONAL_MODEL, said) for said in ("is set", "takes `state`", "takes `local_data`")]
     return accepted + [("local_update", "takes `upload`")] * bool(conf["peer_update"])
 
 
@@ -192,13 +198,13 @@ def _against_uploads(conf: Conf) -> Iterator[tuple[str, str, str]]:
 
 def check(conf: dict[str, Any], spec: Spec, simulate: bool, report: Report) -> None:
     """Report the refusals that the spec and the signatures in the user's files show. Building the job finds all."""
-    for key in KEYS:
+    for key in (*KEYS, PERSONAL_MODEL):
         if conf[key] and not inline.is_inline(conf[key]):
             report(key, "names no _target_", f"write `{key}: {{_target_: mine.function}}`")
     if server_primary(conf) and not conf[EVALUATE]:  # That function may return a metric of this name itself.
         for refusal in against_server_primary(conf):
             report(*refusal)
-    if not (any(conf[key] for key in (*KEYS, *EXCHANGING)) or "client_models" in conf["scores"]):
+    if not (any(conf[key] for key in (*KEYS, *EXCHANGING, PERSONAL_MODEL)) or "client_models" in conf["scores"]):
         return
     named = {key: named_arguments(conf, key, spec.path.parent) for key in ARGUMENTS}
     is_hidden = None in (named[EVALUATE], named[SERVER_MESSAGE])

@@ -26,6 +26,7 @@ def held_out(conf: dict[str, Any], spec: Spec, simulate: bool, report: Report) -
     has_samples = conf["client_holdout"] or conf["client_test"] or conf["partition"].get("_by_client_")
     if requires_client_mean(conf) and not has_samples:
         method = "fine-tuning" if conf["fine_tune_steps"] else client_mean(conf) or conf["algorithm"]["_name_"]
+        method = "personal_model" if conf["personal_model"] else method
         remedy = (
             "write `client_holdout: 0.25` to hold out a quarter of each client's samples, or `client_test: matched`"
         )

@@ -9,7 +9,7 @@ from typing import Any
 import numpy as np
 import torch
 
-from kuiper._base.score.undefined import mean_of_defined, warn_once
+from kuiper._base.score.undefined import mean_over_nodes, warn_once
 from kuiper.data import Dataset
 from kuiper.data.silos import ClientData
 from kuiper.learner.batches import Batches
@@ -46,10 +46,10 @@ def mean_over_clients(
         each = list(pool.map(NODE_SCORES, [Task(partial(evaluate, theta, client), [client]) for client in clients]))
     else:
         each = list(data.silos.ask(theta, clients, False).values())
-    mean = {name: np.array(one) if isinstance(one, list) else one for name, one in mean_of_defined(each).items()}
+    mean = {name: np.array(one) if isinstance(one, list) else one for name, one in mean_over_nodes(each).items()}
     if "confusion" in mean:
         mean["confusion"] = np.sum([scores["confusion"] for scores in each], 0)
-    if undefined := [name for name in each[0] if isinstance(mean.get(f"{name}_left_out"), int)]:
+    if undefined := [name for name in mean if isinstance(mean.get(f"{name}_left_out"), int)]:
         counts = ", ".join(f"{name} at {mean[f'{name}_left_out']} of {len(each)}" for name in undefined)
         message = f"scores: means leave out the clients at which a score is undefined: {counts}"
         warn_once(batches, "means", f"{message}; `NAME_left_out` records the number")

@@ -8,7 +8,7 @@ import operator
 from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
 from functools import partial
 from itertools import chain
-from typing import Any
+from typing import Any, NamedTuple
 from weakref import WeakKeyDictionary
 
 import numpy as np
@@ -30,7 +30,7 @@ from kuiper.data.targets import class_of
 from kuiper.errors import SpecError
 from kuiper.learner.evaluation.batch_pass import batch_size, batches_of, reduced_batches
 from kuiper.learner.evaluation.score_threads import operator_threads, scoring_pool
-from kuiper.learner.evaluation.user_metrics import EvaluationBatches, UserMetrics
+from kuiper.learner.evaluation.user_metrics import EvaluationBatches, UserMetrics, leaving_out
 from kuiper.learner.flat import FlatModel
 from kuiper.learner.module.batch_norm import Moments, average_moments, batch_moments, reestimate
 from kuiper.learner.pool.tasks import Task as PoolTask
@@ -46,6 +46,13 @@ EVALUATION_KEY = int(random.keys(0, "evaluation"))
 _STATISTICS = "BatchNorm statistics"
 _LAST_PUT: WeakKeyDictionary[FlatModel, tuple[Any, ...]] = WeakKeyDictionary()
 _NO_METRICS = UserMetrics(None, {})
+
+
+class Scored(NamedTuple):
+    """All metrics of a model on some samples, and the names of those that the user's `evaluate` has returned."""
+
+    values: dict[str, Any]
+    returned: Sequence[str] = ()
 
 
 def trusted_batches(labels: torch.Tensor, seed: int) -> list[torch.Tensor]:
@@ -72,6 +79,7 @@ def evaluate(
     trusted: list[torch.Tensor],
     by_class: Collection[str] = (),
     poisoning: Poisoning | None = None,
+    of_client: bool = False,
 ) -> dict[str, Any]:
     """Return the task's and the user's scores of theta (d,) on the test set; `validation_...` of the validation set.
 
@@ -83,29 +91,31 @@ def evaluate(
             (columns), a matrix (classes, classes) int64. `per_class`: percent (classes,) of the samples of each class
             that it gets right, nan of a class without any.
         poisoning: adds `attack_success_rate` for its trigger.
+        of_client: True if the test set is that of one client, see `_scores`.
     """
     put(model, theta, data, trusted)
     counts = torch.zeros(data.classes, data.classes, dtype=torch.int64) if by_class else None
     with operator_threads(model), reusing_large_blocks():
-        scores = _scores(model, data, data.test, counts) | _attack_scores(model, data, data.test, poisoning)
+        scores = _scores(model, data, data.test, counts, of_client).values
+        scores |= _attack_scores(model, data, data.test, poisoning)
         if counts is not None:
             found = {"confusion": counts.numpy(), "per_class": (100.0 * counts.diag().double() / counts.sum(1)).numpy()}
             scores |= {name: found[name] for name in by_class}
         if data.validation is not None:
-            held_out = _scores(model, data, data.validation)
+            held_out = _scores(model, data, data.validation).values
             held_out |= _attack_scores(model, data, data.validation, poisoning)
             scores |= {f"validation_{name}": value for name, value in held_out.items()}
     return scores
 
 
 @torch.no_grad()
-def evaluate_validation(
+def evaluate_samples(
     model: FlatModel, theta: torch.Tensor, data: Dataset, trusted: list[torch.Tensor], samples: Source
-) -> dict[str, Any]:
-    """Return the scores `validation_...` of theta (d,) on a part of the validation set."""
+) -> Scored:
+    """Return all metrics of theta (d,) on samples of one client."""
     put(model, theta, data, trusted)
-    with operator_threads(model):
-        return {f"validation_{name}": value for name, value in _scores(model, data, samples).items()}
+    with operator_threads(model), reusing_large_blocks():
+        return _scores(model, data, samples, of_client=True)
 
 
 @torch.no_grad()
@@ -148,8 +158,8 @@ def evaluate_nodes(
     part: str,
     shards: Sequence[np.ndarray],
     seed: int,
-) -> list[float]:
-    """Return the leading score of theta (d,) on the samples of each of some nodes, without augmentation.
+) -> list[Scored]:
+    """Return all metrics of theta (d,) on the samples of each of some nodes, without augmentation.
 
     Args:
         part: 'test' for samples of the test set; others are of the training set.
@@ -163,22 +173,21 @@ def evaluate_nodes(
 
 def _scores_of_nodes(
     model: FlatModel, data: Dataset, part: str, shards: Sequence[np.ndarray], seed: int
-) -> list[float]:
+) -> list[Scored]:
     source = data.test if part == "test" else data.train
-    name = model.task.leading.name
     if not source.independent:  # padding and random transforms: each node has batches of its own
-        return [_scores(model, data, source.subset(shard), only=name)[name] for shard in shards]
+        return [_scores(model, data, source.subset(shard), of_client=True) for shard in shards]
     source = source.subset(np.concatenate(shards))
     if data.masked and part != "test":  # in the test set they are hidden already
         source = TensorSource(*hide(*source.take(np.arange(len(source))), data.masked, data.vocabulary, seed, 0, 0))
     owners = torch.repeat_interleave(torch.tensor([len(shard) for shard in shards]))
     if hasattr(model.task, "_user_metrics") or isinstance(model.task, StepTask):
         places = (np.flatnonzero(owners.numpy() == node) for node in range(len(shards)))
-        return [_scores(model, data, source.subset(each), only=name)[name] for each in places]
+        return [_scores(model, data, source.subset(each), of_client=True) for each in places]
     totals: list[dict[str, Any]] = [{} for _ in shards]
     for node, sums in chain.from_iterable(reduced_batches(model, data, source, partial(_node_sums, model, owners))):
         totals[node] = _added(totals[node], sums)
-    return [model.task.scores(total)[name] for total in totals]
+    return [Scored(model.task.scores(total)) for total in totals]
 
 
 def _node_sums(model: FlatModel, owners: torch.Tensor, outputs: Any, held: Any, start: int) -> list[tuple[int, Any]]:
@@ -192,20 +201,19 @@ def _node_sums(model: FlatModel, owners: torch.Tensor, outputs: Any, held: Any, 
 
 
 def _scores(
-    model: FlatModel, data: Dataset, source: Source, confusion: torch.Tensor | None = None, only: str | None = None
-) -> dict[str, Any]:
+    model: FlatModel, data: Dataset, source: Source, confusion: torch.Tensor | None = None, of_client: bool = False
+) -> Scored:
     """Score the model with its present parameters, in evaluation mode.
 
     Args:
         confusion: (C, C), in which samples are counted.
-        only: skips those of the user's metrics that cannot produce this name.
+        of_client: True for the samples of one client. A metric that raises is then left out, unless it is primary.
 
     Raises:
         SpecError: the primary metric is not among the scores.
     """
     task, batches = model.task, partial(batches_of, model, data, source)
     own: UserMetrics = getattr(task, "_user_metrics", _NO_METRICS)
-    own = own if only is None else own.only(only)
     task_scores = not (isinstance(task, StepTask) and task.scores_nothing)
     total: dict[str, Any] = {}
     own.reset()
@@ -221,12 +229,16 @@ def _scores(
             if confusion is not None:
                 confusion += pairs.bincount(minlength=confusion.numel()).view_as(confusion).cpu()
     scores = task.scores(total) if task_scores else {}
+    evaluated: dict[str, float] = {}
     if own.evaluate or own.metrics:
         with sandbox(model.module if own.evaluate else None, EVALUATION_KEY):
             size = batch_size(model, data)
             given = EvaluationBatches(batches, source, size, read_on_cpu=partial(source.batches, size))
-            evaluated = own.evaluated(model.module, given)
-            scores = scores | evaluated | own.compute()
+            with leaving_out(task, of_client and task.leading.name in own.metrics):
+                evaluated = own.evaluated(model.module, given)
+            computed = own.compute(task.leading.name if of_client else "")
+            scores = scores | evaluated | computed
+            evaluated = {name: value for name, value in evaluated.items() if name not in computed}
     if task.leading.name not in scores:
         remedy = "name one of these: `primary_metric: NAME`, or `primary_metric: {NAME: min}` if lower is better"
         if isinstance(task, StepTask) and task.scored_as is None:
@@ -234,7 +246,7 @@ def _scores(
         raise SpecError(
             f"is {task.leading.name}, and the evaluation gives only {', '.join(scores)}", remedy, key="primary_metric"
         )
-    return scores
+    return Scored(scores, list(evaluated))
 
 
 def _batch_results(

@@ -6,7 +6,7 @@ import inspect
 from collections.abc import Callable, Collection, Iterator, Mapping, Sized
 from contextlib import ExitStack, contextmanager, suppress
 from copy import deepcopy
-from dataclasses import dataclass, field, replace
+from dataclasses import dataclass, field
 from functools import cached_property, partial
 from typing import Any
 
@@ -158,11 +158,6 @@ class UserMetrics:
     samples_on_cpu: bool = False
     _last: list[Batch] = field(default_factory=list, compare=False)
 
-    def only(self, name: str) -> UserMetrics:
-        """Return those that may produce one metric."""
-        metrics = {entry: metric for entry, metric in self.metrics.items() if is_from(name, entry)}
-        return replace(self, evaluate=None if name in metrics else self.evaluate, metrics=metrics)
-
     def reset(self) -> None:
         for metric in self.metrics.values():
             metric.reset()
@@ -188,13 +183,16 @@ class UserMetrics:
                 metric.update(*cloned(given))
 
     @_without_process_group()
-    def compute(self) -> dict[str, float]:
-        """Return the metrics of all batches since `reset`."""
+    def compute(self, needed: str = "") -> dict[str, float]:
+        """Return the metrics of all batches since `reset`. If only one is `needed`, others that raise are left out."""
         scores: dict[str, float] = {}
         for name, metric in self.metrics.items():
             averages = {} if name in self.as_given else macro_averages(name, metric)
-            with _blamed(name, ()):
+            results: Mapping[Any, Any] = {}
+            with leaving_out(metric, bool(needed) and not is_from(needed, name)), _blamed(name, ()):
                 results = named_results(name, metric)
+            if not results:
+                continue
             scores |= (numbers := _numbers(f"metrics.{name}", results))
             if name not in self.as_given:
                 scores |= undefined_binary(name, metric, numbers, partial(self._add_correct, name))
@@ -244,6 +242,18 @@ def _numbers(key: str, result: Mapping[Any, Any]) -> dict[str, float]:
                 key=key,
             ) from error
     return numbers
+
+
+@contextmanager
+def leaving_out(function: object, is_optional: bool) -> Iterator[None]:
+    """Turn the error of a secondary metric at one client into a warning, such as that of an AUC with one class."""
+    try:
+        yield
+    except Exception as error:
+        if not is_optional:
+            raise
+        reason = error.message if isinstance(error, KuiperError) else f"{type(error).__name__}: {error}"
+        warn_once(function, "raised", f"scores: means leave out the clients at which a metric raises; {reason}")
 
 
 @contextmanager

@@ -10,7 +10,7 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Any, Literal
 
-from kuiper.results.corrections import detectors, own_models, statistics
+from kuiper.results.corrections import client_metrics, detectors, own_models, statistics
 from kuiper.results.corrections.detectors import Affected
 from kuiper.results.corrections.ignored_pixels import scored_ignored_pixels
 from kuiper.results.corrections.rules import release, rules_of, version_text
@@ -212,9 +212,45 @@ TABLE = (
         detectors.unshifted_client_labels,
         condition="the labels equal the input ids of a causal model",
     ),
+    Correction(
+        "0.11.0",
+        "the validation of a model that `evaluate` adapts to each client",
+        "it was validated on the whole set with the arguments of no real client, which affects `validation_...` and "
+        "whatever was tuned or stopped by it",
+        client_metrics.validated_without_own_data,
+        condition="evaluate adapts the model to each client",
+    ),
+    Correction(
+        "0.11.0",
+        "the first validation of an `evaluate` that takes `state`",
+        "before the first round, the model was validated on the whole set and not per client",
+        client_metrics.first_validated_as_a_whole,
+        is_marked=False,
+    ),
+    Correction(
+        "0.11.0",
+        "the label and the BatchNorm statistics of metrics that `evaluate` does not return",
+        "its primary metric is that of the server's model, and not of the clients' own",
+        client_metrics.led_with_unreturned_metric,
+        condition="evaluate does not return that metric",
+    ),
+    Correction(
+        "0.11.0",
+        "the `state=None` of an `evaluate`",
+        "evaluate never got a client's state",
+        client_metrics.kept_default_state,
+        condition="clients keep their own models in `state`",
+    ),
+    Correction(
+        "0.11.0",
+        "the model that a primary metric of your own describes under `send`",
+        "its primary metric is that of the server's model",
+        client_metrics.led_with_server_under_own_metric,
+        is_marked=False,
+    ),
 )
 
-CURRENT_RULES = "0.10.0"
+CURRENT_RULES = "0.11.0"
 """The marker of a new run. It is never older than a row of the table."""
 
 

@@ -43,7 +43,7 @@ from kuiper.tasks.notices import warn_once
 _PERCENTAGES = {"top_1": ACCURACY, "top_5": Score("top_5", "top-5 accuracy", "%")}
 
 
-def with_metrics(task: Task, conf: Mapping[str, Any], allow: Sequence[str], evaluate: OwnEvaluate | None) -> Task:
+def with_metrics(task: Task, conf: Mapping[str, Any], allow: Sequence[str], evaluate: ScoringFunction | None) -> Task:
     """Give a task the job's primary metric, and the attributes that `kuiper.learner.evaluation.evaluate` looks for."""
     added: dict[str, Any] = {}
     group, binary = conf.get("task", {}), None
@@ -95,29 +95,36 @@ def lead_by_trial(model: FlatModel, batch: Batch, size: int, conf: Mapping[str, 
         inferred.log.info("the primary metric is top_1, as evaluate returns no loss; `primary_metric` changes that")
 
 
-class OwnEvaluate:
-    """The user's `evaluate`. For the server's model it is called as for a new node 0.
+class ScoringFunction:
+    """The user's `evaluate` or `personal_model`. For the server's model, `evaluate` is called as for a new node 0.
+
+    Args:
+        keeps_default: True to leave `state` at its default value for a node that has no state yet.
 
     Attributes:
         takes: the optional arguments that it names.
+        lacks_state: True if it has a parameter `state=None` that is never filled.
     """
 
-    def __init__(self, function: UserFunction, calls: NodeCalls) -> None:
+    def __init__(self, function: UserFunction, calls: NodeCalls, keeps_default: bool = False) -> None:
         self._function, self._calls, self.takes = function, calls, function.takes
+        self._keeps_default = keeps_default
+        self.lacks_state = "state" in function.placeholders
         is_instance = not isinstance(function.function, partial)
         self._objects = Objects({"self": function.function} if is_instance else {}, modules=calls.modules)
 
-    def __call__(self, module: nn.Module, batches: Any) -> Any:
-        offered = self._calls.scoring_arguments(self._function)
-        before = version_of(offered["state"])
-        result = self._function.call(module, batches, **offered)
+    def __call__(self, module: nn.Module, *batches: Any) -> Any:
+        offered, key = self._calls.scoring_arguments(self._function), self._function.key
+        state = offered.pop("state") if self._keeps_default and not offered["state"] else offered["state"]
+        before = version_of(state)
+        result = self._function.call(module, *batches, **offered)
         refuse_edits(end_call())
-        if version_of(offered["state"]) != before:
-            warn_once(module, "evaluate: its changes to `state` are dropped; make them in train_step or local_update")
+        if version_of(state) != before:
+            warn_once(module, f"{key}: its changes to `state` are dropped; make them in train_step or local_update")
         if self._objects.changes(thorough=False) and (names := self._function.changed_attributes()):
             self._objects.restore()
             text = f"its change to self.{names[0]} is undone after each call, as it scores many models and sets"
-            warn_once(module, f"evaluate: {text}; use a local variable, and take a best value from the record")
+            warn_once(module, f"{key}: {text}; use a local variable, and take a best value from the record")
         self._function.require_unchanged()
         return result
 

@@ -60,10 +60,11 @@ def user_step(conf: Mapping[str, Any], allow: Sequence[str], calls: NodeCalls) -
     return step
 
 
-def node_function(key: str, target: partial[Any], conf: Mapping[str, Any]) -> UserFunction:
-    """Return a function of `ON_NODES`."""
+def node_function(key: str, target: partial[Any], conf: Mapping[str, Any], more: Sequence[str] = ()) -> UserFunction:
+    """Return a function of `ON_NODES`. The arguments in `more` also replace a parameter's default value."""
     signature = ON_NODES[key]
-    offered = signature.offered + (signature.with_messages if any(conf[each] for each in EXCHANGING) else ())
+    with_messages = signature.with_messages if any(conf[each] for each in EXCHANGING) else ()
+    offered = (*signature.offered, *with_messages, *more)
     remedy = "keep a node's values in the `state` of train_step or local_update"
     function = UserFunction(key, target, offered, conf["seed"], if_required=signature.optional, shared=remedy)
     for name in (name for name in function.placeholders if name not in ("received", "upload")):  # They would be empty.

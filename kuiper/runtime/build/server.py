@@ -91,13 +91,13 @@ def build_peer_code(
     _raise_first(bounds.refusals(conf, takes, plan))
     if function and not accepts_peer_update(lineage_of(settings.factory("algorithm").func)):
         raise SpecError("is set, and the algorithm does not call it", "write `algorithm: d_psgd`", key=function.key)
-    code.messages.read_in_scoring = bool(takes["evaluate"])
+    scores_at_peers = code.messages.read_in_scoring = bool(takes["evaluate"] or takes["personal_model"])
     code.calls.among_peers = True
     if function:
         code.calls.functions[function.key] = function
     if site.loads_test_set:
         _warn_of_blank_statistics(conf, learner)
-    return PeerCode(learner, function, bool(takes["evaluate"]), conf["self_check"])
+    return PeerCode(learner, function, scores_at_peers, conf["self_check"])
 
 
 def message_sizes(settings: Settings, job: JobParts) -> dict[str, int]:

@@ -3,12 +3,22 @@
 from __future__ import annotations
 
 import copy
+import inspect
 from functools import cached_property, partial
+from typing import Any
 
 from kuiper import registry
 from kuiper.boundary.calling import UserFunction
-from kuiper.boundary.functions import EVALUATE, ON_SERVER, PEER_UPDATE, SERVER_MESSAGE, TRAIN_STEP
-from kuiper.config.arguments import ARGUMENTS, Takes
+from kuiper.boundary.functions import (
+    EVALUATE,
+    EXCHANGING,
+    ON_SERVER,
+    PEER_UPDATE,
+    PERSONAL_MODEL,
+    SERVER_MESSAGE,
+    TRAIN_STEP,
+)
+from kuiper.config.arguments import ARGUMENTS, Takes, may_fill_state
 from kuiper.config.instantiate import factory, offer
 from kuiper.config.targets import mentioned
 from kuiper.learner.server_function import ServerFunction
@@ -16,7 +26,7 @@ from kuiper.learner.user_code.calls import NodeCalls
 from kuiper.learner.user_code.messages import NodeMessages
 from kuiper.learner.user_code.steps import UserStep
 from kuiper.runtime.build import own_step, torch_objects
-from kuiper.runtime.build.metrics import OwnEvaluate, with_metrics
+from kuiper.runtime.build.metrics import ScoringFunction, with_metrics
 from kuiper.runtime.build.settings import Settings
 from kuiper.tasks import Classification, Task, ready_steps
 from kuiper.tasks._own_step import StepTask
@@ -56,7 +66,7 @@ class UserCode:
 
     def release_model(self) -> None:
         """Drop the objects that refer to a model, so that it can be freed. They are created again when needed."""
-        for name in ("calls", "step", "evaluate", "task"):
+        for name in ("calls", "step", "evaluate", "personal_model", "task"):
             vars(self).pop(name, None)
 
     def load(self) -> None:
@@ -76,13 +86,26 @@ class UserCode:
         return own_step.user_step(self._settings.conf, self._settings.allow, self.calls)
 
     @cached_property
-    def evaluate(self) -> OwnEvaluate | None:
+    def evaluate(self) -> ScoringFunction | None:
         """The user's `evaluate`."""
         conf = self._settings.conf
         if not conf[EVALUATE]:
             return None
         target = factory(conf[EVALUATE], self._settings.allow)
-        return OwnEvaluate(own_step.node_function(EVALUATE, target, conf), self.calls)
+        has_state = self.step is not None and "state" in self.step.facts.takes
+        is_offered = any(conf[key] for key in EXCHANGING)
+        fills = has_state and may_fill_state(conf) and not is_offered and _has_optional_state(target)
+        function = own_step.node_function(EVALUATE, target, conf, ["state"] if fills else [])
+        return ScoringFunction(function, self.calls, keeps_default=fills)
+
+    @cached_property
+    def personal_model(self) -> ScoringFunction | None:
+        """The user's `personal_model`."""
+        conf = self._settings.conf
+        if not conf[PERSONAL_MODEL]:
+            return None
+        target = factory(conf[PERSONAL_MODEL], self._settings.allow)
+        return ScoringFunction(own_step.node_function(PERSONAL_MODEL, target, conf), self.calls)
 
     @cached_property
     def peer_update(self) -> UserFunction | None:
@@ -99,6 +122,8 @@ class UserCode:
         task = _task_with_loss(self._settings) if self.step is None else _task_with_step(self._settings, self.step)
         for each in filter(None, (task, task.scored_as if isinstance(task, StepTask) else None)):
             vars(each)["predictions_in"] = self.output_choice
+        if self.personal_model:
+            vars(task)["_personal_model"] = self.personal_model
         return with_metrics(task, self._settings.conf, self._settings.allow, self.evaluate)
 
     @property
@@ -111,7 +136,16 @@ class UserCode:
             takes[SERVER_MESSAGE] = set(ARGUMENTS[SERVER_MESSAGE]) & message.takes
         if self.evaluate:
             takes[EVALUATE] = set(self.evaluate.takes)
+        if self.personal_model:
+            takes[PERSONAL_MODEL] = {"node", *self.personal_model.takes}  # Its result always belongs to a node.
         return takes
+
+
+def _has_optional_state(target: partial[Any]) -> bool:
+    """Return True if a function, or the instances of a class, have the parameter `state=None`."""
+    called = target.func.__call__ if inspect.isclass(target.func) else target
+    parameter = inspect.signature(called).parameters.get("state")
+    return parameter is not None and parameter.default is None
 
 
 def _task_with_step(settings: Settings, step: UserStep) -> Task:

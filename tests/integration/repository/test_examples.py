@@ -523,6 +523,26 @@ def test_lg_fedavg(tmp_path):
     assert all(3 * 4 * 330 <= line[name] < 1.1 * 3 * 4 * 330 for line in events(tmp_path, "step") for name in ("bytes_in", "bytes_out"))
 
 
+def test_apfl(tmp_path):
+    job, server = Job("apfl", tmp_path, FEDERATED), initial(mlp)
+    own = {}
+
+    def mixed(client, model):
+        return {name: 0.5 * own[client].get_parameter(name) + 0.5 * each.detach() for name, each in model.named_parameters()}
+
+    def train(client, model, batches):
+        own.setdefault(client, copy.deepcopy(model))
+        for x, y in batches:
+            descend(optim.SGD(own[client].parameters(), 0.1), F.cross_entropy(torch.func.functional_call(model, mixed(client, model), x), y))
+            descend(optim.SGD(model.parameters(), 0.1), F.cross_entropy(model(x), y))
+
+    fedavg(job, server, train, weighted=False)
+    job.assert_saved(server.state_dict())
+    tests = [held_out(job, client) for client in range(4)]
+    losses = [F.cross_entropy(torch.func.functional_call(server, mixed(client, server), x), y).item() for client, (x, y) in enumerate(tests)]
+    assert job.scores["nodes_each"]["scores"]["loss"] == pytest.approx(losses, rel=1e-4)
+
+
 def test_subgraphs(tmp_path):
     """The GCN is written with dense matrices, as in its paper."""
     job = Job("subgraphs", tmp_path, FEDERATED)

@@ -146,5 +146,5 @@ def test_a_personalised_port_reports_each_clients_own_model_on_its_own_samples(k
     if kept == "head":
         settings = {"algorithm": {"fedper": {"clients_per_round": 10, "overcommit": 1, "local_epochs": 2, "weighting": "uniform", "head": ["2"]}}}
     else:
-        settings = {"local_update": {"_target_": "personal.client", "lr": 0.1}, "evaluate": {"_target_": "personal.evaluate"}}
+        settings = {"local_update": {"_target_": "personal.client", "lr": 0.1}, "personal_model": {"_target_": "personal.load_own"}}
     assert run_with(page, **settings)["nodes_mean"] == pytest.approx(expected)

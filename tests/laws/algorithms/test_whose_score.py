@@ -206,7 +206,7 @@ def test_the_primary_metric_and_its_validation_twin_equal_a_plain_loop(tmp_path,
     assert last[last["score"]["name"]] == mean_score(models, samples)
     if not validation:
         return
-    if way == "message" and validation != "own":  # The server's model is evaluated with the message of client 0.
+    if way == "message" and not tests:  # The server's model is evaluated with the message of client 0.
         models, validation = [models[0]] * SITES, "common"
     is_common = way in ONE_MODEL or (not tests and way != "subclass")
     assert_validation(last, plain, models, "common" if is_common else validation)
