@@ -72,7 +72,7 @@ def spread_grid(runs: Runs) -> Grid | None:
     known = dict.fromkeys(name for last in lasts for name in last)
     names = [name for name in known if name in SPREAD or (name.startswith(NODES) and name != COUNT)]
     names = [name for name in names if all(isinstance(last.get(name), int | float) for last in lasts)]
-    if runs.score.name == "nodes_mean":  # The first column has that mean.
+    if names and runs.score.name == "nodes_mean":  # The first column has that mean.
         names = [name for name in names if name != NODES_MEAN + runs.score._averaged]
     if not names:
         return None

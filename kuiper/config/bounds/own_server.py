@@ -129,7 +129,7 @@ def _against_client_models(conf: Conf, takes: Takes) -> Iterator[tuple[str, str,
     has_models = conf[PERSONAL_MODEL] or "state" in takes[EVALUATE] or sends_own_weights(takes)
     keeps_models = algorithm.get("_cohort_") and has_models
     if "client_models" in conf["scores"] and not (may_be_personal or keeps_models):
-        remedy = "leave it out, or load a federated client's model in a `personal_model`"
+        remedy = "leave it out, or load a federated client's model from its `state` in a `personal_model`"
         yield "scores", f"has client_models, and {algorithm['_name_']} keeps no personal models on clients", remedy
 
 
