@@ -65,6 +65,18 @@ def train(model, x, y, anchor=None, steps=STEPS):
     return model
 
 
+def normalised():
+    net = Net()
+    net.body = nn.Sequential(net.body, nn.BatchNorm1d(8))
+    return net
+
+
+def loads_statistics(model, node):
+    """Give a client a whole model that depends only on its id."""
+    model.load_state_dict(normalised().state_dict())
+    model.body[1].running_mean.fill_(node + 1)
+
+
 def brier(predictions, targets):
     return (predictions.softmax(1) - torch.eye(3)[targets]).square().sum(1).mean()
 

@@ -2,46 +2,61 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from contextlib import contextmanager
+from typing import TYPE_CHECKING, Any
 
 import torch
 
 from kuiper import random
-from kuiper._base.tensors import in_eval_mode
 from kuiper.boundary.functions import PERSONAL_MODEL
 from kuiper.boundary.sandbox import sandbox
 from kuiper.errors import SpecError
+from kuiper.learner.evaluation.evaluate import put
 from kuiper.learner.flat import FlatModel
 from kuiper.learner.pool.tasks import Runner
 
+if TYPE_CHECKING:
+    from kuiper.learner.learner import Learner
+
 
 @contextmanager
-def personal_weights(model: FlatModel, theta: torch.Tensor, node: int, seed: int) -> Iterator[torch.Tensor]:
+def personal_weights(
+    learner: Learner, theta: torch.Tensor, node: int, keeps_statistics: bool = True
+) -> Iterator[torch.Tensor]:
     """Yield the weights (d,) that `personal_model` makes of theta (d,) for a node; theta in a job without one.
 
     Until the block ends, the node is the scored one, and the module keeps the function's changes to its attributes and
     frozen tensors.
+
+    Args:
+        keeps_statistics: True if BatchNorm statistics that the function has set are not re-estimated in the block.
     """
-    function, pool = getattr(model.task, "_personal_model", None), model.pool
+    model = learner.model
+    function, pool, layers = getattr(model.task, "_personal_model", None), model.pool, model.reestimated
     with model.messages.scoring(node):
         if function is None:
             yield theta
             return
-        model.load(theta)
-        model.reset_statistics()
+        put(model, theta, learner.data, learner.trusted if layers else [])
+        means = [layer.running_mean.clone() for layer in layers]
         model.pool = Runner()  # Its workers lack those changes.
         try:
-            with sandbox(model.module, int(random.keys(seed, PERSONAL_MODEL, node))):
-                with torch.enable_grad():
-                    result = function(in_eval_mode(model.module))
-                if not (result is None or result is model.module):
-                    remedy = "change `model` in place, for example with load_state_dict, and return nothing"
-                    raise SpecError(
-                        f"returns a {type(result).__name__}, which is not scored", remedy, key=PERSONAL_MODEL
-                    )
-                with torch.no_grad():
-                    model.read_tensors(PERSONAL_MODEL)
+            with sandbox(model.module, int(random.keys(learner.batches.seed, PERSONAL_MODEL, node))):
+                _call(function, model)
+                if keeps_statistics:
+                    pairs = zip(layers, means, strict=True)
+                    model.reestimated = [layer for layer, mean in pairs if torch.equal(layer.running_mean, mean)]
                 yield model.theta.detach().clone()
         finally:
-            model.pool = pool
+            model.pool, model.reestimated = pool, layers
+
+
+def _call(function: Callable[..., Any], model: FlatModel) -> None:
+    with torch.enable_grad():
+        result = function(model.module)
+    if not (result is None or result is model.module):
+        remedy = "change `model` in place, for example with load_state_dict, and return nothing"
+        raise SpecError(f"returns a {type(result).__name__}, which is not scored", remedy, key=PERSONAL_MODEL)
+    with torch.no_grad():
+        model.read_tensors(PERSONAL_MODEL)

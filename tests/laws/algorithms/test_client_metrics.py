@@ -181,6 +181,21 @@ def test_a_personal_model_changes_no_training_and_works_in_a_pool(tmp_path, kind
     assert [each["digest"] for each in events(alone, "evaluation")] == [each["digest"] for each in events(without, "evaluation")]
 
 
+@pytest.mark.parametrize("buffers", ["reestimate", "aggregate"])
+def test_a_personal_model_keeps_the_batch_norm_statistics_that_it_loads(tmp_path, buffers):
+    own = [sites.normalised().eval() for _ in IDS]
+    for node, model in enumerate(own):
+        sites.loads_statistics(model, node)
+    runs = load(run(tmp_path, "fedavg", model=fn("normalised"), buffers=buffers, personal_model=fn("loads_statistics")))
+    assert list(runs.clients()["loss"]) == close(sites.scores(own, list(split(tmp_path))[1], "loss"))
+
+
+def test_the_servers_model_is_scored_with_the_servers_batch_norm_statistics(tmp_path):
+    conf = {"model": fn("normalised"), "buffers": "reestimate", "primary_metric": "nodes_mean"}
+    labelled, shared = (events(run(tmp_path / key, "evaluate loads acc", **conf, **{key: None}), "evaluation")[-1] for key in ("metrics", "evaluate"))
+    assert labelled["score"]["label"] == "server accuracy" and labelled["nodes_mean"] == close(shared["nodes_mean"])
+
+
 def test_a_personal_model_that_returns_another_module_is_refused(tmp_path):
     with pytest.raises(KuiperError, match="personal_model.*returns a Net"):
         run(tmp_path, "fedavg", personal_model=fn("returns_copy"))
