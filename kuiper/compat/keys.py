@@ -25,6 +25,8 @@ RELEASED_SETTINGS = RESERVED_SECTIONS | {
     "requirements",
 }  # fmt: skip
 """The top-level keys of 0.3.0. config.yaml holds any other under `job.settings` if a spec changes it."""
+_ONLY_IF_SET = ("script", "personal_model")
+"""Keys that `comparable` leaves out while they are empty, so that the identity of earlier runs stays the same."""
 _BEFORE_THE_KEY = {"unused_parameters": "zero", "client_state_memory": math.inf, "self_check": False}
 """The behaviour of runs that are older than these keys, where it differs from today's default."""
 ROUNDING = tuple(f"kuiper.data.partition.{name}" for name in ("dirichlet", "class_ratios", "long_tail"))
@@ -151,7 +153,7 @@ def comparable(conf: Mapping[str, Any]) -> dict[str, Any]:
     """Return a resolved `conf` in a form that is equal for equal settings, whichever release composed it."""
     missing = {key: default for key, default in added_values().items() if key not in conf}
     found = {key: _comparable_choice(key, as_stored(value)) for key, value in conf.items()} | missing
-    return {key: value for key, value in found.items() if key != "script" or value}  # It is no setting of training.
+    return {key: value for key, value in found.items() if key not in _ONLY_IF_SET or value}
 
 
 def _is_group_file(value: Any) -> bool:
