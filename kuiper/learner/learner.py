@@ -304,7 +304,7 @@ class Learner:
 
     def evaluate_own(self, theta: torch.Tensor, node: int) -> dict[str, Any]:
         """Return `evaluate` of a node's model (d,), with that node's arguments and its `personal_model`."""
-        with personal_weights(self, theta, node) as own:
+        with personal_weights(self.model, theta, node, self.batches, self.trusted) as own:
             return self.evaluate(own)
 
     def evaluate_nodes(self, theta: torch.Tensor, nodes: np.ndarray) -> tuple[str, list[float]]:

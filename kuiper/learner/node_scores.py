@@ -182,7 +182,8 @@ class NodeScorer:
     def _own_model(self, model: torch.Tensor, node: int) -> Iterator[torch.Tensor]:
         """Yield the weights with which a node is scored, after any `personal_model` and fine-tuning."""
         whole, steps, lr = self._whole, self._settings.fine_tune_steps, self._settings.fine_tune_lr
-        with whole.model.scoring_at(None), personal_weights(whole, model, node, keeps_statistics=not steps) as own:
+        personal = personal_weights(whole.model, model, node, whole.batches, whole.trusted, keeps_statistics=not steps)
+        with whole.model.scoring_at(None), personal as own:
             scale = 1.0 if lr is None else lr / self._optimizer.lr
             yield whole.fine_tuned(own, node, steps, self._optimizer, scale) if steps else own
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 import torch
 
@@ -12,17 +12,20 @@ from kuiper import random
 from kuiper.boundary.functions import PERSONAL_MODEL
 from kuiper.boundary.sandbox import sandbox
 from kuiper.errors import SpecError
+from kuiper.learner.batches import Batches
 from kuiper.learner.evaluation.evaluate import put
 from kuiper.learner.flat import FlatModel
 from kuiper.learner.pool.tasks import Runner
 
-if TYPE_CHECKING:
-    from kuiper.learner.learner import Learner
-
 
 @contextmanager
 def personal_weights(
-    learner: Learner, theta: torch.Tensor, node: int, keeps_statistics: bool = True
+    model: FlatModel,
+    theta: torch.Tensor,
+    node: int,
+    batches: Batches,
+    trusted: list[torch.Tensor],
+    keeps_statistics: bool = True,
 ) -> Iterator[torch.Tensor]:
     """Yield the weights (d,) that `personal_model` makes of theta (d,) for a node; theta in a job without one.
 
@@ -30,19 +33,19 @@ def personal_weights(
     frozen tensors.
 
     Args:
+        trusted: batches from which the BatchNorm statistics of theta are re-estimated before the call.
         keeps_statistics: True if BatchNorm statistics that the function has set are not re-estimated in the block.
     """
-    model = learner.model
     function, pool, layers = getattr(model.task, "_personal_model", None), model.pool, model.reestimated
     with model.messages.scoring(node):
         if function is None:
             yield theta
             return
-        put(model, theta, learner.data, learner.trusted if layers else [])
+        put(model, theta, batches.data, trusted)
         means = [layer.running_mean.clone() for layer in layers]
         model.pool = Runner()  # Its workers lack those changes.
         try:
-            with sandbox(model.module, int(random.keys(learner.batches.seed, PERSONAL_MODEL, node))):
+            with sandbox(model.module, int(random.keys(batches.seed, PERSONAL_MODEL, node))):
                 _call(function, model)
                 if keeps_statistics:
                     pairs = zip(layers, means, strict=True)
