@@ -62,7 +62,8 @@ def test_a_client_without_positives_is_left_out_where_a_score_needs_them(run, ca
                                  "specificity": np.mean([sk.recall_score(y, z > 0, pos_label=0) for y, z in sets])}
     assert {name: last[name] for name in expected} == pytest.approx(expected) and 0.5 < f1 < 1
     counts = {name.removesuffix("_left_out"): value for name, value in last.items() if name.endswith("_left_out")}
-    assert counts == dict.fromkeys(defined_at_two, 1) | {"per_class": [0, 1], "nodes": 1}
+    means = [f"nodes_mean_{name}" for name in defined_at_two]
+    assert counts == dict.fromkeys([*defined_at_two, *means], 1) | {"per_class": [0, 1], "nodes": 1}
     assert sum("means leave out" in line for line in caplog.messages) == 1
 
 
