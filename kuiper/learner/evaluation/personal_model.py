@@ -36,7 +36,8 @@ def personal_weights(
         trusted: batches from which the BatchNorm statistics of theta are re-estimated before the call.
         keeps_statistics: True if BatchNorm statistics that the function has set are not re-estimated in the block.
     """
-    function, pool, layers = getattr(model.task, "_personal_model", None), model.pool, model.reestimated
+    function, pool = getattr(model.task, "_personal_model", None), model.pool
+    layers: list[Any] = model.reestimated
     with model.messages.scoring(node):
         if function is None:
             yield theta
