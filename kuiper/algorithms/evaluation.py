@@ -170,8 +170,9 @@ class Evaluator:
         if plan.common_model != PEERS and not plan.server_metric:
             recorder.set_primary_metric(plan.primary(leading).with_returned(returned))
         deciding = [leading.name, *(name.removeprefix(VALIDATION) for name in self.recording.ending.watched)]
-        # A study can tune by any validation metric, also after the run.
-        others = [name for name in measured if name in deciding or (plan.validation and name != "top_5")]
+        # A study can tune by any validation metric, also after the run. A peer's module is at least its own.
+        may_tune = plan.validation and plan.common_model != PEERS
+        others = [name for name in measured if name in deciding or (may_tune and name != "top_5")]
         recorder.set_caveats({OTHER_MODEL: plan.caveat(returned, [name for name in others if name not in returned])})
 
     @property

@@ -51,6 +51,7 @@ else:
 """Rank 0 prints the sum of the other ranks."""
 RANKS_SCRIPT = {"command": "python main.py --rank $RANK --master $MASTER_ADDR:$MASTER_PORT", "scores": ["sum {total}"]}
 DDP = """
+import os
 import torch
 import torch.distributed as dist
 
@@ -63,8 +64,9 @@ for step in range(1, 4):
     optimizer.zero_grad()
     (loss := (model(inputs) - inputs.sum(1, keepdim=True)).square().mean()).backward()
     optimizer.step()
-    print(f"step {step} loss {loss.item():.6f}")
-dist.destroy_process_group()
+    print(f"step {step} loss {loss.item():.6f}", flush=True)
+dist.barrier()
+os._exit(0)  # Gloo's threads can abort an interpreter that shuts down.
 """
 
 

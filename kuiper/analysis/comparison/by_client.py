@@ -30,6 +30,8 @@ def request_of_mean(runs: Runs, request: Request) -> Request:
     """
     if request.at != LAST or request.target or request.baseline:
         raise UsageError("only the last evaluation has each client's scores", "leave out at, target and baseline")
+    if request.value == "nodes_weighted_mean":
+        raise UsageError("a table by client ends with the unweighted mean", "leave out the value, or these columns")
     name = request.value_of(runs)
     name = runs.score._per_model().name if name in CLIENT_MEANS else name.removeprefix(NODES_MEAN)
     recorded = [key for run in runs if scores_by_client(run) for key in run.evaluations[-1]]

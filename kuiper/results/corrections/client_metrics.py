@@ -54,8 +54,10 @@ def kept_default_state(run: StoredRun) -> Affected:
 
 
 def led_with_server_under_own_metric(run: StoredRun) -> Affected:
+    if not run.choice("server_message"):
+        return NO
     name, _ = named_metric(run.conf.get("primary_metric")) or ("top_1", None)
-    if not run.choice("server_message") or (name in BUILT_IN and name not in (run.conf.get("metrics") or ())):
+    if name in BUILT_IN and name not in (run.conf.get("metrics") or ()):
         return NO
     return YES if _plan(run).get("reason", "").startswith("without `primary_metric`") else NO
 

@@ -62,7 +62,7 @@ class StoredRun:
 
     def choice(self, key: str) -> Mapping[str, Any]:
         """Return the parameters and metadata of a choice, such as `algorithm`; {} if it has none."""
-        value = self.conf.get(key)
+        value = self.conf.get(key) if self._given is not None or self.mentions(key) else None
         return value if isinstance(value, Mapping) else {}
 
     def declares(self, flag: str) -> bool:

@@ -172,7 +172,8 @@ def codes(*names: str | Path) -> list[str]:
 
 
 # The notes on budgets depend on `at`, see test_time_to_accuracy.py. Only scripts have different rounds, see test_script_runs.py.
-@pytest.mark.parametrize("code", [code for code in KINDS if code not in ("other", "unequal times", "sparse evaluations", "different rounds")])
+# Those on the scored model depend on the metric, see test_client_metrics.py.
+@pytest.mark.parametrize("code", [code for code in KINDS if code not in ("other", "unequal times", "sparse evaluations", "different rounds", "scored model")])
 def test_every_output_has_the_notes_on_what_it_shows(code: str, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture) -> None:
     def command(*words: str) -> Any:
         assert called(monkeypatch, *words, *names) == 0, capsys.readouterr().err
