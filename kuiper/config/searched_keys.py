@@ -10,6 +10,7 @@ from kuiper import registry
 from kuiper.config import compose, inline, targets
 from kuiper.config.bounds.own_step import unused_keys
 from kuiper.config.signatures import Call
+from kuiper.results.display_names import METHOD
 from kuiper.spec.job import Spec
 from kuiper.spec.problems import InvalidSpec, Kind, Problem
 from kuiper.spec.search_plan import planned_methods
@@ -30,7 +31,9 @@ def with_applicable_keys(spec: Spec, simulate: bool) -> Spec:
     by_choices: dict[str, list[str]] = {}
     for cell, job in zip(study.cells, spec.each(), strict=True):
         # Numbers do not change the parameters of a job, except for zero attackers.
-        choices = repr([bool(value) if isinstance(value, int | float) else value for value in cell.settings.values()])
+        choices = repr(
+            {key: bool(value) if isinstance(value, int | float) else value for key, value in cell.settings.items()}
+        )
         if choices not in by_choices:
             by_choices[choices] = list(_lacking(job, keys, simulate))
         lacking[cell.name] = by_choices[choices]
@@ -40,7 +43,7 @@ def with_applicable_keys(spec: Spec, simulate: bool) -> Spec:
         searched = [cell for cell in having if not _is_set_by_choice(spec, cell, key)]
         if fixed := [cell for cell in having if _is_set_by_choice(spec, cell, key)]:
             # In the studies that release 0.7.0 accepts, the search replaces such a value.
-            if searched and (any(lacking.values()) or _has_equal_jobs(spec, simulate)):
+            if searched and (study.methods or any(lacking.values()) or _has_equal_jobs(spec, simulate)):
                 notes.append(f"{key} is not searched for {_rows(fixed, key)}, whose value is set in the grid")
             else:
                 searched = having
@@ -86,6 +89,8 @@ def _takes(job: Spec, target: str, name: str) -> bool:
 
 def _is_set_by_choice(spec: Spec, cell: Cell, key: str) -> bool:
     group = key.partition(".")[0]
+    if cell.method and cell.method.sets(key, spec.path.parent / "groups"):
+        return True
     if group == key or not isinstance(choice := cell.settings.get(group), dict):
         return False
     if inline.is_inline(choice) and _has_nested(choice, key.partition(".")[2]):
@@ -104,7 +109,7 @@ def _has_equal_jobs(spec: Spec, simulate: bool) -> bool:
 
 
 def _rows(cells: Sequence[Cell], key: str) -> str:
-    return " and ".join(dict.fromkeys(cell.labels[key.partition(".")[0]] for cell in cells))
+    return " and ".join(dict.fromkeys(cell.labels.get(key.partition(".")[0]) or cell.labels[METHOD] for cell in cells))
 
 
 def check_tune_on(spec: Spec) -> None:

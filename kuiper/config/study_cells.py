@@ -20,7 +20,7 @@ def with_runnable_cells(spec: Spec, simulate: bool) -> Spec:
     returned unchanged, so that its problems are reported.
     """
     study = spec.study
-    if study is None or not _GROUPS & {key.partition(".")[0] for key in study.keys}:
+    if study is None or not _GROUPS & {key.partition(".")[0] for key in study.conf_keys}:
         return spec
     repeated = ("seed", *(study.search.space if study.search else ()))
     configurations: dict[tuple[str, ...], list[tuple[Cell, Spec]]] = {}

@@ -10,6 +10,8 @@ from kuiper._base.score.names import BUILT_IN
 FILE = "display_names.json"
 """Holds {"labels": {...}} of the latest submit, in the folder of a job or study."""
 FLAGS = "script.flags."
+METHOD = "method"
+"""The axis of named methods. Its values are shown as they are written."""
 ABSENT = "–"
 """The value of a script on an axis that only training has, and the other way round."""
 _WORDS = {
@@ -58,6 +60,8 @@ class DisplayNames:
             short_key: replaces a key that has no label.
         """
         name, text = self._find(key, None) or short_key or key.removeprefix(FLAGS), self.value(key, value)
+        if key == METHOD:
+            return text
         if text == "none":
             return f"{_UNSET.get(key, 'no')} {name}"
         return text if text[:1].isalpha() and text not in ("true", "false") else f"{name}={text}"

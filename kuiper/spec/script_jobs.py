@@ -14,7 +14,7 @@ from kuiper.spec.study import Study
 
 def names_script(job_conf: Mapping[str, Any], study: Study | None, folder: Path) -> bool:
     """Return True if job_conf or a study sets `script`. A group of that name beside the spec keeps its meaning."""
-    keys = [*(key for key, value in job_conf.items() if value is not None), *(study.keys if study else ())]
+    keys = [*(key for key, value in job_conf.items() if value is not None), *(study.conf_keys if study else ())]
     return any(str(key).partition(".")[0] == "script" for key in keys) and not (folder / "groups" / "script").is_dir()
 
 

@@ -15,6 +15,7 @@ from pathlib import Path
 from typing import Any
 
 from kuiper import registry
+from kuiper.results.display_names import METHOD
 from kuiper.spec.source import KeyPath
 
 MAX_CELLS = 10_000
@@ -25,6 +26,32 @@ _PATH = re.compile(r"^(~|\.\.?|\$\w+|\$\{.*\}|\w+:/)?/|/$|\.[A-Za-z]\w*$")
 
 
 @dataclass(frozen=True)
+class NamedMethod:
+    """An entry of `study.methods`.
+
+    Attributes:
+        settings: key of job_conf -> value.
+        origin: key -> path of its value in the spec.
+    """
+
+    name: str
+    settings: Mapping[str, Any]
+    origin: Mapping[str, KeyPath]
+
+    @property
+    def word(self) -> str:
+        """The name as part of a job's name: `FedCal_ours` for `FedCal (ours)`."""
+        return folder_name(re.sub(r"[ ()]+", "_", self.name.strip("()")))
+
+    def sets(self, key: str, folder: Path | None = None) -> bool:
+        """Return True if a value for this key would replace one of the method's. `folder` is that of `laid`."""
+        if key in self.settings or "." not in key:
+            return key in self.settings
+        replaced = laid(self.settings, {key: None}, folder)
+        return any(replaced.get(own) != value for own, value in self.settings.items())
+
+
+@dataclass(frozen=True)
 class Axis:
     """Keys of job_conf that advance together; most axes have one.
 
@@ -32,11 +59,13 @@ class Axis:
         values: key -> its values, as many for each key.
         origin: key -> path of its list in the spec.
         drawn: True for the candidates of a search, whose origin is their range.
+        methods: for the axis of `study.methods`, whose only key is `method` and whose values are the names.
     """
 
     values: Mapping[str, Sequence[Any]]
     origin: Mapping[str, KeyPath]
     drawn: bool = False
+    methods: Sequence[NamedMethod] = ()
 
     def __len__(self) -> int:
         return len(next(iter(self.values.values())))
@@ -49,9 +78,10 @@ class Cell:
     Attributes:
         name: such as `aggregator=ctma.rfa,seed=3`; the same whatever else the grid holds.
         settings: key of job_conf -> value.
-        labels: key -> a short text for its value.
+        labels: key of an axis -> a short text for its value.
         origin: key -> path of its value in the spec.
         unattacked: True if it runs without the attack in its settings or in job_conf, because it has no attackers.
+        method: its entry of `study.methods`, whose keys are among the settings but have no labels.
     """
 
     name: str
@@ -59,18 +89,42 @@ class Cell:
     labels: dict[str, str]
     origin: dict[str, KeyPath]
     unattacked: bool = False
+    method: NamedMethod | None = None
+
+    @classmethod
+    def of(
+        cls, values: Mapping[str, Any], labels: dict[str, str], origin: dict[str, KeyPath], method: NamedMethod | None
+    ) -> Cell:
+        """Return the cell that has these values on the axes."""
+        if method is None:
+            return cls(_cell_name(labels), dict(values), labels, origin)
+        keys = [key for key in values if key != METHOD]
+        return cls(
+            name=_cell_name(labels, method),
+            settings={**method.settings, **{key: values[key] for key in keys}},
+            labels=labels,
+            origin={**method.origin, **{key: origin[key] for key in keys}},
+            method=method,
+        )
+
+    @property
+    def values(self) -> dict[str, Any]:
+        """The value on each axis, as `exclude` names it."""
+        known = self.settings | ({METHOD: self.method.name} if self.method else {})
+        return {key: known[key] for key in self.labels}
 
     def without(self, keys: Sequence[str]) -> Cell:
         """Return the cell without some of its keys."""
         labels = {key: text for key, text in self.labels.items() if key not in keys}
-        settings, origin = {key: self.settings[key] for key in labels}, {key: self.origin[key] for key in labels}
-        return Cell(_cell_name(labels), settings, labels, origin)
+        values = {key: value for key, value in self.values.items() if key in labels}
+        origin = {key: path for key, path in self.origin.items() if key in labels}
+        return Cell.of(values, labels, origin, self.method)
 
     def without_attack(self) -> Cell:
         """Return the cell that runs in place of this one, and of all that differ from it only in the attack."""
         labels = without_attack(self.labels)
         settings = self.settings | {key: "none" for key in labels if labels[key] != self.labels[key]}
-        return Cell(_cell_name(labels), settings, labels, self.origin, unattacked=True)
+        return Cell(_cell_name(labels, self.method), settings, labels, self.origin, unattacked=True, method=self.method)
 
 
 @dataclass(frozen=True)
@@ -156,8 +210,19 @@ class Study:
 
     @property
     def keys(self) -> list[str]:
-        """Keys of job_conf that differ between cells, in order."""
+        """Keys of the axes, in order."""
         return [key for axis in self.axes for key in axis.values]
+
+    @property
+    def methods(self) -> list[NamedMethod]:
+        """The entries of `study.methods`."""
+        return [method for axis in self.axes for method in axis.methods]
+
+    @property
+    def conf_keys(self) -> list[str]:
+        """Keys of job_conf that an axis or a method sets."""
+        keys = [key for axis in self.axes if not axis.methods for key in axis.values]
+        return [*keys, *(key for method in self.methods for key in method.settings)]
 
     @property
     def size(self) -> int:
@@ -169,6 +234,8 @@ class Study:
         return {key: self._texts(key, axis.values[key]) for axis in self.axes for key in axis.values}
 
     def _texts(self, key: str, values: Sequence[Any]) -> list[str]:
+        if key == METHOD and self.methods:
+            return list(values)
         texts, files = short_values(values), self.file_values.get(key, {})
         named = [
             next((name for name in files if files[name] == value), text)
@@ -178,7 +245,7 @@ class Study:
 
     def excluding(self, rule: Mapping[str, Any]) -> int:
         """Return how many combinations a part of `exclude` matches."""
-        return sum(matches(rule, cell.settings) for cell in self._every)
+        return sum(matches(rule, cell.values) for cell in self._every)
 
     def labels_of(self, names: frozenset[str]) -> list[dict[str, str]]:
         """Return the labels of the named combinations."""
@@ -187,8 +254,8 @@ class Study:
     def _cells(self) -> list[Cell]:
         if self.size > MAX_CELLS:
             return []
-        chosen = (cell for cell in self._every if matches(self.only, cell.settings) and cell.name not in self.skipped)
-        cells = [cell for cell in chosen if not any(matches(rule, cell.settings) for rule in self.exclude)]
+        chosen = (cell for cell in self._every if matches(self.only, cell.values) and cell.name not in self.skipped)
+        cells = [cell for cell in chosen if not any(matches(rule, cell.values) for rule in self.exclude)]
         if not self.unattacked:
             return cells
         merged = (cell.without_attack() if cell.name in self.unattacked else cell for cell in cells)
@@ -200,20 +267,20 @@ class Study:
         found = []
         for indices in itertools.product(*(range(len(axis)) for axis in self.axes)):
             chosen = [(key, axis, index) for axis, index in zip(self.axes, indices, strict=True) for key in axis.values]
-            texts = {key: labels[key][index] for key, _, index in chosen}
             found.append(
-                Cell(
-                    name=_cell_name(texts),
-                    settings={key: axis.values[key][index] for key, axis, index in chosen},
-                    labels=texts,
+                Cell.of(
+                    values={key: axis.values[key][index] for key, axis, index in chosen},
+                    labels={key: labels[key][index] for key, _, index in chosen},
                     origin={key: axis.origin[key] + (() if axis.drawn else (index,)) for key, axis, index in chosen},
+                    method=next((axis.methods[index] for _, axis, index in chosen if axis.methods), None),
                 )
             )
         reduced = (cell.without(self.omitted.get(cell.name, ())) for cell in found)
         return list({(cell.name, repr(cell.settings)): cell for cell in reduced}.values()) if self.omitted else found
 
 
-def _cell_name(labels: Mapping[str, str]) -> str:
+def _cell_name(labels: Mapping[str, str], method: NamedMethod | None = None) -> str:
+    labels = {**labels, METHOD: method.word} if method else labels
     words = short_keys(list(labels))
     return folder_name(",".join(f"{words[key]}={text}" for key, text in labels.items()))
 

@@ -8,7 +8,7 @@ from functools import partial
 from typing import Any
 
 from kuiper._base.score.names import named_metric
-from kuiper.spec import schema
+from kuiper.spec import schema, study_methods
 from kuiper.spec.launcher_block import Reader
 from kuiper.spec.schema import STUDY, TUNE
 from kuiper.spec.source import OVERRIDES, KeyPath
@@ -24,7 +24,7 @@ def read(reader: Reader, block: Mapping[str, Any], job_conf: dict[str, Any]) -> 
     A list of seeds in job_conf becomes its last axis. An option for a key that is an axis takes the axis out;
     options for only some keys of an axis choose among its values.
     """
-    known = reader.table((BLOCK,), STUDY, dict(block))
+    known = reader.table((BLOCK,), {"methods": STUDY["grid"]} | STUDY, dict(block))
     axes = [axis for key, values in known["grid"].items() if (axis := _axis(reader, {key: values}, ("grid",)))]
     for index, item in enumerate(known["together"]):
         if not isinstance(item, dict) or not item:
@@ -38,6 +38,11 @@ def read(reader: Reader, block: Mapping[str, Any], job_conf: dict[str, Any]) -> 
     if isinstance(job_conf.get("seed"), list) and (axis := _seeds(reader, job_conf)):
         axes.append(axis)
     _report_twice(reader, axes)
+    if known["methods"]:
+        if (methods := study_methods.read(reader, known["methods"], axes, job_conf)) is None:
+            return None
+        axes.insert(0, methods)
+        only |= study_methods.selected(reader, methods, job_conf)
     axes.sort(key=lambda axis: "seed" in axis.values)  # last: runs of one configuration are neighbours
     if not axes and not known["search"]:
         if block and not given and not reader.document.problems:

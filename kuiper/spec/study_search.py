@@ -85,7 +85,7 @@ def _tuning_labels(reader: Reader, study: Study, key: str, wanted: Any) -> list[
     if key not in study.keys:
         reader.problem(at, "is no key of the grid", schema.nearest(key, study.keys))
         return []
-    values = {cell.labels[key]: cell.settings[key] for cell in study.cells}
+    values = {cell.labels[key]: cell.values[key] for cell in study.cells}
     for one in wanted if isinstance(wanted, list) and wanted and wanted not in values.values() else [wanted]:
         if not any(matches({key: [one]}, {key: value}) for value in values.values()):
             remedy = f"choose among {', '.join(map(schema.shown, values.values()))}"
@@ -95,6 +95,7 @@ def _tuning_labels(reader: Reader, study: Study, key: str, wanted: Any) -> list[
 
 def _has_attack(study: Study, space: Mapping[str, Any], job_conf: Mapping[str, Any]) -> bool:
     attacks = study.labels().get("attack") or short_values([job_conf.get("attack")])
+    attacks += short_values([method.settings.get("attack") for method in study.methods])
     return "attack" in space or set(attacks) != {"none"}
 
 
@@ -152,7 +153,7 @@ def rung_steps(length: int, interval: int, trials: int, factor: int) -> list[int
 def _common_length(study: Study, job_conf: Mapping[str, Any]) -> int | None:
     """Return the steps or rounds of every run; None if the grid varies them, or the spec gives no such number."""
     length = job_conf.get("steps") or job_conf.get("rounds")
-    return length if type(length) is int and not any(key in LENGTHS for key in study.keys) else None
+    return length if type(length) is int and not any(key in LENGTHS for key in study.conf_keys) else None
 
 
 def _rungs(reader: Reader, study: Study, job_conf: Mapping[str, Any], trials: int, factor: int) -> list[int]:
@@ -160,10 +161,10 @@ def _rungs(reader: Reader, study: Study, job_conf: Mapping[str, Any], trials: in
     at = (*AT, "halving")
     length, interval = _common_length(study, job_conf), job_conf.get("eval_interval")
     interval = DEFAULTS["eval_interval"] if interval is None else interval
-    if varied := [key for key in study.keys if key in (*LENGTHS, "eval_interval")]:
+    if varied := [key for key in study.conf_keys if key in (*LENGTHS, "eval_interval")]:
         message = f"gives every method the same budget, and the grid varies {varied[0]}"
         reader.problem(at, message, f"set one value of {varied[0]} in job_conf")
-    elif length is None and any(key.partition(".")[0] == "script" for key in (*job_conf, *study.keys)):
+    elif length is None and any(key.partition(".")[0] == "script" for key in (*job_conf, *study.conf_keys)):
         reader.problem(at, "pauses runs, and a script cannot continue from a pause", "write `race: true` in its place")
     elif not all(type(value) is int and value > 0 for value in (length, interval)):
         message = "needs `steps` or `rounds`, and `eval_interval`, as whole numbers to place its rungs"

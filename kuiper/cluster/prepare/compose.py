@@ -95,12 +95,12 @@ def _of_cells(problem: Problem, having: Sequence[Spec], cells: Sequence[Spec]) -
         return problem
 
     def alike(among: Sequence[Spec], key: str) -> set[str]:
-        return {one.job_name for one in among if one.cell and one.cell.settings[key] == cell.settings[key]}
+        return {one.job_name for one in among if one.cell and one.cell.values[key] == cell.values[key]}
 
-    chosen = {key: value for key, value in cell.settings.items() if len(alike(having, key)) == len(having)}
+    chosen = {key: value for key, value in cell.values.items() if len(alike(having, key)) == len(having)}
     exact = len(having) > 1 and chosen and len(set.intersection(*(alike(cells, key) for key in chosen))) == len(having)
     if not exact:
-        chosen = {key: value for key, value in cell.settings.items() if key != "seed"} or cell.settings
+        chosen = {key: value for key, value in cell.values.items() if key != "seed"} or cell.values
     each = {key: [value] if isinstance(value, list) else value for key, value in chosen.items()}  # a list: any of it
     rule = yaml.safe_dump([each], default_flow_style=True, sort_keys=False, width=math.inf).strip()
     others = f" and {len(having) - 1} more jobs" if len(having) > 1 else ""

@@ -1,0 +1,86 @@
+"""`study.methods`: the jobs that named methods make, with grids, searches and overrides."""
+
+import pytest
+
+from kuiper.cluster.prepare.compose import composed
+from kuiper.spec.schema import InvalidSpec
+from tests.support.small_studies import spec
+
+METHODS = {"SGD": {}, "Median": {"aggregator": "median"}, "Slow, robust (ours)": {"aggregator": "median", "optimizer.lr": 0.1}}
+
+
+def jobs(study):
+    """Return the method, aggregator and learning rate of each job."""
+    return [(config["job"]["cell"]["method"], config["conf"]["aggregator"]["_name_"], config["conf"]["optimizer"]["lr"])
+            for _, config in composed(study, True)]
+
+
+def test_methods_are_one_axis_and_keep_the_keys_that_they_do_not_set(tmp_path):
+    study = spec(tmp_path, {"grid": {"batch_size": [4]}, "methods": METHODS}, seed=[1])
+    assert study.study.labels() == {"method": list(METHODS), "batch_size": ["4"], "seed": ["1"]}
+    assert jobs(study) == [("SGD", "average", 0.5), ("Median", "median", 0.5), ("Slow, robust (ours)", "median", 0.1)]
+    assert study.each()[2].job_name == "s/method=Slow,_robust_ours,batch_size=4,seed=1"
+
+
+def test_names_that_are_unsafe_in_paths_get_different_safe_folders(tmp_path):
+    names = ["w/o α", "w/o β", "../x", "$(x)", "2020"]
+    study = spec(tmp_path, {"methods": {name: {"batch_size": size + 1} for size, name in enumerate(names)}})
+    folders = [one.cell.name for one in study.each()]
+    assert len(set(folders)) == 5 and not set("".join(folders)) & set("/$() αβ")
+    assert study.study.labels()["method"] == names
+
+
+def test_exclude_names_a_method(tmp_path):
+    block = {"methods": METHODS, "grid": {"batch_size": [4, 8]}, "exclude": [{"method": ["SGD", "Median"], "batch_size": 8}]}
+    assert [tuple(cell.labels.values()) for cell in spec(tmp_path, block).study.cells] == [
+        ("SGD", "4"), ("Median", "4"), ("Slow, robust (ours)", "4"), ("Slow, robust (ours)", "8")]
+
+
+@pytest.mark.parametrize(("option", "expected"), [
+    ("method=Median", [("Median", "median", 0.5)]),
+    ("method=[SGD,Median]", [("SGD", "average", 0.5), ("Median", "median", 0.5)]),
+    ("~study.methods.Ours", [("SGD", "average", 0.5), ("Median", "median", 0.5)]),
+    ("optimizer.lr=0.2", [("SGD", "average", 0.2), ("Median", "median", 0.2), ("Ours", "rfa", 0.2)]),
+    ("optimizer.sgd.lr=0.2", [("SGD", "average", 0.2), ("Median", "median", 0.2), ("Ours", "rfa", 0.2)]),
+    ("study.methods.Ours.aggregator=median", [("SGD", "average", 0.5), ("Median", "median", 0.5), ("Ours", "median", 0.1)]),
+    ("study.methods.Median.optimizer.lr=0.3", [("SGD", "average", 0.5), ("Median", "median", 0.3), ("Ours", "rfa", 0.1)]),
+])
+@pytest.mark.parametrize("rate", [{"optimizer.lr": 0.1}, {"optimizer": {"sgd": {"lr": 0.1}}}], ids=["dotted", "nested"])
+def test_overrides_select_and_change_methods(tmp_path, option, expected, rate):
+    methods = {"SGD": None, "Median": {"aggregator": "median"}, "Ours": {"aggregator": "rfa", **rate}}
+    study = spec(tmp_path, {"methods": methods}, option)
+    assert jobs(study) == expected
+    assert any("Ours" in note for note in study.notes) == option.startswith("optimizer")
+
+
+def test_a_search_leaves_out_the_keys_that_a_method_lacks_or_sets(tmp_path):
+    methods = {"SGD": {}, "Fixed": {"aggregator": "median", "optimizer.lr": 0.3}, "Clip": {"aggregator": "centered_clipping"}}
+    search = {"space": {"optimizer.lr": [0.1, 0.2], "aggregator.tau": [1, 2]}, "trials": 4}
+    study = spec(tmp_path, {"methods": methods, "search": search}, validation=0.2)
+    tried = sorted((name, rate) for name, _, rate in jobs(study))
+    assert tried == [*[("Clip", 0.1)] * 2, *[("Clip", 0.2)] * 2, ("Fixed", 0.3), ("SGD", 0.1), ("SGD", 0.2)]
+
+
+def test_an_error_in_a_method_names_its_line_and_how_to_exclude_it(tmp_path):
+    with pytest.raises(InvalidSpec) as raised:
+        composed(spec(tmp_path, {"methods": {"A": {}, "B": {"aggregator": "medain"}}}), True)
+    [problem] = raised.value.problems
+    line = (tmp_path / "conf.yml").read_text().splitlines()[int(problem.location.rpartition(":")[2]) - 1]
+    assert "medain" in line and "[{method: B}]" in problem.remedy
+
+
+@pytest.mark.parametrize(("block", "options", "words"), [
+    ({"grid": {"method": ["a"]}}, (), "axis of study.methods"),
+    ({"grid": {"aggregator": ["rfa"]}}, (), "Median sets it too"),
+    ({"grid": {"optimizer.sgd.lr": [1]}}, (), "(ours) sets it too"),
+    ({"exclude": [{"aggregator": "median"}]}, (), "no key of this study"),
+    ({"methods": {"A": "fedprox"}}, (), "must be keys of job_conf"),
+    ({"methods": {"a\nb": {}}}, (), "one line of text"),
+    ({"methods": {"a b": {}, "A (b)": {"steps": 1}}}, (), "share the folder"),
+    ({"methods": {"A": {}, "B": {}}}, (), "equal configuration"),
+    ({}, ("method=Mean",), "choose among SGD, Median"),
+])
+def test_what_is_refused(tmp_path, block, options, words):
+    with pytest.raises(InvalidSpec) as raised:
+        composed(spec(tmp_path, {"methods": METHODS} | block, *options), True)
+    assert words in "\n".join(f"{each.message} {each.remedy}" for each in raised.value.problems)
