@@ -30,6 +30,7 @@ SETTINGS = {
 }
 """The top-level keys, with each block replaced by its dotted keys: `exp_path`, `limits.grace`."""
 STUDY: dict[str, Key] = {
+    "methods": Key("mapping", "{NAME: {KEY: value}}: named methods, which form the axis `method`", default={}),
     "grid": Key("mapping", "{KEY: [values]} for any keys of job_conf: one job per combination", default={}),
     "together": Key("list", "{KEY: [values], KEY: [values]}: lists that are zipped into one axis", default=[]),
     "exclude": Key("list", "{KEY: value, KEY: value}: combinations to leave out", default=[]),
