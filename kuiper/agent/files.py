@@ -155,15 +155,18 @@ def last_resumed(path: str) -> str:
     return start + rest.partition("\n")[0] if start else ""
 
 
-def first_error(folder: str, since: int = 0) -> str | None:
+def first_error(folder: str, since: int = 0, killed: bool = False) -> str | None:
     """Describe the error of a process in one line: from error.json, the last traceback, or the end of the log.
 
     Args:
         since: the size of the log before this attempt.
+        killed: it died of SIGKILL, which leaves no message, so the end of the log is no cause.
     """
     error = read(folder, "error.json")
     if error:
         return "%s: %s" % (error.get("type", "Error"), error.get("message", ""))
+    if killed:
+        return None
     lines = [line for line in tail(os.path.join(folder, "log"), since=since).splitlines() if line.strip()]
     starts = [index for index, line in enumerate(lines) if line.startswith("Traceback (most recent call last)")]
     for line in lines[starts[-1] + 1 :] if starts else []:
@@ -174,12 +177,12 @@ def first_error(folder: str, since: int = 0) -> str | None:
 
 
 def _error_text(line: str) -> str:
-    """Return the message of a Bunyan error record, "" for a lower level, and any other line unchanged."""
+    """Return the message of a Bunyan error record, "" for a lower level or wandb's notices, and any other line."""
     try:
         record = json.loads(line)
         return str(record["msg"]).partition("\n")[0] if record["level"] >= 50 else ""
     except (ValueError, TypeError, KeyError):
-        return line
+        return "" if line.startswith("wandb: ") else line
 
 
 def rotate(log: str, limit: int, keep: int) -> None:

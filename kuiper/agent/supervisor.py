@@ -248,7 +248,7 @@ class Supervisor:
         _report_ready()
         code, hung = self._wait(pid)
         self._hung = hung or self._hung
-        why = hung or self._error(logged)
+        why = hung or self._error(logged, code)
         sweep(self._offspring, timeouts.LEFTOVER_GRACE, reap)
         remove_unfinished(self.folder)
         if not self.interrupted and code in TERMINATED:  # Slurm also sends SIGTERM to the process, which may end first
@@ -265,10 +265,10 @@ class Supervisor:
                 write(os.path.join(self.folder, "stop"), {"again": True})
         return "again" if REQUEUES in os.environ and (read(self.folder, "stop") or {}).get("again") else "stopped"
 
-    def _error(self, logged: int) -> str | None:
+    def _error(self, logged: int, code: int) -> str | None:
         if self.interrupted == "duration":
             return "limits.duration (%g s) is over" % (self.order["duration"] or 0)
-        return first_error(self.folder, logged)
+        return first_error(self.folder, logged, killed=code == -signal.SIGKILL)
 
     def _wait(self, pid: int) -> tuple[int, str]:
         """Wait for the end of the process, and do the periodic work meanwhile. Return its code, and why it hung."""

@@ -129,6 +129,13 @@ def test_the_first_error(case: Case, error_json: dict[str, str] | None) -> None:
     assert ended["first_error"] == ("QuorumLost: 2 of 3" if error_json else "ValueError: loss is nan")
 
 
+@pytest.mark.parametrize(("line", "name", "expected"), [
+    ("loading the data", "KILL", None), ("wandb: Loaded credentials", "SEGV", None), ("double free", "ABRT", "double free")])
+def test_the_last_line_is_quoted_only_if_it_can_be_the_cause(case: Case, line: str, name: str, expected: str | None) -> None:
+    case.start(sh(f"ulimit -c 0; echo '{line}'; kill -{name} $$"))
+    assert case.ended()["first_error"] == expected
+
+
 def test_an_error_of_an_attempt_before_is_not_told_again(case: Case) -> None:
     case.start([*sh('cd "$0"; test -e tried && kill -9 $$; touch tried; echo "ValueError: loss is nan"; exit 1'), str(case.folder)], retry=1)
     ended = case.ended()
