@@ -2,7 +2,7 @@
 # MNIST on a cluster with Slurm: a server and eight workers, one process each. Edit the line of the launcher and the
 # folder, which every node must have; then `doctor`, `plan`, `submit`, close the laptop, and `collect`.
 job_name: slurm-example
-launcher: {slurm: {partition: main, workers: 8, time: 4h}}   # login: cluster.example.org, if sbatch is not on this machine
+launcher: {slurm: {partition: main, workers: 8, time: 4h, memory: 8G}}   # login: cluster.example.org, if sbatch is not on this machine
 exp_path: ~/kuiper                   # with `login`, on the cluster: code and run directories
 log_path: ~/kuiper/logs              # without `login`, the same
 setup_commands: ['export KUIPER_DATA=$HOME/data']

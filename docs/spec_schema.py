@@ -95,7 +95,8 @@ def top_level() -> Schema:
     """Return the schema of the top-level keys."""
     host = any_of(TEXT, block(schema.WORKER), MAPPING | {"maxProperties": 1, "not": {"required": ["host"]}})
     grid = MAPPING | {"additionalProperties": {"type": "array"}}
-    slurm = block(schema.SLURM, login=host, time={"type": TYPES["seconds"]})
+    gpus = any_of(of_key(schema.SLURM["gpus"]), of_key(schema.TYPED_GPU))
+    slurm = block(schema.SLURM, login=host, time={"type": TYPES["seconds"]}, gpus=gpus)
     search = block(schema.SEARCH, halving=block(schema.HALVING))
     return block(
         schema.SPEC,

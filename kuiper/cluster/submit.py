@@ -13,7 +13,7 @@ from kuiper.cluster.prepare.attempt import job_files
 from kuiper.cluster.prepare.code import Lease, snapshot_of
 from kuiper.cluster.prepare.compose import composed, spec_hash
 from kuiper.cluster.prepare.hosts import PreparedHost, prepare
-from kuiper.cluster.prepare.memory import Capacity, check_memory, known_capacities
+from kuiper.cluster.prepare.memory import Capacity, check_memory, known_capacities, slurm_memory_findings
 from kuiper.cluster.prepare.preflight import check_ports, oversubscription
 from kuiper.cluster.prepare.run_dirs import draft_jobs, new_run_ids, refuse_duplicates, run_directories
 from kuiper.cluster.prepare.run_files import queue_files, write_files
@@ -96,6 +96,8 @@ def submit(
         }
         for warning in check_memory(spec, configs, surveyed):
             progress(warning)
+        for finding in slurm_memory_findings(spec, configs):
+            progress(finding.warning)
 
         # 4. Stage the jobs: record them in the ledger, and write their files on every host.
         jobs = draft_jobs(spec, configs, hosts)

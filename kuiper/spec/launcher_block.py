@@ -11,6 +11,7 @@ from pathlib import Path
 from typing import Any, Protocol
 
 from kuiper.spec import schema, source
+from kuiper.spec.sbatch_options import value_of
 from kuiper.spec.schema import NODES, SLURM, InvalidSpec, Key
 from kuiper.spec.source import Document, KeyPath
 from kuiper.spec.study import Study
@@ -53,6 +54,8 @@ def read(
             reader.problem((key,), message, f"leave it out: launcher.{name}.workers is the number of processes")
     if name == "slurm" and "time" in options:
         options = {**options, "time": _slurm_time(reader, options["time"])}
+    if name == "slurm" and isinstance(gpus := options.get("gpus"), str) and not gpus.isdigit():
+        keys = {**keys, "gpus": schema.TYPED_GPU}
     block = {name: reader.table((BLOCK, name), keys, options)} if keys else {}
     slurm = block.get("slurm", {})
     if slurm.get("share_gpu") and not slurm.get("gpus"):
@@ -61,6 +64,10 @@ def read(
         if re.match(r"-J|--job-name", str(line)):
             message = f"has {line}, and kuiper finds its jobs by their names"
             reader.problem((BLOCK, name, "extra"), message, "leave it out: squeue shows the spec's job_name")
+    if cluster := value_of(slurm.get("extra") or (), "--clusters", "--cluster", "-M"):
+        message = f"has --clusters={cluster}, and kuiper watches and stops jobs only on the login node's own cluster"
+        remedy = "leave it out, and name a login node of that cluster in launcher.slurm.login"
+        reader.problem((BLOCK, name, "extra"), message, remedy)
     return block, target
 
 

@@ -109,7 +109,8 @@ SLURM: dict[str, Key] = {
     "constraint": Key("text", "features that nodes must have", pattern=WORD, shape="a word"),
     "time": Key(
         "seconds",
-        "time limit: 4h, 48:00:00 or 2-00:00:00; `recover` or `checkpoint_interval` requeues the job",
+        "time limit: 4h, 48:00:00 or 2-00:00:00; empty: the partition's default; "
+        "`recover` or `checkpoint_interval` requeues the job",
         low=120,
     ),
     "cpus": Key(
@@ -120,7 +121,8 @@ SLURM: dict[str, Key] = {
     ),
     "gpus": Key(
         "int",
-        "GPUs per worker process or simulation; servers get one only with transport collective",
+        "GPUs per worker process or simulation, with an optional type as in a100:1; "
+        "servers get one only with transport collective",
         low=0,
         high=1,
         default=0,
@@ -134,7 +136,12 @@ SLURM: dict[str, Key] = {
     "share_gpu": Key(
         "bool", "let the server or observer use a worker's GPU; empty: like false, but prints a note", null=True
     ),
-    "memory": Key("text", "memory on each node, such as 16G", pattern=r"\d+[KMGT]?", shape="a number and K, M, G or T"),
+    "memory": Key(
+        "text",
+        "memory on each node, such as 16G; empty: the partition's default",
+        pattern=r"\d+[KMGT]?",
+        shape="a number and K, M, G or T",
+    ),
     "extra": Key(
         "list",
         "additional sbatch options",
@@ -144,6 +151,8 @@ SLURM: dict[str, Key] = {
         shape="options",
     ),
 }
+TYPED_GPU = Key("text", SLURM["gpus"].doc, default=0, pattern=r"[\w.+-]+:1", shape="0, 1 or TYPE:1")
+"""The form of launcher.slurm.gpus that names a type."""
 HOST = r"[A-Za-z0-9_]([A-Za-z0-9._-]*[A-Za-z0-9_])?|[0-9A-Fa-f.]*:[0-9A-Fa-f:.]*(%[A-Za-z0-9._-]+)?"
 WORKER: dict[str, Key] = {
     "host": Key("text", "name or address of the host", required=True, pattern=HOST, shape="a host name or address"),

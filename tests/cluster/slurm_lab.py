@@ -64,7 +64,7 @@ PreemptType=preempt/partition_prio
 PreemptMode=CANCEL
 GresTypes=gpu
 DebugFlags=NO_CONF_HASH
-NodeName=n[0-{last}] NodeAddr={addresses} Port=[{first}-{end}] CPUs={cpus} RealMemory=4000 Gres=gpu:2
+NodeName=n[0-{last}] NodeAddr={addresses} Port=[{first}-{end}] CPUs={cpus} RealMemory=4000 Gres={gres}:2
 PartitionName=all Nodes=ALL Default=YES MaxTime=INFINITE State=UP
 """
 ACCOUNTING = """
@@ -125,13 +125,14 @@ class SlurmLab:
         track: how Slurm finds the processes of a job, linuxproc or cgroup.
         accounts: keep jobs in a database, for `sacct`. `root` is the only account.
         settings: more lines of slurm.conf.
+        gpu_type: of each node's two GPUs.
 
     Raises:
         Unusable: a daemon ends or does not answer, or no job can run.
     """
 
     def __init__(self, folder: Path, nodes: int = 5, cpus: int = 1, track: str = "linuxproc", accounts: bool = False,
-                 settings: str = "") -> None:
+                 settings: str = "", gpu_type: str = "") -> None:
         self.folder, self.nodes = folder, [f"n{number}" for number in range(nodes)]
         self.switch = Switch.make()
         self.addresses = {node: self.switch.address(2 + number) for number, node in enumerate(self.nodes)}
@@ -146,11 +147,13 @@ class SlurmLab:
         (folder / "munge" / "key").write_bytes(os.urandom(128))
         (folder / "munge" / "key").chmod(0o600)
         (folder / "cgroup.conf").write_text(_cgroup_conf())  # slurmd starts one anyway
-        (folder / "gres.conf").write_text("Name=gpu File=/dev/null\nName=gpu File=/dev/zero\n")  # GPUs to Slurm only
+        gpu = f"Name=gpu Type={gpu_type}" if gpu_type else "Name=gpu"
+        (folder / "gres.conf").write_text(f"{gpu} File=/dev/null\n{gpu} File=/dev/zero\n")  # GPUs to Slurm only
         (folder / "hosts").write_text(Path("/etc/hosts").read_text() + "".join(f"\n{self.addresses[node]} {node}" for node in self.nodes) + "\n")
         port = _free_ports(nodes + 2)
         self.conf.write_text(CONF.format(
             folder=folder, port=port, last=nodes - 1, first=port + 1, end=port + nodes, cpus=cpus, track=track,
+            gres=f"gpu:{gpu_type}" if gpu_type else "gpu",
             controller=self.switch.address(1), addresses=",".join(self.addresses.values())) + settings)
         munge = [f"--{name}={folder}/munge/{file}" for name, file in
                  (("key-file", "key"), ("socket", "sock"), ("pid-file", "pid"), ("log-file", "log"), ("seed-file", "seed"))]

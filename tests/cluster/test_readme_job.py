@@ -88,7 +88,7 @@ def test_the_readme_job_runs_on_slurm_with_the_launcher_of_the_manual(slurm: Slu
     text, commands, _ = readme_job()
     spec = yaml.safe_load(text) | yaml.safe_load(blocks("docs/slurm.md")[0][1])
     del spec["ps_ip"]
-    spec["launcher"]["slurm"] |= {"partition": "all", "workers": len(spec.pop("worker_ips"))}  # as this cluster has them
+    spec["launcher"]["slurm"] |= {"partition": "all", "memory": "2G", "workers": len(spec.pop("worker_ips"))}  # as this cluster has them
     Path("conf.yml").write_text(yaml.safe_dump(spec))
 
     printed = run_commands([arguments for arguments in commands if arguments[0] != "trust"])  # There are no SSH hosts.

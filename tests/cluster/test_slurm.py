@@ -170,7 +170,7 @@ def test_a_study_through_a_login_node(slurm: SlurmLab, login: Lab, tmp_path: Pat
     """The example as a study: it runs while the submitter is away, one job at a time, and ends in a report."""
     [host], path, gate = login.hosts, tmp_path / "conf.yml", tmp_path / "gate"
     example = yaml.safe_load(EXAMPLE.read_text())
-    example["launcher"]["slurm"] |= {"partition": "all", "workers": 1, "login": {"host": host.address, "port": host.port}}
+    example["launcher"]["slurm"] |= {"partition": "all", "workers": 1, "memory": "2G", "login": {"host": host.address, "port": host.port}}
     example["setup_commands"] += [f'until [ "$KUIPER_PROCESS" != ps ] || [ -e "{gate}" ]; do sleep 0.1; done']
     path.write_text(yaml.safe_dump(example | {
         "auth": login.spec("")["auth"], "log_path": str(tmp_path / "logs"), "job_conf": {**SHORT, "seed": [1, 2]},

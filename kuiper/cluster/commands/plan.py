@@ -16,7 +16,7 @@ from kuiper.cluster.prepare.attempt import job_files
 from kuiper.cluster.prepare.code import snapshot_of
 from kuiper.cluster.prepare.compose import composed
 from kuiper.cluster.prepare.hosts import PreparedHost, host_names, inspect_hosts
-from kuiper.cluster.prepare.memory import Capacity, memory_report
+from kuiper.cluster.prepare.memory import Capacity, memory_report, slurm_memory_findings
 from kuiper.cluster.prepare.preflight import check_ports
 from kuiper.cluster.prepare.run_dirs import draft_jobs, refuse_duplicates
 from kuiper.cluster.prepare.run_files import File
@@ -76,6 +76,8 @@ def plan(
     snapshot = snapshot_of(spec)
     if ask:
         prepared_hosts = inspect_hosts(spec, configs[:1], snapshot)
+        for finding in slurm_memory_findings(spec, configs):
+            progress(finding.warning)
         there: dict[str, bool | None] = {name: bool(host.facts["there"]) for name, host in prepared_hosts.items()}
     else:
         prepared_hosts = {

@@ -22,6 +22,7 @@ from kuiper.cluster.launchers.direct import Direct, agent_report
 from kuiper.errors import HostError
 
 SCRIPT, LOG = "batch.sh", "scheduler.log"
+REFUSED = "try again once it answers, or correct the options of launcher"
 WAITS, RUNS, ENDED = "waiting", "running", "over"
 ASK_TIMEOUT = 30.0
 PAUSE = 0.5
@@ -83,10 +84,7 @@ def output_of(scheduler: str, host: Host, done: Result) -> str:
     """Return the output of a scheduler's command, or raise HostError with its last line if it has failed."""
     if done.code:
         said = done.err.strip().splitlines() or [f"exit code {done.code}"]
-        raise HostError(
-            f"{host.name}: {scheduler} says: {said[-1]}",
-            "try again once it answers, or correct the options of launcher",
-        )
+        raise HostError(f"{host.name}: {scheduler} says: {said[-1]}", REFUSED)
     return done.out
 
 

@@ -15,10 +15,10 @@ from kuiper.agent import timeouts
 from kuiper.agent.grace import grace_word
 from kuiper.agent.protocol import REQUEUES, ProcessFacts
 from kuiper.agent.slurm import ONE_GPU, SERVER_CPUS
-from kuiper.cluster.hosts.host import Host
+from kuiper.cluster.hosts.host import Host, Result
 from kuiper.cluster.hosts.parallel import in_parallel
 from kuiper.cluster.launchers.base import Check, Request, SubmitLimit
-from kuiper.cluster.launchers.batch import ASK_TIMEOUT, SCRIPT, Batch, Entry, node_of, output_of
+from kuiper.cluster.launchers.batch import ASK_TIMEOUT, REFUSED, SCRIPT, Batch, Entry, node_of
 from kuiper.cluster.launchers.direct import run_stop
 from kuiper.cluster.launchers.slurm_commands import (
     FIXED_LIMIT,
@@ -30,8 +30,10 @@ from kuiper.cluster.launchers.slurm_commands import (
     recorded,
     slurm_name,
 )
+from kuiper.cluster.launchers.slurm_defaults import Defaults, Memory, defaults
 from kuiper.errors import HostError
 from kuiper.results.wandb_run import KEY as WANDB_KEY
+from kuiper.spec.sbatch_options import arguments, value_of
 
 WARNING = 90
 """Seconds before the time limit at which Slurm signals the script, which then requeues the job."""
@@ -53,14 +55,10 @@ NOT_PROBED = Check(
 SHARE_GPUS = f"unset SLURM_GPUS_PER_TASK SLURM_TRES_PER_TASK SLURM_TRES_BIND; export {ONE_GPU}=1"
 """Has `srun` give each task all the job's GPUs on its node, of which the task takes one. With a GPU per task, Slurm
 may put each in a cgroup of its own, where NCCL cannot reach the others. (`--gpu-bind=none` would leave
-CUDA_VISIBLE_DEVICES unset in Slurm 22.05.)"""
+CUDA_VISIBLE_DEVICES unset in Slurm 22.05.) That release also binds no GPU at all to a task if the GPU has a type."""
 OPTIONS = {"partition": "partition", "account": "account", "qos": "qos", "constraint": "constraint", "memory": "mem"}
 """Key of launcher.slurm -> option of sbatch."""
 SUBMIT_LIMIT = re.compile(r"(?:Assoc|QOS)?(?:Max|Grp)Submit\w+")
-_FREE_TEXT = re.compile(
-    r"(--(?:comment|extra|wckey|export|chdir|output|error))(?:=|\s+)(?![\s\"'])(.*?)(\s+--?[a-zA-Z].*)?"
-)
-"""An option that takes arbitrary text, its unquoted value, and any options that follow."""
 
 
 class Slurm(Batch):
@@ -69,11 +67,9 @@ class Slurm(Batch):
     name = "Slurm"
 
     def _request(self, options: Mapping[str, Any]) -> Request:
-        memory = str(options["memory"] or 0)
-        number, unit = (memory, "M") if memory.isdigit() else (memory[:-1], memory[-1])
         generic = super()._request(options)
         return generic._replace(
-            ram=int(number) * 1024 ** (1 + "KMGT".index(unit)) or None,
+            ram=Memory(str(options["memory"] or 0), "Node").bytes or None,
             ram_key="launcher.slurm.memory",
             gpu_per_worker=bool(options.get("gpus")),
             gpu_remedy="write `gpus: 1` in launcher.slurm",
@@ -91,7 +87,9 @@ class Slurm(Batch):
         done = host.run([*clean("sbatch"), "--parsable", *options, script], ASK_TIMEOUT)
         if done.code and (limit := SUBMIT_LIMIT.search(done.err)):
             raise SubmitLimit(f"Slurm's submit limit is reached ({limit[0]})")
-        return output_of(self.name, host, done).split()[-1].partition(";")[0]
+        if done.code:
+            raise HostError(f"{host.name}: Slurm says: {_message(done)}", REFUSED)
+        return done.out.split()[-1].partition(";")[0]
 
     def _active_in_study(self, host: Host, study: str) -> list[str]:
         active = [entry.number for entry in jobs(host, slurm_name(f"{study}/")).values() if entry.is_active]
@@ -126,13 +124,14 @@ class Slurm(Batch):
             version = ask(host, "sbatch", "--version").strip()
         except HostError as error:
             return [Check("slurm", "wrong", error.message, "install Slurm's commands there, or name another `login`")]
-        found = check_partitions(partitions(host), config["job"]["launcher"]["slurm"])
+        options = config["job"]["launcher"]["slurm"]
+        found = [*check_partitions(partitions(host), options), *map(_describe, defaults(host, options))]
         own = PurePosixPath(folder, f".doctor-{secrets.token_hex(4)}")
         folders = [str(own / process["name"]) for process in config["processes"]]
         host.put(script(config, host.python, "agent", folders).encode(), own / SCRIPT)
         try:
             tried = host.run([*clean("sbatch"), "--test-only", str(own / SCRIPT)], timeouts.START)
-            said = (tried.err.strip().splitlines() or [""])[-1].removeprefix("sbatch: ")
+            said = _message(tried)
             if tried.code:
                 return [*found, Check("slurm", "wrong", f"{version}: {said}", "correct launcher.slurm in the spec")]
             nodes = self._probe(host, config, own / SCRIPT) if probe else NOT_PROBED
@@ -149,7 +148,7 @@ class Slurm(Batch):
             found = [f"{one.detail}; {one.remedy}" for one in checks if one.verdict != "ok"]
             tried = host.run([*clean("sbatch"), "--test-only", f"{run_dir}/{SCRIPT}"], ASK_TIMEOUT)
             is_refused = tried.code and not SUBMIT_LIMIT.search(tried.err)  # The job itself may have the last place.
-            return found or ([f"{' '.join(tried.err.split())}; check launcher.slurm"] if is_refused else [])
+            return found or ([f"{_message(tried)}; check launcher.slurm"] if is_refused else [])
         return []
 
     def probe_command(self, config: Mapping[str, Any]) -> list[str]:
@@ -176,6 +175,19 @@ class Slurm(Batch):
             said = (done.err.strip().splitlines() or [f"exit code {done.code}"])[0]
             raise HostError(f"{names}: {said}", "try again once these nodes are up and free")
         return done.out.splitlines()
+
+
+def _message(done: Result) -> str:
+    """Join all lines that sbatch has printed. The last one is generic, and the site's reason comes before it."""
+    lines = [line.removeprefix("sbatch:").strip().removeprefix("error:").strip() for line in done.err.splitlines()]
+    return "; ".join(filter(None, lines)) or f"exit code {done.code}"
+
+
+def _describe(found: Defaults) -> Check:
+    time = f"default time {found.time}" if found.time else "no default time"
+    memory = f"default memory {found.memory}" if found.memory else "no default memory"
+    limit = f", memory limit {found.memory_limit}" if found.memory_limit else ""
+    return Check("defaults", "ok", f"{found.partition} has {time}, {memory}{limit}")
 
 
 def _srun_now(config: Mapping[str, Any], more: Sequence[str]) -> list[str]:
@@ -212,7 +224,8 @@ def script(config: Mapping[str, Any], python: str, agent: str, folders: Sequence
     command = shlex.join([python, "-I", agent, "batch", *folders])
     on_lost_node = [] if _recovers(config) else ["--no-kill"]  # the server decides if the job can go on
     lines = header(config, slurm_name(job["job_name"], job["run_id"]), tasks, *on_lost_node, "--chdir=/")
-    if has_gpus and is_collective:
+    per_task = value_of(chosen["extra"], "--gpus-per-task") or str(chosen.get("gpus"))
+    if (has_gpus and is_collective) or per_task.endswith(":1"):
         lines.append(SHARE_GPUS)
     if chosen["cpus"] and job["mode"] == "cluster":
         lines.append(f"export {SERVER_CPUS}={chosen['cpus']}")
@@ -241,22 +254,6 @@ def _recovers(config: Mapping[str, Any]) -> bool:
     return bool(
         recover.get("restarts") or (job.get("retry") and (recover or config["conf"].get("checkpoint_interval")))
     )
-
-
-def arguments(entry: str) -> list[str]:
-    """Split an entry of `launcher.slurm.extra` into arguments.
-
-    The unquoted value of an option such as --comment is taken literally, up to the next option. Anything else is split
-    as a shell would split it, so `--exclude n0`, `-N 2 --hold` and `--comment="my run"` all work.
-    """
-    if (found := _FREE_TEXT.fullmatch(entry.strip())) and not re.search(r"=[\"']|\\[ #]", found[2]):
-        return [f"{found[1]}={found[2]}", *arguments(found[3] or "")]
-    for text in (re.sub(r"\s#.*", "", entry), entry):  # the # may be inside quotes
-        try:
-            return shlex.split(text)
-        except ValueError:
-            continue
-    return [entry]
 
 
 def directive(words: Sequence[str]) -> str:

@@ -8,6 +8,7 @@ from collections.abc import Iterator, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, replace
 from functools import cached_property
+from itertools import product
 from typing import TYPE_CHECKING, Any
 
 from kuiper._base.roles import SERVER, WORKER
@@ -16,6 +17,8 @@ from kuiper.agent.protocol import Survey
 from kuiper.agent.survey import gpus, memory_limit, torch_cuda, torch_installed
 from kuiper.cluster.hosts.connect import connect
 from kuiper.cluster.launchers.choice import request_of
+from kuiper.cluster.launchers.slurm_defaults import defaults, requested_memory
+from kuiper.cluster.prepare.findings import Finding
 from kuiper.cluster.prepare.trial_build import SOON, build_once
 from kuiper.config.bounds.state_size import state_size
 from kuiper.config.memory.peaks import Peak, largest_part, peaks, together
@@ -26,6 +29,7 @@ from kuiper.kinds import kind_of
 from kuiper.kinds.training.data_files import location_of
 from kuiper.spec.address import Address
 from kuiper.spec.hostnames import LOCAL
+from kuiper.spec.launcher_block import cores_needed
 from kuiper.spec.schema import InvalidSpec, Problem
 
 if TYPE_CHECKING:
@@ -136,6 +140,40 @@ def check_memory(
                 raise InvalidSpec([replace(problem, remedy=remedy)])
             warnings.append(f"warning: memory may run out: {problem.key} {problem.message}; {problem.remedy}")
     return warnings[:1]
+
+
+def slurm_memory_findings(spec: Spec, configs: Sequence[Config]) -> list[Finding]:
+    """Warn if a partition's default, or an option in `extra`, gives a process less memory than it needs.
+
+    This is never a refusal, since a site may not enforce the amount. `check_memory` covers launcher.slurm.memory.
+    """
+    options, host = spec.launcher.get("slurm"), configs[0]["processes"][0]["host"]
+    if not options or options["memory"]:
+        return []
+    if requested := requested_memory(options):
+        sources = {"launcher.slurm.extra requests": requested}
+    else:
+        found = defaults(connect(spec.address(host)), options)
+        sources = {f"partition {each.partition} has a default of": each.memory for each in found if each.memory}
+    for (source, memory), config in product(sources.items(), configs):
+        if not (sizes := kind_of(config).sizes):
+            continue
+        is_divided = options["pack"] and not options["gpus"]  # An allocation's simulations divide its cores.
+        cores = cores_needed(config["conf"]) if is_divided or not options["cpus"] else options["cpus"]
+        ram = memory.bytes * (cores if memory.unit == "CPU" else 1)
+        capacities = {host: Capacity(ram, request_of(spec.launcher).may_have_gpus)}
+        whole = _Demand("one node", _peaks(config, capacities, sizes), False, ram)
+        may_share = memory.unit == "Node" and not requested  # Slurm may put all processes on one node.
+        demand = whole if may_share else _worst(spec, config, capacities, sizes)
+        if demand and demand.bytes() > ram > 0:
+            detail = (
+                f"memory may run out: {source} {memory}, so {_names(demand.processes)} would get {gigabytes(ram)} "
+                f"of the {gigabytes(demand.bytes())} needed"
+            )
+            action = "raise that option" if requested else "set launcher.slurm.memory, which is per node"
+            remedy = f"{action}; the whole job needs about {gigabytes(whole.bytes())}"
+            return [Finding(host, "memory", "warning", detail, remedy)]
+    return []
 
 
 def memory_report(spec: Spec, config: Config, capacities: Mapping[str, Capacity], sizes: Sizes) -> dict[str, Any]:

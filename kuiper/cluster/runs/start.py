@@ -18,6 +18,7 @@ from kuiper.cluster.files import names_locked
 from kuiper.cluster.hosts.connect import connect
 from kuiper.cluster.hosts.parallel import in_parallel, on_host
 from kuiper.cluster.launchers.base import SubmitLimit
+from kuiper.cluster.launchers.batch import REFUSED
 from kuiper.cluster.launchers.choice import launcher_of
 from kuiper.cluster.launchers.slurm import Slurm
 from kuiper.cluster.paths import RunPaths
@@ -202,7 +203,7 @@ def start_agents(placed: Sequence[tuple[Job, PlacedProcess]], progress: Progress
             # if the server is dead, that is the error to report
             _check_none_ended(job, watch.observe([job], detailed=True)[0].processes[:1])
             raise HostError(said, not_reached(job.processes[0].host, result.code == NAME_UNKNOWN))
-        raise HostError(said, f"see the logs in {paths[0].folder.parent} there")
+        raise HostError(said, REFUSED if launcher.whole else f"see the logs in {paths[0].folder.parent} there")
     jobs = len({job.run_id for job, _ in placed})
     progress(f"{names} started" if jobs == 1 else f"{names} of {jobs} jobs started", host.name)
 

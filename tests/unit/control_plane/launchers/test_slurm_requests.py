@@ -25,6 +25,8 @@ def config_of(options: dict[str, Any], conf: dict[str, Any]) -> dict[str, Any]:
     ({}, LOADERS, 3, 5, "auto", ""),
     ({"cpus": 4}, LOADERS, 3, 4, "auto", "need 5 cores"),
     ({"gpus": 1}, {}, 2, 1, "cpu", "share_gpu: true"),
+    ({"gpus": "a100:1"}, {}, 2, 1, "cpu", "share_gpu: true"),
+    ({"extra": ['--comment="not -M gpu"', "--cluster-constraint=new"]}, {}, 3, 1, "auto", ""),
     ({"gpus": 1, "share_gpu": False}, {}, 2, 1, "cpu", ""),
     ({"gpus": 1, "share_gpu": True}, {}, 2, 1, "auto", ""),
     ({"gpus": 1, "share_gpu": True}, {"transport": "collective"}, 3, 1, "auto", ""),
@@ -38,7 +40,9 @@ def test_request(options: dict[str, Any], conf: dict[str, Any], tasks: int, core
 
 
 @pytest.mark.parametrize(("options", "remedy"), [
-    ({"share_gpu": True}, "gpus: 1"), ({"extra": ["--job-name=mine"]}, "job_name"), ({"extra": ["-J mine"]}, "job_name")])
+    ({"share_gpu": True}, "gpus: 1"), ({"extra": ["--job-name=mine"]}, "job_name"), ({"extra": ["-J mine"]}, "job_name"),
+    ({"gpus": "a100:2"}, "TYPE:1"), ({"gpus": "a100"}, "TYPE:1"),
+    *(({"extra": [entry]}, "launcher.slurm.login") for entry in ("--clusters=gpu", "--cluster gpu", "-Mgpu", "-N 2 -M gpu"))])
 def test_refused_options(options: dict[str, Any], remedy: str) -> None:
     with pytest.raises(InvalidSpec, match=remedy):
         config_of(options, {})
