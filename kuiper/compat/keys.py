@@ -25,7 +25,7 @@ RELEASED_SETTINGS = RESERVED_SECTIONS | {
     "requirements",
 }  # fmt: skip
 """The top-level keys of 0.3.0. config.yaml holds any other under `job.settings` if a spec changes it."""
-_ONLY_IF_SET = ("script", "personal_model")
+_ONLY_IF_SET = ("script", "personal_model", "own_samples")
 """Keys that `comparable` leaves out while they are empty, so that the identity of earlier runs stays the same."""
 _BEFORE_THE_KEY = {"unused_parameters": "zero", "client_state_memory": math.inf, "self_check": False}
 """The behaviour of runs that are older than these keys, where it differs from today's default."""

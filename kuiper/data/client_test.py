@@ -9,11 +9,13 @@ import numpy as np
 import torch
 from torch import Tensor
 from torch.utils._pytree import tree_leaves, tree_map
+from torch.utils.data import ConcatDataset
 
 from kuiper import random
 from kuiper.data.class_labels import labels_of_test_set
 from kuiper.data.dataset import Dataset
 from kuiper.data.kept import derived
+from kuiper.data.own_dataset import OwnDataset
 from kuiper.data.source import Batch, Source, digest_of, probe_indices, shapes_in
 from kuiper.errors import SpecError
 
@@ -109,6 +111,8 @@ class _Joined(Source):
         self.first, self.second, self.labels = first, second, labels
         self.independent = first.independent and second.independent
         self.threaded = first.threaded and second.threaded
+        if first._own_dataset and second._own_dataset:
+            self._own_dataset = OwnDataset(ConcatDataset([first._own_dataset.dataset, second._own_dataset.dataset]))
 
     def __len__(self) -> int:
         return len(self.first) + len(self.second)

@@ -15,6 +15,7 @@ from kuiper.data.class_numbers import check_sources
 from kuiper.data.collate import Collator, Keys
 from kuiper.data.dataset import Dataset
 from kuiper.data.groups import with_groups
+from kuiper.data.own_dataset import OwnDataset
 from kuiper.data.progress import Progress
 from kuiper.data.sample_cache import CacheBudget
 from kuiper.data.source import are_classes, tensors_in
@@ -107,6 +108,7 @@ def from_torch(
     cache: Sequence[str] = (),
     _whole: bool = False,
     _pads_left: bool = False,
+    _own_samples: bool = False,
     _budget: CacheBudget | None = None,
 ) -> Dataset:
     """Wrap map-style torch Datasets. Their samples are read when a batch needs them.
@@ -131,6 +133,9 @@ def from_torch(
         dataset, own_collate, ids = _unwrap(given, "train" if is_train else name, collate_fn is not None)
         collator = Collator(collate_fn or own_collate, inputs, target, pad_value, _whole, _pads_left)
         source = TorchSource(dataset, collator, name)
+        if _own_samples:
+            is_per_client = isinstance(given, list | tuple) and dataset is not given
+            source._own_dataset = OwnDataset(dataset, is_per_client)
         sources[name] = sources.get("train", source) if is_train else source
         ids = ids if clients.get(name) is None else np.asarray(clients[name])
         if ids is not None and ids.shape != (len(dataset),):

@@ -74,7 +74,17 @@ def with_groups(data: Dataset, groups: Any) -> Dataset:
         remedy = f"{_REMEDY}; for a validation set, return a dict with train, test and validation"
         raise SpecError(f"the third item, a {type(groups).__name__}, holds no groups", remedy, key="dataset")
     arrays = index_arrays(groups, len(data.train), "dataset")
+    if (own := data.train._own_dataset) is not None:
+        clients = sorted(groups, key=_sort_key) if isinstance(groups, Mapping) else range(len(groups))
+        own.groups = [_in_own_order(groups[client], array) for client, array in zip(clients, arrays, strict=True)]
     order = np.zeros(len(data.train), np.int64)
     for indices in arrays:
         order[indices] = np.arange(len(indices))
     return replace(with_clients(data, arrays), _train_order=order)
+
+
+def _in_own_order(group: Any, indices: np.ndarray) -> np.ndarray:
+    """Return the indices of a set as it iterates. That of tensors depends on their addresses, so it stays sorted."""
+    if isinstance(group, Set) and not any(map(torch.is_tensor, group)):
+        return np.array(list(group), np.int64)
+    return indices

@@ -39,6 +39,7 @@ class Source(ABC):
     independent = False
     threaded = False
     lookahead = 0
+    _own_dataset: Any = None  # an `OwnDataset`, in a job with `own_samples`
 
     @abstractmethod
     def __len__(self) -> int:

@@ -18,12 +18,13 @@ from kuiper._base.score.names import is_from, name_fault
 from kuiper._base.score.undefined import warn_once
 from kuiper.boundary.functions import EVALUATE
 from kuiper.data.loader_like import LoaderLike
-from kuiper.data.source import Batch, cloned, tensors_in, to_device
+from kuiper.data.source import Batch, Source, cloned, tensors_in, to_device
 from kuiper.data.targets import is_label_column
 from kuiper.data.whole_batch import whole_batch
 from kuiper.errors import KuiperError, SpecError
 from kuiper.learner.evaluation.label_column import needs_column
 from kuiper.learner.evaluation.undefined_metrics import macro_averages, named_results, undefined_binary
+from kuiper.learner.user_code import own_samples
 from kuiper.learner.user_code.local_data import uncollated
 from kuiper.learner.user_code.results import read_result
 from kuiper.learner.user_code.sample_device import explain_devices
@@ -42,8 +43,13 @@ class EvaluationBatches(LoaderLike):
     """
 
     def __init__(self, read: Read, dataset: Sized, batch_size: int, read_on_cpu: Read | None = None) -> None:
-        self._read, self.dataset, self.batch_size = read, _Samples(read, dataset), batch_size
+        self._read, self.batch_size = read, batch_size
         self._source, self._read_on_cpu = dataset, read_on_cpu
+
+    @cached_property
+    def dataset(self) -> Any:
+        own = own_samples.for_evaluation(self._source) if isinstance(self._source, Source) else None
+        return _Samples(self._read, self._source) if own is None else own
 
     def on_cpu(self) -> EvaluationBatches:
         """Return the same batches on the CPU. Reading them needs no GPU, which a DataLoader's worker could not use."""
@@ -51,13 +57,13 @@ class EvaluationBatches(LoaderLike):
         return EvaluationBatches(read, self._source, self.batch_size)
 
     def samples_per_pass(self) -> int:
-        return len(self.dataset)
+        return len(self._source)
 
     def one_pass(self) -> Iterator[Any]:
         return (whole_batch(*cloned(batch)) for batch in self._read())
 
     def __len__(self) -> int:
-        return -(-len(self.dataset) // self.batch_size)
+        return -(-len(self._source) // self.batch_size)
 
 
 class _Samples:

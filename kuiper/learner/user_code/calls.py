@@ -9,6 +9,7 @@ from pathlib import Path
 from typing import Any
 from weakref import WeakValueDictionary
 
+import numpy as np
 import torch
 from torch import Tensor, nn
 from torch.optim import Optimizer
@@ -29,11 +30,13 @@ from kuiper.boundary.sandbox import Flags, sparing_created
 from kuiper.boundary.state import copied
 from kuiper.boundary.walk import Form, form_of, table_of
 from kuiper.compat.attributes import load_changes
+from kuiper.data import Dataset, Source
+from kuiper.data.silos import ClientData
 from kuiper.errors import JobFailed
 from kuiper.learner.batches import Batches
 from kuiper.learner.node_states import ATTRIBUTES, BorrowedStates, NodeStates
 from kuiper.learner.pool.workers import NeedsOneProcess
-from kuiper.learner.user_code import local_data
+from kuiper.learner.user_code import local_data, own_samples
 from kuiper.learner.user_code.large_arrays import require_undone, warn_of_table
 from kuiper.learner.user_code.lent import Lent
 from kuiper.learner.user_code.messages import NodeMessages
@@ -56,6 +59,7 @@ class NodeCalls:
 
     Attributes:
         functions: those that may change a node's objects, by spec key.
+        data: the job's dataset, if it has `own_samples`.
         last_changes: what the last call that was stored has left. The values are kept only within `discarding`.
         trial_bytes: the size of a node's state after trial calls.
         temporary: names of the attributes that trial calls have set without reading their earlier values.
@@ -78,6 +82,7 @@ class NodeCalls:
         self.functions: dict[str, UserFunction] = {}
         self.states, self.last_step = NodeStates(), 1
         self.batches: Batches | None = None
+        self.data: Dataset | None = None
         self.last_changes: list[Change] = []
         self.temporary: frozenset[str] = frozenset()
         self.is_checkpointed, self.among_peers = True, False
@@ -128,7 +133,7 @@ class NodeCalls:
         if "label_counts" in takes and batches is not None:
             found["label_counts"] = local_data.label_counts(batches, node).to(batches.device)
         if "local_data" in takes:
-            found["local_data"] = messages.stand_in() if batches is None else local_data.of_node(batches, node, step)
+            found["local_data"] = messages.stand_in() if batches is None else own_samples.of_node(batches, node, step)
         return found
 
     def scoring_arguments(self, function: UserFunction) -> dict[str, Any]:
@@ -251,9 +256,17 @@ class NodeCalls:
                 found |= {(*path, name): each for name, each in attributes.items()}
         return {path: each for path, each in found.items() if issubclass(type(each), Optimizer)}
 
+    def _own_source(self, node: int) -> Source | None:
+        """Return the source that holds the user's Dataset of a node, if the job has `own_samples`."""
+        data = self.data.silos.hosted.get(node) if isinstance(self.data, ClientData) else self.data
+        if data is None:
+            return None
+        source, _ = data.train.unwrapped(np.arange(1))
+        return source if source._own_dataset else None
+
     def _lent(self, node: int, kept: dict[str, Any]) -> Lent:
         assert self._globals is not None
-        return Lent(node, kept, self.batches, self.loaders, self.messages, self._globals)
+        return Lent(node, kept, self.batches, self.loaders, self.messages, self._globals, self._own_source(node))
 
     @contextmanager
     def _redoing(self, node: int, objects: Objects, kept: dict[str, Any], stores: bool) -> Iterator[None]:

@@ -7,10 +7,12 @@ from dataclasses import dataclass
 from typing import Any
 
 from kuiper.boundary.codec.surroundings import Globals, Surroundings
+from kuiper.data import Source
 from kuiper.learner.batches import Batches
 from kuiper.learner.user_code import local_data
 from kuiper.learner.user_code.local_data import LocalData
 from kuiper.learner.user_code.messages import NodeMessages
+from kuiper.learner.user_code.own_samples import OwnSamples
 from kuiper.learner.user_code.round_batches import RoundBatches
 
 
@@ -21,6 +23,7 @@ class Lent(Surroundings):
     Attributes:
         kept: the node's stored state.
         loaders: the `batches` that nodes have kept, by node.
+        source: holds the user's Dataset, if the node may have got that.
     """
 
     node: int
@@ -29,6 +32,7 @@ class Lent(Surroundings):
     loaders: MutableMapping[int, RoundBatches]
     messages: NodeMessages
     variables: Globals
+    source: Source | None = None
 
     def name(self, value: Any) -> tuple[Any, ...] | None:
         if value is self.kept.get("state"):
@@ -40,6 +44,11 @@ class Lent(Surroundings):
                 return ("stand-in",)
             position = value.position(self.batches)
             return position and ("local_data", *position)
+        if self.source is not None and type(value) is OwnSamples:
+            arguments = value.stored_name(self.source)
+            return arguments and ("own samples", *arguments)
+        if self.source is not None and (place := self.source._own_dataset.paths.get(id(value))) is not None:
+            return "own dataset", *place
         path = self.variables.constant(value)
         return path and ("global", *path)
 
@@ -49,6 +58,10 @@ class Lent(Surroundings):
             return self.kept.setdefault("state", {})
         if kind == "global":
             return self.variables.initial.find(details)
+        if kind == "own samples":
+            return None if self.source is None else OwnSamples.restored(self.source, *details)
+        if kind == "own dataset":
+            return None if self.source is None else self.source._own_dataset.objects.get(details)
         if kind == "stand-in":
             return self.messages.stand_in()
         if kind == "local_data":

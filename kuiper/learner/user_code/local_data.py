@@ -19,7 +19,7 @@ from typing import Any
 import numpy as np
 import torch
 from torch import Tensor
-from torch.utils.data import default_collate
+from torch.utils.data import ConcatDataset, default_collate
 
 from kuiper import random
 from kuiper.data import Dataset
@@ -31,12 +31,14 @@ from kuiper.data.torch_source import TorchSource
 from kuiper.data.whole_batch import whole_batch
 from kuiper.errors import JobFailed, SpecError
 from kuiper.learner.batches import Augmentation, Batches
+from kuiper.learner.user_code import dataset_edits
 
 _FETCHERS = "torch.utils.data._utils.fetch"
 _DEEPEST_READ = 12  # frames from a DataLoader, through the user's wrappers
 _ON_GPU = "write `sample_device: cpu` and move each batch yourself, or set num_workers=0 and pin_memory=False"
-_LABELS, _TRANSFORMS = ("targets", "labels"), ("transform", "target_transform")
-_MAYBE_EDITED: set[LocalData] = set()
+_LABELS, TRANSFORMS = ("targets", "labels"), ("transform", "target_transform")
+MAYBE_EDITED: set[Any] = set()
+"""The sets whose method `edited` is called at the end of the current call."""
 _POSITIONS: list[dict[int, tuple[_Reader, int]]] = []
 _LIMITS: list[int] = []
 _SINGLE_READS: dict[_Reader, int] = {}
@@ -74,12 +76,12 @@ class LocalData(torch.utils.data.Dataset[Any]):
         """The class of each sample, on the CPU."""
         if self._labels is None:
             raise AttributeError("`targets` needs one class per sample; read the targets from the samples instead")
-        _MAYBE_EDITED.add(self)
+        MAYBE_EDITED.add(self)
         return self._labels()
 
     def __setattr__(self, name: str, value: Any) -> None:
-        if name in _LABELS + _TRANSFORMS:
-            _MAYBE_EDITED.add(self)
+        if name in _LABELS + TRANSFORMS:
+            MAYBE_EDITED.add(self)
         super().__setattr__(name, value)
 
     def position(self, batches: Batches | None) -> tuple[int, int, int] | None:
@@ -89,9 +91,9 @@ class LocalData(torch.utils.data.Dataset[Any]):
             return None
         return *self._origin[1:], self._read.reads
 
-    def _edited(self) -> list[str]:
+    def edited(self) -> list[str]:
         own = {name: value for name, value in vars(self).items() if value is not None}
-        edited = [name for name in _TRANSFORMS if name in own]
+        edited = [name for name in TRANSFORMS if name in own]
         for name in own.keys() & _LABELS:
             if self._labels and torch.as_tensor(own[name]).tolist() != torch.as_tensor(self._labels()).tolist():
                 edited.append(name)
@@ -185,16 +187,22 @@ def at_most(samples: int) -> Iterator[None]:
         _LIMITS.pop()
 
 
+def limit() -> int:
+    """Return the length that `at_most` allows."""
+    return min(_LIMITS, default=sys.maxsize)
+
+
 def end_call() -> list[str]:
     """Free the samples cached for a call. Return the labels and transforms that it has edited without effect."""
     _SINGLE_READS.clear()
     _STACKED.clear()
-    touched = list(_MAYBE_EDITED)
-    _MAYBE_EDITED.clear()
-    return [name for data in touched for name in data._edited()]
+    touched = list(MAYBE_EDITED)
+    MAYBE_EDITED.clear()
+    return [name for data in touched for name in data.edited()]
 
 
 def refuse_edits(names: Sequence[str]) -> None:
+    dataset_edits.refuse_changes()
     if names:
         remedy = "change each batch instead, or wrap the dataset in one of your own"
         raise JobFailed(f"a call changes `{names[0]}` of a node's dataset, which its samples ignore", remedy)
@@ -288,7 +296,7 @@ def of_node(batches: Batches, node: int, step: int, reads: int = 0) -> LocalData
     def labels() -> Any:
         found = _labels(batches, node).cpu().numpy()[kept]
         found = np.where(is_poisoned, poisoning.target, found) if poisoning else found
-        return found if isinstance(data, ClientData) else _like_targets(source, found)  # as in the trial calls
+        return found if isinstance(data, ClientData) else like_targets(source, found)  # as in the trial calls
 
     is_attacked = adversary.acts_on in ("labels", "inputs", "samples") and node in adversary.byzantine
     change = attacked if is_attacked else partial(_augmented, Augmentation.of(data, batches.seed), node)
@@ -326,7 +334,7 @@ def _stand_in(data: Dataset, example: Batch, device: str, length: int) -> LocalD
     def labels() -> Any:
         if isinstance(data, ClientData):
             return np.resize(example[1].cpu().numpy(), len(chosen))
-        return _like_targets(data.train.unwrapped(chosen)[0], data.labels.cpu().numpy()[chosen])
+        return like_targets(data.train.unwrapped(chosen)[0], data.labels.cpu().numpy()[chosen])
 
     masking = partial(_augmented, Augmentation.of(data, 0)._replace(names=()), 0)
     is_private = isinstance(data, ClientData)
@@ -336,11 +344,10 @@ def _stand_in(data: Dataset, example: Batch, device: str, length: int) -> LocalD
     return LocalData(read, len(chosen), device, None if data.train.labels is None else labels)
 
 
-def _like_targets(source: Source, labels: np.ndarray) -> Any:
+def like_targets(dataset: Any, labels: np.ndarray) -> Any:
     """Return labels in the type of the user's `targets`, since `set` and `==` treat lists and tensors differently."""
-    dataset: Any = source
-    while not hasattr(dataset, "targets") and hasattr(dataset, "dataset"):
-        dataset = dataset.dataset
+    while not hasattr(dataset, "targets") and (hasattr(dataset, "dataset") or isinstance(dataset, ConcatDataset)):
+        dataset = dataset.datasets[0] if isinstance(dataset, ConcatDataset) else dataset.dataset
     own = getattr(dataset, "targets", None)
     return torch.from_numpy(labels) if isinstance(own, Tensor) else labels.tolist() if isinstance(own, list) else labels
 

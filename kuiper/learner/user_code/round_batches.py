@@ -14,7 +14,7 @@ import torch
 from kuiper.data.loader_like import LoaderLike
 from kuiper.data.whole_batch import whole_batch
 from kuiper.learner.batches import Batches
-from kuiper.learner.user_code import local_data
+from kuiper.learner.user_code import own_samples
 
 
 class RoundBatches(LoaderLike):
@@ -43,7 +43,7 @@ class RoundBatches(LoaderLike):
         def read() -> Iterator[Any]:
             return starmap(whole_batch, next(_on_sample_device(batches).walks(np.array([node]), numbers)))
 
-        made = cls(read, len(numbers), batches.batch_size, partial(local_data.of_node, batches, node, step))
+        made = cls(read, len(numbers), batches.batch_size, partial(own_samples.of_node, batches, node, step))
         made.origin = int(step), numbers.start, numbers.stop
         return made
 

@@ -10,7 +10,7 @@ ON_GPU = (
     "the samples are on the GPU; if your code expects them on the CPU, as `num_workers`, `pin_memory` and `.numpy()` "
     "do, write `sample_device: cpu` and move each batch with `.to(device)`"
 )
-_ON_CPU = "with `sample_device: cpu`, your code has to move each batch to the model's GPU with `.to(device)`"
+_ON_CPU = "with `sample_device: cpu` or `own_samples`, your code has to move each batch to the GPU with `.to(device)`"
 
 
 def explain_devices(error: Exception, module: torch.nn.Module, samples_on_cpu: bool) -> None:

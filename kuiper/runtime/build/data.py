@@ -164,6 +164,8 @@ def _conversion_options(settings: Settings) -> dict[str, Any]:
         options["_pads_left"] = preprocessor.tokenizer.padding_side == "left"
     if values.train_step or values.local_update or values.evaluate:
         options["_whole"] = True
+    if values.own_samples:
+        options["_own_samples"] = True
     return options
 
 

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import inspect
-from collections.abc import Mapping, Sequence
+from collections.abc import Mapping, Sequence, Sized
 from contextlib import suppress
 from dataclasses import replace
 from functools import partial
@@ -30,7 +30,7 @@ from kuiper.boundary.objects import Objects
 from kuiper.boundary.sandbox import sandbox
 from kuiper.boundary.state import version_of
 from kuiper.config.instantiate import factory, offer
-from kuiper.data.source import Batch, to_device
+from kuiper.data.source import Batch, Source, to_device
 from kuiper.learner import FlatModel
 from kuiper.learner.evaluation.evaluate import EVALUATION_KEY
 from kuiper.learner.evaluation.user_metrics import EvaluationBatches, FunctionMetric, UserMetrics
@@ -74,16 +74,24 @@ def server_score(task: Task, conf: Mapping[str, Any]) -> Score | None:
     )
 
 
-def lead_by_trial(model: FlatModel, batch: Batch, size: int, conf: Mapping[str, Any]) -> None:
+def lead_by_trial(
+    model: FlatModel, batch: Batch, size: int, conf: Mapping[str, Any], test_set: Source | None = None
+) -> None:
     """Choose the task's primary metric by the names that the user's `evaluate` returns.
 
     If it returns the `server_NAME` that the spec names, that is meant. Without a task or a `loss`, `top_1` leads.
+
+    Args:
+        test_set: for a second trial, if the function fails on the batch. It may need the user's own Dataset.
     """
     own: UserMetrics = vars(model.task)["_user_metrics"]
-    batches = EvaluationBatches(lambda: iter([to_device(batch, model.theta.device)]), range(size), size)
     scores: dict[str, float] = {}
-    with suppress(Exception), trial_calls(), torch.no_grad(), sandbox(model.module, EVALUATION_KEY):
-        scores = own.evaluated(in_eval_mode(model.module), batches)  # The first evaluation reports any error.
+    sets: list[Sized] = [range(size)] if test_set is None else [range(size), test_set]
+    for samples in sets:
+        batches = EvaluationBatches(lambda: iter([to_device(batch, model.theta.device)]), samples, size)
+        with suppress(Exception), trial_calls(), torch.no_grad(), sandbox(model.module, EVALUATION_KEY):
+            scores = own.evaluated(in_eval_mode(model.module), batches)  # The first evaluation reports any error.
+            break
     lacks_loss = not (conf["loss"] or any(is_from("loss", name) for name in (*scores, *own.metrics)))
     if of_server := server_score(model.task, conf):
         if of_server.name in scores:

@@ -24,7 +24,7 @@ from kuiper.data.targets import kind_of
 from kuiper.data.whole_batch import whole_batch
 from kuiper.errors import SpecError
 from kuiper.learner import Batches, FlatModel, Learner
-from kuiper.learner.user_code import local_data
+from kuiper.learner.user_code import local_data, own_samples
 from kuiper.learner.user_code.steps import UserStep, UserUpdate
 from kuiper.models.weights import load_weights
 from kuiper.results.corrections import CHARGED_READS, FROZEN_TENSORS
@@ -70,7 +70,10 @@ def build_model(
     if code.step is not None:
         _prepare_step(settings, code.step, data, most_samples)
     example = _trial_batch(settings, data)
-    code.messages.stand_in = local_data.stand_ins(data, settings.n, cloned(example), settings.sample_device(device))
+    stand_in = local_data.stand_ins(data, settings.n, cloned(example), settings.sample_device(device))
+    by_client = bool(settings.conf["partition"].get("_by_client_"))
+    code.messages.stand_in = own_samples.stand_ins(data, settings.n, by_client, otherwise=stand_in)
+    code.calls.data = data if values.own_samples else None
     keeps_frozen = settings.config["job"].get(KEEPS_FROZEN, not FROZEN_TENSORS.is_missing_from(settings.config))
     with (
         _explaining_batch(settings.conf, example),
@@ -193,7 +196,8 @@ def _choose_primary_metric(settings: Settings, code: UserCode, model: FlatModel,
     is_open = code.step is not None and not (values.loss or task_primary(conf))
     if values.evaluate and (is_open or server_primary(conf)):
         with code.calls.restoring_globals(model.module):
-            lead_by_trial(model, own_step.mixed_batch(data, values.batch_size), values.batch_size, conf)
+            test_set = data.test if values.own_samples and not values.client_dataset else None
+            lead_by_trial(model, own_step.mixed_batch(data, values.batch_size), values.batch_size, conf, test_set)
     inferred.announce_scoring(conf, model.task, data)
 
 
