@@ -163,7 +163,7 @@ class Spec:
         "folder for run directories on this machine", default="logs", pattern=PATH, shape=A_PATH, identity=False
     )
     auth: dict[str, str] = declare("ssh_user and ssh_private_key", default={}, keys=_AUTH)
-    setup_commands: list[str] = declare("shell commands to run before Python starts", default=[])
+    setup_commands: list[str] = declare("a shell command, or a list of them, to run before Python starts", default=[])
     environment: Environment = declare(
         "auto, or a mapping of options: build a virtual environment on each host; none: never use one",
         literals=("auto", "none"),

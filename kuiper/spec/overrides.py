@@ -15,6 +15,7 @@ from kuiper.spec.source import Document
 
 ANY = object()
 """The value of `~key`, which deletes the key whatever it holds."""
+_AXIS = "--set "
 
 
 @dataclass(frozen=True)
@@ -36,6 +37,8 @@ class Edit:
     @property
     def path(self) -> tuple[str, ...]:
         """The place in the spec: under the top-level key that it begins with, otherwise in job_conf."""
+        if self.key.startswith("study.methods."):  # A method has the dotted keys of job_conf.
+            return tuple(self.key.split(".", 3))
         if self.key.partition(".")[0] in schema.SPEC and not self.key.startswith("job_conf."):
             return tuple(self.key.split("."))
         return "job_conf", self.key.removeprefix("job_conf.")
@@ -68,7 +71,7 @@ def option(text: str) -> Edit:
 def axis(text: str) -> Edit:
     """Read `--set key=a,b,c`, whose values are YAML."""
     name, _, values = text.partition("=")
-    location = f"--set {text}"
+    location = f"{_AXIS}{text}"
     if not values.strip():
         raise UsageError(f"the option {location} has no values", "write --set key=a,b,c, such as --set seed=1,2,3")
     return Edit(location, "", name.strip(), _yaml(f"[{values}]", location), is_sweep=True)
@@ -124,6 +127,21 @@ def apply(edit: Edit, document: Document, choices: Callable[[], Names]) -> None:
                 del conf[key]
 
 
+def replace_length(document: Document) -> None:
+    """Remove the file's length if the command line gives one in another unit, such as `steps=20` for `epochs`."""
+    conf, study = document.data.get("job_conf"), document.data.get("study")
+    if not isinstance(conf, dict):
+        return
+    grid = study.get("grid") if isinstance(study, dict) else None
+    paths = [("job_conf", key) for key in schema.LENGTHS if conf.get(key) is not None]
+    swept = [("study", "grid", key) for key in schema.LENGTHS if isinstance(grid, dict) and key in grid]
+    typed = {path[-1] for path in (*paths, *swept) if document.location(*path).startswith((*source.OVERRIDES, _AXIS))}
+    for path in paths:
+        if typed and path[-1] not in typed:
+            del conf[path[-1]]
+            document.forget(path)
+
+
 def _add_missing_object(edit: Edit, document: Document, names: Names) -> None:
     """Create the object that `server_update._target_` belongs to. Unlike a group, such a key has no default."""
     conf, key = document.data["job_conf"], edit.path[-1].partition(".")[0]
@@ -137,7 +155,7 @@ def _remove(root: Node, edit: Edit, names: Names) -> list[Node]:
     removed = remove(root, ".".join(edit.path), names)
     if edit.path[:-1] == ("job_conf",) and (axes := remove(root, f"study.grid.{edit.path[1]}", names)):
         study = root.children["study"].children
-        if not study["grid"].value and "together" not in study:
+        if not study["grid"].value and not study.keys() & {"together", "methods"}:
             del root.children["study"]
         return removed + axes
     return removed

@@ -27,7 +27,7 @@ from kuiper.spec import (
 from kuiper.spec.hostnames import LOCAL, LOOPBACK, BadHost, canonical, split
 from kuiper.spec.job import Recover, Spec, Worker
 from kuiper.spec.merge import Names
-from kuiper.spec.overrides import Edit, apply, axis, option
+from kuiper.spec.overrides import Edit, apply, axis, option, replace_length
 from kuiper.spec.schema import InvalidSpec, Key, Problem
 from kuiper.spec.source import Document, KeyPath
 from kuiper.spec.study import MAX_CELLS
@@ -120,6 +120,7 @@ def read(
     for edit in edits:
         with reader.collecting():
             apply(edit, document, choices)
+    replace_length(document)
     return reader.spec(path, simulate), reader.problems, {f"job_conf.{group}" for group in reader.unresolved}
 
 
@@ -229,7 +230,7 @@ class _Reader:
     def spec(self, path: Path, simulate: bool) -> Spec:
         """Build the Spec. Each declared key becomes an attribute; only those that need more than a check are named."""
         data, folder = self.document.data, path.absolute().parent
-        for name, single in (("ps_ip", (str, dict)), ("requirements", str), ("data", str)):
+        for name, single in (("ps_ip", (str, dict)), ("requirements", str), ("data", str), ("setup_commands", str)):
             if isinstance(data.get(name), single):
                 data[name] = [data[name]]
         if data.get("on_failure") == "stop_all":

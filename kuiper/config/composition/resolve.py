@@ -21,6 +21,8 @@ _SEED_REFERENCE = re.compile(r"\$\{[^}]*\bseed\b")
 def resolve(draft: Draft, composed: Composed, values: dict[str, Any]) -> dict[str, Any]:
     """Fill in `composed.conf`. Return it once more with a placeholder as its seed; {} if nothing refers to the seed."""
     conf, malformed = composed.conf, {}
+    if "algorithm" in composed.parameters:
+        _limit_default_cohort(conf["algorithm"], values["num_workers"])
     for path, value in _settings(draft, conf, composed.parameters, values):
         if reason := tree.assign(conf, path, value):
             malformed[".".join(path)] = reason
@@ -33,6 +35,16 @@ def resolve(draft: Draft, composed: Composed, values: dict[str, Any]) -> dict[st
         draft.report(key, message, REFERENCE_REMEDY)
         draft.good.discard(key.partition(".")[0])
     return without_seed
+
+
+def _limit_default_cohort(algorithm: dict[str, Any], clients: Any) -> None:
+    """Lower the built-in default for the clients of a round, or at work at once, to the clients that there are."""
+    if type(clients) is not int or clients < 1 or "_cohort_" not in algorithm:
+        return
+    for name in (algorithm["_cohort_"], "concurrency"):
+        defaults = [each[name] for each in registry.table("algorithm").values() if name in each]
+        if algorithm.get(name) in defaults:
+            algorithm[name] = min(algorithm[name], clients)
 
 
 def _settings(
