@@ -127,10 +127,15 @@ def verbs_page() -> str:
     """Return the page of all verbs with their arguments and options."""
     head = """# Commands
 
-Run a command as `kuiper COMMAND` or `python manager.py COMMAND`. JOB is a run id, a job name (its latest run), a
-study name (the jobs of its latest submit), or a folder of the logs. A name wins over a folder. Patterns such as
-`logs/tiny/seed=*` also find the jobs of an earlier sweep. `status`, `logs`, `stop` and `collect` also accept a spec
-file, which finds a job that another machine has submitted.
+Run a command as `kuiper COMMAND` or `python manager.py COMMAND`.
+
+JOB is a run id, a job name, a spec file or a folder of the logs. A name means its newest run, or all runs of its
+study's latest submit, including reused ones.
+A spec file means its `job_name`. If several files of the project have submitted that
+name, it means the latest submit from this file. If only other files have, `stop` and `clean` refuse it, and other
+commands name the file whose run they show. `status`, `logs`, `wait` and `stop` also include other active runs of the
+name or file, such as a resumed one. A name wins over a folder. Patterns such as `logs/tiny/seed=*` also find the jobs
+of an earlier sweep.
 
 Every command accepts `--json` for [JSON output](record.md#json-output), `-q` for minimal output, `-v` for tracebacks
 (and for all details in `plan`, `show` and `choices`) and `-h` for help.

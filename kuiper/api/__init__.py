@@ -15,7 +15,8 @@ from kuiper.cluster.files import names_locked
 from kuiper.cluster.paths import absolute
 from kuiper.cluster.runs.ledger import Job, find
 from kuiper.cluster.runs.project import Project
-from kuiper.cluster.runs.studies import of_spec, save_labels
+from kuiper.cluster.runs.studies import of_spec
+from kuiper.cluster.runs.submits import record_submit
 from kuiper.cluster.runs.watch import observe
 from kuiper.errors import JobFailed, NotEnded
 from kuiper.results.wandb_trial import Trial
@@ -203,7 +204,7 @@ def submit(spec: Spec, simulate: bool = False) -> Submitted:
                 record_study(study, absolute(whole.log_path))
             jobs = find(whole.job_name, Project.of_spec(whole))
     start_watcher(jobs)
-    save_labels(whole)
+    record_submit(whole, jobs)
     return Submitted(whole.job_name, jobs, whole)
 
 
@@ -251,6 +252,6 @@ def simulate(spec: Spec, in_process: bool = False) -> Runs:
 
     whole = _read(spec, simulate=True)
     job = stage(whole, _warn)
-    save_labels(whole)
+    record_submit(whole, [job])
     run(job, whole.path.parent)
     return Submitted(whole.job_name, [job])._results()

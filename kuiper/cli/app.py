@@ -46,7 +46,7 @@ from kuiper.cli.options import (
     Arguments,
     AsJson,
     Checkpoints,
-    JobsOrSpecs,
+    JobKeys,
     Multirun,
     OptionalJobs,
     Override,
@@ -170,7 +170,7 @@ def status(
 
 
 def stop(
-    job: JobsOrSpecs,
+    job: JobKeys,
     grace: Annotated[
         float | None,
         typer.Option(

@@ -3,24 +3,31 @@
 from __future__ import annotations
 
 import sys
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from pathlib import Path
 from typing import TYPE_CHECKING, Annotated, Any
 
 import typer
 
-from kuiper.cli.options import AsJson, Quiet, Verbose
+from kuiper.cli.options import AsJson, OptionalJobs, Quiet, Verbose
 from kuiper.display.output import fail, note, print_json, span
 from kuiper.errors import PartlyDone, UsageError
+from kuiper.results.notes import first_few
 
 if TYPE_CHECKING:
-    from kuiper.cluster.commands.clean import Removable
+    from kuiper.cluster.commands.clean import OldRun, Removable
+    from kuiper.cluster.runs.ledger import Job
 
 
 def clean(
+    jobs: OptionalJobs = None,
     older_than: Annotated[
-        str, typer.Option(metavar="TIME", help="Minimum time since a run ended: 90s, 30m, 12h, 5d.")
-    ] = "7d",
+        str | None,
+        typer.Option(metavar="TIME", help="Minimum time since a run ended: 90s, 30m, 12h, 5d. Without JOB: 7d."),
+    ] = None,
+    checkpoints: Annotated[
+        bool, typer.Option("--checkpoints", help="Remove only the checkpoints of runs that have succeeded.")
+    ] = False,
     log_path: Annotated[
         Path | None,
         typer.Option(metavar="FOLDER", show_default="logs", help="Remove only runs in this log_path."),
@@ -34,38 +41,37 @@ def clean(
     quiet: Quiet = False,
     verbose: Verbose = False,
 ) -> None:
-    """Remove old runs, locally and on their hosts.
+    """Remove runs, locally and on their hosts.
 
-    By default only runs in the folder `logs` are removed; see --log-path and --everywhere.
+    With JOB, its runs are removed, except those that it has reused from other jobs or files. Without JOB, the old runs
+    in the folder `logs` are removed; see --older-than, --log-path and --everywhere.
 
     The command also removes unused code snapshots from hosts and ends processes left behind by dead jobs. Running jobs
     are not touched.
     """
-    from kuiper.cluster.commands.clean import find_removable, remove
+    from kuiper.cluster.commands.clean import find_checkpoints, find_removable, remove
     from kuiper.cluster.paths import absolute
-    from kuiper.spec.schema import seconds
 
     if everywhere and log_path is not None:
         raise UsageError(
             f"--everywhere means every log_path, and --log-path {log_path} only that one", "give one of the two"
         )
-    folder, age = absolute(log_path or "logs"), seconds(older_than)
-    if age is None:
-        raise UsageError(f"--older-than {older_than!r} is not a time", "write 90s, 30m, 12h or 5d")
-    if not older_than.strip()[-1].isalpha():
-        number = older_than.strip()
-        raise UsageError(
-            f"--older-than {older_than!r} has no unit",
-            f"write {number}d (days), {number}h (hours), {number}m (minutes) or {number}s (seconds)",
-        )
-    found = find_removable(age, None if everywhere else folder)
+    if jobs and (everywhere or log_path):
+        raise UsageError(f"{jobs[0]} already says which runs to remove", "leave out --log-path and --everywhere")
+    if older_than is None:
+        older_than = "0s" if jobs else "7d"
+    folder, age = absolute(log_path or "logs"), _seconds(older_than)
+    find = find_checkpoints if checkpoints else find_removable
+    found = find(age, None if everywhere else folder, _own_runs(jobs or ()))
     if found.other_log_paths and not quiet:
         note(
             f"kept: runs in {', '.join(found.other_log_paths)}, which are not in {folder} (--everywhere includes them)"
         )
-    anything = bool(found.runs or found.code or found.leftovers)
+    anything = bool(found.runs or found.checkpoints or found.code or found.leftovers)
     if not as_json and not quiet:
         nothing = "nothing can be removed yet" if found.failures else f"nothing is older than {older_than}"
+        if checkpoints and not found.failures:
+            nothing = "no run that has succeeded" + (f" {older_than} ago" if age else "") + " has checkpoints to remove"
         print("\n".join(_text(found)) or nothing)
     asks = anything and not dry_run and not yes and sys.stdin.isatty()
     removed = not dry_run and (yes or (asks and typer.confirm("remove all of these?")))
@@ -79,30 +85,63 @@ def clean(
         fail(UsageError("nothing was removed", "look at the list with --dry-run, then use --yes"), as_json)
 
 
+def _seconds(older_than: str) -> float:
+    from kuiper.spec.schema import seconds
+
+    age = seconds(older_than)
+    if age is None:
+        raise UsageError(f"--older-than {older_than!r} is not a time", "write 90s, 30m, 12h or 5d")
+    if not older_than.strip()[-1].isalpha():
+        number = older_than.strip()
+        raise UsageError(
+            f"--older-than {older_than!r} has no unit",
+            f"write {number}d (days), {number}h (hours), {number}m (minutes) or {number}s (seconds)",
+        )
+    return age
+
+
+def _own_runs(words: Sequence[str]) -> list[Job]:
+    """Return the runs that some words mean, without those that they have only reused."""
+    from kuiper.cluster.commands.locate import select
+
+    runs: dict[Path, Job] = {}
+    for word in words:
+        selection = select(word, "clean")
+        if not (own := list(filter(selection.owns, selection.jobs))):
+            reused = first_few([job.run_id for job in selection.jobs])
+            raise UsageError(f"{word} has only reused the runs of others", f"to remove those, give their ids: {reused}")
+        runs |= {job.run_dir: job for job in own}
+    return list(runs.values())
+
+
 def _text(found: Removable) -> Iterator[str]:
     for leftover in found.leftovers:
         pids = ", ".join(map(str, leftover.pids))
         yield f"left over  {leftover.job.job_name} {leftover.job.run_id} on {leftover.host}: pid {pids}"
-    for old in found.runs:
-        hosts = ", ".join(host_run.address.host for host_run in old.job.host_runs)
-        yield (
-            f"run        {old.job.job_name} {old.job.run_id}  {old.state}, ended {span(old.age)} ago on "
-            f"{hosts}, {old.bytes / 1e6:.1f} MB"
-        )
+    for kind, runs in (("run", found.runs), ("checkpoint", found.checkpoints)):
+        for old in runs:
+            where = f" on {', '.join(old.hosts)}" if old.hosts else ", only the local copy"
+            ended = f"{old.state}, ended {span(old.age)} ago"
+            yield f"{kind:<10} {old.job.job_name} {old.job.run_id}  {ended}{where}, {old.bytes / 1e6:.1f} MB"
     for code in found.code:
         yield f"code       {code.folder} on {code.address.host}, {code.bytes / 1e6:.1f} MB"
-    for host, runs in found.unknown_runs.items():
-        named = [f"{run} from {found.submitters[run]}" if run in found.submitters else run for run in runs]
+    for host, ids in found.unknown_runs.items():
+        named = [f"{run} from {found.submitters[run]}" if run in found.submitters else run for run in ids]
         yield f"(kept: runs on {host} that are not on record here: {', '.join(named)})"
 
 
 def _data(found: Removable) -> dict[str, Any]:
     return {
-        "runs": [{"job_name": old.job.job_name, "run_id": old.job.run_id, "run_dir": str(old.job.run_dir),
-                  "state": old.state, "age": old.age, "bytes": old.bytes,
-                  "hosts": [host_run.address.host for host_run in old.job.host_runs]} for old in found.runs],
+        "runs": list(map(_run_data, found.runs)), "checkpoints": list(map(_run_data, found.checkpoints)),
         "code": [{"host": one.address.host, "folder": one.folder, "bytes": one.bytes} for one in found.code],
         "leftovers": [{"job_name": left.job.job_name, "run_id": left.job.run_id, "host": left.host,
                        "pids": left.pids} for left in found.leftovers],
         "strangers": found.unknown_runs, "elsewhere": found.other_log_paths,
+    }  # fmt: skip
+
+
+def _run_data(old: OldRun) -> dict[str, Any]:
+    return {
+        "job_name": old.job.job_name, "run_id": old.job.run_id, "run_dir": str(old.job.run_dir),
+        "state": old.state, "age": old.age, "bytes": old.bytes, "hosts": old.hosts,
     }  # fmt: skip

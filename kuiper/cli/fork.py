@@ -28,11 +28,12 @@ def fork(
     belongs to a changed setting starts fresh, and the log names it.
     """
     from kuiper.cli.submit import show
+    from kuiper.cluster.commands.locate import as_name
     from kuiper.cluster.restart.fork import fork as fork_job
     from kuiper.cluster.runs.ledger import find
     from kuiper.cluster.runs.start import cancelled_by_signals
     from kuiper.display.progress import progress
 
     with cancelled_by_signals(), progress(hidden=quiet or as_json, brief=follow) as display:
-        forked = fork_job(find(job), override, from_step, simulate, display, arguments=arguments or ())
+        forked = fork_job(find(as_name(job)), override, from_step, simulate, display, arguments=arguments or ())
     show(forked, follow, as_json, quiet)

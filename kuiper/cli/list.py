@@ -2,7 +2,15 @@
 
 from __future__ import annotations
 
+from collections.abc import Sequence
+from pathlib import Path
+from typing import TYPE_CHECKING
+
 from kuiper.display.output import COLOURS, age, console, job_json, marks_text, mode, note, print_json, score_text, short
+from kuiper.errors import KuiperError
+
+if TYPE_CHECKING:
+    from kuiper.cluster.runs.ledger import Job
 
 LIMIT = 20
 NARROW = 100
@@ -49,4 +57,33 @@ def list_jobs(limit: int = LIMIT, every: bool = False, as_json: bool = False, qu
         project = [Text(short(job.project.folder))] if job.run_dir in elsewhere else []
         submitted = age(job.created) + job.from_submitter
         table.add_row(job.job_name, job.run_id, state, submitted, *[mode(job)] * has_modes, score, *project)
+    differences = _differences(seen)
+    table.below = {row: Text(text, "dim") for row, job in enumerate(seen) if (text := differences.get(job.run_dir))}
     console().print(table)
+
+
+def _differences(jobs: Sequence[Job]) -> dict[Path, str]:
+    """Return the spec file and the settings that tell each run from the others of its name, by run directory."""
+    from kuiper.cluster.runs.project import spec_file_of
+
+    by_name: dict[Path, list[Job]] = {}
+    for job in jobs:
+        if not job.smoke:
+            by_name.setdefault(job.run_dir.parent, []).append(job)
+    texts = {}
+    for runs in (runs for runs in by_name.values() if runs[1:]):
+        files = [spec_file_of(job.paths) for job in runs]
+        for job, file, settings in zip(runs, files, _differing_settings(runs), strict=True):
+            words = [short(file)] if file and len(set(files)) > 1 else []
+            texts[job.run_dir] = "  ".join([*words, *(f"{key}={value}" for key, value in settings.items())])
+    return texts
+
+
+def _differing_settings(jobs: Sequence[Job]) -> list[dict[str, str]]:
+    from kuiper.analysis.cells import cells  # These import YAML.
+    from kuiper.cluster.runs.ledger import config_of
+
+    try:
+        return cells([config_of(job) for job in jobs])
+    except (KuiperError, KeyError, TypeError, AttributeError):  # A configuration is missing or damaged.
+        return [{} for _ in jobs]

@@ -6,11 +6,12 @@ import re
 import sys
 import time
 from collections.abc import Callable, Sequence
+from dataclasses import dataclass
 from typing import TYPE_CHECKING, Annotated
 
 import typer
 
-from kuiper.cli.options import AsJson, JobOrSpec, Quiet, Verbose
+from kuiper.cli.options import AsJson, JobKey, Quiet, Verbose
 from kuiper.display.called import as_called
 from kuiper.display.notices import HostNotices, leave, tell_copies
 from kuiper.display.output import fail, note, print_json
@@ -20,6 +21,7 @@ from kuiper.results.early_end import is_held
 
 if TYPE_CHECKING:
     from kuiper.cluster.commands.logs import Line, Reader
+    from kuiper.cluster.runs.ledger import Job
 
 REFRESH = 0.5
 RECONNECT_TIMEOUT = 30.0
@@ -27,7 +29,7 @@ RECONNECT_TIMEOUT = 30.0
 
 
 def logs(
-    job: JobOrSpec,
+    job: JobKey,
     follow: Annotated[bool, typer.Option("--follow", "-f", help="Show new lines until the job ends.")] = False,
     rank: Annotated[int | None, typer.Option("--rank", min=0, help="Show only this process; 0 is ps.")] = None,
     grep: Annotated[str | None, typer.Option(metavar="REGEX", help="Show only lines that match.")] = None,
@@ -54,12 +56,10 @@ def logs(
     prints one object per process.
     """
     from kuiper.cli.phases import show_phases
-    from kuiper.cluster.commands.locate import locate
-    from kuiper.cluster.commands.logs import ErrorExcerpts, merge_new, merged_errors, read_new, readers
-    from kuiper.cluster.runs.local_copy import with_local_copies
-    from kuiper.cluster.runs.watch import observe
+    from kuiper.cluster.commands.locate import select
+    from kuiper.cluster.commands.logs import readers
 
-    found = locate(job)
+    found = [one for group in select(job).groups() for one in group]
     if rank is not None and rank >= len(found[0].processes):
         raise UsageError(f"--rank {rank}: no such process", f"give one of 0 to {len(found[0].processes) - 1}")
     if phases:
@@ -67,59 +67,120 @@ def logs(
             raise UsageError("--phases shows no lines of the logs", "leave out --follow, --grep and --errors")
         show_phases(found, rank, as_json)
         return
+    matches = _matcher(grep or "")
+    sources = [source for one in found for source in readers(one, rank)]
+    show = _lines(len(found) > 1, sources, quiet, as_json)
+    printer = _ErrorPrinter(sources, matches, show, as_json) if errors else _LinePrinter(sources, matches, show)
+    if follow:
+        _follow(found, sources, printer.print_new)
+    else:
+        printer.print_new(True)
+    troubles = _troubles(sources)
+    tell_copies(source.host for source in sources if source.reads_copy and not (quiet or as_json))
+    _say_empty(sources)
+    if isinstance(printer, _ErrorPrinter) and not printer.has_found_errors:
+        _say_no_errors([] if troubles else found)
+    if troubles:
+        remedy = "lines of that host are missing: correct that, then ask again"
+        fail(PartlyDone("\n".join(troubles.values()), remedy), as_json)
+
+
+def _matcher(grep: str) -> Callable[[Line], bool]:
     try:
-        pattern = re.compile(grep or "")
+        pattern = re.compile(grep)
     except re.error as error:
         raise UsageError(f"--grep {grep!r} is not a regular expression: {error}", "escape it with \\") from error
+    return lambda line: any(map(pattern.search, (line.shown, line.text)))
 
-    def matches(line: Line) -> bool:
-        return any(map(pattern.search, (line.shown, line.text)))
 
-    sources = [source for one in found for source in readers(one, rank)]
-    shown = _lines(len(found) > 1, sources, quiet, as_json)
-    excerpts, begun = [ErrorExcerpts() for _ in sources], False
+@dataclass
+class _LinePrinter:
+    """Prints the matching lines of some logs, merged by time."""
+
+    sources: list[Reader]
+    matches: Callable[[Line], bool]
+    show: Callable[[Line], None]
+
+    def print_new(self, is_last: bool) -> None:
+        from kuiper.cluster.commands.logs import merge_new
+
+        for line in filter(self.matches, merge_new(self.sources, whole=is_last)):
+            self.show(line)
+        _say_gaps(self.sources)
+
+
+class _ErrorPrinter:
+    """Prints the errors of some logs that have a matching line nearby."""
+
+    def __init__(
+        self, sources: list[Reader], matches: Callable[[Line], bool], show: Callable[[Line], None], as_json: bool
+    ) -> None:
+        from kuiper.cluster.commands.logs import ErrorExcerpts
+
+        self._sources, self._matches, self._show = sources, matches, show
+        self._excerpts = [ErrorExcerpts() for _ in sources]
+        self._as_json = as_json
+        self._has_printed = False
+
+    @property
+    def has_found_errors(self) -> bool:
+        return any(excerpts.found for excerpts in self._excerpts)
+
+    def print_new(self, is_last: bool) -> None:
+        from kuiper.cluster.commands.logs import merged_errors, read_new
+
+        parts = [one.pick(lines) for one, lines in zip(self._excerpts, read_new(self._sources, is_last), strict=True)]
+        for excerpt in merged_errors(parts):
+            if any(map(self._matches, excerpt)):
+                if self._has_printed and not self._as_json:
+                    print()
+                self._has_printed = True
+                for line in excerpt:
+                    self._show(line)
+        _say_gaps(self._sources)
+
+
+def _follow(jobs: Sequence[Job], sources: Sequence[Reader], print_new: Callable[[bool], None]) -> None:
+    """Print new lines until the jobs have ended, and their hosts have answered or had time to."""
+    from kuiper.cluster.runs.local_copy import with_local_copies
+    from kuiper.cluster.runs.watch import observe
+
     notices = HostNotices()
-    waits_until, going = None, follow
+    deadline, is_over = None, False
     try:
         while True:
             # before reading, so that no last line is lost
-            statuses = with_local_copies(found, observe(found, detailed=True)) if follow else []
-            going = not all(status.over for status in statuses)
-            if errors:
-                parts = [one.pick(lines) for one, lines in zip(excerpts, read_new(sources, not going), strict=True)]
-                for excerpt in merged_errors(parts):
-                    if any(matches(line) for line in excerpt):
-                        if begun and not as_json:
-                            print()
-                        begun = True
-                        for line in excerpt:
-                            shown(line)
-            for line in () if errors else merge_new(sources, whole=not going):
-                if matches(line):
-                    shown(line)
-            _say_gaps(sources)
-            now = {source.host: source.trouble for source in sources if source.trouble}
-            if follow:
-                notices.tell(now)
-            if not going:
-                waits_until = waits_until or time.monotonic() + RECONNECT_TIMEOUT
-                if not (follow and now) or time.monotonic() > waits_until:
-                    break
+            is_over = all(status.over for status in with_local_copies(jobs, observe(jobs, detailed=True)))
+            print_new(is_over)
+            notices.tell(troubles := _troubles(sources))
+            if is_over:
+                deadline = deadline or time.monotonic() + RECONNECT_TIMEOUT
+                if not troubles or time.monotonic() > deadline:
+                    return
             time.sleep(REFRESH)
     except KeyboardInterrupt:
-        leave(len(found) if going else 0)
-    tell_copies(source.host for source in sources if source.reads_copy and not (quiet or as_json))
+        leave(0 if is_over else len(jobs))
+
+
+def _troubles(sources: Sequence[Reader]) -> dict[str, str]:
+    """Return the reason for each host whose logs could not be read."""
+    return {source.host: source.trouble for source in sources if source.trouble}
+
+
+def _say_empty(sources: Sequence[Reader]) -> None:
     for source in sources:
         if not source.tail and not source.trouble and not is_held((source.job.final or {}).get("early_end")):
             note(f"{source.job.job_name} {source.process} has logged nothing: its log is empty or missing")
-    if errors and not any(excerpt.found for excerpt in excerpts):
-        note("no errors in the logs")
-        for one, status in zip(found, observe(found), strict=True) if not now else ():
-            if status.state.value in ("FAILED", "LOST"):  # its agent died too, or is of an earlier release
-                note(f"{one.job_name} is {status.state}: {status.reason}")
-    if now:
-        remedy = "lines of that host are missing: correct that, then ask again"
-        fail(PartlyDone("\n".join(now.values()), remedy), as_json)
+
+
+def _say_no_errors(jobs: Sequence[Job]) -> None:
+    """Note that the logs have no errors, and why any of these jobs has failed all the same."""
+    from kuiper.cluster.runs.watch import observe
+
+    note("no errors in the logs")
+    for one, status in zip(jobs, observe(jobs), strict=True):
+        if status.state.value in ("FAILED", "LOST"):  # its agent died too, or is of an earlier release
+            note(f"{one.job_name} is {status.state}: {status.reason}")
 
 
 def _lines(several: bool, sources: Sequence[Reader], quiet: bool, as_json: bool) -> Callable[[Line], None]:

@@ -27,26 +27,12 @@ def time_given(text: str) -> float:
 
 
 SpecFile = Annotated[Path, typer.Argument(metavar="CONF.YML", help="The job spec.")]
-JobKey = Annotated[
-    str,
-    typer.Argument(
-        metavar="JOB",
-        help="A job name (its newest run, or all jobs of a study), a run id or a folder of the logs.",
-        autocompletion=job_names,
-    ),
-]
-_OR_SPEC = typer.Argument(
-    metavar="JOB",
-    help="A job name, a run id, a folder of the logs, or a spec file, which also finds jobs of other machines.",
-    autocompletion=job_names,
+_JOB = typer.Argument(
+    metavar="JOB", help="A run id, a job name, a spec file or a folder of the logs.", autocompletion=job_names
 )
-JobOrSpec = Annotated[str, _OR_SPEC]
-JobsOrSpecs = Annotated[list[str], _OR_SPEC]
-OptionalJobs = Annotated[list[str] | None, _OR_SPEC]
-JobKeys = Annotated[
-    list[str],
-    typer.Argument(metavar="JOB", help="Job names, run ids or folders of the logs.", autocompletion=job_names),
-]
+JobKey = Annotated[str, _JOB]
+JobKeys = Annotated[list[str], _JOB]
+OptionalJobs = Annotated[list[str] | None, _JOB]
 Override = Annotated[
     list[str], typer.Option("--override", "-o", metavar="KEY=VALUE", help="Override a value of the spec; repeatable.")
 ]

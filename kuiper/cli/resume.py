@@ -21,6 +21,7 @@ from kuiper.cli.options import (
     Workers,
 )
 from kuiper.display.output import note
+from kuiper.errors import UsageError
 
 
 def resume(
@@ -48,6 +49,8 @@ def resume(
     worker_ips=..., ps_ip=... and the host files move it to other hosts, with its checkpoints.
     """
     from kuiper.cli.submit import require_follow, show
+    from kuiper.cluster.commands.locate import as_name
+    from kuiper.cluster.paths import is_submit_folder
     from kuiper.cluster.restart.changes import UNCHANGED, read_changes
     from kuiper.cluster.restart.resume import resume as resume_job
     from kuiper.cluster.restart.stored_spec import edited_files
@@ -64,8 +67,10 @@ def resume(
     from kuiper.display.progress import progress
 
     require_follow(checkpoints, follow)
-    job, override = name_of(job), [*override, *(arguments or ())]
-    changes, found = read_changes(override), find(job)
+    key, override = name_of(as_name(job)), [*override, *(arguments or ())]
+    changes, found = read_changes(override), find(key)
+    if is_submit_folder(key) and record_of(key, found):
+        raise UsageError(f"another file has replaced the search of {job}", f"`kuiper submit {job}` continues it")
     refuse_unneeded(allow, found[0].project.folder)
     files = {name: path for name, path in (("servers", servers), ("workers", workers)) if path}
     changes = replace(changes, host_files=files, accept_loss=accept_loss)
@@ -80,11 +85,11 @@ def resume(
             from kuiper.artifact import rerun
 
             resumed = rerun.resume(found, override, allow, display)
-        elif record_of(job, found):
-            resumed = resume_search(job, display, changes != UNCHANGED)
+        elif record_of(key, found):
+            resumed = resume_search(key, display, changes != UNCHANGED)
         else:
             resumed = resume_job(found, display, changes)
-            if found[0].series and found[0].run_id == job:
+            if found[0].series and found[0].run_id == key:
                 return_to_study(found[0], display)
     if resumed and not quiet and (edited := edited_files(resumed[0])):
         note(

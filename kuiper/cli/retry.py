@@ -18,13 +18,14 @@ def retry(
     The new run has the same configuration, hosts and code. To continue from a checkpoint, use `resume`.
     """
     from kuiper.cli.submit import show
+    from kuiper.cluster.commands.locate import as_name
     from kuiper.cluster.restart.retry import retry as retry_jobs
     from kuiper.cluster.runs.ledger import find
     from kuiper.cluster.runs.start import cancelled_by_signals
     from kuiper.config.artifact_manifest import refuse_unneeded
     from kuiper.display.progress import progress
 
-    found = find(job)
+    found = find(as_name(job))
     refuse_unneeded(allow, found[0].project.folder)
     with cancelled_by_signals(), progress(hidden=quiet or as_json, brief=follow) as display:
         if any(one.is_from_artifact for one in found):

@@ -44,6 +44,7 @@ def show(
     to see another.
     """
     from kuiper.analysis.overview import differences, overview
+    from kuiper.cluster.commands.locate import as_name
     from kuiper.cluster.runs.fetch import update_copies
     from kuiper.cluster.runs.ledger import config_of, find
     from kuiper.cluster.runs.watch import observe
@@ -51,7 +52,7 @@ def show(
 
     found = []
     for key in [job] if other is None else [job, other]:
-        first, *rest = find(key)
+        first, *rest = find(as_name(key))
         found.append(first)
         if rest:
             note(f"{key} has {len(rest) + 1} jobs, and this is the first: `kuiper report {key}` has the results of all")

@@ -42,7 +42,7 @@ def status(
     """Print the state of jobs or studies, by default the active ones; with `watch`, until they end."""
     from concurrent.futures import ThreadPoolExecutor
 
-    from kuiper.cluster.commands.locate import active_here, locate
+    from kuiper.cluster.commands.locate import active_here, select
     from kuiper.cluster.runs.fetch import update_copies
     from kuiper.display.dashboards import tracker_lines
 
@@ -50,12 +50,13 @@ def status(
         raise UsageError(
             "--checkpoints needs --watch", f"add it, or run `kuiper collect {job[0] if job else 'JOB'} --checkpoints`"
         )
-    named = [locate(key) for key in dict.fromkeys(job)] or active_here()
+    named = [group for word in dict.fromkeys(job) for group in select(word).groups()] or active_here()
     found = list({one.run_dir: one for same in named for one in same}.values())
     if not found:
         note("no job of this project is active; `kuiper list` shows the others")
         return print_json([]) if as_json else None
-    if len({one.lock for one in found}) == 1:  # A pattern may name several jobs of one study.
+    is_one_study = len({one.series for one in found}) == 1 and len({one.job_name for one in found}) == len(found)
+    if len(found) == 1 or (found[0].series and is_one_study):  # A pattern may name several of its jobs.
         named = [found]
     watcher = _watcher(found, checkpoints) if watch else None
     seen: Sequence[JobStatus] = []
@@ -154,6 +155,7 @@ def _watcher_json(job: Job) -> dict[str, Any]:
 
 def _watcher_lines(jobs: Sequence[Job]) -> Iterator[str]:
     """Yield the state of each background watcher of these jobs, and the last things that it has done."""
+    from kuiper.cluster.commands.locate import word_for
     from kuiper.cluster.runs.recovery_record import note_on
     from kuiper.cluster.watch.background import GONE, RUNNING, watcher_of
 
@@ -161,13 +163,12 @@ def _watcher_lines(jobs: Sequence[Job]) -> Iterator[str]:
     previous = ""
     watchers = {one.log: one for one in map(watcher_of, unfinished or jobs) if one}.values()
     for watcher in sorted(watchers, key=lambda one: one.state):
-        command = f"kuiper {'resume' if jobs[0].origin else 'wait'} {jobs[0].lock}"
-        about = {
-            RUNNING: f" on {watcher.process['node']}, pid {watcher.process['pid']}",
-            GONE: f", so no host is replaced; `{command}` starts another",
-        }
+        about = f" on {watcher.process['node']}, pid {watcher.process['pid']}" if watcher.state == RUNNING else ""
+        if watcher.state == GONE:
+            command = f"kuiper {'resume' if jobs[0].origin else 'wait'} {word_for(jobs)}"
+            about = f", so no host is replaced; `{command}` starts another"
         obstacle = watcher.obstacle(jobs[0].lock)
-        heading = f"watcher: {watcher.state}{about.get(watcher.state, '')}{obstacle and ', but ' + obstacle}"
+        heading = f"watcher: {watcher.state}{about}{obstacle and ', but ' + obstacle}"
         if heading != previous:  # Each submit of a study has its own watcher.
             yield as_called(heading)
         previous = heading

@@ -53,7 +53,7 @@ def wait(
 
     A job whose spec has `recover` needs no --recover. If its background watcher is gone, another one is started.
     """
-    from kuiper.cluster.commands.locate import locate
+    from kuiper.cluster.commands.locate import select
     from kuiper.cluster.runs.fetch import update_copies
     from kuiper.cluster.watch.watcher import Watcher
     from kuiper.display.cells import told
@@ -61,7 +61,7 @@ def wait(
 
     if not recover and (spare or attempts is not None or give_up_after is not None):
         raise UsageError("--spare, --attempts and --give-up-after need --recover", "add --recover")
-    named = [locate(job) for job in jobs]
+    named = [group for job in jobs for group in select(job).groups()]
     deadline = None if timeout is None else time.monotonic() + timeout
     watcher = Watcher([one for same in named for one in same], tell=note, checkpoints=checkpoints or recover)
     if recover:

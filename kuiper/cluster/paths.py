@@ -14,6 +14,7 @@ _NAME = re.compile(r"[A-Za-z0-9][A-Za-z0-9._-]{0,99}(/[A-Za-z0-9._=,+-]*=[A-Za-z
 CELL = "="
 """In the name of each folder of a study's cell, and in that of no job."""
 PACK = ".pack"
+SUBMITS = ".submits"
 ARTIFACT = Path("/kuiper-artifact")
 """The project folder that an artifact's records name. Readers translate it as they do for any moved project."""
 
@@ -145,6 +146,11 @@ def pack_folder(run_dir: P) -> P:
     """Return the folder of tickets and logs that the allocations of a run's packed study share."""
     job = run_dir.parent
     return (job.parent if CELL in job.name else job) / PACK
+
+
+def is_submit_folder(key: str) -> bool:
+    """Return True for LOG_PATH/.submits/NAME/FILE, the folder that records the latest submit from a spec file."""
+    return os.path.isabs(key) and Path(key).parts[-3:-2] == (SUBMITS,)
 
 
 def code_folder(log_path: Path) -> Path:

@@ -11,8 +11,11 @@ from contextlib import suppress
 from textwrap import shorten
 from typing import TYPE_CHECKING
 
+from kuiper.cluster.commands.locate import word_for
+from kuiper.cluster.paths import is_submit_folder
 from kuiper.cluster.runs.active import is_server_left_alone
 from kuiper.cluster.runs.ledger import Job, study_of, unit_of
+from kuiper.cluster.runs.submits import as_word, selecting
 from kuiper.display.called import as_called
 from kuiper.display.devices import DeviceWarnings
 from kuiper.display.output import COLOURS, LINE_INTERVAL, dated_score_text, marks_text, number, score_text, span
@@ -172,17 +175,22 @@ def _remedy(jobs: Sequence[Job], statuses: Sequence[JobStatus]) -> str:
     if any(is_paused(status.early_end) for status in statuses):
         from kuiper.cluster.study.search.state import state_of
 
+        key, word = selecting(jobs)[0] or study_of(jobs), word_for(jobs)
         with suppress(KuiperError):  # `wait` reports it
-            state = all(status.state.final for status in statuses) and state_of(study_of(jobs), jobs, statuses)
+            state = all(status.state.final for status in statuses) and state_of(key, jobs, statuses)
             if state and not state.waiting:
                 paused = [*map(_counted_as, statuses)].count(PAUSED)
                 pruned = f", with {paused} pruned" if paused else ""
-                return as_called(f"the search has ended{pruned}: see `kuiper report {study_of(jobs)}`")
-        return as_called(f"`kuiper wait {study_of(jobs)}` drives the search and shows its result")
-    gaps = sum(status.state.value != "SUCCEEDED" for status in statuses)
+                return as_called(f"the search has ended{pruned}: see `kuiper report {word}`")
+        if is_submit_folder(key):
+            return as_called(f"another file has replaced this search: `kuiper submit {as_word(key)}` continues it")
+        return as_called(f"`kuiper wait {word}` drives the search and shows its result")
+    gaps = [job for job, status in zip(jobs, statuses, strict=True) if status.state.value != "SUCCEEDED"]
     if jobs[0].found or not gaps or not all(status.state.final for status in statuses):
         return ""
-    return as_called(f"`kuiper resume {study_of(jobs)}` runs the {gaps} that have not succeeded")
+    if (word := word_for(jobs)) == jobs[0].run_id:
+        return as_called(f"`kuiper resume {gaps[0].run_id}` runs the first of the {len(gaps)} that have not succeeded")
+    return as_called(f"`kuiper resume {word}` runs the {len(gaps)} that have not succeeded")
 
 
 def watch(

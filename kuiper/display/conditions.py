@@ -8,6 +8,7 @@ from contextlib import suppress
 from kuiper.analysis.fairness import UNEQUAL_DEFAULTS, Measured, condition_notes
 from kuiper.cluster.runs.ledger import Job, config_of, find, project_of, study_of
 from kuiper.cluster.runs.states import JobStatus, parse_events
+from kuiper.cluster.runs.submits import selecting
 from kuiper.errors import KuiperError
 from kuiper.results.notes import WARNING
 
@@ -21,7 +22,7 @@ class ConditionNotices:
         self._was_final: dict[str, bool] = {}
         followed = {job.run_id for job in jobs}
         with suppress(KuiperError):  # A baseline may have succeeded earlier.
-            for job in () if jobs[0].smoke else find(study_of(jobs), project_of(jobs)):
+            for job in () if jobs[0].smoke else find(selecting(jobs)[0] or study_of(jobs), project_of(jobs)):
                 if job.run_id not in followed:
                     self._read(job, is_final=True)
 

@@ -3,11 +3,13 @@
 from __future__ import annotations
 
 import re
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
+from types import MappingProxyType
 from typing import TYPE_CHECKING
 
 from rich.cells import cell_len
 from rich.console import Console, ConsoleOptions, RenderResult
+from rich.padding import Padding
 from rich.table import Column, Table
 from rich.text import Text
 
@@ -26,7 +28,12 @@ class FittedTable(Table):
 
     If the columns do not fit, a long name in the first column gets a line of its own above its row. If they still do
     not fit, each row is printed as a block of `heading: value` lines.
+
+    Attributes:
+        below: an indented text under a row, by the row's index.
     """
+
+    below: Mapping[int, Text] = MappingProxyType({})
 
     def __rich_console__(self, console: Console, options: ConsoleOptions) -> RenderResult:
         columns = [
@@ -40,6 +47,7 @@ class FittedTable(Table):
                 yield from (
                     Text(": ").join(filter(None, (cells[0], cells[row]))) for cells in columns if cells[row].plain
                 )
+                yield from self._below(row - 1)
                 yield Text()
             return
         for index, (name, *cells) in enumerate(zip(*columns, strict=True)):
@@ -52,6 +60,11 @@ class FittedTable(Table):
             line = Table(*laid_out, box=None, pad_edge=False, show_header=False)
             line.add_row(Text() if is_long else name, *cells, style=None if index else self.header_style)
             yield line
+            yield from self._below(index - 1)
+
+    def _below(self, row: int) -> RenderResult:
+        if row in self.below:
+            yield Padding(self.below[row], (0, 0, 0, 2), expand=False)
 
 
 def _widths(columns: Sequence[Sequence[Text]], room: int) -> list[int] | None:

@@ -7,7 +7,8 @@ from collections.abc import Iterator, Sequence
 from contextlib import suppress
 from typing import TYPE_CHECKING
 
-from kuiper.cluster.runs.ledger import Job, config_of, study_of, unit_of
+from kuiper.cluster.commands.locate import word_for
+from kuiper.cluster.runs.ledger import Job, config_of, unit_of
 from kuiper.cluster.runs.saved_step import saved_step
 from kuiper.cluster.runs.states import State
 from kuiper.display.called import as_called
@@ -32,10 +33,10 @@ def resume_lines(jobs: Sequence[Job], statuses: Sequence[JobStatus]) -> Iterator
         yield as_called(f"{job.job_name} has {_checkpoint_text(job, status)}")
     pairs = [(job, status) for job, status in seen if _was_interrupted(status)]
     pairs.sort(key=lambda pair: not _loss_warning(pair[1]))
-    is_one_study = is_study(jobs) and len({job.job_name for job in jobs}) == len(jobs)  # Older runs need their ids.
-    by_name = is_one_study and not any(job.scheduled and not status.over for job, status in seen)
+    is_queued = any(job.scheduled and not status.over for job, status in seen)
+    word = word_for(jobs) if pairs and is_study(jobs) and not is_queued else ""
     for job, status in pairs[:_SHOWN]:
-        yield as_called(_resume_text(job, status, (by_name and study_of(jobs)) or job.run_id))
+        yield as_called(_resume_text(job, status, job.run_id if word in ("", jobs[0].run_id) else word))
     if len(pairs) > _SHOWN:
         yield f"and {len(pairs) - _SHOWN} more jobs were interrupted"
 

@@ -7,10 +7,12 @@ from contextlib import suppress
 from itertools import islice
 
 from kuiper._base.score import ATTACK_SUCCESS, Score
+from kuiper.cluster.commands.locate import word_for
 from kuiper.cluster.files import read_json
 from kuiper.cluster.runs import studies
 from kuiper.cluster.runs.ledger import Job, study_of, unit_of
 from kuiper.cluster.runs.states import JobStatus, State
+from kuiper.cluster.runs.submits import selecting
 from kuiper.cluster.runs.watch import incomplete_copy
 from kuiper.display.called import as_called, program
 from kuiper.display.cells import FAILED, headline
@@ -62,13 +64,14 @@ def job_summary(job: Job, status: JobStatus, quiet: bool = False) -> Iterator[st
 def study_summary(jobs: Sequence[Job], statuses: Sequence[JobStatus]) -> Iterator[str]:
     """Yield the summary of a study. A large one lists only the jobs that need attention."""
     name, listed = study_of(jobs), list(zip(jobs, statuses, strict=True))
+    word = word_for(jobs)
     yield headline(jobs, statuses)
     yield from identical_lines(jobs, statuses)
-    yield from (f"  {as_called(line)}" for line in study_lines(jobs, name))
+    yield from (f"  {as_called(line)}" for line in study_lines(jobs, word))
     yield from _warnings(jobs)
     yield from (f"  {line}" for line in tracker_lines(jobs, statuses))
     yield from (f"  {line}" for line in sharing_lines(jobs))
-    yield from _breakdown(name, jobs)
+    yield from _breakdown(selecting(jobs)[0] or name, word, jobs)
     if lines := search_lines(jobs, statuses):
         yield from lines
         return
@@ -83,19 +86,19 @@ def study_summary(jobs: Sequence[Job], statuses: Sequence[JobStatus]) -> Iterato
         reason = as_called(status.reason.partition("\n")[0])
         yield "  " + "  ".join(filter(None, [job.job_name, status.state, *result, reason]))
     if len(listed) > JOBS_LISTED:
-        yield f"  and {len(listed) - JOBS_LISTED} more: {program()} status {name}"
+        yield f"  and {len(listed) - JOBS_LISTED} more: {program()} status {word}"
     yield from islice((line for job, status in listed for line in _remedy(job, status)), 1)
     yield f"  files: {short(max(jobs, key=lambda job: job.created).paths.log_path / name)}"
     if failed := [job for job, status in listed if status.state is State.FAILED]:
         command = f"logs {failed[0].run_id} --errors"
     elif any(status.state is not State.SUCCEEDED for status in statuses):
-        command = f"resume {name}"
+        command = f"resume {word}"
     else:
-        command = f"{'report' if all(map(_has_results, jobs)) else 'collect'} {name}"
+        command = f"{'report' if all(map(_has_results, jobs)) else 'collect'} {word}"
     yield f"  next: {program()} {command}"
 
 
-def _breakdown(name: str, jobs: Sequence[Job]) -> Iterator[str]:
+def _breakdown(name: str, word: str, jobs: Sequence[Job]) -> Iterator[str]:
     """Yield the table of a study that goes from zero to more attackers, and the command for its figure."""
     from kuiper.analysis.study import load_reusing
     from kuiper.analysis.tables import table
@@ -106,7 +109,7 @@ def _breakdown(name: str, jobs: Sequence[Job]) -> Iterator[str]:
             runs = load_reusing([name], False, ())
             if {run.folder for run in runs} <= {job.run_dir for job in jobs} and (made := table(runs)).worst_over:
                 yield f"\n{scores_text(made)}\n"
-                yield f"  figure: {program()} plot {name} --x num_byzantine --worst-over attack"
+                yield f"  figure: {program()} plot {word} --x num_byzantine --worst-over attack"
 
 
 def _remedy(job: Job, status: JobStatus) -> Iterator[str]:

@@ -7,12 +7,13 @@ from contextlib import suppress
 
 from kuiper.cluster.runs import studies
 from kuiper.cluster.runs.ledger import Job, study_of
+from kuiper.cluster.runs.submits import selecting
 from kuiper.errors import KuiperError
 
 
 def tuned_summary(jobs: Sequence[Job]) -> list[str]:
     """Return the results of a tuned study at its chosen values; [] for another study."""
-    name = study_of(jobs)
+    name = selecting(jobs)[0] or study_of(jobs)
     if not studies.read(jobs[0].paths.log_path / name).get("tune"):
         return []
     from kuiper.analysis.chosen import tuned_lines

@@ -13,7 +13,7 @@ from dataclasses import dataclass, field
 from pathlib import Path, PurePosixPath
 
 from kuiper.agent.look import size
-from kuiper.agent.protocol import Inventory
+from kuiper.agent.protocol import CHECKPOINTS, Inventory
 from kuiper.cluster.files import names_locked
 from kuiper.cluster.hosts.connect import connect
 from kuiper.cluster.hosts.parallel import try_each
@@ -22,9 +22,10 @@ from kuiper.cluster.prepare.code import is_leased, live_leases
 from kuiper.cluster.runs import ledger, watch
 from kuiper.cluster.runs.active import is_removable
 from kuiper.cluster.runs.ledger import Job
-from kuiper.cluster.runs.states import JobStatus
+from kuiper.cluster.runs.states import JobStatus, State
 from kuiper.cluster.runs.stop import end_old_processes, on_nodes, stop, sweep
 from kuiper.cluster.runs.studies import remove_empty, remove_reusing
+from kuiper.cluster.runs.submits import remove_without_runs
 from kuiper.cluster.study.search.state import record_of
 from kuiper.errors import ConflictError, HostError, KuiperError
 from kuiper.spec.address import Address
@@ -57,6 +58,11 @@ class OldRun:
     age: float
     bytes: int
 
+    @property
+    def hosts(self) -> list[str]:
+        """The hosts from which it is removed. It stays on those whose folders may belong to another project."""
+        return [host_run.address.host for host_run in self.job.host_runs if self.job.owns(host_run)]
+
 
 @dataclass(frozen=True)
 class UnusedCode:
@@ -86,6 +92,7 @@ class Removable:
     """Everything that `clean` may remove, and what it leaves alone.
 
     Attributes:
+        checkpoints: the runs that lose only their checkpoints, with the size of these.
         unknown_runs: run ids of live processes, by host, that are not on record here; they are left alone.
         submitters: the machine and folder of each of these runs, where its host knows them.
         failures: hosts that could not be inspected, and why.
@@ -93,6 +100,7 @@ class Removable:
     """
 
     runs: list[OldRun] = field(default_factory=list)
+    checkpoints: list[OldRun] = field(default_factory=list)
     code: list[UnusedCode] = field(default_factory=list)
     leftovers: list[LeftoverProcesses] = field(default_factory=list)
     unknown_runs: dict[str, list[str]] = field(default_factory=dict)
@@ -101,25 +109,34 @@ class Removable:
     other_log_paths: list[str] = field(default_factory=list)
 
 
-def find_removable(older_than: float, log_path: Path | None = None) -> Removable:
+def find_removable(older_than: float, log_path: Path | None = None, only: Sequence[Job] = ()) -> Removable:
     """Inspect every host that a job on record used; changes nothing.
 
     Args:
         older_than: minimum seconds since the end of a run, or since its code was sent.
         log_path: only runs in it, and the hosts that they used; None for all runs.
+        only: just these runs, and the code that only they use.
+
+    Raises:
+        ConflictError: one of `only` is active.
     """
     everything, found = ledger.jobs(), Removable()
-    jobs = [job for job in everything if log_path is None or job.paths.log_path == log_path]
-    found.other_log_paths = sorted({str(job.paths.log_path) for job in everything if job not in jobs})
+    jobs = list(only) or _in_log_path(everything, log_path)
+    if not only:
+        found.other_log_paths = sorted({str(job.paths.log_path) for job in everything if job not in jobs})
     statuses = watch.observe(jobs, detailed=True)
-    log_paths = {log_path} if log_path else {*ledger.log_paths(), *(job.paths.log_path for job in jobs)}
+    log_paths = {job.paths.log_path for job in jobs}
+    if only:
+        _refuse_active(jobs, statuses)
+    else:
+        log_paths.update([log_path] if log_path else ledger.log_paths())
     here = [Address(LOCAL, base=str(path)) for path in log_paths]  # on this machine, a log_path is kuiper's folder
     addresses = list(dict.fromkeys([*(host_run.address for job in jobs for host_run in job.host_runs), *here]))
     reports = dict(zip(addresses, try_each(_inventory, addresses), strict=True))
     found.failures = _messages(reports.values())
     there = {address: report for address, report in reports.items() if not isinstance(report, KuiperError)}
     known = Counter(job.run_id for job in everything)
-    removed_dirs, needed = set(), _needed_by_searches(jobs, statuses)
+    removed_dirs, needed = set(), _needed_by_searches([job for job in everything if job.paths.log_path in log_paths])
     for job, status in zip(jobs, statuses, strict=True):
         if not is_removable(status) or any(host_run.address not in there for host_run in job.host_runs):
             continue
@@ -134,7 +151,7 @@ def find_removable(older_than: float, log_path: Path | None = None) -> Removable
             continue
         left = {node["node"]: node["marked"].get(job.run_id) for node in map(json.loads, lines)}
         found.leftovers += [LeftoverProcesses(job, node, pids) for node, pids in left.items() if pids]
-        age = time.time() - (max(one.last_active for one in status.processes) or job.created)
+        age = _age(job, status)
         if age >= older_than and job.run_id not in needed and all(_as_laid_out(job, run) for run in job.host_runs):
             own = list(filter(job.owns, job.host_runs))
             away = [there[host_run.address]["runs"].get(host_run.run_dir) for host_run in own]
@@ -148,14 +165,70 @@ def find_removable(older_than: float, log_path: Path | None = None) -> Removable
         for folder, about in report["code"].items():
             same = tuple(about["file"])  # hosts that share it all list it
             free = removed_dirs.issuperset(about["users"]) and not is_leased(folder, leases)
-            if same not in seen and about["age"] >= older_than and free:
+            if same not in seen and about["age"] >= older_than and free and (about["users"] or not only):
                 seen.add(same)
                 found.code.append(UnusedCode(address, folder, about["bytes"], about["age"]))
         whole = address.host != LOCAL or not address.base  # not only a log_path
-        if whole and (unknown_runs := sorted(set(report["marked"]) - known.keys())):
+        if whole and not only and (unknown_runs := sorted(set(report["marked"]) - known.keys())):
             found.unknown_runs[address.host] = unknown_runs
             found.submitters |= {run_id: name for run_id, name in report.get("submitters", {}).items() if name}
     return found
+
+
+def find_checkpoints(older_than: float, log_path: Path | None = None, only: Sequence[Job] = ()) -> Removable:
+    """List the runs that have succeeded and still have checkpoints, given the arguments of `find_removable`.
+
+    Degraded runs and those of a search are left out, because `resume` continues them from their checkpoints.
+    """
+    jobs, found = list(only) or _in_log_path(ledger.jobs(), log_path), Removable()
+    statuses = watch.observe(jobs, detailed=True)
+    if only:
+        _refuse_active(jobs, statuses)
+    for job, status in zip(jobs, statuses, strict=True):
+        is_finished = status.state is State.SUCCEEDED and is_removable(status) and not status.degraded
+        if is_finished and _age(job, status) >= older_than and not (job.series and record_of(job.series, [job])):
+            try:
+                used = sum(_disk_usage(address, folder) for address, folder in _checkpoint_folders(job))
+            except KuiperError as error:
+                found.failures.append(error.message)
+                continue
+            if used:
+                found.checkpoints.append(OldRun(job, status.state.value, _age(job, status), used))
+    return found
+
+
+def _checkpoint_folders(job: Job) -> list[tuple[Address, str]]:
+    """Return the checkpoint folders that belong to a run, on its hosts and here, that of rank 0 first."""
+    folders = []
+    for process in job.processes:
+        host_run = job.host_run(process)
+        if host_run.address.host != LOCAL and job.owns(host_run) and _as_laid_out(job, host_run):
+            folders.append((host_run.address, str(job.at(process).folder / CHECKPOINTS)))
+        folders.append((Address(LOCAL), str(job.paths.process(process.name).folder / CHECKPOINTS)))
+    return folders
+
+
+def _disk_usage(address: Address, folder: str) -> int:
+    """Return the bytes in a folder on a host; 0 if it does not exist."""
+    if address.host == LOCAL:
+        return size(folder)
+    words = connect(address).run(["du", "-sk", "--", folder], TIMEOUT).out.split()
+    return int(words[0]) * 1024 if words else 0
+
+
+def _in_log_path(jobs: Sequence[Job], log_path: Path | None) -> list[Job]:
+    return [job for job in jobs if log_path is None or job.paths.log_path == log_path]
+
+
+def _age(job: Job, status: JobStatus) -> float:
+    return time.time() - (max(one.last_active for one in status.processes) or job.created)
+
+
+def _refuse_active(jobs: Sequence[Job], statuses: Sequence[JobStatus]) -> None:
+    for job, status in zip(jobs, statuses, strict=True):
+        if status.phase.is_active:
+            remedy = f"nothing was removed; stop it first: `kuiper stop {job.run_id}`"
+            raise ConflictError(f"{job.job_name} {job.run_id} is {status.state}", remedy)
 
 
 def _inventory(address: Address) -> Inventory:
@@ -174,9 +247,10 @@ def _messages(results: Iterable[object]) -> list[str]:
     return [result.message for result in results if isinstance(result, KuiperError)]
 
 
-def _needed_by_searches(jobs: Sequence[Job], statuses: Sequence[JobStatus]) -> set[str]:
+def _needed_by_searches(jobs: Sequence[Job]) -> set[str]:
     """Return the ids of all runs of the searches that have an active run. Their next decisions need every score."""
-    active = (job for job, status in zip(jobs, statuses, strict=True) if job.series and status.phase.is_active)
+    seen = watch.observe_unfinished([job for job in jobs if job.series])
+    active = (job for job, status in seen if status.phase.is_active)
     studies = {(job.series, job.paths.log_path): job for job in active}
     searches = (job for job in studies.values() if record_of(job.series, [job]))
     return {run.run_id for job in searches for run in ledger.find(job.series, job.project)}
@@ -195,8 +269,10 @@ def remove(found: Removable) -> list[str]:
     """
     jobs = list({leftover.job.run_id: leftover.job for leftover in found.leftovers}.values())
     results = try_each(_end_leftovers, jobs) + try_each(_remove_run, found.runs)
+    results += try_each(_remove_checkpoints, found.checkpoints)
     for log_path in {old.job.paths.log_path for old in found.runs}:
         remove_reusing(log_path)
+        remove_without_runs(log_path)
     addresses = list(dict.fromkeys(one.address for one in found.code))
     return _messages(results + try_each(lambda address: _remove_code(address, found.code), addresses))
 
@@ -213,6 +289,15 @@ def _end_leftovers(job: Job) -> None:
     with names_locked([job.lock]):  # no resume can start between check and stop
         if _still_ended(job):
             sweep(job, stop(job, GRACE))
+
+
+def _remove_checkpoints(old: OldRun) -> None:
+    job = old.job
+    with names_locked([job.lock]):
+        if not _still_ended(job):
+            raise ConflictError(f"{job.job_name} {job.run_id} is running again: its checkpoints were not removed", "")
+        for address, folder in _checkpoint_folders(job):
+            _run(address, "rm", "-rf", "--", folder)
 
 
 def _remove_run(old: OldRun) -> None:

@@ -40,18 +40,17 @@ from kuiper.spec.placement import FIRST, PlacedProcess
 from kuiper.spec.schema import InvalidSpec
 
 
-def runs_of_spec(path: Path) -> list[Job]:
-    """Return the newest runs of a spec: this project's own, or else those that its hosts have.
+def search_hosts(spec: Spec, path: Path) -> None:
+    """Record the runs that the hosts of a spec have, and make sure that its name has a run in its project.
 
     Raises:
         UnknownJob: there is none.
         UsageError: the hosts have runs of that name, but it is not clear that they are of this project.
         HostError: none was found, and a host does not answer.
     """
-    spec = _read(path)
     others, failures = _search(spec)
     try:
-        jobs = ledger.find(spec.job_name, Project.of_spec(spec))
+        ledger.find(spec.job_name, Project.of_spec(spec))
     except UnknownJob:
         if others:
             raise _ambiguous(spec.job_name, others) from None
@@ -60,25 +59,12 @@ def runs_of_spec(path: Path) -> list[Job]:
         raise (failures[0] if failures else UnknownJob(message, remedy)) from None
     if live := [run for run in others if run.is_open]:
         warn(path, f"another project also runs {spec.job_name!r}; give the run id to select it: {_listed(live)}")
-    return jobs
-
-
-def name_of_spec(path: Path) -> str:
-    """Return the `job_name` of a spec that has runs.
-
-    Raises:
-        UsageError: in the working directory, that name stands for the runs of another project.
-    """
-    name, own = _read(path).job_name, {job.run_dir for job in runs_of_spec(path)}
-    if own != {job.run_dir for job in ledger.find(name)}:
-        raise UsageError(f"another project also has a job {name!r}", f"run this command in {path.absolute().parent}")
-    return name
 
 
 def refresh(path: Path) -> None:
     """Update the records of the runs that were found with a spec, unless that file is gone or invalid."""
     with suppress(SpecError):
-        _search(_read(path))
+        _search(read_hosts(path))
 
 
 def runs_on_this_host(key: str) -> list[Job]:
@@ -101,7 +87,7 @@ def runs_on_this_host(key: str) -> list[Job]:
     return [jobs[run.run_id] for run in runs if run.submitter == submitter]
 
 
-def _read(path: Path) -> Spec:
+def read_hosts(path: Path) -> Spec:
     """Read the name and hosts of a spec. Its other problems do not matter: this machine may lack its data and code."""
     spec, problems, _ = reader.read(
         path, source.load(path), (), (), False, {}, lambda: catalogue(path.parent).files, lambda *_: ""

@@ -1,18 +1,64 @@
-"""Resolve the JOB argument of the commands that also work on runs that were submitted from another machine."""
+"""Decide which runs the JOB argument of a command means, and which word selects given runs.
+
+- A run id or a folder of the logs means that run.
+- A name means its newest run, or the runs of its study's latest submit, including reused ones.
+- A spec file means its `job_name`. If several files have submitted that name, it means the latest submit from this one.
+
+Commands that watch or stop jobs also take the other active runs of that name or file.
+"""
 
 from __future__ import annotations
 
+import os
+import shlex
 import sys
+from collections.abc import Sequence
+from contextlib import suppress
+from dataclasses import dataclass
 from pathlib import Path
 
 from kuiper.cluster.paths import RunPaths
-from kuiper.cluster.runs import ledger
+from kuiper.cluster.runs import ledger, submits
+from kuiper.cluster.runs.active import runs_to_stop
 from kuiper.cluster.runs.ledger import Job
-from kuiper.cluster.runs.project import is_here
+from kuiper.cluster.runs.project import Project, is_here, spec_file_of
 from kuiper.cluster.runs.recovery_record import is_watched
-from kuiper.cluster.runs.watch import observe
-from kuiper.errors import UnknownJob, UsageError
+from kuiper.cluster.runs.watch import observe, observe_unfinished
+from kuiper.errors import SpecError, UnknownJob, UsageError
 from kuiper.files.messages import warn
+
+
+@dataclass(frozen=True)
+class Selection:
+    """The runs that a word means.
+
+    Attributes:
+        name: the job name or run id that the word stands for.
+        key: selects `jobs` in `ledger.find`. It is `name`, unless `file` is set.
+        file: the spec file, if other files have submitted the same name.
+    """
+
+    name: str
+    key: str
+    jobs: list[Job]
+    file: Path | None = None
+
+    def owns(self, job: Job) -> bool:
+        """Return False for a run of another name or file, which the submit may have reused."""
+        has_name = self.name in (job.job_name, job.series, job.run_id)
+        return has_name and (self.file is None or spec_file_of(job.paths) == self.file)
+
+    def other_active(self) -> list[Job]:
+        """Return the active runs of the name or file that are not in its latest submit, such as resumed ones."""
+        ids = {job.run_id for job in self.jobs}
+        of_name = ledger.of_names([self.name], ledger.project_of(self.jobs), with_found=bool(self.jobs[0].found))
+        others = [job for job in of_name if job.run_id not in ids and self.owns(job)]
+        tried = {job.run_id for job in others if job.paths.stopped.exists()}
+        return runs_to_stop([], observe_unfinished(others), tried)
+
+    def groups(self) -> list[list[Job]]:
+        """Return the jobs of the latest submit, followed by each other active run."""
+        return [self.jobs, *([job] for job in self.other_active())]
 
 
 def is_spec_file(key: str) -> bool:
@@ -24,31 +70,71 @@ def is_spec_file(key: str) -> bool:
     )
 
 
-def as_name(key: str) -> str:
-    """Return the name that a spec file or a job's folder stands for. A run directory can be read without a name."""
-    if not is_spec_file(key):
-        return key if RunPaths(Path(key)).config.is_file() else ledger.name_of(key)
-    from kuiper.cluster.commands.discover import name_of_spec
+def select(word: str, action: str = "") -> Selection:
+    """Return the runs that a word means. They may have been submitted from another machine.
 
-    return name_of_spec(Path(key))
-
-
-def locate(key: str, destructive: bool = False) -> list[Job]:
-    """Like `ledger.find`, but also accept a spec file, and the name of a job whose server is on this machine.
+    Args:
+        action: "stop" or "clean". These commands refuse runs that may not be meant.
 
     Raises:
-        UsageError: `destructive` is set, and a name or file selects the run of another user or spec.
+        UnknownJob: there is none.
+        UsageError: `action` is set, and a name or file selects the run of another user or spec.
     """
-    key = ledger.name_of(key)
-    jobs = _locate(key, destructive)
-    if others := [job for job in jobs if _is_of_others(job, key)]:
+    selection = _select(word, action)
+    if not is_spec_file(word):
+        _name_the_file(selection.name, selection.jobs)
+    return selection
+
+
+def _select(word: str, action: str = "") -> Selection:
+    word = ledger.name_of(word)
+    selection = _of_file(Path(word), action) if is_spec_file(word) else _of_name(word, action)
+    if others := [job for job in selection.jobs if _is_of_others(job, word)]:
         message = f"{others[0].lock} is of another user or spec: it was submitted{others[0].from_submitter}"
-        if not destructive:
-            warn(key, message)
-        elif not _is_confirmed(message):
+        if not action:
+            warn(word, message)
+        elif not _is_confirmed(f"{message}. {action.capitalize()} it?"):
             ids = " ".join(job.run_id for job in others)
-            raise UsageError(message, f"nothing was stopped; such a run is selected only by its id: {ids}")
-    return jobs
+            raise UsageError(message, f"nothing was changed; such a run is selected only by its id: {ids}")
+    return selection
+
+
+def locate(key: str) -> list[Job]:
+    """Return the jobs of a key from `as_name`. They may have been submitted from another machine."""
+    return _select(key).jobs
+
+
+def as_name(word: str) -> str:
+    """Return the key for `ledger.find` that a word stands for. A run directory can be read without a name.
+
+    Raises:
+        UsageError: in the working directory, the name of a spec stands for the runs of another project.
+    """
+    if not is_spec_file(word):
+        if RunPaths(Path(word)).config.is_file():
+            return word
+        name = ledger.name_of(word)
+        with suppress(UnknownJob):  # It may be a file of results.
+            _name_the_file(name, ledger.find(name))
+        return name
+    selection = select(word)
+    if {job.run_dir for job in selection.jobs} != {job.run_dir for job in ledger.find(selection.key)}:
+        remedy = f"run this command in {Path(word).absolute().parent}"
+        raise UsageError(f"another project also has a job {selection.name!r}", remedy)
+    return selection.key
+
+
+def word_for(jobs: Sequence[Job]) -> str:
+    """Return the JOB argument for a command that kuiper prints about a run, or about some jobs of a study.
+
+    That is a run id, the name of the study, or its spec file if several files share the name. If none of these
+    selects all the jobs, it is the id of the first.
+    """
+    key, file = submits.selecting(jobs) if jobs[1:] else ("", None)
+    name = ledger.study_of(jobs)
+    if file and _job_name_in(file) == name:
+        return shlex.quote(os.path.relpath(file))
+    return name if key and key == name else jobs[0].run_id
 
 
 def active_here() -> list[list[Job]]:
@@ -72,30 +158,76 @@ def _is_of_others(job: Job, key: str) -> bool:
     return is_other_file or job.found.get("is_of_other_user", False)
 
 
-def _is_confirmed(message: str) -> bool:
+def _is_confirmed(question: str) -> bool:
     if not (sys.stdin and sys.stdin.isatty() and sys.stderr.isatty()):
         return False
-    print(f"{message}. Stop it? [y/N] ", end="", file=sys.stderr, flush=True)
+    print(f"{question} [y/N] ", end="", file=sys.stderr, flush=True)
     return sys.stdin.readline().strip().lower() in ("y", "yes")
 
 
-def _locate(key: str, destructive: bool) -> list[Job]:
-    jobs, unknown = [], None
-    if not is_spec_file(key):
-        try:
-            jobs = ledger.find(key, destructive=destructive)
-        except UnknownJob as error:
-            unknown = error
-        if jobs and not any(job.found and (destructive or not job.final) for job in jobs):
-            return jobs
-
+def _of_file(path: Path, action: str) -> Selection:
     from kuiper.cluster.commands import discover  # This reads specs, which `status` and `stop` usually do without.
 
-    if is_spec_file(key):
-        return discover.runs_of_spec(Path(key))
-    if spec := next((job.found["spec"] for job in jobs if job.found), ""):  # The run may have moved since.
-        discover.refresh(Path(spec))
-        return ledger.find(key, destructive=destructive)
-    if not (jobs := discover.runs_on_this_host(key) or jobs) and unknown:
-        raise unknown
-    return jobs
+    spec = discover.read_hosts(path)
+    discover.search_hosts(spec, path)
+    name, project, file = spec.job_name, Project.of_spec(spec), path.resolve()
+    files = submits.files_of(name, project)
+    if file in files and files[1:]:
+        key = submits.key_of(file, name, project)
+        return Selection(name, key, ledger.find(key, project), file)
+    jobs = ledger.find(name, project)
+    if files and file not in files:
+        message = f"{name} was not submitted from this file, but from {_submitter_file(jobs, files)}"
+        if action:
+            remedy = f"if you mean that one, run `kuiper {action} {word_for(jobs)}`"
+            raise UsageError(f"{path}: {message}", remedy)
+        warn(path, f"{message}, whose run this is")
+    return Selection(name, name, jobs)
+
+
+def _of_name(name: str, action: str) -> Selection:
+    try:
+        jobs = ledger.find(name, destructive=bool(action))
+    except UnknownJob:
+        if not (jobs := _on_this_host(name)):
+            raise
+        return Selection(name, name, jobs)
+    if any(job.found and (action or not job.final) for job in jobs):  # It may have been moved or restarted since.
+        from kuiper.cluster.commands.discover import refresh
+
+        if spec := next(job.found["spec"] for job in jobs if job.found):
+            refresh(Path(spec))
+            jobs = ledger.find(name, destructive=bool(action))
+        else:
+            jobs = _on_this_host(name) or jobs
+    return Selection(name, name, jobs)
+
+
+def _on_this_host(name: str) -> list[Job]:
+    from kuiper.cluster.commands.discover import runs_on_this_host
+
+    return runs_on_this_host(name)
+
+
+def _name_the_file(name: str, jobs: Sequence[Job]) -> None:
+    """Say whose submit a name means, if several spec files share it."""
+    if any(job.lock == name for job in jobs):
+        files = [file for file in submits.files_of(name, ledger.project_of(jobs)) if file.is_relative_to(Path.cwd())]
+        if files[1:]:
+            warn(name, f"{len(files)} files share this job_name; this is the job of {_submitter_file(jobs, files)}")
+
+
+def _submitter_file(jobs: Sequence[Job], files: Sequence[Path]) -> str:
+    """Return the one of a name's files whose submit the name means, given the name's jobs."""
+    own = None if jobs[1:] else spec_file_of(jobs[0].paths)
+    return os.path.relpath(own or files[-1])
+
+
+def _job_name_in(file: Path) -> str:
+    """Return the `job_name` that a spec file has now; "" if it is gone or invalid."""
+    from kuiper.cluster.commands.discover import read_hosts
+
+    try:
+        return read_hosts(file).job_name
+    except SpecError:
+        return ""

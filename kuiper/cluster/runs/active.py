@@ -64,7 +64,7 @@ def with_phase(job: Job, status: JobStatus, marks: Marks) -> JobStatus:
     if status.phase in (Phase.DEFUNCT, Phase.RECOVERING) and (defect := _defect(job, status, marks)):
         is_staged = all(one.state is not State.PLANNED for one in status.processes)
         resumes = job.resumes or job.origin or (is_staged and job.series and not job.scheduled)
-        remedy = f"run `kuiper resume {job.lock}`" if resumes else "submit it again"
+        remedy = f"run `kuiper resume {job.series or job.run_id}`" if resumes else "submit it again"
         return replace(status, state=State.LOST, reason=defect if marks.is_watched else f"{defect}; {remedy}")
     if not marks.is_watched and is_server_left_alone(job, status):
         host, has_failed = job.processes[0].host, any(one.cause for one in status.processes[1:])
@@ -90,7 +90,7 @@ def _scheduled_reason(job: Job, status: JobStatus, marks: Marks) -> str:
     if status.state is State.STOPPED and first.reason:
         return status.reason or f"{first.name}: {first.reason}"
     if status.state is State.LOST and marks.is_moved and job.host_runs[0].address.host == LOCAL and not first.began:
-        return f"it has not started, and {job.origin} was moved; run `kuiper resume {job.lock}`"
+        return f"it has not started, and {job.origin} was moved; run `kuiper resume {job.series or job.run_id}`"
     return status.reason
 
 

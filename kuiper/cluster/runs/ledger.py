@@ -22,7 +22,15 @@ from kuiper.cluster.files import locked, read_json, records_locked, write_json
 from kuiper.cluster.hosts.connect import connect
 from kuiper.cluster.hosts.host import Host
 from kuiper.cluster.hosts.parallel import in_parallel
-from kuiper.cluster.paths import ARTIFACT, ProcessPaths, RunPaths, absolute, found_folder, state_folder
+from kuiper.cluster.paths import (
+    ARTIFACT,
+    ProcessPaths,
+    RunPaths,
+    absolute,
+    found_folder,
+    is_submit_folder,
+    state_folder,
+)
 from kuiper.cluster.runs import studies
 from kuiper.cluster.runs.project import Project, is_here, nearby_log_paths
 from kuiper.cluster.runs.relocation import origin_of, relocated_config
@@ -378,6 +386,8 @@ def name_of(key: str) -> str:
     Raises:
         UsageError: no name or id selects that folder's runs from the working directory.
     """
+    if is_submit_folder(key):
+        return key
     folder = absolute(key)
     if os.path.isfile(folder) and folder.suffix == ".json" and (folder.parent / studies.FILE).is_file():
         folder = folder.parent  # The pattern `logs/STUDY/*` also matches the study's records.
@@ -414,7 +424,8 @@ def find(key: str, project: Project | None = None, destructive: bool = False) ->
 
     A name means a smoke test only when it has no other run; a run id always finds it. Of a study and a job of one
     name it means the one that was submitted last. Runs of cells that a study no longer has are found by their own
-    names. A cell whose run is gone is left out, with a warning unless `project` is given.
+    names. A cell whose run is gone is left out, with a warning unless `project` is given. The key may also be
+    the folder of a submit, from `submits.key_of`.
 
     Args:
         project: the only one to search. By default jobs under the working directory come first, then those of a
@@ -441,30 +452,61 @@ def find(key: str, project: Project | None = None, destructive: bool = False) ->
 
 def _find(key: str, project: Project | None, destructive: bool) -> tuple[list[Job], list[str]]:
     """Return the jobs of `find`, and the cells that have no run."""
-    named = jobs(key, project) if _is_name(key) else []
-    with_own = {job.paths.log_path for job in named if not job.found}  # There, a found run needs its id.
-    named = [job for job in named if not (job.found and job.paths.log_path in with_own)]
-    found = named if project else [job for job in named if job.run_id == key or is_here(job.paths)]
-    folders = [project.log_path] if project else log_paths()
-    near = [folder for folder in folders if project or not named or folder.is_relative_to(Path.cwd())]
-    for folder in sorted(near, key=_distance) if _is_name(key) and not found else ():
-        study = studies.load(folder / key)
-        if study and (study.reused or study.runs):  # Its runs have other names, or are gone.
-            return _runs_of(study, folder / key, [])
-    found = found or [job for job in named if Path.cwd().is_relative_to(job.project.folder)] or named
-    if not found and project is None and _is_name(key) and (elsewhere := _found_earlier(key)):
-        return elsewhere, []
-    if not found:
-        raise UnknownJob(f"no job is called {key!r}, nor is that a run id", _suggestion(key))
-    found = [job for job in found if not job.smoke or job.run_id == key] or found
-    copies = [job for job in reversed(found) if job.run_id == found[-1].run_id]
+    if is_submit_folder(key) and (submit := studies.load(Path(key))):
+        return _runs_of(submit, Path(key), [])
+    if not _is_name(key):
+        raise _unknown(key)
+    named = _named(key, project)
+    here = named if project else [job for job in named if job.run_id == key or is_here(job.paths)]
+    if not here and (reusing := _study_without_own_runs(key, project, only_here=bool(named))):
+        return reusing
+    if not named:
+        if project is None and (elsewhere := _found_earlier(key)):
+            return elsewhere, []
+        raise _unknown(key)
+    candidates = _candidates(key, here, named)
+    copies = [job for job in reversed(candidates) if job.run_id == candidates[-1].run_id]
     newest = min(copies, key=lambda job: _distance(job.paths.log_path))
     if project is None and (newest.run_id != key or (copies[1:] and not is_here(newest.paths))):
-        _tell_origin(key, [*found, newest], destructive)
-    cells = [job for job in _within(newest.project, named) if job.series == key and job.smoke == newest.smoke]
-    folder = newest.paths.log_path / key
-    if newest.series != key and (not cells or studies.submitted(folder) < newest.created):
-        return [_continued_instead(newest, found) or newest], []
+        _tell_origin(key, [*candidates, newest], destructive)
+    return _latest_study(key, newest, named) or ([_continued_instead(newest, candidates) or newest], [])
+
+
+def _unknown(key: str) -> UnknownJob:
+    return UnknownJob(f"no job is called {key!r}, nor is that a run id", _suggestion(key))
+
+
+def _named(key: str, project: Project | None) -> list[Job]:
+    """Return the runs of a name or id. Beside a project's own runs, one that was submitted elsewhere needs its id."""
+    named = jobs(key, project)
+    with_own = {job.paths.log_path for job in named if not job.found}
+    return [job for job in named if not (job.found and job.paths.log_path in with_own)]
+
+
+def _study_without_own_runs(name: str, project: Project | None, only_here: bool) -> tuple[list[Job], list[str]] | None:
+    """Return the runs of the nearest study of a name whose runs have other names or are gone, if there is one."""
+    folders = [project.log_path] if project else log_paths()
+    if only_here:
+        folders = [folder for folder in folders if folder.is_relative_to(Path.cwd())]
+    for folder in sorted(folders, key=_distance):
+        study = studies.load(folder / name)
+        if study and (study.reused or study.runs):
+            return _runs_of(study, folder / name, [])
+    return None
+
+
+def _candidates(key: str, here: list[Job], named: list[Job]) -> list[Job]:
+    """Prefer runs under the working directory, then those of a project around it, and real runs to smoke tests."""
+    nearest = here or [job for job in named if Path.cwd().is_relative_to(job.project.folder)] or named
+    return [job for job in nearest if not job.smoke or job.run_id == key] or nearest
+
+
+def _latest_study(name: str, newest: Job, named: list[Job]) -> tuple[list[Job], list[str]] | None:
+    """Return the runs of the study of a name; None if a single job was submitted last."""
+    cells = [job for job in _within(newest.project, named) if job.series == name and job.smoke == newest.smoke]
+    folder = newest.paths.log_path / name
+    if newest.series != name and (not cells or studies.submitted(folder) < newest.created):
+        return None
     if study := studies.load(folder):
         return _runs_of(study, folder, [] if newest.smoke and reuses_results(study) else cells)
     return list({job.job_name: job for job in cells}.values()), []

@@ -31,16 +31,25 @@ class Project(NamedTuple):
     @classmethod
     def of_run(cls, run: RunPaths) -> Project:
         """Return the project of a run. If its spec's path is not on record, the folder is that above its log_path."""
-        try:
-            spec = (read_json(run.setup) or {}).get("path")
-            spec = Relocation.of(run.folder).path(spec) if isinstance(spec, str) else None
-        except NewerFormat:
-            spec = None
-        return cls((Path(spec) if spec else run.log_path).parent.resolve(), run.log_path)
+        return cls((_spec_path(run) or run.log_path).parent.resolve(), run.log_path)
 
     def has(self, run: RunPaths) -> bool:
         """Return True if a run belongs to this project."""
         return run.log_path == self.log_path or Project.of_run(run).folder == self.folder
+
+
+def spec_file_of(run: RunPaths) -> Path | None:
+    """Return the file from which a run was submitted, without links; None if that is not on record."""
+    path = _spec_path(run)
+    return path.resolve() if path else None
+
+
+def _spec_path(run: RunPaths) -> Path | None:
+    try:
+        spec = (read_json(run.setup) or {}).get("path")
+        return Path(Relocation.of(run.folder).path(spec)) if isinstance(spec, str) else None
+    except NewerFormat:
+        return None
 
 
 def nearby_log_paths() -> list[Path]:
