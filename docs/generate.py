@@ -45,7 +45,7 @@ TOPICS = {
     "Evaluation per client": "client_holdout client_test scored_clients fine_tune_steps fine_tune_lr",
     "Your own code": (
         "train_step local_update server_update server_message server_select peer_update personal_model evaluate "
-        "metrics self_check"
+        "metrics own_samples self_check"
     ),
     "A script in place of training": "script",
     "Saving and loading": "init_from save_model checkpoint_interval",
