@@ -33,7 +33,7 @@ TABLE = {
     ),
     "artifact": Layer(
         "Anonymous archives of results",
-        "agent cluster config files identity record.metrics record.perf registry results script.work_folder spec",
+        "agent cluster config files identity record.metrics record.perf registry results spec work",
     ),
     "display": Layer(
         "Progress in a terminal or notebook",
@@ -47,11 +47,11 @@ TABLE = {
         "config.local_work topology",
     ),
     "cluster": Layer(
-        "Starts, watches and stops jobs", "agent config files identity kinds registry results script spec"
+        "Starts, watches and stops jobs", "agent config files identity kinds registry results script spec work"
     ),
     "kinds": Layer(
         "The manager's questions about a job, answered for training jobs and for scripts",
-        "agent config files registry results script spec",
+        "agent config files registry results script spec work",
     ),
     "config": Layer(
         "Composition with Hydra, and checks", "files privacy.accountant registry results script spec topology"
@@ -59,14 +59,15 @@ TABLE = {
     "spec": Layer("The spec as written", "files registry results"),
     "run warm": Layer(
         "Entry points: a job's process, and the process that study jobs are forked from",
-        "agent data.kept files identity.used_files record results run runtime",
+        "agent data.kept files identity.used_files record results run runtime work",
     ),
-    "script": Layer("Runs a user's command and reads its scores, without torch", "agent identity record results"),
+    "script": Layer("Runs a user's command and reads its scores, without torch", "agent identity record results work"),
+    "work": Layer("A job's own copy of its project", "agent identity"),
     "runtime": Layer(
         "Builds, checks, runs and recovers a job",
         "agent algorithms config.bounds config.inferred config.instantiate config.sizes config.targets files identity "
         "config.arguments config.scoring "
-        f"config.inline config.signatures learner link record registry results spec.job_conf {COMPONENTS}",
+        f"config.inline config.signatures learner link record registry results spec.job_conf work {COMPONENTS}",
     ),
     "algorithms": Layer(
         "One skeleton per family, and short method files", f"learner link record registry results {COMPONENTS}"

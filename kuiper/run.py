@@ -34,7 +34,7 @@ from kuiper.runtime.cores import Cores
 from kuiper.runtime.hardware_errors import hardware_cause, is_disk_full
 from kuiper.runtime.missing_files import missing_file_remedy
 from kuiper.runtime.out_of_memory import gpu_memory_remedy
-from kuiper.runtime.shutdown import exit_process
+from kuiper.runtime.shutdown import exit_at_once, exit_process, last_steps
 
 LOCAL = "127.0.0.1"
 
@@ -101,7 +101,7 @@ def long_lived() -> Iterator[None]:
 
 def leave() -> None:
     """End the process at once, with the exit code of SIGTERM."""
-    os._exit(143)
+    exit_at_once(143)
 
 
 def _start_anew(arguments: list[str], folder: str, variables: dict[str, str]) -> None:
@@ -113,6 +113,24 @@ def _start_anew(arguments: list[str], folder: str, variables: dict[str, str]) ->
     sys.stdout.flush()
     os.chdir(folder)
     os.execve(sys.executable, [sys.executable, "-m", "kuiper.run", *arguments], variables)
+
+
+@contextmanager
+def _in_work_folder(config: dict[str, Any], run_dir: Path, rank: int) -> Iterator[dict[str, Any]]:
+    """Move a job with the user's code into its work folder, and record the files that it uses.
+
+    Yields the configuration for that place.
+    """
+    folder, place = run_dir / config["processes"][rank]["name"], None
+    if config["job"]["allow"]:
+        from kuiper.work.training import TrainingFolder
+
+        place = TrainingFolder.of(config, run_dir, rank)
+    if place:
+        last_steps.append(place.leave)
+    placed = place.enter() if place else config
+    with recording_used_files(folder, config["job"], copy=place.work if place else None):
+        yield placed
 
 
 def main() -> int:
@@ -144,7 +162,7 @@ def main() -> int:
         attempt = int(os.environ.get("KUIPER_ATTEMPT", "0"))
         resume = sys.argv[3:] == ["resume"] and attempt == 0
         queued = "KUIPER_QUEUED" in os.environ
-        with messages_to([bunyan_handler(name, sys.stderr)]), recording_used_files(folder, config["job"]):
+        with messages_to([bunyan_handler(name, sys.stderr)]), _in_work_folder(config, run_dir, rank) as config:
             process = Process(config, run_dir, rank, listener, resume, attempt, cores, queued)
             process.second_start.replace_process = start_anew
             signal.signal(signal.SIGTERM, lambda *_: process.terminate(leave))

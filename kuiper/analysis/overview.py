@@ -9,11 +9,12 @@ from typing import Any
 
 from kuiper._base.score import Score
 from kuiper.analysis.labels import dotted_keys
+from kuiper.cluster.prepare.used_code import UsedCode
 from kuiper.cluster.runs.states import JobStatus
 from kuiper.cluster.runs.watch import incomplete_copy
 from kuiper.compat.formats import read_json
 from kuiper.compat.keys import comparable
-from kuiper.identity.code_digest import changes
+from kuiper.identity.code_digest import LAYOUT, changes
 from kuiper.identity.configuration import forked_at
 from kuiper.record.perf import load_perf, scores_by_name
 from kuiper.registry import is_script
@@ -45,8 +46,17 @@ def overview(folder: Path, job: Mapping[str, Any], config: Mapping[str, Any], st
     perf = folder / config["processes"][0]["name"] / "training_perf"
     return {
         **job, "run_dir": str(folder), "result": _result(perf, status, forked_at(config)), "config": settings(config),
-        "environment": environment and dotted_keys(environment), "code": read_json(folder / "code.json") or None,
+        "environment": environment and dotted_keys(environment), "code": _code(folder),
     }  # fmt: skip
+
+
+def _code(folder: Path) -> dict[str, Any] | None:
+    """Return the record of a run's code, without the files of its work folder that it has not read."""
+    record = read_json(folder / "code.json")
+    if LAYOUT in record.get("files", ()):
+        unread = UsedCode(folder).unread_extra_files()
+        record["files"] = {name: digest for name, digest in record["files"].items() if name not in unread}
+    return record or None
 
 
 def differences(first: Mapping[str, Any], second: Mapping[str, Any]) -> dict[str, Any]:
@@ -59,7 +69,7 @@ def differences(first: Mapping[str, Any], second: Mapping[str, Any]) -> dict[str
     codes = first["code"], second["code"]
     known = None not in codes
     code = {
-        "same": codes[0]["digest"] == codes[1]["digest"] if known else None,
+        "same": not changes(*codes) if known else None,
         "digests": [code and code["digest"] for code in codes],
         "files": changes(*codes) if known else {},
     }
@@ -76,6 +86,8 @@ def settings(config: Mapping[str, Any]) -> dict[str, Any]:
     conf, job = {}, {f"job.{key}": value for key, value in config["job"].items() if key != "first_paths"}
     if is_script(config["conf"]):
         job.pop("job.mode", None)  # It only tells one process from several.
+    else:
+        job.pop("job.work", None)  # Earlier releases lack it, and job_conf has the paths that matter.
     for key, value in (dotted_keys if is_script(config["conf"]) else comparable)(config["conf"]).items():
         if isinstance(value, Mapping):
             if choice := value.get("_name_", value.get("_target_")):  # `metrics` and `stop_at` have none

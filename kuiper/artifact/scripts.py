@@ -10,7 +10,7 @@ from kuiper.cluster.prepare.code import SPEC
 from kuiper.cluster.restart.earlier_run import record_of
 from kuiper.cluster.runs.ledger import Job
 from kuiper.identity.code_digest import LAYOUT
-from kuiper.script.work_folder import WRITTEN
+from kuiper.work.folder import WRITTEN
 
 
 class ScriptFiles:

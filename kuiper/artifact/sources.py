@@ -18,6 +18,7 @@ from kuiper.cluster.paths import ARTIFACT, code_folder
 from kuiper.cluster.prepare.code import SPEC
 from kuiper.cluster.prepare.own_modules import GROUPS, SUFFIXES
 from kuiper.cluster.prepare.used_code import UsedCode
+from kuiper.cluster.restart.earlier_run import record_of
 from kuiper.config.bounds.topology import read_edges
 from kuiper.errors import SpecError
 from kuiper.identity.code_digest import file_digest
@@ -63,6 +64,10 @@ class Sources:
             return self._add_project(run, ScriptFiles(run.job, _snapshot(run)))
         self._add_inputs(run)
         own = self._used[run.job.run_id].own_files()
+        for name in own.keys() & set(record_of(run.job).get("private", ())):
+            self._withhold(name, "the code")
+            del own[name]
+        self.absent |= dict.fromkeys(run.data, "data")
         for name, (_, content, _) in list(own.items()):
             is_absent = any(map(PurePosixPath(name).is_relative_to, self.absent)) or len(content or b"") > SMALL_BYTES
             if is_absent and not name.endswith(SUFFIXES):
@@ -74,10 +79,7 @@ class Sources:
         """Add the files of its project that a script has read, and note what else it needs."""
         read = self._used[run.job.run_id].own_files()
         for name in map(project.from_spec, read.keys() & project.private):
-            self.absent[name] = "the script"
-            self.warnings.add(
-                f"{name} is left out, although the runs read it: git did not track it, so it may be secret"
-            )
+            self._withhold(name, "the script")
         self.start = max(self.start, project.start, key=lambda folder: len(PurePosixPath(folder).parts))
         self.executables.update(map(project.from_spec, project.executables))
         self.folders |= project.output_folders()
@@ -87,6 +89,10 @@ class Sources:
                 self.absent.setdefault(name, "the command")
         self.absent |= dict.fromkeys(run.data, "data")
         return records
+
+    def _withhold(self, name: str, reader: str) -> None:
+        self.absent[name] = reader
+        self.warnings.add(f"{name} is left out, although the runs read it: git did not track it, so it may be secret")
 
     def from_top(self, name: str) -> str:
         """Return the path of a file from the top of the archive."""

@@ -24,6 +24,7 @@ from kuiper.results.seed_references import SEED_REFERENCES
 from kuiper.spec import schema
 from kuiper.spec.job import Recover, Spec
 from kuiper.spec.placement import assign_processes, assign_ranks
+from kuiper.spec.provision import data_entries, portable
 from kuiper.spec.schema import InvalidSpec, Problem
 from kuiper.spec.validation import default_of
 from kuiper.spec.weights import weights_record
@@ -79,6 +80,7 @@ def _training_config(spec: Spec, simulate: bool, run_id: str | None) -> dict[str
             **tensor_rule(spec.parent or {}),
             **({"launcher": spec.launcher} if spec.launcher else {}),
             **composed.tracker_options,
+            **({"work": _work(spec)} if spec.allow else {}),
             **({"settings": settings} if (settings := _new_settings(spec)) else {}),
         },
         "processes": [process.record() for process in processes],
@@ -102,6 +104,7 @@ def _script_config(spec: Spec, run_id: str | None) -> dict[str, Any]:
             RULES: CURRENT_RULES,
             **({"launcher": spec.launcher} if spec.launcher else {}),
             **made.job,
+            "work": _work(spec),
             **({"settings": settings} if (settings := _new_settings(spec)) else {}),
         },
         "processes": [process.record() for process in assign_ranks(spec, made.conf["device"])],
@@ -116,6 +119,12 @@ def _names(spec: Spec, run_id: str | None) -> dict[str, Any]:
         "cell": spec.cell.labels if spec.cell else {},
         "run_id": run_id or "",
     }
+
+
+def _work(spec: Spec) -> dict[str, Any]:
+    """Return `job.work`: the original of a job's work folder, and the paths of `data` with and without a link."""
+    linked, others = data_entries(spec)
+    return {"folder": portable(spec.path.parent), "data": linked, "other_data": others}
 
 
 def _has_default_checkpoints(spec: Spec, conf: dict[str, Any]) -> bool:

@@ -53,16 +53,16 @@ class OutputNotices:
 
 
 def sharing_lines(jobs: Sequence[Job]) -> Iterator[str]:
-    """Yield the `data` line for the largest file that several scripts have written alike, such as a download."""
-    written = Counter[tuple[int, str, str]]()
-    for job in (job for job in jobs if job.is_script):
+    """Yield the `data` line for the largest file that several jobs have written alike, such as a download."""
+    written, start = Counter[tuple[int, str, str]](), ""
+    for job in jobs:
         record = read_json(job.paths.process(job.processes[0].name).folder / "written.json") or {}
         written.update((size, name, checksum) for name, size, checksum in record.get("files", ()) if checksum)
-        start = record.get("start", "")
+        start = record.get("start", start)
     if repeated := [file for file, count in written.items() if count > 1]:
         size, name, _ = largest = max(repeated)
         path = PurePosixPath(os.path.relpath(name, start))
-        shared = config_of(jobs[0])["job"]["work"]["data"]
+        shared = config_of(jobs[0])["job"].get("work", {}).get("data", ())
         # The highest folder that is not shared yet; a folder with modules shares only the entries that it had.
         folders = [str(each) for each in (*path.parents[::-1], path) if each.name not in ("", "..")]
         entry = next((each for each in folders if each not in shared), None)

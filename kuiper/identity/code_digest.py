@@ -16,7 +16,7 @@ from typing import Any
 MANIFEST = "files.json"
 """The list of names beside a snapshot's files; files that modules or Python write there later are not in it."""
 LAYOUT = "layout.json"
-"""In the snapshot of a script job: the folders and modes of its project."""
+"""In the snapshot of a job with a work folder: the folders and modes of its project."""
 NOT_THE_USERS = "kuiper/", "weights/"
 """The folders of a snapshot that do not hold the user's code."""
 

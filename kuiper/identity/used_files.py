@@ -1,6 +1,7 @@
 """Record which of the user's files a process executes or reads, in used.json in its folder.
 
-`snapshot` lists files of the code snapshot by name. `outside` has the path and the digests of every other module that
+`snapshot` lists files of the code snapshot by name, and a few that the job has read in its work folder although the
+snapshot lacks them. `outside` has the path and the digests of every other module that
 is not part of an installed release, of the small files that were read from its package, and of the settings files that
 the user's code has read.
 """
@@ -16,7 +17,7 @@ from collections.abc import Collection, Iterator, Mapping
 from contextlib import contextmanager, suppress
 from functools import cache
 from pathlib import Path
-from typing import Any
+from typing import Any, Protocol
 
 from kuiper._base.user_code import is_own
 from kuiper.compat.formats import read_json
@@ -32,9 +33,20 @@ _KUIPER = f"{Path(__file__).parents[1]}/"
 _active: list[_Recorder] = []
 
 
+class Copy(Protocol):
+    """A job's work folder, as `kuiper.work.folder.WorkFolder` describes it."""
+
+    top: Path
+
+    def is_shared(self, path: str) -> bool: ...
+
+    def dependency(self, path: str) -> str: ...
+
+
 class _Recorder:
-    def __init__(self, record: Path, snapshot: Mapping[str, str]) -> None:
-        self._record, self._snapshot = record, snapshot
+    def __init__(self, record: Path, snapshot: Mapping[str, str], copy: Copy | None) -> None:
+        self._record, self._snapshot, self._copy = record, snapshot, copy
+        self._copy_tops = (f"{copy.top}/", f"{copy.top.resolve()}/") if copy else ()
         self._seen: set[str] = set()
         self._packages: tuple[str, ...] = ()
         self._bytes_left, self._settings_left = MAX_BYTES, MAX_SETTINGS
@@ -46,6 +58,15 @@ class _Recorder:
         if path in self._snapshot:
             self._seen.add(path)
             self.add("snapshot", self._snapshot[path])
+        elif self._copy and path.startswith(self._copy_tops):
+            top = next(top for top in self._copy_tops if path.startswith(top))
+            place = self._copy_tops[0] + path.removeprefix(top)
+            if self._copy.is_shared(place):  # `data` is compared as a whole.
+                if is_executed and not (real := os.path.realpath(path)).startswith(self._copy_tops):
+                    self.note(real, is_executed)
+            elif name := self._copy.dependency(place):
+                self._seen.add(path)
+                self.add("snapshot", name)
         elif is_executed or self._is_package_data(path) or self._is_settings(path):
             self._seen.add(path)
             if is_own(Path(path)) and (is_executed or os.path.getsize(path) <= self._bytes_left):
@@ -81,11 +102,20 @@ class _Recorder:
 
     def add(self, key: str, *entries: Any) -> None:
         """Add to the record, which earlier attempts and child processes also write."""
-        record = read_json(self._record) or {"snapshot": [], "outside": []}
-        record[key] += [entry for entry in entries if entry not in record[key]]
-        temporary = self._record.with_name(f".{RECORD}.{os.getpid()}-{threading.get_ident()}")
-        temporary.write_text(json.dumps(record))
-        temporary.replace(self._record)
+        _add(self._record, key, entries)
+
+
+def add_used_files(folder: Path, names: Collection[str]) -> None:
+    """Add files of the snapshot to the record of a process."""
+    _add(folder / RECORD, "snapshot", names)
+
+
+def _add(path: Path, key: str, entries: Collection[Any]) -> None:
+    record = read_json(path) or {"snapshot": [], "outside": []}
+    record[key] += [entry for entry in entries if entry not in record[key]]
+    temporary = path.with_name(f".{RECORD}.{os.getpid()}-{threading.get_ident()}")
+    temporary.write_text(json.dumps(record))
+    temporary.replace(path)
 
 
 def _audit(event: str, arguments: tuple[Any, ...]) -> None:
@@ -108,7 +138,11 @@ def _install_hook() -> None:
 
 @contextmanager
 def recording_used_files(
-    folder: Path, job: Mapping[str, Any], files: Mapping[str, Path] | None = None, loaded: Collection[str] = ()
+    folder: Path,
+    job: Mapping[str, Any],
+    files: Mapping[str, Path] | None = None,
+    loaded: Collection[str] = (),
+    copy: Copy | None = None,
 ) -> Iterator[None]:
     """Record the user's files that the block uses. Nothing is recorded for a job without modules of its own.
 
@@ -117,6 +151,7 @@ def recording_used_files(
         job: that section of the resolved configuration.
         files: where this process finds the user's files, by their names in the snapshot; by default in the snapshot.
         loaded: top-level modules that count as used if they were imported before the block, as in a notebook.
+        copy: the work folder, if the process runs in one.
     """
     if not job["allow"]:
         yield
@@ -126,7 +161,7 @@ def recording_used_files(
         files = {name: snapshot / name for name in names_in(snapshot) if not name.startswith(NOT_THE_USERS)}
     running()  # Its first call reads the whole snapshot.
     names = {form(path): name for name, path in files.items() for form in (os.path.abspath, os.path.realpath)}
-    recorder = _Recorder(folder / RECORD, names)
+    recorder = _Recorder(folder / RECORD, names, copy)
     with suppress(OSError):
         recorder.add("snapshot")
         for name in [name for name in sys.modules if name.partition(".")[0] in loaded] if loaded else ():

@@ -36,7 +36,7 @@ def recording_inputs(config: Mapping[str, Any], rank: int, folder: Path) -> Iter
     found |= {key: fingerprint(named[key], DEFAULT_ROOT) for key in named if found[key]["digest"] == MISSING}
     with suppress(FileNotFoundError):  # it exists after a resume or a restart
         for key, earlier in json.loads((folder / RECORD).read_bytes()).items():
-            if earlier["digest"] != found[key]["digest"]:
+            if earlier["digest"] != found.setdefault(key, earlier)["digest"]:
                 found[key]["digest"] = MIXED
                 if key in _TRACES and earlier["digest"] != MIXED:
                     log.warning("%s: %s has changed, and the remaining steps use the new one", key, found[key]["name"])

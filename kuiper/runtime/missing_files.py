@@ -1,4 +1,4 @@
-"""The remedy for code that looks for a file in the spec's folder, although its job runs in a copy of the code."""
+"""The remedy for code that looks for a file in the spec's folder, although its job runs in a copy of that folder."""
 
 from __future__ import annotations
 
@@ -23,10 +23,16 @@ def missing_file_remedy(error: BaseException | None) -> str:
             f"In {module.name}, write `pathlib.Path(__file__).parent / {path!r}`"
         )
     return (
-        f"a submitted job's working directory is a copy of your code (here {os.getcwd()}), which lacks {path}. "
-        "Pass the path as an argument in the spec, such as `root: ./data`, or use an absolute one. "
-        "`data:` copies a folder to other hosts"
+        f"a submitted job works in a copy of the spec's folder (here {os.getcwd()}), which lacks {path}. "
+        f"If the path is right, add `data: [{_top(path)}]` to the spec: the copy leaves out large folders and hidden "
+        "files, and on other hosts the files that git does not track"
     )
+
+
+def _top(path: str) -> str:
+    """Return the first file or folder of a path, as seen from the working directory."""
+    parts = Path(os.path.relpath(path)).parts
+    return os.path.join(*parts[: parts.count(os.pardir) + 1] or ["."])
 
 
 def _missing_path(error: BaseException) -> str:

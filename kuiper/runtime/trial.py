@@ -66,6 +66,7 @@ from kuiper.runtime.checks.state_size import built_in_bytes
 from kuiper.runtime.missing_files import missing_file_remedy
 from kuiper.runtime.trial_memory import MemoryMeter
 from kuiper.runtime.trial_run import extrapolate, first_round
+from kuiper.work.training import TrainingFolder
 
 log = logging.getLogger("kuiper.runtime.trial")  # This module also runs as __main__.
 
@@ -490,6 +491,8 @@ def main() -> None:
     config = json.load(sys.stdin)
     if config["job"]["allow"]:  # Leave no files beside the user's modules.
         sys.dont_write_bytecode = True
+    if run_dir := config["job"].get("trial_folder"):
+        config = TrainingFolder(config, Path(run_dir), 0).enter()
     if not (STEPS in sys.argv[1:] and _takes_gpu(config)):
         os.environ[MASK] = ""  # Set here, because `setup_commands` may export it.
     with redirect_stdout(sys.stderr):  # output of the user's own modules must not mix with the report

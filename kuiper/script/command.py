@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING, Any
 from kuiper.agent.inputs import expanded
 from kuiper.agent.protocol import GPU
 from kuiper.errors import JobFailed
-from kuiper.script.work_folder import WorkFolder
+from kuiper.work.folder import WorkFolder
 
 if TYPE_CHECKING:
     from kuiper.script.group import Meeting

@@ -22,8 +22,8 @@ from kuiper.script.failure import ScriptFailed, last_lines, script_failure
 from kuiper.script.record import KeptLines, ScoreRecord
 from kuiper.script.running import RunningScript
 from kuiper.script.shared_data import SharedData
-from kuiper.script.sources import FILES, OUTPUT, LineSplitter, WrittenFiles
-from kuiper.script.work_folder import WorkFolder
+from kuiper.script.sources import FILES, OUTPUT, LineSplitter, WrittenFiles, matching_files
+from kuiper.work.folder import WorkFolder
 
 if TYPE_CHECKING:
     from kuiper.record.trackers import Trackers
@@ -107,7 +107,7 @@ class ScriptProcess:
         self._config, self._rank = order["config"], rank
         self._python = (order["choose_python"] and command.active_python()) or python
         self.folder = run_dir / self._config["processes"][rank]["name"]
-        self._work = WorkFolder(run_dir, Path(order["cwd"]), self._config["job"]["work"]["data"])
+        self._work = WorkFolder(run_dir, Path(order["cwd"]), self._config["job"]["work"])
         self.group: Group | None = None
         if len(self._config["processes"]) > 1:
             from kuiper.script import group  # Sockets are slow to import, and most jobs have one process.
@@ -154,7 +154,9 @@ class ScriptProcess:
         """Make the work folder and start the script, together with the other processes. Return its words."""
         files.remove(str(self.folder), SCRIPT_STATE)  # of an earlier attempt
         meeting = self.group.meet() if self.group else None
-        self._work.create(meeting.attempt if meeting else os.urandom(8).hex(), self._config["conf"]["script"]["files"])
+        self._work.create(meeting.attempt if meeting else os.urandom(8).hex())
+        if self._work.is_owner:  # The job would otherwise read an earlier run's scores.
+            self._work.leave_out(matching_files(self._work.start, self._config["conf"]["script"]["files"]))
         if self.group:
             self.group.wait_until_ready()
         env = command.environment(self._config, self._rank, self._python, self._work, meeting)

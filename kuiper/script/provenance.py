@@ -11,16 +11,9 @@ from typing import Any
 from kuiper.agent import files, inputs
 from kuiper.identity.code_digest import file_digest
 from kuiper.identity.environment import environment_of
-from kuiper.script.work_folder import WRITTEN, WorkFolder
+from kuiper.work.folder import IN_SNAPSHOT, WorkFolder, data_sources
 
 _SOURCES = (".py", ".sh", ".yaml", ".yml", ".json", ".toml")
-
-
-def data_sources(config: Mapping[str, Any]) -> dict[str, dict[str, Any]]:
-    """Return the paths of a script's `data`, in the form of `kuiper.agent.inputs.sources`."""
-    work = config["job"].get("work", {})
-    named = work.get("data", {}) | {path: path for path in work.get("other_data", ())}
-    return {f"data.{name}": {"path": path, "below": []} for name, path in named.items()}
 
 
 def record(
@@ -28,9 +21,12 @@ def record(
 ) -> None:
     """Write used.json, written.json, inputs.json and environment.json, and clear the work folder."""
     if work.is_owner:
-        used = {"snapshot": work.files_read(), "outside": _named_outside(words), "is_exact": True}
+        if (read := work.files_read()) is None:
+            specs = {f"{IN_SNAPSHOT}/{name}" for name in work.layout["specs"]}
+            read = {path: name for path, name in work.copies.items() if name not in specs}
+        used = {"snapshot": list(read.values()), "outside": _named_outside(words), "is_exact": True}
         files.write(str(folder / "used.json"), used, sync=False)
-        files.write(str(folder / WRITTEN), {"start": work.start_name, "files": work.keep_written()}, sync=False)
+        work.keep_written(folder)
     hosts = [process["host"] for process in config["processes"]]
     if hosts.index(hosts[rank]) == rank and (sources := data_sources(config)):
         found = {key: inputs.fingerprint(source, "") for key, source in sources.items()}

@@ -32,6 +32,7 @@ from evals.gpu import run as study
 from kuiper import cli, run
 from kuiper.identity import code_digest
 from kuiper.runtime import trial
+from kuiper.runtime.shutdown import exit_at_once
 from tests.integration import hostile
 from tests.support import fork_client
 from tests.support.forking import begin
@@ -246,4 +247,4 @@ def be(
         traceback.print_exc()
     finally:
         sys.stdout.flush()
-        os._exit(code)
+        exit_at_once(code)

@@ -39,6 +39,7 @@ from kuiper.cluster.prepare.own_modules import (
     path_module_files,
     possible_code,
 )
+from kuiper.cluster.prepare.work_files import dataset_places, work_files
 from kuiper.errors import HostError, KuiperError, SpecError
 from kuiper.files.user_paths import expanded
 from kuiper.identity.code_digest import LAYOUT, MANIFEST, contents_of, digest_of, file_digest
@@ -74,7 +75,8 @@ class Snapshot:
         git: state of the package's git checkout, None outside a checkout.
         project_git: the same of the spec's folder.
         paths: the originals of the user's files that are not beside the spec, by name.
-        private: the files of a script's project that may not reach another host.
+        extra: the files beside the spec that are no code of a training job, and that only its work folder needs.
+        private: the files of the project that may not reach another host.
         datasets: the files beside the spec that were left out because they belong to its dataset.
     """
 
@@ -85,6 +87,7 @@ class Snapshot:
     paths: Mapping[str, Path] = field(default_factory=dict, repr=False)
     datasets: Sequence[str] = ()
     private: Sequence[str] = ()
+    extra: Sequence[str] = ()
     _archives: dict[tuple[str, ...], bytes] = field(default_factory=dict, init=False, repr=False, compare=False)
 
     @cached_property
@@ -134,6 +137,7 @@ class Snapshot:
             "paths": {name: str(path) for name, path in self.paths.items()},
             **({"datasets": list(self.datasets)} if self.datasets else {}),
             **({"private": list(self.private)} if self.private else {}),
+            **({"extra": list(self.extra)} if self.extra else {}),
         }
 
     @property
@@ -202,10 +206,12 @@ class Snapshot:
         folder.chmod(0o755)
         for parent in {(folder / name).parent for name in self.contents}:
             parent.mkdir(parents=True, exist_ok=True)
+        originals = {f"{SPEC}/{name}": self.beside / name for name in self.private if self.beside}
+        secret = {name for name, path in originals.items() if path.exists() and not path.stat().st_mode & 0o044}
         for name in copies.link_unchanged(str(folder), self._digests):
             path, data = folder / name, self._files[name]
             path.write_bytes(data)
-            path.chmod(READ_ONLY)  # so that nobody edits it by mistake, from a traceback
+            path.chmod(0o400 if name in secret else READ_ONLY)  # so that nobody edits it by mistake, from a traceback
             if name.startswith("kuiper/"):
                 with suppress(OSError):
                     _copy_bytecode(PACKAGE.parent / name, path, data)
@@ -284,11 +290,15 @@ def pack(
 
 def pack_again(record: Mapping[str, Any], beside: Path | None, allow: Sequence[str], log_path: Path) -> Snapshot:
     """Pack today's version of the code of a run, given its `Snapshot.record`."""
-    if LAYOUT in record.get("files", ()) and beside:
-        names = [name.removeprefix(f"{SPEC}/") for name in record["files"] if name.startswith(f"{SPEC}/")]
-        layout = code_folder(log_path) / record["digest"] / LAYOUT
-        return _with_project(beside, [name for name in names if (beside / name).is_file()], layout.read_bytes())
-    return pack(beside, allow, [log_path, *(beside / name for name in record.get("datasets", ()) if beside)])
+    if beside is None:
+        return pack()
+    recorded = record.get("files", {})
+    names = [name.removeprefix(f"{SPEC}/") for name in recorded if name.startswith(f"{SPEC}/")]
+    code = pack(beside, allow, [log_path, *(beside / name for name in record.get("datasets", ()))]) if allow else pack()
+    layout = code_folder(log_path) / record.get("digest", "") / LAYOUT
+    kept = layout.read_bytes() if LAYOUT in recorded and layout.exists() else None
+    snapshot = _with_project(code, beside, [name for name in names if (beside / name).is_file()], kept)
+    return replace(snapshot, extra=record.get("extra", ()), private=record.get("private", ()))
 
 
 def snapshot_of(spec: Spec) -> Snapshot:
@@ -302,7 +312,7 @@ def snapshot_of(spec: Spec) -> Snapshot:
     beside = spec.path.absolute().parent if spec.allow else None
     excluded, weights = [absolute(spec.log_path)], staged_weights(jobs := spec.each())
     datasets: list[str] = []
-    if beside and (places := _dataset_places(jobs, beside)):
+    if beside and (places := dataset_places(jobs, beside)):
         code = possible_code(beside, spec.allow, [*excluded, PACKAGE])
         datasets = sorted(dataset_files(beside, code, places, bool(spec.setup_commands)))
         excluded += [beside / name for name in datasets]
@@ -312,35 +322,34 @@ def snapshot_of(spec: Spec) -> Snapshot:
         if not spec.data:
             raise
         snapshot = pack(beside, spec.allow, [*excluded, *(Path(expanded(path)) for path in spec.data)], weights)
-    return replace(snapshot, project_git=_project_state(spec.path, snapshot), datasets=datasets)
+    snapshot = replace(snapshot, project_git=_project_state(spec.path, snapshot), datasets=datasets)
+    return _with_work_files(spec, snapshot) if beside else snapshot
+
+
+def _with_work_files(spec: Spec, code: Snapshot) -> Snapshot:
+    """Add the other files of the spec's folder to the code of a training job."""
+    names = {name.removeprefix(f"{SPEC}/") for name in code.contents if name.startswith(f"{SPEC}/")}
+    project, layout = work_files(spec, names, code.paths)
+    snapshot = _with_project(code, code.beside or project.root, project.sizes, json.dumps(layout).encode())
+    return replace(snapshot, extra=sorted(project.sizes), private=project.private)
 
 
 def _script_snapshot(spec: Spec) -> Snapshot:
-    from kuiper.kinds.script.project import project_of
+    from kuiper.kinds.project import project_of
 
     project = project_of(spec)
-    snapshot = _with_project(project.root, project.sizes, json.dumps(project.layout(spec)).encode())
+    snapshot = _with_project(pack(), project.root, project.sizes, json.dumps(project.layout(spec)).encode())
     return replace(snapshot, project_git=state(project.root), private=project.private)
 
 
-def _with_project(root: Path, names: Iterable[str], layout: bytes) -> Snapshot:
-    """Pack the package and the files of a script's project."""
-    package = pack()
-    contents = {**package.contents, LAYOUT: layout, **{f"{SPEC}/{name}": (root / name).read_bytes() for name in names}}
-    return Snapshot(dict(sorted(contents.items())), root, package.git)
-
-
-def _dataset_places(jobs: Iterable[Spec], folder: Path) -> list[Path]:
-    """Return the files and folders that the parameters of these jobs' datasets name."""
-    keys = "dataset", "client_dataset"
-    waiting = [value for job in jobs for key, value in job.job_conf.items() if key.partition(".")[0] in keys]
-    texts = set()
-    while waiting:
-        if isinstance(value := waiting.pop(), str):
-            texts.add(value)
-        elif isinstance(value, Mapping | list):
-            waiting += value.values() if isinstance(value, Mapping) else value
-    return list(filter(os.path.exists, (Path(os.path.normpath(folder / expanded(text))) for text in texts)))
+def _with_project(code: Snapshot, root: Path, names: Iterable[str], layout: bytes | None) -> Snapshot:
+    """Add files of a project, and its layout, to a snapshot."""
+    contents = dict(code.contents) | ({LAYOUT: layout} if layout else {})
+    for name in names:
+        if f"{SPEC}/{name}" not in contents:
+            with suppress(FileNotFoundError):  # Another program has removed a temporary file.
+                contents[f"{SPEC}/{name}"] = (root / name).read_bytes()
+    return replace(code, contents=dict(sorted(contents.items())), beside=root)
 
 
 def _project_state(spec: Path, snapshot: Snapshot) -> dict[str, Any] | None:

@@ -262,7 +262,7 @@ def sources_of(spec: Spec, hosts: Set[str]) -> list[Source]:
             message = "" if found else "has no files"
         except OSError as error:
             message = f"cannot be read: {error}"
-        if message == "has no files" and spec.is_script:  # It downloads them on each host.
+        if message == "has no files" and (spec.is_script or spec.allow):  # It downloads them on each host.
             continue
         if message:  # an empty folder, such as a disk that is not mounted, would empty the copies
             problems.append(Problem(spec.location("data"), "data", f"names {path}, which {message}", "correct that"))

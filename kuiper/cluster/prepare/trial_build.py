@@ -13,7 +13,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
 from kuiper.agent.protocol import OVERDUE, SETUP_FAILED
-from kuiper.cluster.prepare.code import PACKAGE, SPEC, snapshot_of
+from kuiper.cluster.prepare.code import PACKAGE, SPEC, Snapshot, snapshot_of
 from kuiper.cluster.prepare.survey import ENDING, after_setup
 from kuiper.errors import SpecError
 from kuiper.identity.code_digest import NOT_THE_USERS
@@ -114,7 +114,7 @@ def build_once(
                 capture_output=True,
                 text=True,
                 timeout=patience,
-                env=_environment(),
+                env=_environment(folder),
                 pass_fds=inherited,
             )
     except subprocess.TimeoutExpired as error:
@@ -143,17 +143,17 @@ def build_once(
 
 @contextmanager
 def _copy_of_code(spec: Spec, config: Mapping[str, Any]) -> Iterator[tuple[Path | None, Mapping[str, Any]]]:
-    """Yield a folder with the user's files that a job's working directory has, and the configuration for it."""
+    """Yield a snapshot of the user's files, and the configuration with which the build makes a work folder of it."""
     with tempfile.TemporaryDirectory(prefix="kuiper-code-", ignore_cleanup_errors=True) as folder:
-        for name, data in snapshot_of(spec).contents.items():
-            if not name.startswith(NOT_THE_USERS):
-                Path(folder, name).parent.mkdir(parents=True, exist_ok=True)
-                Path(folder, name).write_bytes(data)
-        yield Path(folder), {**config, "job": {**config["job"], "spec_folder": str(Path(folder, SPEC))}}
+        contents = snapshot_of(spec).contents
+        own = Snapshot({name: data for name, data in contents.items() if not name.startswith(NOT_THE_USERS)})
+        code = Path(folder, own.digest)
+        own.install_here(code)
+        yield code, {**config, "job": {**config["job"], "spec_folder": str(code / SPEC), "trial_folder": folder}}
 
 
-def _environment() -> dict[str, str]:
-    """Return this process's environment with the package on PYTHONPATH."""
+def _environment(snapshot: Path | None) -> dict[str, str]:
+    """Return this process's environment with a snapshot and the package on PYTHONPATH."""
     given = os.environ.get("PYTHONPATH")
-    paths = [str(PACKAGE.parent), *map(os.path.abspath, given.split(os.pathsep) if given else ())]
-    return {**os.environ, "PYTHONPATH": os.pathsep.join(paths)}
+    paths = [snapshot, PACKAGE.parent, *(given.split(os.pathsep) if given else ())]
+    return {**os.environ, "PYTHONPATH": os.pathsep.join(os.path.abspath(path) for path in paths if path is not None)}

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import os
 import re
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Callable, Iterable, Iterator, Mapping
 from dataclasses import dataclass
 from functools import cache, lru_cache
 from pathlib import Path, PurePosixPath
@@ -15,7 +15,7 @@ from kuiper.cluster.paths import RunPaths, absolute, code_folder
 from kuiper.cluster.prepare.code import NO_CODE, SPEC, Snapshot
 from kuiper.cluster.prepare.own_modules import GROUPS, file_names_in, module_location
 from kuiper.cluster.runs.relocation import Relocation
-from kuiper.identity.code_digest import NOT_THE_USERS, changes, file_digest, statements_digest
+from kuiper.identity.code_digest import LAYOUT, NOT_THE_USERS, changes, file_digest, statements_digest
 from kuiper.identity.used_files import RECORD
 from kuiper.results.notes import (
     Note,
@@ -58,6 +58,7 @@ class UsedCode:
         self._run = RunPaths(absolute(run_dir))
         self._record = read_json(self._run.code) or {}
         self._files: dict[str, str] = self._record.get("files", {})
+        self._extra = _extra_files(self._record)
         self._snapshot = code_folder(self._run.log_path) / self._record.get("digest", "")
         ends = [read_json(path) or {} for path in run_dir.glob("*/code.json")]
         watched = [record for path in run_dir.glob(f"*/{RECORD}") if (record := read_json(path))]
@@ -75,9 +76,11 @@ class UsedCode:
             return name in self._own
         if name.startswith(NOT_THE_USERS):
             return name in self._imported if self._imported else not name.startswith(NO_CODE)
-        return not self._is_complete or self._has_used(name)
+        return not (self._is_complete or name in self._extra) or self._has_used(name)
 
     def _has_used(self, name: str) -> bool:
+        if name in self._extra:
+            return name in self._own
         if self._is_exact or name in self._own or name.endswith(".py") or name.startswith(f"{SPEC}/{GROUPS}/"):
             return name in self._own
         # Compiled libraries open files without Python's knowledge, so any file that the run could name counts.
@@ -88,6 +91,10 @@ class UsedCode:
             or any(not module.is_file() or path.name in _names_in_snapshot(module) for module in modules)
             or os.fsencode(path.name) in self._run.config.read_bytes()
         )
+
+    def unread_extra_files(self) -> set[str]:
+        """Return the files that the work folder had beside the code, and that the run has not read."""
+        return self._extra - self._own
 
     def _version(self, name: str) -> Version:
         def statements() -> str | None:
@@ -104,6 +111,9 @@ class UsedCode:
     def changes(self, now: Snapshot) -> dict[str, str]:
         """Return "added", "removed" or "changed" for each used file that differs for a job with this snapshot."""
         found = {name: how for name, how in changes({"files": self._files}, now.record).items() if self.uses(name)}
+        for name in _extra_files(now.record) - self._files.keys():
+            found.pop(name, None)
+            found |= {name: "added"} if self._has_missed(name, now) else {}
         for name in (name for name in self._files if not name.startswith(NOT_THE_USERS) and self.uses(name)):
             if current := _in_snapshot(name, now):
                 found.pop(name, None)
@@ -117,13 +127,19 @@ class UsedCode:
                 found[name] = "changed"
         return found if self._record else {}
 
+    def _has_missed(self, name: str, now: Snapshot) -> bool:
+        """Return True if the run lacked a file of the project, and used one of its own making instead."""
+        written = None if name == LAYOUT else _read(self._snapshot / name)  # Up to release 0.10.0, jobs wrote there.
+        return name in self._own or (written is not None and written != _in_snapshot(name, now))
+
     def reachable_changes(self, now: Snapshot) -> list[str]:
         """Return the `changes` that an unfinished run has used or may still use.
 
         A script beside the spec counts only if the configuration, or a file that counts, mentions its name.
         """
         changed = self.changes(now)
-        names = {name for name in (*now.contents, *changed) if not name.startswith(NOT_THE_USERS)}
+        code = now.contents.keys() - _extra_files(now.record)  # Another spec may mention any script.
+        names = {name for name in (*code, *changed) if not name.startswith(NOT_THE_USERS)}
         scripts = {name: found[1] for name in names - self._own if (found := _SCRIPT.fullmatch(name))}
         unread = [self._run.config.read_bytes(), *(now.contents.get(name, b"") for name in names - scripts.keys())]
         while unread and scripts.keys() & changed.keys():
@@ -160,7 +176,7 @@ class UsedCode:
         is_without_project = relocation.folders and not relocation.spec_text  # Only the runs were copied.
         is_known = self._is_complete or self._is_watched
         for name in self._files:
-            if name.startswith(NOT_THE_USERS) or (is_known and not self._has_used(name)):
+            if name.startswith(NOT_THE_USERS) or ((is_known or name in self._extra) and not self._has_used(name)):
                 continue
             top, _, below = name.partition("/")
             if top == SPEC:
@@ -174,6 +190,11 @@ class UsedCode:
         for entry in self._outside:  # Generated modules, and those that only a host has, cannot be compared.
             if (path := located(entry["name"], entry["path"])) and path.exists():
                 yield entry["name"], _recorded(entry), path
+
+
+def _extra_files(record: Mapping[str, Any]) -> set[str]:
+    """Return the files of a snapshot that count only once a run has read them, since they may be plots or results."""
+    return {LAYOUT, *(f"{SPEC}/{name}" for name in record.get("extra", ()))}
 
 
 def _recorded(entry: dict[str, Any]) -> Version:

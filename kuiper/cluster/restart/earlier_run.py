@@ -26,6 +26,7 @@ from kuiper.cluster.paths import code_folder
 from kuiper.cluster.prepare.code import Lease, Snapshot, is_whole, pack, pack_again, refresh
 from kuiper.cluster.prepare.data import copy, sources_of
 from kuiper.cluster.prepare.hosts import PreparedHost
+from kuiper.cluster.prepare.used_code import UsedCode
 from kuiper.cluster.progress import Progress
 from kuiper.cluster.restart.stored_spec import setup_of, submitter_spec
 from kuiper.cluster.runs.ledger import Job, config_of
@@ -260,7 +261,8 @@ def report_changes(job: Job, allow: list[str], progress: Progress) -> None:
     beside = old.get("beside")
     with suppress(KuiperError, OSError):  # the spec's folder may be gone
         now = pack_again(old, Path(beside) if beside else None, allow, job.paths.log_path).record
-        count = sum(not name.startswith(f"{WEIGHTS}/") for name in changes(old, now)) if old else 0
+        unread = UsedCode(job.run_dir).unread_extra_files()
+        count = sum(not name.startswith(f"{WEIGHTS}/") for name in changes(old, now).keys() - unread) if old else 0
         if count:
             files = "file" if count == 1 else "files"
             verb = (

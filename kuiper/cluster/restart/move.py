@@ -18,7 +18,6 @@ from typing import Any
 
 from kuiper.agent import timeouts
 from kuiper.cluster.credentials import secret_values
-from kuiper.cluster.files import read_json
 from kuiper.cluster.hosts.connect import connect
 from kuiper.cluster.hosts.parallel import try_each
 from kuiper.cluster.paths import code_folder
@@ -26,6 +25,7 @@ from kuiper.cluster.prepare.attempt import attempt_files
 from kuiper.cluster.prepare.code import SPEC, Lease, Snapshot, pack_again
 from kuiper.cluster.prepare.hosts import PreparedHost, prepare
 from kuiper.cluster.prepare.run_files import agent_orders, setup_file, write_files
+from kuiper.cluster.prepare.used_code import UsedCode
 from kuiper.cluster.progress import Progress, silent
 from kuiper.cluster.restart.adopt import adopt
 from kuiper.cluster.restart.carry import TIMEOUT, Carrier
@@ -76,7 +76,10 @@ def move_to(job: Job, spec: Spec, number: int) -> Move:
         SpecError: the spec has another number of processes than the job.
     """
     servers, workers = slots_of(spec.ps_ip), slots_of(spec.worker_ips)
-    private = (read_json(job.paths.code) or {}).get("private")
+    private = record_of(job).get("private", ())
+    if private and not job.is_script:  # It moves without the files that it has not read.
+        used = UsedCode(job.run_dir)
+        private = [name for name in private if used.uses(f"{SPEC}/{name}")]
     if private and any(slot.host != LOCAL for slot in (*servers, *workers)):
         raise SpecError(
             f"the copy of the project of {job.job_name} has untracked files, such as {private[0]}, which stay here",
@@ -155,9 +158,11 @@ def move(moves: Sequence[Move], choose: Choice, dead: Collection[str], progress:
             log_path = group[0].job.paths.log_path  # the spec's may be relative to another working directory
             spec, snapshot = replace(group[0].spec, log_path=str(log_path)), _snapshot(group[0], dead)
             configs = [_placed(config_of(one.job), one) for one in group]
+            if any(slot.host != LOCAL for one in group for slot in one.slots):
+                snapshot = _without_private(snapshot, record_of(group[0].job).get("private", ()))
             hosts = prepare(spec, configs, snapshot, progress, lease)
             for one, config in zip(group, configs, strict=True):
-                _move(one, config, hosts, choose, dead)
+                _move(one, config, hosts, choose, dead, snapshot)
                 progress(f"{one.job.job_name} is now on {', '.join(dict.fromkeys(slot.host for slot in one.slots))}")
 
 
@@ -174,7 +179,12 @@ def _placed(config: dict[str, Any], move: Move) -> dict[str, Any]:
 
 
 def _move(
-    move: Move, config: dict[str, Any], prepared: Mapping[str, PreparedHost], choose: Choice, dead: Collection[str]
+    move: Move,
+    config: dict[str, Any],
+    prepared: Mapping[str, PreparedHost],
+    choose: Choice,
+    dead: Collection[str],
+    code: Snapshot,
 ) -> None:
     job, suffix = move.job, f"+{move.job.branch}{move.job.moves + 1}"
     spec = replace(move.spec, runs_on=move.slots[0]) if job.mode == "simulate" else move.spec
@@ -197,10 +207,18 @@ def _move(
     orders = agent_orders(spec, new, config, hosts)
     for process in new.processes:
         orders[process.name]["process"] += suffixes[process.host]
-    files = attempt_files(new, config, orders, hosts, {}, record_of(job))
+    record = dict(record_of(job))
+    if code.digest != record["digest"]:
+        record |= {"digest": code.digest, "files": code.record["files"], "private": []}
+    files = attempt_files(new, config, orders, hosts, {}, record)
     write_files([file for file in files if file.address.host != LOCAL], silent)
     write_files([*(file for file in files if file.address.host == LOCAL), setup_file(new, spec, setup)], silent)
     ledger.update([job], **vars(new))
+
+
+def _without_private(snapshot: Snapshot, private: Collection[str]) -> Snapshot:
+    names = {f"{SPEC}/{name}" for name in private}
+    return replace(snapshot, contents={name: data for name, data in snapshot.contents.items() if name not in names})
 
 
 def _snapshot(move: Move, dead: Collection[str]) -> Snapshot:

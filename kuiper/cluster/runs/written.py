@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING
 from kuiper.cluster.files import make_folder, read_json, write_bytes
 from kuiper.cluster.runs.ledger import HostRun, Job
 from kuiper.errors import HostError
-from kuiper.script.work_folder import WORK, WRITTEN
+from kuiper.work.folder import WORK, WRITTEN
 
 if TYPE_CHECKING:
     from kuiper.cluster.hosts.host import Host

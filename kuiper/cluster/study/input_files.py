@@ -21,6 +21,7 @@ from kuiper.files.user_paths import DEFAULT_ROOT
 from kuiper.kinds import kind_of
 from kuiper.spec.address import Address
 from kuiper.spec.hostnames import LOCAL
+from kuiper.work.folder import data_sources
 
 if TYPE_CHECKING:
     from kuiper.spec.job import Spec
@@ -48,7 +49,7 @@ class InputFiles:
 
     def changes(self, job: Job, config: Mapping[str, Any]) -> dict[str, str]:
         """Return {file: CHANGED, NOT_FOUND or UNCHECKED} for an earlier run of the job that `config` describes."""
-        named, found = kind_of(config).inputs, {}
+        named, shared, found = kind_of(config).inputs, data_sources(config), {}
 
         def compare(process: PlacedProcess) -> None:
             address = job.host_run(process).address
@@ -60,14 +61,15 @@ class InputFiles:
                 address, outdated = self._spec.here, {}
             found.update(outdated)
             recorded = self._recorded(job, process)
-            for key, source in named.items():
+            read = {key: source for key, source in shared.items() if key in (recorded or ())}
+            for key, source in (read | named).items():
                 now = self._now(address, source) or Fingerprint(name=key, digest=UNKNOWN, modified=0.0)
                 # A script that ran without an entry of `data` may have done something else in its place.
                 is_unknown = recorded is None or (job.is_script and key not in recorded)
                 if how := UNCHECKED if is_unknown else _difference((recorded or {}).get(key), now, job.created):
                     found[now["name"] + ("" if address.host == LOCAL else f" on {address.host}")] = how
 
-        if named or self._sources:
+        if named or shared or self._sources:
             in_parallel(compare, list({process.host: process for process in reversed(job.processes)}.values()))
         return dict(sorted(found.items()))
 

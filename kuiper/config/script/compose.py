@@ -29,7 +29,7 @@ from kuiper.script.patterns import FIELD, STEP, score_names
 from kuiper.spec import schema
 from kuiper.spec.job import Spec
 from kuiper.spec.job_conf import SCRIPT, SCRIPT_VALUES
-from kuiper.spec.provision import data_entries, portable
+from kuiper.spec.provision import data_entries
 from kuiper.spec.schema import VALUES, Problem
 from kuiper.spec.validation import default_of
 
@@ -79,8 +79,6 @@ def compose_script(spec: Spec) -> ScriptComposition:
         _check_scores(made)
     if not made.problems:
         _check_metrics(made)
-    linked, others = data_entries(spec)
-    made.job["work"] = {"folder": portable(spec.path.parent), "data": linked, "other_data": others}
     return made
 
 

@@ -32,7 +32,7 @@ class ScriptJob(JobKind):
 
     @property
     def inputs(self) -> dict[str, dict[str, Any]]:
-        from kuiper.script.provenance import data_sources
+        from kuiper.work.folder import data_sources
 
         return data_sources(self.config)
 
@@ -69,8 +69,8 @@ class ScriptJob(JobKind):
 
     @classmethod
     def remarks(cls, spec: Spec, jobs: Sequence[tuple[Spec, dict[str, Any]]]) -> list[str]:
+        from kuiper.kinds.project import project_of
         from kuiper.kinds.script.checks import card_warnings
-        from kuiper.kinds.script.project import project_of
 
         project = project_of(spec)
         warnings = card_warnings(spec, [config for _, config in jobs], project)
@@ -85,7 +85,7 @@ class ScriptJob(JobKind):
             raise InvalidSpec(problems)
 
     def rows(self, spec: Spec, built: Mapping[str, Any]) -> Rows:
-        from kuiper.kinds.script.project import project_of
+        from kuiper.kinds.project import project_of
         from kuiper.script.command import active_python
 
         job, project = self.config["job"], project_of(spec)

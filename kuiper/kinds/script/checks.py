@@ -11,7 +11,7 @@ from typing import Any
 
 from kuiper._base.score.names import BYTES_TO_TARGET, TIME_TO_TARGET, VALIDATION, deciding_target, named_metric
 from kuiper.config.script.compose import has_direction, location_of
-from kuiper.kinds.script.project import ScriptProject
+from kuiper.kinds.project import ProjectFiles
 from kuiper.script.command import MASK
 from kuiper.script.curve import primary_score
 from kuiper.script.patterns import score_names
@@ -59,7 +59,7 @@ def program_problems(spec: Spec, config: Mapping[str, Any]) -> Iterator[Problem]
         yield problem(f"runs {name}, which is not executable", f"run `chmod +x {name}`, or name its interpreter")
 
 
-def card_warnings(spec: Spec, configs: Sequence[Mapping[str, Any]], project: ScriptProject) -> Iterator[str]:
+def card_warnings(spec: Spec, configs: Sequence[Mapping[str, Any]], project: ProjectFiles) -> Iterator[str]:
     """Yield a warning if the script chooses its GPU by a constant, so that all jobs would take the same one."""
     places = ["script.command"] * any(
         re.fullmatch(r"[\d, ]+", config["job"]["command_line"]["variables"].get(MASK, "")) for config in configs

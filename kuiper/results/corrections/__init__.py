@@ -214,6 +214,18 @@ TABLE = (
     ),
     Correction(
         "0.11.0",
+        "the files that your code finds beside the spec",
+        "it lacked files that its code did not name in full, such as a stored split, and may have made its own",
+        detectors.unrecognised,
+    ),
+    Correction(
+        "0.11.0",
+        "the mark of a run whose clients' own models diverge",
+        "it is not marked as diverged if only the clients' own models did",
+        detectors.unrecognised,
+    ),
+    Correction(
+        "0.11.0",
         "the tensors that are saved with an adapter",
         "its saved adapter lacks the `running_buffers` of the base model, and does not score what the run recorded",
         saved_models.lacks_base_tensors,

@@ -12,7 +12,7 @@ from pathlib import Path
 import pytest
 
 from kuiper.agent import processes
-from kuiper.script import work_folder
+from kuiper.work import folder as work_folder
 from tests.support.cards import Smi
 from tests.support.faults import wait_for
 from tests.support.jobs import manager, only, wait_over

@@ -1,4 +1,4 @@
-"""The files of the project that a script job gets a copy of."""
+"""The files of the project that a job gets a copy of, in its work folder."""
 
 from __future__ import annotations
 
@@ -13,13 +13,12 @@ from pathlib import Path, PurePosixPath
 from kuiper.config.artifact_manifest import artifact_of, listed_files
 from kuiper.files.user_paths import expanded
 from kuiper.results.notes import first_few
-from kuiper.script.work_folder import Layout
 from kuiper.spec.hostnames import LOCAL
 from kuiper.spec.job import Spec
 from kuiper.spec.provision import data_entries
 from kuiper.spec.schema import InvalidSpec, Problem
+from kuiper.work.folder import MAX_BYTES, MAX_FILES, Layout
 
-MAX_BYTES, MAX_FILES = 50 << 20, 1000
 _COUNTED = 20 * MAX_FILES
 """No more files of one top-level folder are counted, since a dataset may have millions."""
 _CACHES = ("__pycache__", "node_modules")
@@ -28,17 +27,20 @@ _MARKERS = ("pyvenv.cfg", "conda-meta", ".code")
 _IMPORTED = (".py", ".yaml", ".yml")
 """Files that other files name without their suffix, in imports and in Hydra's defaults."""
 _SOURCES = (*_IMPORTED, ".sh", ".json", ".toml", ".ini", ".cfg")
+_DOCUMENTS = (".png", ".jpg", ".svg", ".pdf", ".html", ".md", ".tex", ".ipynb", ".log", ".out", ".zip")
+"""Files near the top of a project that a training job is unlikely to miss."""
 
 
 @dataclass
-class ScriptProject:
+class ProjectFiles:
     """The files below one folder that a job gets, by their relative paths.
 
     Attributes:
         root: the git checkout that holds the spec, or the spec's folder.
         folders: the empty ones.
         private: the files that stay on this machine if the job runs elsewhere.
-        left_out: those of them that this job does not get.
+        left_out: the files and folders that this job does not get.
+        partly_listed: the top-level folders with too many files to list.
         notes: lines for the user about what a job will not find.
     """
 
@@ -47,18 +49,29 @@ class ScriptProject:
     folders: list[str] = field(default_factory=list)
     private: list[str] = field(default_factory=list)
     left_out: list[str] = field(default_factory=list)
+    partly_listed: list[str] = field(default_factory=list)
     notes: list[str] = field(default_factory=list)
 
     @property
     def is_too_large(self) -> bool:
         return len(self.sizes) > MAX_FILES or sum(self.sizes.values()) > MAX_BYTES
 
+    def remove(self, entries: Collection[str]) -> None:
+        """Leave out some files and folders."""
+        names = set(entries)
+
+        def is_kept(name: str) -> bool:
+            return names.isdisjoint([name, *map(str, PurePosixPath(name).parents)])
+
+        if names:
+            self.sizes = {name: size for name, size in self.sizes.items() if is_kept(name)}
+            self.folders = list(filter(is_kept, self.folders))
+
     def layout(self, spec: Spec) -> Layout:
         """Return what a host needs to know beside the contents of the files."""
         paths = {name: self.root / name for name in sorted(self.sizes)}
         return {
             "start": os.path.relpath(spec.path.parent, self.root),
-            "files": list(paths),
             "executables": [name for name, path in paths.items() if path.stat().st_mode & 0o100],
             "folders": sorted(self.folders),
             "specs": [name for name, path in paths.items() if _is_spec(path)],
@@ -78,8 +91,8 @@ class ScriptProject:
         return found
 
 
-def project_of(spec: Spec) -> ScriptProject:
-    """List the files that the jobs of a spec get.
+def project_of(spec: Spec) -> ProjectFiles:
+    """List the files that the jobs of a script get.
 
     Raises:
         InvalidSpec: even the spec's folder is too large.
@@ -89,16 +102,13 @@ def project_of(spec: Spec) -> ScriptProject:
     project = _listed(checkout, spec, tracked)
     if project.is_too_large and checkout != folder:
         note = f"a job gets only the spec's folder, since its checkout {_excess(project)}; {_remedy(project, folder)}"
-        prefix = f"{folder.relative_to(checkout).as_posix()}/"
-        tracked = {name.removeprefix(prefix) for name in tracked if name.startswith(prefix)}
+        tracked = _below(folder, checkout, tracked)
         project = _listed(folder, spec, tracked)
         project.notes.append(note)
     if project.is_too_large:
         message = f"runs in a copy of {folder}, which {_excess(project)}"
         raise InvalidSpec([Problem(spec.location("job_conf"), "job_conf.script", message, _remedy(project, folder))])
-    public = {os.path.realpath(project.root / name) for name in tracked}  # also where a link leads to them
-    untracked = {name for name in project.sizes if os.path.realpath(project.root / name) not in public}
-    project.private = sorted(untracked - set(project.named_by(spec)))
+    project.private = sorted(_untracked(project, tracked) - set(project.named_by(spec)))
     if _may_run_elsewhere(spec):
         for name in project.private:
             del project.sizes[name]
@@ -111,6 +121,75 @@ def project_of(spec: Spec) -> ScriptProject:
             "the source files that the script names, and `data`"
         )
     return project
+
+
+def files_beside_code(
+    spec: Spec, code: Collection[str], shared: Collection[Path], known: Collection[str]
+) -> ProjectFiles:
+    """List the files of the spec's folder that a training job gets in addition to its code.
+
+    Nothing is refused, since such a job may need none of them.
+
+    Args:
+        code: the files that it gets in any case.
+        shared: further paths that it gets links to.
+        known: the files and folders that the spec names. It reads their originals, so they draw no note.
+    """
+    folder = Path(os.path.normpath(spec.path.parent))
+    if Path.home().is_relative_to(folder) or _is_kuiper(folder):  # Those hold no single project.
+        return ProjectFiles(folder)
+    checkout, tracked = _checkout_of(folder)
+    tracked = _below(folder, checkout, tracked)
+    project = _listed(folder, spec, tracked, shared)
+    project.remove([name for name in project.sizes if name in code or _is_spec(folder / name)])
+    named = tuple(f"{name}/" for name in known)
+    if too_large := [name for name in _leave_out_largest(project) if not f"{name}/".startswith(named)]:
+        project.notes.append(
+            f"a submitted job will not find {first_few(too_large)}: it gets a copy of at most {MAX_BYTES >> 20} MiB "
+            f"and {MAX_FILES:,} files, and what `data` lists"
+        )
+    project.private = sorted(_untracked(project, tracked))
+    withheld = []
+    if _may_run_elsewhere(spec):
+        withheld = [name for name in project.private if not (_is_document(name) or f"{name}/".startswith(named))]
+        for name in project.private:
+            del project.sizes[name]
+        project.private = []
+    if withheld:
+        project.notes.append(
+            f"a submitted job will not find {first_few(withheld)}: other hosts get your code, the files that git "
+            "tracks, and what `data` lists"
+        )
+    project.left_out = [*too_large, *withheld]
+    return project
+
+
+def _is_document(name: str) -> bool:
+    return name.endswith(_DOCUMENTS) and name.count("/") < 2
+
+
+def _leave_out_largest(project: ProjectFiles) -> list[str]:
+    """Remove files and whole folders until the rest is within the limits, and return their names."""
+    entries = list(project.partly_listed)
+    project.remove(entries)
+    entries += [entry for entry, _ in _largest(project, project.root)]
+    project.remove(entries)
+    if project.is_too_large:
+        entries += sorted({name.partition("/")[0] for name in project.sizes})
+        project.remove(entries)
+    return entries
+
+
+def _below(folder: Path, checkout: Path, tracked: Collection[str]) -> set[str]:
+    """Return the tracked files below a folder of a checkout, by their paths from it."""
+    prefix = "".join(f"{part}/" for part in folder.relative_to(checkout).parts)
+    return {name.removeprefix(prefix) for name in tracked if name.startswith(prefix)}
+
+
+def _untracked(project: ProjectFiles, tracked: Collection[str]) -> set[str]:
+    others = project.sizes.keys() - set(tracked)
+    public = {os.path.realpath(project.root / name) for name in tracked} if others else ()  # A link may lead to them.
+    return {name for name in others if os.path.realpath(project.root / name) not in public}
 
 
 def _may_run_elsewhere(spec: Spec) -> bool:
@@ -136,20 +215,21 @@ def _checkout_of(folder: Path) -> tuple[Path, set[str]]:
     return top, set(filter(None, listed.split("\0")))
 
 
-def _listed(root: Path, spec: Spec, tracked: Collection[str]) -> ScriptProject:
+def _listed(root: Path, spec: Spec, tracked: Collection[str], datasets: Collection[Path] = ()) -> ProjectFiles:
     """Walk a folder. Links are followed, and hidden entries count only if git tracks them."""
-    project, counts = ScriptProject(root), Counter[str]()
-    shared = {os.path.realpath(expanded(path)) for path in data_entries(spec)[0].values()}
+    project, counts = ProjectFiles(root), Counter[str]()
+    shared = {os.path.realpath(expanded(path)) for path in (*data_entries(spec)[0].values(), *map(str, datasets))}
     runs = os.path.realpath(os.path.expanduser(spec.log_path))
     visible = {*tracked, *(str(parent) for name in tracked if "/." in f"/{name}" for parent in Path(name).parents)}
 
     def visit(name: str, above: tuple[str, ...]) -> None:
-        path = root / name
-        real = os.path.realpath(path)
+        real = os.path.join(above[-1], os.path.basename(name)) if above else str(root)
+        if not above or os.path.islink(real):
+            real = os.path.realpath(real)
         if name in ("kuiper", "tests") and _is_kuiper(root):
             return
         if real in shared:
-            project.sizes |= {str(module.relative_to(root)): module.stat().st_size for module in _modules(path)}
+            project.sizes |= {str(module.relative_to(root)): module.stat().st_size for module in _modules(root / name)}
         elif os.path.isfile(real) and os.access(real, os.R_OK):
             project.sizes[name] = os.path.getsize(real)
             counts[name.partition("/")[0]] += 1
@@ -167,6 +247,7 @@ def _listed(root: Path, spec: Spec, tracked: Collection[str]) -> ScriptProject:
                 project.folders.append(name)
 
     visit("", ())
+    project.partly_listed = [name for name, count in counts.items() if count >= _COUNTED]
     return project
 
 
@@ -183,34 +264,38 @@ def _modules(folder: Path) -> Iterator[Path]:
             yield from _modules(package.parent)
 
 
-def _excess(project: ScriptProject) -> str:
+def _excess(project: ProjectFiles) -> str:
     size = sum(project.sizes.values()) / 2**20
     return f"has {size:,.0f} MiB in {len(project.sizes):,} files (the limit is {MAX_BYTES >> 20} MiB and {MAX_FILES:,})"
 
 
-def _remedy(project: ScriptProject, spec_folder: Path) -> str:
+def _remedy(project: ProjectFiles, spec_folder: Path) -> str:
     """Name the largest folders, and the `data` line that brings the project within the limits."""
-    sizes, entries = dict(project.sizes), list[tuple[str, str]]()
-    while ScriptProject(project.root, sizes).is_too_large and len(entries) < 6:
-        by_files = sum(sizes.values()) <= MAX_BYTES
-        weights = Counter[str]()
-        for name, size in sizes.items():
-            weights.update(dict.fromkeys(_entries_of(name, project, spec_folder), 1 if by_files else size))
-        # The deepest folder with most of the weight, since a script may write to the folders beside it.
-        most = 0.9 * max(weights.values())
-        heavy = [entry for entry in weights if weights[entry] >= most]
-        largest = max(heavy, key=lambda entry: (entry.count("/"), weights[entry]))
-        inside = [name for name in sizes if f"{name}/".startswith(f"{largest}/")]
-        amount = f"{len(inside):,} files" if by_files else f"{weights[largest] / 2**20:,.0f} MiB"
-        entries.append((os.path.relpath(project.root / largest, spec_folder), amount))
-        for name in inside:
-            del sizes[name]
+    largest = _largest(project, spec_folder)
+    entries = [(os.path.relpath(project.root / entry, spec_folder), amount) for entry, amount in largest]
     named = ", ".join(f"{entry} has {amount}" for entry, amount in entries)
     line = ", ".join(entry if re.fullmatch(r"[\w./-]+", entry) else repr(entry) for entry, _ in entries)
     return f"{named}: add `data: [{line}]` to share instead of copying, or move what the script does not need"
 
 
-def _entries_of(name: str, project: ScriptProject, spec_folder: Path) -> list[str]:
+def _largest(project: ProjectFiles, spec_folder: Path) -> list[tuple[str, str]]:
+    """Return up to six files and folders without which a project is within the limits, each with its size."""
+    rest, entries = ProjectFiles(project.root, dict(project.sizes)), list[tuple[str, str]]()
+    while rest.is_too_large and len(entries) < 6:
+        by_files = sum(rest.sizes.values()) <= MAX_BYTES
+        weights = Counter[str]()
+        for name, size in rest.sizes.items():
+            weights.update(dict.fromkeys(_entries_of(name, project, spec_folder), 1 if by_files else size))
+        # The deepest folder with most of the weight, since a job may write to the folders beside it.
+        most = 0.9 * max(weights.values())
+        heavy = [entry for entry in weights if weights[entry] >= most]
+        largest = max(heavy, key=lambda entry: (entry.count("/"), weights[entry]))
+        entries.append((largest, f"{weights[largest]:,} files" if by_files else f"{weights[largest] / 2**20:,.0f} MiB"))
+        rest.remove([largest])
+    return entries
+
+
+def _entries_of(name: str, project: ProjectFiles, spec_folder: Path) -> list[str]:
     """Return the folders of a file that do not also hold the spec, or else the file itself."""
     return [str(each) for each in Path(name).parents if not spec_folder.is_relative_to(project.root / each)] or [name]
 
