@@ -78,12 +78,11 @@ def test_the_tutorial_ports_its_script_and_ends_in_a_study(clone):
     small = "submit study.yml -o rounds=1 --set seed=1,2 --set local_update.lr=0.1,0.5"
     steps = [(language, re.sub(r"(?m)^kuiper ", "python manager.py ", text.replace("submit study.yml", small)))
              for language, text in blocks("docs/tutorial.md")]
-    original = float(re.search(r"accuracy ([\d.]+)%", follow(clone, steps))[1])
-    [run] = (clone / "logs" / "port").glob("2*")
-    ported = events(run, "evaluation")[-1]["top_1"]
+    follow(clone, steps)
+    original, ported = (events(next((clone / "logs" / name).glob("2*")), "evaluation")[-1]["top_1"] for name in ("unchanged", "port"))
     assert ported == pytest.approx(87, abs=1.5) and original == pytest.approx(ported, abs=5)  # The script sets no seed.
     assert all(word in (clone / "scores.md").read_text() for word in ("average", "median", "±"))
-    assert all((clone / name).is_file() for name in ("setup.md", "study.png", "paper/method.py"))
+    assert all((clone / name).is_file() for name in ("setup.md", "both.png", "study.png", "paper/method.py"))
 
 
 @pytest.mark.docs
