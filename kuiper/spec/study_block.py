@@ -24,7 +24,7 @@ def read(reader: Reader, block: Mapping[str, Any], job_conf: dict[str, Any]) -> 
     A list of seeds in job_conf becomes its last axis. An option for a key that is an axis takes the axis out;
     options for only some keys of an axis choose among its values.
     """
-    known = reader.table((BLOCK,), {"methods": STUDY["grid"]} | STUDY, dict(block))
+    known = reader.table((BLOCK,), STUDY, dict(block))
     axes = [axis for key, values in known["grid"].items() if (axis := _axis(reader, {key: values}, ("grid",)))]
     for index, item in enumerate(known["together"]):
         if not isinstance(item, dict) or not item:
