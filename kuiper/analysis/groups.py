@@ -202,8 +202,8 @@ def caveat_notes(runs: Sequence[Run]) -> list[Note]:
 def code_notes(runs: Sequence[Run]) -> list[Note]:
     """Return a sentence that names the files that several runs used with different contents, if there are any."""
     files = sorted(_differing_files(runs), key=lambda name: (name.startswith("kuiper/"), name))
-    text = f"The runs used different code: {first_few(files)}."
-    return [Note("different code", text, (run.folder for run in runs))] if files else []
+    fact, advice = "The runs used different code:", f"{first_few(files)}."
+    return [Note("different code", fact, (run.folder for run in runs), advice=advice)] if files else []
 
 
 def _differing_files(runs: Sequence[Run]) -> set[str]:
