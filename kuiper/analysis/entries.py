@@ -5,18 +5,19 @@ from __future__ import annotations
 import math
 from collections.abc import Callable, Hashable, Iterable, Mapping, Sequence
 from dataclasses import dataclass, field, replace
-from statistics import stdev
+from statistics import fmean, stdev
 from typing import Any, TypeVar
 
 from kuiper._base.score import REJECTED, Score
 from kuiper.analysis.cells import ATTACK, ATTACKERS, SEED
 from kuiper.analysis.clocks import TIMES, time_axis, time_marks
 from kuiper.analysis.curves import mean_and_half_width, seed_of
+from kuiper.analysis.labels import FOREIGN
 from kuiper.analysis.measures import describe
 from kuiper.analysis.notes import quantities
 from kuiper.analysis.outcomes import COSTS, SETBACKS, Target, outcome
 from kuiper.analysis.runs import Run, X
-from kuiper.analysis.statistics import LEVEL, holm, paired_p
+from kuiper.analysis.statistics import LEVEL, holm, paired_p, welch_p
 from kuiper.analysis.study import Cell, Runs, Untuned
 from kuiper.errors import UsageError
 from kuiper.results.caveats import counted_labels
@@ -58,7 +59,7 @@ class Entry:
         mean: over the seeds that have a score; None without one, or if another may reach the target later.
         half_width: of the mean's 95 % confidence interval; None for one seed.
         values: score of each seed.
-        best: True if no entry of its column that can win has a better mean.
+        best: True if no entry of its column that can win has a better mean over the seeds that both have.
         missing: seeds whose run is not there or has not ended.
         failed: seeds whose run failed.
         diverged: seeds whose run diverged.
@@ -77,6 +78,9 @@ class Entry:
         marks: the labels that qualify the cost of each seed of `values` that has any, such as "diverged later".
         worst: the value in `worst_of` with the most diverged runs, or else with the worst mean; "" without one.
         untried: the number of values that other entries of the table have in `worst_of`, and this one lacks.
+        most_seeds: the largest `total` in its table.
+        program: "kuiper", "script" or "foreign". Equal seeds give equal random draws only within the first two.
+        has_welch_test: True if `p_value` is that of Welch's test.
     """
 
     mean: float | None
@@ -102,6 +106,9 @@ class Entry:
     worst: str = ""
     untried: int = 0
     has_other_worst: bool = False  # The worst run of some seed has another value than `worst`.
+    most_seeds: int = field(default=0, repr=False, compare=False)
+    program: str = field(default="kuiper", repr=False, compare=False)
+    has_welch_test: bool = field(default=False, repr=False, compare=False)
 
     @property
     def met(self) -> tuple[str, ...]:
@@ -144,6 +151,8 @@ class Entry:
         """Seeds without the score of a full run: `diverged`, `1 of 3 failed`; "" where all are complete."""
         result = self.result
         said, total = [result.mark] if result.mark else [], self.total
+        if self.mean is not None and total < self.most_seeds:
+            said.append(f"{total} of {self.most_seeds} seeds")
         if self.degraded_included:
             said.append(DEGRADED if total == 1 else f"includes {self.degraded_included} {DEGRADED}")
         if self.ended_early and self.not_reached:
@@ -205,6 +214,7 @@ def entries(
     for run in runs:
         by_seed.setdefault((key_of(runs.cell(run)), seed_of(run)), []).append(run)
     for (key, seed), own in by_seed.items():
+        made[key].program = FOREIGN if own[0].is_foreign else "script" if own[0].is_script else "kuiper"
         _count_early_ends(made[key], seed, own, target)
         if seed in made[key].values:
             _add_labels(made[key], seed, own, score, target, x)
@@ -307,24 +317,57 @@ def _entry(seeds: Mapping[Any, Mapping[str | None, Outcome]], score: Score, is_c
 
 
 def mark_best(column: Sequence[Entry], score: Score) -> None:
-    """Set `best` of the entries with the best mean, and `p_value` of those that can be tested against it.
+    """Set `best` of the entries that no other beats, and `p_value` of those that can be tested against the best.
 
-    The test is `paired_p` over the seeds that both have, at least two, with Holm's correction for the column. A worst
-    case that lacks a value of another is never best. Nothing is marked if an entry was not evaluated or was ended by
-    `stop_at`, because that entry might be the best.
+    Two entries are compared on the seeds that they share, by their means and by `paired_p`. If their seeds are not
+    paired, all count, and the test is `welch_p`. The tests of a column get Holm's correction. A worst case that lacks
+    a value of another is never best. Nothing is marked if an entry was not evaluated or was ended by `stop_at`,
+    because that entry might be the best.
     """
     most = len({value for entry in column for value in entry.met})
     able = [entry for entry in column if entry.may_win and len(entry.met) == most]
-    if not able or len(column) == 1 or any(entry.unmeasured or entry.is_cut_at_target for entry in column):
+    if len(column) == 1 or any(entry.unmeasured or entry.is_cut_at_target for entry in column):
         return
-    able.sort(key=lambda entry: -entry.count)  # Of equal means, the one with most seeds allows most tests.
-    top = (min if score.lower_is_better else max)(able, key=lambda entry: entry.mean or 0.0)
-    tested, p_values = [], []
     for entry in able:
-        common = [seed for seed in top.values if seed in entry.values]
-        entry.best = math.isclose(entry.mean or 0.0, top.mean or 0.0)
-        if entry is not top and len(common) > 1:
-            tested.append(entry)
-            p_values.append(paired_p(*([each.values[seed] for seed in common] for each in (top, entry))))
-    for entry, p_value in zip(tested, holm(p_values), strict=True):
-        entry.p_value = p_value
+        entry.best = not any(_beats(other, entry, score) for other in able)
+    winners = [entry for entry in able if entry.best]
+    if not winners:
+        return
+    top = max(winners, key=lambda entry: entry.count)  # Of equal means, the one with most seeds allows most tests.
+    tested = [(entry, p_value) for entry in able if entry is not top and (p_value := _test(top, entry)) is not None]
+    for (entry, _), p_value in zip(tested, holm([p_value for _, p_value in tested]), strict=True):
+        entry.p_value, entry.has_welch_test = p_value, not _is_paired(top, entry)
+
+
+def _is_paired(first: Entry, second: Entry) -> bool:
+    return first.program == second.program != FOREIGN
+
+
+def _shared_seeds(first: Entry, second: Entry) -> list[int | None]:
+    return [seed for seed in first.values if seed in second.values] if _is_paired(first, second) else []
+
+
+def _beats(first: Entry, second: Entry, score: Score) -> bool:
+    shared = _shared_seeds(first, second)
+    ours, theirs = (fmean(entry.values[seed] for seed in shared or entry.values) for entry in (first, second))
+    return not math.isclose(ours, theirs) and score.reaches(ours, theirs)
+
+
+def _test(first: Entry, second: Entry) -> float | None:
+    """Return the p-value of the difference between two entries; None if they have too few seeds."""
+    if not _is_paired(first, second):
+        has_seeds = min(first.count, second.count) > 1
+        return welch_p([*first.values.values()], [*second.values.values()]) if has_seeds else None
+    shared = _shared_seeds(first, second)
+    return paired_p(*([entry.values[seed] for seed in shared] for entry in (first, second))) if shared[1:] else None
+
+
+def ranking_legend(columns: Iterable[Sequence[Entry]]) -> list[str]:
+    """Return the sentences for a caption on comparisons that did not use the same seeds for all of a column."""
+    pairs = [(top, entry) for column in columns for top in column if top.best for entry in column if entry.may_win]
+    sentences = []
+    if any(0 < len(_shared_seeds(top, entry)) < max(top.count, entry.count) for top, entry in pairs):
+        sentences.append("Entries are compared on the seeds that they share.")
+    if any(entry.has_welch_test for _, entry in pairs):
+        sentences.append("Seeds of different programs are not paired, so their test is Welch's t-test.")
+    return sentences

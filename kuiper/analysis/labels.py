@@ -16,6 +16,8 @@ OLDER_TASKS = {None: "classification", "cv": "classification"}
 ENGINE = "engine"
 COMMAND, OWN_TRAINING = "script.command", "kuiper"
 """The key that tells scripts from kuiper's own training, and its value for the latter."""
+FOREIGN = "foreign"
+"""The entry of a configuration's `job` that marks results from another program. It holds their values on the axes."""
 FUNCTIONS = ("train_step", "local_update", "server_update", "server_message", "server_select", "peer_update")
 """These keys are named only if they are set."""
 _SETS_ENGINE = ("model", "train_step", "local_update", "grad_accumulation")  # `engine: auto` follows from these

@@ -16,7 +16,7 @@ import yaml
 from kuiper import registry
 from kuiper._base.score import ACCURACY, CLIENT_MEANS, Score
 from kuiper._base.score.names import TRAINING_LOSS, named_metric
-from kuiper.analysis.labels import labels
+from kuiper.analysis.labels import FOREIGN, labels
 from kuiper.analysis.measures import Series, describe, mean_rejections, series, shared_primary, traffic
 from kuiper.analysis.privacy import privacy_by_round
 from kuiper.cluster.prepare.edits import Edits
@@ -154,6 +154,11 @@ class Run:
     def is_script(self) -> bool:
         """True for the run of a user's script. Its clock is real, and it has no traffic, epochs or `train_clock`."""
         return registry.is_script(self.config["conf"])
+
+    @property
+    def is_foreign(self) -> bool:
+        """True for results that another program wrote to a file. Their settings are unknown."""
+        return FOREIGN in self.config["job"]
 
     @property
     def is_excluded(self) -> bool:

@@ -1,7 +1,8 @@
-"""Tests of differences between methods that ran with the same seeds."""
+"""Tests of differences between the seeds of methods."""
 
 from __future__ import annotations
 
+import math
 from collections.abc import Sequence
 
 import numpy as np
@@ -32,6 +33,21 @@ def paired_p(first: Sequence[float], second: Sequence[float]) -> float:
         return 0.5 ** (len(difference) - 1)
     error = difference.std(ddof=1) / np.sqrt(len(difference))
     return float(2 * stdtr(len(difference) - 1, -abs(difference.mean() / error)))
+
+
+def welch_p(first: Sequence[float], second: Sequence[float]) -> float:
+    """Return the two-sided p-value of Welch's t-test, for values that are not paired; each method has at least two.
+
+    If neither method's values vary, the t statistic is undefined, and the result is that of the permutation test.
+    """
+    samples = np.asarray(first, dtype=float), np.asarray(second, dtype=float)
+    difference = abs(samples[0].mean() - samples[1].mean())
+    rounding = ROUNDING * np.abs([*first, *second]).max()
+    if max(map(np.ptp, samples)) <= rounding:
+        return 1.0 if difference <= rounding else 2 / math.comb(len(first) + len(second), len(first))
+    variances = np.array([sample.var(ddof=1) / len(sample) for sample in samples])
+    freedom = variances.sum() ** 2 / (variances**2 / [len(first) - 1, len(second) - 1]).sum()
+    return float(2 * stdtr(freedom, -difference / np.sqrt(variances.sum())))
 
 
 def holm(p_values: Sequence[float]) -> list[float]:

@@ -23,7 +23,8 @@ class Ranking:
 
 def rank(runs: Runs, arrangement: Arrangement, measurement: Measurement) -> Ranking:
     """Compare each entry with its baseline, and with the best of its column."""
-    entries = {position: replace(entry) for position, entry in measurement.entries.items()}
+    most = max((entry.total for entry in measurement.entries.values()), default=0)
+    entries = {position: replace(entry, most_seeds=most) for position, entry in measurement.entries.items()}
     bases = _bases(runs, arrangement) if arrangement.baseline else {}
     for position, base in bases.items():
         own, theirs = entries[position].mean, entries[base].mean
