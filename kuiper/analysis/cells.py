@@ -28,7 +28,7 @@ def cells(configs: Sequence[dict[str, Any]], tuned: Collection[str] = ()) -> lis
             different.add(key)
     keys = sorted((key for key in _keys(configs) if key in different), key=SEED.__eq__)
     apart = {key: [each.partition(".")[2] for each in tuned if each.startswith(f"{key}.")] for key in keys}
-    columns = {key: _values([_get(config, key) for config in configs], apart[key]) for key in keys}
+    columns = {key: value_texts([_get(config, key) for config in configs], apart[key]) for key in keys}
     found = [{key: columns[key][index] for key in keys} for index in range(len(configs))]
     return [*map(_without_foreign, found, configs)] if is_mixed(configs) else found
 
@@ -79,7 +79,7 @@ def _get(config: Mapping[str, Any], key: str) -> Any:
     return value.get(parameter) if parameter and isinstance(value, Mapping) else value
 
 
-def _values(values: Sequence[Any], ignored: Collection[str]) -> list[str]:
+def value_texts(values: Sequence[Any], ignored: Collection[str]) -> list[str]:
     """Return a short text for each value; equal only for values that differ at most in the ignored parameters."""
     values = [
         {key: each for key, each in value.items() if key not in ignored} if isinstance(value, Mapping) else value

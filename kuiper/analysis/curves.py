@@ -94,6 +94,7 @@ class Curve:
         missing = next((run for run, one in zip(self.runs, found, strict=True) if not one), None)
         if missing is not None:
             subject = f"{missing.config['job']['job_name']} runs a script, and" if missing.is_script else missing.folder
+            subject = missing.label if missing.is_foreign else subject
             raise UsageError(f"{subject} has no record of {x}", "draw against steps with --x step")
         if x is X.ROUND:
             return tuple(map(float, self.rounds))
@@ -294,7 +295,7 @@ def _means(runs: Sequence[Run], rounds: tuple[int, ...]) -> dict[str, Any]:
     values = np.array([_at(rounds, run, run.values) for run in runs])
     return {
         "rounds": rounds,
-        "clock": _mean([_at(rounds, run, run.clock) for run in runs]),
+        "clock": _mean([_at(rounds, run, run.clock or [np.nan] * len(run.rounds)) for run in runs]),
         "values": _mean(values),
         "values_ci": tuple(half_width(values).tolist()) if len(runs) > 1 else (),
         "worst": _mean([_at(rounds, run, run.worst) for run in runs]) if all(run.worst for run in runs) else (),

@@ -292,7 +292,10 @@ def _outcomes(runs: Runs, score: Score, target: Target | None, x: X) -> Iterable
         yield gap, seed, UNTUNED if isinstance(gap, Untuned) else MISSING
     absent = UNMEASURED if score.name in REJECTED else None  # an aggregator without weights, or no attackers
     for run, row in zip(runs, runs.rows(), strict=True):
-        found = target.cost(run, x) if target else outcome(run, row.get(score.name, absent))
+        value = row.get(score.name, absent)
+        found = (
+            target.cost(run, x) if target else outcome(run, UNMEASURED if value is None and run.is_foreign else value)
+        )
         yield runs.cell(run), seed_of(run), found
 
 

@@ -10,7 +10,7 @@ from typing import Any
 
 from kuiper import registry
 from kuiper.analysis.inputs import changed_inputs, input_axes, input_versions
-from kuiper.analysis.labels import FUNCTIONS, show
+from kuiper.analysis.labels import FOREIGN, FUNCTIONS, show
 from kuiper.analysis.runs import Run, read_json
 from kuiper.cluster.prepare.used_code import UsedCode, Version
 from kuiper.compat.keys import with_defaults
@@ -27,6 +27,8 @@ class _Identity:
     def __init__(self, run: Run) -> None:
         job = read_json(run.folder / "job.json")
         self.key, self.seed = configuration_key(run.config), run.config["conf"].get("seed")
+        if run.is_foreign:
+            self.key = repr(run.config["job"][FOREIGN]["values"])
         self.run, self.study = run, job.get("series")
         cell = {axis: value for axis, value in (job.get("cell") or {}).items() if axis != "seed"}
         self.submitted_as = (job["first"], cell) if self.study and job.get("first") else None

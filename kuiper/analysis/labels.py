@@ -21,7 +21,7 @@ FOREIGN = "foreign"
 FUNCTIONS = ("train_step", "local_update", "server_update", "server_message", "server_select", "peer_update")
 """These keys are named only if they are set."""
 _SETS_ENGINE = ("model", "train_step", "local_update", "grad_accumulation")  # `engine: auto` follows from these
-_NEUTRAL = {"availability": "always", "selector": "random", "server_optimizer": "average"}
+NEUTRAL = {"availability": "always", "selector": "random", "server_optimizer": "average"}
 """Choices that, like `none`, do not tell a run from one whose algorithm lacks the group."""
 _PARTS = 3  # that a label shows before it leaves out what is not needed to tell runs apart
 
@@ -37,6 +37,10 @@ def labels(configs: Sequence[dict[str, Any]]) -> list[str]:
     A group that differs gives its choice (`multi_krum`), a value that differs `key=value`, groups
     first. Equal configurations fall back to the job's name, then to the run's id.
     """
+    if any(FOREIGN in config["job"] for config in configs):
+        own = iter(labels([config for config in configs if FOREIGN not in config["job"]]))
+        foreign = [config["job"].get(FOREIGN) for config in configs]
+        return [", ".join(each["values"].values()) if each else next(own) for each in foreign]
     settings = [_flatten(config) for config in configs]
     keys = _differing(configs)
     if keys:
@@ -53,7 +57,7 @@ def labels(configs: Sequence[dict[str, Any]]) -> list[str]:
 
 def is_mixed(configs: Sequence[Mapping[str, Any]]) -> bool:
     """Return True if some of the configurations are scripts, and others are kuiper's own training."""
-    return len({is_script(config["conf"]) for config in configs}) > 1
+    return len({is_script(config["conf"]) for config in configs if FOREIGN not in config["job"]}) > 1
 
 
 def is_other_data(key: str) -> bool:
@@ -161,6 +165,7 @@ def _flatten(config: dict[str, Any]) -> dict[str, _Setting]:
 
 def _differing(configs: Sequence[dict[str, Any]]) -> list[str]:
     """Return the keys that differ among the training runs or among the scripts, and those that tell the two apart."""
+    configs = [config for config in configs if FOREIGN not in config["job"]]  # An unknown setting is no difference.
     scripts = [_flatten(config) for config in configs if is_script(config["conf"])]
     trainings = [_flatten(config) for config in configs if not is_script(config["conf"])]
     keys = _differing_in_training(trainings)
@@ -187,7 +192,7 @@ def _differing_in_training(settings: Sequence[dict[str, _Setting]]) -> list[str]
         for each in settings:
             if key != group and group not in each and group not in found:
                 continue
-            is_off = each.get(key) in (_Setting(f"no {key}", True), _Setting(_NEUTRAL.get(key, ""), True))
+            is_off = each.get(key) in (_Setting(f"no {key}", True), _Setting(NEUTRAL.get(key, ""), True))
             value = None if is_off else each.get(key)
             values.setdefault(each.get(group) if group in found else None, set()).add(value)
         if any(len(some) > 1 for some in values.values()):

@@ -7,20 +7,36 @@ from dataclasses import replace
 
 from kuiper.analysis.labels import labels
 from kuiper.analysis.runs import Run, with_shared_primary
-from kuiper.analysis.study import Runs, compared, load_reusing, selection_notes
+from kuiper.analysis.study import (
+    Runs,
+    as_methods,
+    compared,
+    is_foreign_pickle,
+    load_reusing,
+    selection_notes,
+    split_tables,
+)
 from kuiper.analysis.tuning import choose
+from kuiper.results.display_names import METHOD
 
 
-def load_chosen(names: Sequence[str], include_degraded: bool = False, loaded: Sequence[Run] = ()) -> Runs:
+def load_chosen(
+    names: Sequence[str], include_degraded: bool = False, loaded: Sequence[Run] = (), *, by_method: bool = True
+) -> Runs:
     """Load jobs and studies to compare them; of several, each tuned study at the values chosen for its methods.
 
     Args:
         loaded: runs that need not be read again.
+        by_method: give scripts and foreign pickles beside kuiper's training the axis `method`.
     """
-    if len(names) == 1:
+    tables, others = split_tables(names)
+    if len(names) == 1 and not tables:
         return load_reusing(names, include_degraded, loaded)
-    studies = [load_reusing([name], include_degraded, loaded) for name in names]
+    studies = [load_reusing([name], include_degraded, loaded) for name in others]
     parts = [choose(study)[0] for study in studies]
+    programs = {(run.is_script, is_foreign_pickle(run)) for part in parts for run in part}
+    if tables or any(METHOD in part.axes for part in parts) or (by_method and len(programs) > 1):
+        return as_methods(dict(zip(others, parts, strict=True)), tables)
     tuned = {
         run.folder: keys
         for study, part in zip(studies, parts, strict=True)

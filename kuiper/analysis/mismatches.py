@@ -3,8 +3,9 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
+from pathlib import Path
 
-from kuiper.analysis.labels import differing_keys, is_other_data
+from kuiper.analysis.labels import FOREIGN, differing_keys, is_other_data
 from kuiper.analysis.runs import Run
 from kuiper.results.notes import Note
 
@@ -24,13 +25,32 @@ def mismatch_notes(runs: Sequence[Run]) -> list[Note]:
         texts[_UNITS] = f"{' and '.join(units).capitalize()} share an axis, although a round has many local steps."
         if any(run.is_script for run in runs):
             texts[_UNITS] = "Steps share an axis with the rounds that a script prints, which may be of any length."
-    if len({run.virtual for run in runs}) > 1:
+    if len({run.virtual for run in runs if run.clock}) > 1:
         texts[_CLOCKS] = "Some clocks are virtual and others wall clocks: their times do not compare."
     if "mode" in different:
         texts[_MODES] = (
             "Traffic may differ: a simulation counts one message per node, while a real run may count one per process."
         )
     return [Note(code, text, (run.folder for run in runs)) for code, text in texts.items()]
+
+
+def foreign_notes(runs: Sequence[Run]) -> list[Note]:
+    """Return a note on the results of other programs, with their lengths and with how their files were read."""
+    foreign = [run for run in runs if run.is_foreign]
+    ends: dict[str, set[int]] = {}
+    readings: dict[str, Sequence[str]] = {}
+    for run in foreign:
+        ends.setdefault(run.config["job"]["job_name"], set()).add(run.rounds[-1])
+        about = run.config["job"][FOREIGN]
+        readings[Path(about["file"]).name] = about["readings"]
+    own = {run.rounds[-1] for run in runs if run.rounds and not run.is_foreign}
+    texts = [
+        name if last <= own and len(last) == 1 else f"{name} ({' or '.join(map(str, sorted(last)))} rounds)"
+        for name, last in ends.items()
+    ]
+    fact = f"The results of {', '.join(texts)} come from another program, whose settings are unknown."
+    advice = " ".join(f"In {file}, kuiper reads {'; '.join(each)}." for file, each in readings.items() if each)
+    return [Note("other", fact, (run.folder for run in foreign), advice=advice)] if foreign else []
 
 
 def _without_seed(run: Run) -> object:

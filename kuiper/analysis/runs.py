@@ -16,8 +16,9 @@ import yaml
 from kuiper import registry
 from kuiper._base.score import ACCURACY, CLIENT_MEANS, Score
 from kuiper._base.score.names import TRAINING_LOSS, named_metric
+from kuiper.analysis.foreign import is_table, run_paths, table_run
 from kuiper.analysis.labels import FOREIGN, labels
-from kuiper.analysis.measures import Series, describe, mean_rejections, series, shared_primary, traffic
+from kuiper.analysis.measures import NO_SCORES, Series, describe, mean_rejections, series, shared_primary, traffic
 from kuiper.analysis.privacy import privacy_by_round
 from kuiper.cluster.prepare.edits import Edits
 from kuiper.cluster.runs.fetch import update_copies_in
@@ -161,6 +162,11 @@ class Run:
         return FOREIGN in self.config["job"]
 
     @property
+    def has_traffic(self) -> bool:
+        """False if `bytes` is unknown, as for a script and for most results of other programs."""
+        return bool(self.moved) if self.is_foreign else not self.is_script
+
+    @property
     def is_excluded(self) -> bool:
         """True if the run is left out of means because it is degraded."""
         return bool(self.degraded) and not self._included
@@ -238,6 +244,7 @@ def load_runs(
     """
     if not folders:
         raise RecordError("no run to read", "name at least one run directory")
+    folders = [path for each in map(Path, folders) for path in (run_paths(each) if is_table(each) else [each])]
     runs, old = [], update_copies_in(list(map(Path, folders))) if old_copies is None else old_copies
     for folder in map(Path, folders):
         try:
@@ -248,7 +255,7 @@ def load_runs(
             lacking[folder] = error
     if not runs and lacking:
         raise next(iter(lacking.values()))
-    if shared := shared_primary([(run._primary, run.evaluations[-1]) for run in runs if run.evaluations]):
+    if shared := _shared_primary(runs):
         runs = [_load(run.folder, run.state, measure, without_evaluation, shared) for run in runs]
     runs = [_as_old_copy(run, old[run.folder]) if run.folder in old else run for run in runs]
     edits = Edits()
@@ -262,15 +269,25 @@ def load_runs(
 
 def with_shared_primary(runs: Sequence[Run]) -> list[Run]:
     """Give runs that were loaded separately the primary metric that `load_runs` would give them together."""
-    shared = shared_primary([(run._primary, run.evaluations[-1]) for run in runs if run.evaluations])
+    shared = _shared_primary(runs)
     if shared is None:
         return list(runs)
     found = []
     for run in runs:
         new = _load(run.folder, run.state, None, True, shared)
         scores = {name: getattr(new, name) for name in ("score", "measured", "values", "worst", "_primary")}
-        found.append(replace(run, **scores) if run.is_primary else run)
+        found.append(new if is_table(run.folder.parent) else replace(run, **scores) if run.is_primary else run)
     return found
+
+
+def _shared_primary(runs: Sequence[Run]) -> Score | None:
+    """Return the primary metric with which the runs must be loaded again; None if they can keep theirs."""
+    scored = [run for run in runs if run.evaluations]
+    own = [run._primary for run in scored if not is_table(run.folder.parent)]
+    shared = shared_primary([(run._primary, run.evaluations[-1]) for run in scored])
+    if not shared and len(set(own)) == 1 and any(run._primary != own[0] for run in scored):
+        return own[0]  # A table does not say which of its columns is the primary metric.
+    return shared
 
 
 def chosen_among(run: Run, candidates: int) -> Run:
@@ -289,6 +306,8 @@ def _load(
 ) -> Run:
     if folder.is_file():
         return _load_file(folder, measure, primary)
+    if is_table(folder.parent):
+        return _load_from_table(folder, measure, primary)
     config, perf = relocated_config(folder, _read_config(folder / "config.yaml")), folder / "ps" / "training_perf"
     metrics = folder / "ps" / "metrics.jsonl"
     stored = None if without_evaluation and not perf.exists() else load_perf(perf)
@@ -326,6 +345,21 @@ def recorded_names(job_folder: Path) -> DisplayNames | None:
     """Return the `labels` with which a job or study was last submitted; None if it never had any."""
     labels = read_json(job_folder / FILE).get("labels")
     return DisplayNames(labels) if isinstance(labels, dict) else None
+
+
+def _load_from_table(path: Path, measure: str | None, primary: Score | None) -> Run:
+    """Load one run of a table. Its primary metric is the given one, or else accuracy, or else its first score."""
+    config, evaluations = table_run(path)
+    known = list(dict.fromkeys(name for each in evaluations for name in each if name not in NO_SCORES))
+    if not known or (primary and primary.name not in known):
+        score = primary or ACCURACY
+        raise RecordError(
+            f"{path.parent} has no {score.label} of {config['job']['job_name']}, only {', '.join(known) or 'rounds'}",
+            f"name its column {'accuracy' if score == ACCURACY else score.name}, and name methods in a column `method`",
+        )
+    score = primary or (ACCURACY if ACCURACY.name in known else describe(known[0], ACCURACY)[0])
+    scored = [each for each in evaluations if score.name in each]
+    return _run(path, config, score, scored, (), True, "", None, measure)
 
 
 def _load_file(path: Path, measure: str | None, primary: Score | None) -> Run:
@@ -369,7 +403,7 @@ def _run(
     steps = traffic(events, server)
     moved = {0: 0, **steps} if events and not is_script else _moved(evaluations, server)
     clock = {event["step"]: event["clock"] for event in events if event.get("event") == "step" and "clock" in event}
-    clock |= {each["round"]: each["clock"] for each in evaluations}
+    clock |= {each["round"]: each["clock"] for each in evaluations if "clock" in each}
     wall = clock if is_script else {each["round"]: each["wall"] for each in evaluations if "wall" in each}
     train_clock = clock if virtual else _train_clock(evaluations, events)
     # DiLoCo records only the steps that synchronize.

@@ -84,9 +84,12 @@ class SetupTable(Table):
 
 def _trainings(runs: Runs) -> Runs:
     """Return the runs without scripts. Raise UsageError if there are no others."""
-    if all(run.is_script for run in runs):
-        raise UsageError("these runs are scripts, whose set-up kuiper does not measure", "tabulate a score instead")
-    return runs.having([run for run in runs if not run.is_script], runs.gaps)
+    if all(run.is_script or run.is_foreign for run in runs):
+        raise UsageError(
+            "these runs are scripts or other programs', whose set-up kuiper does not measure",
+            "tabulate a score instead",
+        )
+    return runs.having([run for run in runs if not (run.is_script or run.is_foreign)], runs.gaps)
 
 
 class _Row(NamedTuple):

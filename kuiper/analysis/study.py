@@ -17,18 +17,21 @@ from kuiper.analysis.cells import CONDITIONS, SEED, cells, without_seed
 from kuiper.analysis.choice_names import with_choices
 from kuiper.analysis.clocks import time_marks
 from kuiper.analysis.curves import one_score_remedy
+from kuiper.analysis.foreign import is_table, pickle_configs, run_paths
 from kuiper.analysis.groups import by_configuration, distinctions, length_axes
 from kuiper.analysis.history import earlier_runs
 from kuiper.analysis.inputs import input_axes
+from kuiper.analysis.joining import Source, column_names, foreign_source, join
 from kuiper.analysis.labels import ENGINE, differing_keys, label_on, show
+from kuiper.analysis.mismatches import foreign_notes
 from kuiper.analysis.notes import MethodsNote, collect, narrowed, unowned_validation
 from kuiper.analysis.privacy import TUNING_NOT_COVERED
-from kuiper.analysis.runs import Run, chosen_among, load_runs, read_json, recorded_names
+from kuiper.analysis.runs import Run, chosen_among, load_runs, read_json, recorded_names, with_shared_primary
 from kuiper.cluster.runs.fetch import update_copies, update_copies_in
 from kuiper.errors import RecordError, UsageError
 from kuiper.record.metrics import read_metrics
 from kuiper.results.caveats import OLD_COPY, CaveatWarning, counted_labels
-from kuiper.results.display_names import ABSENT, FLAGS, DisplayNames
+from kuiper.results.display_names import ABSENT, FLAGS, METHOD, DisplayNames
 from kuiper.results.notes import NUMBERS, WARNING, Note, as_note
 
 if TYPE_CHECKING:
@@ -303,7 +306,8 @@ class Runs(Sequence[Run]):
 
 def notes_on(runs: Runs, shown: Set[str] = NUMBERS) -> list[Note]:
     """Return the notes for an output that shows these quantities of a comparison."""
-    return collect(runs, shown, [*map(runs.cell, runs)], runs._given_notes)
+    own = [run for run in runs if not run.is_foreign]
+    return [*collect(own, shown, [*map(runs.cell, own)], runs._given_notes), *foreign_notes(runs)]
 
 
 def selection_notes(runs: Runs) -> tuple[Note, ...]:
@@ -327,7 +331,7 @@ def load(*names_or_paths: str | Path, include_degraded: bool = False) -> Runs:
 
     Args:
         names_or_paths: names of jobs or studies, run ids, run directories, or files like training_perf, also of Oort
-            and FedScale.
+            and FedScale. With a CSV file of scores, or a study that has `methods`, all runs get the axis `method`.
         include_degraded: let runs that lost nodes count in the means of tables. They are loaded and marked either way.
 
     Returns:
@@ -338,11 +342,67 @@ def load(*names_or_paths: str | Path, include_degraded: bool = False) -> Runs:
         UnknownJob: a name is of no job.
         RecordError: a path leads to no run, the record of one is damaged, or a search has no result yet.
     """
-    runs = load_reusing(names_or_paths, include_degraded, ())
+    tables, names = split_tables(names_or_paths)
+    own = load_reusing(names, include_degraded, ()) if names or not tables else ()
+    if isinstance(own, Runs) and not tables and not (names[1:] and any(map(_has_named_method, own))):
+        runs = own
+    else:
+        runs = as_methods({name: load_reusing([name], include_degraded, own) for name in names}, tables)
     for note in notes_on(runs):
         if note.level == WARNING:
             warnings.warn(note, CaveatWarning, stacklevel=2)
     return runs
+
+
+def split_tables(names: Sequence[str | Path]) -> tuple[list[Path], list[str | Path]]:
+    """Return the tables of scores among some names and paths, and the others."""
+    tables = {name: Path(name).expanduser() for name in names if isinstance(name, str | Path)}
+    tables = {name: path.resolve() for name, path in tables.items() if is_table(path)}
+    return list(dict.fromkeys(tables.values())), [name for name in names if name not in [*tables]]
+
+
+def _has_named_method(run: Run) -> bool:
+    job = run.config["job"]
+    is_own_key = METHOD in run.config["conf"] or Path(job.get("spec_folder", ""), METHOD).is_dir()
+    return METHOD in job.get("cell", {}) and not is_own_key
+
+
+def is_foreign_pickle(run: Run) -> bool:
+    """Return True for a run that was loaded from a pickle of Oort or FedScale."""
+    return run.folder.is_file() and "num_workers" not in run.config["conf"] and not run.is_script
+
+
+def as_methods(parts: Mapping[str | Path, Runs], tables: Sequence[Path]) -> Runs:
+    """Return the runs of jobs, studies, pickles and tables on shared axes, of which the first is `method`."""
+    pickles = {run.folder: run for part in parts.values() for run in part if is_foreign_pickle(run)}
+    sources = [
+        Source(_source_name(name, part), part, [*map(part.cell, part), *part.gaps], part.display_names)
+        for name, part in parts.items()
+        if part[0].folder not in pickles
+    ]
+    columns = column_names(sources)
+    sources += [foreign_source(table.name, load_runs(run_paths(table, columns))) for table in tables]
+    for path, config in pickle_configs({path: run.config["conf"] for path, run in pickles.items()}).items():
+        sources.append(foreign_source(path.name, [replace(pickles[path], config=config)]))
+    sources, notes = join(sources)
+    placed: dict[Path, tuple[Run, Cell]] = {}
+    for source in sources:
+        for run, cell in source.placed:
+            placed.setdefault(run.folder, (run, cell))
+    runs = with_shared_primary([run for run, _ in placed.values()])
+    found = [cell for _, cell in placed.values()]
+    gaps = [gap for source in sources for gap in source.cells[len(source.runs) :] if gap not in found]
+    order = dict.fromkeys([METHOD, *(axis for cell in found for axis in cell if axis != SEED), SEED], ())
+    given = dict.fromkeys(note for part in parts.values() for note in selection_notes(part))
+    made = Runs(runs, found, None, gaps, [*given, *notes], order)
+    made.tuned_per = {axis for part in parts.values() for axis in part.tuned_per}
+    return made
+
+
+def _source_name(name: str | Path, runs: Runs) -> str:
+    """Return the name of a study or job that was given by its name, run id or path."""
+    job_name = str(runs[0].config["job"]["job_name"])
+    return str(name) if len(runs) > 1 else job_name.partition("/")[0]
 
 
 def load_reusing(names_or_paths: Sequence[str | Path], include_degraded: bool, at_hand: Sequence[Run]) -> Runs:
@@ -430,7 +490,8 @@ def _search_notes(search: SearchState, names: DisplayNames) -> list[str]:
     places = {search.tuned_at(method, names) for method in search.standings}
     shared_place = places.pop() if len(places) == 1 else ""
     for method in search.standings:
-        cell = dict(zip(search.search.methods, method.split(", "), strict=False))
+        labels = search.record.cells[next(iter(search.methods[method].cells.values()))[0]]
+        cell = {key: labels[key] for key in search.search.methods}
         for note in search.warnings([method], names):
             if note not in general:
                 doubts.append(MethodsNote.of(note.code, [(cell, note.fact)], advice=note.advice))
@@ -666,7 +727,7 @@ def _summary(run: Run) -> dict[str, Any]:
         "diverged": run.diverged, "degraded": bool(run.degraded), "early_end": (run.early_end or {}).get("cause"),
         "caveats": ", ".join(run.caveats), "steps": last.get("round"), **run._rejections, **_scores(last),
         **run._last_values, f"best_{run.score.name}": run._best,
-        "clock": last.get("clock"), "wall": last.get("wall"), "bytes": None if run.is_script else run.bytes,
+        "clock": last.get("clock"), "wall": last.get("wall"), "bytes": run.bytes if run.has_traffic else None,
         "train_clock": run.train_clock[-1] if run.train_clock else None, "disturbed": ", ".join(time_marks(run)),
     }  # fmt: skip
 
@@ -674,7 +735,7 @@ def _summary(run: Run) -> dict[str, Any]:
 def _evaluations(run: Run) -> Iterator[dict[str, Any]]:
     for index, each in enumerate(run.evaluations):
         yield {
-            "run_id": run.config["job"].get("run_id", ""), "step": each["round"], "clock": each["clock"],
+            "run_id": run.config["job"].get("run_id", ""), "step": each["round"], "clock": each.get("clock"),
             "wall": each.get("wall"), "bytes": run.moved[index] if run.moved else None,
             "epoch": run.epochs[index] if run.epochs else None, **_scores(each),
             "train_clock": run.train_clock[index] if run.train_clock else None,

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
 from contextlib import suppress
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import TYPE_CHECKING
 
@@ -49,6 +49,7 @@ def load_input(keys: Sequence[str], metrics: Sequence[str], include_degraded: bo
         KuiperError: no run has an evaluation, or none has the metric.
     """
     from kuiper.analysis.curves import average, shared_score
+    from kuiper.analysis.foreign import is_table
     from kuiper.analysis.runs import load_runs
 
     files = [Path(key) for key in keys if Path(key).is_file()]
@@ -59,12 +60,16 @@ def load_input(keys: Sequence[str], metrics: Sequence[str], include_degraded: bo
         raise _all_empty(missing)
 
     states = {folder: seen[folder].state.value for folder in run_dirs}
+    joined = _with_foreign_runs(keys, include_degraded) if files else None
+    foreign = {run.folder: run for run in joined or () if run.is_foreign}
+    files = [*foreign, *(file for file in files if not is_table(file) and file.resolve() not in foreign)]
     lacking: dict[Path, UsageError] = {}
     names: Sequence[str | None] = metrics or [None]
     loaded = [
         load_runs([*run_dirs, *files], states, name, lacking=lacking, include_degraded=include_degraded, old_copies=old)
         for name in names
     ]
+    loaded = [[replace(run, config=foreign.get(run.folder, run).config) for run in runs] for runs in loaded]
     other_seeds = _unevaluated_runs({folder: seen[folder] for folder in seen if folder not in states}, old)
     numbers = [average([run for run in (*runs, *other_seeds) if run.folder not in lacking]) for runs in loaded]
     if not numbers[0]:
@@ -72,7 +77,21 @@ def load_input(keys: Sequence[str], metrics: Sequence[str], include_degraded: bo
     for folder, error in lacking.items():
         note(f"{folder}: {error.message}: left out")
     score = shared_score(numbers[0])
-    return PlotInput(_with_axes(keys, loaded[0], include_degraded), numbers, score, missing)
+    return PlotInput(joined or _with_axes(keys, loaded[0], include_degraded), numbers, score, missing)
+
+
+def _with_foreign_runs(keys: Sequence[str], include_degraded: bool) -> Runs | None:
+    """Load the runs as a report does, if some are another program's. Their methods and seeds depend on all others."""
+    from kuiper.analysis.foreign import is_table
+    from kuiper.analysis.loading import load_chosen
+
+    try:
+        runs = load_chosen(keys, include_degraded)
+    except RecordError:
+        if any(is_table(Path(key)) for key in keys):
+            raise
+        return None
+    return runs if any(run.is_foreign for run in runs) else None
 
 
 def _observe(jobs: Sequence[Job]) -> tuple[dict[Path, JobStatus], Mapping[Path, str]]:
