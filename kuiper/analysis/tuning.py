@@ -286,11 +286,14 @@ def _on_criterion(runs: Runs, decisions: Sequence[_Decision], rule: _Rule) -> It
         if len(decision.runs.axes[rule.over]) == 1 and not rule.for_attacker:
             method = decision.choice.method
             untuned.append(", ".join(f"{names.key(axis)} {names.value(axis, method[axis])}" for axis in axes))
+    criteria: dict[bool, dict[str, None]] = {}
     for decision in decisions:
         if len(decision.runs):
             metric = decision.target.score if decision.target else rule.score
             by = criterion(decision.choice.by, rule.for_attacker)
-            yield choice_note(names, rule.over, by, axes, metric.name.startswith(VALIDATION), untuned)
+            criteria.setdefault(metric.name.startswith(VALIDATION), {})[by] = None
+    for on_validation, texts in criteria.items():
+        yield choice_note(names, rule.over, " or ".join(texts), axes, on_validation, untuned)
 
 
 def _strongest(runs: Runs, over: str, worst_over: str | None, score: Score) -> tuple[str, bool]:
