@@ -67,8 +67,12 @@ class DisplayNames:
         return text if text[:1].isalpha() and text not in ("true", "false") else f"{name}={text}"
 
     def needed(self, keys: Sequence[str], cell: Mapping[str, str], cells: Collection[Mapping[str, str]]) -> list[str]:
-        """Return the keys that name one of the cells: all but the unlabelled ones that a labelled value determines."""
-        keys = [key for key in keys if cell.get(key) != ABSENT]
+        """Return the keys that name one of the cells.
+
+        Keys with one value are left out, and so are unlabelled ones that a labelled value determines.
+        """
+        varying = [key for key in keys if len({one.get(key) for one in cells}) > 1]
+        keys = [key for key in varying or keys if cell.get(key) != ABSENT]
         labelled = [key for key in keys if self._find(key, cell.get(key, ""))]
 
         def is_implied(key: str) -> bool:
