@@ -76,7 +76,7 @@ def pickle_configs(headers: Mapping[Path, Mapping[str, Any]]) -> dict[Path, dict
         name, stem = methods[values[METHOD], header], Path(values[METHOD])
         if not name or [*methods.values()].count(name) > 1:
             name = (stem if stem.name.endswith("_perf") else Path(stem.name)).as_posix()
-        dataset = show(headers[path]["dataset"])
+        dataset = show(headers[path]["dataset"]).replace("openImg", "openimage")
         values = values | {METHOD: name} | ({} if dataset == "none" else {"dataset": dataset})
         configs[path] = foreign_config(path, values, headers[path]["rounds"])
     return configs

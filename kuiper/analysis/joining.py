@@ -181,18 +181,23 @@ def _place(cell: Cell) -> frozenset[tuple[str, str]]:
 
 def _with_distinct_names(sources: Sequence[Source]) -> list[Source]:
     """Add its source to the name of a method whose runs would be averaged with other runs of an earlier source."""
-    taken: dict[frozenset[tuple[str, str]], dict[Path, Run]] = {}
+    taken: dict[tuple[str, frozenset[tuple[str, str]]], dict[Path, Run]] = {}
+
+    def fits(run: Run, cell: Cell, suffix: str) -> bool:
+        runs = taken.get((suffix, _place(cell)), {}) | {run.folder: run}
+        return len(by_configuration([*runs.values()])) == 1
+
     found = []
     for source in sources:
-        clashes = set()
+        suffixes = {}
+        for method in {cell[METHOD] for cell in source.cells}:
+            placed = [(run, cell) for run, cell in source.placed if cell[METHOD] == method]
+            known = dict.fromkeys(["", *(suffix for suffix, _ in taken)])
+            fitting = (suffix for suffix in known if all(fits(*pair, suffix) for pair in placed))
+            suffixes[method] = next(fitting, f" ({source.name})")
         for run, cell in source.placed:
-            earlier = taken.get(_place(cell), {})
-            if earlier and len(by_configuration([*(earlier | {run.folder: run}).values()])) > 1:
-                clashes.add(cell[METHOD])
-        names = [cell[METHOD] + f" ({source.name})" * (cell[METHOD] in clashes) for cell in source.cells]
-        found.append(source.updated({METHOD: name} for name in names))
-        for run, cell in found[-1].placed:
-            taken.setdefault(_place(cell), {})[run.folder] = run
+            taken.setdefault((suffixes[cell[METHOD]], _place(cell)), {})[run.folder] = run
+        found.append(source.updated({METHOD: cell[METHOD] + suffixes[cell[METHOD]]} for cell in source.cells))
     return found
 
 

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 import warnings
 from collections import Counter
 from collections.abc import Collection, Iterator, Mapping, Sequence, Set
@@ -381,9 +382,9 @@ def as_methods(parts: Mapping[str | Path, Runs], tables: Sequence[Path]) -> Runs
         if part[0].folder not in pickles
     ]
     columns = column_names(sources)
-    sources += [foreign_source(table.name, load_runs(run_paths(table, columns))) for table in tables]
+    sources += [foreign_source(os.path.relpath(table), load_runs(run_paths(table, columns))) for table in tables]
     for path, config in pickle_configs({path: run.config["conf"] for path, run in pickles.items()}).items():
-        sources.append(foreign_source(path.name, [replace(pickles[path], config=config)]))
+        sources.append(foreign_source(os.path.relpath(path), [replace(pickles[path], config=config)]))
     sources, notes = join(sources)
     placed: dict[Path, tuple[Run, Cell]] = {}
     for source in sources:

@@ -1,0 +1,114 @@
+"""Tables and pickles of other programs, alone and as methods beside kuiper's runs."""
+
+import json
+import pickle
+from pathlib import Path
+
+import pytest
+import yaml
+from scipy import stats
+
+import kuiper
+from kuiper.analysis.loading import load_chosen
+from kuiper.cli.plot_input import load_input
+from kuiper.errors import RecordError
+from tests.support.small_studies import write_run
+
+
+def write(folder, text, name="theirs.csv"):
+    (folder / name).write_text(text)
+    return folder / name
+
+
+def own_run(folder, method, seed, score, dataset="digits", **conf):
+    path = write_run(folder / f"{method}-{dataset}-{seed}-{len([*folder.iterdir()])}",
+                     {"dataset": {"_name_": dataset}, "seed": seed, "rounds": 20, "aggregator": {"_name_": method}, **conf}, top_1=score)
+    config = yaml.safe_load((path / "config.yaml").read_text())
+    config["job"]["cell"] = cell = {"method": method, "seed": str(seed)}
+    (path / "config.yaml").write_text(yaml.safe_dump(config))
+    (path / "job.json").write_text(json.dumps({"final": {"state": "SUCCEEDED"}, "cell": cell}))
+    return path
+
+
+def means(runs, **options):
+    return {at: entry.mean for at, entry in kuiper.table(runs, **options).cells.items()}
+
+
+@pytest.mark.parametrize("text", [
+    "seed,round,accuracy\n1,1,60.5\n1,2,71\n2,1,58\n2,2,73.5\n",
+    "Round;Seed;Test Accuracy (%);time\n2;2;73,5;9\n1;1;60,5;3\n2;1;71;8\n1;2;58;4\n",
+    ",epoch,seed,train_acc,Test/Acc\n0,1,1,0.9,0.605\n1,2,1,0.9,0.71\n2,3,1,0.9,\n3,1,2,0.9,0.58\n4,2,2,0.9,0.735\n",
+    "seed,round,top1_acc,note\n1,1,60.5%,a\n1,2,71%,b\n2,1,58%,c\n2,2,73.5%,d\n",
+    "Step," + ",".join(f"theirs-seed{seed} - {name}{end}" for seed in (1, 2) for name in ("_step", "test/acc")
+                       for end in ("", "__MIN", "__MAX")) + "\n1,0,0,0,60.5,60.5,60.5,0,0,0,58,58,58\n2,1,1,1,71,71,71,1,1,1,73.5,73.5,73.5\n",
+], ids=["plain", "spreadsheet", "pandas", "signs", "wandb"])
+def test_the_forms_of_a_table_give_the_same_runs(tmp_path, text):
+    runs = kuiper.load(write(tmp_path, text))
+    assert runs.axes == {"method": ["theirs"], "seed": runs.axes["seed"]}
+    by_seed = {runs.axis(run, "seed"): (run.rounds, run.values) for run in runs}
+    assert by_seed == {"1": ((1, 2), pytest.approx((60.5, 71))), "2": ((1, 2), pytest.approx((58, 73.5)))}
+
+
+@pytest.mark.parametrize(("text", "words"), [
+    ("name,accuracy\na,70\n", "no column for the round"),
+    ("round,client,accuracy\n1,a,70\n1,b,80\n", "has round 1 again.*'client'"),
+    ("round,acc,test_acc\n1,70,80\n", "'acc' and 'test_acc'"),
+    ("method,round,acc\nA,1,0.7\nB,1,70\n", "fractions and percent"),
+    ("round,acc\n1,170\n", "between 0 and 100"),
+    ("round,acc\n1,high\n", "theirs.csv:2: acc"),
+    ("round,acc,bytes\n1,70,100\n2,80,100\n", "bytes does not grow"),
+    ("round,FedAvg,FedProx\n1,70,80\n", "has no accuracy"),
+])
+def test_an_ambiguous_table_is_refused_with_its_cause(tmp_path, text, words):
+    with pytest.raises(RecordError, match=words):
+        kuiper.load(own_run(tmp_path, "Ours", 1, 80.0), write(tmp_path, text))
+
+
+def test_a_table_joins_the_axes_of_kuiper_s_runs_and_gets_welch_s_test(tmp_path):
+    own = [own_run(tmp_path, "Ours", seed, score + seed, dataset)
+           for dataset, score in (("digits", 90.0), ("cifar10", 50.0)) for seed in (1, 2, 3)]
+    rows = [f"Theirs,{dataset},{seed},{step},{score + 2 * seed - 20 + step},{step * 1000}"
+            for dataset, score in (("CIFAR-10", 60), ("Digits", 80)) for seed in (1, 2) for step in (10, 20)]
+    runs = kuiper.load(write(tmp_path, "\n".join(["method,Dataset,seed,round,acc,bytes", *rows])), *own)
+    cells = kuiper.table(runs).cells
+    assert {at: (entry.mean, entry.best) for at, entry in cells.items()} == {
+        ("Ours", "digits"): (92, True), ("Ours", "cifar10"): (52, False),
+        ("Theirs", "digits"): (83, False), ("Theirs", "cifar10"): (63, True)}
+    assert cells["Theirs", "digits"].p_value == pytest.approx(stats.ttest_ind([91, 92, 93], [82, 84], equal_var=False).pvalue)
+    assert means(runs, value="rounds_to_target", target=70)["Theirs", "digits"] == 10
+    assert means(runs, value="bytes_to_target", target=80)["Theirs", "digits"] == 20_000
+    assert kuiper.table(runs, value="time_to_target", target=70).cells["Theirs", "digits"].remark == "not evaluated"
+    assert any("Theirs come from another program" in note and "acc as top_1" in note for note in runs.notes)
+
+
+def test_a_method_without_a_value_on_an_axis_is_compared_in_no_column(tmp_path):
+    own = [own_run(tmp_path, "Ours", 1, 90.0, dataset) for dataset in ("digits", "iris")]
+    runs = kuiper.load(*own, write(tmp_path, "round,accuracy\n100,95\n"))
+    assert means(runs)["theirs", "–"] == 95
+    assert "dataset of theirs is unknown" in " ".join(runs.notes) and "theirs (100 rounds)" in " ".join(runs.notes)
+
+
+def test_equal_names_are_averaged_only_if_they_are_seeds_of_one_program(tmp_path):
+    files = [write(tmp_path, f"round,accuracy\n20,{70 + seed}\n", f"FedAvg_seed{seed}.csv") for seed in (2, 3)]
+    assert means(kuiper.load(*files)) == {("FedAvg", ""): 72.5}
+    assert sorted(means(kuiper.load(own_run(tmp_path, "FedAvg", 1, 90.0), *files)).values()) == [72.5, 90]
+
+
+def test_studies_that_differ_in_another_setting_say_so(tmp_path):
+    runs = kuiper.load(own_run(tmp_path, "A", 1, 90.0, batch_size=8), own_run(tmp_path, "B", 1, 80.0, batch_size=16))
+    assert runs.axes["method"] == ["A", "B"] and any("also differ in batch_size" in note for note in runs.notes)
+
+
+def test_numbered_pickles_of_oort_are_seeds_of_one_method(tmp_path):
+    names = [str(own_run(tmp_path, "Ours", 1, 90.0))]
+    for name, policy, score in (("theirs1", "FedAvgM", 71.0), ("theirs2", "FedAvgM", 73.5), ("lr0.1", None, 50.0), ("lr0.2", None, 60.0)):
+        perf = {2: {"round": 2, "top_1: ": score, "clock": 1.0, "loss": 1.0}}
+        (tmp_path / name).write_bytes(pickle.dumps({"data_set": "digits", "model": "mlp", "gradient_policy": policy, "perf": perf}))
+        names.append(str(tmp_path / name))
+    assert means(load_chosen(names)) == {("Ours", ""): 90, ("FedAvgM", ""): 72.25, ("lr0.1", ""): 50, ("lr0.2", ""): 60}
+
+
+def test_plot_averages_the_seeds_of_a_table_for_any_metric(tmp_path):
+    path = write(tmp_path, "seed,round,acc,test_loss\n1,1,60,2\n1,2,70,1\n2,1,50,3\n2,2,74,2\n")
+    [accuracy], [loss] = load_input([str(Path(path))], ["top_1", "loss"], False).numbers
+    assert (accuracy.label, accuracy.values, loss.values) == ("theirs", (55, 72), (2.5, 1.5))
