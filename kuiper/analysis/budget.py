@@ -116,7 +116,8 @@ def overshoot_notes(runs: Sequence[Run], cells: Sequence[Mapping[str, str]]) -> 
         return []
     longest: dict[str, float] = {}
     for run, cell in zip(runs, cells, strict=False):
-        name = ", ".join(run.display_names.setting(axis, value) for axis, value in cell.items() if axis != SEED)
+        axes = run.display_names.needed([axis for axis in cell if axis != SEED], cell, cells)
+        name = ", ".join(run.display_names.setting(axis, cell[axis]) for axis in axes)
         if run.along(x):
             longest[name] = max(longest.get(name, 0.0), run.along(x)[-1])
     if len(set(map(number, longest.values()))) < 2:
