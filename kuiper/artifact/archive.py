@@ -135,7 +135,8 @@ def _study_files(name: str, study: studies.StudyRecord | None, runs: Sequence[Ru
     if study:
         folders = {str(run.job.run_dir): os.path.relpath(run.folder, f"{LOGS}/{name}") for run in runs}
         cells = {cell: aliases.cell(cell, labels) for cell, labels in study.cells.items()}
-        record = aliases.labels(asdict(study) | {"reused": {}, "continued": {}}) | {
+        fields = {key: value for key, value in asdict(study).items() if key != "experiment"}  # It may name paths.
+        record = aliases.labels(fields | {"reused": {}, "continued": {}}) | {
             "cells": {cells[cell]: aliases.labels(labels) for cell, labels in study.cells.items()},
             "runs": {cells[cell]: run_id for cell, run_id in study.runs.items()},
             "reused": {cells[cell]: folders[run] for cell, run in study.reused.items() if run in folders},

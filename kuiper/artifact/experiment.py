@@ -12,6 +12,7 @@ from typing import Any
 from kuiper.artifact.records import RunRecords, some
 from kuiper.cluster.files import read_json
 from kuiper.cluster.runs.studies import StudyRecord
+from kuiper.results.display_names import METHOD
 from kuiper.spec import source
 from kuiper.spec.job_conf import LENGTHS
 from kuiper.spec.study import Axis, Study, laid, matches, short_values
@@ -29,20 +30,35 @@ def experiment_of(runs: Sequence[RunRecords], record: StudyRecord | None) -> dic
     """
     written, newest = _submitted(runs[0]), runs[0].job
     axes = record.axes if record else {key: [text] for key, text in newest.cell.items()}
+    former_axes = [key for key in newest.cell if key not in axes]
+    if record and record.experiment:
+        written, former_axes = dict(source.parse(record.experiment, record.name).data), []
+    methods = (written["study"] or {}).get("methods") or {}
     known, groups = axis_values(runs, record), newest.project.folder / "groups"
     conf: dict[str, Any] = {}
     for key, value in without_variables(written["job_conf"], runs).items():
         conf = laid(conf, {key: value}, groups) if "." in key else conf | {key: value}  # Only options may repeat a key.
     if isinstance(conf.get("seed"), list):
         del conf["seed"]
-    for key in (key for key in newest.cell if key not in axes):
-        conf = laid(conf, {key: known[key, newest.cell[key]]}, groups)
+    if methods:
+        conf.pop(METHOD, None)  # An override has selected some.
+    for key in former_axes:
+        label = newest.cell[key]
+        conf = laid(conf, methods[label] if key == METHOD and methods else {key: known[key, label]}, groups)
     if any(run.config["job"].get("extended") for run in runs):
         conf |= {key: _shared(runs, key, value) for key, value in some(conf, LENGTHS).items()}
     for key in ("script.scores", "primary_metric") if newest.is_script else ():  # A later submit may have edited them.
         if current := _shared(runs, key, None):
             conf = laid(conf, {key: current}, groups)
     study = _study(written["study"] or {}, record or StudyRecord("", axes, cells={"": newest.cell}), known)
+    if methods and METHOD in axes:
+        of_method = {run: cell_of(run, record)[METHOD] for run in runs}
+        study["methods"] = {
+            name: without_variables(methods[name], [run for run in runs if of_method[run] == name] or runs)
+            for name in study["grid"].pop(METHOD)
+        }
+    elif methods:
+        del study["methods"]
     for key in [key for key in conf if key not in axes and key.partition(".")[0] in axes]:
         if _shared(runs, key, ...) == conf[key]:  # A choice in the grid drops a parameter, unless that was an argument.
             study.setdefault("grid", {})[key] = [conf.pop(key)]

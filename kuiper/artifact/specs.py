@@ -21,6 +21,7 @@ from kuiper.cluster.runs.relocation import Relocation, recorded_spec
 from kuiper.cluster.runs.studies import StudyRecord
 from kuiper.errors import ConflictError
 from kuiper.results import display_names
+from kuiper.results.display_names import METHOD
 from kuiper.spec import source
 from kuiper.spec.reserved import RESERVED_KEYS
 from kuiper.spec.schema import VALUES
@@ -153,6 +154,8 @@ class Specs:
             spec["study"] = {key: value for key, value in study.items() if key != "on_workers"}
             spec["study"] |= {"grid": _without_site(study["grid"])} if study.get("grid") else {}
             spec["study"] |= {"together": [*map(_without_site, study["together"])]} if study.get("together") else {}
+            if methods := study.get("methods"):
+                spec["study"]["methods"] = {name: _without_site(each) for name, each in methods.items()}
         spec |= {key: self._written(run, spec[key]) for key in ("job_conf", "study") if spec.get(key)}
         spec |= {"labels": self._aliases.labels(spec["labels"])} if spec.get("labels") else {}
         for key, is_worker in (("ps_ip", False), ("worker_ips", True)) if run.job.mode == "cluster" else ():
@@ -172,4 +175,6 @@ def _trackers(run: RunRecords) -> dict[str, list[str]]:
 
 
 def _is_folder_axis(axis: str, run: RunRecords) -> bool:
+    if axis == METHOD and not any((run.job.project.folder / axis).glob("*.y*ml")):  # such as a package of that name
+        return False
     return axis not in {*run.conf, *VALUES, *RESERVED_KEYS} and (run.job.project.folder / axis).is_dir()

@@ -7,7 +7,7 @@ import shlex
 import shutil
 from collections.abc import Mapping
 from contextlib import suppress
-from dataclasses import asdict, dataclass, field
+from dataclasses import asdict, dataclass, field, replace
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
@@ -36,6 +36,8 @@ class StudyRecord:
         submitted: unix seconds; 0 in records of those releases.
         skipped: the labels of the combinations that are beyond their aggregator's bound.
         merged: the labels of those with zero attackers, for which a cell without an attack runs.
+        experiment: the blocks `study` and `job_conf` as YAML, if it has `methods`. Its runs do not tell them, because
+            they may have been submitted under other names.
     """
 
     name: str
@@ -49,6 +51,7 @@ class StudyRecord:
     submitted: float = 0.0
     skipped: list[dict[str, str]] = field(default_factory=list)
     merged: list[dict[str, str]] = field(default_factory=list)
+    experiment: str = ""
 
     def save(self, folder: Path) -> None:
         """Write study.json to the folder of the study.
@@ -57,13 +60,15 @@ class StudyRecord:
             KuiperError: it cannot be written.
         """
         reused = {cell: os.path.relpath(run_dir, folder) for cell, run_dir in self.reused.items()}
-        # Releases up to 0.7.0 cannot read a record with these keys.
-        content = {key: value for key, value in asdict(self).items() if value or key not in ("skipped", "merged")}
+        newer = ("skipped", "merged", "experiment")  # Older releases cannot read a record with these keys.
+        content = {key: value for key, value in asdict(self).items() if value or key not in newer}
         write_json(folder / FILE, content | {"reused": reused})
 
 
 def of_spec(spec: Spec, reused: Mapping[str, str]) -> StudyRecord | None:
     """Return the record of a spec's study; None where it has none."""
+    from kuiper.spec.source import dump  # which brings YAML
+
     study = spec.study
     if study is None:
         return None
@@ -73,7 +78,9 @@ def of_spec(spec: Spec, reused: Mapping[str, str]) -> StudyRecord | None:
         if search and not search[key]:
             del search[key]
     skipped, merged = study.labels_of(study.skipped), study.labels_of(study.unattacked)
-    return StudyRecord(spec.job_name, study.labels(), tune, cells, dict(reused), search, skipped=skipped, merged=merged)
+    record = StudyRecord(spec.job_name, study.labels(), tune, cells, dict(reused), search)
+    experiment = dump({key: spec.document.data.get(key) for key in ("study", "job_conf")}) if study.methods else ""
+    return replace(record, skipped=skipped, merged=merged, experiment=experiment)
 
 
 def save_labels(spec: Spec) -> None:
