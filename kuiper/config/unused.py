@@ -146,13 +146,25 @@ def _overridden_by_axis(key: str, leaf: _Leaf, axis: _Leaf) -> Problem:
     return Problem(leaf.location, key, message, remedy)
 
 
+def _dropped_by_method(leaf: _Leaf, jobs: Sequence[_Job]) -> Problem | None:
+    """Return the problem of a value that some jobs use, and that the choice of a named method resets to its default."""
+    for job in jobs:
+        method, choice = job.spec.cell and job.spec.cell.method, job.choice_with(leaf)
+        if method and leaf.group in method.settings and not job.overwriting(leaf):
+            if (default := choice.get(leaf.name, leaf.value)) != leaf.value:
+                message = f"is {_yaml(leaf.value)}, but {method.name} replaces {leaf.group} and gets {_yaml(default)}"
+                remedy = f"set it in that method, or for all with `{leaf.key}: [{_yaml(leaf.value)}]` in study.grid"
+                return Problem(leaf.location, leaf.key, message, remedy)
+    return None
+
+
 def _dropped(leaf: _Leaf, jobs: Sequence[_Job], known: Catalogue) -> Problem | None:
     """Return the problem of a value that reaches no job, unless it was replaced on purpose."""
     first = jobs[0]
     if all((other := job.overwriting(leaf)) and job.inherits(leaf, other) for job in jobs):
         return _overridden_by_axis(leaf.key, leaf, first.overwriting(leaf) or leaf)
     if any(job.written.get(leaf.key) == leaf or job.choice_with(leaf).get(leaf.name) == leaf.value for job in jobs):
-        return None
+        return _dropped_by_method(leaf, jobs)
     location = first.spec.location("job_conf", leaf.group)
     reason = f"{location} replaces {leaf.group} with all its parameters"
     defaulting = [job for job in jobs if not job.overwriting(leaf) and "_name_" in job.choice_with(leaf)]

@@ -54,11 +54,13 @@ def inherit(
     options = _selected_files(files, listed, selecting, axes)
     settings = {
         key: files.settings(key, axis, selections, options)
-        for key, axis in axes.items()
+        for key, axis in (_method_values(merged) | axes).items()
         if key in listed or (axis.prefix == "+" and key in files.keys)
     }
     read = {*listed, *settings, *(selection.key_or_group for selection in selections)}
-    unread = [files.unread(key, edit) for key, edit in (axes | latest).items() if key not in read]
+    unread = [
+        files.unread(key, edit) for key, edit in (_method_values(merged) | axes | latest).items() if key not in read
+    ]
 
     if options:
         merged, order = files.compose(selections, options)
@@ -141,7 +143,17 @@ def _study_parts(spec: Node, name: str) -> list[Node]:
     node = spec
     for key in ("study", *name.split(".")):
         node = node.children.get(key, Node(None, ""))
+    if name == "methods":
+        return list(node.children.values())
     return node.value if isinstance(node.value, list) else [node]
+
+
+def _method_values(spec: Node) -> dict[str, Edit]:
+    """Return the values that the methods of a study give each key, as sweeps."""
+    found: dict[str, Edit] = {}
+    for key, node in (item for method in _study_parts(spec, "methods") for item in method.children.items()):
+        found.setdefault(key, Edit(node.location, "", key, [], is_sweep=True)).value.append(node.plain({}))
+    return found
 
 
 def _axes(spec: Node, overridden: Collection[str]) -> dict[str, Edit]:
@@ -157,7 +169,7 @@ def _axes(spec: Node, overridden: Collection[str]) -> dict[str, Edit]:
 
 def _replace_names(spec: Node, settings: Mapping[str, Mapping[str, Any]]) -> None:
     """Replace the names of files in the study block by their settings, which are given by key and name."""
-    for part in (part for name in (*_AXES, "exclude") for part in _study_parts(spec, name)):
+    for part in (part for name in (*_AXES, "exclude", "methods") for part in _study_parts(spec, name)):
         for key, node in part.children.items():
             for item in node.value if isinstance(node.value, list) else [node]:
                 if isinstance(item.value, str) and item.value in settings.get(key, {}):

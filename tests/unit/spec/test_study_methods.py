@@ -1,10 +1,12 @@
 """`study.methods`: the jobs that named methods make, with grids, searches and overrides."""
 
 import pytest
+import yaml
 
 from kuiper.cluster.prepare.compose import composed
+from kuiper.config.load import load
 from kuiper.spec.schema import InvalidSpec
-from tests.support.small_studies import spec
+from tests.support.small_studies import CONF, spec
 
 METHODS = {"SGD": {}, "Median": {"aggregator": "median"}, "Slow, robust (ours)": {"aggregator": "median", "optimizer.lr": 0.1}}
 
@@ -84,3 +86,25 @@ def test_what_is_refused(tmp_path, block, options, words):
     with pytest.raises(InvalidSpec) as raised:
         composed(spec(tmp_path, {"methods": METHODS} | block, *options), True)
     assert words in "\n".join(f"{each.message} {each.remedy}" for each in raised.value.problems)
+
+
+def test_a_parameter_of_job_conf_that_a_method_resets_is_reported(tmp_path):
+    def warnings(method):
+        lines = []
+        composed(spec(tmp_path, {"methods": {"A": {}, "B": method}}), True, lines.append)
+        return [line for line in lines if "optimizer.lr" in line]
+
+    [line] = warnings({"optimizer": "adam"})
+    assert "is 0.5, but B replaces optimizer" in line
+    assert not warnings({"optimizer": {"adam": {"lr": 0.01}}}) and not warnings({"optimizer.momentum": 0})
+
+
+def test_a_method_selects_a_file_of_the_defaults_list_and_a_child_spec_adds_a_method(tmp_path):
+    (tmp_path / "optimizer").mkdir()
+    for name, rate in (("slow", 0.01), ("fast", 0.7)):
+        (tmp_path / "optimizer" / f"{name}.yml").write_text(f"# @package job_conf.optimizer\nsgd: {{lr: {rate}}}\n")
+    conf = {key: value for key, value in CONF.items() if key != "optimizer"}
+    base = {"defaults": [{"optimizer": "slow"}], "job_name": "s", "mode": "simulate", "job_conf": conf}
+    (tmp_path / "base.yml").write_text(yaml.safe_dump(base | {"study": {"methods": {"A": {}, "B": {"optimizer": "fast"}}}}))
+    (tmp_path / "more.yml").write_text("defaults: [base]\nstudy: {methods: {C (ours): {aggregator: median}}}\n")
+    assert jobs(load(tmp_path / "more.yml")) == [("A", "average", 0.01), ("B", "average", 0.7), ("C (ours)", "median", 0.01)]
