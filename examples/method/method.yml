@@ -1,14 +1,14 @@
 # Compares the method in method.py with FedAvg, with and without an attack. Each gets its best learning rate.
 #   python manager.py submit examples/method/method.yml --follow
-#   python manager.py report my-method --table --rows local_update -o table.tex
+#   python manager.py report my-method --table -o table.tex
 #   python manager.py plot my-method --panels attack -o figure.pdf
 job_name: my-method
 mode: simulate
 allow: [method]
 study:
-  together:                          # null: the step of FedAvg
-    - local_update: [null, {_target_: method.client}]
-      aggregator: [average, {_target_: method.clipped_mean}]
+  methods:                           # each method's name, and what it changes in job_conf
+    FedAvg: {}
+    Mine: {local_update: {_target_: method.client}, aggregator: {_target_: method.clipped_mean}}
   grid:
     attack: [none, {gaussian: {scale: 3}}]    # a weak attack; to claim robustness, use those of `init --from defence`
     seed: [1, 2]
@@ -17,7 +17,6 @@ study:
     trials: 8
     race: true                       # skip runs of learning rates that cannot win
     worst_over: attack
-labels: {local_update: Method, local_update=none: FedAvg, local_update=method.client: Mine}
 job_conf:
   algorithm: {fedavg: {clients_per_round: 10, overcommit: 1, local_steps: 5}}
   algorithm.weighting: uniform       # alike for both methods; an aggregator can also take `samples`

@@ -619,7 +619,7 @@ def test_the_whole_spec_learns(name, tmp_path):
 def test_the_attack_of_the_method_example_hurts_only_fedavg(tmp_path):
     study = yaml.safe_load((EXAMPLES / "method" / "method.yml").read_text())["study"]
     shared = ["~study", f"attack={json.dumps(study['grid']['attack'][-1])}", "optimizer.lr=0.832", "rounds=4"]
-    own = [f"{key}={json.dumps(values[-1])}" for key, values in study["together"][0].items()]
+    own = [f"{key}={json.dumps(value)}" for key, value in study["methods"]["Mine"].items()]
     accuracy = {}
     for name, functions in (("FedAvg", []), ("Mine", own)):
         (tmp_path / name).mkdir()
@@ -643,7 +643,7 @@ def shipped(name, folder):
     if name == "README":  # It inherits the model and the length.
         written |= yaml.safe_load((folder / "conf.yml").read_text())
     overrides = [f"allow={[*written['allow'], 'tests.laws']}", *BATCH_NORM] if written["job_conf"]["model"] == "mlp" else []
-    return spec, overrides + {"method": TEMPLATE, "defence": DEFENCE, "README": ["optimizer.lr=0.1"]}.get(name, []), "rounds" if "rounds" in written["job_conf"] else "steps"
+    return spec, overrides + {"method": TEMPLATE, "defence": DEFENCE, "README": ["~study", "optimizer.lr=0.1"]}.get(name, []), "rounds" if "rounds" in written["job_conf"] else "steps"
 
 
 @pytest.mark.parametrize("name", ["README", "method"])
