@@ -149,12 +149,11 @@ def _overridden_by_axis(key: str, leaf: _Leaf, axis: _Leaf) -> Problem:
 def _dropped_by_method(leaf: _Leaf, jobs: Sequence[_Job]) -> Problem | None:
     """Return the problem of a value that some jobs use, and that the choice of a named method resets to its default."""
     for job in jobs:
-        method, choice = job.spec.cell and job.spec.cell.method, job.choice_with(leaf)
-        if method and leaf.group in method.settings and not job.overwriting(leaf):
-            if (default := choice.get(leaf.name, leaf.value)) != leaf.value:
-                message = f"is {_yaml(leaf.value)}, but {method.name} replaces {leaf.group} and gets {_yaml(default)}"
-                remedy = f"set it in that method, or for all with `{leaf.key}: [{_yaml(leaf.value)}]` in study.grid"
-                return Problem(leaf.location, leaf.key, message, remedy)
+        method, used = job.spec.cell and job.spec.cell.method, job.choice_with(leaf).get(leaf.name, leaf.value)
+        if method and leaf.group in method.settings and used != leaf.value and not job.overwriting(leaf):
+            message = f"is {_yaml(leaf.value)}, but {method.name} replaces {leaf.group} and gets {_yaml(used)}"
+            remedy = f"set it in that method, or for all with `{leaf.key}: [{_yaml(leaf.value)}]` in study.grid"
+            return Problem(leaf.location, leaf.key, message, remedy)
     return None
 
 

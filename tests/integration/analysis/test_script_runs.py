@@ -105,7 +105,7 @@ def test_scripts_beside_training_share_no_settings_and_say_what_their_time_inclu
     assert costs.cells["python main.py, 0.2, –", ""].speedup == 6 / 4
     figure = plotted("own", "grid", "--x", "time")
     assert [row["label"] for row in figure["configurations"]] == [
-        "kuiper, average", "kuiper, median", "python main.py, lr=0.1", "python main.py, lr=0.2"]
+        "average", "median", "grid, lr=0.1", "grid, lr=0.2"]
     assert "start-up" in figure["caption"] and not re.search("iris|mlp|nodes", figure["caption"])
     assert "start-up" in output("plot", "own", "grid", "--x", "step")  # Its table has times.
     assert [row["aggregator"] for row in kuiper.table(runs, value="setup").records()] == ["average", "median"]
