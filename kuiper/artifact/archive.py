@@ -21,6 +21,7 @@ from kuiper.cluster.prepare.edits import Edits
 from kuiper.cluster.prepare.used_code import stale_notes
 from kuiper.cluster.runs import ledger, studies
 from kuiper.cluster.runs.ledger import Job
+from kuiper.cluster.runs.submits import as_word
 from kuiper.cluster.runs.watch import observe
 from kuiper.cluster.study.search.state import state_of
 from kuiper.config import artifact_manifest
@@ -105,7 +106,8 @@ def write_artifact(
 def _records(key: str, jobs: Sequence[Job], aliases: Aliases) -> list[RunRecords]:
     statuses = observe(jobs)
     if active := next((job for job in jobs if job.final is None), None):
-        commands = f"`kuiper wait {key}`" + ("" if active.found else f" or `kuiper stop {key}`")
+        word = as_word(key)
+        commands = f"`kuiper wait {word}`" + ("" if active.found else f" or `kuiper stop {word}`")
         raise ConflictError(f"{active.job_name}{active.from_submitter} has not ended", f"run {commands} first")
     if search := state_of(key, jobs, statuses):
         search.require_end()
