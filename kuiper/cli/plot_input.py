@@ -42,8 +42,13 @@ class PlotInput:
     missing: list[KuiperError]
 
 
-def load_input(keys: Sequence[str], metrics: Sequence[str], include_degraded: bool) -> PlotInput:
+def load_input(
+    keys: Sequence[str], metrics: Sequence[str], include_degraded: bool, *, by_method: bool = True
+) -> PlotInput:
     """Load the curves of some metrics, by default of the primary one. Runs that are left out get a note.
+
+    Args:
+        by_method: see `load_chosen`.
 
     Raises:
         KuiperError: no run has an evaluation, or none has the metric.
@@ -60,7 +65,7 @@ def load_input(keys: Sequence[str], metrics: Sequence[str], include_degraded: bo
         raise _all_empty(missing)
 
     states = {folder: seen[folder].state.value for folder in run_dirs}
-    joined = _with_foreign_runs(keys, include_degraded) if files else None
+    joined = _with_foreign_runs(keys, include_degraded, by_method) if files else None
     foreign = {run.folder: run for run in joined or () if run.is_foreign}
     files = [*foreign, *(file for file in files if not is_table(file) and file.resolve() not in foreign)]
     lacking: dict[Path, UsageError] = {}
@@ -77,16 +82,16 @@ def load_input(keys: Sequence[str], metrics: Sequence[str], include_degraded: bo
     for folder, error in lacking.items():
         note(f"{folder}: {error.message}: left out")
     score = shared_score(numbers[0])
-    return PlotInput(joined or _with_axes(keys, loaded[0], include_degraded), numbers, score, missing)
+    return PlotInput(joined or _with_axes(keys, loaded[0], include_degraded, by_method), numbers, score, missing)
 
 
-def _with_foreign_runs(keys: Sequence[str], include_degraded: bool) -> Runs | None:
+def _with_foreign_runs(keys: Sequence[str], include_degraded: bool, by_method: bool) -> Runs | None:
     """Load the runs as a report does, if some are another program's. Their methods and seeds depend on all others."""
     from kuiper.analysis.foreign import is_table
     from kuiper.analysis.loading import load_chosen
 
     try:
-        runs = load_chosen(keys, include_degraded)
+        runs = load_chosen(keys, include_degraded, by_method=by_method)
     except RecordError:
         if any(is_table(Path(key)) for key in keys):
             raise
@@ -115,13 +120,13 @@ def _unevaluated_runs(seen: Mapping[Path, JobStatus], old: Mapping[Path, str]) -
         return []
 
 
-def _with_axes(keys: Sequence[str], loaded: Sequence[Run], include_degraded: bool) -> Runs:
+def _with_axes(keys: Sequence[str], loaded: Sequence[Run], include_degraded: bool, by_method: bool) -> Runs:
     """Load the runs as a report does. Keep all of `loaded` if tuning would hide them all, or some while jobs run."""
     from kuiper.analysis.loading import load_chosen
     from kuiper.analysis.study import compared
 
     with suppress(RecordError):
-        chosen = load_chosen(keys, include_degraded, loaded)
+        chosen = load_chosen(keys, include_degraded, loaded, by_method=by_method)
         folders = {run.folder.resolve() for run in chosen}
         kept = [run.folder.resolve() in folders for run in loaded if run.rounds]
         if all(kept) or (any(kept) and all(run.state != "RUNNING" for run in loaded)):
