@@ -18,6 +18,8 @@ from kuiper.cluster.runs.watch import observe
 from kuiper.cluster.study.finding import Finding, Need, own_files_first
 from kuiper.cluster.study.input_files import CHANGED
 from kuiper.cluster.study.reuse import apply_new_scores, remaining, search
+from kuiper.cluster.study.wandb_group import record_missing_runs
+from kuiper.display.dashboards import missing_run_lines
 from kuiper.display.output import divergence_text, job_json, note, print_json, short
 from kuiper.results.caveats import counted_labels
 from kuiper.results.wandb_trial import Trial
@@ -105,11 +107,19 @@ def _record_reuse(spec: Spec, reused: dict[str, str], jobs: Sequence[Job], trial
     if study := of_spec(spec, reused):
         record_study(study, absolute(spec.log_path), lambda line, host="": note(line), smoke=spec.smoke_test)
     save_labels(spec)
+    tell_missing_runs(spec)
     if trial:
         from kuiper.api.sweep import as_trial
 
         with as_trial(spec, jobs, trial):
             pass  # The trial gets the score of the reused runs.
+
+
+def tell_missing_runs(spec: Spec) -> None:
+    """Say which reused runs the wandb group of a submitted study lacks."""
+    if folder := record_missing_runs(spec):
+        for line in missing_run_lines(folder):
+            note(line)
 
 
 def _print_reused(jobs: Sequence[Job], statuses: Sequence[JobStatus], as_json: bool, quiet: bool) -> None:

@@ -77,7 +77,7 @@ def submit(
     --follow shows a progress bar on a terminal. In a file or pipe it prints the first and last evaluation, and at most
     one every 30 seconds in between.
     """
-    from kuiper.cli.reused import Remaining, remaining_work
+    from kuiper.cli.reused import Remaining, remaining_work, tell_missing_runs
     from kuiper.cluster.study.reuse import has_edited_scores
     from kuiper.config.artifact_manifest import refuse_unneeded
     from kuiper.config.load import load
@@ -97,6 +97,7 @@ def submit(
         work = remaining_work(spec, accept_code, as_json, quiet, trial)
     devices = DeviceWarnings()
     jobs = _start(work, trial, accept_code, devices, as_json=as_json, quiet=quiet, follow=follow)
+    tell_missing_runs(spec)
     if _is_search(spec) and not (quiet or as_json):
         _describe_search(spec, jobs, follow)
     with _reporting_to(trial, work.spec, jobs):

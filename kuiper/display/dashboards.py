@@ -4,12 +4,15 @@ from __future__ import annotations
 
 import shlex
 import sys
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterator, Mapping, Sequence
+from pathlib import Path
 from typing import TYPE_CHECKING
 
 from kuiper.cluster.files import read_json
 from kuiper.display.called import program
 from kuiper.display.output import short
+from kuiper.results.notes import first_few
+from kuiper.results.wandb_copies import pending_copies
 from kuiper.results.wandb_run import STATE
 
 if TYPE_CHECKING:
@@ -28,7 +31,9 @@ def tracker_lines(jobs: Sequence[Job], statuses: Sequence[JobStatus]) -> Iterato
     urls = [state["url"] for state in states if state.get("url")]
     for url in urls if len(jobs) == 1 else dict.fromkeys(url.rpartition("/runs/")[0] for url in urls):
         yield f"wandb: {url}"
-    if reasons := [state["offline"] for state in states if state.get("offline")]:
+    if len(jobs) > 1 and (newest := max(jobs, key=lambda job: job.created)).series:
+        yield from missing_run_lines(newest.paths.log_path / newest.series)
+    if reasons := [reason for job, state in zip(jobs, states, strict=True) if (reason := _offline_reason(job, state))]:
         count, name = ("", jobs[0].run_id) if len(jobs) == 1 else (f" in {len(reasons)} jobs", jobs[0].series)
         yield f"wandb went offline{count} ({reasons[0]}); `{program()} collect {name}` shows how to upload"
     if reasons := [state["unsent"] for state in states if state.get("unsent")]:
@@ -37,6 +42,27 @@ def tracker_lines(jobs: Sequence[Job], statuses: Sequence[JobStatus]) -> Iterato
         reasons = [each[tracker] for each in off if tracker in each]
         count = "" if len(jobs) == 1 else f" in {len(reasons)} of {len(jobs)} jobs"
         yield f"tracker {tracker} went off{count} and lacks metrics: {reasons[0]}"
+
+
+def _offline_reason(job: Job, state: Mapping[str, str]) -> str:
+    """Return why a job's run went offline; "" if it did not, or if it has been uploaded since."""
+    if not state.get("offline"):
+        return ""
+    from kuiper.cluster.watch.dashboards import is_uploaded  # It imports YAML, which `status` does without.
+
+    return "" if is_uploaded(job) else state["offline"]
+
+
+def missing_run_lines(study_folder: Path) -> Iterator[str]:
+    """Name the reused runs that a study's wandb group lacks, and the command that uploads them."""
+    if copies := pending_copies(study_folder):
+        place = "group {group} of project {project}".format_map(copies[0].job["wandb"])
+        cells = first_few([copy.job["job_name"].partition("/")[2] for copy in copies])
+        yield f"wandb's {place} lacks reused runs ({cells}); upload with `{_upload_command([short(study_folder)])}`"
+
+
+def _upload_command(folders: Sequence[str]) -> str:
+    return shlex.join([sys.executable, "-m", "kuiper.record.trackers.upload", *folders])
 
 
 def sync_lines(jobs: Sequence[Job]) -> Iterator[str]:
@@ -51,7 +77,7 @@ def sync_lines(jobs: Sequence[Job]) -> Iterator[str]:
         yield "wandb is still logging offline; collect again after the end to upload that"
     if partial := [short(job.run_dir) for job in ended if is_incomplete(job)]:
         yield "wandb's copy is incomplete, and `wandb sync` would lose or repeat steps; complete it with:"
-        yield "  " + shlex.join([sys.executable, "-m", "kuiper.record.trackers.upload", *partial])
+        yield "  " + _upload_command(partial)
     if any(map(unsynced, ended)):
         reason = next(filter(None, map(fallback_reason, ended)), "")
         login = "" if has_login() else "after `wandb login`, "

@@ -53,6 +53,11 @@ def with_variables(options: Mapping[str, Any], environ: Mapping[str, str]) -> di
     return {name: value for name, value in found.items() if value}
 
 
+def group_of(job: Mapping[str, Any], options: Mapping[str, Any]) -> str:
+    """Return the group of a job's run, given the `job` section of its configuration and `with_variables`."""
+    return str(options.get("group") or job.get("series") or job["job_name"])
+
+
 def readable_settings(config: Mapping[str, Any]) -> dict[str, Any]:
     """Return the settings of a job under the names of overrides, such as {"optimizer": "sgd", "optimizer.lr": 0.1}."""
     return _flattened(config["conf"], "")

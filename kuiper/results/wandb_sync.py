@@ -13,6 +13,8 @@ _EARLY = "synced-early"
 """File beside a log that was synced before its end. Unlike modification times, it survives a copy."""
 UPLOADED = "wandb.uploaded"
 """File in rank 0's folder with the `record_stamp` of the last upload from the record."""
+OFFLINE_COPY = "-offline"
+"""Suffix of the id under which a job logs offline once it has been online. A sync would make that a second run."""
 
 
 def offline_logs(folder: Path, run_id: str = "*") -> list[Path]:

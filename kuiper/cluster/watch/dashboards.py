@@ -18,7 +18,7 @@ from kuiper.cluster.runs.ledger import Job, config_of
 from kuiper.errors import HostError
 from kuiper.files.yaml_text import parse
 from kuiper.results.wandb_run import FORWARD, KEY, OFFLINE_RUNS, STATE, WandbRun
-from kuiper.results.wandb_sync import UPLOADED, is_partly_synced, offline_logs, record_stamp
+from kuiper.results.wandb_sync import OFFLINE_COPY, UPLOADED, is_partly_synced, offline_logs, record_stamp
 from kuiper.results.wandb_trial import trial_of
 from kuiper.spec.hostnames import LOCAL
 
@@ -142,8 +142,16 @@ def is_incomplete(job: Job) -> bool:
     return _is_beyond_sync(folder) and not (stamp.exists() and stamp.read_bytes() == record_stamp(folder))
 
 
+def is_uploaded(job: Job) -> bool:
+    """Return True if the offline runs of a job are on this machine, and wandb has all their steps."""
+    has_logs = bool(offline_logs(job.paths.process(job.processes[0].name).folder))
+    return has_logs and not unsynced(job) and not is_incomplete(job)
+
+
 def _is_beyond_sync(folder: Path) -> bool:
     logs = offline_logs(folder)
+    if any(OFFLINE_COPY in log.stem for log in logs):
+        return True
     if len(logs) > 1:  # Old versions of wandb write the log of a resumed job over the earlier steps.
         from importlib.metadata import PackageNotFoundError, version
 

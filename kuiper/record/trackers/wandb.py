@@ -44,8 +44,16 @@ from kuiper.results import degraded
 from kuiper.results.caveats import LABELS, caveat_lines, caveats_in
 from kuiper.results.early_end import early_end_in, early_end_text, is_paused
 from kuiper.results.script_scores import runs_script
-from kuiper.results.wandb_run import OFFLINE_RUNS, STATE, STOP_REQUEST, WandbRun, readable_settings, with_variables
-from kuiper.results.wandb_sync import is_partly_synced, note_partial_syncs, offline_logs, sync_marks
+from kuiper.results.wandb_run import (
+    OFFLINE_RUNS,
+    STATE,
+    STOP_REQUEST,
+    WandbRun,
+    group_of,
+    readable_settings,
+    with_variables,
+)
+from kuiper.results.wandb_sync import OFFLINE_COPY, is_partly_synced, note_partial_syncs, offline_logs, sync_marks
 from kuiper.results.wandb_trial import trial_of
 
 log = logging.getLogger(__name__)
@@ -260,15 +268,26 @@ def start_forwarded(folder: Path, config: Mapping[str, Any]) -> Wandb:
 
 
 def start_completing(folder: Path, config: Mapping[str, Any]) -> Wandb:
-    """Open on the submitter the run that a job has logged offline, and retire those that it has superseded."""
+    """Open on the submitter the run that a job has logged offline, and retire those that it has superseded.
+
+    A job that was online before an outage completes its online run. Its offline copy is retired if it was synced.
+    """
     if not (logs := offline_logs(folder)):
         raise FileNotFoundError(f"{folder} has no offline run")
     chosen = WandbRun.of(config, os.environ)._replace(mode="online", **destination(logs[0]))
-    first_id = _offline_id(folder, config)
-    newest, settings = run_ids(folder, first_id)[0], _of_submitter()
-    for run_id in {log.stem.removeprefix("run-") for log in logs} - {newest}:
+    was_online, settings = "url" in _state(folder), _of_submitter()
+    tracker = Wandb(folder, config, chosen, _first_id(config), notes_url=was_online, **settings)
+    newest = run_ids(folder, _first_id(config))[0]
+    for run_id in {log.stem.removeprefix("run-") for log in logs if not was_online or sync_marks(log)} - {newest}:
         _retire(folder, config, chosen, run_id, newest, **settings)
-    return Wandb(folder, config, chosen, first_id, notes_url=False, **settings)
+    return tracker
+
+
+def start_copy(folder: Path, config: Mapping[str, Any], run_id: str) -> Wandb:
+    """Open on the submitter a further run of a job, at the destination that `config` names."""
+    options = config["job"]["wandb"]
+    chosen = WandbRun("online", options["project"], options["entity"])
+    return Wandb(folder, config, chosen, run_id, notes_url=False, **_of_submitter())
 
 
 def start_trial() -> wandb.Run:
@@ -329,7 +348,7 @@ def _offline_id(folder: Path, config: Mapping[str, Any]) -> str:
 
     If the job has been online, that run is a complete copy under another id: which steps the server has is unknown.
     """
-    return _first_id(config) + ("-offline" if "url" in _state(folder) else "")
+    return _first_id(config) + (OFFLINE_COPY if "url" in _state(folder) else "")
 
 
 def _state(folder: Path) -> dict[str, str]:
@@ -391,7 +410,7 @@ def _init(
     return wandb.init(
         project=chosen.project,
         entity=chosen.entity,
-        group="superseded" if superseded else options.get("group") or job.get("series") or job["job_name"],
+        group="superseded" if superseded else group_of(job, options),
         name=name + suffix,
         id=run_id,
         resume="allow",
