@@ -13,7 +13,8 @@ from kuiper.cluster.prepare.compose import composed
 from kuiper.cluster.prepare.run_dirs import record_study
 from kuiper.cluster.runs.ledger import Job, unit_of
 from kuiper.cluster.runs.states import JobStatus
-from kuiper.cluster.runs.studies import of_spec, save_labels
+from kuiper.cluster.runs.studies import of_spec
+from kuiper.cluster.runs.submits import record_submit
 from kuiper.cluster.runs.watch import observe
 from kuiper.cluster.study.finding import Finding, Need, own_files_first
 from kuiper.cluster.study.input_files import CHANGED
@@ -106,7 +107,7 @@ def _record_reuse(spec: Spec, reused: dict[str, str], jobs: Sequence[Job], trial
     """Record a study and its labels although none of its jobs starts."""
     if study := of_spec(spec, reused):
         record_study(study, absolute(spec.log_path), lambda line, host="": note(line), smoke=spec.smoke_test)
-    save_labels(spec)
+    record_submit(spec, jobs)
     tell_missing_runs(spec)
     if trial:
         from kuiper.api.sweep import as_trial

@@ -146,7 +146,7 @@ def _start(
 ) -> list[Job]:
     """Start or continue the remaining jobs, and show the progress. Ctrl-C cancels them meanwhile."""
     from kuiper.cluster.runs.start import cancelled_by_signals
-    from kuiper.cluster.runs.studies import save_labels
+    from kuiper.cluster.runs.submits import record_submit
     from kuiper.cluster.study.search.submit import submit_search
     from kuiper.cluster.submit import submit as submit_jobs
     from kuiper.cluster.watch.trial_guard import guarded
@@ -172,7 +172,7 @@ def _start(
         except KeyboardInterrupt:
             note("the submit was cancelled")
             raise
-    save_labels(spec)
+    record_submit(spec, jobs)
     return jobs
 
 
@@ -293,7 +293,8 @@ def _follow(
 
 def _follow_study(watcher: Watcher, as_json: bool, quiet: bool, devices: DeviceWarnings | None) -> bool:
     """Follow the cells of a study; return False if the user detached with Ctrl-C."""
-    from kuiper.cluster.runs.ledger import find, project_of, study_of
+    from kuiper.cluster.runs.ledger import find, project_of
+    from kuiper.cluster.runs.submits import selecting
     from kuiper.cluster.runs.watch import observe
     from kuiper.display.cells import watch
     from kuiper.display.summary import study_summary
@@ -304,19 +305,21 @@ def _follow_study(watcher: Watcher, as_json: bool, quiet: bool, devices: DeviceW
     except KeyboardInterrupt:
         return False
     if not as_json:
-        whole = jobs if jobs[0].smoke else find(study_of(jobs), project_of(jobs))  # with those that had succeeded
+        key = "" if jobs[0].smoke else selecting(jobs)[0]
+        whole = find(key, project_of(jobs)) if key else jobs  # with those that had succeeded
         print_lines([job.run_id for job in jobs] if quiet else study_summary(whole, observe(whole)))
     return True
 
 
 def _say_submitted(jobs: Sequence[Job], quiet: bool, wandb_url: str) -> None:
+    from kuiper.cluster.commands.locate import word_for
     from kuiper.cluster.runs.ledger import study_of
     from kuiper.results.early_end import is_held
 
     if quiet:
         print("\n".join(job.run_id for job in jobs))
         return
-    name = jobs[0].job_name if len(jobs) == 1 else study_of(jobs)
+    name, word = study_of(jobs), word_for(jobs)
     jobs = [job for job in jobs if not is_held((job.final or {}).get("early_end"))] or jobs
     for job in jobs[:SHOWN]:
         print(f"{job.job_name}  {job.run_id}\n{short(job.run_dir)}")
@@ -324,8 +327,6 @@ def _say_submitted(jobs: Sequence[Job], quiet: bool, wandb_url: str) -> None:
         print(f"and {len(jobs) - SHOWN} more in {short(jobs[0].paths.log_path / name)}")
     if wandb_url:
         print(f"wandb: {wandb_url}")
-    if jobs[0].smoke:  # a name means the newest run that is no smoke test
-        name = jobs[0].run_id if len(jobs) == 1 else "RUN_ID"
-    verbs = {f"status {name} -w": "watch it", f"logs {name} -f": "read its log", f"stop {name}": "stop it"}
+    verbs = {f"status {word} -w": "watch it", f"logs {word} -f": "read its log", f"stop {word}": "stop it"}
     for verb, does in verbs.items():
-        print(f"  {program()} {verb:<{len(name) + 12}}{does}")
+        print(f"  {program()} {verb:<{len(word) + 12}}{does}")

@@ -110,7 +110,7 @@ def test_leaving_a_job_does_not_stop_it(conf: Path) -> None:
             break
     following.send_signal(signal.SIGINT)
     out, said = following.communicate(timeout=150)
-    assert following.returncode == 130 and "the job keeps running" in said and "status hello -w" in out
+    assert following.returncode == 130 and "the job keeps running" in said and f"status {out.split()[1]} -w" in out
     manager("submit", conf, "--simulate", code=5)
     assert manager("status", "hello", "-q").stdout == "RUNNING\n"
     manager("wait", "hello", "--timeout", "0", code=101)
