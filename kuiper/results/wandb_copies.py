@@ -12,8 +12,6 @@ import os
 from pathlib import Path
 from typing import Any, NamedTuple
 
-from kuiper.compat.formats import read_json
-
 FILE = "wandb-copies.json"
 
 
@@ -45,6 +43,9 @@ class Copy(NamedTuple):
 
 def pending_copies(study_folder: Path) -> list[Copy]:
     """Return the copies that a study's group still lacks."""
-    listed = (read_json(study_folder / FILE) or {}).get("copies", [])
+    try:
+        listed = json.loads((study_folder / FILE).read_bytes())["copies"]
+    except (OSError, ValueError):  # The next submit writes it again.
+        return []
     copies = [Copy(Path(os.path.normpath(study_folder / each["folder"])), each["job"]) for each in listed]
     return [copy for copy in copies if copy.folder.is_dir() and not copy.receipt.exists()]
