@@ -140,7 +140,7 @@ class Supervisor:
                 self._last_failure = _signal_text(-code) if code < 0 else error or "exit code %d" % code
             self._pause(self._budget.pause if self._budget else timeouts.restart_pause())
             if self.interrupted or self._job_has_ended():
-                error = self._error(0) if self.interrupted == "duration" else error
+                error = self._error(0, 0) if self.interrupted == "duration" else error
                 break
         reason = self.interrupted or ("not started" if self.pid is None else "finished" if code == 0 else "failed")
         if reason != "again":
