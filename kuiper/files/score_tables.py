@@ -8,7 +8,7 @@ from collections.abc import Collection, Iterator, Sequence
 from dataclasses import dataclass, field
 from pathlib import Path
 
-from kuiper.files.cells import Table, is_text
+from kuiper.files.cells import Table, is_text, warn_of_similar
 from kuiper.files.columns import fold
 from kuiper.files.messages import FileError, quote
 from kuiper.files.table import read_table
@@ -64,6 +64,8 @@ def read_scores(path: Path, settings: Collection[str] = ()) -> ScoreTable:
         raise FileError(path, problem, "give one row per evaluation, with the columns `round` and `accuracy`")
     keys = {"method": method_column, "seed": _first(table, ["seed"])} | {key: _first(table, [key]) for key in settings}
     labels = {key: table.labels(column) for key, column in keys.items() if column}
+    for key, each in labels.items():
+        warn_of_similar(each, path, key)
     if keys["seed"]:
         labels["seed"] = [*map(str, table.integers(keys["seed"]))]
     unread = [column for column in table.columns if column not in (round_column, *keys.values())]
@@ -144,7 +146,7 @@ def _numbers(table: Table, column: str, metric: str, methods: Sequence[str]) -> 
         problem = f"{column} is at most 1 for {low[0]}, and above 1 for other methods: it may mix fractions and percent"
         raise FileError(table.origin.path, problem, f"use one unit; if all are percent, name the column `{column} (%)`")
     if low:
-        return [100 * number for number in numbers], [f"{title} as {metric}, in fractions of 1"]
+        return [round(100 * number, 10) for number in numbers], [f"{title} as {metric}, in fractions of 1"]
     return numbers, [f"{title} as {metric}"] * (title not in (metric, "accuracy"))
 
 

@@ -112,3 +112,13 @@ def test_plot_averages_the_seeds_of_a_table_for_any_metric(tmp_path):
     path = write(tmp_path, "seed,round,acc,test_loss\n1,1,60,2\n1,2,70,1\n2,1,50,3\n2,2,74,2\n")
     [accuracy], [loss] = load_input([str(Path(path))], ["top_1", "loss"], False).numbers
     assert (accuracy.label, accuracy.values, loss.values) == ("theirs", (55, 72), (2.5, 1.5))
+
+
+def test_a_fraction_reaches_the_target_that_it_equals(tmp_path):
+    runs = kuiper.load(write(tmp_path, "round,acc\n1,0.57\n2,0.6\n"))
+    assert means(runs, value="rounds_to_target", target=57) == {("theirs", ""): 1}
+
+
+def test_names_that_differ_only_in_case_get_a_warning(tmp_path, caplog):
+    runs = kuiper.load(write(tmp_path, "method,round,acc\nMoon,1,50\nMOON,2,60\n"))
+    assert runs.axes["method"] == ["Moon", "MOON"] and "'Moon' and 'MOON'" in caplog.text
