@@ -78,7 +78,7 @@ class Entry:
         marks: the labels that qualify the cost of each seed of `values` that has any, such as "diverged later".
         worst: the value in `worst_of` with the most diverged runs, or else with the worst mean; "" without one.
         untried: the number of values that other entries of the table have in `worst_of`, and this one lacks.
-        most_seeds: the largest `total` in its table.
+        most_seeds: the largest `total` in its table, without those of other programs' results.
         program: "kuiper", "script" or "foreign". Equal seeds give equal random draws only within the first two.
         has_welch_test: True if `p_value` is that of Welch's test.
     """
@@ -153,6 +153,8 @@ class Entry:
         said, total = [result.mark] if result.mark else [], self.total
         if self.mean is not None and total < self.most_seeds:
             said.append(f"{total} of {self.most_seeds} seeds")
+        elif self.mean is not None and total > self.most_seeds > 0:
+            said.append(f"{total} seeds")
         if self.degraded_included:
             said.append(DEGRADED if total == 1 else f"includes {self.degraded_included} {DEGRADED}")
         if self.ended_early and self.not_reached:

@@ -9,6 +9,7 @@ from kuiper.analysis.cells import CONDITIONS, axis_names, joined
 from kuiper.analysis.comparison.arrange import Arrangement, Position
 from kuiper.analysis.comparison.measure import Measurement
 from kuiper.analysis.entries import Entry, mark_best
+from kuiper.analysis.labels import FOREIGN
 from kuiper.analysis.study import Runs
 from kuiper.results.display_names import ABSENT
 
@@ -23,7 +24,8 @@ class Ranking:
 
 def rank(runs: Runs, arrangement: Arrangement, measurement: Measurement) -> Ranking:
     """Compare each entry with its baseline, and with the best of its column."""
-    most = max((entry.total for entry in measurement.entries.values()), default=0)
+    own = [entry for entry in measurement.entries.values() if entry.program != FOREIGN]
+    most = max((entry.total for entry in own or measurement.entries.values()), default=0)
     entries = {position: replace(entry, most_seeds=most) for position, entry in measurement.entries.items()}
     bases = _bases(runs, arrangement) if arrangement.baseline else {}
     for position, base in bases.items():

@@ -81,6 +81,11 @@ def test_a_table_joins_the_axes_of_kuiper_s_runs_and_gets_welch_s_test(tmp_path)
     assert any("Theirs come from another program" in note and "acc as top_1" in note for note in runs.notes)
 
 
+def test_more_seeds_of_another_program_mark_only_its_entry(tmp_path):
+    runs = kuiper.load(own_run(tmp_path, "Ours", 1, 90.0), write(tmp_path, "seed,round,acc\n1,20,70\n2,20,80\n"))
+    assert [entry.remark for entry in kuiper.table(runs).cells.values()] == ["", "2 seeds"]
+
+
 def test_a_method_without_a_value_on_an_axis_is_compared_in_no_column(tmp_path):
     own = [own_run(tmp_path, "Ours", 1, 90.0, dataset) for dataset in ("digits", "iris")]
     runs = kuiper.load(*own, write(tmp_path, "round,accuracy\n100,95\n"))

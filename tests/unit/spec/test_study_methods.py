@@ -45,6 +45,7 @@ def test_exclude_names_a_method(tmp_path):
     ("optimizer.lr=0.2", [("SGD", "average", 0.2), ("Median", "median", 0.2), ("Ours", "rfa", 0.2)]),
     ("optimizer.sgd.lr=0.2", [("SGD", "average", 0.2), ("Median", "median", 0.2), ("Ours", "rfa", 0.2)]),
     ("study.methods.Ours.aggregator=median", [("SGD", "average", 0.5), ("Median", "median", 0.5), ("Ours", "median", 0.1)]),
+    ("study.methods.Ours.optimizer.lr=0.3", [("SGD", "average", 0.5), ("Median", "median", 0.5), ("Ours", "rfa", 0.3)]),
     ("study.methods.Median.optimizer.lr=0.3", [("SGD", "average", 0.5), ("Median", "median", 0.3), ("Ours", "rfa", 0.1)]),
 ])
 @pytest.mark.parametrize("rate", [{"optimizer.lr": 0.1}, {"optimizer": {"sgd": {"lr": 0.1}}}], ids=["dotted", "nested"])
