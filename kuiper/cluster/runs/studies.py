@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING, Any
 
 from kuiper.cluster.files import read_json, write_json
 from kuiper.cluster.paths import PACK, absolute, log_path_of
-from kuiper.results import display_names
+from kuiper.results import display_names, wandb_copies
 
 if TYPE_CHECKING:
     from kuiper.spec.job import Spec
@@ -151,7 +151,7 @@ def remove_reusing(log_path: Path) -> None:
     for path in log_path.glob(f"*/{FILE}"):
         study = load(path.parent)
         gone = study is not None and study.reused and not any(Path(run).exists() for run in study.reused.values())
-        if gone and {one.name for one in path.parent.iterdir()} <= {FILE, display_names.FILE}:
+        if gone and {one.name for one in path.parent.iterdir()} <= {FILE, display_names.FILE, wandb_copies.FILE}:
             shutil.rmtree(path.parent, ignore_errors=True)
 
 
@@ -160,7 +160,7 @@ def remove_empty(run_dir: Path) -> None:
     folder, top = run_dir.parent, log_path_of(run_dir)
     with suppress(OSError):
         while folder != top:
-            if {path.name for path in folder.iterdir()} <= {FILE, PACK, display_names.FILE}:
+            if {path.name for path in folder.iterdir()} <= {FILE, PACK, display_names.FILE, wandb_copies.FILE}:
                 shutil.rmtree(folder)
             else:
                 folder.rmdir()
