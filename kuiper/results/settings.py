@@ -6,6 +6,7 @@ from collections.abc import Mapping, Sequence
 from dataclasses import asdict, dataclass, fields
 from typing import Any
 
+from kuiper.results.display_names import METHOD
 from kuiper.results.notes import first_few
 
 _CONDITIONS = {"buffers": "if the model has BatchNorm", "algorithm.weighting": "if the clients differ in size"}
@@ -108,7 +109,7 @@ def _difference(key: str, jobs: Sequence[Compared]) -> Difference | None:
 def equalizing_line(key: str, value: str, configs: Sequence[Mapping[str, Any]]) -> str:
     """Return the line that sets a value for all jobs, and its place. An axis of choices drops those in job_conf."""
     group, _, parameter = key.partition(".")
-    if not (parameter and any(group in config["job"].get("cell", {}) for config in configs)):
+    if not (parameter and any({group, METHOD} & {*config["job"].get("cell", {})} for config in configs)):
         return f"`{key}: {value}` in job_conf"
     if all(parameter in config["conf"][group] for config in configs):
         return f"`{key}: [{value}]` in study.grid"
