@@ -130,6 +130,26 @@ class Leaking:
             train(model, local_data, loss=lambda *pair: F.cross_entropy(*pair) / (calls if next(numbers) >= self.after else 1))
 
 
+class Slow:
+    weights = {}
+
+
+def with_slow_weights(model, batches, local_data, every):
+    """Move halfway back to weights in a class variable, which all nodes share, after every few batches."""
+    for number, batch in enumerate(DataLoader(local_data, BATCH), 1):
+        train(model, local_data, [batch])
+        for name, each in model.named_parameters() if number % every == 0 else ():
+            each.data.copy_(Slow.weights.setdefault(name, each.detach().clone()).lerp_(each.detach(), 0.5))
+
+
+STEPS_SEEN = []
+
+
+def with_history(model, batches, local_data):
+    STEPS_SEEN.append(len(local_data))
+    train(model, local_data)
+
+
 class KeepingLoader:
     def __init__(self):
         self.loader = None
@@ -141,6 +161,11 @@ class KeepingLoader:
 
 def without_labels(model, batches, local_data):
     train(model, local_data, loss=lambda logits, y: logits.square().mean())
+
+
+def without_samples(model, batches, local_data):
+    for parameter in model.parameters():
+        parameter.data *= 0.9
 
 
 def plain_fedavg(client, rounds, size=SIZE):

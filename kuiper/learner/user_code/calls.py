@@ -61,6 +61,7 @@ class NodeCalls:
         functions: those that may change a node's objects, by spec key.
         data: the job's dataset, if it has `own_samples`.
         last_changes: what the last call that was stored has left. The values are kept only within `discarding`.
+        changed_globals: the names of the global variables that the trial calls have changed.
         trial_bytes: the size of a node's state after trial calls.
         temporary: names of the attributes that trial calls have set without reading their earlier values.
         is_checkpointed: False if the job's checkpoints leave out `states`.
@@ -94,6 +95,7 @@ class NodeCalls:
         self._globals: Globals | None = None
         self._may_hold_optimizer = self._is_discarding = False
         self.trial_bytes = 0
+        self.changed_globals: Collection[str] = ()
         self._live: dict[int, list[Change]] = {}
         self._objects: Objects | None = None
         self._count, self._is_entered, self._is_forked = 0, False, False

@@ -77,7 +77,7 @@ def build_model(
     keeps_frozen = settings.config["job"].get(KEEPS_FROZEN, not FROZEN_TENSORS.is_missing_from(settings.config))
     with (
         _explaining_batch(settings.conf, example),
-        code.calls.restoring_globals(module),
+        code.calls.restoring_globals(module) as changed_globals,
         local_data.at_most(most_samples),
     ):
         model = FlatModel(
@@ -98,6 +98,7 @@ def build_model(
             _sends_rewritten=not keeps_frozen,
         )
         model.messages.start(model.module)
+    code.calls.changed_globals = changed_globals
 
     own_step.report_findings(model, values)
     if values.predictions is not None and not (code.output_choice.is_used or values.metrics):

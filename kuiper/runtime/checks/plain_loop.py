@@ -180,10 +180,10 @@ class _Loop:
                 load_snapshot(self._optimizers[0], snapshot(earlier[0], self._groups))
         for buffer, initial in self.unkept:
             buffer.copy_(initial)
-        if own:
-            self._arguments |= own.calls.arguments(own.function, self._node, step, self._arguments, self._batches)
         if own and own.first_round_only:
-            self._arguments |= {"step": 1, "state": {}}
+            self._arguments |= own.calls.arguments(own.function, self._node, 1, {}, self._batches)
+        elif own:
+            self._arguments |= own.calls.arguments(own.function, self._node, step, self._arguments, self._batches)
         if own and "global_model" in own.facts.takes:
             self._arguments["global_model"] = frozen_copy(self._module)
         key = int(random.keys(self._batches.seed, "dropout", self._node, first_batch))

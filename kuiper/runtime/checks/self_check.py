@@ -16,7 +16,7 @@ import tempfile
 import weakref
 from collections.abc import Iterator, Mapping, Sequence
 from contextlib import contextmanager
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from functools import partial
 from pathlib import Path
 from typing import Any, NamedTuple
@@ -31,6 +31,7 @@ from kuiper._base.memory.allocator import trim
 from kuiper._base.tensors import in_eval_mode, named_tensors
 from kuiper._base.user_code import trial_calls
 from kuiper.attacks.adversary import Adversary
+from kuiper.attacks.poisoning import window
 from kuiper.boundary import functions
 from kuiper.config.bounds.saved_model import kept_model
 from kuiper.config.targets import mentioned
@@ -151,11 +152,15 @@ def _subject(settings: Settings, batches: Batches) -> list[Any]:
 
 @trial_calls()
 def _check(settings: Settings, code: UserCode, batches: Batches, short_lengths: Sequence[int] = ()) -> Verdict:
-    """Check on short data first. That can pass a job, but only the whole check can refuse one."""
+    """Check on short data first. That can pass a job, but only the whole check can refuse one.
+
+    Short calls must also reach every global variable that the whole trial calls have changed.
+    """
 
     def passes() -> bool:
-        with code.calls.restoring_globals():
-            return _Runs(settings, code, batches).agree_after_training()
+        with code.calls.restoring_globals() as changed:
+            agree = _Runs(settings, code, batches).agree_after_training()
+        return agree and set(changed).issuperset(code.calls.changed_globals)
 
     if succeeds_on_short_data(passes, short_lengths):
         return Verdict()
@@ -420,6 +425,8 @@ class _Trial:
         attacked = PoisonedBatches(batches, batches.poisoning) if batches.poisoning else copy.copy(batches)
         vars(attacked)["poisoning"] = None  # The batches are poisoned already.
         learner = Learner(self._learner.model, batches.data, attacked, self._learner.engine)
+        if batches.poisoning:  # `local_data` reads this. Like the batches, it is poisoned in every step.
+            vars(attacked)["poisoning"] = replace(batches.poisoning, steps=window())
 
         def changed(number: int) -> bool:
             numbers = numbers_of(number, learner.trial_batches)

@@ -9,6 +9,7 @@ import torch
 from kuiper.boundary import fingerprints
 from kuiper.display.follow import LongTrials
 from kuiper.errors import SpecError
+from kuiper.results.caveats import UNCHECKED, caveats_in
 from kuiper.runtime import build_steps
 from kuiper.runtime.checks import self_check
 from kuiper.runtime.trial import trial
@@ -111,6 +112,25 @@ def test_a_fault_in_kuipers_update_is_refused(tmp_path, monkeypatch):
 def test_check_finds_shared_state_that_acts_late_in_a_call(tmp_path):
     [problem] = trial(own_jobs.configure(tmp_path, job(own("Leaking", after=30)), **ALLOW))["problems"]
     assert "after another node has trained" in problem["message"]
+
+
+@pytest.mark.parametrize("every", [5, 30])
+def test_a_run_notices_a_class_variable_that_changes_late_in_a_call(every, tmp_path, monkeypatch):
+    monkeypatch.setattr(mine.Slow, "weights", {})
+    assert "Slow.weights" in caveats_in(run(tmp_path, job(own("with_slow_weights", every=every))))[UNCHECKED]
+
+
+def test_a_global_variable_that_short_calls_change_too_keeps_the_check_short(tmp_path):
+    run_dir = run(tmp_path, job("with_history"))
+    assert set(before_round_1()[1:]) == {20} and UNCHECKED not in caveats_in(run_dir)
+
+
+@pytest.mark.parametrize("window", [{}, {"start": 2}])
+def test_a_backdoor_is_accepted_for_a_client_that_trains_on_local_data(window, tmp_path):
+    conf = job("ordinary", dataset="digits", partition="iid", model="softmax", num_byzantine=1, f=0, attack={"backdoor": {"fraction": 1.0, **window}})
+    assert trajectory(run(tmp_path, conf)) == trajectory(run(tmp_path, conf | {"self_check": False}))
+    with pytest.raises(SpecError, match="not the gradient"):
+        run(tmp_path, conf | {"local_update": own("without_samples")})
 
 
 @pytest.mark.parametrize(("model", "held_bytes"), [("same_net", 1 << 29), ("net", 0), ("same_net", 0)])
