@@ -213,6 +213,8 @@ class OwnServer:
             The new model (d,), and the values for the record of the round.
         """
         uploads, self._uploads = self._uploads, {}
+        honest = (row for node, row in zip(updates.nodes, updates.rows, strict=True) if node not in self._byzantine)
+        self.audit.note_answers(honest, has_uploads=any(uploads.values()))
         answers = zip(updates.nodes.tolist(), updates.columns["samples"], updates.rows, updates.seconds, strict=True)
         clients = []
         for (node, samples, row, seconds), (start, staleness) in zip(answers, origins, strict=True):

@@ -7,7 +7,7 @@ from collections.abc import Iterator, Mapping
 from typing import Any
 
 from kuiper import registry
-from kuiper.boundary.functions import FUNCTIONS
+from kuiper.boundary.functions import FUNCTIONS, Signature
 from kuiper.config import signatures
 from kuiper.config.signatures import Call
 from kuiper.spec import schema
@@ -89,6 +89,7 @@ def call_of(group: str, conf: Mapping[str, Any]) -> Call:
         only_keywords=group == "loss",
         per_call=() if group in FUNCTIONS else None,
         _withheld=FUNCTIONS[group].withheld if group in FUNCTIONS else {},
+        _signature=FUNCTIONS.get(group, Signature(())),
     )
 
 

@@ -9,6 +9,7 @@ from dataclasses import dataclass, field
 from typing import Any
 
 from kuiper import registry
+from kuiper.boundary.functions import Signature
 from kuiper.spec import schema
 
 _RULE = ("rows", "f")
@@ -68,6 +69,7 @@ class Call:
             function; None elsewhere.
         _withheld: the remedy for each parameter that kuiper passes under another key only.
         _or_else: a further remedy for a function that takes other positional arguments.
+        _signature: that of a function of the user's method, whose optional arguments are passed by name.
     """
 
     positional: Sequence[str] = ()
@@ -77,6 +79,7 @@ class Call:
     per_call: Sequence[str] | None = field(default=None, compare=False, kw_only=True)
     _withheld: Mapping[str, str] = field(default_factory=dict, compare=False)
     _or_else: str = field(default="", compare=False)
+    _signature: Signature = field(default=Signature(()), compare=False)
 
 
 def call_of(group: str, conf: Mapping[str, Any]) -> Call:
@@ -129,6 +132,13 @@ def mismatch(arguments: ast.arguments, call: Call, bound: bool) -> tuple[str, st
         )
     optional = set(positional[len(positional) - len(arguments.defaults) :])
     optional |= {one.arg for one, value in zip(arguments.kwonlyargs, arguments.kw_defaults, strict=True) if value}
+    by_name = {*call._signature.offered, *set(call._signature.if_required) - optional}
+    for place, name, argument in zip(("first", "second"), filled, call._signature.positional, strict=False):
+        if name in by_name:
+            return (
+                f"whose {place} parameter is {name!r}, and the {place} argument is always `{argument}`",
+                f"begin its parameters with {', '.join(call.positional)}, and put {name!r} after them",
+            )
     for name in [*by_place[passed:], *(one.arg for one in arguments.kwonlyargs)]:
         if name not in optional and name not in call.keywords and name not in call.offered:
             remedy = f"add `{name}: ...` to its yaml, or give it a default in the function"

@@ -21,6 +21,7 @@ WORK_ESTIMATED = "work estimated"
 ATTRIBUTES_LOST, STATE_LOST = "attributes lost", "state lost"
 CLIENTS_DROPPED = "largest clients dropped"
 EXCHANGE_MISSED = "exchange missed"
+WEIGHTS_COUNTED = "unchanged weights counted"
 OLD_COPY = "old copy"
 OTHER_MODEL = "shared model scored"
 NEGATIVE_VARIANCE = "negative variance"
@@ -33,7 +34,7 @@ LABELS = (
     *(OLD_COPY, STATE_LOST, NEGATIVE_VARIANCE),
     *(MISSED, PARTLY_MISSED, NO_EFFECT, UNCHECKED, WRONG, POSSIBLY_WRONG, UNCHANGED),
     *(UNUSED, UNADAPTED, UNDEFENDED, BYPASSED, MISJUDGED, WORK_ESTIMATED, ATTRIBUTES_LOST, CLIENTS_DROPPED),
-    *(EXCHANGE_MISSED, OTHER_MODEL),
+    *(EXCHANGE_MISSED, OTHER_MODEL, WEIGHTS_COUNTED),
 )
 
 Caveats = dict[str, str]

@@ -38,6 +38,10 @@ _GROUP_IS_RESET = (
     "local_update has added a parameter group to `optimizer`, but the next call gets neither that group nor its state, "
     "such as momentum; to keep them, give these parameters an optimizer of your own"
 )
+_REPORT_IS_UNDONE = (
+    "local_update has stepped `optimizer` before the last exchange, and that training is undone; to keep it, save the "
+    "weights in `state` and load them in the last exchange. Steps of an optimizer of your own give no such warning"
+)
 
 
 class StepEngine(Sequential):
@@ -170,6 +174,8 @@ class UpdateEngine(StepEngine):
         if rates.are_replaced and set(scales) != {1.0}:
             warn_once(self, "scheduler", _KEPT_RATE_WINS)
         if self.model.messages.is_report:  # Neither the weights nor the optimizer's state are kept.
+            if steps:
+                warn_once(self, "report", _REPORT_IS_UNDONE)
             return loss
         if adjusts and not steps and self._has_changed(first):  # A GradScaler skips the steps that overflow.
             raise _not_applied("it did not call `optimizer.step()`")
