@@ -36,7 +36,7 @@ NUDGES, NOISE = 8, 10
 
 def _step_as(key: str, name: str = "own") -> Callable[[Job], Job | None]:
     def change(job: Job) -> Job | None:
-        if job.has("train_step=stateful", "server_message=own", "local_update=reporting", f"{key}={name}"):
+        if job.has("train_step=stateful", "server_message=own", "local_update=reporting", "local_update=loader", f"{key}={name}"):
             return None
         model = job.conf["model"] if not job.has("train_step=lightning") else with_own(job, "model").conf["model"]
         plain_step = job.changed(train_step=None, local_update=None, loss=None, model=model)
@@ -67,7 +67,7 @@ def _mean_at_the_server(job: Job) -> Job | None:
 
 
 def _built_in_step(job: Job) -> Job | None:
-    if not job.conf.keys() & {"train_step", "local_update"} or job.has("train_step=stateful", "server_message=own", "local_update=reporting"):
+    if not job.conf.keys() & {"train_step", "local_update"} or job.has("train_step=stateful", "server_message=own", "local_update=reporting", "local_update=loader"):
         return None
     job = job.changed(train_step=None, local_update=None)
     return with_own(job, "loss") if job.has("task=custom") else job
@@ -138,6 +138,7 @@ PLACEMENTS = {
     "processes": lambda job: job.changed(clock="wall" if job.has("transport=collective") else "virtual"),
 }
 CHANGES = EXACT | STEPS | OBJECTS | PLACEMENTS | {"mean in server_update": _mean_at_the_server, "inline parts": _inline_parts}
+CHANGES["own samples"] = lambda job: job.changed(own_samples=not job.has("own_samples")) if job.has("own_samples", "local_update=loader") else None
 CHANGES["cpu"] = lambda job: job.changed(device="cpu")  # for tests/cuda
 
 
@@ -184,6 +185,8 @@ INTENDED = [
     Intended(("processes",), lambda job: job.has("transport=collective"), (*_TIMES, "* digest"), "collectives have only the wall clock, and add in their own order"),
     Intended(("processes",), lambda job: not registry.has_server(job.declared("algorithm")) or "model_rule" in job.declared("algorithm"), ("* *bytes*",),
              "peers and replicated servers count the bytes that leave their process"),
+    Intended(("own dataset",), lambda job: job.has("local_update=loader") and job.has("attack=corrupt_inputs"), ALL,
+             "this attack shuffles the samples of one read, and an attacker's local_data reads the user's Dataset one sample at a time"),
     Intended(("inline parts",), lambda job: True, ("training_perf sample_mode",), "an inline object is named by its target"),
     Intended((*STEPS, *OBJECTS, "mean in server_update", "cpu"), lambda job: True, ("* digest", "* score"), "a digest shows rounding, and a metric of the user's has another label"),
 ]
@@ -214,7 +217,7 @@ def _sets_of_changes(job: Job) -> list[list[str]]:
     return [
         [rng.choice(list(STOPS)), "checkpoints", "more evaluations", "idle server_update", "pool"],
         [rng.choice(steps), "self-check", *objects[:2], *["pool"] * (rng.random() < 0.3)],
-        ["built-in step", "own loss", "engine", *objects[2:], "mean in server_update", "inline parts"],
+        ["built-in step", "own loss", "engine", *objects[2:], "mean in server_update", "inline parts", "own samples"],
     ]
 
 

@@ -31,7 +31,7 @@ VALUES_OF = {
 """The value of each key whose declaration lists none."""
 OWN = {
     "model": ("batch_norm", "dropout", "frozen", "tied", "recurrent"), "train_step": ("own", "stateful"), "server_message": ("own", "send"),
-    "local_update": ("own", "reporting"),
+    "local_update": ("own", "reporting", "loader"),
     **dict.fromkeys(("dataset", "client_dataset", "loss", "optimizer", "schedule", "server_update", "server_select", "peer_update", "personal_model", "evaluate", "metrics"), ("own",)),
 }
 """The user's objects, see `own.py`."""

@@ -131,6 +131,8 @@ def job_of(ids: Iterable[str]) -> Job:
             job = _derived(job, key, chosen[key].name)
     if job.has("task=custom") and not chosen.keys() & {"loss", "train_step"}:
         job = with_own(job, "loss")
+    if job.has("own_samples") and not chosen.keys() & {"dataset", "client_dataset"}:  # The key acts only on the user's Dataset.
+        job = with_own(job, "dataset")
     return job
 
 
@@ -175,7 +177,7 @@ def _with_problem(ids: tuple[str, ...], conf: dict[str, Any]) -> Job:
 def _with_sizes(job: Job) -> Job:
     """Add the number of nodes, the length, and the parameters of the algorithm that depend on other choices."""
     conf = {"num_workers": 2 if job.has(*LARGE) else WORKERS, "batch_size": BATCH, "algorithm": "parameter_server"} | job.conf
-    conf["self_check"] = job.has("self_check")  # it takes a fifth of a run, so only that choice and one of the changes turn it on
+    conf["self_check"] = job.has("self_check", "local_update=loader")  # it takes a fifth of a run, so only these and one of the changes turn it on
     job, n = replace(job, conf=conf), conf["num_workers"]
     declared, aggregator = job.declared("algorithm"), job.declared("aggregator")
     name, parameters = registry.split(conf["algorithm"])
@@ -255,13 +257,15 @@ def with_own(job: Job, key: str, name: str = "own") -> Job:
         case "optimizer", _:
             return job.changed(optimizer=_torch_optimizer(job))
         case "evaluate", _:
-            return job.changed(evaluate=mine(key, task=job.task, name=job.loss))
+            return job.changed(evaluate=mine("loader_evaluate" if job.has("own_samples") else key, task=job.task, name=job.loss))
         case "metrics", _:
             return job.changed(metrics={metric: mine("metric", task=job.task)})
         case "local_update", "reporting":
             name, parameters = registry.split(job.conf["algorithm"])
             return job.changed(algorithm={name: parameters | {"exchanges": 2}}, local_update=mine("reporting_update", name=job.loss),
                                server_update=mine("reading_reports"), server_message=mine("sending_before_reports" if job.has("server_message=send") else "answering_reports"))
+        case "local_update", "loader":
+            return job.changed(local_update=mine("loader_update", name=job.loss))
         case "local_update", _:
             return job.changed(local_update=mine(key, name=job.loss))
         case "server_update", _:
@@ -273,7 +277,8 @@ def with_own(job: Job, key: str, name: str = "own") -> Job:
         case "server_message", "send":
             return job.changed(server_message=mine("sending_message"))
         case "server_message", _:  # with all that makes its messages matter
-            return job.changed(server_message=mine(key), server_update=mine("server_update"), local_update=mine("exchanging_update", name=job.loss))
+            update = "exchanging_loader_update" if job.has("local_update=loader") else "exchanging_update"
+            return job.changed(server_message=mine(key), server_update=mine("server_update"), local_update=mine(update, name=job.loss))
         case "train_step", "model_loss":
             return with_own(job, "model").changed(train_step=name)
         case "train_step", "lightning":
@@ -328,6 +333,7 @@ AT_BUILD = {
     "the batched engine has no BatchNorm in bfloat16": lambda job: job.conf.get("engine") == "batched" and job.batch_norm and job.has("precision=bfloat16"),
     "the algorithm cannot keep `state`": lambda job: job.has("train_step=stateful") and (job.has(
         "algorithm=ditto", "algorithm=learn", "algorithm=byzsgd", "aggregator=fltrust_root") or (job.has("algorithm=fedbuff") and job.has("clock=wall"))),
+    "root data has no node to keep DiLoCo's optimizer": lambda job: "local_update" in job.conf and job.has("algorithm=diloco") and job.has("aggregator=fltrust_root"),
     "a vote on signs is no model": lambda job: job.has("aggregator=sign_majority") and job.has("algorithm=learn", "algorithm=robust_gossip"),
     "local_update needs a torch optimizer": lambda job: "local_update" in job.conf and job.declared("optimizer").get("_name_") == "anytime",
 }

@@ -10,7 +10,7 @@ import math
 import torch
 from torch import nn
 from torch.nn import functional as F
-from torch.utils.data import Subset, TensorDataset
+from torch.utils.data import DataLoader, RandomSampler, Subset, TensorDataset
 
 from kuiper import registry
 from kuiper.config.instantiate import offer
@@ -194,6 +194,29 @@ def exchanging_update(model, batches, optimizer, received, upload, name):
         group["weight_decay"] = float(received.get("decay", 0))
     upload["loss"], upload["batches"] = local_update(model, batches, optimizer, name), torch.tensor(len(batches))
     return upload["loss"]
+
+
+def _loaded(model, dataset, size, sampler=None):
+    device = next(model.parameters()).device
+    return ([each.to(device) for each in batch] for batch in DataLoader(dataset, size, sampler=sampler))
+
+
+def loader_update(model, batches, optimizer, local_data, name):
+    """Train on as many samples as `batches` has, from a DataLoader over `local_data`."""
+    sampler = RandomSampler(local_data, replacement=True, num_samples=len(batches.sampler))
+    return local_update(model, _loaded(model, local_data, batches.batch_size, sampler), optimizer, name)
+
+
+def exchanging_loader_update(model, batches, optimizer, local_data, received, upload, state, name):
+    state["calls"] = state.get("calls", 0) + 1
+    for group in optimizer.param_groups:
+        group["weight_decay"] = float(received.get("decay", 0)) / state["calls"]
+    upload["loss"] = loader_update(model, batches, optimizer, local_data, name)
+    return upload["loss"]
+
+
+def loader_evaluate(model, batches, task, name):
+    return evaluate(model, _loaded(model, batches.dataset, batches.batch_size), task, name)
 
 
 def reporting_update(model, batches, optimizer, exchange, received, upload, name):

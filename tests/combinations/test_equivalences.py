@@ -15,7 +15,7 @@ SEEDS, JOBS_PER_SEED = 40, 4
 """Jobs beyond the covering set. Covering every pair of single choices would take thousands."""
 PLACED = [
     *(("processes", f"algorithm={name}") for name in ("parameter_server", "all_reduce", "byzsgd", "diloco", "fedavg", "fedper", "fedbuff", "d_psgd")),
-    *(("processes", each) for each in ("local_update=own", "local_update=reporting", "server_message=own", "client_dataset=own", "transport=collective", "security=none")),
+    *(("processes", each) for each in ("local_update=own", "local_update=reporting", "local_update=loader", "own_samples", "server_message=own", "client_dataset=own", "transport=collective", "security=none")),
 ]
 """Real processes take seconds, so they run one job with each of these choices."""
 

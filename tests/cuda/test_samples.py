@@ -21,7 +21,7 @@ SETTINGS = {
     "label noise": {"label_noise": {"clients": 0.5, "rate": 0.5}},
     "label attack": ATTACKED | {"attack": "label_flip"},
     "input attack": ATTACKED | {"attack": {"corrupt_inputs": {"scale": -1}}},
-    "backdoor": ATTACKED | {"attack": "backdoor", "self_check": False},
+    "backdoor": ATTACKED | {"attack": "backdoor"},
     "root data": {"aggregator": "fltrust_root"},
     "personal scores": {"algorithm": {"fedper": COHORT}, "client_holdout": 0.2, "fine_tune_steps": 1, "evaluate": own("score", habit="numpy")},
     "own dataset": {"dataset": own("data", "laws.ways"), "model": own("net", "laws.ways"), "loader_workers": 1, "num_workers": 1,
@@ -44,6 +44,13 @@ def test_without_the_key_its_error_names_the_key_and_not_the_hardware(name, tmp_
 def test_code_that_leaves_its_samples_on_the_cpu_is_told_to_move_them(tmp_path):
     remedy = report_of(tmp_path, SHORT | {"local_update": own("train", "laws.ways"), "sample_device": "cpu"})["remedy"]
     assert "with `sample_device: cpu`" in remedy and ".to(device)" in remedy
+
+
+@pytest.mark.parametrize("code", [{"local_update": own("ordinary", "laws.own_datasets")}, {"evaluate": own("evaluate_raw", "laws.own_datasets")}], ids=["local_update", "evaluate"])
+def test_code_that_leaves_its_own_samples_on_the_cpu_is_told_to_move_them(code, tmp_path):
+    data = {"dataset": own("data", "laws.own_datasets"), "model": own("net", "laws.own_datasets"), "partition": "iid", "own_samples": True}
+    remedy = report_of(tmp_path, SHORT | data | code)["remedy"]
+    assert "`own_samples`" in remedy and ".to(device)" in remedy
 
 
 @pytest.mark.parametrize("source", ["batches", "local_data"])

@@ -131,6 +131,15 @@ def ordinary(model, batches, local_data):
     _train(model, DataLoader(local_data, BATCH, shuffle=True))
 
 
+def visiting(model, batches, local_data, received, state):
+    state["visits"] = state.get("visits", 0) + received["visits"]
+    ordinary(model, batches, local_data)
+
+
+def message(model):
+    return {"visits": 1}
+
+
 def observing(model, batches, local_data, node, step):
     SEEN.append((node, step, local_data))
     assert type(batches.dataset) is type(local_data)
@@ -154,6 +163,11 @@ def editing(model, batches, local_data, node, edit, only=None):
             case "subset_transform":
                 local_data.transform = jitter
     ordinary(model, batches, local_data)
+
+
+def failing(model, batches, local_data):
+    local_data.dataset.transform = None
+    raise ZeroDivisionError
 
 
 def evaluate_raw(model, batches):

@@ -22,6 +22,11 @@ def watch(samples: Located) -> None:
     _WATCHED.append((samples, _marks(samples)))
 
 
+def forget() -> None:
+    """Stop watching the Datasets of an earlier job in this process, which their owner may since have changed."""
+    _WATCHED.clear()
+
+
 def refuse_changes() -> None:
     """Raise JobFailed if a watched Dataset has changed, in this call or in a trial call whose error was ignored."""
     watched = list(_WATCHED)

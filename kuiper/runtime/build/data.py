@@ -27,6 +27,7 @@ from kuiper.data.silos import SERVER, ClientData, Report, Silos, describe, joine
 from kuiper.data.targets import has_integer_rows
 from kuiper.errors import KuiperError, SpecError
 from kuiper.files.messages import for_key
+from kuiper.learner.user_code import dataset_edits
 from kuiper.results.corrections import NORMALIZATION
 from kuiper.runtime.build.reading import announce_reading, reading_advice
 from kuiper.runtime.build.settings import Settings, Site
@@ -53,6 +54,7 @@ class Data:
 
 def load_data(settings: Settings, site: Site, with_digests: bool = True) -> Data:
     """Load the data of a job. Without digests, which are slow to compute, `digests` and `form` are empty."""
+    dataset_edits.forget()
     dataset = read_dataset(settings, site)
     announce_reading(dataset)
     advice = reading_advice(dataset, settings.conf)

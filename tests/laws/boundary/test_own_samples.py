@@ -79,6 +79,13 @@ def test_the_pool_and_real_processes_equal_one_process(conf, tmp_path, caplog):
     assert trajectory(forked.follow(write_spec(tmp_path, "job", conf, 2, **ALLOW))) == expected
 
 
+@pytest.mark.parametrize("own_samples", [False, True])
+def test_the_self_check_accepts_random_transforms_with_state_and_a_message(own_samples, tmp_path, caplog):
+    conf = job("visiting", server_message=own("message"), own_samples=own_samples)
+    assert trajectory(run(tmp_path / "checked", conf)) == trajectory(run(tmp_path / "unchecked", conf | {"self_check": False}))
+    assert not warnings_in(caplog)
+
+
 def test_client_dataset_gives_each_client_its_own(tmp_path):
     conf = job("balancing", client_dataset=own("client_data"), dataset=None, partition=None)
     close(own_jobs.weights(run(tmp_path, conf)), script("balancing", "per_client").weights())
@@ -155,6 +162,12 @@ def test_a_built_in_dataset_is_read_as_without_the_key(tmp_path, caplog):
 def test_an_edit_of_the_dataset_stops_the_job(conf, name, tmp_path):
     with pytest.raises(JobFailed, match=f"changes `{name}`"):
         run(tmp_path, conf)
+
+
+def test_the_edit_of_a_job_that_has_failed_does_not_stop_the_next_one(tmp_path):
+    with pytest.raises(ZeroDivisionError):
+        run(tmp_path / "failed", job("failing"))
+    assert events(run(tmp_path / "next", job("ordinary")), "evaluation")[-1]["step"] == ROUNDS
 
 
 def test_evaluate_gets_the_test_set_itself_and_chooses_the_primary_metric(tmp_path):
