@@ -14,6 +14,8 @@ from kuiper.errors import SpecError
 ARGUMENT = "argument `"
 OVERRIDES = ("-o ", ARGUMENT)
 """Prefixes of the location of a value from the command line: an option, or a trailing argument."""
+_PLAIN_OPTION = re.compile(r"-o (?=(?!key=)[\w.]+=[\w.])")
+"""The flag before a specific override whose value means the same in YAML and in Hydra's syntax."""
 
 
 class Kind(Enum):
@@ -77,7 +79,13 @@ class InvalidSpec(SpecError):
         options = " ".join(f"-o {shlex.quote(override)}" for override in overrides)
         solved = "all" if len(solvable) == len(self.problems) else len(solvable)
         summary = [f"These options solve {solved} of these problems: {options}"] if options else []
-        return "\n\n".join([*map(str, self.problems), *summary])
+        paragraphs = [f"{problem.fault}\n  -> {self._as_effective(problem.remedy)}" for problem in self.problems]
+        return "\n\n".join([*paragraphs, *map(self._as_effective, summary)])
+
+    def _as_effective(self, advice: str) -> str:
+        """Write `-o key=value` as a trailing argument if one has a problem, since arguments override all options."""
+        has_argument = any(problem.location.startswith(ARGUMENT) for problem in self.problems)
+        return _PLAIN_OPTION.sub("", advice) if has_argument else advice
 
     @property
     def overrides(self) -> list[str]:

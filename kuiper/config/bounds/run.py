@@ -29,7 +29,7 @@ def length(conf: dict[str, Any], spec: Spec, simulate: bool, report: Report) -> 
             message = f"is set, and {name} counts in {' or '.join(allowed)}"
             report(key, message, f"write `{allowed[0]}: ...` instead", f"{key}=null", *length)
     if len(fitting) > 1:
-        remedy = f"keep one: on the command line, -o {fitting[0]}=null"
+        remedy = f"keep one: on the command line, -o {fitting[1]}=null"
         report(fitting[1], f"is set, and so is {fitting[0]}", remedy)
     if not given:
         report(

@@ -39,7 +39,8 @@ def sort_keys(draft: Draft) -> SortedKeys:
         elif group in _MAPPINGS and group not in groups:
             found.values[group] = metrics.with_dotted_keys(job_conf, group)
         elif key in VALUES and key not in groups and not is_inline:
-            found.values[key] = value
+            if value is not None or VALUES[key].null or key not in registry.IN_JOB:  # Null leaves out an optional key.
+                found.values[key] = value
         elif group not in groups and not is_inline:
             _report_unknown(draft, key)
         elif value is None and key != group and not _is_set(draft, group):

@@ -48,7 +48,7 @@ def test_every_offered_command_has_the_options_that_it_is_offered_with():
 
 @pytest.mark.parametrize("text, arguments, length", [
     (OURS % "", "algorithm=fedavg", ("rounds", 10)),
-    (OURS % ", epochs: 7", "", ("epochs", 7)),
+    (OURS % ", epochs: 7", "", ("steps", 10)),
     (OURS % ", aggregator: median", "algorithm=d_psgd", ("steps", 10)),
     (THEIRS, "algorithm=parameter_server", ("steps", 40)),
 ], ids=range(4))

@@ -1,0 +1,134 @@
+"""Copies of a spec keep its job_name. Each file, and each command that kuiper prints, still selects its own runs."""
+
+import json
+import re
+import shlex
+import shutil
+from pathlib import Path
+
+import pytest
+import yaml
+
+from kuiper.cluster.runs import ledger
+from tests.support.commands import called
+
+CONF = {"algorithm": "parameter_server", "num_workers": 2, "dataset": "iris", "model": "softmax", "steps": 2}
+ENDLESS = 10**8
+
+
+@pytest.fixture
+def kuiper(tmp_path, monkeypatch, capsys):
+    """Run a command line in a new project, and return its output and its messages."""
+    (tmp_path / "project").mkdir()
+    monkeypatch.chdir(tmp_path / "project")
+    monkeypatch.setenv("XDG_STATE_HOME", str(tmp_path / "state"))
+    monkeypatch.setenv("COLUMNS", "80")
+
+    def run(line, code=0):
+        ended = called(monkeypatch, *shlex.split(line))
+        output = capsys.readouterr()
+        assert ended == code, output
+        return output
+
+    yield run
+    if active := [job.run_id for job in ledger.jobs() if job.final is None]:
+        called(monkeypatch, "stop", "--grace", "1", *active)
+
+
+def write(file, lr, **conf):
+    spec = {"job_name": "demo", "mode": "simulate", "job_conf": {**CONF, "optimizer": {"sgd": {"lr": lr}}, **conf}}
+    Path(file).write_text(yaml.safe_dump(spec))
+
+
+def shown(kuiper, word):
+    return json.loads(kuiper(f"status {word} --json").out)
+
+
+def settings(kuiper, word):
+    """Return the learning rate and the seed of each run that a word selects."""
+    confs = [yaml.safe_load(Path(run["run_dir"], "config.yaml").read_text())["conf"] for run in shown(kuiper, word)]
+    return sorted((conf["optimizer"]["lr"], conf["seed"]) for conf in confs)
+
+
+def printed_words(text):
+    return set(re.findall(r"kuiper (?:status|logs|stop|wait|resume|report|plot) ([^\s`]+)", text))
+
+
+def test_each_copy_of_a_job_means_its_own_run(kuiper, monkeypatch):
+    rates, printed = {"base.yml": 0.01, "fast.yml": 0.3}, {}
+    for file, lr in rates.items():
+        write(file, lr, seed=1)
+        printed[file] = printed_words(kuiper(f"submit {file}").out)
+        kuiper(f"wait {file}")
+    for file, lr in rates.items():
+        assert printed[file] and all(settings(kuiper, word) == [(lr, 1)] for word in (file, *printed[file]))
+        assert not kuiper(f"status {file}").err
+    assert settings(kuiper, "demo") == [(0.3, 1)] and "fast.yml" in kuiper("status demo").err
+    listed = kuiper("list").out.splitlines()
+    assert max(map(len, listed)) <= 80
+    assert [line.split() for line in listed[2::2]] == [["fast.yml", "optimizer.lr=0.3"], ["base.yml", "optimizer.lr=0.01"]]
+
+    write("again.yml", 0.01, seed=1)
+    assert "fast.yml" in kuiper("status again.yml").err
+    assert all("fast.yml" in kuiper(f"{verb} again.yml", code=2).err for verb in ("stop", "clean"))
+    kuiper("submit again.yml --needed")
+    monkeypatch.chdir(Path.cwd().rename(Path.cwd().with_name("moved")))
+    assert shown(kuiper, "again.yml")[0]["run_id"] == shown(kuiper, "base.yml")[0]["run_id"]
+
+    assert "reused" in kuiper("clean again.yml --yes", code=2).err
+    kuiper("clean base.yml --yes")
+    assert [job.run_id for job in ledger.jobs()] == [run["run_id"] for run in shown(kuiper, "fast.yml")]
+    kuiper("clean fast.yml --yes")
+    assert not [path for path in Path("logs").iterdir() if path.name != ".code"]
+
+
+def test_each_copy_of_a_study_means_its_own_runs_with_the_reused_ones(kuiper):
+    studies = {"a.yml": (0.01, [1, 2]), "b.yml": (0.3, [1, 2]), "more.yml": (0.01, [2, 3, 4])}
+    for file, (lr, seeds) in studies.items():
+        write(file, lr, seed=seeds)
+        words = printed_words(kuiper(f"submit {file} -f").out)
+        assert words and all(settings(kuiper, word) == [(lr, seed) for seed in seeds] for word in words)
+    assert len(ledger.jobs()) == 6
+    for file, (lr, seeds) in studies.items():
+        assert settings(kuiper, file) == [(lr, seed) for seed in seeds]
+    kuiper("report b.yml -o b.csv")
+    assert {job.run_id for job in ledger.jobs() if job.run_id in Path("b.csv").read_text()} == {
+        run["run_id"] for run in shown(kuiper, "b.yml")}
+
+    before = {file: {run["run_id"] for run in shown(kuiper, file)} for file in studies}
+    kuiper("retry b.yml -f")
+    after = {file: {run["run_id"] for run in shown(kuiper, file)} for file in studies}
+    assert not after.pop("b.yml") & before.pop("b.yml") and after == before
+
+    shutil.rmtree("logs/.submits")  # as releases up to 0.10.0 left it
+    assert settings(kuiper, "a.yml") == [(0.01, 1), (0.01, 2)] and settings(kuiper, "b.yml") == [(0.3, 1), (0.3, 2)]
+
+
+def test_a_name_includes_its_resumed_run_and_a_file_only_its_own(kuiper):
+    write("long.yml", 0.01, steps=ENDLESS, checkpoint_interval=1)
+    write("short.yml", 0.3, seed=[1, 2])
+    run_id = kuiper("submit long.yml -q").out.strip()
+    while not list(Path("logs/demo", run_id).glob("ps/checkpoint/*.checkpoint")):
+        kuiper("wait long.yml --timeout 0.1s", code=101)
+    kuiper("stop long.yml")
+    kuiper("submit short.yml -f")
+    assert printed_words(kuiper(f"resume {run_id}").out) == {run_id}
+
+    kuiper("wait demo --timeout 0s", code=101)
+    assert run_id in {run["run_id"] for run in shown(kuiper, "demo")}
+    kuiper("wait short.yml")
+    kuiper("stop short.yml")
+    assert f"kuiper stop {run_id}" in kuiper("clean long.yml --yes", code=5).err
+    kuiper("stop demo")
+    assert [run["state"] for run in shown(kuiper, "long.yml")] == ["STOPPED"]
+
+
+def test_clean_removes_only_the_checkpoints_if_asked_to(kuiper):
+    write("conf.yml", 0.01, checkpoint_interval=1)
+    kuiper("submit conf.yml -f")
+    [job] = ledger.jobs()
+    files = {path for path in job.run_dir.rglob("*") if "checkpoint" not in path.relative_to(job.run_dir).parts}
+    assert not json.loads(kuiper("clean --checkpoints --yes --json").out)["checkpoints"]  # It is too recent.
+    [freed] = json.loads(kuiper("clean demo --checkpoints --yes --json").out)["checkpoints"]
+    assert freed["run_id"] == job.run_id and freed["bytes"] > 0 and set(job.run_dir.rglob("*")) == files
+    assert "already succeeded" in kuiper("submit conf.yml --needed").err
