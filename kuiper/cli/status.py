@@ -155,8 +155,8 @@ def _watcher_json(job: Job) -> dict[str, Any]:
 
 def _watcher_lines(jobs: Sequence[Job]) -> Iterator[str]:
     """Yield the state of each background watcher of these jobs, and the last things that it has done."""
-    from kuiper.cluster.commands.locate import word_for
     from kuiper.cluster.runs.recovery_record import note_on
+    from kuiper.cluster.runs.submits import word_for
     from kuiper.cluster.watch.background import GONE, RUNNING, watcher_of
 
     unfinished = [job for job in jobs if (job.final or {}).get("state") != "SUCCEEDED"]

@@ -11,11 +11,10 @@ from contextlib import suppress
 from textwrap import shorten
 from typing import TYPE_CHECKING
 
-from kuiper.cluster.commands.locate import word_for
 from kuiper.cluster.paths import is_submit_folder
 from kuiper.cluster.runs.active import is_server_left_alone
 from kuiper.cluster.runs.ledger import Job, study_of, unit_of
-from kuiper.cluster.runs.submits import as_word, selecting
+from kuiper.cluster.runs.submits import as_word, selecting, word_for
 from kuiper.display.called import as_called
 from kuiper.display.devices import DeviceWarnings
 from kuiper.display.output import COLOURS, LINE_INTERVAL, dated_score_text, marks_text, number, score_text, span

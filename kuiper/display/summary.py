@@ -7,12 +7,11 @@ from contextlib import suppress
 from itertools import islice
 
 from kuiper._base.score import ATTACK_SUCCESS, Score
-from kuiper.cluster.commands.locate import word_for
 from kuiper.cluster.files import read_json
 from kuiper.cluster.runs import studies
 from kuiper.cluster.runs.ledger import Job, study_of, unit_of
 from kuiper.cluster.runs.states import JobStatus, State
-from kuiper.cluster.runs.submits import selecting
+from kuiper.cluster.runs.submits import selecting, word_for
 from kuiper.cluster.runs.watch import incomplete_copy
 from kuiper.display.called import as_called, program
 from kuiper.display.cells import FAILED, headline

@@ -26,18 +26,16 @@ from kuiper.cluster.runs import ledger
 from kuiper.cluster.runs.description import Description, parse, user_here
 from kuiper.cluster.runs.ledger import Found, HostRun, Job
 from kuiper.cluster.runs.project import Project
+from kuiper.cluster.runs.submits import read_spec
 from kuiper.config.artifact_manifest import require_consent
-from kuiper.config.choices import catalogue
 from kuiper.errors import HostError, KuiperError, SpecError, UnknownJob, UsageError
 from kuiper.files import yaml_text
 from kuiper.files.messages import warn
 from kuiper.results.notes import first_few
-from kuiper.spec import reader, source
 from kuiper.spec.address import Address
 from kuiper.spec.hostnames import LOCAL, THIS_HOST
 from kuiper.spec.job import Spec
 from kuiper.spec.placement import FIRST, PlacedProcess
-from kuiper.spec.schema import InvalidSpec
 
 
 def search_hosts(spec: Spec, path: Path) -> None:
@@ -88,12 +86,8 @@ def runs_on_this_host(key: str) -> list[Job]:
 
 
 def read_hosts(path: Path) -> Spec:
-    """Read the name and hosts of a spec. Its other problems do not matter: this machine may lack its data and code."""
-    spec, problems, _ = reader.read(
-        path, source.load(path), (), (), False, {}, lambda: catalogue(path.parent).files, lambda *_: ""
-    )
-    if not spec.job_name:
-        raise InvalidSpec(problems)
+    """Read a spec as far as needed to ask its hosts for runs."""
+    spec = read_spec(path)
     if spec.launcher_class:
         require_consent(spec.path.parent, spec.allow, ())
         remember(spec)

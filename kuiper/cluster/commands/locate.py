@@ -1,4 +1,4 @@
-"""Decide which runs the JOB argument of a command means, and which word selects given runs.
+"""Decide which runs the JOB argument of a command means.
 
 - A run id or a folder of the logs means that run.
 - A name means its newest run, or the runs of its study's latest submit, including reused ones.
@@ -10,7 +10,6 @@ Commands that watch or stop jobs also take the other active runs of that name or
 from __future__ import annotations
 
 import os
-import shlex
 import sys
 from collections.abc import Sequence
 from contextlib import suppress
@@ -23,8 +22,9 @@ from kuiper.cluster.runs.active import runs_to_stop
 from kuiper.cluster.runs.ledger import Job
 from kuiper.cluster.runs.project import Project, is_here, spec_file_of
 from kuiper.cluster.runs.recovery_record import is_watched
+from kuiper.cluster.runs.submits import word_for
 from kuiper.cluster.runs.watch import observe, observe_unfinished
-from kuiper.errors import SpecError, UnknownJob, UsageError
+from kuiper.errors import UnknownJob, UsageError
 from kuiper.files.messages import warn
 
 
@@ -124,19 +124,6 @@ def as_name(word: str) -> str:
     return selection.key
 
 
-def word_for(jobs: Sequence[Job]) -> str:
-    """Return the JOB argument for a command that kuiper prints about a run, or about some jobs of a study.
-
-    That is a run id, the name of the study, or its spec file if several files share the name. If none of these
-    selects all the jobs, it is the id of the first.
-    """
-    key, file = submits.selecting(jobs) if jobs[1:] else ("", None)
-    name = ledger.study_of(jobs)
-    if file and _job_name_in(file) == name:
-        return shlex.quote(os.path.relpath(file))
-    return name if key and key == name else jobs[0].run_id
-
-
 def active_here() -> list[list[Job]]:
     """Return the active jobs of the project in or around the working directory, each with the rest of its study."""
     unfinished = [job for job in ledger.jobs() if job.final is None or is_watched(job)]
@@ -221,13 +208,3 @@ def _submitter_file(jobs: Sequence[Job], files: Sequence[Path]) -> str:
     """Return the one of a name's files whose submit the name means, given the name's jobs."""
     own = None if jobs[1:] else spec_file_of(jobs[0].paths)
     return os.path.relpath(own or files[-1])
-
-
-def _job_name_in(file: Path) -> str:
-    """Return the `job_name` that a spec file has now; "" if it is gone or invalid."""
-    from kuiper.cluster.commands.discover import read_hosts
-
-    try:
-        return read_hosts(file).job_name
-    except SpecError:
-        return ""

@@ -8,6 +8,7 @@ key that `ledger.find` and the analysis accept like the name of a study.
 from __future__ import annotations
 
 import os
+import shlex
 import shutil
 import time
 from collections.abc import Sequence
@@ -23,7 +24,7 @@ from kuiper.cluster.runs import ledger, studies
 from kuiper.cluster.runs.ledger import Job
 from kuiper.cluster.runs.project import Project, spec_file_of
 from kuiper.cluster.runs.studies import StudyRecord
-from kuiper.errors import UnknownJob
+from kuiper.errors import SpecError, UnknownJob
 from kuiper.results import display_names
 
 if TYPE_CHECKING:
@@ -123,6 +124,41 @@ def selecting(jobs: Sequence[Job]) -> tuple[str, Path | None]:
     having = [key for key in found if _run_dirs(jobs) <= found[key]]
     key = min(having, key=lambda key: len(found[key]), default="")
     return key, keys.get(key)
+
+
+def word_for(jobs: Sequence[Job]) -> str:
+    """Return the JOB argument for a command that kuiper prints about a run, or about some jobs of a study.
+
+    That is a run id, the name of the study, or its spec file if several files share the name. If none of these
+    selects all the jobs, it is the id of the first.
+    """
+    key, file = selecting(jobs) if jobs[1:] else ("", None)
+    name = ledger.study_of(jobs)
+    if file and _job_name_in(file) == name:
+        return shlex.quote(os.path.relpath(file))
+    return name if key and key == name else jobs[0].run_id
+
+
+def _job_name_in(file: Path) -> str:
+    """Return the `job_name` that a spec file has now; "" if it is gone or invalid."""
+    try:
+        return read_spec(file).job_name
+    except SpecError:
+        return ""
+
+
+def read_spec(path: Path) -> Spec:
+    """Read the name and hosts of a spec. Its other problems do not matter: this machine may lack its data and code."""
+    from kuiper.config.choices import catalogue  # `status` and `stop` usually do without these imports.
+    from kuiper.spec import reader, source
+    from kuiper.spec.schema import InvalidSpec
+
+    spec, problems, _ = reader.read(
+        path, source.load(path), (), (), False, {}, lambda: catalogue(path.parent).files, lambda *_: ""
+    )
+    if not spec.job_name:
+        raise InvalidSpec(problems)
+    return spec
 
 
 def _run_dirs(jobs: Sequence[Job]) -> set[str]:
