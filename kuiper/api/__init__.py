@@ -182,9 +182,11 @@ def submit(spec: Spec, simulate: bool = False) -> Submitted:
     from kuiper.cluster.study import reuse
     from kuiper.cluster.study.rest import submit_rest
     from kuiper.cluster.study.search.submit import submit_search
+    from kuiper.cluster.study.wandb_group import record_missing_runs
     from kuiper.cluster.submit import submit as submit_jobs
     from kuiper.cluster.watch.background import start_watcher
     from kuiper.cluster.watch.trial_guard import await_cancelled, guarded
+    from kuiper.display.dashboards import missing_run_lines
 
     whole, trial = _read(spec, simulate), Trial.current()
     simulate = whole.mode == "simulate"
@@ -205,6 +207,9 @@ def submit(spec: Spec, simulate: bool = False) -> Submitted:
             jobs = find(whole.job_name, Project.of_spec(whole))
     start_watcher(jobs)
     record_submit(whole, jobs)
+    if folder := record_missing_runs(whole):
+        for line in missing_run_lines(folder):
+            _warn(f"note: {line}")
     return Submitted(whole.job_name, jobs, whole)
 
 

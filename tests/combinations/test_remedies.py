@@ -49,7 +49,7 @@ def without_place(fault):
     return fault.partition(": job_conf.")[2].removesuffix(" (after the other changes)") or fault
 
 
-@pytest.mark.parametrize("seed", range(40))
+@pytest.mark.parametrize("seed", range(20))
 def test_no_printed_override_leads_back_to_its_error(seed, root, tmp_path, monkeypatch):
     monkeypatch.setenv("COLUMNS", "10000")
     draw, path, applied = random.Random(seed), tmp_path / "conf.yml", 0

@@ -28,6 +28,7 @@ from kuiper.cluster.runs.ledger import Found, HostRun, Job
 from kuiper.cluster.runs.project import Project
 from kuiper.cluster.runs.submits import read_spec
 from kuiper.config.artifact_manifest import require_consent
+from kuiper.config.choices import catalogue
 from kuiper.errors import HostError, KuiperError, SpecError, UnknownJob, UsageError
 from kuiper.files import yaml_text
 from kuiper.files.messages import warn
@@ -87,7 +88,7 @@ def runs_on_this_host(key: str) -> list[Job]:
 
 def read_hosts(path: Path) -> Spec:
     """Read a spec as far as needed to ask its hosts for runs."""
-    spec = read_spec(path)
+    spec = read_spec(path, lambda: catalogue(path.parent).files)
     if spec.launcher_class:
         require_consent(spec.path.parent, spec.allow, ())
         remember(spec)

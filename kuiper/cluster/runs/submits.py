@@ -11,7 +11,7 @@ import os
 import shlex
 import shutil
 import time
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from contextlib import suppress
 from dataclasses import replace
 from pathlib import Path
@@ -29,6 +29,7 @@ from kuiper.results import display_names
 
 if TYPE_CHECKING:
     from kuiper.spec.job import Spec
+    from kuiper.spec.merge import Names
 
 SINGLE = ""
 """The only cell in the record of a job that is no study."""
@@ -147,15 +148,12 @@ def _job_name_in(file: Path) -> str:
         return ""
 
 
-def read_spec(path: Path) -> Spec:
+def read_spec(path: Path, choices: Callable[[], Names] = dict) -> Spec:
     """Read the name and hosts of a spec. Its other problems do not matter: this machine may lack its data and code."""
-    from kuiper.config.choices import catalogue  # `status` and `stop` usually do without these imports.
-    from kuiper.spec import reader, source
+    from kuiper.spec import reader, source  # `status` and `stop` usually do without these imports.
     from kuiper.spec.schema import InvalidSpec
 
-    spec, problems, _ = reader.read(
-        path, source.load(path), (), (), False, {}, lambda: catalogue(path.parent).files, lambda *_: ""
-    )
+    spec, problems, _ = reader.read(path, source.load(path), (), (), False, {}, choices, lambda *_: "")
     if not spec.job_name:
         raise InvalidSpec(problems)
     return spec

@@ -91,9 +91,9 @@ def test_each_copy_of_a_study_means_its_own_runs_with_the_reused_ones(kuiper):
     assert len(ledger.jobs()) == 6
     for file, (lr, seeds) in studies.items():
         assert settings(kuiper, file) == [(lr, seed) for seed in seeds]
-    kuiper("report b.yml -o b.csv")
-    assert {job.run_id for job in ledger.jobs() if job.run_id in Path("b.csv").read_text()} == {
-        run["run_id"] for run in shown(kuiper, "b.yml")}
+    scores = [run["evaluation"]["top_1"] for run in shown(kuiper, "b.yml")]
+    kuiper("report b.yml -o b.md")
+    assert f"{sum(scores) / 2:.2f} ±" in Path("b.md").read_text() and ".submits" not in Path("b.md").read_text()
 
     before = {file: {run["run_id"] for run in shown(kuiper, file)} for file in studies}
     kuiper("retry b.yml -f")
