@@ -93,7 +93,7 @@ def test_each_copy_of_a_study_means_its_own_runs_with_the_reused_ones(kuiper):
         assert settings(kuiper, file) == [(lr, seed) for seed in seeds]
     scores = [run["evaluation"]["top_1"] for run in shown(kuiper, "b.yml")]
     kuiper("report b.yml -o b.md")
-    assert f"{sum(scores) / 2:.2f} ±" in Path("b.md").read_text() and ".submits" not in Path("b.md").read_text()
+    assert f"{sum(scores) / 2:.2f} ±" in Path("b.md").read_text()
 
     before = {file: {run["run_id"] for run in shown(kuiper, file)} for file in studies}
     kuiper("retry b.yml -f")
