@@ -53,7 +53,7 @@ def overview(folder: Path, job: Mapping[str, Any], config: Mapping[str, Any], st
 def _code(folder: Path) -> dict[str, Any] | None:
     """Return the record of a run's code, without the files of its work folder that it has not read."""
     record = read_json(folder / "code.json")
-    if LAYOUT in record.get("files", ()):
+    if record and LAYOUT in record.get("files", ()):
         unread = UsedCode(folder).unread_extra_files()
         record["files"] = {name: digest for name, digest in record["files"].items() if name not in unread}
     return record or None

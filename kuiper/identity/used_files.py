@@ -46,7 +46,7 @@ class Copy(Protocol):
 class _Recorder:
     def __init__(self, record: Path, snapshot: Mapping[str, str], copy: Copy | None) -> None:
         self._record, self._snapshot, self._copy = record, snapshot, copy
-        self._copy_tops = (f"{copy.top}/", f"{copy.top.resolve()}/") if copy else ()
+        self._copy_tops: tuple[str, ...] = (f"{copy.top}/", f"{copy.top.resolve()}/") if copy else ()
         self._seen: set[str] = set()
         self._packages: tuple[str, ...] = ()
         self._bytes_left, self._settings_left = MAX_BYTES, MAX_SETTINGS
