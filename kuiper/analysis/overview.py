@@ -56,6 +56,7 @@ def _code(folder: Path) -> dict[str, Any] | None:
     if record and LAYOUT in record.get("files", ()):
         unread = UsedCode(folder).unread_extra_files()
         record["files"] = {name: digest for name, digest in record["files"].items() if name not in unread}
+        record.pop("layout", None)
     return record or None
 
 

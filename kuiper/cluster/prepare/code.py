@@ -31,7 +31,7 @@ from kuiper.cluster.hosts.agent import carried
 from kuiper.cluster.hosts.connect import connect
 from kuiper.cluster.hosts.host import Host
 from kuiper.cluster.hosts.parallel import in_parallel
-from kuiper.cluster.paths import absolute, code_folder
+from kuiper.cluster.paths import absolute
 from kuiper.cluster.prepare.own_modules import (
     dataset_files,
     files_named_by,
@@ -138,6 +138,7 @@ class Snapshot:
             **({"datasets": list(self.datasets)} if self.datasets else {}),
             **({"private": list(self.private)} if self.private else {}),
             **({"extra": list(self.extra)} if self.extra else {}),
+            **({"layout": self.contents[LAYOUT].decode()} if LAYOUT in self.contents else {}),
         }
 
     @property
@@ -292,12 +293,10 @@ def pack_again(record: Mapping[str, Any], beside: Path | None, allow: Sequence[s
     """Pack today's version of the code of a run, given its `Snapshot.record`."""
     if beside is None:
         return pack()
-    recorded = record.get("files", {})
-    names = [name.removeprefix(f"{SPEC}/") for name in recorded if name.startswith(f"{SPEC}/")]
+    names = [name.removeprefix(f"{SPEC}/") for name in record.get("files", ()) if name.startswith(f"{SPEC}/")]
     code = pack(beside, allow, [log_path, *(beside / name for name in record.get("datasets", ()))]) if allow else pack()
-    layout = code_folder(log_path) / record.get("digest", "") / LAYOUT
-    kept = layout.read_bytes() if LAYOUT in recorded and layout.exists() else None
-    snapshot = _with_project(code, beside, [name for name in names if (beside / name).is_file()], kept)
+    layout = record.get("layout", "").encode()
+    snapshot = _with_project(code, beside, [name for name in names if (beside / name).is_file()], layout)
     return replace(snapshot, extra=record.get("extra", ()), private=record.get("private", ()))
 
 
@@ -342,7 +341,7 @@ def _script_snapshot(spec: Spec) -> Snapshot:
     return replace(snapshot, project_git=state(project.root), private=project.private)
 
 
-def _with_project(code: Snapshot, root: Path, names: Iterable[str], layout: bytes | None) -> Snapshot:
+def _with_project(code: Snapshot, root: Path, names: Iterable[str], layout: bytes) -> Snapshot:
     """Add files of a project, and its layout, to a snapshot."""
     contents = dict(code.contents) | ({LAYOUT: layout} if layout else {})
     for name in names:

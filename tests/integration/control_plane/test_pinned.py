@@ -166,8 +166,10 @@ def test_what_lies_beside_the_spec_changes_no_digest(tmp_path: Path) -> None:
     (tmp_path / "results.csv").write_text("1")
     (tmp_path / "other.yml").write_text("job_name: other")
     [second] = says("submit", str(spec), "--simulate", "--follow")
-    assert versions(second["run_dir"]) == {"version 1"} and digests(first["run_dir"]) == digests(second["run_dir"])
-    assert len(list((tmp_path / "logs" / ".code").iterdir())) == 1
+    assert versions(second["run_dir"]) == {"version 1"} and not list((tmp_path / "logs" / ".code").rglob("large.npz"))
+    assert says("show", first["run_id"], second["run_id"])["differences"]["code"]["same"]
+    (tmp_path / "results.csv").write_text("2")
+    assert says("submit", str(spec), "--simulate", "--needed")[0]["run_id"] == second["run_id"]
     edit(tmp_path, 2)
     note = manager("submit", str(spec), "--simulate", "--needed", "-q").stderr
     assert "spec/helper.py has changed: one job runs again" in note

@@ -42,7 +42,7 @@ def observe(path):
     seen = {
         "stack": [(os.path.basename(each.filename), each.function) for each in frames if "runpy" not in each.filename],
         "formatted": "observe" in "".join(traceback.format_stack()), "exception": repr(sys.exc_info()),
-        "main": [sys.modules["__main__"].__spec__.name, sys.argv[0], sys.orig_argv[1:3]], "path": sys.path, "folder": os.getcwd(),
+        "main": [sys.modules["__main__"].__spec__.name, sys.argv[0], sys.orig_argv[1:3]], "path": [each.rpartition("/work/")[2] for each in (*sys.path, os.getcwd())],
         "logging": [logging.root.level, *(len(logging.getLogger(name).handlers) for name in ("", "kuiper"))],
         "streams": [(each.encoding, each.write_through, each.isatty()) for each in (sys.stdout, sys.stderr)], "input": sys.stdin.read(),
         "handlers": {each.name: str(signal.getsignal(each)).partition(" at ")[0] for each in signal.Signals},
@@ -95,25 +95,29 @@ def test_a_build_misses_the_files_that_the_job_misses_and_the_remedy_works(line,
     Path("data").mkdir()
     np.save("data/toy.npy", [1])
     np.savetxt("data/toy.txt", [1])
+    for index in range(1000):  # The folder is too large to copy.
+        Path("data", str(index)).touch()
     Path("mine.py").write_text(LOADER.format(line=line))
     write_spec(tmp_path, "conf", CONF, 0, allow=["mine"])
     for command in ("check conf.yml --simulate --build", SIMULATE, f"{SIMULATE} -o job_name=study -o seed=[1,2]"):
         failed = manager(*command.split())
         text = " ".join((failed.stdout + failed.stderr).split())
-        assert failed.returncode and "working directory" in text and "root: ./data" in text and "--pdb" not in text
-        assert manager(*command.split(), "-o", "dataset.root=./data").returncode == 0
+        assert failed.returncode and "data: [data]" in text and "--pdb" not in text
+        assert manager(*command.split(), "-o", "data=[data]").returncode == 0
+    assert manager(*SIMULATE.split(), "-o", "dataset.root=./data").returncode == 0
 
 
 @pytest.mark.parametrize("command", ["check conf.yml --simulate --build", SIMULATE])
 def test_the_remedy_for_a_file_beside_the_module_works(command, tmp_path):
-    Path("settings.json").write_text("{}")
-    Path("mine.py").write_text(LOADER.format(line="open('settings.json').close()"))
-    write_spec(tmp_path, "conf", CONF, 0, allow=["mine"])
+    Path("lib").mkdir()
+    Path("lib/settings.json").write_text("{}")
+    Path("lib/mine.py").write_text(LOADER.format(line="open('settings.json').close()"))
+    write_spec(tmp_path, "conf", CONF | {"dataset": {"_target_": "lib.mine.load"}}, 0, allow=["lib"])
     failed = manager(*command.split())
     text = " ".join((failed.stdout + failed.stderr).split())
     offered = "pathlib.Path(__file__).parent / 'settings.json'"
     assert failed.returncode and offered in text and "lacks" not in text
-    Path("mine.py").write_text(LOADER.format(line=f"open({offered}).close()"))
+    Path("lib/mine.py").write_text(LOADER.format(line=f"open({offered}).close()"))
     assert manager(*command.split()).returncode == 0
 
 
