@@ -15,7 +15,7 @@ from kuiper.analysis.bands import edges
 from kuiper.analysis.cells import ATTACK, ATTACKERS, SEED, joined
 from kuiper.analysis.comparison.arrange import combinations
 from kuiper.analysis.grid import LABEL, SCREEN_WIDTH, TALL, empty_grid
-from kuiper.analysis.headline import capitalised
+from kuiper.analysis.headline import axis_title, capitalised
 from kuiper.analysis.outcomes import COSTS
 from kuiper.analysis.panels import WHOLE, View, format_axes, line_width
 from kuiper.analysis.study import Runs, caption_notes
@@ -81,7 +81,9 @@ class Breakdown:
     def title(self) -> str:
         """The quantities on both axes."""
         worst = f", the worst over {self.names.words(axis)}," if (axis := self.tables[0].worst_over) else ""
-        return capitalised(f"{', '.join(made.score.label for made in self.tables)}{worst} against the {self.x_label}")
+        is_symbol = len(self.x_label) == 1 or not self.x_label[0].isascii()
+        against = self.x_label if is_symbol else f"the {self.x_label}"
+        return capitalised(f"{', '.join(made.score.label for made in self.tables)}{worst} against {against}")
 
     @property
     def details(self) -> str:
@@ -150,6 +152,7 @@ class Breakdown:
         heading = self.title, self.details
         figure, rows, columns = empty_grid(len(panels), width, legend, heading, tall, [styles[name] for name in names])
         size, first = SIZES[width], dict[str, "Axes"]()
+        x_title = capitalised(self.x_label) if self.is_share else axis_title([self.x], self.names)
         for index, (made, title, lines) in enumerate(panels):
             axes = figure.add_subplot(rows, columns, index + 1, sharey=first.get(made.value))
             if first.setdefault(made.value, axes) is axes or index % columns == 0:
@@ -162,7 +165,7 @@ class Breakdown:
             ticks = sorted({at for points in lines.values() for at, _ in points if math.isfinite(at)})
             axes.update_datalim([(at, 0) for at in ticks], updatey=False)  # also where no line has a score
             is_log = bool(ticks) and 0 < LOG_RATIO * ticks[0] <= ticks[-1]
-            axes.set(xscale="log" if is_log else "linear", xlabel=capitalised(self.x_label))
+            axes.set(xscale="log" if is_log else "linear", xlabel=x_title)
             axes.set_title(textwrap.fill(title, LABEL), fontsize=size.font, color=INK, loc="left")
             format_axes(axes, size, made.score.unit, whole=False)
             gaps = np.diff(np.log(ticks) if is_log else ticks)

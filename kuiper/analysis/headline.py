@@ -77,8 +77,14 @@ def headline(curves: Sequence[Curve], measured: str = "", view: View = WHOLE) ->
 
 
 def capitalised(text: str) -> str:
-    """Return a text with a capital first letter, the others as they are."""
-    return text[:1].upper() + text[1:]
+    """Return a text with a capital first letter. A Greek letter is a symbol, and keeps its case."""
+    return text[:1].upper() + text[1:] if text[:1].isascii() else text
+
+
+def axis_title(axes: Sequence[str], names: DisplayNames) -> str:
+    """Return the title of a figure's axis that shows these keys. A label stays as it was typed."""
+    text = ", ".join(map(names.words, axes))
+    return text if axes and names.key(axes[0]) != axes[0] else capitalised(text)
 
 
 def caption(curves: Sequence[Curve], measured: str = "", view: View = WHOLE) -> str:

@@ -11,6 +11,7 @@ from kuiper.analysis.cells import axis_names
 from kuiper.analysis.comparison.arrange import Arrangement, Position
 from kuiper.analysis.entries import LIKE_BEST, LIKE_BEST_LEGEND, UNITS, Entry
 from kuiper.analysis.formats import SECOND_LINE, Grid, Row, markdown
+from kuiper.analysis.headline import capitalised
 from kuiper.analysis.outcomes import COSTS
 from kuiper.analysis.readout import LAST
 from kuiper.analysis.units import Unit
@@ -166,7 +167,7 @@ class Table:
         return self.value in COSTS or self.value in UNITS
 
     def _subject(self) -> str:
-        subject = self.score.label[:1].upper() + self.score.label[1:]
+        subject = capitalised(self.score.label)
         if self.score.unit:
             subject += f" ({self.unit.name})"
         if self.worst_over:

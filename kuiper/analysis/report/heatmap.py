@@ -7,7 +7,7 @@ from itertools import product
 from typing import TYPE_CHECKING
 
 from kuiper.analysis.cells import axis_names
-from kuiper.analysis.headline import capitalised
+from kuiper.analysis.headline import axis_title
 from kuiper.analysis.style import GREY, INK, SIZES, Width
 from kuiper.analysis.tables import Entry, Table
 
@@ -30,7 +30,7 @@ def heat_map(made: Table, width: Width) -> Figure:
     row_texts = [", ".join(made.arrangement.row_text(row)) for row in rows]
     column_texts = [", ".join(made.arrangement.column_text(column)) for column in columns]
     names = made.arrangement.names
-    down, across = (capitalised(", ".join(map(names.words, axis_names(of)))) for of in (made.rows, made.columns))
+    down, across = (axis_title(axis_names(of), names) for of in (made.rows, made.columns))
     left = min(_inches([*row_texts, down], size.font) + GAP, 0.4 * size.width)
     cell = min((size.width - left - GAP) / len(columns), WIDEST)
     column_lines = [_cut(text.replace(" (", "\n(", 1).split("\n", 1), 1.5, size.font) for text in column_texts]
