@@ -27,12 +27,17 @@ _SYMBOLS = {
     "∘": "circ", "∗": "ast", "⊕": "oplus", "⊗": "otimes", "⊙": "odot", "⊤": "top", "⊥": "perp", "‖": "|", "∥": "|",
     "⟨": "langle", "⟩": "rangle", "⌊": "lfloor", "⌋": "rfloor", "⌈": "lceil", "⌉": "rceil",
 }  # fmt: skip
+_DINGBATS = {
+    "✓": 51, "✔": 52, "✅": 52, "✕": 53, "✖": 54, "❌": 54, "✗": 55, "✘": 56, "★": 72, "●": 108, "○": 109, "■": 110,
+}  # fmt: skip
+"""The marks of ablation tables in the font Zapf Dingbats, which LaTeX has without a package."""
 _LATEX = {
+    **{mark: rf"{{\usefont{{U}}{{pzd}}{{m}}{{n}}\symbol{{{code}}}}}" for mark, code in _DINGBATS.items()},
     **{symbol: f"$\\{name}$" for symbol, name in _SYMBOLS.items()},
     **{small: f"$_{{{plain}}}$" for small, plain in zip("₀₁₂₃₄₅₆₇₈₉₊₋ᵢⱼₖₘₙₚₜ", "0123456789+-ijkmnpt", strict=True)},
     **{small: f"$^{{{plain}}}$" for small, plain in zip("⁰¹²³⁴⁵⁶⁷⁸⁹⁺⁻ⁱᵏⁿᵗᵀ", "0123456789+-ikntT", strict=True)},
     **{letter: f"$\\{name}$" for letter, name in zip("αβγδεζηθικλμνξπρστυφχψωΓΔΘΛΞΠΣΦΨΩ", _GREEK.split(), strict=True)},
-    "`": r"\textasciigrave{}", "\n": " ", "\r": " ",
+    "`": r"\textasciigrave{}", "\n": " ", "\r": " ", "\N{VARIATION SELECTOR-16}": "",
     "\\": r"\textbackslash{}", "~": r"\textasciitilde{}", "^": r"\textasciicircum{}",
     **{character: f"\\{character}" for character in "&%$#_{}"},
     **{character: f"${character}$" for character in "<>|"},  # as text they are other ones in LaTeX's first fonts
