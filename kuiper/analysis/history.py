@@ -21,7 +21,8 @@ def edit_notes(runs: Sequence[Run]) -> list[Note]:
     notes += changed_since("data changed", "Data", {run.folder: run._edited_data for run in runs})
     if edited := {run.folder: run._edited_artifact for run in runs if run._edited_artifact}:
         names = first_few(sorted(set().union(*edited.values())))
-        notes.append(Note("artifact edited", f"Files of the artifact differ from its manifest: {names}.", edited))
+        fact = "Files of the artifact differ from its manifest:"
+        notes.append(Note("artifact edited", fact, edited, advice=f"{names}."))
     return notes
 
 

@@ -138,4 +138,5 @@ def changed_since(code: str, subject: str, files: Mapping[Path, Collection[str]]
     names = [name for name, _ in Counter(name for own in files.values() for name in sorted(own)).most_common()]
     runs = [folder for folder, own in files.items() if own]
     which = "the run" if len(files) == 1 else f"{len(runs)} of {len(files)} runs"
-    return [Note(code, f"{subject} has changed since {which} used it: {first_few(names)}.", runs)] if runs else []
+    fact = f"{subject} has changed since {which} used it:"
+    return [Note(code, fact, runs, advice=f"{first_few(names)}.")] if runs else []
