@@ -6,7 +6,7 @@ from collections.abc import Sequence
 from dataclasses import replace
 
 from kuiper.analysis.entries import Entry
-from kuiper.analysis.notes import MethodsNote
+from kuiper.analysis.notes import MethodsNote, merged
 from kuiper.analysis.study import Runs, selection_notes
 from kuiper.analysis.tables import Table, table
 from kuiper.analysis.targets import target_of
@@ -43,7 +43,8 @@ def tuned_lines(study: Runs) -> list[str]:
         value = f"{choice.over} {choice.chosen}" if choice.decided else f"no {choice.over} chosen"
         result = "; ".join(filter(None, [costs.get(row), _score_text(scores, row, runs[0].is_script)]))
         lines.append(": ".join(filter(None, [method, value, result])))
-    return [*lines, *(f"warning: {note}" for note in selection_notes(runs) if isinstance(note, MethodsNote))]
+    doubts = merged(note for note in selection_notes(runs) if isinstance(note, MethodsNote))
+    return [*lines, *(f"warning: {note}" for note in doubts)]
 
 
 def _score_text(scores: Table, row: str, is_script: bool) -> str:

@@ -23,7 +23,7 @@ from kuiper.analysis.grid import Panel, grid
 from kuiper.analysis.headline import caption
 from kuiper.analysis.labels import differing_keys
 from kuiper.analysis.layouts import for_screen
-from kuiper.analysis.notes import quantities
+from kuiper.analysis.notes import merged, quantities
 from kuiper.analysis.outcomes import COSTS, parse_target
 from kuiper.analysis.panels import Limits, View, named
 from kuiper.analysis.plot import check_clocks, check_output, default_axes, for_notebook, save
@@ -270,7 +270,7 @@ def _explain(
     text = " ".join([caption(numbers[0], measured, view), *facts])
     affected = {CURVES, *quantities(*other_values, *(curves[0].score.name for curves in numbers))}
     on_models = [note for curves in numbers for note in model_notes(shown.runs, curves[0].score.name)]
-    return text, list(dict.fromkeys([*notes_on(shown.runs, affected), *on_models, *shown.notes]))
+    return text, merged([*notes_on(shown.runs, affected), *on_models, *shown.notes])
 
 
 def _default_xs(shown: _Selection, panels: str | None, time: X, width: Width | None) -> list[X]:

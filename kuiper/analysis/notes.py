@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Mapping, Sequence, Set
+from collections.abc import Callable, Hashable, Iterable, Mapping, Sequence, Set
 
 from kuiper.analysis.attack_shares import share_notes
 from kuiper.analysis.budget import overshoot_notes
@@ -108,6 +108,24 @@ class MethodsNote(Note):
         note = cls(code, before + "; ".join(text for _, text in parts) + after, advice=advice)
         note.parts, note.frame = parts, (before, after)
         return note
+
+
+def merged(notes: Iterable[Note]) -> list[Note]:
+    """Return the notes without repeats. Those that say the same of several methods become one, which lists them."""
+    groups: dict[Hashable, list[Note]] = {}
+    for note in dict.fromkeys(notes):
+        key: Hashable = note
+        if isinstance(note, MethodsNote) and not any(note.frame) and ": " in note.fact:  # METHOD: statement
+            key = note.code, note.fact.partition(": ")[2], note.advice
+        groups.setdefault(key, []).append(note)
+    return [_for_all(group) if group[1:] else group[0] for group in groups.values()]
+
+
+def _for_all(notes: Sequence[Note]) -> Note:
+    first = notes[0]
+    names = [note.partition(": ")[0] for note in notes]
+    listed = ("; " if any("," in name for name in names) else ", ").join(names)
+    return Note(first.code, f"{listed}: {first.fact.partition(': ')[2]}", advice=first.advice)
 
 
 def narrowed(notes: Sequence[Note], kept: Sequence[Cell], before: Sequence[Cell]) -> list[Note]:

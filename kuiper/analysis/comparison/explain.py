@@ -11,7 +11,7 @@ from kuiper.analysis.comparison.arrange import Arrangement
 from kuiper.analysis.comparison.measure import Measurement
 from kuiper.analysis.comparison.rank import Ranking, column_entries
 from kuiper.analysis.comparison.request import Request
-from kuiper.analysis.notes import quantities
+from kuiper.analysis.notes import merged, quantities
 from kuiper.analysis.outcomes import TARGET_LOST, TOLERANCE
 from kuiper.analysis.readout import LAST, Readout
 from kuiper.analysis.runs import X
@@ -25,7 +25,7 @@ def explain(
 ) -> list[str]:
     """Return the notes that a reader of the table needs, in the order of the steps that they explain."""
     return [
-        *_on_runs(runs, measurement),
+        *merged(_on_runs(runs, measurement)),
         *_on_seeds(runs, arrangement, measurement),
         *_on_early_ends(runs, request, measurement),
         *_on_score(runs, measurement),

@@ -13,6 +13,7 @@ from kuiper.analysis.comparison.select import with_backdoor
 from kuiper.analysis.curves import average
 from kuiper.analysis.entries import UNITS
 from kuiper.analysis.headline import SEPARATOR, headline
+from kuiper.analysis.notes import merged
 from kuiper.analysis.outcomes import COSTS, Target
 from kuiper.analysis.panels import View
 from kuiper.analysis.report.budgets import budget_grids
@@ -118,7 +119,7 @@ def _labelled(whole: Runs, *parts: str | Grid | None) -> list[str | Grid]:
 
 def _warnings(whole: Runs, chosen: Runs) -> list[str]:
     _, warnings = environment_grid(whole)
-    warnings += dict.fromkeys(note for note in (*notes_on(whole), *selection_notes(chosen)) if note.level != REMARK)
+    warnings += merged(note for note in (*notes_on(whole), *selection_notes(chosen)) if note.level != REMARK)
     if degraded := [run for run in whole if run.degraded]:
         excluded = sum(run.is_excluded for run in degraded)
         left_out = f" Left out of the means: {excluded}; --include-degraded includes them." if excluded else ""

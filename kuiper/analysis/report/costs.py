@@ -11,6 +11,7 @@ from kuiper.analysis.clocks import time_axis, time_text
 from kuiper.analysis.comparison.arrange import combinations
 from kuiper.analysis.entries import Entry, cost_entry, cost_named, entries
 from kuiper.analysis.headline import capitalised
+from kuiper.analysis.notes import merged
 from kuiper.analysis.outcomes import SETBACKS, Target
 from kuiper.analysis.report.document import Grid
 from kuiper.analysis.report.layout import Layout
@@ -41,7 +42,7 @@ def target_grid(runs: Runs, layout: Layout, target: Target) -> Grid:
     rows = [[*values, *texts] for values, *texts in zip(keys.values(), *columns, strict=True)]
 
     header = [*axes, "reached by", *(name for name, _, _ in costs)]
-    notes = [note for note in notes_on(runs) if note.level != ADVICE and note.code != UNEQUAL_TIMES]
+    notes = merged(note for note in notes_on(runs) if note.level != ADVICE and note.code != UNEQUAL_TIMES)
     grid = Grid.plain(header, rows, _caption(runs, target, time), keys=len(axes))
     return replace(grid, notes=[*notes, *target.notes(runs)])
 
