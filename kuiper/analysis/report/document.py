@@ -96,7 +96,7 @@ class Report:
     Attributes:
         title: the jobs.
         facts: what all runs share, in a few words each.
-        warnings: sentences that a reader must see before the numbers.
+        warnings: sentences that a reader must see together with the first results.
         sections: in order.
     """
 
@@ -104,6 +104,13 @@ class Report:
     facts: Sequence[str]
     warnings: Sequence[str] = ()
     sections: Sequence[Section] = field(default_factory=list)
+
+    def in_reading_order(self) -> list[Section]:
+        """Return the sections without repeated notes. The warnings are a section after the first results."""
+        sections = list(without_repeats(self.sections, self.warnings))
+        if self.warnings:
+            sections.insert(1, Section("Warnings", self.warnings))
+        return sections
 
     @property
     def pictures(self) -> list[Picture]:

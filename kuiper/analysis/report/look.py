@@ -19,9 +19,9 @@ def _variables(colours: dict[str, str]) -> str:
 LIGHT = {name: colour for colour, name in THEMED.items()}
 
 CSS = f"""
-:root {{ color-scheme: light dark; {_variables(LIGHT)} --best: #e3f1ea; --warn: #fff3d6; }}
+:root {{ color-scheme: light dark; {_variables(LIGHT)} --best: #e3f1ea; --warn: #ffe3a0; }}
 @media (prefers-color-scheme: dark) {{
-  :root {{ {_variables(dict(zip(LIGHT, DARK, strict=True)))} --best: #1d3a30; --warn: #40351a; }}
+  :root {{ {_variables(dict(zip(LIGHT, DARK, strict=True)))} --best: #1d3a30; --warn: #54441c; }}
 }}
 """ + """
 * { box-sizing: border-box; }
@@ -31,7 +31,8 @@ h1 { font-size: 1.75rem; line-height: 1.2; margin: 0 0 .5rem; overflow-wrap: any
 h2 { font-size: 1.25rem; margin: 2.5rem 0 .75rem; padding-top: .75rem; border-top: 1px solid var(--faint); }
 p, figcaption { max-width: 46rem; }
 .facts { color: var(--grey); margin: 0; }
-.warning { background: var(--warn); padding: .6rem .8rem; border-radius: .3rem; }
+#warnings p { border-left: .3rem solid var(--warn); padding-left: .7rem; }
+nav a[href="#warnings"] { background: var(--warn); padding: .15rem .4rem; border-radius: .3rem; }
 nav { margin: 1rem 0 0; font-size: .9rem; }
 nav a { color: var(--line-0); margin-right: 1rem; white-space: nowrap; }
 figure { margin: 1.5rem 0; }
@@ -69,7 +70,7 @@ summary { cursor: pointer; margin: .75rem 0; font-weight: 600; }
   @page { size: A4; margin: 16mm 14mm; }
   body { max-width: none; padding: 0; font-size: 10pt; }
   nav { display: none; }
-  figure, tr, .warning { break-inside: avoid; }
+  figure, tr, #warnings p { break-inside: avoid; }
   h2, .caption { break-after: avoid; }
   thead { display: table-header-group; }
   svg.page { display: block; max-width: 171mm; }

@@ -7,7 +7,7 @@ from collections.abc import Iterator, Sequence
 from html import escape
 
 from kuiper.analysis.formats import SECOND_LINE, spans
-from kuiper.analysis.report.document import Grid, Listing, Picture, Report, Section, without_repeats
+from kuiper.analysis.report.document import Grid, Listing, Picture, Report, Section
 from kuiper.analysis.report.drawing import inline
 from kuiper.analysis.report.look import CSS
 from kuiper.analysis.style import Width
@@ -30,10 +30,10 @@ def _lines(report: Report) -> Iterator[str]:
     yield f"<title>{escape(report.title)}</title>\n<style>{CSS}</style>\n</head>\n<body>"
     yield f"<header>\n<h1>{escape(report.title)}</h1>"
     yield f'<p class="facts">{escape(" · ".join(report.facts))}</p>\n</header>'
-    yield from (f'<p class="warning">{escape(warning)}</p>' for warning in report.warnings)
-    links = (f'<a href="#{_anchor(section)}">{escape(section.title)}</a>' for section in report.sections)
+    sections = report.in_reading_order()
+    links = (f'<a href="#{_anchor(section)}">{escape(section.title)}</a>' for section in sections)
     yield f"<nav>{' '.join(links)}</nav>\n<main>"
-    for section in without_repeats(report.sections, report.warnings):
+    for section in sections:
         yield f'<section id="{_anchor(section)}">\n<h2>{escape(section.title)}</h2>'
         for part in section.stacked:
             yield from _part(part)

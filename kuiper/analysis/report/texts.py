@@ -17,8 +17,7 @@ Figures = Mapping[str, Sequence[Path]]
 def markdown(report: Report, figures: Figures) -> str:
     """Return the report as Markdown."""
     lines = [f"# {markdown_text(report.title)}", "", markdown_text(" · ".join(report.facts)), ""]
-    lines += [line for warning in report.warnings for line in (f"> {markdown_text(warning)}", "")]
-    for section in without_repeats(report.sections, report.warnings):
+    for section in report.in_reading_order():
         lines += [f"## {markdown_text(section.title)}", ""]
         for part in section.stacked:
             lines += [*_markdown(part, figures), ""]
