@@ -43,12 +43,18 @@ X_AXES = {x.value: x for x in X if x is not X.TRAIN} | {"time": X.TRAIN, "clock"
 
 
 class Drawing(NamedTuple):
-    """A figure, its caption and its notes. `listed` has the curves of the first metric, for a table beside it."""
+    """A figure, its caption and its notes.
+
+    Attributes:
+        listed: the curves of the first metric, for a table beside the figure.
+        is_drawn: for each of these, False if tuning has left it out of the figure.
+    """
 
     figure: Figure
     caption: str
     notes: list[Note]
     listed: Sequence[Curve]
+    is_drawn: Sequence[bool] = ()
 
 
 def plot(
@@ -195,7 +201,8 @@ def draw_comparison(
     if output:
         save(figure, output, width)
     text, notes = _explain(drawn, shown, view, [*xs, *beside])
-    return Drawing(figure, text, notes, listed)
+    keys = {*map(_key, shown.numbers[0])}
+    return Drawing(figure, text, notes, listed, [_key(curve) in keys for curve in listed])
 
 
 class _Selection(NamedTuple):

@@ -205,7 +205,8 @@ def _print_results(
         path = str(output.absolute())
         print_json({"output": path, "configurations": rows, "caption": drawing.caption, "cautions": cautions})
     elif not quiet:
-        print_table(rows, final_only=target is None and drawing.listed[0].score.name.endswith(_WITHOUT_TARGET))
+        final_only = target is None and drawing.listed[0].score.name.endswith(_WITHOUT_TARGET)
+        print_table(rows, final_only, drawing.is_drawn)
         if is_mixed([curve.config for curve in drawing.listed]):
             print(SCRIPT_TIME)
         _print_file(output, drawing.caption if with_caption else "")

@@ -15,15 +15,17 @@ from kuiper.results.caveats import counted_labels
 from kuiper.results.early_end import early_end_text
 
 
-def print_table(rows: Sequence[Mapping[str, Any]], final_only: bool = False) -> None:
+def print_table(rows: Sequence[Mapping[str, Any]], final_only: bool = False, is_drawn: Sequence[bool] = ()) -> None:
     """Print the rows of `kuiper.analysis.compare` as a table.
 
     Args:
         final_only: omit the best value and the time to the target, for a number that training does not improve.
+        is_drawn: for each row, whether the figure has it. If it lacks some, the others are marked.
     """
     score = Score.of(rows[0])
+    marked = [] if all(is_drawn) else [index for index, drawn in enumerate(is_drawn) if drawn]
     columns = {
-        "configuration": [row["label"] for row in rows],
+        "configuration": [row["label"] + " *" * (index in marked) for index, row in enumerate(rows)],
         "seeds": [*map(_seeds, rows)],
         "state": [*map(_state, rows)],
         _heading(score): [_score(row, score.name, score, row["mark"] if row["left_out"] else "") for row in rows],
@@ -37,6 +39,8 @@ def print_table(rows: Sequence[Mapping[str, Any]], final_only: bool = False) -> 
     for texts in zip(*columns.values(), strict=True):
         table.add_row(*texts)
     console().print(table)
+    if marked:
+        console().print("*: chosen by tuning, and drawn")
     if any(row[f"{score.name}_ci"] is not None for row in rows):
         console().print("±: the 95% confidence interval of the mean over the seeds")
 
