@@ -65,13 +65,18 @@ def table(
         UsageError: there is no such axis or score, or the runs differ in an axis that the table does not have.
     """
     _check_types(runs, baseline, rows=rows, columns=columns, value=value, worst_over=worst_over)
-    if value == SETUP:
-        if any([rows, columns, worst_over, baseline, target is not None]):
-            raise UsageError("the set-up table has a row for each configuration", "leave out axes, target and baseline")
-        return SetupTable(choose(runs)[0])
     if not isinstance(target, Target | None):
         target = Target(runs.score, parse_target(target, runs.score, "target="))
     request = Request(rows, columns, value, worst_over, target=target, baseline=baseline or {}, std=std, at=at)
+    return requested_table(runs, request)
+
+
+def requested_table(runs: Runs, request: Request) -> Table:
+    """Return the set-up table or that of a comparison."""
+    if request.value == SETUP:
+        if any([request.rows, request.columns, request.worst_over, request.baseline, request.target]):
+            raise UsageError("the set-up table has a row for each configuration", "leave out axes, target and baseline")
+        return SetupTable(choose(runs)[0])
     return tabulate(runs, request)
 
 

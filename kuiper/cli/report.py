@@ -105,11 +105,12 @@ def report(
     are the settings in which the jobs differ. Means are over seeds, with 95% confidence intervals. JOB can also be
     a spec.
     """
+    from kuiper.analysis.comparison.request import Request
     from kuiper.analysis.loading import load_chosen
-    from kuiper.analysis.outcomes import parse_target
+    from kuiper.analysis.outcomes import Target, parse_target
     from kuiper.analysis.report.content import compose
     from kuiper.analysis.report.write import write, write_data
-    from kuiper.analysis.tables import table, write_table
+    from kuiper.analysis.tables import requested_table, write_table
     from kuiper.cluster.commands.locate import as_name
 
     kind = _kind(value, setup=setup, alone=alone)
@@ -123,7 +124,11 @@ def report(
 
     files = [output]
     if kind != "report":
-        made = table(runs, rows, columns, "setup" if setup else value, worst_over, target=target, **options)
+        request = Request(
+            rows, columns, "setup" if setup else value, worst_over, None if goal is None else Target(runs.score, goal),
+            is_for_reading=chosen_form in ("md", "latex"), **options,
+        )  # fmt: skip
+        made = requested_table(runs, request)
         _warn(made.notes)
         write_table(made, output, chosen_form)
         if not (quiet or as_json):

@@ -6,11 +6,12 @@ from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
 
 from kuiper.analysis.cells import ATTACK, ATTACKERS, CONDITIONS, SEED, axis_names, joined
+from kuiper.analysis.comparison.layout import MOST_TABLES, Layout
 from kuiper.analysis.comparison.request import Request
 from kuiper.analysis.labels import label_on
 from kuiper.analysis.study import Cell, Runs
 from kuiper.errors import UsageError
-from kuiper.results.display_names import ABSENT, DisplayNames, names_value
+from kuiper.results.display_names import ABSENT, METHOD, DisplayNames, names_value
 
 Position = tuple[str, str]
 """The row and the column of an entry."""
@@ -68,7 +69,8 @@ def arrange(runs: Runs, request: Request) -> Arrangement:
         UsageError: an axis is in both the rows and the columns, or the baseline is not in the table.
     """
     worst_over = request.worst_over or _default_worst_over(runs, request)
-    rows, columns = _rows_and_columns(runs, request, worst_over)
+    choose_axes = _as_in_report if request.is_for_reading or METHOD in runs.axes else _in_grid_order
+    rows, columns = choose_axes(runs, request, worst_over)
     if twice := set(axis_names(rows)) & set(axis_names(columns)):
         raise UsageError(f"{min(twice)} is in both the rows and the columns", "name it only once")
     column_parts = combinations(runs, columns, runs.skipped)
@@ -105,7 +107,23 @@ def _default_worst_over(runs: Runs, request: Request) -> str | None:
     return worst_case_axis(runs)
 
 
-def _rows_and_columns(runs: Runs, request: Request, worst_over: str | None) -> tuple[str, str]:
+def _as_in_report(runs: Runs, request: Request, worst_over: str | None) -> tuple[str, str]:
+    """Return the rows and columns of `Layout`. The tables that a report has apart stand side by side if they fit."""
+    layout = Layout.for_reading(runs, request.rows, request.columns, worst_over)
+    rows, columns = axis_names(layout.rows), axis_names(layout.columns)
+    count = len(combinations(runs, ",".join([*layout.apart, *columns])))
+    if request.columns is None and count <= MOST_TABLES:
+        columns = [*layout.apart, *columns]
+    elif request.rows is None or request.columns is None:
+        rows += layout.apart
+    if request.rows is None:
+        rows += [axis for axis in layout.bound if axis in request.baseline]
+        rows = rows or [axis for axis in runs.axes if axis not in (SEED, worst_over, *columns)][:1]
+    return ",".join(rows), ",".join(columns)
+
+
+def _in_grid_order(runs: Runs, request: Request, worst_over: str | None) -> tuple[str, str]:
+    """Return the rows and columns that released versions of `kuiper.table` and of CSV files have."""
     rows, columns = request.rows, request.columns
     free = _free_axes(runs, [SEED, worst_over, *request.shown_axes])
     if columns is None:

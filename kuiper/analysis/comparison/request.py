@@ -16,7 +16,12 @@ from kuiper.errors import UsageError
 
 @dataclass(frozen=True)
 class Request:
-    """The arguments of `kuiper.table`, which describes them. None leaves the choice to the steps."""
+    """The arguments of `kuiper.table`, which describes them. None leaves the choice to the steps.
+
+    Attributes:
+        is_for_reading: choose the axes as a report does. Otherwise they follow the order of the grid, as programs that
+            call `kuiper.table` or read its CSV files expect.
+    """
 
     rows: str | None = None
     columns: str | None = None
@@ -26,6 +31,7 @@ class Request:
     baseline: Mapping[str, str | float] = field(default_factory=dict)
     std: bool = False
     at: str | Budget = LAST
+    is_for_reading: bool = False
 
     @property
     def shown_axes(self) -> list[str]:

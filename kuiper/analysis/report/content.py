@@ -104,7 +104,7 @@ def arrange(runs: Runs, rows: str | None, columns: str | None) -> tuple[Runs, li
     for axis in asked:
         runs.check_axis(axis)
     chosen, choices = choose(runs) if runs.tune and runs.tune["over"] not in asked else (runs, [])
-    return chosen, choices, Layout.of(chosen, rows, columns)
+    return chosen, choices, Layout.for_reading(chosen, rows, columns)
 
 
 def _begun(runs: Runs) -> Runs:

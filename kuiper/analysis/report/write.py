@@ -10,6 +10,7 @@ from kuiper.analysis import formats
 from kuiper.analysis.report.content import arrange
 from kuiper.analysis.report.document import Report
 from kuiper.analysis.report.drawing import write_figures
+from kuiper.analysis.report.layout import Layout
 from kuiper.analysis.report.page import page
 from kuiper.analysis.report.scores import tables
 from kuiper.analysis.report.texts import latex, markdown
@@ -55,7 +56,8 @@ def write_data(
     """
     import pandas
 
-    runs, _, layout = arrange(runs, rows, columns)
+    runs, _, _ = arrange(runs, rows, columns)
+    layout = Layout.of(runs, rows, columns)
     records = []
     for shared, made, _ in tables(runs, layout, value, **options):
         records += [{**shared, **record} for record in made.records()]
