@@ -25,12 +25,14 @@ class Panel:
     Attributes:
         title: above the panel.
         styles: index of each curve's colour and marker; None: in order.
+        target: in place of the view's.
     """
 
     curves: Sequence[Curve]
     x: X
     title: str = ""
     styles: Sequence[int] | None = None
+    target: float | None = None
 
 
 SCREEN_WIDTH = 10.0  # inches, of several numbers on a screen
@@ -66,6 +68,7 @@ def grid(
     for index, panel in enumerate(panels):
         measured = panel.curves[0].measured
         own = view if measured == first[0].measured else replace(view, target=None)
+        own = own if panel.target is None else replace(own, target=panel.target)
         axes = figure.add_subplot(rows, columns, index + 1)
         vertical = limits(_curves(panels, measured), own, panel.x)
         draw_panel(axes, panel.curves, panel.x, size, opaque, panel.styles, vertical, own)

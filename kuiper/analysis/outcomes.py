@@ -3,8 +3,9 @@
 from __future__ import annotations
 
 import math
-from collections.abc import Iterable, Sequence
-from dataclasses import dataclass, replace
+from collections.abc import Iterable, Mapping, Sequence
+from dataclasses import dataclass, field, replace
+from pathlib import Path
 from typing import Any
 
 from kuiper._base.score import Score
@@ -70,6 +71,10 @@ class Target:
     def __str__(self) -> str:
         return f"{self.value:g}% {self.score.label}" if self.score.unit == "%" else f"{self.score.label} {self.value:g}"
 
+    def of(self, run: Run) -> Target:
+        """Return the target that a run is measured against."""
+        return self
+
     def cost(self, run: Run, x: X) -> Outcome:
         """Return what a run had spent at its first evaluation that reached the target, or why there is none.
 
@@ -79,8 +84,9 @@ class Target:
             return DEGRADED
         index = self._first(run)
         if index is None:
-            why = final(run)
-            return why if isinstance(why, str) else UNREACHED
+            why, metric = final(run), self.of(run).score.name
+            is_scored = metric == run.score.name or any(metric in each for each in run.evaluations)
+            return why if isinstance(why, str) else UNREACHED if is_scored else UNMEASURED
         return float(run.along(x)[index]) if run.along(x) and index in run._own else UNMEASURED
 
     def marks(self, run: Run, x: X) -> list[str]:
@@ -91,8 +97,9 @@ class Target:
         disturbed = time_marks(run, run.rounds[index]) if x in TIMES else []
         if run.diverged is not None:
             return [DIVERGED_LATER, *disturbed]
-        shortfall = (self.value - self._values(run)[-1]) * (-1 if self.score.lower_is_better else 1)
-        return [TARGET_LOST, *disturbed] if shortfall > TOLERANCE * abs(self.value) else disturbed
+        own = self.of(run)
+        shortfall = (own.value - own._values(run)[-1]) * (-1 if own.score.lower_is_better else 1)
+        return [TARGET_LOST, *disturbed] if shortfall > TOLERANCE * abs(own.value) else disturbed
 
     def is_cut_short(self, run: Run) -> bool:
         """Return True if `stop_at` or `patience` ended a run before it reached the target."""
@@ -152,8 +159,30 @@ class Target:
 
     def _first(self, run: Run) -> int | None:
         """Return the index of the first evaluation that reached the target."""
-        values = self._values(run)
-        return next((index for index in run.before_divergence if self.score.reaches(values[index], self.value)), None)
+        own = self.of(run)
+        values = own._values(run)
+        return next((index for index in run.before_divergence if own.score.reaches(values[index], own.value)), None)
+
+
+@dataclass(frozen=True)
+class OwnTargets(Target):
+    """Targets that differ between runs, by run directory. `score` and `value` hold for any other run."""
+
+    by_run: Mapping[Path, Target] = field(hash=False)
+
+    def __str__(self) -> str:
+        is_one_metric = all(each.score == self.score for each in self.by_run.values())
+        return f"the target {self.score.label}" if is_one_metric else "the target"
+
+    def of(self, run: Run) -> Target:
+        return self.by_run.get(run.folder) or Target(self.score, self.value)
+
+    def text(self, runs: Iterable[Run]) -> str:
+        """Return the targets of some runs, such as `85%`. It names their metric unless all runs share it."""
+        targets = dict.fromkeys(map(self.of, runs))
+        if any(each.score != self.score for each in self.by_run.values()):
+            return " or ".join(map(str, targets))
+        return " or ".join(f"{each.value:g}{each.score.unit}" for each in targets)
 
 
 def parse_target(given: float | str, score: Score, option: str = "--target ") -> float:

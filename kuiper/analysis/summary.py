@@ -39,10 +39,13 @@ def compare(curves: Sequence[Curve], target: float | None = None) -> list[dict[s
         train_time_to_target are those times on the `train_clock`; None unless all runs of all rows have it.
         disturbances lists those of each run directory that has any.
     """
-    score = shared_score(curves)
-    target = default_target(curves) if target is None else target
+    return rows_at(curves, Target(shared_score(curves), default_target(curves) if target is None else target))
+
+
+def rows_at(curves: Sequence[Curve], target: Target) -> list[dict[str, Any]]:
+    """Return the rows of `compare` for a target, which may differ between the curves."""
     has_train_clock = all(run.train_clock for run in runs_of(curves) if run.rounds)
-    return [_row(curve, Target(score, target), has_train_clock) for curve in curves]
+    return [_row(curve, target.of(curve.runs[0]), has_train_clock) for curve in curves]
 
 
 def default_target(curves: Sequence[Curve]) -> float:

@@ -52,8 +52,8 @@ def table(
             setup: the measured conditions of each configuration; the other arguments do not apply.
         worst_over: an axis; for each seed only the worst run along it counts. If it is the axis of the columns, these
             stay, and the worst case becomes one more column.
-        target: of the leading score, in percent for an accuracy. None: that of the runs' `stop_at`, or else nearly the
-            best.
+        target: of the leading score, in percent for an accuracy. None: that of each run's `stop_at`, or else nearly
+            the best on its dataset.
         baseline: {axis: value}. Each cost gets its speed-up over the entry with these values and otherwise its own.
             Without `value`, the table shows the speed-ups in steps, in time per step and in time.
         std: show the standard deviation in place of the confidence interval.

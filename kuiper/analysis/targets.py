@@ -2,22 +2,56 @@
 
 from __future__ import annotations
 
+from pathlib import Path
+
+from kuiper._base.score import Score
 from kuiper._base.score.names import VALIDATION, deciding_target, stop_target
+from kuiper.analysis.cells import joined
 from kuiper.analysis.curves import average
 from kuiper.analysis.entries import score_named
-from kuiper.analysis.outcomes import Target
+from kuiper.analysis.labels import is_other_data
+from kuiper.analysis.outcomes import OwnTargets, Target
+from kuiper.analysis.runs import Run
 from kuiper.analysis.study import Runs
 from kuiper.analysis.summary import default_target
 
 
 def target_of(runs: Runs, value: float | None = None) -> Target:
-    """Return a target of the runs' primary metric; without a value, that of `stop_at`, or else nearly the best."""
+    """Return a target of the runs' primary metric.
+
+    Without a value, each run has the target of its own `stop_at`. A run without one has that of the most similar runs
+    on its dataset, or else nearly the best score on that dataset.
+    """
     if value is not None:
         return Target(runs.score, value)
     if stated := stated_target(runs):
         return stated
-    curves = average(runs)
-    return Target(runs.score, default_target(curves) if curves else 0.0)
+    by_run: dict[Path, Target] = {}
+    for part in _by_dataset(runs):
+        by_run |= _targets_on_dataset(part, runs.score)
+    first, *others = dict.fromkeys(by_run.values()) or [Target(runs.score, 0.0)]
+    return OwnTargets(first.score, first.value, by_run) if others else first
+
+
+def _by_dataset(runs: Runs) -> list[Runs]:
+    axes = ",".join(filter(is_other_data, runs.axes))
+    groups: dict[str, list[Run]] = {}
+    for run in runs:
+        groups.setdefault(joined(runs.cell(run), axes), []).append(run)
+    return [*map(runs.having, groups.values())]
+
+
+def _targets_on_dataset(runs: Runs, primary: Score) -> dict[Path, Target]:
+    stated = {run.folder: target for run in runs if (target := _stop_at(run, primary))}
+    if not stated:
+        curves = average(runs)
+        return dict.fromkeys((run.folder for run in runs), Target(primary, default_target(curves))) if curves else {}
+
+    def of_most_similar(run: Run) -> Target:
+        others = (other for other in runs if other.folder in stated)
+        return stated[max(others, key=lambda other: len(runs.cell(run).items() & runs.cell(other).items())).folder]
+
+    return {run.folder: stated.get(run.folder) or of_most_similar(run) for run in runs}
 
 
 def stated_target(runs: Runs) -> Target | None:
@@ -27,10 +61,14 @@ def stated_target(runs: Runs) -> Target | None:
     """
     if runs.goal:
         return Target(score_named(runs.goal.metric, runs.score), runs.goal.value)
-    primary, found = runs.score, set()
-    for stop_at in (run.config["conf"].get("stop_at") or {} for run in runs if run.rounds):
-        value = stop_target(stop_at, primary.name, primary)
-        by = next((name for name in stop_at if name.startswith(VALIDATION)), primary.name)
-        found.add(deciding_target(stop_at, by, primary) if value is None else (primary.name, value))
-    shared = found.pop() if len(found) == 1 else None
-    return Target(score_named(shared[0], primary), shared[1]) if shared else None
+    primary = runs.score
+    found = {_stop_at(run, primary) for run in runs if run.rounds}
+    return found.pop() if len(found) == 1 else None
+
+
+def _stop_at(run: Run, primary: Score) -> Target | None:
+    stop_at = run.config["conf"].get("stop_at") or {}
+    value = stop_target(stop_at, primary.name, primary)
+    by = next((name for name in stop_at if name.startswith(VALIDATION)), primary.name)
+    found = deciding_target(stop_at, by, primary) if value is None else (primary.name, value)
+    return Target(score_named(found[0], primary), found[1]) if found else None

@@ -2,9 +2,10 @@
 
 from __future__ import annotations
 
+from collections.abc import Sequence
 from dataclasses import replace
 from pathlib import Path
-from typing import TYPE_CHECKING, Annotated, Literal
+from typing import TYPE_CHECKING, Annotated, Any, Literal
 
 import typer
 
@@ -18,6 +19,7 @@ if TYPE_CHECKING:
     from kuiper.analysis.breakdown import Breakdown
     from kuiper.analysis.curves import Curve
     from kuiper.analysis.figure import Drawing
+    from kuiper.analysis.study import Runs
     from kuiper.cli.plot_input import PlotInput
 
 _WITHOUT_TARGET = ("epsilon", "attack_success_rate", *REJECTED)  # training does not improve them
@@ -147,7 +149,7 @@ def plot(
     for each in drawing.notes:
         note(f"note: {each}")
     _note_target(found, view.target, has_default_metric=not metrics)
-    _print_results(drawing, view.target, output, with_caption=bool(width), as_json=as_json, quiet=quiet)
+    _print_results(drawing, found.runs, view.target, output, with_caption=bool(width), as_json=as_json, quiet=quiet)
     if found.missing:
         messages = "; ".join(error.message for error in found.missing)
         fail(PartlyDone(f"left out: {messages}", found.missing[0].remedy), as_json)
@@ -190,16 +192,27 @@ def _note_target(found: PlotInput, given: float | None, *, has_default_metric: b
         note(f"note: For the time to the target of stop_at, {target}, add --y {target.score.name}.")
 
 
+def _rows(curves: Sequence[Curve], runs: Runs, target: float | None) -> list[dict[str, Any]]:
+    """Return the rows of the printed table. Without a given target, each has the one that a report gives it."""
+    from kuiper.analysis.summary import compare, rows_at
+    from kuiper.analysis.targets import target_of
+
+    if target is None and all(run.score == curves[0].score for run in runs if run.rounds):
+        found = target_of(runs)
+        if len({found.of(run) for run in runs}) > 1 and all(found.of(run).score == curves[0].score for run in runs):
+            return rows_at(curves, found)
+    return compare(curves, target)
+
+
 def _print_results(
-    drawing: Drawing, target: float | None, output: Path, *, with_caption: bool, as_json: bool, quiet: bool
+    drawing: Drawing, runs: Runs, target: float | None, output: Path, *, with_caption: bool, as_json: bool, quiet: bool
 ) -> None:
     from kuiper.analysis.clocks import SCRIPT_TIME
     from kuiper.analysis.labels import is_mixed
     from kuiper.analysis.mismatches import as_caution
-    from kuiper.analysis.summary import compare
     from kuiper.display.curve_table import print_table
 
-    rows = compare(drawing.listed, target)
+    rows = _rows(drawing.listed, runs, target)
     if as_json:
         cautions = [as_caution(each) for each in drawing.notes if each.runs]
         path = str(output.absolute())

@@ -68,7 +68,10 @@ def _time_column(rows: Sequence[Mapping[str, Any]], score: Score) -> dict[str, l
     for row in rows:
         name = f"{unit.name} simulated" if row["virtual"] else unit.name
         texts.append(_with_interval(row, key, unit.number, name, row["target_mark"]) or _reached(row))
-    return {f"{word} to {rows[0]['target']:g} {score.unit}".rstrip(): texts}
+    targets = [f"{row['target']:g} {score.unit}".rstrip() for row in rows]
+    if len(set(targets)) > 1:
+        return {"target": targets, f"{word} to target": texts}
+    return {f"{word} to {targets[0]}": texts}
 
 
 def _reached(row: Mapping[str, Any]) -> str:

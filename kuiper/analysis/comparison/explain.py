@@ -32,6 +32,7 @@ def explain(
         *model_notes(runs, (measurement.target or measurement).score.name.removeprefix("best_")),
         *_on_budget(arrangement, measurement),
         *measurement.readout.notes,
+        *["Entries with different targets are not compared."] * bool(measurement.mixed_columns),
         *_on_ranking(arrangement, ranking),
     ]
 

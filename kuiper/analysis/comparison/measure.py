@@ -2,17 +2,18 @@
 
 from __future__ import annotations
 
+from collections import Counter
 from collections.abc import Mapping
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 
 from kuiper._base.score import Score
 from kuiper._base.score.names import NODES
 from kuiper.analysis.comparison.arrange import Arrangement, Position
 from kuiper.analysis.comparison.request import Request
 from kuiper.analysis.entries import Entry, axis_of, cost_named, entries, score_named
-from kuiper.analysis.outcomes import COSTS, Target
+from kuiper.analysis.outcomes import COSTS, OwnTargets, Target
 from kuiper.analysis.readout import Readout, read_at
-from kuiper.analysis.runs import X
+from kuiper.analysis.runs import Run, X
 from kuiper.analysis.scored_models import mixes_models
 from kuiper.analysis.study import Runs
 from kuiper.analysis.targets import target_of
@@ -28,6 +29,7 @@ class Measurement:
         readout: the evaluations that were read.
         x: the axis on which the cost or the budget is measured.
         unspent: for each entry, the largest part of the budget that one of its runs left; empty without a budget.
+        targets: the target of each entry as text, if they differ.
     """
 
     entries: Mapping[Position, Entry]
@@ -36,6 +38,13 @@ class Measurement:
     readout: Readout
     x: X
     unspent: Mapping[Position, float | None]
+    targets: Mapping[Position, str] = field(default_factory=dict)
+
+    @property
+    def mixed_columns(self) -> set[str]:
+        """The columns whose entries have different targets."""
+        counts = Counter(column for column, _ in {(column, text) for (_, column), text in self.targets.items()})
+        return {column for column, count in counts.items() if count > 1}
 
 
 def measure(runs: Runs, arrangement: Arrangement, request: Request) -> Measurement:
@@ -53,7 +62,16 @@ def measure(runs: Runs, arrangement: Arrangement, request: Request) -> Measureme
     if readout.budget:
         unspent = dict.fromkeys(found) | _most_unspent(readout, arrangement)
         return Measurement(found, score, target, readout, readout.budget.x, unspent)
-    return Measurement(found, score, target, readout, axis_of(value, runs), {})
+    return Measurement(found, score, target, readout, axis_of(value, runs), {}, _targets(runs, arrangement, target))
+
+
+def _targets(runs: Runs, arrangement: Arrangement, target: Target | None) -> dict[Position, str]:
+    if not isinstance(target, OwnTargets):
+        return {}
+    groups: dict[Position, list[Run]] = {}
+    for run in runs:
+        groups.setdefault(arrangement.position(runs.cell(run)), []).append(run)
+    return {position: target.text(group) for position, group in groups.items()}
 
 
 def _metric(runs: Runs, name: str) -> Score:

@@ -46,6 +46,7 @@ class SpeedupTable(Table):
         groups = self._by_baseline()
         rows = [row for group in groups for row in self._rows(group)]
         keys = [*map(self.arrangement.names.key, [*axis_names(self.columns), *(axis_names(self.rows) or [""])])]
+        keys += ["target"] * bool(self.targets)
         steps = self.score.label.partition(" to ")[0]
         header = [*keys, steps, f"time ({self.times.unit.name})", steps, f"time per {steps.removesuffix('s')}", "time"]
         above = [""] * len(keys) + ["to target"] * 2 + ["speed-up"] * 3
@@ -93,6 +94,7 @@ class SpeedupTable(Table):
             columns.append(_mean_column(self.scores, group))
         for (row, column), *texts in zip(group, *columns, strict=True):
             names = [*self.arrangement.column_text(column), *self.arrangement.row_text(row)]
+            names += [self.targets.get((row, column), "–")] * bool(self.targets)
             yield [*((name, False) for name in names), *texts]
 
     def _speedup_column(self, column: Sequence[Speedup], group: Sequence[Position]) -> Row:

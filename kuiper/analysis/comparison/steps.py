@@ -8,8 +8,8 @@ from kuiper.analysis.clocks import TIMES, time_text
 from kuiper.analysis.comparison.arrange import arrange
 from kuiper.analysis.comparison.by_client import CLIENT, request_of_mean, with_clients
 from kuiper.analysis.comparison.explain import explain
-from kuiper.analysis.comparison.measure import measure
-from kuiper.analysis.comparison.rank import rank
+from kuiper.analysis.comparison.measure import Measurement, measure
+from kuiper.analysis.comparison.rank import Ranking, rank
 from kuiper.analysis.comparison.request import Request
 from kuiper.analysis.comparison.select import select
 from kuiper.analysis.comparison.speedup_table import SpeedupTable
@@ -37,7 +37,7 @@ def _plain_table(runs: Runs, request: Request) -> Table:
     runs = select(runs, request)
     arrangement = arrange(runs, request)
     measurement = measure(runs, arrangement, request)
-    ranking = rank(runs, arrangement, measurement)
+    ranking = _at_equal_targets(rank(runs, arrangement, measurement), measurement)
     notes = explain(runs, request, arrangement, measurement, ranking)
     return Table(
         rows=arrangement.rows,
@@ -52,11 +52,23 @@ def _plain_table(runs: Runs, request: Request) -> Table:
         arrangement=arrangement,
         bases=ranking.bases,
         unspent=measurement.unspent,
+        targets=measurement.targets,
         std=request.std,
         at=str(request.at),
         readout_sentence=measurement.readout.text,
         time_sentence=f"{time_text(runs, measurement.x).capitalize()}." if measurement.x in TIMES else "",
     )
+
+
+def _at_equal_targets(ranking: Ranking, measurement: Measurement) -> Ranking:
+    """Take back the comparisons between the costs of different targets."""
+    targets, mixed = measurement.targets, measurement.mixed_columns
+    bases = {at: base for at, base in ranking.bases.items() if targets.get(at, targets.get(base)) == targets.get(base)}
+    entries = {}
+    for position, entry in ranking.entries.items():
+        entry = entry if position in bases else replace(entry, speedup=None)
+        entries[position] = replace(entry, best=False, p_value=None) if position[1] in mixed else entry
+    return replace(ranking, entries=entries, bases=bases)
 
 
 def _all_speedups(runs: Runs, request: Request) -> Table:
@@ -81,4 +93,5 @@ def with_worst(each: Table, worst: Table) -> Table:
         arrangement=replace(each.arrangement, worst_over=each.columns),
         bases={**each.bases, **{(row, name): (base, name) for (row, _), (base, _) in worst.bases.items()}},
         unspent={**each.unspent, **{(row, name): gap for (row, _), gap in worst.unspent.items()}},
+        targets={**each.targets, **{(row, name): text for (row, _), text in worst.targets.items()}},
     )

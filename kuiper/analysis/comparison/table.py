@@ -48,6 +48,7 @@ class Table:
     arrangement: Arrangement = field(default_factory=Arrangement)
     bases: Mapping[Position, Position] = field(default_factory=dict)
     unspent: Mapping[Position, float | None] = field(default_factory=dict)
+    targets: Mapping[Position, str] = field(default_factory=dict)
     std: bool = False
     at: str = LAST
     readout_sentence: str = ""
@@ -112,6 +113,8 @@ class Table:
             record |= {"worst": entry.worst, "untried": entry.untried}
         if self.unspent:
             record["before_budget"] = self.unspent.get(position)
+        if self.targets:
+            record["target"] = self.targets.get(position)
         return record
 
     def frame(self) -> pandas.DataFrame:
@@ -148,12 +151,27 @@ class Table:
         column_axes = axis_names(self.columns)
         columns = [*map(self.arrangement.column_text, self.column_values)]
         header = [values[-1] for values in columns] if column_axes else [self.score.label]
+        header = [*map(self.with_target, header, self.column_values)]
         above = []
         if len(column_axes) == 1:
             keys[-1] += f" \\ {names.key(column_axes[0])}"
         elif column_axes:
             above = [""] * len(keys) + [", ".join(values[:-1]) for values in columns]
         return Grid([*keys, *header], [*map(self._row, self.row_values)], self.caption, self.notes, len(keys), above)
+
+    def with_target(self, heading: str, column: str) -> str:
+        """Return a heading with the target of its column, if the columns have different ones."""
+        target = self._target_of(column)
+        return f"{heading} (target {target})" if target else heading
+
+    def cell_text(self, row: str, column: str) -> tuple[str, bool]:
+        """Return an entry as text, with its target unless the heading has it, and whether it is bold."""
+        if (entry := self.cells.get((row, column))) is None:
+            return self.entry_text(None), False
+        text, target = self.marked_text(entry), self.targets.get((row, column))
+        if target and not self._target_of(column):
+            text += f" (target {target})"
+        return text, entry.best
 
     def _repr_markdown_(self) -> str:
         """Return the table for a notebook."""
@@ -165,6 +183,10 @@ class Table:
     @property
     def _is_cost(self) -> bool:
         return self.value in COSTS or self.value in UNITS
+
+    def _target_of(self, column: str) -> str:
+        targets = {text for (_, own), text in self.targets.items() if own == column}
+        return targets.pop() if len(targets) == 1 else ""
 
     def _subject(self) -> str:
         subject = capitalised(self.score.label)
@@ -210,7 +232,4 @@ class Table:
 
     def _row(self, row: str) -> Row:
         texts = [(name, False) for name in self.arrangement.row_text(row)]
-        for column in self.column_values:
-            entry = self.cells.get((row, column))
-            texts.append((self.marked_text(entry), entry.best) if entry else (self.entry_text(None), False))
-        return texts
+        return [*texts, *(self.cell_text(row, column) for column in self.column_values)]

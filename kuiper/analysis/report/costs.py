@@ -12,7 +12,7 @@ from kuiper.analysis.comparison.arrange import combinations
 from kuiper.analysis.entries import Entry, cost_entry, cost_named, entries
 from kuiper.analysis.headline import capitalised
 from kuiper.analysis.notes import merged
-from kuiper.analysis.outcomes import SETBACKS, Target
+from kuiper.analysis.outcomes import SETBACKS, OwnTargets, Target
 from kuiper.analysis.report.document import Grid
 from kuiper.analysis.report.layout import Layout
 from kuiper.analysis.runs import Run, X
@@ -34,6 +34,8 @@ def target_grid(runs: Runs, layout: Layout, target: Target) -> Grid:
 
     time = time_axis(runs)
     columns = [[*map(_reached_by, steps, groups)]]
+    if isinstance(target, OwnTargets):
+        columns.insert(0, [target.text(group) or "–" for group in groups])
     costs = [(f"{runs[0].unit}s", X.ROUND, ""), (_clock_name(runs), time, "s")]
     if not all(run.is_script for run in runs):
         costs += [("wall time", X.WALL, "s"), ("data moved", X.BYTES, "B")]
@@ -41,7 +43,7 @@ def target_grid(runs: Runs, layout: Layout, target: Target) -> Grid:
         columns.append(_cost_texts([cost_entry(group, target, x) for group in groups], steps, unit))
     rows = [[*values, *texts] for values, *texts in zip(keys.values(), *columns, strict=True)]
 
-    header = [*axes, "reached by", *(name for name, _, _ in costs)]
+    header = [*axes, *["target"] * isinstance(target, OwnTargets), "reached by", *(name for name, _, _ in costs)]
     notes = merged(note for note in notes_on(runs) if note.level != ADVICE and note.code != UNEQUAL_TIMES)
     grid = Grid.plain(header, rows, _caption(runs, target, time), keys=len(axes))
     return replace(grid, notes=[*notes, *target.notes(runs)])
@@ -76,7 +78,8 @@ def _caption(runs: Runs, target: Target, time: X) -> str:
     better = "less" if target.score.lower_is_better else "more"
     primary = with_samples(runs.score.name, runs.score.label, runs[0].is_script)
     metric = primary if target.score == runs.score else target.score.label
+    reached = f"with a {metric} of {target.score.text(target.value)} or {better}"
     return (
-        f"First evaluation with a {metric} of {target.score.text(target.value)} or {better}: "
+        f"First evaluation {f'that reached {target}' if isinstance(target, OwnTargets) else reached}: "
         f"means over the seeds, shown only if no seed fell short of it. {capitalised(time_text(runs, time))}."
     )

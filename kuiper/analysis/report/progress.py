@@ -16,8 +16,8 @@ from kuiper.analysis.curves import Curve, mean_curve, repeats
 from kuiper.analysis.grid import Panel, grid
 from kuiper.analysis.headline import capitalised
 from kuiper.analysis.notes import collect, quantities
-from kuiper.analysis.outcomes import Target, final
-from kuiper.analysis.panels import HELD_TEXT, View
+from kuiper.analysis.outcomes import OwnTargets, Target, final
+from kuiper.analysis.panels import HELD_TEXT
 from kuiper.analysis.report.document import Picture
 from kuiper.analysis.report.layout import Layout, sentence
 from kuiper.analysis.runs import Run, X
@@ -45,10 +45,18 @@ class _Facet:
     title: str
     curves: dict[str, Curve]
 
-    def panel(self, x: X, names: Mapping[str, int], title: str) -> Panel:
+    def panel(self, x: X, names: Mapping[str, int], title: str, target: Target | None) -> Panel:
         """Return the panel of the curves that have these names, each with the style of its name."""
         shown = [name for name in names if name in self.curves]
-        return Panel([self.curves[name] for name in shown], x, title, [names[name] for name in shown])
+        line = self.target_line(target)
+        return Panel([self.curves[name] for name in shown], x, title, [names[name] for name in shown], line)
+
+    def target_line(self, target: Target | None) -> float | None:
+        """Return the value of the target, if all curves have the same one."""
+        if target is None:
+            return None
+        own, *others = {target.of(curve.runs[0]) for curve in self.curves.values()}
+        return None if others or own.score != target.score else own.value
 
 
 def curve_parts(runs: Runs, layout: Layout, target: Target | None = None) -> list[Picture | str]:
@@ -79,24 +87,24 @@ def _pictures(
     curves = [curve for facet in facets for label, curve in facet.curves.items() if label in names]
     runs = [run for curve in curves for run in curve.runs]
     axes = _distinct_axes(facets, runs)
-    details = " ".join([f"{_seeds(curves)}.", *_marks(curves), *_about_target(target)])
+    has_line = any(facet.target_line(target) is not None for facet in facets)
+    details = " ".join([f"{_seeds(curves)}.", *_marks(curves), *_about_target(target if has_line else None)])
     notes = [note for note in collect(runs, {TIME, BYTES}) if SCORE not in note.affects]  # The tables have the others.
-    view = View(target=target.value) if target else View()
 
     def picture(file: str, xs: Sequence[X], panels: Sequence[Panel], panels_text: str = "") -> Picture:
         against = " and ".join(_spent(x, runs) for x in xs)
         caption = f"{before}{capitalised(curves[0].measured)} against {against}{panels_text}: {details}"
-        draw = partial(grid, panels, names=[*names], view=view, styles=[*names.values()])
+        draw = partial(grid, panels, names=[*names], styles=[*names.values()])
         times = [f"{capitalised(time_text(runs, x))}." for x in xs if x in TIMES]
         own = [note for note in notes if note.affects & quantities(*xs)]
         return Picture(file, " ".join([caption, *times]), draw, own)
 
     if len(facets) == 1:
-        yield picture(name, axes, [facets[0].panel(x, names, "") for x in axes])
+        yield picture(name, axes, [facets[0].panel(x, names, "", target) for x in axes])
         return
     each = " and ".join(map(runs[0].display_names.words, axis_names(layout.columns)))
     for x in axes:
-        panels = [facet.panel(x, names, facet.title) for facet in facets if facet.curves.keys() & names]
+        panels = [facet.panel(x, names, facet.title, target) for facet in facets if facet.curves.keys() & names]
         yield picture(f"{name}-{X.TIME if x in TIMES else x}", [x], panels, f", a panel for each {each}")
 
 
@@ -146,7 +154,11 @@ def _marks(curves: Sequence[Curve]) -> Iterator[str]:
 
 def _about_target(target: Target | None) -> Iterator[str]:
     if target:
-        yield f"Horizontal line: the target, {target}."
+        yield (
+            f"Horizontal line: {target}."
+            if isinstance(target, OwnTargets)
+            else f"Horizontal line: the target, {target}."
+        )
         yield "Outlined markers on it: the mean cost of reaching it, unless a seed fell short."
 
 
