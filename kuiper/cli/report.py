@@ -52,11 +52,11 @@ def report(
         ),
     ] = None,
     value: Annotated[
-        str | None,
+        list[str] | None,
         typer.Option(
             metavar="SCORE",
             help="Tabulate this metric, such as loss or attackers_rejected, or a cost: steps_to_target, "
-            "rounds_to_target, time_to_target or bytes_to_target.",
+            "rounds_to_target, time_to_target or bytes_to_target. Repeat it for several values in one table.",
         ),
     ] = None,
     target: Annotated[
@@ -113,10 +113,13 @@ def report(
     from kuiper.analysis.tables import requested_table, write_table
     from kuiper.cluster.commands.locate import as_name
 
-    kind = _kind(value, setup=setup, alone=alone)
+    values = list(dict.fromkeys([value] if isinstance(value, str) else value or ()))
+    first = values[0] if values else None
+    kind = _kind(values, setup=setup, alone=alone)
     output, chosen_form = _destination(kind, output, form)
     _check_options(kind, chosen_form, figures, worst_over)
     options: dict[str, Any] = {"baseline": _parse_baseline(baseline or ()), "std": std, "at": at}
+    options |= {"more_values": values[1:]} if values[1:] else {}
 
     jobs = [*map(as_name, jobs)]
     runs = load_chosen(jobs, include_degraded)
@@ -125,7 +128,7 @@ def report(
     files = [output]
     if kind != "report":
         request = Request(
-            rows, columns, "setup" if setup else value, worst_over, None if goal is None else Target(runs.score, goal),
+            rows, columns, "setup" if setup else first, worst_over, None if goal is None else Target(runs.score, goal),
             is_for_reading=chosen_form in ("md", "latex"), **options,
         )  # fmt: skip
         made = requested_table(runs, request)
@@ -135,10 +138,10 @@ def report(
             print(made)
     elif chosen_form in ("csv", "parquet"):
         _warn(runs.notes)
-        write_data(runs, output, chosen_form, rows, columns, value, target=goal, **options)
+        write_data(runs, output, chosen_form, rows, columns, first, target=goal, **options)
     else:
         _warn(runs.notes)
-        content = compose(runs, _title(jobs), rows, columns, value, goal, _commands(jobs), **options)
+        content = compose(runs, _title(jobs), rows, columns, first, goal, _commands(jobs), **options)
         files = write(content, output, chosen_form, figures)
 
     if as_json:
@@ -147,11 +150,12 @@ def report(
         print(output)
 
 
-def _kind(value: str | None, *, setup: bool, alone: bool) -> str:
+def _kind(values: Sequence[str], *, setup: bool, alone: bool) -> str:
     """Return the thing to write, which is also the default name of its file: setup, table or report."""
-    if setup and value not in (None, "setup"):
+    setup = setup or "setup" in values
+    if setup and {*values} - {"setup"}:
         raise UsageError("--setup shows no metric", "leave out --value")
-    if setup or value == "setup":
+    if setup:
         return "setup"
     return "table" if alone else "report"
 

@@ -46,10 +46,10 @@ class Arrangement:
         values = self.row_parts.get(row, [row])
         return [*map(self.names.value, axis_names(self.rows), values)] or ["all runs"]
 
-    def column_text(self, column: str) -> list[str]:
-        """Return the values of a column as they are shown, with their keys if there are several."""
+    def column_text(self, column: str, with_key: bool = False) -> list[str]:
+        """Return the values of a column as they are shown, with their keys on request or if there are several."""
         axes = axis_names(self.columns)
-        show = self.names.setting if len(axes) > 1 else self.names.value
+        show = self.names.setting if with_key or len(axes) > 1 else self.names.value
         return [*map(show, axes, self.column_parts.get(column, [column]))]
 
     def entry_name(self, row: str, column: str) -> str:

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
 
 from kuiper.analysis.budget import Budget
@@ -19,6 +19,7 @@ class Request:
     """The arguments of `kuiper.table`, which describes them. None leaves the choice to the steps.
 
     Attributes:
+        more_values: shown beside `value` in the same table.
         is_for_reading: choose the axes as a report does. Otherwise they follow the order of the grid, as programs that
             call `kuiper.table` or read its CSV files expect.
     """
@@ -31,6 +32,7 @@ class Request:
     baseline: Mapping[str, str | float] = field(default_factory=dict)
     std: bool = False
     at: str | Budget = LAST
+    more_values: Sequence[str] = ()
     is_for_reading: bool = False
 
     @property

@@ -2,8 +2,10 @@
 
 from __future__ import annotations
 
+from collections.abc import Sequence
 from dataclasses import replace
 
+from kuiper._base.score import ATTACK_SUCCESS
 from kuiper.analysis.clocks import TIMES, time_text
 from kuiper.analysis.comparison.arrange import arrange
 from kuiper.analysis.comparison.by_client import CLIENT, request_of_mean, with_clients
@@ -14,12 +16,17 @@ from kuiper.analysis.comparison.request import Request
 from kuiper.analysis.comparison.select import select
 from kuiper.analysis.comparison.speedup_table import SpeedupTable
 from kuiper.analysis.comparison.table import Table
+from kuiper.analysis.comparison.values_table import ValuesTable
+from kuiper.analysis.entries import UNITS
+from kuiper.analysis.outcomes import COSTS
 from kuiper.analysis.readout import LAST
 from kuiper.analysis.study import Runs
 
 
 def tabulate(runs: Runs, request: Request) -> Table:
-    """Return the table of a request: by client, of all speed-ups, with a column for the worst case, or plain."""
+    """Return the table of a request: of several values, by client, of all speed-ups, with the worst case, or plain."""
+    if request.value and request.more_values:
+        return _several_values(runs, request, [request.value, *request.more_values])
     if request.columns == CLIENT and CLIENT not in runs.axes:
         request = request_of_mean(runs, request)
         return with_clients(_plain_table(runs, request), select(runs, request), request)
@@ -69,6 +76,25 @@ def _at_equal_targets(ranking: Ranking, measurement: Measurement) -> Ranking:
         entry = entry if position in bases else replace(entry, speedup=None)
         entries[position] = replace(entry, best=False, p_value=None) if position[1] in mixed else entry
     return replace(ranking, entries=entries, bases=bases)
+
+
+def _several_values(runs: Runs, request: Request, values: Sequence[str]) -> Table:
+    """Return one table of several values. Each gets the target, baseline and `at` if these apply to it."""
+
+    def request_of(request: Request, value: str) -> Request:
+        own = replace(request, value=value, more_values=(), is_for_reading=True)
+        # An option that applies to no value is passed on, so that it is refused as for a single one.
+        if value not in COSTS and COSTS.keys() & values:
+            own = replace(own, target=None)
+        if value not in (*COSTS, *UNITS) and {*COSTS, *UNITS} & {*values}:
+            own = replace(own, baseline={})
+        return replace(own, at=LAST) if value in COSTS and {*values} - COSTS.keys() else own
+
+    leading = min(values, key=lambda value: value == ATTACK_SUCCESS.name)  # That rate leaves out runs.
+    whole = tabulate(runs, request_of(request, leading))
+    request = replace(request, rows=whole.rows, columns=whole.columns, worst_over=whole.arrangement.worst_over)
+    parts = [whole if value == leading else tabulate(runs, request_of(request, value)) for value in values]
+    return ValuesTable.of(whole, parts)
 
 
 def _all_speedups(runs: Runs, request: Request) -> Table:

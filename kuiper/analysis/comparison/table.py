@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from dataclasses import KW_ONLY, dataclass, field
 from typing import TYPE_CHECKING, Any
 
@@ -73,16 +73,13 @@ class Table:
     @property
     def caption(self) -> str:
         """A sentence on the numbers, and one on the marks."""
-        if not any(entry.count for entry in self.cells.values()):
-            return "No seed is complete."
-        names, worst_over = self.arrangement.names, self.arrangement.worst_over
-        sentences = [f"{self._subject()}{self._seeds()}.", self.readout_sentence]
-        if worst_over:
-            sentences.append(f"Entries name the {names.words(worst_over)} that diverged or has the worst mean.")
-        sentences.append(self.time_sentence)
-        if self.arrangement.baseline:
-            sentences.append(f"In parentheses: the speed-up over {self.arrangement.baseline_name}.")
-        return " ".join(filter(None, [*sentences, *self._legend()]))
+        return caption_of([self])
+
+    @property
+    def heading(self) -> str:
+        """The value in a word or two, with its unit. The target of a cost is left out."""
+        label = self.score.label.partition(" to ")[0] if self.value in COSTS else self.score.label
+        return f"{label} ({self.unit.name})" if self.score.unit else label
 
     def records(self) -> list[dict[str, Any]]:
         """Return the entries as dicts, row by row, with their values on the axes."""
@@ -162,7 +159,7 @@ class Table:
     def with_target(self, heading: str, column: str) -> str:
         """Return a heading with the target of its column, if the columns have different ones."""
         target = self._target_of(column)
-        return f"{heading} (target {target})" if target else heading
+        return f"{heading} (target {target})".lstrip() if target else heading
 
     def cell_text(self, row: str, column: str) -> tuple[str, bool]:
         """Return an entry as text, with its target unless the heading has it, and whether it is bold."""
@@ -188,41 +185,6 @@ class Table:
         targets = {text for (_, own), text in self.targets.items() if own == column}
         return targets.pop() if len(targets) == 1 else ""
 
-    def _subject(self) -> str:
-        subject = capitalised(self.score.label)
-        if self.score.unit:
-            subject += f" ({self.unit.name})"
-        if self.worst_over:
-            subject += f", the worst over {self.arrangement.names.words(self.worst_over)}"
-        return subject
-
-    def _seeds(self) -> str:
-        counted = [entry for entry in self.cells.values() if entry.count]
-        counts = [entry.count for entry in counted if entry.mean is not None] or [counted[0].count]
-        least, most = min(counts), max(counts)
-        if most < 2:
-            return ", one seed"
-        seeds = str(most) if least == most else f"{least} to {most}"
-        return f": mean ± {self.spread_name} over {seeds} seeds"
-
-    def _legend(self) -> list[str]:
-        """Return the meaning of the marks. It names a test only if one ran."""
-        ranked = {column for (_, column), entry in self.cells.items() if entry.best}
-        if not ranked:
-            return []
-        scored = [position for position, entry in self.cells.items() if entry.mean is not None and not entry.best]
-        others = [(row, column) for row, column in scored if column in ranked]
-        return ["Bold: the best of its column.", *self._test_legend(others)]
-
-    def _test_legend(self, others: list[Position]) -> list[str]:
-        untested = [self.arrangement.entry_name(*at) for at in others if self.cells[at].p_value is None]
-        if not untested:
-            return [LIKE_BEST_LEGEND] if others else []
-        if len(untested) < len(others):
-            return [LIKE_BEST_LEGEND, f"Not tested: {'; '.join(untested)}."]
-        has_seeds = any(entry.count > 1 for entry in self.cells.values())
-        return ["No significance test was possible."] if has_seeds else []
-
     def _numbers(self, mean: float, spread: float | None) -> str:
         if self._is_cost:
             return " ± ".join(self.unit.number(each) for each in (mean, spread) if each is not None)
@@ -233,3 +195,59 @@ class Table:
     def _row(self, row: str) -> Row:
         texts = [(name, False) for name in self.arrangement.row_text(row)]
         return [*texts, *(self.cell_text(row, column) for column in self.column_values)]
+
+
+def caption_of(tables: Sequence[Table]) -> str:
+    """Return the caption of one table, or of several with the same axes that are shown as one."""
+    entries = [entry for table in tables for entry in table.cells.values() if entry.count]
+    if not entries:
+        return "No seed is complete."
+    arrangement = tables[0].arrangement
+    sentences = [f"{_subject(tables)}{_seeds(entries, tables[0].spread_name)}."]
+    sentences += [table.readout_sentence for table in tables]
+    if worst_over := arrangement.worst_over:
+        sentences.append(f"Entries name the {arrangement.names.words(worst_over)} that diverged or has the worst mean.")
+    sentences += [table.time_sentence for table in tables]
+    for name in filter(None, (table.arrangement.baseline_name for table in tables)):
+        sentences.append(f"In parentheses: the speed-up over {name}.")
+    return " ".join(filter(None, dict.fromkeys([*sentences, *_legend(tables)])))
+
+
+def _subject(tables: Sequence[Table]) -> str:
+    *others, last = (table.score.label + (f" ({table.unit.name})" if table.score.unit else "") for table in tables)
+    subject = capitalised(f"{', '.join(others)} and {last}" if others else last)
+    if worst_over := tables[0].worst_over:
+        subject += f", the worst over {tables[0].arrangement.names.words(worst_over)}"
+    return subject
+
+
+def _seeds(counted: Sequence[Entry], spread_name: str) -> str:
+    counts = [entry.count for entry in counted if entry.mean is not None] or [counted[0].count]
+    least, most = min(counts), max(counts)
+    if most < 2:
+        return ", one seed"
+    seeds = str(most) if least == most else f"{least} to {most}"
+    return f": mean ± {spread_name} over {seeds} seeds"
+
+
+def _legend(tables: Sequence[Table]) -> list[str]:
+    """Return the meaning of the marks. It names a test only if one ran."""
+    entries = [entry for table in tables for entry in table.cells.values()]
+    if not any(entry.best for entry in entries):
+        return []
+    others = []
+    for table in tables:
+        ranked = {column for (_, column), entry in table.cells.items() if entry.best}
+        for (row, column), entry in table.cells.items():
+            if column in ranked and entry.mean is not None and not entry.best:
+                others.append((table.arrangement.entry_name(row, column), entry))
+    return ["Bold: the best of its column.", *_test_legend(others, any(entry.count > 1 for entry in entries))]
+
+
+def _test_legend(others: Sequence[tuple[str, Entry]], has_seeds: bool) -> list[str]:
+    untested = [name for name, entry in others if entry.p_value is None]
+    if not untested:
+        return [LIKE_BEST_LEGEND] if others else []
+    if len(untested) < len(others):
+        return [LIKE_BEST_LEGEND, f"Not tested: {'; '.join(dict.fromkeys(untested))}."]
+    return ["No significance test was possible."] if has_seeds else []

@@ -59,7 +59,7 @@ def compose(
         value: the score to tabulate, a column of `Runs.summary`; None: the leading score.
         target: of the leading score, whose time is told; None: that of `stop_at`, or else nearly the best.
         commands: that made the report.
-        options: `baseline`, `std` and `at` of `table`.
+        options: `baseline`, `std`, `at` and `more_values` of `Request`.
 
     Raises:
         UsageError: there is no such axis or score, or the runs have different leading scores.
@@ -67,10 +67,11 @@ def compose(
     whole = runs
     runs, choices, layout = arrange(whole, rows, columns)
     baseline = options.pop("baseline", None)
+    more = options.pop("more_values", ())
     goal = target_of(runs, target)
-    is_cost = value in (*COSTS, *UNITS)
+    is_cost = value in (*COSTS, *UNITS) and not more
     metric = None if baseline and is_cost else value  # With a baseline, the table of a cost is that of the speed-ups.
-    is_about_target = target is not None or value in COSTS or runs.goal is not None
+    is_about_target = target is not None or bool(COSTS.keys() & {value, *more}) or runs.goal is not None
 
     speedups = []
     if baseline:
@@ -81,13 +82,13 @@ def compose(
     costs = Section(f"{spent} to a target", _cost_parts(whole, runs, layout, goal, target))
     scores = [
         Section("Breakdown", _breakdown_parts(runs, metric, **options)),
-        Section("Scores", score_parts(runs, layout, metric, target=target, **options)),
+        Section("Scores", score_parts(runs, layout, metric, target=target, more_values=more, **options)),
         Section("Attack success", _attack_parts(runs, layout, metric, **options)),
         *_tuning_sections(whole, choices),
         Section(f"Scores at equal {equal}", budget_grids(runs, layout, options.get("std", False))),
         Section("Progress", curve_parts(_begun(runs), layout, goal if is_about_target else None)),
     ]
-    results = [costs, *scores] if runs.goal else [*scores, costs]
+    results = [costs, *scores] if runs.goal and not more else [*scores, costs]
     sections = [Section("Speed-up", speedups), *results, *_record_sections(whole, runs, commands)]
     return Report(name, _facts(whole), _warnings(whole, runs), [section for section in sections if section.parts])
 

@@ -9,6 +9,7 @@ from typing import Any
 
 from kuiper.analysis.budget import SPARSE
 from kuiper.analysis.comparison.arrange import worst_case_axis
+from kuiper.analysis.comparison.request import Request
 from kuiper.analysis.comparison.steps import with_worst
 from kuiper.analysis.outcomes import COSTS
 from kuiper.analysis.readout import LAST
@@ -16,7 +17,7 @@ from kuiper.analysis.report.document import Grid, Picture, renamed
 from kuiper.analysis.report.heatmap import heat_map
 from kuiper.analysis.report.layout import Layout, sentence
 from kuiper.analysis.study import Runs, criterion
-from kuiper.analysis.tables import Table, table
+from kuiper.analysis.tables import Table, requested_table
 from kuiper.analysis.targets import target_of
 from kuiper.analysis.tuning import Choice
 from kuiper.results.notes import ADVICE, as_note
@@ -32,19 +33,22 @@ def tables(
     There is no worst if each attack was tuned by itself, because no single configuration would have that score.
 
     Args:
-        options: of `table`. The target applies only to costs.
+        options: of `Request`. The target applies only to costs.
     """
-    target = options.pop("target", None)
-    if value in COSTS or (value is None and options.get("baseline")):
+    target, more = options.pop("target", None), options.get("more_values", ())
+    options["baseline"] = options.get("baseline") or {}
+    if COSTS.keys() & {value, *more} or (value is None and options["baseline"]):
         options["target"] = target_of(runs, target)
     has_worst = layout.columns == worst_case_axis(runs) and not options.get("baseline")
     is_recorded = any(value in row for row in runs.rows())
     for shared, part in layout.parts(runs):
         if is_recorded and any(run.evaluations for run in part) and not any(value in row for row in part.rows()):
             continue  # For example, runs without attackers have no attack success rate.
-        made = table(part, layout.rows, layout.columns, value, **options)
-        over_attacks = has_worst and len(made.column_values) > 1
-        yield shared, made, table(part, layout.rows, "", value, "attack", **options) if over_attacks else None
+        request = Request(layout.rows, layout.columns, value, **options)
+        made = requested_table(part, request)
+        over_attacks = has_worst and len(made.column_values) > 1 and not more
+        worst = requested_table(part, replace(request, columns="", worst_over="attack")) if over_attacks else None
+        yield shared, made, worst
 
 
 def score_parts(
@@ -54,7 +58,7 @@ def score_parts(
     parts: list[Grid | Picture] = []
     for index, (shared, made, worst) in enumerate(tables(runs, layout, value, **options), start=1):
         parts.append(grid_of(with_worst(made, worst) if worst else made, shared))
-        if made.value not in COSTS and _wants_map(made):
+        if made.value not in COSTS and not options.get("more_values") and _wants_map(made):
             caption = f"{sentence(shared, made.arrangement.names)}{made.caption.partition(' Bold:')[0]}"
             if any(entry.count and entry.remark for entry in made.cells.values()):
                 caption += " An asterisk marks a mean that lacks some seeds."
