@@ -16,10 +16,11 @@ from kuiper.analysis.cells import ATTACK, ATTACKERS, SEED, joined
 from kuiper.analysis.comparison.arrange import combinations
 from kuiper.analysis.grid import LABEL, SCREEN_WIDTH, TALL, empty_grid
 from kuiper.analysis.headline import axis_title, capitalised
+from kuiper.analysis.method_styles import method_styles
 from kuiper.analysis.outcomes import COSTS
 from kuiper.analysis.panels import WHOLE, View, format_axes, line_width
 from kuiper.analysis.study import Runs, caption_notes
-from kuiper.analysis.style import GREY, INK, SIZES, Size, Width, line_style, method_styles
+from kuiper.analysis.style import GREY, INK, SIZES, Size, Width, line_style
 from kuiper.analysis.tables import Entry, Table, table
 from kuiper.analysis.targets import target_of
 from kuiper.analysis.tuning import choose
@@ -145,7 +146,7 @@ class Breakdown:
         """Draw the figure with the current Matplotlib settings."""
         panels = [(made, title, lines) for made in self.tables for title, lines in self.lines(made).items()]
         names = list(dict.fromkeys(name for _, _, lines in panels for name in lines))
-        styles = method_styles(self._line_cells, [axis for axis in self.rows if axis != self.panels])
+        styles = method_styles(self.runs, self._line_cells, [axis for axis in self.rows if axis != self.panels])
         broken = {name for _, _, lines in panels for name in lines if any(entry.diverged for _, entry in lines[name])}
         legend = [f"{name} (× diverged)" if name and name in broken else name for name in names]
         tall = TALL if panels[2:] or width is Width.COLUMN else 0.42 * (SIZES[width].width or SCREEN_WIDTH)

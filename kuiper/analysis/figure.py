@@ -23,6 +23,7 @@ from kuiper.analysis.grid import Panel, grid
 from kuiper.analysis.headline import caption
 from kuiper.analysis.labels import differing_keys
 from kuiper.analysis.layouts import for_screen
+from kuiper.analysis.method_styles import method_styles
 from kuiper.analysis.notes import merged, quantities
 from kuiper.analysis.outcomes import COSTS, parse_target
 from kuiper.analysis.panels import Limits, View, named
@@ -30,10 +31,10 @@ from kuiper.analysis.plot import check_clocks, check_output, default_axes, for_n
 from kuiper.analysis.runs import Run, X, load_runs, read_json
 from kuiper.analysis.scored_models import model_notes
 from kuiper.analysis.study import Cell, Runs, notes_on, selection_notes
-from kuiper.analysis.style import SIZES, Width, method_styles, styled
+from kuiper.analysis.style import SIZES, Width, styled
 from kuiper.analysis.tuning import choose
 from kuiper.errors import UsageError
-from kuiper.results.display_names import ABSENT, DisplayNames
+from kuiper.results.display_names import ABSENT, METHOD, DisplayNames
 from kuiper.results.notes import CURVES, Note, facts_and_advice
 
 if TYPE_CHECKING:
@@ -231,11 +232,17 @@ def _needs_axis_names(runs: Runs, shown: _Selection) -> bool:
 
 
 def _default_panels(shown: _Selection) -> str | None:
-    """Return the attack if methods are compared under several. A lone baseline without an attack needs no panel."""
+    """Return the attack if methods are compared under several, or else the dataset for named methods.
+
+    A lone baseline without an attack needs no panel.
+    """
     cells = _cells(shown.runs)
-    per_attack = Counter(cells[_key(curve)].get(ATTACK) for curve in shown.numbers[0])
-    compared = sum(count > 1 for count in per_attack.values())
-    return ATTACK if compared > 1 or (compared and len(per_attack) > 2) else None
+    for axis in (ATTACK, "dataset") if METHOD in shown.runs.axes else (ATTACK,):
+        per_value = Counter(cells[_key(curve)].get(axis) for curve in shown.numbers[0])
+        compared = sum(count > 1 for count in per_value.values())
+        if compared > 1 or (compared and len(per_value) > 2):
+            return axis
+    return None
 
 
 def _lines(shown: _Selection, panels: str | None, is_named_by_axes: bool, best_so_far: bool) -> list[list[Curve]]:
@@ -359,7 +366,7 @@ def _styles(numbers: Sequence[Sequence[Curve]], runs: Runs, panels: str | None) 
     cells = _cells(runs)
     axes = [axis for axis in runs.axes if axis != SEED and not runs.is_bound(axis, [panels] if panels else [])]
     lines = {curve.label: cells[_key(curve)] for curves in numbers for curve in curves}
-    return method_styles(lines, axes)
+    return method_styles(runs, lines, axes)
 
 
 def _panels(

@@ -2,13 +2,12 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Iterator
 from contextlib import contextmanager
 from dataclasses import dataclass
 from enum import StrEnum
 from typing import Any
 
-from kuiper.analysis.cells import ATTACK, ATTACKERS
 from kuiper.analysis.fonts import families, missing_glyphs
 
 # Okabe & Ito's palette, which colour-blind readers can tell apart; without its yellow, too pale on white.
@@ -94,27 +93,12 @@ def line_style(index: int) -> dict[str, Any]:
     }
 
 
-def method_styles(cells: Mapping[str, Mapping[str, str]], axes: Sequence[str]) -> dict[str, int]:
-    """Return the `line_style` index of each line, given its cell by its name, and the axes that tell lines apart.
-
-    If several methods are drawn and one has lines for several attacks, the colour shows the method, and the dashes
-    show the attack.
-    """
-    of_attack = [axis for axis in axes if axis.partition(".")[0] in (ATTACK, ATTACKERS, "f")]
-    methods: dict[tuple[str, ...], int] = {}
-    attacks: dict[tuple[str, ...], int] = {}
-    pairs = []
-    for cell in cells.values():
-        attack = tuple(cell.get(axis, "") for axis in of_attack)
-        method = tuple(cell.get(axis, "") for axis in axes if axis not in of_attack)
-        pairs.append((methods.setdefault(method, len(methods)), attacks.setdefault(attack, len(attacks))))
+def paired_style(method: int, variant: int) -> int:
+    """Return the `line_style` index with a method's colour and marker, and the dashes of one of its lines."""
     colours, dashes, markers = len(COLOURS), len(DASHES), len(MARKERS)
-    index_of = {
-        (index % colours, index % dashes, index % markers): index for index in range(colours * dashes * markers)
-    }
-    styles = [index_of[own % colours, under % dashes, (own + under // dashes) % markers] for own, under in pairs]
-    applies = 1 < len(methods) < len(cells) and len(set(styles)) == len(cells)
-    return dict(zip(cells, styles if applies else range(len(cells)), strict=True))
+    wanted = method % colours, variant % dashes, (method + variant // dashes) % markers
+    every = range(colours * dashes * markers)
+    return next(index for index in every if (index % colours, index % dashes, index % markers) == wanted)
 
 
 def blended(colour: str, alpha: float) -> str:

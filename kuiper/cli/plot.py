@@ -75,7 +75,7 @@ def plot(
         typer.Option(
             metavar="AXIS",
             help="Draw one panel per value of this setting, such as partition. "
-            "Default: attack, if methods are compared under several.",
+            "Default: attack, if methods are compared under several, or dataset for study.methods.",
         ),
     ] = None,
     best_so_far: Annotated[

@@ -15,6 +15,7 @@ from kuiper.analysis.comparison.arrange import combinations
 from kuiper.analysis.curves import Curve, mean_curve, repeats
 from kuiper.analysis.grid import Panel, grid
 from kuiper.analysis.headline import capitalised
+from kuiper.analysis.method_styles import method_styles
 from kuiper.analysis.notes import collect, quantities
 from kuiper.analysis.outcomes import OwnTargets, Target, final
 from kuiper.analysis.panels import HELD_TEXT
@@ -22,7 +23,6 @@ from kuiper.analysis.report.document import Picture
 from kuiper.analysis.report.layout import Layout, sentence
 from kuiper.analysis.runs import Run, X
 from kuiper.analysis.study import Runs
-from kuiper.analysis.style import method_styles
 from kuiper.results.caveats import counted_labels
 from kuiper.results.display_names import ABSENT
 from kuiper.results.notes import BYTES, SCORE, TIME
@@ -68,7 +68,8 @@ def curve_parts(runs: Runs, layout: Layout, target: Target | None = None) -> lis
     parts: list[Picture | str] = []
     figures = [(_facets(part, layout), sentence(shared, runs.display_names)) for shared, part in layout.parts(runs)]
     lines = {name: curve for facets, _ in figures for facet in facets for name, curve in facet.curves.items()}
-    styles = method_styles({name: runs.cell(curve.runs[0]) for name, curve in lines.items()}, axis_names(layout.rows))
+    cells = {name: runs.cell(curve.runs[0]) for name, curve in lines.items()}
+    styles = method_styles(runs, cells, axis_names(layout.rows))
     for index, (facets, before) in enumerate(figures, start=1):
         names = list(dict.fromkeys(name for facet in facets for name in facet.curves))
         for kind, count, most in (("lines", len(names), MOST_LINES), ("panels", len(facets), MOST_PANELS)):
