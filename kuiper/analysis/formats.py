@@ -51,10 +51,15 @@ _MARKDOWN = re.compile(r"\\(?! )|[`*\[\]|$~{]|&(?=#?\w+;)|(?<![^\W_])_|_(?![^\W_
 """Characters that Markdown would read as markup. An underscore inside a word, as in multi_krum, is not."""
 _FORMULA = re.compile(r"(?![-+]?(\d+\.?\d*|\.\d+)([eE][-+]?\d+)?\Z)(\s*[-=+@]|[\t\r])")
 """The start of a text that a spreadsheet would evaluate. A signed number is not."""
+_REMARK = re.compile(r"([-\d][^ ]*(?: ± [^ ]+)?) (\(.*\))(†?)")
+"""A number with a remark in parentheses."""
 _SENTENCE_END = re.compile(r"(?<=\.)(?<!\b(?:al|vs)\.) (?![a-z(])")
 
 COLUMN = 46
 """Letters of a row, with two between its entries, for which a column of 85 mm has room."""
+
+SMALL_COLUMN = 62
+"""The same in small letters, with narrow gaps between the columns."""
 
 ROWS = 40
 """Rows in small letters for which a page has room, also one of a paper in 12 points."""
@@ -84,6 +89,7 @@ class Grid:
         keys: number of leading columns that name a row.
         above: a heading above each column's, which equal neighbours share; empty without a second level.
         listing: a list of names and values, which stands between the table and its notes.
+        across: the axis of the columns, if the last heading of the keys ends with it: `algorithm \\ dataset`.
     """
 
     header: Sequence[str]
@@ -93,6 +99,7 @@ class Grid:
     keys: int = 1
     above: Sequence[str] = ()
     listing: Grid | None = None
+    across: str = ""
 
     @classmethod
     def plain(cls, header: Sequence[str], rows: Iterable[Iterable[str]], caption: str, keys: int = 1) -> Grid:
@@ -157,13 +164,15 @@ def latex_table(grid: Grid, align: str, label: str = "") -> list[str]:
     What a page has no room for goes on in further ones; a `longtable` would not work in a paper of two columns.
     `align` is the LaTeX alignment of the columns after the row names.
     """
-    header, rows, listing = grid.header, grid.rows, grid.listing
+    if _letters(grid) > COLUMN:
+        grid = _narrow(grid)
+    header, rows, listing, letters = grid.header, grid.rows, grid.listing, _letters(grid)
     alignment = "l" * grid.keys + align * (len(header) - grid.keys)
-    texts = [header, *([text for text, _ in row] for row in rows)]
-    letters = sum(2 + max(map(len, SECOND_LINE.join(column).split(SECOND_LINE))) for column in zip(*texts, strict=True))
-    place = "table*" if letters > COLUMN or listing else "table"
+    place = "table*" if letters > SMALL_COLUMN or listing else "table"
     wide = letters > 2 * COLUMN
     small = [r"\footnotesize"] if wide or listing or len(rows) > ROWS else []
+    if place == "table" and letters > COLUMN:
+        small = [r"\footnotesize\setlength{\tabcolsep}{4pt}"]
     top, *lines = [
         " & ".join(_entry(*entry, side, room if wide else letters) for entry, side in zip(row, alignment, strict=True))
         + r" \\"
@@ -187,6 +196,27 @@ def latex_table(grid: Grid, align: str, label: str = "") -> list[str]:
             r"\bottomrule", r"\end{tabular}}", *(() if lines[first + at_once :] else below), rf"\end{{{place}}}",
         ]  # fmt: skip
     return table
+
+
+def _letters(grid: Grid) -> int:
+    """Return the width of a table in letters, with two between its columns."""
+    columns = zip(grid.header, *([text for text, _ in row] for row in grid.rows), strict=True)
+    return sum(2 + max(map(len, SECOND_LINE.join(column).split(SECOND_LINE))) for column in columns)
+
+
+def _narrow(grid: Grid) -> Grid:
+    """Return a table with the axis of its columns above them, and with remarks below their numbers."""
+
+    def folded(text: str) -> str:
+        found = _REMARK.fullmatch(text) if SECOND_LINE not in text else None
+        return f"{found[1]}{found[3]}{SECOND_LINE}{found[2]}" if found else text
+
+    rows = [[*row[: grid.keys], *((folded(text), bold) for text, bold in row[grid.keys :])] for row in grid.rows]
+    if not grid.across:
+        return replace(grid, rows=rows)
+    header = [name.removesuffix(f" \\ {grid.across}") for name in grid.header]
+    above = [""] * grid.keys + [grid.across] * (len(header) - grid.keys)
+    return replace(grid, header=header, rows=rows, above=above)
 
 
 def side_by_side(listing: Grid) -> Grid:

@@ -149,12 +149,14 @@ class Table:
         columns = [*map(self.arrangement.column_text, self.column_values)]
         header = [values[-1] for values in columns] if column_axes else [self.score.label]
         header = [*map(self.with_target, header, self.column_values)]
-        above = []
+        above, across = [], ""
         if len(column_axes) == 1:
-            keys[-1] += f" \\ {names.key(column_axes[0])}"
+            across = names.key(column_axes[0])
+            keys[-1] += f" \\ {across}"
         elif column_axes:
             above = [""] * len(keys) + [", ".join(values[:-1]) for values in columns]
-        return Grid([*keys, *header], [*map(self._row, self.row_values)], self.caption, self.notes, len(keys), above)
+        rows = [*map(self._row, self.row_values)]
+        return Grid([*keys, *header], rows, self.caption, self.notes, len(keys), above, across=across)
 
     def with_target(self, heading: str, column: str) -> str:
         """Return a heading with the target of its column, if the columns have different ones."""
