@@ -34,6 +34,11 @@ class Panel:
     styles: Sequence[int] | None = None
     target: float | None = None
 
+    @property
+    def scale(self) -> tuple[object, ...]:
+        """Panels share their vertical axis if they are equal in this: the metric, the dataset and the target."""
+        return self.curves[0].measured, self.curves[0].config["conf"].get("dataset"), self.target
+
 
 SCREEN_WIDTH = 10.0  # inches, of several numbers on a screen
 TALL = 2.35  # inches, of a row of panels with its labels
@@ -70,12 +75,13 @@ def grid(
         own = view if measured == first[0].measured else replace(view, target=None)
         own = own if panel.target is None else replace(own, target=panel.target)
         axes = figure.add_subplot(rows, columns, index + 1)
-        vertical = limits(_curves(panels, measured), own, panel.x)
+        alike = [other for other in panels if other.scale == panel.scale]
+        vertical = limits(_curves(alike, measured), own, panel.x)
         draw_panel(axes, panel.curves, panel.x, size, opaque, panel.styles, vertical, own)
         axes.set_title(panel.title, fontsize=size.font, color=INK, loc="left")
         if index % columns == 0 or measured != panels[index - 1].curves[0].measured:
             axes.set_ylabel(textwrap.fill(capitalised(measured), LABEL))
-        else:
+        elif panel.scale == panels[index - 1].scale:
             axes.tick_params(which="both", labelleft=False)
     return figure
 

@@ -155,11 +155,8 @@ def _marks(curves: Sequence[Curve]) -> Iterator[str]:
 
 def _about_target(target: Target | None) -> Iterator[str]:
     if target:
-        yield (
-            f"Horizontal line: {target}."
-            if isinstance(target, OwnTargets)
-            else f"Horizontal line: the target, {target}."
-        )
+        which = "the panel's target" if isinstance(target, OwnTargets) else f"the target, {target}"
+        yield f"Horizontal line: {which}."
         yield "Outlined markers on it: the mean cost of reaching it, unless a seed fell short."
 
 
