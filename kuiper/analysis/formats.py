@@ -164,8 +164,7 @@ def latex_table(grid: Grid, align: str, label: str = "") -> list[str]:
     What a page has no room for goes on in further ones; a `longtable` would not work in a paper of two columns.
     `align` is the LaTeX alignment of the columns after the row names.
     """
-    if _letters(grid) > COLUMN:
-        grid = _narrow(grid)
+    grid = _fitted(grid)
     header, rows, listing, letters = grid.header, grid.rows, grid.listing, _letters(grid)
     alignment = "l" * grid.keys + align * (len(header) - grid.keys)
     place = "table*" if letters > SMALL_COLUMN or listing else "table"
@@ -202,6 +201,13 @@ def _letters(grid: Grid) -> int:
     """Return the width of a table in letters, with two between its columns."""
     columns = zip(grid.header, *([text for text, _ in row] for row in grid.rows), strict=True)
     return sum(2 + max(map(len, SECOND_LINE.join(column).split(SECOND_LINE))) for column in columns)
+
+
+def _fitted(grid: Grid) -> Grid:
+    """Return the narrow form of a short table if only that fits a column, or if the table is wider than a page."""
+    letters, narrow = _letters(grid), _narrow(grid)
+    helps = (letters > COLUMN and _letters(narrow) <= SMALL_COLUMN) or letters > 2 * COLUMN
+    return narrow if helps and not grid.listing and len(grid.rows) <= ROWS // 2 else grid
 
 
 def _narrow(grid: Grid) -> Grid:

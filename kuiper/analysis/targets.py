@@ -9,7 +9,6 @@ from kuiper._base.score.names import VALIDATION, deciding_target, stop_target
 from kuiper.analysis.cells import joined
 from kuiper.analysis.curves import average
 from kuiper.analysis.entries import score_named
-from kuiper.analysis.labels import is_other_data
 from kuiper.analysis.outcomes import OwnTargets, Target
 from kuiper.analysis.runs import Run
 from kuiper.analysis.study import Runs
@@ -34,10 +33,9 @@ def target_of(runs: Runs, value: float | None = None) -> Target:
 
 
 def _by_dataset(runs: Runs) -> list[Runs]:
-    axes = ",".join(filter(is_other_data, runs.axes))
     groups: dict[str, list[Run]] = {}
     for run in runs:
-        groups.setdefault(joined(runs.cell(run), axes), []).append(run)
+        groups.setdefault(joined(runs.cell(run), "dataset,task"), []).append(run)
     return [*map(runs.having, groups.values())]
 
 

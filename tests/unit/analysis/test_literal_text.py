@@ -46,7 +46,7 @@ def test_markdown_renders_names_literally(name: str) -> None:
     assert shown(MARKDOWN.render(table)) == [name] * 6
     for at_top in ([name], []):  # A note that is also a warning appears only as the warning.
         report = Report(name, [name], at_top, [Section(name, [name, Grid([name], [[(name, False)]], name, [name])])])
-        assert shown(MARKDOWN.render(markdown(report, {}))) == [name] * 8
+        assert shown(MARKDOWN.render(markdown(report, {}))) == [name] * 7 + ["Warnings"] * len(at_top) + [name]
 
 
 def test_csv_has_no_formulas_and_keeps_numbers() -> None:

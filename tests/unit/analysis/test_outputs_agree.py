@@ -199,7 +199,7 @@ def test_a_rounding_error_is_no_unspent_budget(tmp_path):
 
 def test_notes_on_tuning_leave_out_settings_that_all_methods_share(tmp_path):
     runs = synthetic_study(tmp_path, TUNED | {"batch_size": ["8"]}, tune={"over": "optimizer.lr"})
-    assert [note.partition(":")[0] for note in kuiper.table(runs).notes if "edge" in note] == TUNED["aggregator"]
+    assert [note.partition(":")[0] for note in kuiper.table(runs).notes if "edge" in note] == [", ".join(TUNED["aggregator"])]
 
 
 def test_an_upgrade_does_not_hide_an_edited_file():
