@@ -289,7 +289,7 @@ def _explain(
 
 def _default_xs(shown: _Selection, panels: str | None, time: X, width: Width | None) -> list[X]:
     """Return the default horizontal axes, without time if it would show the same comparison as steps."""
-    if panels or len(shown.numbers) > 1:
+    if panels or len(shown.numbers) > 1 or not all(run.along(time) for run in runs_of(shown.numbers[0])):
         return [X.ROUND]
     curves, xs = shown.numbers[0], default_axes(time, width)
     if len(xs) == 1 or len(curves) == 1 or any(map(time_marks, runs_of(curves))):

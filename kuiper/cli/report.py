@@ -15,6 +15,7 @@ from kuiper.cli.options import AsJson, IncludeDegraded, JobKeys, Quiet, Verbose
 from kuiper.display.called import program
 from kuiper.display.output import note, print_json
 from kuiper.errors import UsageError
+from kuiper.results.display_names import METHOD
 from kuiper.results.notes import WARNING, as_note
 
 if TYPE_CHECKING:
@@ -69,7 +70,10 @@ def report(
     include_degraded: IncludeDegraded = False,
     baseline: Annotated[
         list[str] | None,
-        typer.Option(metavar="AXIS=VALUE", help="Show speed-ups in rounds and time over this value; repeatable."),
+        typer.Option(
+            metavar="AXIS=VALUE",
+            help="Show speed-ups in rounds and time over this value, or over the method of this name; repeatable.",
+        ),
     ] = None,
     std: Annotated[
         bool, typer.Option("--std", help="Show standard deviations in tables, not confidence intervals.")
@@ -118,12 +122,12 @@ def report(
     kind = _kind(values, setup=setup, alone=alone)
     output, chosen_form = _destination(kind, output, form)
     _check_options(kind, chosen_form, figures, worst_over)
-    options: dict[str, Any] = {"baseline": _parse_baseline(baseline or ()), "std": std, "at": at}
-    options |= {"more_values": values[1:]} if values[1:] else {}
 
     jobs = [*map(as_name, jobs)]
     runs = load_chosen(jobs, include_degraded)
     goal = None if target is None else parse_target(target, runs.score)
+    base = _parse_baseline(baseline or (), runs.axes.get(METHOD, ()))
+    options: dict[str, Any] = {"baseline": base, "std": std, "at": at, "more_values": values[1:]}
 
     files = [output]
     if kind != "report":
@@ -207,10 +211,14 @@ def _answer(runs: Runs, output: Path, files: Sequence[Path]) -> dict[str, Any]:
     return answer
 
 
-def _parse_baseline(texts: Sequence[str]) -> dict[str, str]:
-    """Read `AXIS=VALUE` pairs, also several in one text with commas between them."""
+def _parse_baseline(texts: Sequence[str], methods: Sequence[str] = ()) -> dict[str, str]:
+    """Read the name of a method or `AXIS=VALUE` pairs, also several in one text with commas between them."""
+    pairs = []
+    for text in texts:
+        is_name = text in methods or (methods and "=" not in text)
+        pairs += [f"{METHOD}={text}"] if is_name else re.split(r",(?=[\w.]+=)", text)
     values: dict[str, str] = {}
-    for pair in (pair for text in texts for pair in re.split(r",(?=[\w.]+=)", text)):
+    for pair in pairs:
         axis, equals, value = pair.partition("=")
         if not equals or values.setdefault(axis, value) != value:
             raise UsageError(f"--baseline {pair!r} must give an axis one value", "write --baseline algorithm=fedavg")
