@@ -6,7 +6,7 @@ from collections.abc import Mapping, Sequence
 
 from kuiper.analysis.cells import axis_names, joined
 from kuiper.analysis.comparison.arrange import combinations
-from kuiper.analysis.comparison.layout import Layout
+from kuiper.analysis.comparison.layout import METHODS, Layout
 from kuiper.analysis.study import Cell, Runs
 from kuiper.analysis.style import paired_style
 from kuiper.results.display_names import METHOD
@@ -25,7 +25,8 @@ def method_styles(runs: Runs, cells: Mapping[str, Cell], axes: Sequence[str]) ->
     if not all(runs.is_bound(axis, axes) for axis in of_method):  # The panels or the x axis show the methods.
         return in_order
     places = _places(runs, of_method)
-    methods = {name: places[joined(cell, ",".join(of_method))] for name, cell in cells.items()}
+    shared = {axis: values[0] for axis, values in runs.axes.items() if len(values) == 1}
+    methods = {name: places.get(joined({**shared, **cell}, ",".join(of_method)), 0) for name, cell in cells.items()}
     if len(set(methods.values())) == len(cells):
         return methods
     if len(set(methods.values())) == 1:
@@ -36,8 +37,8 @@ def method_styles(runs: Runs, cells: Mapping[str, Cell], axes: Sequence[str]) ->
     return styles if len(set(styles.values())) == len(cells) else in_order
 
 
-def _places(runs: Runs, axes: list[str]) -> dict[str, int]:
+def _places(runs: Runs, axes: Sequence[str]) -> dict[str, int]:
     """Return the place of each method in the study's list, or else among the rows of its table."""
-    if axes == [METHOD]:
-        return {name: runs.position(METHOD, name) for name in runs.axes[METHOD]}
+    if len(axes) == 1 and axes[0] in METHODS:
+        return {name: runs.position(axes[0], name) for name in runs.axes[axes[0]]}
     return {row: index for index, row in enumerate(combinations(runs, ",".join(axes), runs.skipped))}

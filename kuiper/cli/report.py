@@ -213,7 +213,7 @@ def _answer(runs: Runs, output: Path, files: Sequence[Path]) -> dict[str, Any]:
 
 def _parse_baseline(texts: Sequence[str], methods: Sequence[str] = ()) -> dict[str, str]:
     """Read the name of a method or `AXIS=VALUE` pairs, also several in one text with commas between them."""
-    pairs = []
+    pairs: list[str] = []
     for text in texts:
         is_name = text in methods or (methods and "=" not in text)
         pairs += [f"{METHOD}={text}"] if is_name else re.split(r",(?=[\w.]+=)", text)
