@@ -196,7 +196,11 @@ def _warn(notes: Sequence[str]) -> None:
 
 def _commands(jobs: Sequence[str]) -> list[str]:
     """Return this command, and those that run the jobs again."""
-    again = [f"{program()} retry {shlex.quote(job)}" for job in jobs if not Path(job).exists()]
+    from kuiper.cluster.paths import is_submit_folder
+    from kuiper.cluster.runs.submits import as_word
+
+    named = [as_word(job) for job in jobs if is_submit_folder(job) or not Path(job).exists()]
+    again = [f"{program()} retry {shlex.quote(job)}" for job in named]
     return [f"{program()} {shlex.join(sys.argv[1:])}", *again]
 
 
@@ -226,4 +230,7 @@ def _parse_baseline(texts: Sequence[str], methods: Sequence[str] = ()) -> dict[s
 
 
 def _title(jobs: list[str]) -> str:
+    from kuiper.cluster.runs.submits import as_word
+
+    jobs = [*map(as_word, jobs)]
     return ", ".join(jobs) if len(jobs) <= MOST_NAMES else f"{jobs[0]} and {len(jobs) - 1} other jobs"

@@ -17,9 +17,9 @@ CURVES = "curves"
 REMARK = "remark"
 """The level of a note that accompanies the tables and plots that it affects."""
 WARNING = "warning"
-"""Also shown by `kuiper.load`, at the top of a report, and in the summary of a job or study."""
+"""Also shown by `kuiper.load`, among a report's warnings, and in the summary of a job or study."""
 ADVICE = "advice"
-"""For the author of a paper, not its readers: a comment in LaTeX tables, and only at the top of a report."""
+"""For the author of a paper, not its readers: a comment in LaTeX tables, and only among a report's warnings."""
 
 
 class Kind(NamedTuple):
