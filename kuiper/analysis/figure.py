@@ -289,12 +289,19 @@ def _explain(
 
 def _default_xs(shown: _Selection, panels: str | None, time: X, width: Width | None) -> list[X]:
     """Return the default horizontal axes, without time if it would show the same comparison as steps."""
-    if panels or len(shown.numbers) > 1 or not all(run.along(time) for run in runs_of(shown.numbers[0])):
+    if panels or len(shown.numbers) > 1 or not _shares_time(shown.numbers[0]):
         return [X.ROUND]
     curves, xs = shown.numbers[0], default_axes(time, width)
     if len(xs) == 1 or len(curves) == 1 or any(map(time_marks, runs_of(curves))):
         return xs
     return [X.ROUND] if repeats(curves, *xs) else xs
+
+
+def _shares_time(curves: Sequence[Curve]) -> bool:
+    """Return False if a run has no clock, or a script's wall time would stand beside simulated time."""
+    runs = runs_of(curves)
+    is_mixed = any(run.is_script for run in runs) and any(run.virtual for run in runs)
+    return not is_mixed and all(run.clock for run in runs if run.rounds)
 
 
 def with_names(
@@ -334,7 +341,7 @@ def _check_options(runs: Runs, numbers: Sequence[Sequence[Curve]], x: X | None, 
         raise UsageError("the seeds of a configuration share one curve", "choose another axis for the panels")
     if panels:  # which are against steps by default
         runs.check_axis(panels)
-    else:
+    elif _shares_time(numbers[0]):
         check_clocks(numbers[0], x)
     if view.xlim != (None, None) and x is None:
         raise UsageError("xlim needs to know its x axis", "choose one, as in --x step")

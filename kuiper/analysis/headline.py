@@ -24,8 +24,9 @@ def headline(curves: Sequence[Curve], measured: str = "", view: View = WHOLE) ->
         measured: the numbers that are drawn, where they are several.
     """
     different = differing_keys([curve.config for curve in curves])
-    # A script shares no model, data or nodes with other runs.
-    conf = next((curve for curve in curves if curve.runs[0].is_script), curves[0]).config["conf"]
+    # A script or another program shares no model, data or nodes with other runs.
+    outside = (curve for curve in curves if curve.runs[0].is_script or curve.runs[0].is_foreign)
+    conf = next(outside, curves[0]).config["conf"]
     names = curves[0].runs[0].display_names
 
     def shared(group: str) -> str | None:
@@ -58,7 +59,7 @@ def headline(curves: Sequence[Curve], measured: str = "", view: View = WHOLE) ->
     counts = sorted({len(curve.runs) for curve in curves})
     if counts[-1] > 1:
         facts.append(f"mean of {' or '.join(map(str, counts))} seeds{BANDS[view.band or default_band(curves)]}")
-    elif "seed" in conf and "seed" not in different:
+    elif "seed" in conf and "seed" not in different and not any(curve.runs[0].is_foreign for curve in curves):
         facts.append(f"seed {conf['seed']}")
     if any(curve.worst for curve in curves):
         side = "up" if curves[0].score.lower_is_better else "down"

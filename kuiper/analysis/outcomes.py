@@ -127,7 +127,7 @@ class Target:
             return []
         apart = f"{gap} {runs[0].unit}s apart"
         fact = f"Evaluations were {apart}, so up to {share:.0%} of a run's cost may lie after it reached the target."
-        has_interval = not all(run.is_script for run in runs)
+        has_interval = not all(run.is_script or run.is_foreign for run in runs)
         return [Note("other", fact, advice="Lower eval_interval for exact costs." if has_interval else "")]
 
     def _unobserved(self, run: Run) -> tuple[float, int]:

@@ -88,7 +88,7 @@ def _row(curve: Curve, target: Target, has_train_clock: bool) -> dict[str, Any]:
         **_mean(score.name, [run.values[-1] for run in curve.runs]),
         **_mean(f"best_{score.name}", [run._best for run in curve.runs]),
         "clock": curve.clock[-1],
-        "bytes": None if curve.runs[0].is_script else sum(run.bytes for run in curve.runs) / len(curve.runs),
+        "bytes": sum(run.bytes for run in curve.runs) / len(curve.runs) if curve.runs[0].has_traffic else None,
         "rounds": curve.rounds[-1],
         "target": target.value,
         "reached": times.count,

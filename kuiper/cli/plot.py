@@ -14,6 +14,7 @@ from kuiper.cli.options import AsJson, IncludeDegraded, JobKeys, Quiet, Verbose
 from kuiper.display.output import fail, note, print_json
 from kuiper.errors import PartlyDone
 from kuiper.results.degraded import degraded_text
+from kuiper.results.display_names import METHOD
 
 if TYPE_CHECKING:
     from kuiper.analysis.breakdown import Breakdown
@@ -109,8 +110,8 @@ def plot(
     share one curve: their mean, with a band for their spread.
 
     Unfinished, stopped, failed, diverged and degraded jobs are marked, and means are over the complete seeds. A job
-    without an evaluation is omitted, and the exit code is then 104. JOB can also be a spec, or a training_perf file,
-    including one written by Oort or FedScale.
+    without an evaluation is omitted, and the exit code is then 104. JOB can also be a spec, a CSV file of scores, or a
+    training_perf file, including one written by Oort or FedScale.
     """
     from kuiper.analysis.figure import X_AXES, as_limits, draw_comparison, is_setting, plot_setting
     from kuiper.analysis.loading import load_chosen
@@ -130,12 +131,16 @@ def plot(
 
     if is_setting(x, worst_over, best_so_far):
         study = load_chosen(jobs, include_degraded)
+        if METHOD in study.axes and {x, worst_over, panels} - {None, *study.axes}:
+            study = load_chosen(jobs, include_degraded, by_method=False)
         output = output or _file_name(f"{metrics[0] if metrics else study.score.label}-{x}")
         _, breakdown = plot_setting(study, str(x), metrics, worst_over, panels, view, target, width, output)
         _print_breakdown(breakdown, output, with_caption=bool(width), as_json=as_json, quiet=quiet)
         return
 
     found = load_input(jobs, metrics, include_degraded)
+    if METHOD in found.runs.axes and panels not in (None, *found.runs.axes):
+        found = load_input(jobs, metrics, include_degraded, by_method=False)
     output = output or _file_name(found.score.label.lower())
     if target is not None:
         view = replace(view, target=parse_target(target, found.score))

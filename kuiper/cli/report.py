@@ -107,8 +107,9 @@ def report(
 
     The report holds tables, figures, failures and provenance. The HTML page is one file that works offline. The axes
     are the settings in which the jobs differ. Means are over seeds, with 95% confidence intervals. JOB can also be
-    a spec.
+    a spec, or a CSV file of scores.
     """
+    from kuiper.analysis.cells import axis_names
     from kuiper.analysis.comparison.request import Request
     from kuiper.analysis.loading import load_chosen
     from kuiper.analysis.outcomes import Target, parse_target
@@ -125,22 +126,26 @@ def report(
 
     jobs = [*map(as_name, jobs)]
     runs = load_chosen(jobs, include_degraded)
-    goal = None if target is None else parse_target(target, runs.score)
     base = _parse_baseline(baseline or (), runs.axes.get(METHOD, ()))
+    named = {*axis_names(rows), *axis_names(columns), *axis_names(worst_over), *base}
+    is_data = chosen_form in ("csv", "parquet")
+    if METHOD in runs.axes and METHOD not in named and (is_data or named - runs.axes.keys()):
+        runs = load_chosen(jobs, include_degraded, by_method=False)  # Scripts and pickles keep their released axes.
+    goal = None if target is None else parse_target(target, runs.score)
     options: dict[str, Any] = {"baseline": base, "std": std, "at": at, "more_values": values[1:]}
 
     files = [output]
     if kind != "report":
         request = Request(
             rows, columns, "setup" if setup else first, worst_over, None if goal is None else Target(runs.score, goal),
-            is_for_reading=chosen_form in ("md", "latex"), **options,
+            is_for_reading=not is_data, **options,
         )  # fmt: skip
         made = requested_table(runs, request)
         _warn(made.notes)
         write_table(made, output, chosen_form)
         if not (quiet or as_json):
             print(made)
-    elif chosen_form in ("csv", "parquet"):
+    elif is_data:
         _warn(runs.notes)
         write_data(runs, output, chosen_form, rows, columns, first, target=goal, **options)
     else:

@@ -13,6 +13,7 @@ from kuiper.display.fitted_table import FittedTable
 from kuiper.display.output import console
 from kuiper.results.caveats import counted_labels
 from kuiper.results.early_end import early_end_text
+from kuiper.results.seeds import UNMEASURED
 
 
 def print_table(rows: Sequence[Mapping[str, Any]], final_only: bool = False, is_drawn: Sequence[bool] = ()) -> None:
@@ -75,6 +76,8 @@ def _time_column(rows: Sequence[Mapping[str, Any]], score: Score) -> dict[str, l
 
 
 def _reached(row: Mapping[str, Any]) -> str:
+    if UNMEASURED in row["target_mark"]:
+        return str(row["target_mark"])
     counted = [folder for folder in row["left_out"] if folder not in row["degraded"]]
     return f"reached by {row['reached']} of {len(row['seeds']) + len(counted)}" if row["reached"] else "not reached"
 

@@ -11,7 +11,7 @@ from kuiper.analysis.cells import axis_names
 from kuiper.analysis.comparison.arrange import Position
 from kuiper.analysis.comparison.speedups import FIELDS, Speedup, speedups
 from kuiper.analysis.comparison.table import Table
-from kuiper.analysis.entries import LIKE_BEST, LIKE_BEST_LEGEND, Entry, mark_best
+from kuiper.analysis.entries import LIKE_BEST, LIKE_BEST_LEGEND, Entry, mark_best, ranking_legend
 from kuiper.analysis.formats import Grid, Row
 
 _SPEEDUP = Score("speedup", "speed-up", lower_is_better=False)
@@ -54,7 +54,8 @@ class SpeedupTable(Table):
             unit = self.scores.unit.name
             header.append(self.scores.score.label + (f" ({unit})" if unit else ""))
             above.append("")
-        caption = " ".join([*self._description(), *_legend(rows, len(groups))])
+        ranked = [_ranked((self.cells[position] for position in group), self.score) for group in groups]
+        caption = " ".join([*self._description(), *_legend(rows, len(groups)), *ranking_legend(ranked)])
         return Grid(header, rows, caption, self.notes, len(keys), above)
 
     def _speedups(self, position: Position) -> list[Speedup]:

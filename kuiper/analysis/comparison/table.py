@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING, Any
 from kuiper._base.score import Score
 from kuiper.analysis.cells import axis_names
 from kuiper.analysis.comparison.arrange import Arrangement, Position
-from kuiper.analysis.entries import LIKE_BEST, LIKE_BEST_LEGEND, UNITS, Entry
+from kuiper.analysis.entries import LIKE_BEST, LIKE_BEST_LEGEND, UNITS, Entry, ranking_legend
 from kuiper.analysis.formats import SECOND_LINE, Grid, Row, markdown
 from kuiper.analysis.headline import capitalised
 from kuiper.analysis.outcomes import COSTS
@@ -237,13 +237,15 @@ def _legend(tables: Sequence[Table]) -> list[str]:
     entries = [entry for table in tables for entry in table.cells.values()]
     if not any(entry.best for entry in entries):
         return []
-    others = []
+    others, columns = [], []
     for table in tables:
         ranked = {column for (_, column), entry in table.cells.items() if entry.best}
+        columns += [[entry for at, entry in table.cells.items() if at[1] == column] for column in ranked]
         for (row, column), entry in table.cells.items():
             if column in ranked and entry.mean is not None and not entry.best:
                 others.append((table.arrangement.entry_name(row, column), entry))
-    return ["Bold: the best of its column.", *_test_legend(others, any(entry.count > 1 for entry in entries))]
+    on_test = _test_legend(others, any(entry.count > 1 for entry in entries))
+    return ["Bold: the best of its column.", *on_test, *ranking_legend(columns)]
 
 
 def _test_legend(others: Sequence[tuple[str, Entry]], has_seeds: bool) -> list[str]:

@@ -77,7 +77,7 @@ def compose(
     if baseline:
         speedups = speedup_parts(runs, layout, value if is_cost else None, target=target, baseline=baseline, **options)
         is_about_target |= value not in UNITS
-    has_traffic = not all(run.is_script for run in runs)
+    has_traffic = any(run.has_traffic for run in runs)
     spent, equal = ("Time and data", "steps, time and data") if has_traffic else ("Time", "rounds and time")
     costs = Section(f"{spent} to a target", _cost_parts(whole, runs, layout, goal, target))
     scores = [

@@ -37,7 +37,7 @@ def target_grid(runs: Runs, layout: Layout, target: Target) -> Grid:
     if isinstance(target, OwnTargets):
         columns.insert(0, [target.text(group) or "–" for group in groups])
     costs = [(f"{runs[0].unit}s", X.ROUND, ""), (_clock_name(runs), time, "s")]
-    if not all(run.is_script for run in runs):
+    if any(run.has_traffic for run in runs):
         costs += [("wall time", X.WALL, "s"), ("data moved", X.BYTES, "B")]
     for _, x, unit in costs:
         columns.append(_cost_texts([cost_entry(group, target, x) for group in groups], steps, unit))

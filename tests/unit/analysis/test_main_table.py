@@ -56,7 +56,7 @@ def own_target(cell: dict) -> dict:
 @pytest.fixture
 def report(tmp_path, monkeypatch):
     def run(runs: Runs, file: str, *options: str) -> str:
-        monkeypatch.setattr(loading, "load_chosen", lambda *_: runs)
+        monkeypatch.setattr(loading, "load_chosen", lambda *_, **__: runs)
         assert called(monkeypatch, "report", "study", "-o", str(tmp_path / file), *options) == 0
         return (tmp_path / file).read_text()
 
