@@ -202,6 +202,7 @@ def draw_comparison(
     if output:
         save(figure, output, width)
     text, notes = _explain(drawn, shown, view, [*xs, *beside])
+    notes = [note for note in notes if (panels, note.code) != ("dataset", "different data")]
     keys = {*map(_key, shown.numbers[0])}
     return Drawing(figure, text, notes, listed, [_key(curve) in keys for curve in listed])
 
@@ -314,12 +315,14 @@ def with_names(
         names: in place of the labels of `runs`.
     """
     names, cells = names or DisplayNames(runs.display_names.labels), _cells(runs)
-    groups = len({cell.get(panels or "") for cell in cells.values()})
-    axes = [
-        axis
-        for axis in runs.axes
-        if axis != SEED and len({(cell.get(panels or ""), cell.get(axis)) for cell in cells.values()}) > groups
-    ]
+
+    def varies_in_a_panel(axis: str) -> bool:
+        # Where methods have names, a value that one of them does not know tells nothing apart.
+        known = [cell for cell in cells.values() if METHOD not in cell or cell.get(axis) != ABSENT]
+        pairs = {(cell.get(panels or ""), cell.get(axis)) for cell in known}
+        return len(pairs) > len({panel for panel, _ in pairs})
+
+    axes = [axis for axis in runs.axes if axis != SEED and varies_in_a_panel(axis)]
     words = [axis.rpartition(".")[2] for axis in axes]
     short = {axis: word if words.count(word) == 1 else axis for axis, word in zip(axes, words, strict=True)}
     studied = {axis for run in runs for axis in read_json(run.folder / "job.json").get("cell") or ()}

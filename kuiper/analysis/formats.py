@@ -174,7 +174,7 @@ def latex_table(grid: Grid, align: str, label: str = "") -> list[str]:
         small = [r"\footnotesize\setlength{\tabcolsep}{4pt}"]
     top, *lines = [
         " & ".join(_entry(*entry, side, room if wide else letters) for entry, side in zip(row, alignment, strict=True))
-        + r" \\"
+        + (r" \\\addlinespace[2pt]" if any(SECOND_LINE in text for text, _ in row) else r" \\")
         for row, room in [([(name, False) for name in header], HEADING), *((row, ENTRY) for row in rows)]
     ]
     labelled = rf"\label{{{re.sub(r'[^A-Za-z0-9:._-]', '-', label)}}}" if label else ""
@@ -204,25 +204,19 @@ def _letters(grid: Grid) -> int:
 
 
 def _fitted(grid: Grid) -> Grid:
-    """Return the narrow form of a short table if only that fits a column, or if the table is wider than a page."""
-    letters, narrow = _letters(grid), _narrow(grid)
+    """Return a table with the axis of its columns above them, and with remarks below their numbers if that helps."""
+    if grid.across:
+        header = [name.removesuffix(f" \\ {grid.across}") for name in grid.header]
+        grid = replace(grid, header=header, above=[""] * grid.keys + [grid.across] * (len(header) - grid.keys))
+    rows = [[*row[: grid.keys], *((_folded(text), bold) for text, bold in row[grid.keys :])] for row in grid.rows]
+    narrow, letters = replace(grid, rows=rows), _letters(grid)
     helps = (letters > COLUMN and _letters(narrow) <= SMALL_COLUMN) or letters > 2 * COLUMN
-    return narrow if helps and not grid.listing and len(grid.rows) <= ROWS // 2 else grid
+    return narrow if helps and not grid.listing and len(rows) <= ROWS // 2 else grid
 
 
-def _narrow(grid: Grid) -> Grid:
-    """Return a table with the axis of its columns above them, and with remarks below their numbers."""
-
-    def folded(text: str) -> str:
-        found = _REMARK.fullmatch(text) if SECOND_LINE not in text else None
-        return f"{found[1]}{found[3]}{SECOND_LINE}{found[2]}" if found else text
-
-    rows = [[*row[: grid.keys], *((folded(text), bold) for text, bold in row[grid.keys :])] for row in grid.rows]
-    if not grid.across:
-        return replace(grid, rows=rows)
-    header = [name.removesuffix(f" \\ {grid.across}") for name in grid.header]
-    above = [""] * grid.keys + [grid.across] * (len(header) - grid.keys)
-    return replace(grid, header=header, rows=rows, above=above)
+def _folded(text: str) -> str:
+    found = _REMARK.fullmatch(text) if SECOND_LINE not in text else None
+    return f"{found[1]}{found[3]}{SECOND_LINE}{found[2]}" if found else text
 
 
 def side_by_side(listing: Grid) -> Grid:

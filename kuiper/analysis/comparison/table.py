@@ -79,7 +79,12 @@ class Table:
     def heading(self) -> str:
         """The value in a word or two, with its unit. The target of a cost is left out."""
         label = self.score.label.partition(" to ")[0] if self.value in COSTS else self.score.label
-        return f"{label} ({self.unit.name})" if self.score.unit else label
+        return label + self.in_unit
+
+    @property
+    def in_unit(self) -> str:
+        """The unit in parentheses, to follow a label; "" without one."""
+        return f" ({self.unit.name})" if self.score.unit else ""
 
     def records(self) -> list[dict[str, Any]]:
         """Return the entries as dicts, row by row, with their values on the axes."""
@@ -216,8 +221,12 @@ def caption_of(tables: Sequence[Table]) -> str:
 
 
 def _subject(tables: Sequence[Table]) -> str:
-    *others, last = (table.score.label + (f" ({table.unit.name})" if table.score.unit else "") for table in tables)
-    subject = capitalised(f"{', '.join(others)} and {last}" if others else last)
+    costs = [table for table in tables if table.value in COSTS and tables[1:]]
+    parts = [table.score.label + table.in_unit for table in tables if not (costs and table.value in COSTS)]
+    if costs:
+        target = costs[0].score.label.partition(" to ")[2]
+        parts.append(f"{' and '.join(table.heading for table in costs)} to {target}")
+    subject = capitalised("; ".join(parts))
     if worst_over := tables[0].worst_over:
         subject += f", the worst over {tables[0].arrangement.names.words(worst_over)}"
     return subject

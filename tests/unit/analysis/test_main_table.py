@@ -192,3 +192,9 @@ def test_four_methods_with_check_marks_fit_one_column(tmp_path):
     done = subprocess.run(["pdflatex", "-interaction=nonstopmode", "t.tex"], cwd=tmp_path, capture_output=True, text=True)
     assert done.returncode == 0, done.stdout
     assert float(re.search(r"WIDTH ([\d.]+)pt", done.stdout)[1]) <= 85 / 25.4 * 72.27  # without scaling
+
+
+def test_a_legend_leaves_out_a_setting_that_follows_the_panel_although_a_method_lacks_it(tmp_path):
+    axes = {"method": METHODS[:2], "dataset": ["easy", "hard"]}
+    runs = study(tmp_path, axes, follows=lambda cell: {"model": cell["dataset"] if cell["method"] == "FedAvg" else "–"})
+    assert [name.get_text() for name in kuiper.plot(runs, width="page").legends[0].get_texts()] == METHODS[:2]
