@@ -276,61 +276,91 @@ def process_status(name: str, host: str, facts: ProcessFacts, boot_id: str, now:
         boot_id: of the host, now.
         now: unix seconds on the host's clock.
     """
-    proc, ended = facts["proc.json"], facts["exit.json"]
-    elsewhere = facts.get("elsewhere")
-    alive = facts["alive"] or facts["agent_alive"] or bool(elsewhere)
+    alive = facts["alive"] or facts["agent_alive"] or bool(facts.get("elsewhere"))
     state, reason, cause = _state(facts, alive, boot_id)
-    if elsewhere:
+    events = parse_events(facts["metrics"])
+    since = math.inf if state in (State.QUEUED, State.STARTING) else _start_time(facts)
+    status = ProcessStatus(
+        name=name,
+        host=facts.get("node") or host,
+        state=state,
+        reason=_with_history(reason, state, facts, events),
+        _cause=cause,
+        saving=Saving.of(facts, now),
+        **_signs_of_life(facts, alive, events, now),
+        **_recorded(facts),
+        **_progress(events, since),
+    )
+    return _with_activity(status, facts, events, now) if state is State.RUNNING and facts["proc.json"] else status
+
+
+def _start_time(facts: ProcessFacts) -> float:
+    """Return the unix time at which a process was last started; 0 if it never was."""
+    if proc := facts["proc.json"]:
+        return proc.get("started", 0.0)
+    ended = facts["exit.json"]  # A fetched copy has no proc.json.
+    return (ended["started"] or 0.0) if ended else 0.0
+
+
+def _with_history(reason: str, state: State, facts: ProcessFacts, events: Sequence[dict[str, Any]]) -> str:
+    """Add the restarts and interruptions of a process to the reason for its state."""
+    if elsewhere := facts.get("elsewhere"):
         reason = f"according to its files: it was started on {elsewhere}, and only that machine can check it"
-    beat = (facts["heartbeat"] or {}).get("time")
-    events, failures = parse_events(facts["metrics"]), proc.get("failures") if proc else None
     for resumed in parse_events(facts.get("resumed", "")):
-        if proc and resumed["time"] > proc.get("started", 0.0) and state in (State.RUNNING, State.SUCCEEDED):
+        if facts["proc.json"] and resumed["time"] > _start_time(facts) and state in (State.RUNNING, State.SUCCEEDED):
             unit = "round" if any("clients" in event for event in events) else "step"
             reason = ", ".join(filter(None, [reason, f"continued from {unit} {resumed['step']}"]))
     if counts := Counter(facts.get("interruptions", {}).values()):
         each = ", ".join(what + f" ({count} times)" * (count > 1) for what, count in counts.items())
         reason = "; ".join(filter(None, [reason, "earlier " * state.final + f"interrupted by Slurm: {each}"]))
-    started = proc.get("started", 0.0) if proc else 0.0
-    if ended and not proc:  # A fetched copy has no proc.json.
-        started = ended["started"] or 0.0
-    since = math.inf if state in (State.QUEUED, State.STARTING) else started
-    status = ProcessStatus(
-        name=name,
-        host=facts.get("node") or host,
-        state=state,
-        reason=reason,
-        alive=alive,
-        pid=proc["pid"] if proc and facts["alive"] else None,
-        heartbeat_age=max(0.0, now - beat) if alive and beat is not None else None,
-        started=ended["started"] if ended else None,
-        ended=ended["ended"] if ended else None,
-        ended_ago=now - ended["ended"] if ended else None,
-        reached=not elsewhere,
-        checkpoint=facts.get("checkpoint"),
-        wandb=facts.get("wandb") or {},
-        trackers_off=facts.get("trackers_off") or {},
-        degraded=(facts.get("degraded") or {}).get("absences", []),
-        caveats=(facts.get("caveats") or {}).get("caveats", {}),
-        device=(facts.get("device") or {}).get("device"),
-        device_warning=(facts.get("device") or {}).get("warning", ""),
-        _cause=cause,
-        began=proc is not None,
-        blamed=failures["blamed"] if failures and (facts.get("checkpoint") or 0) <= failures["checkpoint"] else (),
-        stopped_by="".join(filter(str.isprintable, str(facts.get("stopped_by", "")))),
-        last_active=ended["ended"] if ended else max([beat or 0.0, *(event.get("time", 0.0) for event in events)]),
-        stopped_elsewhere=facts.get("stopped_elsewhere", False),
-        skipped_checkpoint=facts.get("skipped_checkpoint", ""),
-        saving=Saving.of(facts, now),
-        disk_full=facts.get("disk_full", False),
-        script=facts.get("script", {}),
-        **_progress(events, since),
-    )
-    if state is not State.RUNNING or proc is None:
-        return status
-    if (starting := facts.get("starting")) and starting["time"] >= proc.get("started", 0.0) - AT_ONCE:
+    return reason
+
+
+def _signs_of_life(facts: ProcessFacts, alive: bool, events: Sequence[dict[str, Any]], now: float) -> dict[str, Any]:
+    """Return the fields of a `ProcessStatus` that say if and when the process ran."""
+    proc, ended, beat = facts["proc.json"], facts["exit.json"], (facts["heartbeat"] or {}).get("time")
+    found = {
+        "alive": alive,
+        "reached": not facts.get("elsewhere"),
+        "began": proc is not None,
+        "pid": proc["pid"] if proc and facts["alive"] else None,
+        "heartbeat_age": max(0.0, now - beat) if alive and beat is not None else None,
+    }
+    if not ended:
+        return found | {"last_active": max([beat or 0.0, *(event.get("time", 0.0) for event in events)])}
+    end = ended["ended"]
+    return found | {"started": ended["started"], "ended": end, "ended_ago": now - end, "last_active": end}
+
+
+def _recorded(facts: ProcessFacts) -> dict[str, Any]:
+    """Return the fields of a `ProcessStatus` that the process and its agent have written to files."""
+    proc, device = facts["proc.json"], facts.get("device") or {}
+    failures = proc.get("failures") if proc else None
+    return {
+        "checkpoint": facts.get("checkpoint"),
+        "wandb": facts.get("wandb") or {},
+        "trackers_off": facts.get("trackers_off") or {},
+        "degraded": (facts.get("degraded") or {}).get("absences", []),
+        "caveats": (facts.get("caveats") or {}).get("caveats", {}),
+        "device": device.get("device"),
+        "device_warning": device.get("warning", ""),
+        "blamed": failures["blamed"] if failures and (facts.get("checkpoint") or 0) <= failures["checkpoint"] else (),
+        "stopped_by": "".join(filter(str.isprintable, str(facts.get("stopped_by", "")))),
+        "stopped_elsewhere": facts.get("stopped_elsewhere", False),
+        "skipped_checkpoint": facts.get("skipped_checkpoint", ""),
+        "disk_full": facts.get("disk_full", False),
+        "script": facts.get("script", {}),
+    }
+
+
+def _with_activity(
+    status: ProcessStatus, facts: ProcessFacts, events: Sequence[dict[str, Any]], now: float
+) -> ProcessStatus:
+    """Add to the status of a running process whether it is starting, hung, stepping or stalled."""
+    started = _start_time(facts)
+    if (starting := facts.get("starting")) and starting["time"] >= started - AT_ONCE:
         doing = f"{starting['doing']} ({max(0.0, now - starting['time']):.0f} s so far)"
-        status = replace(status, starting=starting["doing"], reason="; ".join(filter(None, [reason, doing])))
+        status = replace(status, starting=starting["doing"], reason="; ".join(filter(None, [status.reason, doing])))
     if facts["agent_alive"] and (why := _hung(facts["heartbeat"] or {}, now)):
         status = replace(status, hung=True, reason=why)
     times = [event["time"] for event in events if event.get("event") == "step" and event.get("time", 0) > started]
