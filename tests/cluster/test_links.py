@@ -123,6 +123,6 @@ def test_a_link_that_is_cut_for_good(network: Lab, tmp_path: Path) -> None:
     wait_for(lambda: not runs("robust", other), BOUND)
     other.mend()
     reason = status("robust")["reason"]
-    assert "0 of 3 senders are alive, 2 are needed" in reason and "worker_2 was silent" in reason
+    assert "all workers that it waits for are lost" in reason and "worker_2 was silent" in reason
     for name in jobs:
         assert manager("stop", name).returncode == 0

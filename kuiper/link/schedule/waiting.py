@@ -81,6 +81,11 @@ async def first_to_arrive(
                 break
         await mailbox.signal.wait(until)
     where = f"{mailbox.channel.name}, {mailbox.channel.unit} {step}"
+    if not possible.any():
+        raise QuorumLost(
+            f"{where}: all {mailbox.channel.sender or 'sender'}s that it waits for are lost",
+            f"{SEE_LOGS}, then `kuiper resume JOB`; with `recover: true`, kuiper resumes by itself",
+        )
     if overdue:
         raise QuorumLost(
             f"{where}: {arrived.sum()} rows after the deadline of {quorum.deadline:g} s, {minimum} are needed; "

@@ -306,6 +306,15 @@ def test_too_few_alive_lose_the_quorum_at_once(mesh: Mesh, quorum: int | None) -
         mesh.gather(1, quorum, minimum=5)
 
 
+@pytest.mark.parametrize("asked", [0, 6])
+def test_no_larger_f_is_advised_when_all_workers_are_lost(mesh: Mesh, asked: int) -> None:
+    mesh.mailbox.ask(1, NODES[:asked])
+    mesh.alive[:] = False
+    with pytest.raises(QuorumLost, match="all workers") as raised:
+        mesh.gather(1)
+    assert "`f`" not in raised.value.remedy and "resume" in raised.value.remedy and "recover" in raised.value.remedy
+
+
 def test_fewer_senders_than_the_minimum_lose_the_quorum(mesh: Mesh) -> None:
     """More silent nodes than were declared."""
     mesh.mailbox.ask(1, NODES[:3])
