@@ -186,7 +186,7 @@ class Checkpointer:
     def _due(self, role: str, step: int) -> int | None:
         """A pause has a checkpoint, and so has the last step of a run that keeps any."""
         checkpoints, ending = self._recording.checkpoints, self._recording.ending
-        return checkpoints.due(role, step, step == ending.last and (ending.paused or checkpoints.is_on))
+        return checkpoints.due(role, step, step == ending.last and (ending.paused or checkpoints.keeps_last()))
 
     def _mismatch(self, role: str) -> RecordError:
         return RecordError(

@@ -217,7 +217,7 @@ class Evaluator:
         """Write the model theta (d,) of an evaluation, if the job keeps it. See `ModelWriter.offer`."""
         learner, saved = self.training.learner, self.recording.saved
         with self.recording.recorder.phase("evaluate"):
-            saved._provisional = self.recording.ending._is_extra(step) and self.recording.checkpoints.is_on
+            saved._provisional = self.recording.ending._is_extra(step) and self.recording.checkpoints.keeps_last()
             saved.offer(
                 step,
                 self.is_final(step),

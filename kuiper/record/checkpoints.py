@@ -58,6 +58,10 @@ class Timer:
         """Return the context in which the checkpoint of a step is written."""
         return nullcontext()
 
+    def wants_last(self) -> bool:
+        """At the run's last step, return True if it gets an optional checkpoint. The first answer is final."""
+        return False
+
     def admits(self, step: int, size: int, copied: int, spilled: int = 0) -> bool:
         """Return True if the job can afford an optional checkpoint.
 
@@ -135,6 +139,10 @@ class CheckpointManager:
         planned = max(self.timer.newest(step), step - step % self._interval if self._interval else 0)
         newest = step if now else planned
         return newest if newest > self._given.get(role, self.step) else None
+
+    def keeps_last(self) -> bool:
+        """At the run's last step, return True if it gets a checkpoint, so that the run can be trained longer."""
+        return self.is_on or self.timer.wants_last()
 
     def is_binding(self, step: int) -> bool:
         """Return True if no process can miss the checkpoint that is due at a step."""
@@ -215,9 +223,14 @@ class CheckpointManager:
         """Return the step of the oldest checkpoint, or None."""
         return min(self._steps(), default=None)
 
-    def remove_all(self) -> None:
-        """Delete the folder of checkpoints."""
-        if self._folder:
+    def remove_all(self, but: int | None = None) -> None:
+        """Delete the folder of checkpoints. If the step `but` has one, delete only what that does not need."""
+        if but in self._steps():
+            with suppress(OSError):
+                for step in set(self._steps()) - {but}:
+                    self._path(step).unlink()
+            self._prune()
+        elif self._folder:
             shutil.rmtree(self._folder, ignore_errors=True)
 
     def _with_mark(self, values: Mapping[str, Any]) -> Mapping[str, Any]:

@@ -56,6 +56,10 @@ class CheckpointPolicy:
         """Return True if the job has run long enough for a first write of about so many seconds."""
         return self.has_long_steps or seconds <= 1.1 * SHARE * (time.monotonic() - self._began)
 
+    def affords_last(self, seconds: float) -> bool:
+        """Like `affords_first`, for the last step. A job that is shorter than `every` counts as that long."""
+        return seconds <= SHARE * self.every or self.affords_first(seconds)
+
     @property
     def in_step(self) -> float:
         """Seconds since the current step began."""

@@ -32,7 +32,7 @@ from kuiper.link.transport.mesh.peers import Mesh
 from kuiper.link.transport.signal import Signal
 from kuiper.record.checkpoints import KEPT, CheckpointManager, Timer
 from kuiper.results import degraded
-from kuiper.runtime.checkpoint_policy import BYTES_PER_SECOND, CheckpointPolicy
+from kuiper.runtime.checkpoint_policy import BYTES_PER_SECOND, SHARE, CheckpointPolicy
 from kuiper.runtime.pulse import Pulse
 
 _NOTICE, _TICK = 0.5, 0.1
@@ -40,7 +40,7 @@ _NOTICE, _TICK = 0.5, 0.1
 _LEAD, _LONGEST_LEAD = 1.0, 150.0
 """Seconds from rank 0 to the horizon; up to the second number for peers that must not be held up by stragglers."""
 _DISK_SHARE, _MEMORY_SHARE = 0.1, 0.25
-"""The most that one default checkpoint may take of the free space."""
+"""The most that one default checkpoint may take of the free space. That of a stop may take all of it."""
 _REACHED, _PASSED, _ACCEPTED, _WRITING, _SKIPPED, _POSTPONED, _KEEP, _SUCCEEDED = range(-4, -12, -1)
 """Sent in place of a step by `Mesh.send_timing`: the last two by rank 0, the others to it."""
 
@@ -54,6 +54,8 @@ class CheckpointTimer(Timer):
         is_running: True from `start` to `close`.
         is_stopping: True if the next checkpoint is due at once, and is the last.
         is_obsolete: True once the job has succeeded with all its nodes, so that default checkpoints can be deleted.
+        keeps_last: True if the last step gets a default checkpoint, provided that it is cheap. Once the job has
+            succeeded, True if rank 0 has written it.
         busy: the ranks that are known to be writing.
         active_at: the time at which a step or a write last ended.
         on_report: called on rank 0 after each report on a checkpoint.
@@ -65,7 +67,9 @@ class CheckpointTimer(Timer):
     ) -> None:
         self.is_binding = is_binding
         self.policy, self.folder, self._pulse, self.is_optional = policy, folder, pulse, is_optional
-        self.is_running = self.is_stopping = self.is_obsolete = False
+        self.is_running = self.is_stopping = self.is_obsolete = self.keeps_last = False
+        self._wants_last: bool | None = None  # None before the last step
+        self._model_bytes = 0
         self.rank = self.reached = self._first = self._horizon = 0
         self.last_step, self.active_at = math.inf, 0.0
         self.busy: set[int] = set()
@@ -102,7 +106,8 @@ class CheckpointTimer(Timer):
             self._first = self.reached = step
             self.policy.start()
             self.policy.estimate = model_bytes / BYTES_PER_SECOND if self.policy.is_automatic else 0.0
-            self.is_running, self._obstacle = True, obstacle
+            self.is_running, self._obstacle, self._model_bytes = True, obstacle, model_bytes
+            files.remove(str(self.folder), SKIPPED)  # of an earlier attempt
             self.publish()
         if self._lead and self.rank == 0:
             threading.Thread(target=self._plan_during_steps, daemon=True).start()
@@ -222,28 +227,56 @@ class CheckpointTimer(Timer):
     def _absences(self) -> list[degraded.Absence]:
         return list((files.read(str(self.folder), degraded.FILE) or {}).get("absences", ()))
 
+    def wants_last(self) -> bool:
+        if self._wants_last is None:
+            # In a degraded job, it could displace the checkpoint from which `resume` repairs the run.
+            self._wants_last = self.keeps_last and self.is_running and not self._absences()
+            if self._wants_last and (reason := self._refusal(self._model_bytes)):
+                self._wants_last = False
+                self._note_skip(reason)
+        return self._wants_last
+
     def admits(self, step: int, size: int, copied: int, spilled: int = 0) -> bool:
-        free, limit = shutil.disk_usage(self.folder).free, memory_limit() or math.inf
         seconds = size / BYTES_PER_SECOND
-        if self._obstacle:
-            self.skip(self._obstacle)
-        elif size > _DISK_SHARE * free:
-            self.skip(f"it needs {size / 1e6:,.1f} MB, and {self.folder} has only {free / 1e6:,.1f} MB free")
-        elif 2 * spilled > free and not self.is_stopping:  # The next states of these nodes must still fit.
-            self.skip(f"it keeps {spilled / 1e6:,.1f} MB of states, and only {free / 1e6:,.1f} MB of disk are free")
-        elif copied > _MEMORY_SHARE * max(0, limit - 1024 * resource.getrusage(resource.RUSAGE_SELF).ru_maxrss):
-            self.skip(f"it needs another {copied / 1e6:,.1f} MB of memory")
-        elif self._has_estimate or self.is_stopping or self.policy.affords_first(seconds):
+        if reason := self._refusal(size, copied, spilled):
+            self.skip(reason)
+        elif self._has_estimate or self.is_stopping or self._wants_last or self.policy.affords_first(seconds):
             return True
         else:  # The state is much larger than the model.
             self._has_estimate = True
             self._report(_POSTPONED, math.ceil(1000 * seconds))
         return False
 
+    def _refusal(self, size: int, copied: int = 0, spilled: int = 0) -> str:
+        """Return the rule that forbids a default checkpoint, with its numbers; "" if none does. See `admits`."""
+        if self._obstacle:
+            return self._obstacle
+        free = shutil.disk_usage(self.folder).free
+        memory = max(0, (memory_limit() or math.inf) - 1024 * resource.getrusage(resource.RUSAGE_SELF).ru_maxrss)
+        if size > free:
+            return f"it needs {_megabytes(size)}, and {self.folder} has only {_megabytes(free)} free"
+        if copied > memory:
+            return f"it needs another {_megabytes(copied)} of memory, and only {_megabytes(memory)} are free"
+        if self.is_stopping:
+            return ""
+        if size > _DISK_SHARE * free:
+            return f"it needs {_megabytes(size)}, over {_DISK_SHARE:.0%} of the free disk ({_megabytes(free)})"
+        if 2 * spilled > free:  # The next states of these nodes must still fit.
+            return f"it keeps {_megabytes(spilled)} of states, over half of the free disk ({_megabytes(free)})"
+        if copied > _MEMORY_SHARE * memory:
+            return f"it needs another {_megabytes(copied)} of memory, over {_MEMORY_SHARE:.0%} of what is free"
+        # After an earlier checkpoint, the last one adds little, and takes its place.
+        if self._wants_last and not (self._oldest() or self.policy.affords_last(size / BYTES_PER_SECOND)):
+            return f"writing its {_megabytes(size)} would take over {SHARE:.0%} of the job's time"
+        return ""
+
     def skip(self, reason: str) -> None:
+        self._note_skip(reason)
+        self._report(_SKIPPED)
+
+    def _note_skip(self, reason: str) -> None:
         with suppress(OSError):
             files.write(str(self.folder / SKIPPED), {"reason": reason})
-        self._report(_SKIPPED)
 
     @contextmanager
     def writing(self, step: int) -> Iterator[None]:
@@ -271,7 +304,7 @@ class CheckpointTimer(Timer):
             if self.rank == 0:
                 self._take_report(rank, kind, value)
             elif kind == _SUCCEEDED:
-                self.is_obsolete = True
+                self.is_obsolete, self.keeps_last = True, bool(value)
             elif kind == _KEEP:
                 self.last_complete = value
             else:
@@ -343,5 +376,10 @@ class CheckpointTimer(Timer):
         """On rank 0 after the last step, release the checkpoints of all processes unless `resume` may need them."""
         self.is_obsolete = not (self.is_stopping or self._absences())
         self.is_running &= self.is_stopping
+        self.keeps_last = self.wants_last() and self.reached in self._written.get(0, ())
         if self.is_obsolete and self._mesh:
-            self._mesh.send_timing(_SUCCEEDED, 0)
+            self._mesh.send_timing(_SUCCEEDED, int(self.keeps_last))
+
+
+def _megabytes(size: float) -> str:
+    return f"{size / 1e6:,.1f} MB"

@@ -332,7 +332,7 @@ class Process:
         if self._timer and not self._timer.is_stopping:
             self._timer.close()
         values: dict[str, Any] = {"model_step": job.saved.step}
-        if self.rank == 0 and self.checkpoints.is_on:
+        if self.rank == 0 and self.checkpoints.keeps_last():
             values["length_dependence"] = length_dependence(self.settings, job, self._algorithm)
         where = f" in {self.folder.name}" if len(self.plan) > 1 else ""
         self.recorder.set_caveats({NO_EFFECT: attack_without_effect(self.conf, self.build.local.adversary, where)})
@@ -340,7 +340,7 @@ class Process:
         write_json(self.folder / "code.json", {"files": imported()})
         (self.folder / CHECKPOINT_PLAN).unlink(missing_ok=True)
         if self._timer and self._timer.is_obsolete:
-            self.checkpoints.remove_all()
+            self.checkpoints.remove_all(but=int(job.ending.last) if self._timer.keeps_last else None)
         if registry.restarts(self.config):
             write_json(self.folder / "finished", {"step": int(job.ending.last)})
 
@@ -574,4 +574,6 @@ def _checkpoint_timer(settings: Settings, folder: Path, pulse: Pulse) -> Checkpo
     automatic = default or recover.get("automatic")
     grace, _ = grace_of(str(folder))
     policy = CheckpointPolicy(automatic or recover.get("every") or math.inf, grace, is_automatic=bool(automatic))
-    return CheckpointTimer(policy, folder, pulse, is_optional=bool(default), is_binding=bool(recover))
+    timer = CheckpointTimer(policy, folder, pulse, is_optional=bool(default), is_binding=bool(recover))
+    timer.keeps_last = bool(default) and not job.get("series")
+    return timer

@@ -130,7 +130,7 @@ def test_the_readme_job_survives_the_same_behind_a_login_node(slurm: SlurmLab, l
     run("wait", "demo", code=100)
     run("resume", "demo")
     assert_undisturbed(job, stopped, tmp_path)
-    assert not (jobs.there(host, job, "ps") / "checkpoint").exists()
+    assert len(list(jobs.there(host, job, "ps").glob("checkpoint/*.checkpoint"))) == 1
 
 
 @pytest.mark.slurm

@@ -72,8 +72,9 @@ def _check_record(job: Job, lengths: Mapping[str, Any]) -> EarlyEnd:
     last: dict[str, Any] = marks[-1] if marks else {}
     if last.get("event") != "end":
         raise ConflictError(f"{name} has not finished", f"wait for it or `kuiper resume {job.run_id}`, then extend it")
-    if last["step"] not in state.steps():
-        raise ConflictError(f"{name} has no checkpoint of its last step", "submit it again with the greater length")
+    if (why := state.why_skipped()) or last["step"] not in state.steps():
+        remedy = "submit it again with the greater length; with `recover: true`, the last step always has a checkpoint"
+        raise ConflictError(f"{name} has no checkpoint of its last step{why and ': ' + why}", remedy)
     if reason := last.get("length_dependence"):
         raise _refusal(job, reason, lengths)
     if any(each["step"] == last["step"] and diverged_in_evaluation(each) for each in state.events("diverged")):

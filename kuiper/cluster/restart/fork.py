@@ -100,8 +100,9 @@ def parent_record(
     found = state.copy_checkpoint(math.inf if step is None else step, old, folder)
     if not found or step not in (None, found):
         which = "" if step is None else f" of {registry.unit(old['conf'])} {step}"
-        kept = ", ".join(map(str, state.steps())) or "none"
-        raise ConflictError(f"{' '.join(names.values())} has no intact checkpoint{which}", f"its checkpoints: {kept}")
+        kept, why = ", ".join(map(str, state.steps())) or "none", state.why_skipped()
+        remedy = f"its checkpoints: {kept}" + (why and f"; the last was skipped: {why}")
+        raise ConflictError(f"{' '.join(names.values())} has no intact checkpoint{which}", remedy)
     changed = differing(old, new)
     _refuse_changes(old, new, changed, found)
     validated = any(name.startswith(VALIDATION) for each in state.events("evaluation") for name in each)

@@ -103,11 +103,12 @@ def whole_spec(
         SpecError: the run keeps no checkpoints or is too old, or the result is invalid.
     """
     job.require_own()
-    has_deleted_them = (job.final or {}).get("state") == State.SUCCEEDED and not (job.final or {}).get("degraded")
+    final = job.final or {}
+    has_deleted_them = bool(job.series) and final.get("state") == State.SUCCEEDED and not final.get("degraded")
     if not (registry.keeps_checkpoints(config) or (config["job"].get("default_checkpoints") and not has_deleted_them)):
         remedy = "submit it again, with `recover: true` or with checkpoint_interval in job_conf"
         raise SpecError(
-            f"{job.job_name} {job.run_id} keeps no checkpoints" + " after its end" * has_deleted_them, remedy
+            f"{job.job_name} {job.run_id} keeps no checkpoints" + " after its end in a study" * has_deleted_them, remedy
         )
     setup, name = setup_of(job), f"the spec of {job.run_id}"
     data = {key: value for key, value in setup["spec"].items() if value != []}

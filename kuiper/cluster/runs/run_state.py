@@ -9,6 +9,7 @@ from pathlib import Path
 from typing import Any
 
 from kuiper.agent.fetch import HELD, HISTORY, is_intact_state
+from kuiper.agent.protocol import SKIPPED
 from kuiper.cluster.files import write_bytes
 from kuiper.cluster.hosts.connect import connect
 from kuiper.cluster.hosts.host import Host
@@ -79,6 +80,10 @@ class RunState:
         """Return the steps of a process's checkpoints, the newest first."""
         host, folder = self.folders[process]
         return sorted(stored_steps(folder / HELD if self.is_held else folder, host), reverse=True)
+
+    def why_skipped(self) -> str:
+        """Return why a process has not written its last default checkpoint; "" if none has skipped it."""
+        return next(filter(None, (self.json(SKIPPED, process).get("reason", "") for process in self.folders)), "")
 
     def copy_checkpoint(self, latest: float, config: dict[str, Any], folder: Path) -> int:
         """Copy the newest checkpoint up to step `latest` that is intact at every process which had a part in it.

@@ -65,13 +65,13 @@ def is_undisturbed(run_dir: Path, folder: Path, job: str) -> bool:
 
 
 @pytest.mark.parametrize(("name", "processes"), [*((name, 2) for name in JOBS), ("scaffold", 0), ("d_psgd", 0)])
-def test_a_stopped_job_continues_from_its_last_step_and_then_deletes_its_checkpoints(name: str, processes: int, tmp_path: Path) -> None:
+def test_a_stopped_job_continues_from_its_last_step_and_then_keeps_only_its_last_checkpoint(name: str, processes: int, tmp_path: Path) -> None:
     job = signalled(tmp_path, name, "SIGTERM", processes=processes)
     assert set(job.codes) == {143} and not list(job.run_dir.glob("*/error.json")), forked.logs(job.run_dir)
     assert 12 <= (step := max(kept(job.run_dir))) < 60 and not events(job.run_dir, "gone")
     job.resume()
     assert [event["step"] for event in events(job.run_dir, "resumed")] == [step]
-    assert not list(job.run_dir.glob("*/checkpoint"))
+    assert {path.name for path in job.run_dir.glob("*/checkpoint/*.checkpoint")} == {"60.checkpoint"}
     assert name == "collective" or is_undisturbed(job.run_dir, tmp_path, name)  # gloo sums in its own order
 
 
@@ -81,7 +81,7 @@ def test_a_degraded_job_keeps_its_last_complete_checkpoint(tmp_path: Path, monke
     [absence] = json.loads((job.run_dir / "ps" / "degraded.json").read_text())["absences"]
     assert job.codes == [0, 0, -9] and max(kept(job.run_dir)) < absence["missing_from"]
     job.resume()
-    assert is_undisturbed(job.run_dir, tmp_path, "fedavg") and not list(job.run_dir.glob("*/checkpoint"))
+    assert is_undisturbed(job.run_dir, tmp_path, "fedavg") and kept(job.run_dir) == {60}
 
 
 def test_a_signal_to_one_worker_does_not_stop_the_job(tmp_path: Path) -> None:
@@ -95,7 +95,7 @@ def test_a_job_that_loses_its_quorum_saves_its_last_evaluated_model(tmp_path: Pa
     assert job.codes[0] == 100 and (about["step"], about["scores"]["top_1"]) == (last["step"], last["top_1"])
 
 
-@pytest.mark.parametrize("obstacle", ["MB free", "MB of memory", "cannot make"])
+@pytest.mark.parametrize("obstacle", ["10% of the free disk", "MB of memory", "cannot make"])
 def test_a_checkpoint_that_cannot_be_written_changes_nothing(
     obstacle: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
@@ -103,7 +103,7 @@ def test_a_checkpoint_that_cannot_be_written_changes_nothing(
     config["job"]["default_checkpoints"] = 1e-9
     monkeypatch.setattr(checkpoint_policy, "SHARE", 1e9)  # A checkpoint is due after every step, however short.
     (folder := tmp_path / "run" / "ps").mkdir(parents=True)
-    if obstacle == "MB free":
+    if obstacle == "10% of the free disk":
         monkeypatch.setattr(checkpoint_timer, "shutil", SimpleNamespace(disk_usage=lambda _: SimpleNamespace(free=50_000)))
     elif obstacle == "MB of memory":
         monkeypatch.setattr(checkpoint_timer, "memory_limit", lambda: 1)
