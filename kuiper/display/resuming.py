@@ -8,6 +8,7 @@ from contextlib import suppress
 from typing import TYPE_CHECKING
 
 from kuiper.cluster.commands.locate import word_for
+from kuiper.cluster.runs.incomplete import incomplete, lost_before_start
 from kuiper.cluster.runs.ledger import Job, config_of, unit_of
 from kuiper.cluster.runs.saved_step import saved_step
 from kuiper.cluster.runs.states import State
@@ -39,6 +40,16 @@ def resume_lines(jobs: Sequence[Job], statuses: Sequence[JobStatus]) -> Iterator
         yield as_called(_resume_text(job, status, job.run_id if word in ("", jobs[0].run_id) else word))
     if len(pairs) > _SHOWN:
         yield f"and {len(pairs) - _SHOWN} more jobs were interrupted"
+    if found := incomplete(seen):
+        yield as_called(_incomplete_text(found, word_for(jobs)))
+
+
+def _incomplete_text(found: Sequence[tuple[Job, JobStatus]], name: str) -> str:
+    job, status = found[0]
+    lost = lost_before_start(job, status)[0]
+    who, them = (f"{len(found)} jobs have", "them") if found[1:] else (f"{job.job_name} has", "it")
+    text = f"{who} lost {lost.name} on {lost.host} before training: {lost.reason}"
+    return f"{text}; `kuiper resume {name}` restarts {them}"
 
 
 def _checkpoint_text(job: Job, status: JobStatus) -> str:

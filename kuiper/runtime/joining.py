@@ -16,6 +16,7 @@ from kuiper._base.roles import SERVER, WORKER
 from kuiper.algorithms.base import Algorithm, JobParts
 from kuiper.attacks.adversary import Adversary
 from kuiper.compat.keys import with_defaults
+from kuiper.errors import Cause, JobFailed
 from kuiper.link import Link
 from kuiper.link.build import network_channels, network_link
 from kuiper.link.placement import Placement
@@ -28,6 +29,7 @@ from kuiper.link.transport.mesh.peers import Mesh
 from kuiper.link.transport.mesh.transport import MeshTransport
 from kuiper.results.starting import WAITING, announce
 from kuiper.runtime.build.settings import Settings
+from kuiper.runtime.lost_hosts import LostHosts
 from kuiper.runtime.pulse import Pulse
 from kuiper.runtime.rollback import Rollback, mesh_name
 from kuiper.runtime.run_data import RunData
@@ -67,6 +69,7 @@ class Joining:
         self._names = [process["name"] for process in self._plan]
         self._folder = run_dir / self._names[rank]
         self._tls = self._folder / "tls" if self._conf["security"] == "tls" else None
+        self._lost_hosts = LostHosts(config, self._conf, self._folder, rank)
 
     def exchange_reports(self, own: Reports) -> Reports:
         """Return the reports on the data of all clients, given those of this process."""
@@ -81,9 +84,11 @@ class Joining:
             return self.side.exchange(own)
         assert self._listener is not None
         self.side = side = Coordinator(self._plan, timeout if conf["quorum"] or conf["deadline"] else None, self._pulse)
-        reports = self._data._completed(
-            own | side.collect(self._listener, handshaker, registry.restarts(self._config), timeout, self._ended)
-        )
+        self._lost_hosts.begin_waiting(self._listener.getsockname()[1])
+        others = side.collect(self._listener, handshaker, registry.restarts(self._config), timeout, self._why_absent)
+        reported = [rank for rank, one in enumerate(self._plan) if others.keys() & map(str, one["nodes"])]
+        self._lost_hosts.joined(reported)
+        reports = self._data._completed(own | others)
         side.share(reports)
         return reports
 
@@ -112,12 +117,18 @@ class Joining:
         attempt = 0 if start.rolls_back and self._rank else start.restarts_used  # with 0 it cannot join a mesh twice
         retry, awaits = 0 if start.rolls_back else restarts, conf["clock"] == "virtual"
         failures = FailurePolicy(registry.tolerated(self._config), retry, patience, self._ended, reassigns, awaits)
+
+        def report(event: str, **values: Any) -> None:
+            notify(event, **values)
+            if event in ("gone", "joined"):
+                self._lost_hosts.update(mesh)
+
         mesh = Mesh(
             self._rank,
             self._names,
             channels,
             self._placement,
-            Inbox(self._rank, Attendance(self._placement, self._names, notify, failures), channels),
+            Inbox(self._rank, Attendance(self._placement, self._names, report, failures), channels),
             mesh_name(self._config),
             self._tls,
             attempt,
@@ -139,20 +150,40 @@ class Joining:
         Raises:
             HostError: rank 0 cannot be reached.
             DifferentData: a process holds another data set than rank 0.
+            JobFailed: an earlier job has lost the host of a process, and the spec does not set `on_failure.tolerate`.
         """
         timeout = float(self._conf["join_timeout"])
         if self._listener is not None:
             mesh.accept(self._listener)
         if self._rank == 0:
-            connected = mesh.wait_joined(timeout, self._ended)
-            self._data.require_same(mesh.different)
-            self._data.keep()
-            for rank in set(range(1, len(self._plan))) - connected:
-                mesh.handler.gone(rank, self._ended(rank) or f"did not join within {timeout:g} s")
+            self._wait_for_others(mesh, timeout)
         else:
             mesh.join(*self._endpoint(), timeout, self._queued)
         if not self._has_server or len(self._placement.ranks(SERVER)) > 1:
             mesh.connect_all(timeout)
+
+    def _wait_for_others(self, mesh: Mesh, timeout: float) -> None:
+        def why_absent(rank: int) -> str:
+            self._lost_hosts.joined(mesh.alive)
+            return self._why_absent(rank)
+
+        if self._listener is not None:
+            self._lost_hosts.begin_waiting(self._listener.getsockname()[1])
+        connected = mesh.wait_joined(timeout, why_absent)
+        self._lost_hosts.joined(connected)
+        self._data.require_same(mesh.different)
+        self._data.keep()
+        absent = sorted(set(range(1, len(self._plan))) - connected)
+        for rank in absent:
+            if (why := self._lost_hosts.why_absent(rank)) and registry.tolerated(self._config) is None:
+                remedy = f"`kuiper resume {self._config['job']['run_id']}` restarts this job once the host is back"
+                raise JobFailed(f"{self._names[rank]} {why}", remedy).because(Cause.QUORUM_LOST, [self._names[rank]])
+        for rank in absent:
+            mesh.handler.gone(rank, self._why_absent(rank) or f"did not join within {timeout:g} s")
+        self._lost_hosts.update(mesh)
+
+    def _why_absent(self, rank: int) -> str:
+        return self._ended(rank) or self._lost_hosts.why_absent(rank)
 
     def announce_waiting(self) -> None:
         whom = "the other processes" if self._rank == 0 else self._plan[0]["name"]

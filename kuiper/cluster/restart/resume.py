@@ -4,11 +4,11 @@ from __future__ import annotations
 
 import time
 from collections.abc import Collection, Mapping, Sequence
-from dataclasses import replace
+from dataclasses import dataclass, replace
 from typing import Any
 
 from kuiper.agent.processes import alive
-from kuiper.agent.protocol import SeriesPlace
+from kuiper.agent.protocol import Order, SeriesPlace
 from kuiper.cluster.credentials import secret_values
 from kuiper.cluster.files import names_locked
 from kuiper.cluster.hosts.connect import connect
@@ -23,18 +23,19 @@ from kuiper.cluster.progress import Progress, silent
 from kuiper.cluster.restart.adopt import adopt
 from kuiper.cluster.restart.carry import restore_checkpoints
 from kuiper.cluster.restart.changes import UNCHANGED, Changes, changed_config
-from kuiper.cluster.restart.earlier_run import follow_project, prepare_again, read_orders, report_changes
+from kuiper.cluster.restart.earlier_run import EarlierRun, follow_project, prepare_again, read_orders, report_changes
 from kuiper.cluster.restart.extend import extended
 from kuiper.cluster.restart.move import Move, move, move_to, silent_hosts
 from kuiper.cluster.restart.stored_spec import host_spec
 from kuiper.cluster.runs import ledger, watch
 from kuiper.cluster.runs.checkpoint_files import stored_steps
+from kuiper.cluster.runs.incomplete import incomplete
 from kuiper.cluster.runs.ledger import Job, config_of, myself, unit_of
 from kuiper.cluster.runs.phase import Phase
 from kuiper.cluster.runs.saved_step import saved_step
 from kuiper.cluster.runs.start import end_defunct, rollback_on_failure, start_all
 from kuiper.cluster.runs.states import INTERRUPTED, JobStatus, State
-from kuiper.cluster.runs.stop import end_old_processes, withdraw_stops
+from kuiper.cluster.runs.stop import end_old_processes, stop_all, withdraw_stops
 from kuiper.errors import ConflictError, JobFailed, JobStopped, SpecError, Unreachable
 from kuiper.kinds import kind_of
 from kuiper.results.caveats import caveat_lines
@@ -71,98 +72,185 @@ def resume(jobs: Sequence[Job], progress: Progress = silent, changes: Changes = 
         return _resume(jobs, progress, changes)
 
 
+@dataclass
+class _Attempt:
+    """The plan for the next attempt of a job.
+
+    Attributes:
+        stored, config: the configurations of its last attempt and of this one.
+        spec_hash: its new identity if it becomes longer; else "".
+        begins_again: True if it starts without looking for a checkpoint.
+        beginning: tells the user where it starts.
+    """
+
+    stored: dict[str, Any]
+    config: dict[str, Any]
+    spec_hash: str
+    begins_again: bool
+    beginning: str
+
+
 def _resume(jobs: Sequence[Job], progress: Progress, changes: Changes) -> list[Job]:
+    # 1. Find the jobs to resume, and plan where each one starts.
     end_defunct(jobs, progress)
     longer = extended(jobs, changes.conf) if changes.conf else {}
+    if not changes.is_recovery:
+        _end_incomplete(jobs, progress)
     reopened = {*longer, *(_repairable(jobs) if changes.pause_at is None and not changes.is_recovery else ())}
     if changes.hosts or changes.host_files:
         _move(jobs, changes, reopened, progress)
     elif not changes.is_recovery:
         end_old_processes([job for job in jobs if job.stranded])  # their hosts may be back
-    found = _unfinished(jobs, progress, reopened)  # first of all; again below, under a lock
-    several = len(jobs) > 1 or changes.pause_at is not None  # a search may continue one run of its study
-    stored = {job.run_id: config_of(job) for job, _ in found}
-    configs = {job.run_id: changed_config(stored[job.run_id], changes) for job, _ in found}
-    again = {job.run_id for job, status in found if _begins_again(status, several, stored[job.run_id])}
-    beginnings = {
-        job.run_id: f"{job.job_name} has no checkpoint: it begins again" if job.run_id in again
-        else _start_point(job, status, configs[job.run_id], changes.accept_loss) for job, status in found
-    }  # fmt: skip
-    with names_locked({job.lock for job in jobs}):
-        follow_project([job for job, _ in found], progress)
-        adopt([job for job, _ in found], progress)
-    orders = {job.run_id: read_orders(job) for job, _ in found}
-    secrets = secret_values(next(iter(orders[found[0][0].run_id].values()))["secrets"])
+    seen = _unfinished(jobs, progress, reopened)
+    of_search = changes.pause_at is not None
+    of_study = len(jobs) > 1 or of_search  # a search may continue one run of its study
+    attempts = {job.run_id: _plan(job, status, changes, of_study, longer.get(job.run_id, "")) for job, status in seen}
+
+    # 2. Read what the earlier attempts were started with.
+    found, locks = [job for job, _ in seen], {job.lock for job in jobs}
+    with names_locked(locks):
+        follow_project(found, progress)
+        adopt(found, progress)
+    orders = {job.run_id: read_orders(job) for job in found}
+    secrets = _secrets(orders[found[0].run_id])
+
     taken: list[Job] = []
     with Lease() as lease, rollback_on_failure(taken, progress):
-        with names_locked({job.lock for job in jobs}):
-            refuse_duplicates([job.job_name for job, _ in found], project=jobs[0].project, resumed=stored.keys())
-            seen = _unfinished([job for job, _ in found], longer=reopened)
+        # 3. Under the lock, look at the jobs again, prepare their hosts, and take them over in the ledger.
+        with names_locked(locks):
+            seen = _still_unfinished(found, reopened, changes)
             unfinished = [job for job, _ in seen]
-            for job in unfinished:
-                if (changes.is_recovery or changes.is_automatic) and job.paths.stopped.exists():
-                    raise JobStopped(f"{job.job_name} was stopped meanwhile")
-                if wrong := folder_problem(job.run_dir, len(job.processes)):
-                    raise JobFailed(f"{job.job_name} {job.run_id} cannot go on: {wrong}", REMEDY)
-            earlier = {
-                job.run_id: prepare_again(job, configs[job.run_id], orders[job.run_id], lease, progress)
-                for job in unfinished
-            }
-            if not earlier[unfinished[0].run_id].restaged and progress is not silent:  # It reads all the code.
-                report_changes(unfinished[0], configs[unfinished[0].run_id]["job"]["allow"], progress)
-            check_ports(configs[unfinished[0].run_id], len(unfinished))
-            _renew(unfinished)
+            earlier = _prepare_hosts(unfinished, attempts, orders, lease, progress)
             withdraw_stops([job for job, status in seen if status.stopped_elsewhere])
-            for job in unfinished:
-                job.resumes += 1
-                job.spec_hash = longer.get(job.run_id, job.spec_hash)
-                job.recoveries = job.recoveries if changes.is_recovery else 0
-                if not job.scheduled:  # Under a scheduler, 0 means no limit.
-                    job.at_once = job.at_once or int(len(unfinished) > 1)  # release 0.1.0 did not record it
+            _count_attempt(unfinished, attempts, changes)
             taken += unfinished
-            ledger.update(taken, final=None, failure=None, submit_limit="", submitter=myself())
-            for job in taken:
-                job.paths.stopped.unlink(missing_ok=True)
-                for process in job.processes:  # These copies describe the earlier attempt and its model.
-                    (job.paths.process(process.name).folder / "exit.json").unlink(missing_ok=True)
-            checked = [] if changes.is_recovery or changes.is_automatic else taken
-            for job, step in zip(checked, in_parallel(restore_checkpoints, checked), strict=True):
-                if step:
-                    again.discard(job.run_id)
-                    beginnings[job.run_id] = f"{job.job_name} continues from its checkpoints of {unit_of(job)} {step}"
-                elif step == 0 and stored[job.run_id]["job"].get("recover"):
-                    beginnings[job.run_id] = f"{job.job_name} has no undamaged checkpoint: it begins again"
+            _take_over(taken)
+            if not (changes.is_recovery or changes.is_automatic):
+                _restore_checkpoints(taken, attempts)
             files, places = _queued(taken)
+
+        # 4. Write the files of the attempts, and start them.
         for job in taken:
-            run = earlier[job.run_id]
-            for process in job.processes:
-                run.orders[process.name] |= run.overrides(process.name)
-                run.orders[process.name]["series"] = places.get((job.run_id, process.host))
-            if "failures" in (first := run.orders[job.processes[0].name]):  # its agent continues the count
-                first["failures"] = {
-                    "checkpoint": changes.reached.get(job.run_id, 0),
-                    "blamed": [[]] * changes.attempts.get(job.run_id, job.recoveries),
-                }
-            code = run.record if run.restaged or job.branch or run.config != stored[job.run_id] else None
-            resumes = job.run_id not in again
-            files += attempt_files(
-                job, run.config, run.orders, run.hosts, secrets, code, resumes=resumes, keep_warm=changes.keep_warm
-            )
+            _update_orders(job, earlier[job.run_id], places, changes)
+            files += _files(job, attempts[job.run_id], earlier[job.run_id], secrets, changes)
         write_files(files, progress)
-        for beginning in list(beginnings.values())[:SHOWN]:
-            progress(beginning)
-        if len(beginnings) > SHOWN:
-            progress(f"and {len(beginnings) - SHOWN} more")
-        for line in dict.fromkeys(line for job in taken for line in caveat_lines(release_faults(job.run_dir))):
-            progress(f"warning: a resumed run keeps its release's code, and its {line}")
-        start_all(
-            taken,
-            [configs[job.run_id] for job in taken],
-            progress,
-            of_search=changes.pause_at is not None,
-            is_new_request=bool(changes.launcher),
-        )
+        _report_beginnings(taken, list(attempts.values()), progress)
+        configs = [attempts[job.run_id].config for job in taken]
+        start_all(taken, configs, progress, of_search=of_search, is_new_request=bool(changes.launcher))
     return taken
+
+
+def _end_incomplete(jobs: Sequence[Job], progress: Progress) -> None:
+    """End what is left of the jobs that have lost a process before their first step, so that they can start again."""
+    seen = watch.observe_unfinished([job for job in jobs if job.series and len(job.processes) > 1])
+    if found := [job for job, status in incomplete(seen) if status.reached and status.alive]:
+        _secrets(read_orders(found[0]))  # Without them, the jobs could not start again.
+        progress(f"stopping what is left of {len(found)} waiting job{'s' * (len(found) > 1)} with lost processes")
+        stop_all(found, grace=0.0, deliberate=False)
+
+
+def _secrets(orders: Mapping[str, Order]) -> dict[str, str]:
+    return secret_values(next(iter(orders.values()))["secrets"])
+
+
+def _plan(job: Job, status: JobStatus, changes: Changes, of_study: bool, spec_hash: str) -> _Attempt:
+    stored = config_of(job)
+    config, begins_again = changed_config(stored, changes), _begins_again(status, of_study, stored)
+    if begins_again:
+        beginning = f"{job.job_name} has no checkpoint: it begins again"
+    else:
+        beginning = _start_point(job, status, config, changes.accept_loss)
+    return _Attempt(stored, config, spec_hash, begins_again, beginning)
+
+
+def _still_unfinished(jobs: Sequence[Job], reopened: Collection[str], changes: Changes) -> list[tuple[Job, JobStatus]]:
+    """Repeat `_unfinished` under the lock, and refuse the jobs that must not start now."""
+    names, run_ids = [job.job_name for job in jobs], {job.run_id for job in jobs}
+    refuse_duplicates(names, project=jobs[0].project, resumed=run_ids)
+    seen = _unfinished(jobs, longer=reopened)
+    for job, _ in seen:
+        if (changes.is_recovery or changes.is_automatic) and job.paths.stopped.exists():
+            raise JobStopped(f"{job.job_name} was stopped meanwhile")
+        if wrong := folder_problem(job.run_dir, len(job.processes)):
+            raise JobFailed(f"{job.job_name} {job.run_id} cannot go on: {wrong}", REMEDY)
+    return seen
+
+
+def _prepare_hosts(
+    jobs: Sequence[Job],
+    attempts: Mapping[str, _Attempt],
+    orders: Mapping[str, dict[str, Order]],
+    lease: Lease,
+    progress: Progress,
+) -> dict[str, EarlierRun]:
+    """Make the code, ports and folders of some jobs ready, and return their earlier runs by run id."""
+    earlier = {
+        job.run_id: prepare_again(job, attempts[job.run_id].config, orders[job.run_id], lease, progress) for job in jobs
+    }
+    first, config = jobs[0], attempts[jobs[0].run_id].config
+    if not earlier[first.run_id].restaged and progress is not silent:  # It reads all the code.
+        report_changes(first, config["job"]["allow"], progress)
+    check_ports(config, len(jobs))
+    _renew(jobs)
+    return earlier
+
+
+def _count_attempt(jobs: Sequence[Job], attempts: Mapping[str, _Attempt], changes: Changes) -> None:
+    for job in jobs:
+        job.resumes += 1
+        job.spec_hash = attempts[job.run_id].spec_hash or job.spec_hash
+        job.recoveries = job.recoveries if changes.is_recovery else 0
+        if not job.scheduled:  # Under a scheduler, 0 means no limit.
+            job.at_once = job.at_once or int(len(jobs) > 1)  # release 0.1.0 did not record it
+
+
+def _take_over(jobs: Sequence[Job]) -> None:
+    """Record that this command starts the jobs, and forget how their last attempts ended."""
+    ledger.update(jobs, final=None, failure=None, submit_limit="", submitter=myself())
+    for job in jobs:
+        job.paths.stopped.unlink(missing_ok=True)
+        for process in job.processes:  # These copies describe the earlier attempt and its model.
+            (job.paths.process(process.name).folder / "exit.json").unlink(missing_ok=True)
+
+
+def _restore_checkpoints(jobs: Sequence[Job], attempts: Mapping[str, _Attempt]) -> None:
+    """Replace damaged checkpoints by fetched copies, and correct the plans accordingly."""
+    for job, step in zip(jobs, in_parallel(restore_checkpoints, jobs), strict=True):
+        attempt = attempts[job.run_id]
+        if step:
+            attempt.begins_again = False
+            attempt.beginning = f"{job.job_name} continues from its checkpoints of {unit_of(job)} {step}"
+        elif step == 0 and attempt.stored["job"].get("recover"):
+            attempt.beginning = f"{job.job_name} has no undamaged checkpoint: it begins again"
+
+
+def _update_orders(job: Job, run: EarlierRun, places: Mapping[tuple[str, str], SeriesPlace], changes: Changes) -> None:
+    """Give the agents of a job their places in the queues, and the count of attempts."""
+    for process in job.processes:
+        run.orders[process.name] |= run.overrides(process.name)
+        run.orders[process.name]["series"] = places.get((job.run_id, process.host))
+    if "failures" in (first := run.orders[job.processes[0].name]):  # its agent continues the count
+        first["failures"] = {
+            "checkpoint": changes.reached.get(job.run_id, 0),
+            "blamed": [[]] * changes.attempts.get(job.run_id, job.recoveries),
+        }
+
+
+def _files(job: Job, attempt: _Attempt, run: EarlierRun, secrets: Mapping[str, str], changes: Changes) -> list[File]:
+    code = run.record if run.restaged or job.branch or run.config != attempt.stored else None
+    resumes = not attempt.begins_again
+    return attempt_files(
+        job, run.config, run.orders, run.hosts, secrets, code, resumes=resumes, keep_warm=changes.keep_warm
+    )
+
+
+def _report_beginnings(jobs: Sequence[Job], attempts: Sequence[_Attempt], progress: Progress) -> None:
+    for attempt in attempts[:SHOWN]:
+        progress(attempt.beginning)
+    if len(attempts) > SHOWN:
+        progress(f"and {len(attempts) - SHOWN} more")
+    for line in dict.fromkeys(line for job in jobs for line in caveat_lines(release_faults(job.run_dir))):
+        progress(f"warning: a resumed run keeps its release's code, and its {line}")
 
 
 def _repairable(jobs: Sequence[Job]) -> list[str]:
@@ -235,7 +323,7 @@ def _unfinished(
         count = len(left) - len(statuses)
         progress(f"{count} jobs are left alone, as their hosts cannot be reached: {', '.join(hosts)}")
     elif hosts and not jobs[0].scheduled:
-        name = jobs[0].run_id if len(jobs) == 1 else ledger.study_of(jobs)
+        name = _word(jobs)
         first = "" if all(status.over for _, status in left) else f"`kuiper stop {name} --give-up {hosts[0]}`, then "
         raise (ConflictError if first else Unreachable)(
             f"{jobs[0].lock} cannot be resumed on {', '.join(hosts)}, which cannot be reached",
@@ -247,7 +335,7 @@ def _unfinished(
     for job, status in statuses:
         if not status.state.final or status.alive:
             one = len(jobs) == 1
-            name = job.run_id if one else ledger.study_of(jobs)
+            name = _word(jobs)
             raise ConflictError(
                 f"{job.job_name} {job.run_id} is {status.state}: "
                 + ("a study is resumed when none of its jobs runs" if ended else "there is nothing to resume"),
@@ -259,9 +347,13 @@ def _unfinished(
         done = f"{jobs[0].job_name} {jobs[0].run_id} has" if one else f"all {len(jobs)} jobs of {name} have"
         raise ConflictError(
             f"there is nothing to resume: {done} succeeded",
-            f"`kuiper retry {jobs[0].run_id if one else name}` runs {'it' if one else 'them'} again from the beginning",
+            f"`kuiper retry {_word(jobs)}` runs {'it' if one else 'them'} again from the beginning",
         )
     return unfinished
+
+
+def _word(jobs: Sequence[Job]) -> str:
+    return jobs[0].run_id if len(jobs) == 1 else ledger.study_of(jobs)
 
 
 def _as_resumable(status: JobStatus, runs_longer: bool) -> JobStatus:
@@ -322,9 +414,9 @@ def _renew(jobs: Sequence[Job]) -> None:
     Raises:
         ConflictError: a process of the runs is alive.
     """
-    name = jobs[0].run_id if len(jobs) == 1 else ledger.study_of(jobs)
     for address, folders in ledger.folders_by_address(jobs).items():
         if said := launcher_of(address).renew(connect(address), folders):
+            name = _word(jobs)
             raise ConflictError(
                 f"a process of {name} is alive on {address.host}: {said}", f"stop it first: `kuiper stop {name}`"
             )

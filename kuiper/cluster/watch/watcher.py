@@ -15,6 +15,7 @@ from kuiper.cluster.study.search.drive import SearchStep
 from kuiper.cluster.watch.background import BackgroundStep
 from kuiper.cluster.watch.fetcher import Fetcher
 from kuiper.cluster.watch.forwarder import Forwarder
+from kuiper.cluster.watch.restart_step import RestartStep
 from kuiper.errors import HostError, PartlyDone
 
 COPY_TIMEOUT = 2.0
@@ -60,7 +61,7 @@ class Watcher:
         self.tell = tell
         self.fetcher = Fetcher(self.warn, checkpoints)
         self._background = BackgroundStep([] if in_background else jobs)
-        self.steps: list[Step] = [self._background, SearchStep(jobs)]
+        self.steps: list[Step] = [self._background, RestartStep(), SearchStep(jobs)]
         self._recovers, self._was_interrupted = self._background.busy, False
         self._detailed = detailed
         self._balancer = Balancer()
