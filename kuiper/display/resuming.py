@@ -7,11 +7,11 @@ from collections.abc import Iterator, Sequence
 from contextlib import suppress
 from typing import TYPE_CHECKING
 
-from kuiper.cluster.commands.locate import word_for
 from kuiper.cluster.runs.incomplete import incomplete, lost_before_start
 from kuiper.cluster.runs.ledger import Job, config_of, unit_of
 from kuiper.cluster.runs.saved_step import saved_step
 from kuiper.cluster.runs.states import State
+from kuiper.cluster.runs.submits import word_for
 from kuiper.display.called import as_called
 from kuiper.display.cells import is_study
 from kuiper.display.output import span

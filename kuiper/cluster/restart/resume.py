@@ -36,6 +36,7 @@ from kuiper.cluster.runs.saved_step import saved_step
 from kuiper.cluster.runs.start import end_defunct, rollback_on_failure, start_all
 from kuiper.cluster.runs.states import INTERRUPTED, JobStatus, State
 from kuiper.cluster.runs.stop import end_old_processes, stop_all, withdraw_stops
+from kuiper.cluster.runs.submits import word_for
 from kuiper.errors import ConflictError, JobFailed, JobStopped, SpecError, Unreachable
 from kuiper.kinds import kind_of
 from kuiper.results.caveats import caveat_lines
@@ -323,7 +324,7 @@ def _unfinished(
         count = len(left) - len(statuses)
         progress(f"{count} jobs are left alone, as their hosts cannot be reached: {', '.join(hosts)}")
     elif hosts and not jobs[0].scheduled:
-        name = _word(jobs)
+        name = word_for(jobs)
         first = "" if all(status.over for _, status in left) else f"`kuiper stop {name} --give-up {hosts[0]}`, then "
         raise (ConflictError if first else Unreachable)(
             f"{jobs[0].lock} cannot be resumed on {', '.join(hosts)}, which cannot be reached",
@@ -335,7 +336,7 @@ def _unfinished(
     for job, status in statuses:
         if not status.state.final or status.alive:
             one = len(jobs) == 1
-            name = _word(jobs)
+            name = word_for(jobs)
             raise ConflictError(
                 f"{job.job_name} {job.run_id} is {status.state}: "
                 + ("a study is resumed when none of its jobs runs" if ended else "there is nothing to resume"),
@@ -347,13 +348,9 @@ def _unfinished(
         done = f"{jobs[0].job_name} {jobs[0].run_id} has" if one else f"all {len(jobs)} jobs of {name} have"
         raise ConflictError(
             f"there is nothing to resume: {done} succeeded",
-            f"`kuiper retry {_word(jobs)}` runs {'it' if one else 'them'} again from the beginning",
+            f"`kuiper retry {word_for(jobs)}` runs {'it' if one else 'them'} again from the beginning",
         )
     return unfinished
-
-
-def _word(jobs: Sequence[Job]) -> str:
-    return jobs[0].run_id if len(jobs) == 1 else ledger.study_of(jobs)
 
 
 def _as_resumable(status: JobStatus, runs_longer: bool) -> JobStatus:
@@ -416,7 +413,7 @@ def _renew(jobs: Sequence[Job]) -> None:
     """
     for address, folders in ledger.folders_by_address(jobs).items():
         if said := launcher_of(address).renew(connect(address), folders):
-            name = _word(jobs)
+            name = word_for(jobs)
             raise ConflictError(
                 f"a process of {name} is alive on {address.host}: {said}", f"stop it first: `kuiper stop {name}`"
             )
