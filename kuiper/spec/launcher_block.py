@@ -82,7 +82,7 @@ def check_pack(reader: Reader, block: Mapping[str, Mapping[str, Any]], study: St
     elif study.parallel:
         remedy = "leave it out: each of the `pack` allocations runs as many simulations as fit in its `cpus`"
         reader.problem(("study", "parallel"), f"is {study.parallel}, and launcher.slurm.pack is set", remedy)
-    elif varied := [key for key in ("threads", "loader_workers", "pool") if key in study.labels()]:
+    elif varied := [key for key in ("threads", "loader_workers", "pool") if key in study.conf_keys]:
         message = f"is {pack}, and the jobs of the study need different numbers of cores"
         reader.problem(path, message, f"write one study for each value of {varied[0]}, or leave out `pack`")
 
