@@ -20,7 +20,7 @@ def model_notes(runs: Sequence[Run], name: str) -> list[Note]:
     runs = _with_metric(runs, name)
     notes = _on_kinds(runs, name) + _on_servers(runs, name)
     of_clients = [run for run in runs if name.startswith(NODES) or _scored_model(run, name) == CLIENTS]
-    return notes + _on_sample(of_clients) + _on_untrained(of_clients)
+    return notes + _on_sample(of_clients) + _on_undefined(runs, name) + _on_untrained(of_clients)
 
 
 def mixes_models(runs: Sequence[Run], name: str) -> bool:
@@ -42,7 +42,7 @@ def _scored_model(run: Run, name: str) -> str:
     is_per_client = name.startswith(NODES) or (name.startswith(VALIDATION) and plan.validation != COMMON)
     if is_per_client:
         return CLIENTS if plan.own_models else plan.common_model
-    return plan.common_model if holder_of(name, primary.of_server()) else ""
+    return plan.common_model if holder_of(name.removeprefix(VALIDATION), primary.of_server()) else ""
 
 
 def _on_kinds(runs: Sequence[Run], name: str) -> list[Note]:
@@ -59,9 +59,10 @@ def _on_servers(runs: Sequence[Run], name: str) -> list[Note]:
     """Name the clients' metric, if the shown one describes another model than theirs."""
     mean = NODES_MEAN + name
     affected = [run for run in runs if run._scoring and run._scoring.own_models and mean in run.evaluations[-1]]
-    if not any(_scored_model(run, name) == SERVER for run in affected):
+    if not (affected := [run for run in affected if _scored_model(run, name) == SERVER]):
         return []
-    fact = f"This {name} is that of the server's model, although clients have their own."
+    whose = f"For {_names(affected)}, {name}" if mixes_models(runs, name) else f"This {name}"
+    fact = f"{whose} is that of the server's model, although clients have their own."
     return [_note(fact, affected, f"Their mean is {mean}.")]
 
 
@@ -72,6 +73,16 @@ def _on_sample(runs: Sequence[Run]) -> list[Note]:
         if scored is not None and scored < (honest := conf["num_workers"] - conf["num_byzantine"]):
             counts[f"{scored} of {honest}"] = None
     return [_note(f"Only {first_few(list(counts))} clients are scored.", runs)] if counts else []
+
+
+def _on_undefined(runs: Sequence[Run], name: str) -> list[Note]:
+    counts = {run.folder: run.evaluations[-1].get(f"{name}_left_out") for run in runs}
+    if not (affected := [run for run in runs if isinstance(counts[run.folder], int) and counts[run.folder]]):
+        return []
+    most = max(counts[run.folder] or 0 for run in affected)
+    metric, count = name.removeprefix(NODES_MEAN), f"up to {most}" if affected[1:] else str(most)
+    fact = f"For {_names(affected)}, the mean leaves out {count} of the clients, at which {metric} is undefined."
+    return [_note(fact, affected)]
 
 
 def _on_untrained(runs: Sequence[Run]) -> list[Note]:

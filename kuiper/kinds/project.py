@@ -7,6 +7,7 @@ import re
 import subprocess
 from collections import Counter
 from collections.abc import Collection, Iterator
+from contextlib import suppress
 from dataclasses import dataclass, field
 from pathlib import Path, PurePosixPath
 
@@ -72,7 +73,7 @@ class ProjectFiles:
         paths = {name: self.root / name for name in sorted(self.sizes)}
         return {
             "start": os.path.relpath(spec.path.parent, self.root),
-            "executables": [name for name, path in paths.items() if path.stat().st_mode & 0o100],
+            "executables": [name for name, path in paths.items() if os.access(path, os.X_OK)],
             "folders": sorted(self.folders),
             "specs": [name for name, path in paths.items() if _is_spec(path)],
             "left_out": self.left_out[:4],
@@ -135,7 +136,7 @@ def files_beside_code(
         shared: further paths that it gets links to.
         known: the files and folders that the spec names. It reads their originals, so they draw no note.
     """
-    folder = Path(os.path.normpath(spec.path.parent))
+    folder = Path(os.path.abspath(spec.path.parent))
     if Path.home().is_relative_to(folder) or _is_kuiper(folder):  # Those hold no single project.
         return ProjectFiles(folder)
     checkout, tracked = _checkout_of(folder)
@@ -231,7 +232,8 @@ def _listed(root: Path, spec: Spec, tracked: Collection[str], datasets: Collecti
         if real in shared:
             project.sizes |= {str(module.relative_to(root)): module.stat().st_size for module in _modules(root / name)}
         elif os.path.isfile(real) and os.access(real, os.R_OK):
-            project.sizes[name] = os.path.getsize(real)
+            with suppress(FileNotFoundError):  # Another program has removed a temporary file.
+                project.sizes[name] = os.path.getsize(real)
             counts[name.partition("/")[0]] += 1
         elif os.path.isdir(real) and os.access(real, os.R_OK | os.X_OK) and real not in above:
             entries = [] if real == runs and name else sorted(os.listdir(real))
@@ -310,5 +312,5 @@ def _is_named(path: PurePosixPath, words: Collection[str]) -> bool:
 
 
 def _is_spec(path: Path) -> bool:
-    is_yaml = path.suffix in (".yml", ".yaml")
+    is_yaml = path.suffix in (".yml", ".yaml") and path.exists()
     return is_yaml and bool(re.search(rb"(?m)^(job_conf|job_name):", path.read_bytes()))

@@ -322,7 +322,8 @@ class Recorder:
             scores["train_clock"] = train_clock
         if NODES_EACH in scores and not self._ending.is_final(step, scores):  # It would dominate the record's size.
             del scores[NODES_EACH]
-        diverges = self._diverges(step, loss, "test loss")
+        of_nodes = self._divergence.fault_of_nodes(scores)
+        diverges = self._diverges(step, loss, "test loss") or self._diverges(step, None, fault=of_nodes)
         self._note_misses()
         marks = self._mark() | logged(step, is_evaluation=True)
         self.metrics.event("evaluation", step=step, **scores, **marks, digest=digest, score=self._score)

@@ -1,5 +1,6 @@
 """The work folder of a training job on SSH hosts and under Slurm."""
 
+import json
 import shutil
 from pathlib import Path
 
@@ -7,6 +8,7 @@ import pytest
 
 from tests.cluster.jobs import few
 from tests.cluster.lab import SSHD
+from tests.support.jobs import manager
 from tests.support.own_folder import digests, read_sum, repository, written
 from tests.support.scripts import git, output, submitted, write_files
 
@@ -38,6 +40,23 @@ def test_what_a_job_wrote_on_a_host_is_collected(lab, tmp_path):
     jobs = submitted(prepared(tmp_path / "project", READS | {"saves": True}, **keys, study=study))
     output("collect", "job")
     assert [written(job) for job in jobs] == [{"project/save/model.txt": "trained", "project/beside.out": "written"}] * 2
+
+
+def test_a_local_job_moves_to_a_host_without_the_untracked_files_that_it_has_not_read(lab, tmp_path):
+    keys = few(lab, 2).spec("job")
+    spec = prepared(tmp_path / "project", READS, **keys)
+    [job] = submitted(spec, "-o", "rounds=1", "-o", "checkpoint_interval=1")
+    (tmp_path / "workers").write_text(f"{lab.hosts[1].known_as}\n")
+    [moved] = json.loads(manager("resume", "job", "rounds=2", "--workers", str(tmp_path / "workers"), "--follow", "--json").stdout)
+    assert digests(moved) == digests(submitted(spec, "-o", "job_name=whole")[0]) and moved["run_id"] == job["run_id"]
+    assert list(Path(lab.hosts[1].home).rglob("users_2.json")) and not list(Path(lab.hosts[1].home).rglob("token.txt"))
+
+
+def test_a_job_that_has_read_an_untracked_file_stays_here(lab, tmp_path):
+    write_files(tmp_path / "project", {"private": "1"})
+    submitted(prepared(tmp_path / "project", {"reads": ["private"]}, **few(lab, 2).spec("job")), "-o", "checkpoint_interval=1")
+    (tmp_path / "workers").write_text(f"{lab.hosts[1].known_as}\n")
+    assert "private" in output("resume", "job", "rounds=3", "--workers", tmp_path / "workers", code=3)
 
 
 @pytest.mark.slurm

@@ -114,6 +114,12 @@ def adapts(model, batches, local_data, name):
     return {name: accuracy(train(model, *stacked(local_data)), batches)}
 
 
+def breaks_at_site_1(model, node):
+    if node == 1:
+        for parameter in model.parameters():
+            parameter.data.fill_(torch.nan)
+
+
 def loads_own(model, state):
     model.load_state_dict(state.get("own", model.state_dict()))
 

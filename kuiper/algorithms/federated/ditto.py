@@ -16,8 +16,10 @@ from kuiper.learner.engines.pooled import UPDATES
 from kuiper.learner.pool.tasks import Task
 from kuiper.link import Channel
 from kuiper.optim import State
+from kuiper.results.caveats import PERSONAL_DROPPED
 
 PERSONAL = "personal model"
+_NOT_FINITE = "some updates of personal models were not finite, and were left out; lower proximal_mu or optimizer.lr"
 
 
 class Ditto(FedAvg):
@@ -65,5 +67,7 @@ class Ditto(FedAvg):
         for index, ([change], _) in zip(honest, learner.model.pool.map(UPDATES, map(task, honest)), strict=True):
             if change.sum(dtype=torch.float64).isfinite():
                 own[PERSONAL][index] += change
+            else:
+                self.job.recorder.set_caveats({PERSONAL_DROPPED: _NOT_FINITE})
         self._numbers(nodes)  # Only those of the global model are recorded.
         return super().train(row, nodes, step, own, **terms)

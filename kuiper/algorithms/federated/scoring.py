@@ -15,6 +15,7 @@ import torch
 
 from kuiper._base.roles import SERVER, WORKER
 from kuiper._base.score import CLIENTS
+from kuiper._base.score.names import NODES
 from kuiper._base.score.undefined import mean_over_nodes
 from kuiper.algorithms.evaluation import Evaluator, digest
 from kuiper.algorithms.federated.client_states import ClientStates
@@ -129,6 +130,8 @@ class ClientScoring:
         scores |= {"nodes_untrained": untrained} if untrained else {}
         scores |= self._evaluator.server_scores
         self._recorder.evaluation(step, clock=clock, **scores, digest=digest(theta))
+        if self._tests_clients:  # No score describes the saved model.
+            scores = {name: value for name, value in scores.items() if name.startswith(NODES)}
         self._evaluator.save_model(step, theta, scores, "the server; clients were scored with their private tensors")
 
     async def _send_messages(self, link: Link, step: int, server: OwnServer) -> None:

@@ -111,9 +111,8 @@ class UsedCode:
     def changes(self, now: Snapshot) -> dict[str, str]:
         """Return "added", "removed" or "changed" for each used file that differs for a job with this snapshot."""
         found = {name: how for name, how in changes({"files": self._files}, now.record).items() if self.uses(name)}
-        for name in _extra_files(now.record) - self._files.keys():
+        for name in _extra_files(now.record) - self._files.keys() - self._own:  # The run did not look for these.
             found.pop(name, None)
-            found |= {name: "added"} if self._has_missed(name, now) else {}
         for name in (name for name in self._files if not name.startswith(NOT_THE_USERS) and self.uses(name)):
             if current := _in_snapshot(name, now):
                 found.pop(name, None)
@@ -126,11 +125,6 @@ class UsedCode:
             if any(current != _recorded(entry) for current in candidates if current):
                 found[name] = "changed"
         return found if self._record else {}
-
-    def _has_missed(self, name: str, now: Snapshot) -> bool:
-        """Return True if the run lacked a file of the project, and used one of its own making instead."""
-        written = None if name == LAYOUT else _read(self._snapshot / name)  # Up to release 0.10.0, jobs wrote there.
-        return name in self._own or (written is not None and written != _in_snapshot(name, now))
 
     def reachable_changes(self, now: Snapshot) -> list[str]:
         """Return the `changes` that an unfinished run has used or may still use.

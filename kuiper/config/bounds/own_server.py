@@ -113,6 +113,9 @@ def _against_scoring(conf: Conf, takes: Takes, plan: ScoringPlan) -> Iterator[tu
     for key in ("eval_at_time", "eval_at_bytes"):
         if conf[key] and needs_last_round:
             yield key, f"is set, and scores need `{max(reads)}`, which is not kept for earlier rounds", "leave it out"
+    if conf["save_model"] == "best" and "state" in reads and is_scored and not among_peers:
+        message = "is best, and the server does not have the `state` with which each client is scored"
+        yield "save_model", message, "leave it out"
 
 
 def against_server_primary(conf: Conf) -> Iterator[tuple[str, str, str]]:

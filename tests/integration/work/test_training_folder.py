@@ -10,6 +10,8 @@ from pathlib import Path
 
 import pytest
 
+from kuiper.cluster.prepare.code import snapshot_of
+from kuiper.config.load import load
 from tests.support.faults import wait_for
 from tests.support.jobs import events, manager, only, wait_over
 from tests.support.own_folder import STORED, digests, read_sum, repository, written
@@ -155,6 +157,12 @@ def test_a_job_without_own_code_has_no_work_folder(tmp_path):
     [job] = submitted(repository(tmp_path, job_conf=conf, allow=None))
     assert not list(Path(job["run_dir"]).glob("**/written.json"))
     assert not any(name.startswith("spec/") for name in json.loads(Path(job["run_dir"], "code.json").read_text())["files"])
+
+
+def test_a_job_in_the_home_folder_gets_only_its_code(tmp_path, monkeypatch):
+    monkeypatch.setenv("HOME", str(tmp_path))
+    write_files(tmp_path, {"Documents/letter.txt": "dear"})
+    assert [name for name in snapshot_of(load(repository(tmp_path), simulate=True)).contents if name.startswith("spec/")] == ["spec/mine.py"]
 
 
 def test_a_large_folder_is_left_out_and_named(tmp_path):

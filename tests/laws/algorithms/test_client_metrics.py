@@ -16,7 +16,7 @@ from kuiper.analysis.report.clients import spread_grid
 from kuiper.analysis.tables import text
 from kuiper.display.output import evaluation_text
 from kuiper.errors import KuiperError, UsageError
-from kuiper.results.caveats import OTHER_MODEL
+from kuiper.results.caveats import OTHER_MODEL, PERSONAL_DROPPED
 from kuiper.results.corrections import StoredRun, faults_of
 from tests.laws import personalised as sites
 from tests.support import forked
@@ -219,6 +219,34 @@ def test_a_secondary_metric_that_raises_at_a_client_is_left_out_and_counted(tmp_
     assert (last["nodes_mean_brier"], last["nodes_mean_brier_left_out"]) == (close(fmean(expected)), 1)
     first, second, third, _ = (each["mean"] for each in kuiper.table(runs, columns="client", value="brier").records())
     assert [first, third] == close(expected) and second is None
+    assert any("1 of the clients" in note and "brier" in note for note in kuiper.table(runs, value="nodes_mean_brier").notes)
+
+
+def test_a_table_by_client_ends_with_the_weighted_mean_if_that_leads(tmp_path):
+    train, test = split(tmp_path)
+    table = kuiper.table(load(run(tmp_path, "fedper", primary_metric="nodes_weighted_mean")), columns="client")
+    expected = sites.scores(plain("head", train)[1], test, "top_1")
+    assert [each["mean"] for each in table.records()] == close([*expected, fmean(expected, [len(y) for _, y in test])])
+    assert table.column_values[-1] == "weighted mean" and any("numbered from 0" in note for note in table.notes)
+
+
+def test_a_run_has_diverged_if_a_clients_own_model_has(tmp_path):
+    [broken] = load(run(tmp_path / "nan", "personal_model that trains", personal_model=fn("breaks_at_site_1")))
+    assert broken.diverged == 0
+    [unstable] = load(run(tmp_path / "large", "ditto", **federated("ditto", proximal_mu=6 / sites.LR)))
+    assert unstable.evaluations[-1]["loss"] < 10 < 1e4 < unstable.evaluations[-1]["nodes_mean_loss"] and unstable.diverged
+    [dropped] = load(run(tmp_path / "dropped", "ditto", **federated("ditto", proximal_mu=1e20)))
+    assert PERSONAL_DROPPED in dropped.caveats
+
+
+def test_the_best_model_is_refused_before_a_job_that_scores_with_state(tmp_path):
+    with pytest.raises(KuiperError, match="save_model"):
+        kuiper.check(spec_of(tmp_path, "personal_model with state", save_model="best"))
+
+
+def test_the_servers_saved_model_has_no_score_of_the_clients_models_under_its_own_name(tmp_path):
+    folder = run(tmp_path, "personal_model with state", dataset=fn("common"), scores=["client_models"], save_model="last")
+    assert "top_1" not in json.loads((folder / "ps" / "model.json").read_text())["scores"]
 
 
 def test_a_metric_that_only_trained_clients_return_is_recorded(tmp_path):
@@ -249,6 +277,7 @@ def test_a_table_says_which_models_and_clients_it_describes(tmp_path):
     notes = " ".join(kuiper.table(load(shared, own), columns="").notes)
     assert "different kinds of model" in notes and "2 of 3 clients" in notes and "2 of the scored clients never trained" in notes
     assert events(own, "evaluation")[-1]["nodes_untrained"] == 2
+    assert "different kinds of model" in " ".join(kuiper.table(load(shared, own), columns="", value="validation_top_1").notes)
     with pytest.raises(UsageError, match="last evaluation"):
         kuiper.table(load(own), columns="client", at="best")
 
