@@ -221,13 +221,14 @@ def _listed(root: Path, spec: Spec, tracked: Collection[str], datasets: Collecti
     project, counts = ProjectFiles(root), Counter[str]()
     shared = {os.path.realpath(expanded(path)) for path in (*data_entries(spec)[0].values(), *map(str, datasets))}
     runs = os.path.realpath(os.path.expanduser(spec.log_path))
+    state = os.path.realpath(os.environ.get("XDG_STATE_HOME") or root)  # It has kuiper's records and trusted keys.
     visible = {*tracked, *(str(parent) for name in tracked if "/." in f"/{name}" for parent in Path(name).parents)}
 
     def visit(name: str, above: tuple[str, ...]) -> None:
         real = os.path.join(above[-1], os.path.basename(name)) if above else str(root)
         if not above or os.path.islink(real):
             real = os.path.realpath(real)
-        if name in ("kuiper", "tests") and _is_kuiper(root):
+        if (name in ("kuiper", "tests") and _is_kuiper(root)) or (name and real == state):
             return
         if real in shared:
             project.sizes |= {str(module.relative_to(root)): module.stat().st_size for module in _modules(root / name)}
@@ -249,6 +250,9 @@ def _listed(root: Path, spec: Spec, tracked: Collection[str], datasets: Collecti
                 project.folders.append(name)
 
     visit("", ())
+    stand_in = os.path.relpath(runs, os.path.realpath(root))
+    if "/" not in stand_in and stand_in[0] != "." and not os.path.lexists(runs):  # The first submit creates it.
+        project.folders.append(stand_in)
     project.partly_listed = [name for name, count in counts.items() if count >= _COUNTED]
     return project
 

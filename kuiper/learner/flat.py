@@ -156,7 +156,7 @@ class FlatModel:
         self.has_blank_statistics = False
         self._remember_unkept_buffers(holds_statistics=buffers)
         require_separate_memory(named_tensors(module), {*self.trainable, *running})
-        self._choose_flags(unused_parameters, may_branch, is_probed=example is not None)
+        self.flags = self._count_flags(unused_parameters, may_branch, is_probed=example is not None)
         self._lay_out({**self.trainable, **(self.statistics if buffers else running)}, running, channels_last, device)
         if not self.theta.is_cpu:
             keep_weights_in_place(module)
@@ -191,11 +191,11 @@ class FlatModel:
         self._initial_statistics = [(each, each.clone()) for each in buffers if is_seen_by_user]
         self._counts = [(each, each.clone()) for each in buffers if not each.is_floating_point()]
 
-    def _choose_flags(self, unused_parameters: str, may_branch: bool, is_probed: bool) -> None:
+    def _count_flags(self, unused_parameters: str, may_branch: bool, is_probed: bool) -> int:
         """Decide whether a gradient flags the parameters that got one, or a missing gradient is an error."""
         skips = unused_parameters == "skip" or (unused_parameters == "auto" and may_branch)
-        self.flags = len(self.trainable) if skips and not self.step.facts.gives_update else 0
         self._expects_all_gradients = is_probed and unused_parameters == "auto" and not skips
+        return len(self.trainable) if skips and not self.step.facts.gives_update else 0
 
     def _allows_written_out(self) -> bool:
         """Return True if the task may compute gradients without autograd."""

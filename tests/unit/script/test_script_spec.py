@@ -14,7 +14,7 @@ from kuiper.cli.check import check
 from kuiper.cluster.prepare.compose import composed, spec_hash
 from kuiper.config.load import load
 from kuiper.identity.configuration import configuration_key
-from kuiper.kinds.script import project as projects
+from kuiper.kinds import project as projects
 from kuiper.spec.schema import VALUES, InvalidSpec
 from tests.support.scripts import git, project, write_files
 
