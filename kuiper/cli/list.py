@@ -43,8 +43,9 @@ def list_jobs(limit: int = LIMIT, every: bool = False, as_json: bool = False, qu
 
     from kuiper.display.fitted_table import FittedTable
 
-    has_others = seen[-1].run_dir in elsewhere
-    has_modes = console().width >= NARROW or any(job.smoke for job in seen)
+    is_wide = console().width >= NARROW
+    has_others = is_wide and seen[-1].run_dir in elsewhere
+    has_modes = is_wide or any(job.smoke for job in seen)
     columns = "job", "run id", "state", "submitted", *["mode"] * has_modes, "score", *["project"] * has_others
     table = FittedTable(*columns, box=None, pad_edge=False)
     for job, status in zip(seen, statuses, strict=True):
@@ -54,17 +55,20 @@ def list_jobs(limit: int = LIMIT, every: bool = False, as_json: bool = False, qu
             from kuiper.cluster.runs.ledger import unit_of
 
             score = ", ".join(filter(None, [score, marks_text(status, unit_of(job))]))
-        project = [Text(short(job.project.folder))] if job.run_dir in elsewhere else []
+        project = [Text(short(job.project.folder))] if has_others and job.run_dir in elsewhere else []
         submitted = age(job.created) + job.from_submitter
         table.add_row(job.job_name, job.run_id, state, submitted, *[mode(job)] * has_modes, score, *project)
-    differences = _differences(seen)
-    table.below = {row: Text(text, "dim") for row, job in enumerate(seen) if (text := differences.get(job.run_dir))}
+    details = _differences(seen)
+    for job in seen:
+        if job.run_dir in elsewhere and not is_wide:  # There is no room for its column.
+            details[job.run_dir] = f"in {short(job.project.folder)}  {details.get(job.run_dir, '')}".rstrip()
+    table.below = {row: Text(text, "dim") for row, job in enumerate(seen) if (text := details.get(job.run_dir))}
     console().print(table)
 
 
 def _differences(jobs: Sequence[Job]) -> dict[Path, str]:
     """Return the spec file and the settings that tell each run from the others of its name, by run directory."""
-    from kuiper.cluster.runs.project import spec_file_of
+    from kuiper.cluster.runs.project import is_here, spec_file_of
 
     by_name: dict[Path, list[Job]] = {}
     for job in jobs:
@@ -74,7 +78,9 @@ def _differences(jobs: Sequence[Job]) -> dict[Path, str]:
     for runs in (runs for runs in by_name.values() if runs[1:]):
         files = [spec_file_of(job.paths) for job in runs]
         for job, file, settings in zip(runs, files, _differing_settings(runs), strict=True):
-            words = [short(file)] if file and len(set(files)) > 1 else []
+            words = []
+            if file and len(set(files)) > 1:
+                words.append(short(file) if is_here(job.paths) else file.name)
             texts[job.run_dir] = "  ".join([*words, *(f"{key}={value}" for key, value in settings.items())])
     return texts
 

@@ -9,6 +9,7 @@ from kuiper._base.score import Score
 from kuiper._base.score.names import named_metric
 from kuiper.cluster.runs.ledger import Job
 from kuiper.cluster.runs.states import JobStatus, State
+from kuiper.cluster.runs.submits import selecting, word_for
 from kuiper.cluster.study.search.state import SearchState, result_text, searches_among, state_of
 from kuiper.display.called import program
 from kuiper.errors import KuiperError
@@ -63,7 +64,7 @@ def search_summary(state: SearchState) -> Iterator[str]:
         if state.blocked(force=True):
             yield "  next: submit the spec again"
         else:
-            yield f"  next: {program()} {'resume' if blocked else 'wait'} {name}"
+            yield f"  next: {program()} {'resume' if blocked else 'wait'} {_word(state)}"
         return
     yield f"{name}: the search has ended: {state.cost()}"
     costs = _costs(state)
@@ -75,7 +76,13 @@ def search_summary(state: SearchState) -> Iterator[str]:
         yield f"  {state.title(method)}: {state.values_text(state.reported(method)) or NO_KEY}{detail}"
     yield from (f"  {name}/{cell} failed" for cell in state.reported_with(FAILED)[:SHOWN])
     yield from (f"  warning: {line}" for line in state.warnings())
-    yield f"  next: {program()} report {name}"
+    yield f"  next: {program()} report {_word(state)}"
+
+
+def _word(state: SearchState) -> str:
+    """Return the name of a search, or its spec file if several files share that name."""
+    jobs = [job for job, _ in state.runs.values()]
+    return word_for(jobs) if jobs[1:] and selecting(jobs)[1] else state.record.name
 
 
 def _costs(state: SearchState) -> dict[str, str]:

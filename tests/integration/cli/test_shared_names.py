@@ -8,6 +8,7 @@ from pathlib import Path
 
 import pytest
 import yaml
+from rich.console import Console
 
 from kuiper.cluster.runs import ledger
 from tests.support.commands import called
@@ -22,7 +23,6 @@ def kuiper(tmp_path, monkeypatch, capsys):
     (tmp_path / "project").mkdir()
     monkeypatch.chdir(tmp_path / "project")
     monkeypatch.setenv("XDG_STATE_HOME", str(tmp_path / "state"))
-    monkeypatch.setenv("COLUMNS", "80")
 
     def run(line, code=0):
         ended = called(monkeypatch, *shlex.split(line))
@@ -65,8 +65,12 @@ def test_each_copy_of_a_job_means_its_own_run(kuiper, monkeypatch):
         assert not kuiper(f"status {file}").err
     assert settings(kuiper, "demo") == [(0.3, 1)] and "fast.yml" in kuiper("status demo").err
     listed = kuiper("list").out.splitlines()
-    assert max(map(len, listed)) <= 80
     assert [line.split() for line in listed[2::2]] == [["fast.yml", "optimizer.lr=0.3"], ["base.yml", "optimizer.lr=0.01"]]
+
+    with monkeypatch.context() as terminal:
+        terminal.setattr("kuiper.cli.list.console", lambda: Console(width=80))
+        narrow = kuiper("list").out
+    assert max(map(len, narrow.splitlines())) <= 80 and len(narrow.splitlines()) == 5 and "optimizer.lr=0.3" in narrow
 
     write("again.yml", 0.01, seed=1)
     assert "fast.yml" in kuiper("status again.yml").err

@@ -8,12 +8,14 @@ from pathlib import Path
 
 import pytest
 
+from kuiper.cluster.commands.clean import OldRun
 from kuiper.cluster.prepare.run_dirs import refuse_duplicates
 from kuiper.cluster.runs import ledger
 from kuiper.cluster.runs.ledger import Job
 from kuiper.cluster.runs.project import Project
 from kuiper.cluster.runs.studies import StudyRecord
 from kuiper.errors import ConflictError
+from kuiper.spec.address import Address
 from tests.support.commands import called, ended
 
 
@@ -102,3 +104,10 @@ def test_a_subfolder_belongs_to_the_project_around_it(command: str, monkeypatch:
     monkeypatch.chdir("figures")
     assert called(monkeypatch, command, "baseline", "--json") == 0
     assert [job["run_id"] for job in json.loads(capsys.readouterr().out)] == ["a1"]
+
+
+@pytest.mark.parametrize("is_own", [True, False])
+def test_clean_names_only_the_hosts_that_it_removes_a_run_from(is_own: bool) -> None:
+    found = None if is_own else {"submitter": "laptop:/paper", "spec": "", "other_hosts": []}
+    job = run("a", "baseline", 1, found=found, host_runs=[ledger.HostRun(Address("node1"), "/runs/baseline/a1")])
+    assert OldRun(job, "STOPPED", 10.0, 0).hosts == ["node1"] * is_own
