@@ -79,6 +79,8 @@ def join(sources: Sequence[Source]) -> tuple[list[Source], list[Note]]:
     axes = dict.fromkeys([METHOD, *(axis for source in joined for axis in source.axes), *_CONDITIONS])
     for axis in (axis for axis in axes if axis not in (METHOD, SEED)):
         joined = _on_axis(joined, axis)
+    own = [cell for source in joined if source.is_training for cell in source.cells]
+    joined = [each if each.is_training else each.updated(_implied(cell, own) for cell in each.cells) for each in joined]
     joined = _with_distinct_names([*map(_with_seeds, joined)])
     return joined, [*_unknown_notes(joined), *_difference_notes(joined)]
 
@@ -168,6 +170,14 @@ def _settings(sources: Sequence[Source], axis: str) -> dict[Path, str]:
     return {
         run.folder: cell.get(axis, written.get(text, text)) for text, (run, cell) in zip(texts, placed, strict=True)
     }
+
+
+def _implied(cell: Cell, own: Sequence[Cell]) -> Cell:
+    """Return the unknown values of a cell that its known ones determine, such as the model that goes with a dataset."""
+    known = {axis: value for axis, value in cell.items() if value != ABSENT and axis not in (METHOD, SEED)}
+    alike = [other for other in own if known.items() <= other.items()]
+    values = {axis: {other[axis] for other in alike} for axis, value in cell.items() if value == ABSENT}
+    return {axis: each.pop() for axis, each in values.items() if len(each) == 1}
 
 
 def _with_seeds(source: Source) -> Source:

@@ -81,6 +81,13 @@ def test_a_table_joins_the_axes_of_kuiper_s_runs_and_gets_welch_s_test(tmp_path)
     assert any("Theirs come from another program" in note and "acc as top_1" in note for note in runs.notes)
 
 
+def test_an_axis_that_goes_with_the_dataset_needs_no_column(tmp_path):
+    own = [own_run(tmp_path, "Ours", 1, 90.0, dataset, partition={"_name_": split}) for dataset, split in (("digits", "iid"), ("iris", "shards"))]
+    runs = kuiper.load(*own, write(tmp_path, "dataset,round,acc\niris,20,70\n"))
+    assert runs.cell(runs[-1]) == {"method": "theirs", "dataset": "iris", "partition": "shards"}
+    assert "of theirs is unknown" not in " ".join(runs.notes)
+
+
 def test_more_seeds_of_another_program_mark_only_its_entry(tmp_path):
     runs = kuiper.load(own_run(tmp_path, "Ours", 1, 90.0), write(tmp_path, "seed,round,acc\n1,20,70\n2,20,80\n"))
     assert [entry.remark for entry in kuiper.table(runs).cells.values()] == ["", "2 seeds"]
