@@ -24,8 +24,8 @@ class Ranking:
 
 def rank(runs: Runs, arrangement: Arrangement, measurement: Measurement) -> Ranking:
     """Compare each entry with its baseline, and with the best of its column."""
-    own = [entry for entry in measurement.entries.values() if entry.program != FOREIGN]
-    most = max((entry.total for entry in own or measurement.entries.values()), default=0)
+    known = [entry for entry in measurement.entries.values() if entry.program != FOREIGN]
+    most = max((entry.total for entry in known or measurement.entries.values()), default=0)
     entries = {position: replace(entry, most_seeds=most) for position, entry in measurement.entries.items()}
     bases = _bases(runs, arrangement) if arrangement.baseline else {}
     for position, base in bases.items():
