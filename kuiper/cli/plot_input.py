@@ -55,6 +55,7 @@ def load_input(
     """
     from kuiper.analysis.curves import average, shared_score
     from kuiper.analysis.foreign import is_table
+    from kuiper.analysis.loading import load_chosen
     from kuiper.analysis.runs import load_runs
 
     files = [Path(key) for key in keys if Path(key).is_file()]
@@ -65,16 +66,19 @@ def load_input(
         raise _all_empty(missing)
 
     states = {folder: seen[folder].state.value for folder in run_dirs}
-    joined = _with_foreign_runs(keys, include_degraded, by_method) if files else None
-    foreign = {run.folder: run for run in joined or () if run.is_foreign}
-    files = [*foreign, *(file for file in files if not is_table(file) and file.resolve() not in foreign)]
+    # The axes of all that is compared decide which runs a table holds.
+    joined = load_chosen(keys, include_degraded) if any(map(is_table, files)) else None
+    in_tables = [run.folder for run in joined or () if is_table(run.folder.parent)]
+    files = [*in_tables, *(file for file in files if not is_table(file))]
     lacking: dict[Path, UsageError] = {}
     names: Sequence[str | None] = metrics or [None]
     loaded = [
         load_runs([*run_dirs, *files], states, name, lacking=lacking, include_degraded=include_degraded, old_copies=old)
         for name in names
     ]
-    loaded = [[replace(run, config=foreign.get(run.folder, run).config) for run in runs] for runs in loaded]
+    joined = joined or _with_axes(keys, loaded[0], include_degraded, by_method)
+    foreign = {run.folder.resolve(): run for run in joined if run.is_foreign}  # A pickle now has a method and a seed.
+    loaded = [[replace(run, config=foreign.get(run.folder.resolve(), run).config) for run in runs] for runs in loaded]
     other_seeds = _unevaluated_runs({folder: seen[folder] for folder in seen if folder not in states}, old)
     numbers = [average([run for run in (*runs, *other_seeds) if run.folder not in lacking]) for runs in loaded]
     if not numbers[0]:
@@ -82,21 +86,7 @@ def load_input(
     for folder, error in lacking.items():
         note(f"{folder}: {error.message}: left out")
     score = shared_score(numbers[0])
-    return PlotInput(joined or _with_axes(keys, loaded[0], include_degraded, by_method), numbers, score, missing)
-
-
-def _with_foreign_runs(keys: Sequence[str], include_degraded: bool, by_method: bool) -> Runs | None:
-    """Load the runs as a report does, if some are another program's. Their methods and seeds depend on all others."""
-    from kuiper.analysis.foreign import is_table
-    from kuiper.analysis.loading import load_chosen
-
-    try:
-        runs = load_chosen(keys, include_degraded, by_method=by_method)
-    except RecordError:
-        if any(is_table(Path(key)) for key in keys):
-            raise
-        return None
-    return runs if any(run.is_foreign for run in runs) else None
+    return PlotInput(joined, numbers, score, missing)
 
 
 def _observe(jobs: Sequence[Job]) -> tuple[dict[Path, JobStatus], Mapping[Path, str]]:
