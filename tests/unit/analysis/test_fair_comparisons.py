@@ -127,9 +127,9 @@ def test_a_target_for_the_loss_is_lost_when_the_loss_rises(run, last, is_lost):
 def test_a_caption_names_a_test_only_if_it_ran(run) -> None:
     two = [run(rule, [score], seed=seed) for rule, score in (("krum", 90), ("median", 80)) for seed in (1, 2)]
     runs = kuiper.load(*two, run("ctma", [85]))
-    assert column(runs) == [("90.00 ± 0.00", True), ("80.00 ± 0.00†", False), ("85.00", False)]
-    assert kuiper.table(runs).caption.endswith("Not tested: ctma.")
-    assert kuiper.table(runs[1:4]).caption.endswith("its column. No significance test was possible.")
+    assert column(runs) == [("90.00 ± 0.00", True), ("80.00 ± 0.00†", False), ("85.00 (1 of 2 seeds)", False)]
+    assert "Not tested: ctma." in kuiper.table(runs).caption
+    assert "its column. No significance test was possible." in kuiper.table(runs[1:4]).caption
 
 
 def test_the_worst_case_is_a_table_or_a_column(run, tmp_path: Path) -> None:
