@@ -18,7 +18,7 @@ from collections.abc import Iterator
 from contextlib import contextmanager, suppress
 from functools import partial
 from pathlib import Path
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 from kuiper._base import user_code
 from kuiper.agent.protocol import PULSE
@@ -29,12 +29,17 @@ from kuiper.files.yaml_text import parse
 from kuiper.identity.used_files import recording_used_files
 from kuiper.record.atomic import write_json, write_reserved_json
 from kuiper.record.log import bunyan_handler, bunyan_logger, messages_to
+from kuiper.results.caveats import FILE_MISSED
 from kuiper.results.starting import announce
 from kuiper.runtime.cores import Cores
 from kuiper.runtime.hardware_errors import hardware_cause, is_disk_full
 from kuiper.runtime.missing_files import missing_file_remedy
 from kuiper.runtime.out_of_memory import gpu_memory_remedy
 from kuiper.runtime.shutdown import exit_at_once, exit_process, last_steps
+
+if TYPE_CHECKING:
+    from kuiper.record.recorder import Recorder
+    from kuiper.work.lookups import Lookups
 
 LOCAL = "127.0.0.1"
 
@@ -116,21 +121,32 @@ def _start_anew(arguments: list[str], folder: str, variables: dict[str, str]) ->
 
 
 @contextmanager
-def _in_work_folder(config: dict[str, Any], run_dir: Path, rank: int) -> Iterator[dict[str, Any]]:
+def _in_work_folder(
+    config: dict[str, Any], run_dir: Path, rank: int
+) -> Iterator[tuple[dict[str, Any], Lookups | None]]:
     """Move a job with the user's code into its work folder, and record the files that it uses.
 
-    Yields the configuration for that place.
+    Yields the configuration for that place, and the paths that the code looks for there.
     """
     folder, place = run_dir / config["processes"][rank]["name"], None
     if config["job"]["allow"]:
+        from kuiper.work.lookups import announcing_absent_files
         from kuiper.work.training import TrainingFolder
 
         place = TrainingFolder.of(config, run_dir, rank)
-    if place:
-        last_steps.append(place.leave)
-    placed = place.enter() if place else config
-    with recording_used_files(folder, config["job"], copy=place.work if place else None):
-        yield placed
+    if place is None:
+        with recording_used_files(folder, config["job"]):
+            yield config, None
+        return
+    last_steps.append(place.leave)
+    placed = place.enter()
+    with recording_used_files(folder, config["job"], copy=place.lookups), announcing_absent_files():
+        yield placed, place.lookups
+
+
+def _note_miss(recorder: Recorder, text: str) -> None:
+    recorder.log.warning("%s", text)
+    recorder.set_caveats({FILE_MISSED: text})
 
 
 def main() -> int:
@@ -162,9 +178,14 @@ def main() -> int:
         attempt = int(os.environ.get("KUIPER_ATTEMPT", "0"))
         resume = sys.argv[3:] == ["resume"] and attempt == 0
         queued = "KUIPER_QUEUED" in os.environ
-        with messages_to([bunyan_handler(name, sys.stderr)]), _in_work_folder(config, run_dir, rank) as config:
+        with (
+            messages_to([bunyan_handler(name, sys.stderr)]),
+            _in_work_folder(config, run_dir, rank) as (config, lookups),
+        ):
             process = Process(config, run_dir, rank, listener, resume, attempt, cores, queued)
             process.second_start.replace_process = start_anew
+            if lookups:
+                lookups.on_miss = partial(_note_miss, process.recorder)
             signal.signal(signal.SIGTERM, lambda *_: process.terminate(leave))
             with process.recorder:
                 process.run()

@@ -1,9 +1,9 @@
 """Record which of the user's files a process executes or reads, in used.json in its folder.
 
-`snapshot` lists files of the code snapshot by name, and a few that the job has read in its work folder although the
-snapshot lacks them. `outside` has the path and the digests of every other module that
-is not part of an installed release, of the small files that were read from its package, and of the settings files that
-the user's code has read.
+`snapshot` lists files of the code snapshot by name. It also has a few files that the job has looked for in its work
+folder, and the folders that it has listed there, with a final slash. `outside` has the path and the digests of every
+other module that is not part of an installed release, of the small files that were read from its package, and of the
+settings files that the user's code has read.
 """
 
 from __future__ import annotations
@@ -29,18 +29,22 @@ MAX_BYTES = 1 << 20
 MAX_SETTINGS = 32
 """Limit on the settings files, since a dataset may have one per sample."""
 _SETTINGS = (".json", ".yaml", ".yml", ".toml", ".ini", ".cfg")
+NOT_FOUND = "kuiper.not_found"
+"""The audit event for a path that does not exist."""
+_LISTINGS = ("os.listdir", "os.scandir")
+_EVENTS = frozenset({"exec", "open", "import", NOT_FOUND, *_LISTINGS})
 _KUIPER = f"{Path(__file__).parents[1]}/"
 _active: list[_Recorder] = []
 
 
 class Copy(Protocol):
-    """A job's work folder, as `kuiper.work.folder.WorkFolder` describes it."""
+    """A job's work folder, as `kuiper.work.lookups.Lookups` describes it."""
 
     top: Path
 
     def is_shared(self, path: str) -> bool: ...
 
-    def dependency(self, path: str) -> str: ...
+    def dependency(self, path: str, is_listing: bool = False) -> str: ...
 
 
 class _Recorder:
@@ -58,19 +62,25 @@ class _Recorder:
         if path in self._snapshot:
             self._seen.add(path)
             self.add("snapshot", self._snapshot[path])
-        elif self._copy and path.startswith(self._copy_tops):
-            top = next(top for top in self._copy_tops if path.startswith(top))
-            place = self._copy_tops[0] + path.removeprefix(top)
-            if self._copy.is_shared(place):  # `data` is compared as a whole.
-                if is_executed and not (real := os.path.realpath(path)).startswith(self._copy_tops):
-                    self.note(real, is_executed)
-            elif name := self._copy.dependency(place):
-                self._seen.add(path)
-                self.add("snapshot", name)
+        elif path.startswith(self._copy_tops):
+            self.note_in_copy(path)
+            if is_executed and not (real := os.path.realpath(path)).startswith(self._copy_tops):  # through a link
+                self.note(real, is_executed)
         elif is_executed or self._is_package_data(path) or self._is_settings(path):
             self._seen.add(path)
             if is_own(Path(path)) and (is_executed or os.path.getsize(path) <= self._bytes_left):
                 self._note_outside(Path(path))
+
+    def note_in_copy(self, path: str, is_listing: bool = False) -> None:
+        """Record a path of the work folder that is read, looked for or listed. `data` is compared as a whole."""
+        top = next((top for top in self._copy_tops if path.startswith(top)), "")
+        key = path + "/" * is_listing
+        if not (self._copy and top) or key in self._seen:
+            return
+        place = self._copy_tops[0] + path.removeprefix(top)
+        if not self._copy.is_shared(place) and (name := self._copy.dependency(place, is_listing)):
+            self._seen.add(key)
+            self.add("snapshot", name)
 
     def _is_package_data(self, path: str) -> bool:
         return path.startswith(self._packages) and ".py" not in os.path.basename(path)
@@ -119,7 +129,7 @@ def _add(path: Path, key: str, entries: Collection[Any]) -> None:
 
 
 def _audit(event: str, arguments: tuple[Any, ...]) -> None:
-    if event not in ("exec", "open", "import") or not _active:
+    if event not in _EVENTS or not _active:
         return
     with suppress(OSError, ValueError):  # The user's own call must not fail here.
         if event == "exec":
@@ -127,7 +137,11 @@ def _audit(event: str, arguments: tuple[Any, ...]) -> None:
         elif event == "import":
             if arguments[1]:  # Only a compiled extension is announced with its file.
                 _active[-1].note(os.path.abspath(arguments[1]), is_executed=True)
-        elif not isinstance(arguments[0], int) and arguments[2] & os.O_ACCMODE == os.O_RDONLY:
+        elif isinstance(arguments[0], int):
+            pass
+        elif event != "open":
+            _active[-1].note_in_copy(os.path.abspath(os.fsdecode(arguments[0] or ".")), event in _LISTINGS)
+        elif arguments[2] & os.O_ACCMODE == os.O_RDONLY:
             _active[-1].note(os.path.abspath(os.fsdecode(arguments[0])), is_executed=False)
 
 

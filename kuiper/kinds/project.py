@@ -18,7 +18,7 @@ from kuiper.spec.hostnames import LOCAL
 from kuiper.spec.job import Spec
 from kuiper.spec.provision import data_entries
 from kuiper.spec.schema import InvalidSpec, Problem
-from kuiper.work.folder import MAX_BYTES, MAX_FILES, Layout
+from kuiper.work.folder import DOCUMENTS, MAX_BYTES, MAX_FILES, Layout
 
 _COUNTED = 20 * MAX_FILES
 """No more files of one top-level folder are counted, since a dataset may have millions."""
@@ -28,8 +28,6 @@ _MARKERS = ("pyvenv.cfg", "conda-meta", ".code")
 _IMPORTED = (".py", ".yaml", ".yml")
 """Files that other files name without their suffix, in imports and in Hydra's defaults."""
 _SOURCES = (*_IMPORTED, ".sh", ".json", ".toml", ".ini", ".cfg")
-_DOCUMENTS = (".png", ".jpg", ".svg", ".pdf", ".html", ".md", ".tex", ".ipynb", ".log", ".out", ".zip")
-"""Files near the top of a project that a training job is unlikely to miss."""
 
 
 @dataclass
@@ -76,7 +74,7 @@ class ProjectFiles:
             "executables": [name for name, path in paths.items() if os.access(path, os.X_OK)],
             "folders": sorted(self.folders),
             "specs": [name for name, path in paths.items() if _is_spec(path)],
-            "left_out": self.left_out[:4],
+            "left_out": self.left_out[:MAX_FILES],
         }
 
     def named_by(self, spec: Spec) -> list[str]:
@@ -166,7 +164,7 @@ def files_beside_code(
 
 
 def _is_document(name: str) -> bool:
-    return name.endswith(_DOCUMENTS) and name.count("/") < 2
+    return name.endswith(DOCUMENTS) and name.count("/") < 2
 
 
 def _leave_out_largest(project: ProjectFiles) -> list[str]:

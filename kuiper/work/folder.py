@@ -31,9 +31,9 @@ MAX_BYTES, MAX_FILES = 50 << 20, 1000
 """The limits of what is copied."""
 LARGE_BYTES = 1 << 20
 MODULE_SUFFIXES = ".py", ".so"
+DOCUMENTS = (".png", ".jpg", ".svg", ".pdf", ".html", ".md", ".tex", ".ipynb", ".log", ".out", ".zip")
+"""Suffixes of the usual notes and outputs in a project. A job is unlikely to miss them."""
 _DAY = 86_400
-_OTHER_READS = 32
-"""A job depends on the absence of so many files at most, since it may download and read thousands."""
 
 
 class Layout(TypedDict):
@@ -56,6 +56,7 @@ class WorkFolder:
 
     Attributes:
         root, start: the copies of the project's folder, and of the spec's folder.
+        original: the spec's folder itself. Another host may lack it.
         copies: the name in the snapshot of each copied file, by its path.
         module_folders: the folder of each top-level module that was on the submitter's PYTHONPATH.
         links: the target of each shared path.
@@ -71,13 +72,13 @@ class WorkFolder:
         self._names = [name for name in names_in(snapshot) if name != LAYOUT and not name.startswith(NOT_THE_USERS)]
         self.module_folders: dict[str, str] = {}
         self.copies = self._places()
-        datasets = {name: Path(expanded(work["folder"]), name) for name in self.layout.get("datasets", ())}
+        self.original = Path(expanded(work["folder"]))
+        datasets = {name: self.original / name for name in self.layout.get("datasets", ())}
         shared = {name: path for name, path in datasets.items() if path.exists()}
         shared |= {name: Path(expanded(path)) for name, path in self._data.items()}
         self.links = {os.path.normpath(self.start / name): path for name, path in shared.items()}
         self._shared: tuple[str, ...] = ()
         self._made_links: list[str] = []
-        self._others_left = _OTHER_READS
         self._records_access = False
         self.is_owner = False
 
@@ -208,8 +209,9 @@ class WorkFolder:
         name = self.snapshot.name + path.removeprefix(str(self.top))
         return (int(time.time()) // _DAY - 2) * _DAY + zlib.crc32(os.fsencode(name)) % _DAY
 
-    def _is_unchanged(self, path: str, status: os.stat_result) -> bool:
-        """Return True for a copy that the job has not written to."""
+    def is_unchanged(self, path: str) -> bool:
+        """Return True for a copy that the job has not written to. Raise OSError if it is gone."""
+        status = os.lstat(path)
         is_dated_back = status.st_mtime < status.st_ctime - _DAY / 2
         return is_dated_back and (status.st_mtime_ns - self._date_of(path) * 10**9) % (_DAY * 10**9) == 0
 
@@ -218,21 +220,6 @@ class WorkFolder:
         for path in map(os.path.normpath, paths):
             if self.copies.pop(path, None):
                 os.unlink(path)
-
-    def dependency(self, path: str) -> str:
-        """Return the name in a snapshot on which a job depends if it reads a path now, or "".
-
-        A copy that the job has overwritten is none. A file that the project lacks is one: the job may have drawn a
-        split in its place.
-        """
-        if path in self.copies:
-            return self.copies[path] if self._is_unchanged(path, os.lstat(path)) else ""
-        folder, name = os.path.split(path)
-        is_file = not (name.startswith("<") or _is_cache(folder) or os.path.isdir(path))  # `exec` names its text <...>.
-        if not (is_file and path.startswith(f"{self.root}/") and self._others_left):
-            return ""
-        self._others_left -= 1
-        return IN_SNAPSHOT + path.removeprefix(str(self.root))
 
     def files_read(self) -> dict[str, str] | None:
         """Return the `copies` that the job has read, rewritten or removed; None if no access is recorded here."""
@@ -252,8 +239,8 @@ class WorkFolder:
         """
         links, written = set(self._made_links), []
         for path, status in _entries(str(self.top)):
-            is_ours = path in links if stat.S_ISLNK(status.st_mode) else self._is_unchanged(path, status)
             with suppress(OSError):  # A folder that is not empty stays.
+                is_ours = path in links if stat.S_ISLNK(status.st_mode) else self.is_unchanged(path)
                 if stat.S_ISDIR(status.st_mode):
                     os.rmdir(path)
                 elif is_ours or _is_cache(os.path.dirname(path)):

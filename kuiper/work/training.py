@@ -19,6 +19,7 @@ from kuiper.agent import files, inputs
 from kuiper.identity.code_digest import LAYOUT
 from kuiper.identity.used_files import add_used_files
 from kuiper.work.folder import WorkFolder, data_sources
+from kuiper.work.lookups import Lookups
 
 _USER, _CLEARING = ".works-in-copy", ".clears-copy"
 """Marks in the folder of a process that uses the work folder, and in the run directory while that is cleared."""
@@ -35,6 +36,7 @@ class TrainingFolder:
         self._folders = [run_dir / each["name"] for each in processes if each["host"] == processes[rank]["host"]]
         self._mark = run_dir / processes[rank]["name"] / _USER
         self.work = WorkFolder(run_dir, _snapshot_of(config), config["job"]["work"])
+        self.lookups = Lookups(self.work)
 
     @classmethod
     def of(cls, config: Mapping[str, Any], run_dir: Path, rank: int) -> TrainingFolder | None:
@@ -99,7 +101,7 @@ class TrainingFolder:
     def _record_reads(self) -> None:
         """Add the reads that Python does not announce, such as those of libraries in C."""
         paths = (path for path in self.work.files_read() or () if os.path.exists(path) and not path.endswith(".py"))
-        add_used_files(self._mark.parent, list(filter(None, map(self.work.dependency, paths))))
+        add_used_files(self._mark.parent, list(filter(None, map(self.lookups.dependency, paths))))
 
     def _clear(self) -> None:
         first, sources = self._folders[0], data_sources(self._config)

@@ -20,7 +20,7 @@ from torch.utils.data import TensorDataset
 HERE = Path(__file__).parent
 
 
-def data(users=2, reads=(), saves=False):
+def data(users=2, reads=(), saves=False, lists=None, tries=()):
     '''Use the stored split. If there is none, draw one and keep it.'''
     file = HERE / "splits" / f"users_{users}.json"
     if not file.exists():
@@ -28,6 +28,8 @@ def data(users=2, reads=(), saves=False):
         file.write_text(json.dumps([list(range(user, 40, users)) for user in range(users)]))
     groups = json.loads(file.read_text())
     extra = sum(int(Path(*name.split(":")).read_text()) for name in reads)
+    extra += sum(int(path.read_text()) for path in Path(lists).glob("*.txt")) if lists else 0
+    extra += sum(int(open(name.replace(":", "/")).read()) for name in tries if os.path.exists(name.replace(":", "/")))
     if saves:
         assert not os.path.exists("save/model.txt") and not (HERE / "beside.out").exists()
         Path("save", "model.txt").write_text("trained")

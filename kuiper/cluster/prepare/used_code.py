@@ -113,6 +113,9 @@ class UsedCode:
         found = {name: how for name, how in changes({"files": self._files}, now.record).items() if self.uses(name)}
         for name in _extra_files(now.record) - self._files.keys() - self._own:  # The run did not look for these.
             found.pop(name, None)
+        for folder in (name for name in self._own if name.endswith("/")):
+            before, after = _entries(folder, self._files), _entries(folder, now.contents)
+            found |= dict.fromkeys(after - before, "added") | dict.fromkeys(before - after, "removed")
         for name in (name for name in self._files if not name.startswith(NOT_THE_USERS) and self.uses(name)):
             if current := _in_snapshot(name, now):
                 found.pop(name, None)
@@ -189,6 +192,11 @@ class UsedCode:
 def _extra_files(record: Mapping[str, Any]) -> set[str]:
     """Return the files of a snapshot that count only once a run has read them, since they may be plots or results."""
     return {LAYOUT, *(f"{SPEC}/{name}" for name in record.get("extra", ()))}
+
+
+def _entries(folder: str, names: Iterable[str]) -> set[str]:
+    """Return the files and subfolders that a listing of a folder shows, given the names in a snapshot."""
+    return {folder + name.removeprefix(folder).partition("/")[0] for name in names if name.startswith(folder)}
 
 
 def _recorded(entry: dict[str, Any]) -> Version:

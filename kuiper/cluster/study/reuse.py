@@ -32,10 +32,11 @@ from kuiper.errors import HostError
 from kuiper.identity.code_digest import NOT_THE_USERS
 from kuiper.identity.configuration import differing, placement
 from kuiper.identity.environment import drift, environment_of
-from kuiper.results.caveats import DATA_REWRITTEN
+from kuiper.results.caveats import DATA_REWRITTEN, FILE_MISSED
 from kuiper.results.corrections import MEASURED_WORK
 from kuiper.results.corrections.work_rule import WORK_RULE
 from kuiper.script.command import active_python
+from kuiper.work.folder import data_sources
 
 if TYPE_CHECKING:
     from kuiper.spec.job import Spec
@@ -103,10 +104,12 @@ class _Judge:
         )
 
     def _flaw(self, job: WantedJob, run: Job) -> Finding | None:
-        """Return AGAIN for a run that is degraded, whose data was rewritten, or that a later release has corrected."""
+        """Return AGAIN for a run that is degraded, that had other data, or that a later release has corrected."""
         if self._index.status(run).degraded:
             return Finding(job.spec, Need.AGAIN, run, degraded=True)
-        if DATA_REWRITTEN in self._index.status(run).caveats:
+        caveats = self._index.status(run).caveats
+        shares_more = FILE_MISSED in caveats and data_sources(job.config).keys() - data_sources(config_of(run)).keys()
+        if DATA_REWRITTEN in caveats or shares_more:
             return Finding(job.spec, Need.AGAIN, run, inputs={"data": CHANGED})
         for fault in sorted(
             self._index.faults(run), key=lambda each: (not each.correction.is_marked, not each.is_certain)

@@ -12,6 +12,7 @@ import pytest
 
 from kuiper.cluster.prepare.code import snapshot_of
 from kuiper.config.load import load
+from kuiper.results.caveats import FILE_MISSED
 from tests.support.faults import wait_for
 from tests.support.jobs import events, manager, only, wait_over
 from tests.support.own_folder import STORED, digests, read_sum, repository, written
@@ -77,6 +78,30 @@ def test_a_run_that_drew_its_own_split_runs_again_once_the_project_has_one(tmp_p
     assert list(written(drawn)) == ["project/splits/users_2.json"] and run_ids(submitted(spec)) == [drawn["run_id"]]
     (tmp_path / "published.txt").rename(tmp_path / "splits" / "users_2.json")
     assert "users_2.json" in output("plan", spec)
+
+
+def test_a_run_depends_on_the_folders_that_it_listed_and_the_files_that_it_looked_for(tmp_path):
+    write_files(tmp_path, {"shards/a.txt": "1"})
+    spec = repository(tmp_path, {"lists": "shards", "tries": ["optional:n"]}, study={"grid": {"seed": [1]}})
+    [first] = submitted(spec)
+    write_files(tmp_path, {"plot.png": "", "optional/other": "", "splits/users_3.json": "[]"})
+    assert run_ids(submitted(spec)) == [first["run_id"]] and not first["caveats"]
+    write_files(tmp_path, {"shards/b.txt": "2"})
+    assert read_sum(submitted(spec)[0]) == 3
+    write_files(tmp_path, {"optional/n": "4"})
+    assert read_sum(submitted(spec)[0]) == 7
+
+
+@pytest.mark.parametrize(("arguments", "entry"), [({"tries": ["large:n.txt"]}, "large"), ({"tries": ["..:above:n.txt"]}, "../above"), ({"lists": "large"}, "large")])
+def test_code_that_does_without_a_file_of_the_project_gets_a_caveat_whose_remedy_works(tmp_path, arguments, entry):
+    write_files(tmp_path, {"above/n.txt": "2", "project/large/n.txt": "2"})
+    with open(tmp_path / "project" / "large" / "model.pt", "wb") as file:
+        file.truncate(60 << 20)
+    spec = repository(tmp_path / "project", arguments, study={"grid": {"seed": [1]}})
+    [job] = submitted(spec)
+    assert read_sum(job) == 0 and f"data: [{entry}]" in job["caveats"][FILE_MISSED]
+    [job] = submitted(spec, "-o", f"data=[{entry}]")
+    assert read_sum(job) == 2 and not job["caveats"]
 
 
 def test_data_is_linked_and_counts_if_the_job_read_it(tmp_path):
