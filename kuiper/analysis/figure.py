@@ -229,7 +229,7 @@ def _needs_axis_names(runs: Runs, shown: _Selection) -> bool:
     """Return True if the curves' own labels would name tuned values or derived defaults, or miss the spec's labels."""
     differing = {key.partition(".")[0] for key in differing_keys([curve.config for curve in shown.numbers[0]])}
     derived = differing - {SEED, *(axis.partition(".")[0] for axis in runs.axes)}
-    return bool(shown.notes or runs.display_names.labels or derived)
+    return bool(METHOD in runs.axes or shown.notes or runs.display_names.labels or derived)
 
 
 def _default_panels(shown: _Selection) -> str | None:
