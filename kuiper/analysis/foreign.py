@@ -6,7 +6,7 @@ A table can hold several runs. Each has a path below the file, such as `theirs.c
 from __future__ import annotations
 
 import re
-from collections.abc import Collection, Mapping, Sequence
+from collections.abc import Collection, Iterable, Mapping, Sequence
 from functools import lru_cache
 from itertools import pairwise
 from pathlib import Path
@@ -59,14 +59,13 @@ def foreign_config(file: Path, values: Mapping[str, str], rounds: int, readings:
 def pickle_configs(headers: Mapping[Path, Mapping[str, Any]]) -> dict[Path, dict[str, Any]]:
     """Return a `foreign_config` for each pickle of Oort or FedScale, given the job_conf that its header makes.
 
-    Files with equal headers whose paths differ only in a final number, or in one after `seed`, are seeds of a method.
+    Files with equal headers whose paths differ only in a final count, or in a number after `seed`, are seeds of a method.
     The method is named after its algorithm and selector, or after its file if another method has the same.
     """
     methods: dict[tuple[str, str], str] = {}
-    found = {}
+    found, counted = {}, _counted(headers)
     for path, conf in headers.items():
-        numbered = re.fullmatch(r"(.*?[^\d.])(\d+)", str(path))
-        values = name_and_seed(str(path)) | ({METHOD: numbered[1], "seed": numbered[2]} if numbered else {})
+        values = name_and_seed(str(path)) | counted.get(path, {})
         choices = {key: show(conf[key]) for key in ("algorithm", "selector")}
         name = ", ".join(text for key, text in choices.items() if text not in ("none", NEUTRAL.get(key)))
         methods[values[METHOD], show(conf["model"]) + name] = name
@@ -78,8 +77,23 @@ def pickle_configs(headers: Mapping[Path, Mapping[str, Any]]) -> dict[Path, dict
             name = (stem if stem.name.endswith("_perf") else Path(stem.name)).as_posix()
         dataset = show(headers[path]["dataset"]).replace("openImg", "openimage")
         values = values | {METHOD: name} | ({} if dataset == "none" else {"dataset": dataset})
-        configs[path] = foreign_config(path, values, headers[path]["rounds"])
+        readings = ["the number in its name as the seed"] * (path in counted)
+        configs[path] = foreign_config(path, values, headers[path]["rounds"], readings)
     return configs
+
+
+def _counted(paths: Iterable[Path]) -> dict[Path, dict[str, str]]:
+    """Return the stem and the seed of the paths that end in 1, 2, 3 or 0, 1, 2. Other numbers may be settings."""
+    by_stem: dict[str, dict[int, Path]] = {}
+    for path in paths:
+        if numbered := re.fullmatch(r"(.*?[^\d.])(\d+)", str(path)):
+            by_stem.setdefault(numbered[1], {})[int(numbered[2])] = path
+    return {
+        path: {METHOD: stem, "seed": str(number)}
+        for stem, files in by_stem.items()
+        if len(files) > 1 and min(files) <= 1 and max(files) - min(files) == len(files) - 1
+        for number, path in files.items()
+    }
 
 
 def _read(table: Path, settings: Collection[str]) -> ScoreTable:

@@ -113,11 +113,13 @@ def test_studies_that_differ_in_another_setting_say_so(tmp_path):
 
 def test_numbered_pickles_of_oort_are_seeds_of_one_method(tmp_path):
     names = [str(own_run(tmp_path, "Ours", 1, 90.0))]
-    for name, policy, score in (("theirs1", "FedAvgM", 71.0), ("theirs2", "FedAvgM", 73.5), ("lr0.1", None, 50.0), ("lr0.2", None, 60.0)):
+    for name, policy, score in (("theirs1", "FedAvgM", 71.0), ("theirs2", "FedAvgM", 73.5), ("lr0.1", None, 50.0), ("lr0.2", None, 60.0),
+                                ("clients10", None, 30.0), ("clients100", None, 40.0)):
         perf = {2: {"round": 2, "top_1: ": score, "clock": 1.0, "loss": 1.0}}
         (tmp_path / name).write_bytes(pickle.dumps({"data_set": "digits", "model": "mlp", "gradient_policy": policy, "perf": perf}))
         names.append(str(tmp_path / name))
-    assert means(load_chosen(names)) == {("Ours", ""): 90, ("FedAvgM", ""): 72.25, ("lr0.1", ""): 50, ("lr0.2", ""): 60}
+    assert means(load_chosen(names)) == {("Ours", ""): 90, ("FedAvgM", ""): 72.25, ("lr0.1", ""): 50, ("lr0.2", ""): 60,
+                                        ("clients10", ""): 30, ("clients100", ""): 40}
 
 
 def test_plot_averages_the_seeds_of_a_table_for_any_metric(tmp_path):
