@@ -59,7 +59,7 @@ def foreign_config(file: Path, values: Mapping[str, str], rounds: int, readings:
 def pickle_configs(headers: Mapping[Path, Mapping[str, Any]]) -> dict[Path, dict[str, Any]]:
     """Return a `foreign_config` for each pickle of Oort or FedScale, given the job_conf that its header makes.
 
-    Files with equal headers whose paths differ only in a final count, or in a number after `seed`, are seeds of a method.
+    Files with equal headers are seeds of a method if their paths differ only in a final count, or after `seed`.
     The method is named after its algorithm and selector, or after its file if another method has the same.
     """
     methods: dict[tuple[str, str], str] = {}
