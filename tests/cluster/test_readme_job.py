@@ -24,11 +24,11 @@ TARGET = 90
 
 
 def readme_job() -> tuple[str, list[list[str]], str]:
-    """Return the README's conf.yml, the arguments of the commands that follow it, and the output that it shows."""
+    """Return the README's conf.yml, the arguments of the commands that run it on hosts, and the output that it shows."""
     found = blocks("README.md")
     first = next(index for index, (_, text) in enumerate(found) if text.startswith("# conf.yml\n"))
-    spec, start, shown, finish = (text for _, text in found[first : first + 4])
-    commands = [shlex.split(line, comments=True) for line in (start + finish).splitlines()]
+    spec, _simulation, on_hosts, shown = (text for _, text in found[first : first + 4])
+    commands = [shlex.split(line, comments=True) for line in on_hosts.splitlines()]
     assert all(words[:2] == ["python", "manager.py"] for words in commands)
     return spec, [words[2:] for words in commands], shown
 

@@ -60,8 +60,12 @@ def test_the_readme_and_the_pages_on_results_run_as_pasted_and_in_order(clone: P
     (language, install), *readme = blocks("README.md")
     paste(clone, language, CLONE.sub("", install).replace("make test", "make --dry-run test"))  # the copy is the clone
     fork_from_now_on(clone)
-    simulated = [(language, text) for language, text in readme if language != "bash" or "--simulate" in text]
-    assert "SUCCEEDED" in follow(clone, simulated)  # test_readme_job.py runs the commands that need hosts
+    local = [(language, text) for language, text in readme if "manager.py trust" not in text]
+    assert "SUCCEEDED" in follow(clone, local)  # test_readme_job.py runs the commands that need hosts
+    for name, count in {"demo": 1, "original": 4, "mine": 2}.items():
+        records = list((clone / "logs" / name).glob("**/ps/metrics.jsonl"))
+        assert len(records) == count, name
+        assert max(events(record.parents[1], "evaluation")[-1]["top_1"] for record in records) > 80, name
     printed = follow(clone, blocks("docs/results.md"))
     assert re.search(r"quickstart seconds to 90%: \d", printed) and "quickstart-average seconds to 90%: None" in printed
     assert "offline-run-" in printed
