@@ -172,7 +172,11 @@ class Spec:
         "additional packages for that environment: pip requirements, or requirements files (*.txt)", default=[]
     )
     data: tuple[str, ...] = declare(
-        "folders or files to copy to the hosts", default=[], pattern=PATH, shape="paths", identity=False
+        "folders or files that jobs share and that are copied to the hosts",
+        default=[],
+        pattern=PATH,
+        shape="paths",
+        identity=False,
     )
     secrets: list[str] = declare(
         "environment variables to pass from your shell to the processes",

@@ -20,7 +20,7 @@ from kuiper.spec.job import Spec
 CONF = {"algorithm": "fedavg", "num_workers": 10, "dataset": "digits", "model": "mlp", "rounds": 2,
         "optimizer": {"sgd": {"lr": 0.05}}}
 CHOICES = catalogue(Path(__file__).parent).files
-MANUAL = (Path(__file__).parents[3] / "docs" / "studies.md").read_text()
+MANUAL = (Path(__file__).parents[3] / "docs" / "spec.md").read_text()
 PRIVATE = {"mode": "offline", "project": "paper", "entity": "lab"}
 
 
