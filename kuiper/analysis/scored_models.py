@@ -8,6 +8,7 @@ from kuiper._base.score import CLIENTS, PEERS, SERVER, Score
 from kuiper._base.score.names import NODES, NODES_MEAN, VALIDATION
 from kuiper.analysis.measures import holder_of
 from kuiper.analysis.runs import Run
+from kuiper.results.display_names import METHOD
 from kuiper.results.notes import Note, first_few
 from kuiper.results.scoring_plan import COMMON
 
@@ -98,7 +99,8 @@ def _names(runs: Sequence[Run]) -> str:
     """Name some runs by their cells of a study without the seed, or else by their jobs."""
     names: dict[str, None] = {}
     for job in (run.config["job"] for run in runs):
-        values = [f"{axis}={value}" for axis, value in (job.get("cell") or {}).items() if axis != "seed"]
+        cell = {axis: value for axis, value in (job.get("cell") or {}).items() if axis != "seed"}
+        values = [value if axis == METHOD else f"{axis}={value}" for axis, value in cell.items()]
         names[" ".join(values) or job["job_name"]] = None
     return first_few(list(names))
 
