@@ -153,8 +153,6 @@ class Entry:
         said, total = [result.mark] if result.mark else [], self.total
         if self.mean is not None and total < self.most_seeds:
             said.append(f"{total} of {self.most_seeds} seeds")
-        elif self.mean is not None and total > self.most_seeds > 0:
-            said.append(f"{total} seeds")
         if self.degraded_included:
             said.append(DEGRADED if total == 1 else f"includes {self.degraded_included} {DEGRADED}")
         if self.ended_early and self.not_reached:
@@ -331,25 +329,28 @@ def mark_best(column: Sequence[Entry], score: Score) -> None:
     """
     most = len({value for entry in column for value in entry.met})
     able = [entry for entry in column if entry.may_win and len(entry.met) == most]
-    if len(column) == 1 or any(entry.unmeasured or entry.is_cut_at_target for entry in column):
+    own = [entry for entry in column if entry.program != FOREIGN]  # Another program's file need not have every score.
+    if len(column) == 1 or any(entry.unmeasured or entry.is_cut_at_target for entry in own):
         return
     for entry in able:
         entry.best = not any(_beats(other, entry, score) for other in able)
     winners = [entry for entry in able if entry.best]
     if not winners:
         return
-    top = max(winners, key=lambda entry: entry.count)  # Of equal means, the one with most seeds allows most tests.
+    # Of equal means, the one with most seeds allows most tests. The values decide the rest, and not the order of rows.
+    top = max(winners, key=lambda entry: (entry.count, -(entry.half_width or 0.0), [*entry.values.values()]))
     tested = [(entry, p_value) for entry in able if entry is not top and (p_value := _test(top, entry)) is not None]
     for (entry, _), p_value in zip(tested, holm([p_value for _, p_value in tested]), strict=True):
-        entry.p_value, entry.has_welch_test = p_value, not _is_paired(top, entry)
+        entry.p_value, entry.has_welch_test = p_value, not is_paired(top, entry)
 
 
-def _is_paired(first: Entry, second: Entry) -> bool:
+def is_paired(first: Entry, second: Entry) -> bool:
+    """Return True if equal seeds gave two entries the same random draws."""
     return first.program == second.program != FOREIGN
 
 
 def _shared_seeds(first: Entry, second: Entry) -> list[int | None]:
-    return [seed for seed in first.values if seed in second.values] if _is_paired(first, second) else []
+    return [seed for seed in first.values if seed in second.values] if is_paired(first, second) else []
 
 
 def _beats(first: Entry, second: Entry, score: Score) -> bool:
@@ -360,7 +361,7 @@ def _beats(first: Entry, second: Entry, score: Score) -> bool:
 
 def _test(first: Entry, second: Entry) -> float | None:
     """Return the p-value of the difference between two entries; None if they have too few seeds."""
-    if not _is_paired(first, second):
+    if not is_paired(first, second):
         has_seeds = min(first.count, second.count) > 1
         return welch_p([*first.values.values()], [*second.values.values()]) if has_seeds else None
     shared = _shared_seeds(first, second)

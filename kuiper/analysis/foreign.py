@@ -49,6 +49,16 @@ def table_run(path: Path) -> tuple[dict[str, Any], list[dict[str, Any]]]:
     return foreign_config(path.parent, values, max(scores), table.readings), evaluations
 
 
+def is_cut_short(path: Path) -> bool:
+    """Return True if a run of a table ends over a tenth before another seed, as one does that crashed or diverged."""
+    values = dict(parse_qsl(path.name))
+    runs = _read(path.parent, [key for key in values if key not in (METHOD, "seed")]).runs
+    ends = {
+        run.values.get("seed"): max(run.scores) for run in runs if run.values | {"seed": ""} == values | {"seed": ""}
+    }
+    return ends[values.get("seed")] < 0.9 * max(ends.values())
+
+
 def foreign_config(file: Path, values: Mapping[str, str], rounds: int, readings: Sequence[str] = ()) -> dict[str, Any]:
     """Return the configuration of a run of which only its values on some axes are known."""
     about = {"file": str(file), "values": {key: values[key] for key in values if key != "seed"}, "readings": readings}

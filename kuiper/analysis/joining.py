@@ -132,7 +132,9 @@ def _known_as(value: str, label: str, known: Mapping[str, str]) -> str:
     def is_same(first: str, second: str) -> bool:
         return same_value(first, second) or (first[:1].isalpha() and _letters(first) == _letters(second))
 
-    return next((each for each in known if is_same(value, each) or is_same(label, known[each])), value)
+    same = [each for each in known if is_same(value, each) or is_same(label, known[each])]
+    with_parameters = [each for each in known if value[:1].isalpha() and is_same(value, each.partition(".")[0])]
+    return same[0] if same else with_parameters[0] if len(with_parameters) == 1 else value
 
 
 def _letters(text: str) -> str:

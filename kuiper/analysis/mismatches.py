@@ -48,7 +48,9 @@ def foreign_notes(runs: Sequence[Run]) -> list[Note]:
         name if last <= own and len(last) == 1 else f"{name} ({' or '.join(map(str, sorted(last)))} rounds)"
         for name, last in ends.items()
     ]
-    fact = f"The results of {', '.join(texts)} come from another program, whose settings are unknown."
+    seeds = len({seed for run in foreign if (seed := run.config["conf"].get("seed")) is not None})
+    program = f"another program with {seeds} seeds" if seeds > 1 and len(ends) == 1 else "another program"
+    fact = f"The results of {', '.join(texts)} come from {program}, whose settings are unknown."
     advice = " ".join(f"In {file}, kuiper reads {'; '.join(each)}." for file, each in readings.items() if each)
     return [Note("other", fact, (run.folder for run in foreign), advice=advice)] if foreign else []
 

@@ -6,7 +6,7 @@ import math
 from collections.abc import Sequence
 
 import numpy as np
-from scipy.special import stdtr
+from scipy.special import stdtr, stdtrit
 
 LEVEL = 0.05
 """Family-wise: of the tests of one column of a table together."""
@@ -45,9 +45,25 @@ def welch_p(first: Sequence[float], second: Sequence[float]) -> float:
     rounding = ROUNDING * np.abs([*first, *second]).max()
     if max(map(np.ptp, samples)) <= rounding:
         return 1.0 if difference <= rounding else 2 / math.comb(len(first) + len(second), len(first))
-    variances = np.array([sample.var(ddof=1) / len(sample) for sample in samples])
+    error, freedom = _welch(first, second)
+    return float(2 * stdtr(freedom, -difference / error))
+
+
+def welch_half_width(first: Sequence[float], second: Sequence[float]) -> float | None:
+    """Return the half-width of Welch's confidence interval for a difference of means; None without two values each."""
+    if min(len(first), len(second)) < 2:
+        return None
+    if not (np.ptp(first) or np.ptp(second)):
+        return 0.0
+    error, freedom = _welch(first, second)
+    return float(stdtrit(freedom, 1 - LEVEL / 2) * error)
+
+
+def _welch(first: Sequence[float], second: Sequence[float]) -> tuple[float, float]:
+    """Return the standard error of the difference of two means, and its degrees of freedom."""
+    variances = np.array([np.var(sample, ddof=1) / len(sample) for sample in (first, second)])
     freedom = variances.sum() ** 2 / (variances**2 / [len(first) - 1, len(second) - 1]).sum()
-    return float(2 * stdtr(freedom, -difference / np.sqrt(variances.sum())))
+    return float(np.sqrt(variances.sum())), float(freedom)
 
 
 def holm(p_values: Sequence[float]) -> list[float]:

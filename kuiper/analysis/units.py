@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import math
 from collections.abc import Iterable
 from dataclasses import dataclass
 
@@ -27,6 +28,11 @@ class Unit:
     def number(self, amount: float) -> str:
         """Return an amount in this unit, without its name."""
         return number(amount / self.size)
+
+    def decimals(self, amounts: Iterable[float | None]) -> int:
+        """Return the number of decimals that gives the smallest positive amount three digits."""
+        smallest = min(filter(None, amounts), default=100.0) / self.size
+        return max(0, 2 - math.floor(math.log10(smallest)))
 
     def text(self, amount: float) -> str:
         """Return an amount with this unit, such as `2.3 min`."""

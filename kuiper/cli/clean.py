@@ -43,7 +43,7 @@ def clean(
 ) -> None:
     """Remove runs, locally and on their hosts.
 
-    With JOB, its runs are removed, except those that it has reused from other jobs or files. Without JOB, the old runs
+    With JOB, its runs are removed, except those that it shares with other jobs or files. Without JOB, the old runs
     in the folder `logs` are removed; see --older-than, --log-path and --everywhere.
 
     The command also removes unused code snapshots from hosts and ends processes left behind by dead jobs. Running jobs
@@ -62,7 +62,7 @@ def clean(
         older_than = "0s" if jobs else "7d"
     folder, age = absolute(log_path or "logs"), _seconds(older_than)
     find = find_checkpoints if checkpoints else find_removable
-    found = find(age, None if everywhere else folder, _own_runs(jobs or ()))
+    found = find(age, None if everywhere else folder, _own_runs(jobs or (), keeps_shared=not checkpoints))
     if found.other_log_paths and not quiet:
         note(
             f"kept: runs in {', '.join(found.other_log_paths)}, which are not in {folder} (--everywhere includes them)"
@@ -100,17 +100,23 @@ def _seconds(older_than: str) -> float:
     return age
 
 
-def _own_runs(words: Sequence[str]) -> list[Job]:
-    """Return the runs that some words mean, without those that they have only reused."""
-    from kuiper.cluster.commands.locate import select
+def _own_runs(words: Sequence[str], keeps_shared: bool) -> list[Job]:
+    """Return the runs that some words mean, without those that belong to another job or file, or that one shows."""
+    from kuiper.cluster.commands.locate import select, shown_by_others
 
+    selections = [select(word, "clean") for word in words]
+    shown = shown_by_others(selections) if keeps_shared else {}
     runs: dict[Path, Job] = {}
-    for word in words:
-        selection = select(word, "clean")
-        if not (own := list(filter(selection.owns, selection.jobs))):
-            reused = first_few([job.run_id for job in selection.jobs])
-            raise UsageError(f"{word} has only reused the runs of others", f"to remove those, give their ids: {reused}")
-        runs |= {job.run_dir: job for job in own}
+    for selection in selections:
+        for job in filter(selection.owns, selection.jobs):
+            if job.run_dir in shown and job.run_id != selection.name:
+                note(f"kept: {job.job_name} {job.run_id}, which {shown[job.run_dir]} also shows")
+            else:
+                runs[job.run_dir] = job
+    if not runs:
+        ids = first_few([job.run_id for job in selections[0].jobs])
+        message = f"all runs of {words[0]} are reused from other jobs or files, or by them"
+        raise UsageError(message, f"to remove them all the same, give their ids: {ids}")
     return list(runs.values())
 
 

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import os
 from collections.abc import Iterator, Mapping
+from pathlib import Path
 from typing import Any
 
 from kuiper import registry
@@ -112,16 +113,16 @@ def faults(group: str, conf: Mapping[str, Any]) -> Iterator[tuple[str, str, str]
         )
 
 
-def relative_paths(conf: Mapping[str, Any]) -> list[str]:
-    """Warn of arguments that are paths relative to this directory, which a check finds and a job does not."""
+def relative_paths(conf: Mapping[str, Any], spec_folder: Path) -> list[str]:
+    """Warn of arguments that are paths relative to this directory, and that the spec's folder lacks."""
     return [
-        f"{group}.{key} looks like a relative path, but jobs run in a copy of the code: "
-        f"write {os.path.abspath(value)}, or a path that begins with ./ and exists in the spec's folder"
+        f"{group}.{key} looks like a relative path, but jobs run in a copy of the spec's folder: "
+        f"write {os.path.abspath(value)}, or a path from that folder"
         for group in GROUPS
         if isinstance(conf.get(group), Mapping) and conf[group].get("_inline_")
         for key, value in registry.target_parameters(conf[group]).items()
         if isinstance(value, str) and not os.path.isabs(value)
-        if value.startswith(("./", "../")) or os.path.exists(value)
+        if os.path.exists(value) and not os.path.exists(spec_folder / value)
     ]
 
 

@@ -41,7 +41,7 @@ def print_table(rows: Sequence[Mapping[str, Any]], final_only: bool = False, is_
         table.add_row(*texts)
     console().print(table)
     if marked:
-        console().print("*: chosen by tuning, and drawn")
+        console().print("*: drawn; tuning has left out the others")
     if any(row[f"{score.name}_ci"] is not None for row in rows):
         console().print("±: the 95% confidence interval of the mean over the seeds")
 

@@ -17,6 +17,9 @@ _ROUNDS = (
     "round", "rounds", "comm_round", "communication_round", "global_round", "server_round", "epoch", "global_step",
     "step", "iteration", "iter",
 )  # fmt: skip
+_SEEDS = ("seed", "trial", "repeat")
+_TRAFFIC = re.compile(r"(?:comm[a-z]*|traffic)_(bytes|kb|mb|gb)")
+_BYTES = {"bytes": 1.0, "kb": 1e3, "mb": 1e6, "gb": 1e9}
 _METHODS = ("method", "algorithm", "strategy")
 _WORDS = {
     "acc": "top_1", "accuracy": "top_1", "top1": "top_1", "top5": "top_5", "ppl": "perplexity",
@@ -62,7 +65,7 @@ def read_scores(path: Path, settings: Collection[str] = ()) -> ScoreTable:
     if round_column is None:
         problem = f"has no column for the round; its columns are {_listed(table.columns)}"
         raise FileError(path, problem, "give one row per evaluation, with the columns `round` and `accuracy`")
-    keys = {"method": method_column, "seed": _first(table, ["seed"])} | {key: _first(table, [key]) for key in settings}
+    keys = {"method": method_column, "seed": _first(table, _SEEDS)} | {key: _first(table, [key]) for key in settings}
     labels = {key: table.labels(column) for key, column in keys.items() if column}
     for key, each in labels.items():
         warn_of_similar(each, path, key)
@@ -78,6 +81,9 @@ def read_scores(path: Path, settings: Collection[str] = ()) -> ScoreTable:
         named = name_and_seed(name or path.stem)
         rows = [named | values for values in in_rows]
         numbers, reading = _numbers(table, column, metric, [row["method"] for row in rows])
+        if traffic := _TRAFFIC.fullmatch(metric):
+            metric, reading = "bytes", [f"{column} as the traffic up to each round"]
+            numbers = [number * _BYTES[traffic[1]] for number in numbers]
         readings += reading
         for row, values in enumerate(rows):
             if math.isnan(numbers[row]):

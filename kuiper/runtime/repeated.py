@@ -36,7 +36,7 @@ class RepeatedErrors:
             error = ungrouped(raised)
             error = (isinstance(error, KuiperError) and error.__cause__) or error
             if self.needs_files and isinstance(error, FileNotFoundError) and user_code.own_frames(error):
-                remedy = "processes run in a folder of their own: give an absolute path, and put the file on every host"
+                remedy = "list it under `data`, or give an absolute path and put the file on every host"
                 raise JobFailed(f"a file is missing: {error}", remedy).because(Cause.REPEATED) from error
             if folder is None or not _is_repeated(error, folder):
                 raise

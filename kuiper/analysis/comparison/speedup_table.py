@@ -74,7 +74,7 @@ class SpeedupTable(Table):
     def _description(self) -> Iterator[str]:
         arrangement = self.arrangement
         steps, _, target = self.score.label.partition(" to ")
-        seeds = max(entry.total for entry in self.cells.values())
+        seeds = max(entry.most_seeds or entry.total for entry in self.cells.values())
         counted = f"{seeds} seeds" if seeds > 1 else "one seed"
         yield f"Speed-up over {arrangement.baseline_name} in reaching {target}, {counted}."
         if seeds > 1:

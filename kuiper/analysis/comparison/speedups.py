@@ -4,10 +4,11 @@ from __future__ import annotations
 
 import math
 from dataclasses import dataclass, replace
+from statistics import fmean
 
 from kuiper.analysis.curves import mean_and_half_width
-from kuiper.analysis.entries import Entry
-from kuiper.analysis.statistics import ROUNDING
+from kuiper.analysis.entries import Entry, is_paired
+from kuiper.analysis.statistics import ROUNDING, welch_half_width
 
 FIELDS = "steps_speedup", "step_time_speedup", "time_speedup"
 
@@ -30,6 +31,12 @@ class Speedup:
         empty = Entry(None, None, worst_of=cost.worst_of)
         if cost.mean is None or base is None or base.mean is None:
             return cls(empty, "–")
+        if not is_paired(cost, base) and cost.values != base.values:
+            return (
+                cls._unpaired(cost, base)
+                if all([*cost.values.values(), *base.values.values()])
+                else cls(empty, "zero cost")
+            )
         pairs = {seed: (base.values[seed], own) for seed, own in cost.values.items() if seed in base.values}
         if not pairs or not all(map(all, pairs.values())):
             return cls(empty, "zero cost" if pairs else "no common seed")
@@ -41,6 +48,14 @@ class Speedup:
         total = max(cost.total, base.total, len(cost.values | base.values))
         remark = f"{len(logs)} of {total} seeds" if len(logs) < total else ""
         return cls(replace(cost, mean=mean, half_width=half_width, values=logs), remark)
+
+    @classmethod
+    def _unpaired(cls, cost: Entry, base: Entry) -> Speedup:
+        """Return the ratio of the geometric means over all seeds of two programs, with Welch's interval."""
+        theirs = [*map(math.log, base.values.values())]
+        logs = {seed: fmean(theirs) - math.log(own) for seed, own in cost.values.items()}
+        half_width = welch_half_width(theirs, [*logs.values()])
+        return cls(replace(cost, mean=fmean(logs.values()), half_width=half_width, values=logs), "unpaired")
 
     @property
     def numbers(self) -> list[float | None]:

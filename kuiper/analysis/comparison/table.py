@@ -193,8 +193,11 @@ class Table:
         return targets.pop() if len(targets) == 1 else ""
 
     def _numbers(self, mean: float, spread: float | None) -> str:
-        if self._is_cost:
-            return " ± ".join(self.unit.number(each) for each in (mean, spread) if each is not None)
+        if self._is_cost and spread is None:
+            return self.unit.number(mean)
+        if self._is_cost and spread is not None:
+            decimals = self.unit.decimals(entry.mean for entry in self.cells.values())
+            return " ± ".join(f"{each / self.unit.size:,.{decimals}f}" for each in (mean, spread))
         text = f"{mean:{self.score.form}}"
         spread_form = self.score.form if self.score.unit == "%" else ".2g"
         return text if spread is None else f"{text} ± {spread:{spread_form}}"

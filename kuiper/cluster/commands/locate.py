@@ -124,6 +124,21 @@ def as_name(word: str) -> str:
     return selection.key
 
 
+def shown_by_others(selections: Sequence[Selection]) -> dict[Path, str]:
+    """Return a spec file or study that shows a run, by run directory, apart from the selected files and studies."""
+    found = {}
+    for log_path in {job.paths.log_path for selection in selections for job in selection.jobs}:
+        readers = submits.readers(log_path)
+        for selection in selections:
+            files = submits.files_of(selection.name.partition("/")[0], ledger.project_of(selection.jobs))
+            for reader in (selection.name, selection.file or next(reversed(files), "")):
+                readers.pop(reader, None)
+        for reader, run_dirs in readers.items():
+            word = os.path.relpath(reader) if isinstance(reader, Path) else reader
+            found |= dict.fromkeys(map(Path, run_dirs), word)
+    return found
+
+
 def active_here() -> list[list[Job]]:
     """Return the active jobs of the project in or around the working directory, each with the rest of its study."""
     unfinished = [job for job in ledger.jobs() if job.final is None or is_watched(job)]

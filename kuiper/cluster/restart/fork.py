@@ -26,12 +26,15 @@ from kuiper.config.bounds.fragments import synchronization_period
 from kuiper.config.bounds.held_out import refuse_leaks, split_warnings
 from kuiper.errors import ConflictError, SpecError, Unreachable, UsageError
 from kuiper.identity.configuration import configuration_key, differing
+from kuiper.identity.used_files import RECORD
 from kuiper.kinds import kind_of
 from kuiper.results.caveats import caveat_lines, lost_at
 from kuiper.results.corrections import StoredRun, release_faults, rules_of_fork
 from kuiper.results.corrections.rules import RULES
 from kuiper.results.corrections.tensor_rule import inherited_rule, with_used_rule
 from kuiper.results.corrections.work_rule import ONE_PASS, charges_one_pass
+from kuiper.results.notes import first_few
+from kuiper.work.folder import IN_SNAPSHOT, PROJECT, WRITTEN
 
 _OTHER_CLIENTS = (
     "num_workers", "seed", "data_seed", "dataset", "client_dataset", "partition", "validation", "client_holdout",
@@ -62,7 +65,7 @@ def fork(
         SpecError: the changes are invalid, or leave nothing to continue from.
     """
     if len(jobs) > 1:
-        raise UsageError("a fork has one parent, and this is a study", f"name one job, such as {jobs[0].job_name}")
+        raise UsageError("a fork has one parent, and this is a study", f"name one job, such as {jobs[0].run_id}")
     [job] = jobs
     old = config_of(job)
     kind_of(old).require_engine("fork it from a checkpoint", "submit its spec with the other settings")
@@ -85,11 +88,19 @@ def fork(
         progress(f"{spec.job_name} starts from {unit} {parent['step']} of {job.run_id}; changed: {changed}")
         of_split = split_warnings(old["conf"], new["conf"], parent["changed"])
         inherited = [f"the fork has its parent's {line}" for line in caveat_lines(release_faults(job.run_dir))]
-        for line in (*inherited, *privacy.inherited_warnings(new["conf"], parent), *of_split):
+        for line in (*inherited, *privacy.inherited_warnings(new["conf"], parent), *of_split, *_lacking(state)):
             progress(f"warning: {line}")
         [forked] = submit(replace(spec, parent=parent), spec.mode == "simulate", progress)
         shutil.move(folder, forked.run_dir / PARENT)  # for a replay
     return [forked]
+
+
+def _lacking(state: RunState) -> list[str]:
+    """Return a warning if the parent has read files of its own making, which stay in its work folder."""
+    read = state.json(RECORD).get("snapshot", ())
+    written = (name.removeprefix(f"{PROJECT}/") for name, *_ in state.json(WRITTEN).get("files", ()))
+    names = [name for name in written if f"{IN_SNAPSHOT}/{name}" in read]
+    return [f"the fork starts without {first_few(names)}, which its parent has written and read"] if names else []
 
 
 def parent_record(

@@ -72,7 +72,7 @@ def key_of(file: Path, name: str, project: Project) -> str:
     own = [job for job in runs if spec_file_of(job.paths) == file and not (job.series and job.retry_of)]
     if ledger.reuses_results(stored) or not all(job.smoke for job in own):
         own = [job for job in own if not job.smoke]
-    unrecorded = [job for job in own if stored is None or job.created > stored.submitted]
+    unrecorded = [job for job in own if stored is None or (job.created > stored.submitted and not job.retry_of)]
     record = _record_of(name, unrecorded) if unrecorded else stored
     if record is None:
         return name
@@ -164,13 +164,40 @@ def _run_dirs(jobs: Sequence[Job]) -> set[str]:
 
 
 def remove_without_runs(log_path: Path) -> None:
-    """Remove the records of the submits whose runs are all gone."""
+    """Remove the records of the submits whose runs are all gone. A name then means its latest submit that is left."""
     for folder in log_path.glob(f"{SUBMITS}/*/*"):
         if (record := studies.load(folder)) and not any(map(os.path.exists, record.reused.values())):
             shutil.rmtree(folder, ignore_errors=True)
+            _fall_back(log_path / folder.parent.name, record, list(folder.parent.iterdir()))
             with suppress(OSError):
                 folder.parent.rmdir()
                 folder.parents[1].rmdir()
+
+
+def _fall_back(folder: Path, removed: StudyRecord, others: Sequence[Path]) -> None:
+    """Replace the record of a study by that of the latest of its name's other submits, if it is the removed one."""
+    current = studies.load(folder)
+    if not (others and current and current.cells == removed.cells):
+        return
+    runs = [*current.reused.values(), *(folder / cell / run_id for cell, run_id in current.runs.items())]
+    if any(map(os.path.exists, runs)) or not (latest := studies.load(max(others, key=studies.submitted))):
+        return
+    if SINGLE in latest.cells:
+        (folder / studies.FILE).unlink()
+    else:
+        latest.save(folder)
+
+
+def readers(log_path: Path) -> dict[Path | str, set[str]]:
+    """Return the run directories that each spec file of a project shows, and those that older studies reuse."""
+    found: dict[Path | str, set[str]] = {}
+    for folder in log_path.glob(f"{SUBMITS}/*/*"):
+        if (record := studies.load(folder)) and file_of(folder).exists():
+            found.setdefault(file_of(folder), set()).update(record.reused.values())
+    for path in log_path.glob(f"*/{studies.FILE}"):
+        if not (log_path / SUBMITS / path.parent.name).exists() and (record := studies.load(path.parent)):
+            found[record.name] = set(record.reused.values())
+    return found
 
 
 def as_word(key: str) -> str:

@@ -92,10 +92,12 @@ class TrainingJob(JobKind):
     def warnings(self, spec: Spec) -> Iterable[str]:
         from kuiper.config.bounds import peer_rounds
         from kuiper.config.bounds.attack_share import share_warnings
+        from kuiper.config.inline import relative_paths
         from kuiper.config.warnings import warnings
 
         conf = self.config["conf"]
-        return [*warnings(conf), *peer_rounds.warnings(spec, conf), *share_warnings(spec, self.config)]
+        paths = relative_paths(conf, spec.path.parent)
+        return [*warnings(conf), *paths, *peer_rounds.warnings(spec, conf), *share_warnings(spec, self.config)]
 
     @classmethod
     def remarks(cls, spec: Spec, jobs: Sequence[tuple[Spec, dict[str, Any]]]) -> list[str]:

@@ -80,7 +80,8 @@ def test_each_copy_of_a_job_means_its_own_run(kuiper, monkeypatch):
     assert shown(kuiper, "again.yml")[0]["run_id"] == shown(kuiper, "base.yml")[0]["run_id"]
 
     assert "reused" in kuiper("clean again.yml --yes", code=2).err
-    kuiper("clean base.yml --yes")
+    assert "again.yml" in kuiper("clean base.yml --yes", code=2).err
+    kuiper("clean base.yml again.yml --yes")
     assert [job.run_id for job in ledger.jobs()] == [run["run_id"] for run in shown(kuiper, "fast.yml")]
     kuiper("clean fast.yml --yes")
     assert not [path for path in Path("logs").iterdir() if path.name != ".code"]
@@ -136,3 +137,41 @@ def test_clean_removes_only_the_checkpoints_if_asked_to(kuiper):
     [freed] = json.loads(kuiper("clean demo --checkpoints --yes --json").out)["checkpoints"]
     assert freed["run_id"] == job.run_id and freed["bytes"] > 0 and set(job.run_dir.rglob("*")) == files
     assert "already succeeded" in kuiper("submit conf.yml --needed").err
+
+
+@pytest.mark.parametrize("name", ["demo", "other"])
+def test_the_retry_of_a_study_leaves_the_newer_run_of_a_job_that_it_reuses(kuiper, name):
+    write("a.yml", 0.01, seed=1)
+    write("c.yml", 0.01, seed=[1, 2])
+    Path("c.yml").write_text(Path("c.yml").read_text().replace("demo", name))
+    for file in ("a.yml", "c.yml"):
+        kuiper(f"submit {file} --follow")
+    write("a.yml", 0.2, seed=1)
+    kuiper("submit a.yml --follow")
+    kuiper("retry c.yml --follow")
+    assert settings(kuiper, "a.yml") == [(0.2, 1)] and settings(kuiper, "c.yml") == [(0.01, 1), (0.01, 2)]
+
+
+@pytest.mark.parametrize("name", ["demo", "other"])
+def test_clean_keeps_a_run_that_another_file_shows(kuiper, name):
+    write("a.yml", 0.01, seed=1)
+    write("c.yml", 0.01, seed=[1, 2])
+    Path("c.yml").write_text(Path("c.yml").read_text().replace("demo", name))
+    for file in ("a.yml", "c.yml"):
+        kuiper(f"submit {file} --follow")
+    assert "c.yml" in kuiper("clean a.yml --yes", code=2).err
+    kuiper(f"clean {name} --yes")
+    assert settings(kuiper, "a.yml") == [(0.01, 1)]
+    kuiper(f"clean {shown(kuiper, 'a.yml')[0]['run_id']} --yes")
+    assert not list(Path("logs").rglob("job.json"))
+
+
+@pytest.mark.parametrize("seeds", [3, [3, 4]])
+def test_the_other_files_keep_their_runs_after_the_latest_study_is_cleaned(kuiper, seeds):
+    write("d.yml", 0.3, seed=seeds)
+    write("c.yml", 0.01, seed=[1, 2])
+    for file in ("d.yml", "c.yml"):
+        kuiper(f"submit {file} --follow")
+    before = settings(kuiper, "d.yml")
+    kuiper("clean c.yml --yes")
+    assert settings(kuiper, "d.yml") == settings(kuiper, "demo") == before

@@ -169,6 +169,13 @@ def test_the_next_attempt_finds_what_the_job_wrote(tmp_path, monkeypatch, how):
     assert written(resumed)["project/rounds.txt"].startswith(first) and written(resumed)["project/rounds.txt"] != first
 
 
+def test_a_fork_says_that_it_lacks_the_files_that_its_parent_made_and_read(tmp_path):
+    spec = repository(tmp_path)
+    (tmp_path / "splits" / "users_2.json").unlink()
+    submitted(spec)
+    assert "splits/users_2.json" in output("fork", "job", "rounds=3", "--follow")
+
+
 def test_real_processes_share_one_copy(tmp_path):
     spec = repository(tmp_path, mode=None, ps_ip="localhost", worker_ips=["localhost:2"])
     [job] = submitted(spec)

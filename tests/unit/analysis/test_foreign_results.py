@@ -4,6 +4,7 @@ import json
 import pickle
 from pathlib import Path
 
+import numpy as np
 import pytest
 import yaml
 from scipy import stats
@@ -90,7 +91,41 @@ def test_an_axis_that_goes_with_the_dataset_needs_no_column(tmp_path):
 
 def test_more_seeds_of_another_program_mark_only_its_entry(tmp_path):
     runs = kuiper.load(own_run(tmp_path, "Ours", 1, 90.0), write(tmp_path, "seed,round,acc\n1,20,70\n2,20,80\n"))
-    assert [entry.remark for entry in kuiper.table(runs).cells.values()] == ["", "2 seeds"]
+    assert [entry.remark for entry in kuiper.table(runs).cells.values()] == ["", ""] and "with 2 seeds" in " ".join(runs.notes)
+
+
+@pytest.mark.parametrize("seeds", [(1, 2, 3, 4, 5), (5, 4, 3, 2, 1), (42, 43, 44, 45, 46)])
+def test_the_speedup_of_another_program_uses_all_seeds_unpaired(tmp_path, seeds):
+    ours, theirs = [6, 6, 7], [6, 6, 7, 16, 16]
+    rows = [("Base", seed, end) for seed, end in enumerate(ours, 1)] + [("Other", *each) for each in zip(seeds, theirs, strict=True)]
+    lines = [f"{name},{seed},{step},{95 if step >= end else 10}" for name, seed, end in rows for step in range(1, 17)]
+    runs = kuiper.load(write(tmp_path, "\n".join(["method,seed,round,acc", *lines])))
+    base, other = kuiper.table(runs, baseline={"method": "Base"}, target=90).records()
+    interval = stats.ttest_ind(np.log(ours), np.log(theirs), equal_var=False).confidence_interval()
+    expected = [stats.gmean(ours) / stats.gmean(theirs), *np.exp(interval)]
+    assert [other[f"steps_speedup{end}"] for end in ("", "_low", "_high")] == pytest.approx(expected) and base["steps_speedup"] == 1
+
+
+def test_a_seed_whose_scores_end_early_is_not_averaged(tmp_path):
+    runs = kuiper.load(write(tmp_path, "trial,round,acc\n1,1,50\n1,9,80\n2,1,50\n2,9,83\n3,1,40\n3,9,nan\n"))
+    [entry] = kuiper.table(runs).cells.values()
+    assert entry.mean == 81.5 and "1 of 3" in entry.remark
+
+
+def test_traffic_in_megabytes_is_read(tmp_path):
+    runs = kuiper.load(write(tmp_path, "round,acc,Comm_MB\n1,50,1.5\n2,95,3\n"))
+    assert means(runs, value="bytes_to_target", target=90) == {("theirs", ""): 3e6}
+
+
+def test_marks_do_not_depend_on_the_order_of_two_best_methods(tmp_path):
+    scores = {"A": [90, 90.1, 89.9], "B": [80, 100, 90], "C": [85, 85.1, 84.9]}
+
+    def marks(order):
+        lines = [f"{name},{seed},1,{score}" for name in order for seed, score in enumerate(scores[name])]
+        (path := tmp_path / f"{order}.csv").write_text("\n".join(["method,seed,round,acc", *lines]))
+        return {row: (entry.best, entry.like_best) for (row, _), entry in kuiper.table(kuiper.load(path)).cells.items()}
+
+    assert marks("ABC") == marks("BAC")
 
 
 def test_a_method_without_a_value_on_an_axis_is_compared_in_no_column(tmp_path):
