@@ -32,11 +32,8 @@ class Speedup:
         if cost.mean is None or base is None or base.mean is None:
             return cls(empty, "–")
         if not is_paired(cost, base) and cost.values != base.values:
-            return (
-                cls._unpaired(cost, base)
-                if all([*cost.values.values(), *base.values.values()])
-                else cls(empty, "zero cost")
-            )
+            has_zero = not all([*cost.values.values(), *base.values.values()])
+            return cls(empty, "zero cost") if has_zero else cls._unpaired(cost, base)
         pairs = {seed: (base.values[seed], own) for seed, own in cost.values.items() if seed in base.values}
         if not pairs or not all(map(all, pairs.values())):
             return cls(empty, "zero cost" if pairs else "no common seed")

@@ -47,7 +47,7 @@ def grid(tmp_path: Path) -> Runs:
 
 
 @pytest.mark.parametrize("value, mean, shown, unit", [
-    ("rounds_to_target", 20, "20 ± 14.1", "accuracy:"), ("time_to_target", 4, "4 ± 2.83", "(s)"), ("bytes_to_target", 2e6, "2 ± 1.41", "(MB)"),
+    ("rounds_to_target", 20, "20.0 ± 14.1", "accuracy:"), ("time_to_target", 4, "4.00 ± 2.83", "(s)"), ("bytes_to_target", 2e6, "2.00 ± 1.41", "(MB)"),
 ])
 def test_costs_and_speedups(grid: Runs, value: str, mean: float, shown: str, unit: str) -> None:
     made = table(grid, "c,e", "part,b", value, target=97, baseline={"c": 1}, std=True)
