@@ -113,7 +113,7 @@ def _own_runs(words: Sequence[str], keeps_shared: bool) -> list[Job]:
                 note(f"kept: {job.job_name} {job.run_id}, which {shown[job.run_dir]} also shows")
             else:
                 runs[job.run_dir] = job
-    if not runs:
+    if selections and not runs:
         ids = first_few([job.run_id for job in selections[0].jobs])
         message = f"all runs of {words[0]} are reused from other jobs or files, or by them"
         raise UsageError(message, f"to remove them all the same, give their ids: {ids}")
