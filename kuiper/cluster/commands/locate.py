@@ -126,7 +126,7 @@ def as_name(word: str) -> str:
 
 def shown_by_others(selections: Sequence[Selection]) -> dict[Path, str]:
     """Return a spec file or study that shows a run, by run directory, apart from the selected files and studies."""
-    found = {}
+    found: dict[Path, str] = {}
     for log_path in {job.paths.log_path for selection in selections for job in selection.jobs}:
         readers = submits.readers(log_path)
         for selection in selections:

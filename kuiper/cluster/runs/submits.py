@@ -179,8 +179,8 @@ def _fall_back(folder: Path, removed: StudyRecord, others: Sequence[Path]) -> No
     current = studies.load(folder)
     if not (others and current and current.cells == removed.cells):
         return
-    runs = [*current.reused.values(), *(folder / cell / run_id for cell, run_id in current.runs.items())]
-    if any(map(os.path.exists, runs)) or not (latest := studies.load(max(others, key=studies.submitted))):
+    runs = [*map(Path, current.reused.values()), *(folder / cell / run_id for cell, run_id in current.runs.items())]
+    if any(run.exists() for run in runs) or not (latest := studies.load(max(others, key=studies.submitted))):
         return
     if SINGLE in latest.cells:
         (folder / studies.FILE).unlink()

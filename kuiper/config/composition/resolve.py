@@ -22,7 +22,7 @@ def resolve(draft: Draft, composed: Composed, values: dict[str, Any]) -> dict[st
     """Fill in `composed.conf`. Return it once more with a placeholder as its seed; {} if nothing refers to the seed."""
     conf, malformed = composed.conf, {}
     if "algorithm" in composed.parameters:
-        _limit_default_cohort(conf["algorithm"], values["num_workers"])
+        _limit_default_cohort(conf["algorithm"], values.get("num_workers"))
     for path, value in _settings(draft, conf, composed.parameters, values):
         if reason := tree.assign(conf, path, value):
             malformed[".".join(path)] = reason
