@@ -329,4 +329,6 @@ def test_the_state_of_a_peer_update_stays_on_the_gpu(tmp_path):
     with emulated_gpu(), counted() as usage:
         run_dir = run(tmp_path, {"peer_update": own("tallying", size=size), "model": "softmax", "device": "cuda", "self_check": False})
     assert [each["train_peer_calls"] for each in events(run_dir, "step")] == [1, 2, 3, 4]
-    assert 0 < usage.host_bytes < 4 * size
+    in_last_checkpoint = N * 4 * size
+    assert sum(each.stat().st_size for each in (run_dir / "ps").rglob("*") if "checkpoint" in str(each.relative_to(run_dir))) > in_last_checkpoint
+    assert 0 < usage.host_bytes - in_last_checkpoint < 4 * size
