@@ -359,11 +359,11 @@ def test_a_queued_job_on_relative_data_survives_the_move_of_its_project(recover:
     expected = trajectory(forked.follow(path, "job_name=alone", "recover=false", simulate=True))
     slurm.run("scontrol", "update", "PartitionName=all", "State=DOWN")
     try:
-        number = slurm.job(submit(path)["run_id"], "%i")
+        number = slurm.job(run_id := submit(path)["run_id"], "%i")
         old.rename(new)
         os.chdir(new)
         if not recover:
-            assert re.search("cannot start.*was moved.* resume job", status("job")["reason"])
+            assert re.search(f"cannot start.*was moved.* resume {run_id}", status("job")["reason"])
             output("resume", "job")
         wait_for(lambda: slurm.run("squeue", "-h", "-o", "%i") not in ("", number), 25)
     finally:
