@@ -17,8 +17,8 @@ from kuiper.analysis.saved_model import load as load_model
 from kuiper.boundary.seeding import seed_globals
 from kuiper.config.compose import compose
 from kuiper.config.load import load
-from kuiper.config.warnings import warnings
 from kuiper.errors import JobFailed, SpecError
+from kuiper.kinds.training import TrainingJob
 from kuiper.learner import FlatModel
 from kuiper.runtime.process import Process
 from kuiper.runtime.trial import trial
@@ -274,9 +274,17 @@ def test_evaluation_keeps_to_its_batch_size_and_leaves_the_test_set_unchanged(tm
 
 
 def test_a_relative_path_gets_a_warning(tmp_path, monkeypatch):
+    def warnings(path):
+        job = load(spec(project, dataset=own("data", kind=path)), [], simulate=True)
+        return TrainingJob(compose(job, True, "run")).warnings(job)
+
     monkeypatch.chdir(tmp_path)
-    [warning] = warnings(configure(tmp_path, dataset=own("data", kind="./images"))["conf"])
+    (project := tmp_path / "project").mkdir()
+    (tmp_path / "images").mkdir()
+    [warning] = warnings("./images")
     assert warning.startswith("dataset.kind") and f"write {tmp_path / 'images'}," in warning
+    (project / "images").mkdir()
+    assert warnings("./images") == warnings("./save") == []
 
 
 def test_a_saved_inline_model_is_rebuilt_from_layers_only(tmp_path):
