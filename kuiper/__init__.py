@@ -17,7 +17,7 @@ from kuiper.compat.names import MovedModules
 if TYPE_CHECKING:
     from kuiper.api import check, fork, load, plot, simulate, submit, table
 
-__version__ = "0.10.0"
+__version__ = "0.11.0"
 __all__ = ["check", "fork", "load", "plot", "simulate", "submit", "table"]
 
 # First, or Python would load the modules of a moved package a second time under their old names.
