@@ -42,6 +42,7 @@ LIKE_BEST_LEGEND = (
     f"{LIKE_BEST}: no significant difference from the best (paired t-test over the seeds, or sign test if all"
     " differences are equal; Holm-corrected, 5%)."
 )
+WELCH_LEGEND = f"{LIKE_BEST}: no significant difference from the best (Welch's t-test; Holm-corrected, 5%)."
 UNITS = {"clock": "s", "train_clock": "s", "wall": "s", "bytes": "B"}
 """Of what a run spends."""
 _COUNTS = {
@@ -368,12 +369,18 @@ def _test(first: Entry, second: Entry) -> float | None:
     return paired_p(*([entry.values[seed] for seed in shared] for entry in (first, second))) if shared[1:] else None
 
 
+def like_best_legend(entries: Iterable[Entry]) -> str:
+    """Return the meaning of `LIKE_BEST`, with the test that these entries have had."""
+    is_welch = {entry.has_welch_test for entry in entries if entry.p_value is not None} == {True}
+    return WELCH_LEGEND if is_welch else LIKE_BEST_LEGEND
+
+
 def ranking_legend(columns: Iterable[Sequence[Entry]]) -> list[str]:
     """Return the sentences for a caption on comparisons that did not use the same seeds for all of a column."""
     pairs = [(top, entry) for column in columns for top in column if top.best for entry in column if entry.may_win]
     sentences = []
     if any(0 < len(_shared_seeds(top, entry)) < max(top.count, entry.count) for top, entry in pairs):
         sentences.append("Entries are compared on the seeds that they share.")
-    if any(entry.has_welch_test for _, entry in pairs):
+    if {entry.has_welch_test for _, entry in pairs if entry.p_value is not None} == {True, False}:
         sentences.append("Seeds of different programs are not paired, so their test is Welch's t-test.")
     return sentences

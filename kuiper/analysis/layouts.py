@@ -93,13 +93,20 @@ class _Labels:
         """Add the texts to a figure, and measure them."""
         if len(curves) > 1 and all(run.has_ended_early for curve in curves for run in curve.runs):
             curves = [curve.without_early_ends() for curve in curves]  # The subtitle says so for all.
-        names = [figure.text(0, 0, textwrap.fill(named(curve, curves, view), LABEL)) for curve in curves]
+        names = [figure.text(0, 0, _wrapped(named(curve, curves, view))) for curve in curves]
         scores = [figure.text(0, 0, _end(curve, view.band), fontweight="bold") for curve in curves]
         name_width, score_width = max(map(_inches, names)), max(map(_inches, scores))
         height = LINE * max(1 + text.get_text().count("\n") for text in names)
         if score_width + name_width <= BESIDE:
             return cls(scores, names, score_width + 0.08 + name_width, height, score_width + 0.08)
         return cls(scores, names, max(score_width, name_width), height + 1.3 * LINE, 0.0)
+
+
+def _wrapped(name: str) -> str:
+    """Break a long name into lines. Its remarks begin a new line, unless that makes it taller."""
+    label, bracket, remarks = name.partition(" (")
+    apart = [*textwrap.wrap(label, LABEL), *textwrap.wrap(bracket.lstrip() + remarks, LABEL)]
+    return "\n".join(min(apart, textwrap.wrap(name, LABEL), key=len))
 
 
 def spread(wanted: Sequence[float], gap: float, low: float, high: float) -> list[float]:

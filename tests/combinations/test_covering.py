@@ -5,6 +5,8 @@ from itertools import combinations
 import pytest
 
 from kuiper import registry
+from kuiper.config.compose import compose
+from kuiper.config.load import load
 from kuiper.errors import SpecError
 from kuiper.spec.job_conf import VALUES
 from tests.combinations import features
@@ -44,6 +46,15 @@ def test_a_new_key_without_values_is_noticed(monkeypatch):
 
 def test_the_seed_decides_the_jobs(root):
     assert Covering(root).jobs(1) == Covering(root).jobs(1) != Covering(root, seed=2).jobs(1)
+
+
+@pytest.mark.parametrize("part", range(64))
+def test_a_job_is_the_same_as_a_named_method_of_a_study(root, part):
+    for job in map(job_of, stored()[part::64]):
+        spec = job.spec(root)
+        as_method = spec | {"job_conf": {}, "study": {"methods": {"Ours (all)": spec["job_conf"]}}}
+        [method] = load(as_method, simulate=True).each()
+        assert compose(method, True)["conf"] == compose(load(spec, simulate=True), True)["conf"], job
 
 
 def assert_covered(covering, root):

@@ -11,7 +11,7 @@ from kuiper.analysis.cells import axis_names
 from kuiper.analysis.comparison.arrange import Position
 from kuiper.analysis.comparison.speedups import FIELDS, Speedup, speedups
 from kuiper.analysis.comparison.table import Table
-from kuiper.analysis.entries import LIKE_BEST, LIKE_BEST_LEGEND, Entry, mark_best, ranking_legend
+from kuiper.analysis.entries import LIKE_BEST, Entry, like_best_legend, mark_best, ranking_legend
 from kuiper.analysis.formats import Grid, Row
 
 _SPEEDUP = Score("speedup", "speed-up", lower_is_better=False)
@@ -55,7 +55,7 @@ class SpeedupTable(Table):
             header.append(self.scores.score.label + (f" ({unit})" if unit else ""))
             above.append("")
         ranked = [_ranked((self.cells[position] for position in group), self.score) for group in groups]
-        caption = " ".join([*self._description(), *_legend(rows, len(groups)), *ranking_legend(ranked)])
+        caption = " ".join([*self._description(), *_legend(rows, ranked)])
         return Grid(header, rows, caption, self.notes, len(keys), above)
 
     def _speedups(self, position: Position) -> list[Speedup]:
@@ -118,9 +118,10 @@ def _ranked(column: Iterable[Entry], score: Score) -> list[Entry]:
     return copies
 
 
-def _legend(rows: Sequence[Row], baselines: int) -> Iterator[str]:
+def _legend(rows: Sequence[Row], ranked: Sequence[Sequence[Entry]]) -> Iterator[str]:
     texts = [text for row in rows for text in row]
     if any(is_best for _, is_best in texts):
-        yield f"Bold: the best of its column{' among rows with the same baseline' if baselines > 1 else ''}."
+        yield f"Bold: the best of its column{' among rows with the same baseline' if ranked[1:] else ''}."
     if any(LIKE_BEST in text for text, _ in texts):
-        yield LIKE_BEST_LEGEND
+        yield like_best_legend(entry for column in ranked for entry in column)
+    yield from ranking_legend(ranked)

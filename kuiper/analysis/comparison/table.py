@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING, Any
 from kuiper._base.score import Score
 from kuiper.analysis.cells import axis_names
 from kuiper.analysis.comparison.arrange import Arrangement, Position
-from kuiper.analysis.entries import LIKE_BEST, LIKE_BEST_LEGEND, UNITS, Entry, ranking_legend
+from kuiper.analysis.entries import LIKE_BEST, UNITS, Entry, like_best_legend, ranking_legend
 from kuiper.analysis.formats import SECOND_LINE, Grid, Row, markdown
 from kuiper.analysis.headline import capitalised
 from kuiper.analysis.outcomes import COSTS
@@ -262,8 +262,9 @@ def _legend(tables: Sequence[Table]) -> list[str]:
 
 def _test_legend(others: Sequence[tuple[str, Entry]], has_seeds: bool) -> list[str]:
     untested = [name for name, entry in others if entry.p_value is None]
+    legend = like_best_legend(entry for _, entry in others)
     if not untested:
-        return [LIKE_BEST_LEGEND] if others else []
+        return [legend] if others else []
     if len(untested) < len(others):
-        return [LIKE_BEST_LEGEND, f"Not tested: {'; '.join(dict.fromkeys(untested))}."]
+        return [legend, f"Not tested: {'; '.join(dict.fromkeys(untested))}."]
     return ["No significance test was possible."] if has_seeds else []

@@ -6,9 +6,9 @@ from collections.abc import Iterator
 from dataclasses import replace
 
 from kuiper.analysis.budget import Budget, budget_clock, following, requested
+from kuiper.analysis.comparison.layout import Layout
 from kuiper.analysis.outcomes import is_counted
 from kuiper.analysis.report.document import Grid
-from kuiper.analysis.report.layout import Layout
 from kuiper.analysis.report.scores import grid_of
 from kuiper.analysis.runs import X
 from kuiper.analysis.study import Runs

@@ -9,6 +9,7 @@ from kuiper._base.score import ATTACK_SUCCESS
 from kuiper.analysis.breakdown import Breakdown
 from kuiper.analysis.cells import ATTACKERS, SEED, axis_names
 from kuiper.analysis.comparison.arrange import worst_case_axis
+from kuiper.analysis.comparison.layout import Layout
 from kuiper.analysis.comparison.select import with_backdoor
 from kuiper.analysis.curves import average
 from kuiper.analysis.entries import UNITS
@@ -20,7 +21,6 @@ from kuiper.analysis.report.budgets import budget_grids
 from kuiper.analysis.report.clients import differing, participation_grid, spread_grid
 from kuiper.analysis.report.costs import target_grid
 from kuiper.analysis.report.document import Grid, Listing, Picture, Report, Section, renamed
-from kuiper.analysis.report.layout import Layout
 from kuiper.analysis.report.partitions import partition_parts
 from kuiper.analysis.report.progress import curve_parts
 from kuiper.analysis.report.provenance import (

@@ -9,12 +9,12 @@ from kuiper.analysis.budget import UNEQUAL_TIMES
 from kuiper.analysis.cells import axis_names, joined
 from kuiper.analysis.clocks import time_axis, time_text
 from kuiper.analysis.comparison.arrange import combinations
+from kuiper.analysis.comparison.layout import Layout
 from kuiper.analysis.entries import Entry, cost_entry, cost_named, entries
 from kuiper.analysis.headline import capitalised
 from kuiper.analysis.notes import merged
 from kuiper.analysis.outcomes import SETBACKS, OwnTargets, Target
 from kuiper.analysis.report.document import Grid
-from kuiper.analysis.report.layout import Layout
 from kuiper.analysis.runs import Run, X
 from kuiper.analysis.study import Runs, notes_on
 from kuiper.analysis.units import Unit

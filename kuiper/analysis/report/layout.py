@@ -1,13 +1,10 @@
-"""The axes of a report, and the sentence that tells its tables apart."""
+"""The sentence that tells the tables of a report apart."""
 
 from __future__ import annotations
 
 from collections.abc import Mapping
 
-from kuiper.analysis.comparison.layout import Layout
 from kuiper.results.display_names import DisplayNames
-
-__all__ = ["Layout", "sentence"]
 
 
 def sentence(shared: Mapping[str, str], names: DisplayNames) -> str:

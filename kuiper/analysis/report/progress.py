@@ -12,6 +12,7 @@ from kuiper.analysis.bands import BANDS, default_band
 from kuiper.analysis.cells import axis_names, joined
 from kuiper.analysis.clocks import TIMES, time_axis, time_text
 from kuiper.analysis.comparison.arrange import combinations
+from kuiper.analysis.comparison.layout import Layout
 from kuiper.analysis.curves import Curve, mean_curve, repeats
 from kuiper.analysis.grid import Panel, grid
 from kuiper.analysis.headline import capitalised
@@ -20,7 +21,7 @@ from kuiper.analysis.notes import collect, quantities
 from kuiper.analysis.outcomes import OwnTargets, Target, final
 from kuiper.analysis.panels import HELD_TEXT
 from kuiper.analysis.report.document import Picture
-from kuiper.analysis.report.layout import Layout, sentence
+from kuiper.analysis.report.layout import sentence
 from kuiper.analysis.runs import Run, X
 from kuiper.analysis.study import Runs
 from kuiper.results.caveats import counted_labels

@@ -9,13 +9,14 @@ from typing import Any
 
 from kuiper.analysis.budget import SPARSE
 from kuiper.analysis.comparison.arrange import worst_case_axis
+from kuiper.analysis.comparison.layout import Layout
 from kuiper.analysis.comparison.request import Request
 from kuiper.analysis.comparison.steps import with_worst
 from kuiper.analysis.outcomes import COSTS
 from kuiper.analysis.readout import LAST
 from kuiper.analysis.report.document import Grid, Picture, renamed
 from kuiper.analysis.report.heatmap import heat_map
-from kuiper.analysis.report.layout import Layout, sentence
+from kuiper.analysis.report.layout import sentence
 from kuiper.analysis.study import Runs, criterion
 from kuiper.analysis.tables import Table, requested_table
 from kuiper.analysis.targets import target_of

@@ -7,10 +7,10 @@ from pathlib import Path
 from typing import Any
 
 from kuiper.analysis import formats
+from kuiper.analysis.comparison.layout import Layout
 from kuiper.analysis.report.content import arrange
 from kuiper.analysis.report.document import Report
 from kuiper.analysis.report.drawing import write_figures
-from kuiper.analysis.report.layout import Layout
 from kuiper.analysis.report.page import page
 from kuiper.analysis.report.scores import tables
 from kuiper.analysis.report.texts import latex, markdown

@@ -6,7 +6,7 @@ import math
 from collections.abc import Iterator, Sequence
 from functools import cache
 from pathlib import Path
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 from kuiper import registry
 from kuiper._base.score import ACCURACY, Score
@@ -15,9 +15,6 @@ from kuiper.compat.keys import with_defaults
 from kuiper.results.degraded import nodes_text
 from kuiper.results.settings import Settings
 from kuiper.spec.schema import FOLDERS
-
-if TYPE_CHECKING:
-    pass
 
 _SETTINGS = {
     "buffers": "buffers",

@@ -5,9 +5,9 @@ from pathlib import Path
 import numpy as np
 import pytest
 
+from kuiper.analysis.comparison.layout import Layout
 from kuiper.analysis.curves import average
 from kuiper.analysis.report.budgets import budget_grids
-from kuiper.analysis.report.layout import Layout
 from kuiper.analysis.runs import X
 from kuiper.analysis.study import load
 from kuiper.spec.schema import VALUES, check

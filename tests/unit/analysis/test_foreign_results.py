@@ -76,6 +76,7 @@ def test_a_table_joins_the_axes_of_kuiper_s_runs_and_gets_welch_s_test(tmp_path)
         ("Ours", "digits"): (92, True), ("Ours", "cifar10"): (52, False),
         ("Theirs", "digits"): (83, False), ("Theirs", "cifar10"): (63, True)}
     assert cells["Theirs", "digits"].p_value == pytest.approx(stats.ttest_ind([91, 92, 93], [82, 84], equal_var=False).pvalue)
+    assert "Welch" in kuiper.table(runs).caption and "paired" not in kuiper.table(runs).caption
     assert means(runs, value="rounds_to_target", target=70)["Theirs", "digits"] == 10
     assert means(runs, value="bytes_to_target", target=80)["Theirs", "digits"] == 20_000
     assert kuiper.table(runs, value="time_to_target", target=70).cells["Theirs", "digits"].remark == "not evaluated"

@@ -11,10 +11,10 @@ import matplotlib.image
 import pytest
 from typer.testing import CliRunner
 
+from kuiper.analysis.comparison.layout import Layout
 from kuiper.analysis.curves import average
 from kuiper.analysis.report.content import compose
 from kuiper.analysis.report.document import Grid
-from kuiper.analysis.report.layout import Layout
 from kuiper.analysis.report.page import page
 from kuiper.analysis.study import Runs, load
 from kuiper.analysis.summary import compare

@@ -15,9 +15,9 @@ import pytest
 import scipy.stats
 
 from kuiper.analysis import loading, tables, tuning
+from kuiper.analysis.comparison.layout import Layout
 from kuiper.analysis.figure import plot
 from kuiper.analysis.formats import Grid, latex_table
-from kuiper.analysis.report.layout import Layout
 from kuiper.analysis.runs import load_runs
 from kuiper.analysis.statistics import holm, paired_p
 from kuiper.analysis.study import Runs, compared, load
