@@ -106,7 +106,7 @@ def _wrapped(name: str) -> str:
     """Break a long name into lines. Its remarks begin a new line, unless that makes it taller."""
     label, bracket, remarks = name.partition(" (")
     apart = [*textwrap.wrap(label, LABEL), *textwrap.wrap(bracket.lstrip() + remarks, LABEL)]
-    return "\n".join(min(apart, textwrap.wrap(name, LABEL), key=len))
+    return "\n".join(apart) if len(apart) <= len(textwrap.wrap(name, LABEL)) else textwrap.fill(name, LABEL)
 
 
 def spread(wanted: Sequence[float], gap: float, low: float, high: float) -> list[float]:

@@ -8,7 +8,7 @@ import secrets
 import shutil
 import time
 from collections import Counter
-from collections.abc import Iterable, Sequence
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
 from pathlib import Path, PurePosixPath
 
@@ -130,49 +130,75 @@ def find_removable(older_than: float, log_path: Path | None = None, only: Sequen
         _refuse_active(jobs, statuses)
     else:
         log_paths.update([log_path] if log_path else ledger.log_paths())
-    here = [Address(LOCAL, base=str(path)) for path in log_paths]  # on this machine, a log_path is kuiper's folder
-    addresses = list(dict.fromkeys([*(host_run.address for job in jobs for host_run in job.host_runs), *here]))
-    reports = dict(zip(addresses, try_each(_inventory, addresses), strict=True))
-    found.failures = _messages(reports.values())
-    there = {address: report for address, report in reports.items() if not isinstance(report, KuiperError)}
+    there = _inventories(jobs, log_paths, found)
     known = Counter(job.run_id for job in everything)
-    removed_dirs, needed = set(), _needed_by_searches([job for job in everything if job.paths.log_path in log_paths])
+    needed = _needed_by_searches([job for job in everything if job.paths.log_path in log_paths])
     for job, status in zip(jobs, statuses, strict=True):
         if not is_removable(status) or any(host_run.address not in there for host_run in job.host_runs):
             continue
         is_shared = job.origin or job.found or known[job.run_id] > 1  # Its processes may be another project's.
-        for host_run in () if is_shared else job.host_runs:
-            if pids := there[host_run.address]["marked"].get(job.run_id):
-                found.leftovers.append(LeftoverProcesses(job, host_run.address.host, pids))
         try:
-            lines = [] if is_shared else on_nodes(job, status, "inventory", NOWHERE, NOWHERE)
+            found.leftovers.extend(() if is_shared else _leftovers(job, status, there))
         except KuiperError as error:  # processes may be left there, so the run stays on record
             found.failures.append(error.message)
             continue
-        left = {node["node"]: node["marked"].get(job.run_id) for node in map(json.loads, lines)}
-        found.leftovers += [LeftoverProcesses(job, node, pids) for node, pids in left.items() if pids]
         age = _age(job, status)
         if age >= older_than and job.run_id not in needed and all(_as_laid_out(job, run) for run in job.host_runs):
-            own = list(filter(job.owns, job.host_runs))
-            away = [there[host_run.address]["runs"].get(host_run.run_dir) for host_run in own]
-            each = {tuple(about["file"]): about["bytes"] for about in away if about}  # hosts may share it
-            bytes_here = size(str(job.run_dir))
-            found.runs.append(OldRun(job, status.state.value, age, sum(each.values()) + bytes_here))
-            removed_dirs |= {str(job.run_dir), *(host_run.run_dir for host_run in own)}
-    seen = set()
+            found.runs.append(OldRun(job, status.state.value, age, _bytes_of(job, there)))
+    found.code = _unused_code(there, found.runs, older_than, only_of_runs=bool(only))
+    if not only:
+        _note_unknown_runs(there, known, found)
+    return found
+
+
+def _inventories(jobs: Sequence[Job], log_paths: Iterable[Path], found: Removable) -> dict[Address, Inventory]:
+    """Return the inventory of each host that answers, and add the errors of the others to `found`."""
+    here = [Address(LOCAL, base=str(path)) for path in log_paths]  # on this machine, a log_path is kuiper's folder
+    addresses = list(dict.fromkeys([*(host_run.address for job in jobs for host_run in job.host_runs), *here]))
+    reports = dict(zip(addresses, try_each(_inventory, addresses), strict=True))
+    found.failures += _messages(reports.values())
+    return {address: report for address, report in reports.items() if not isinstance(report, KuiperError)}
+
+
+def _leftovers(job: Job, status: JobStatus, there: Mapping[Address, Inventory]) -> Iterator[LeftoverProcesses]:
+    """Yield the processes that a finished job still has on its hosts, and then on the nodes of its scheduler."""
+    for host_run in job.host_runs:
+        if pids := there[host_run.address]["marked"].get(job.run_id):
+            yield LeftoverProcesses(job, host_run.address.host, pids)
+    nodes = map(json.loads, on_nodes(job, status, "inventory", NOWHERE, NOWHERE))
+    left = {node["node"]: node["marked"].get(job.run_id) for node in nodes}
+    yield from (LeftoverProcesses(job, node, pids) for node, pids in left.items() if pids)
+
+
+def _bytes_of(job: Job, there: Mapping[Address, Inventory]) -> int:
+    away = [there[host_run.address]["runs"].get(host_run.run_dir) for host_run in filter(job.owns, job.host_runs)]
+    each = {tuple(about["file"]): about["bytes"] for about in away if about}  # hosts may share it
+    return sum(each.values()) + size(str(job.run_dir))
+
+
+def _unused_code(
+    there: Mapping[Address, Inventory], removed: Sequence[OldRun], older_than: float, only_of_runs: bool
+) -> list[UnusedCode]:
+    """Return the copies of code that only the removed runs use. `only_of_runs` keeps those that no run uses."""
+    run_dirs = {str(old.job.run_dir) for old in removed}
+    run_dirs |= {host_run.run_dir for old in removed for host_run in filter(old.job.owns, old.job.host_runs)}
+    unused: dict[tuple[int, ...], UnusedCode] = {}
     for address, report in there.items():
         leases = live_leases(report["code"])
         for folder, about in report["code"].items():
-            same = tuple(about["file"])  # hosts that share it all list it
-            free = removed_dirs.issuperset(about["users"]) and not is_leased(folder, leases)
-            if same not in seen and about["age"] >= older_than and free and (about["users"] or not only):
-                seen.add(same)
-                found.code.append(UnusedCode(address, folder, about["bytes"], about["age"]))
-        whole = address.host != LOCAL or not address.base  # not only a log_path
-        if whole and not only and (unknown_runs := sorted(set(report["marked"]) - known.keys())):
+            is_free = run_dirs.issuperset(about["users"]) and not is_leased(folder, leases)
+            if is_free and about["age"] >= older_than and (about["users"] or not only_of_runs):
+                code = UnusedCode(address, folder, about["bytes"], about["age"])
+                unused.setdefault(tuple(about["file"]), code)  # hosts that share it all list it
+    return list(unused.values())
+
+
+def _note_unknown_runs(there: Mapping[Address, Inventory], known: Iterable[str], found: Removable) -> None:
+    for address, report in there.items():
+        is_whole_host = address.host != LOCAL or not address.base  # not only a log_path
+        if is_whole_host and (unknown_runs := sorted(set(report["marked"]).difference(known))):
             found.unknown_runs[address.host] = unknown_runs
             found.submitters |= {run_id: name for run_id, name in report.get("submitters", {}).items() if name}
-    return found
 
 
 def find_checkpoints(older_than: float, log_path: Path | None = None, only: Sequence[Job] = ()) -> Removable:
