@@ -184,10 +184,10 @@ def main() -> int:
         ):
             process = Process(config, run_dir, rank, listener, resume, attempt, cores, queued)
             process.second_start.replace_process = start_anew
-            if lookups:
-                lookups.on_miss = partial(_note_miss, process.recorder)
             signal.signal(signal.SIGTERM, lambda *_: process.terminate(leave))
             with process.recorder:
+                if lookups:
+                    lookups.on_miss(partial(_note_miss, process.recorder))
                 process.run()
     except BaseExceptionGroup as group:
         return report_error(ungrouped(group), folder, name, in_copy=True)

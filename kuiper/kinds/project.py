@@ -6,7 +6,7 @@ import os
 import re
 import subprocess
 from collections import Counter
-from collections.abc import Collection, Iterator
+from collections.abc import Collection, Iterator, Mapping
 from contextlib import suppress
 from dataclasses import dataclass, field
 from pathlib import Path, PurePosixPath
@@ -25,6 +25,8 @@ _COUNTED = 20 * MAX_FILES
 _CACHES = ("__pycache__", "node_modules")
 _MARKERS = ("pyvenv.cfg", "conda-meta", ".code")
 """A folder with one of these is an environment, or holds the runs of other specs."""
+_ROOT_MARKERS = (".project-root", ".root", ".here")
+"""Hidden files by which code finds its project's folder. Without them, it would find the original above the copy."""
 _IMPORTED = (".py", ".yaml", ".yml")
 """Files that other files name without their suffix, in imports and in Hydra's defaults."""
 _SOURCES = (*_IMPORTED, ".sh", ".json", ".toml", ".ini", ".cfg")
@@ -74,6 +76,7 @@ class ProjectFiles:
             "executables": [name for name, path in paths.items() if os.access(path, os.X_OK)],
             "folders": sorted(self.folders),
             "specs": [name for name, path in paths.items() if _is_spec(path)],
+            "newest_first": _newest_first({name: path for name, path in paths.items() if not name.endswith(_SOURCES)}),
             "left_out": self.left_out[:MAX_FILES],
         }
 
@@ -107,7 +110,8 @@ def project_of(spec: Spec) -> ProjectFiles:
     if project.is_too_large:
         message = f"runs in a copy of {folder}, which {_excess(project)}"
         raise InvalidSpec([Problem(spec.location("job_conf"), "job_conf.script", message, _remedy(project, folder))])
-    project.private = sorted(_untracked(project, tracked) - set(project.named_by(spec)))
+    named = {name for name in project.named_by(spec) if not _is_protected(project.root / name, spec.path)}
+    project.private = sorted(_untracked(project, tracked) - named)
     if _may_run_elsewhere(spec):
         for name in project.private:
             del project.sizes[name]
@@ -163,6 +167,19 @@ def files_beside_code(
     return project
 
 
+def _newest_first(paths: Mapping[str, Path]) -> list[str]:
+    times = {}
+    for name, path in paths.items():
+        with suppress(FileNotFoundError):  # Another program has removed a temporary file.
+            times[name] = path.stat().st_mtime_ns
+    return sorted(times, key=times.__getitem__, reverse=True)
+
+
+def _is_protected(path: Path, spec_file: Path) -> bool:
+    """Return True for a file that only its owner may read, although others may read the spec."""
+    return not path.stat().st_mode & 0o044 and spec_file.is_file() and bool(spec_file.stat().st_mode & 0o044)
+
+
 def _is_document(name: str) -> bool:
     return name.endswith(DOCUMENTS) and name.count("/") < 2
 
@@ -216,7 +233,7 @@ def _checkout_of(folder: Path) -> tuple[Path, set[str]]:
 
 def _listed(root: Path, spec: Spec, tracked: Collection[str], datasets: Collection[Path] = ()) -> ProjectFiles:
     """Walk a folder. Links are followed, and hidden entries count only if git tracks them."""
-    project, counts = ProjectFiles(root), Counter[str]()
+    project, counts, modules = ProjectFiles(root), Counter[str](), dict[str, dict[str, int]]()
     shared = {os.path.realpath(expanded(path)) for path in (*data_entries(spec)[0].values(), *map(str, datasets))}
     runs = os.path.realpath(os.path.expanduser(spec.log_path))
     state = os.path.realpath(os.environ.get("XDG_STATE_HOME") or root)  # It has kuiper's records and trusted keys.
@@ -229,7 +246,8 @@ def _listed(root: Path, spec: Spec, tracked: Collection[str], datasets: Collecti
         if (name in ("kuiper", "tests") and _is_kuiper(root)) or (name and real == state):
             return
         if real in shared:
-            project.sizes |= {str(module.relative_to(root)): module.stat().st_size for module in _modules(root / name)}
+            modules[name] = {str(module.relative_to(root)): module.stat().st_size for module in _modules(root / name)}
+            project.sizes |= modules[name]
         elif os.path.isfile(real) and os.access(real, os.R_OK):
             with suppress(FileNotFoundError):  # Another program has removed a temporary file.
                 project.sizes[name] = os.path.getsize(real)
@@ -241,13 +259,16 @@ def _listed(root: Path, spec: Spec, tracked: Collection[str], datasets: Collecti
             before = len(project.sizes)
             for entry in entries:
                 below = os.path.join(name, entry)
-                is_wanted = entry not in _CACHES and (not entry.startswith(".") or below in visible)
+                is_wanted = entry not in _CACHES and (entry[0] != "." or below in visible or entry in _ROOT_MARKERS)
                 if is_wanted and counts[below.partition("/")[0]] < _COUNTED:
                     visit(below, (*above, real))
             if name and len(project.sizes) == before:
                 project.folders.append(name)
 
     visit("", ())
+    named = set(project.named_by(spec) if any(modules.values()) else ())
+    # A shared folder without copies becomes a single link, so that it also shares new entries, and os.walk enters all.
+    project.remove([name for each in modules.values() if named.isdisjoint(each) for name in each])
     stand_in = os.path.relpath(runs, os.path.realpath(root))
     if "/" not in stand_in and stand_in[0] != "." and not os.path.lexists(runs):  # The first submit creates it.
         project.folders.append(stand_in)

@@ -9,7 +9,6 @@ from pathlib import Path
 from string import Template
 from typing import TYPE_CHECKING, Any
 
-from kuiper.agent.inputs import expanded
 from kuiper.agent.protocol import GPU
 from kuiper.errors import JobFailed
 from kuiper.work.folder import WorkFolder
@@ -41,27 +40,26 @@ def environment(
         env |= dict.fromkeys(("OMP_NUM_THREADS", "MKL_NUM_THREADS", "OPENBLAS_NUM_THREADS"), str(threads))
     if "PYTHONPATH" in env:
         entries = env["PYTHONPATH"].split(os.pathsep)
-        env["PYTHONPATH"] = os.pathsep.join(_in_copy(entry, config, work) for entry in entries)
+        env["PYTHONPATH"] = os.pathsep.join(_in_copy(entry, work) for entry in entries)
     cards = [env.get(GPU, "")]
     if meeting:
         beside = [each for each, machine in enumerate(meeting.machines) if machine == meeting.machines[rank]]
         env |= {"RANK": str(rank), "WORLD_SIZE": str(len(meeting.machines))}
         env |= {"LOCAL_RANK": str(beside.index(rank)), "LOCAL_WORLD_SIZE": str(len(beside))}
         env |= {"MASTER_ADDR": meeting.address, "MASTER_PORT": str(meeting.port)}
+        env["GROUP_RANK"] = str(list(dict.fromkeys(meeting.machines)).index(meeting.machines[rank]))
+        env["TORCHELASTIC_RUN_ID"] = meeting.attempt  # Lightning then prefers these variables to Slurm's.
         shared = [meeting.cards[each] for each in beside]
         if all(shared) and len(set(shared)) == len(shared):  # As under torchrun, LOCAL_RANK selects the card.
             cards = shared
     return env | _visible_cards(config["processes"][rank]["device"], cards)
 
 
-def _in_copy(path: str, config: Mapping[str, Any], work: WorkFolder) -> str:
+def _in_copy(path: str, work: WorkFolder) -> str:
     """Translate a path within the project to the copy, so that a job does not import files that are being edited."""
-    original = Path(expanded(config["job"]["work"]["folder"]))
-    project = Path(os.path.normpath(original / os.path.relpath(work.root, work.start)))
-    if not Path(path).is_relative_to(project):
-        return path
-    copy = work.root / Path(path).relative_to(project)
-    return str(copy) if copy.exists() else path
+    given, project = Path(path), work.original_root.resolve()
+    top = next((each for each in (given, *given.parents) if given.is_absolute() and each.resolve() == project), None)
+    return str(copy) if top and (copy := work.root / given.relative_to(top)).exists() else path
 
 
 def _visible_cards(device: str, uuids: list[str]) -> dict[str, str]:

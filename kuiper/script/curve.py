@@ -19,6 +19,7 @@ MAX_ROUND = 2**53
 QUOTED = 160
 """The number of characters to which a line is shortened in messages."""
 _COLOUR = re.compile(r"\x1b\[[0-9;?]*[A-Za-z]")
+_BAR_END = re.compile(r"\[\d[\d:]+[<,][^\]]*/[^\]]*\]")  # tqdm's [00:01<00:09, 6.6it/s, ...]
 _LAST_WORD = re.compile(r"[A-Za-z]*$")
 
 
@@ -124,6 +125,8 @@ class Curve:
                     self.matched[self._patterns[index].text] = shortened(line)
                 if not self._is_numbered:
                     self._compare_kinds(position, index, line, start)
+                    if values.keys() != {TRAINING_LOSS} and (bar := _BAR_END.search(line)) and start < bar.end():
+                        self._doubt("bar", "each redraw of a progress bar counts as a round; read {step} too:", line)
                 if STEP not in values or self._begin_round(position, values.pop(STEP), line, seconds):
                     self._take(position, values, line, seconds)
 

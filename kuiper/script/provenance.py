@@ -11,7 +11,7 @@ from typing import Any
 from kuiper.agent import files, inputs
 from kuiper.identity.code_digest import file_digest
 from kuiper.identity.environment import environment_of
-from kuiper.work.folder import IN_SNAPSHOT, WorkFolder, data_sources
+from kuiper.work.folder import DOCUMENTS, IN_SNAPSHOT, WorkFolder, data_sources
 
 _SOURCES = (".py", ".sh", ".yaml", ".yml", ".json", ".toml")
 
@@ -24,7 +24,9 @@ def record(
         if (read := work.files_read()) is None:
             specs = {f"{IN_SNAPSHOT}/{name}" for name in work.layout["specs"]}
             read = {path: name for path, name in work.copies.items() if name not in specs}
-        used = {"snapshot": list(read.values()), "outside": _named_outside(words), "is_exact": True}
+        # It may have looked for those that its host did not get.
+        absent = [f"{IN_SNAPSHOT}/{name}" for name in work.layout["left_out"] if not name.endswith(DOCUMENTS)]
+        used = {"snapshot": [*read.values(), *absent], "outside": _named_outside(words), "is_exact": True}
         files.write(str(folder / "used.json"), used, sync=False)
         work.keep_written(folder)
     hosts = [process["host"] for process in config["processes"]]

@@ -43,6 +43,7 @@ class Layout(TypedDict):
     executables: list[str]
     folders: list[str]  # those without files
     specs: list[str]
+    newest_first: NotRequired[list[str]]  # the files that are not source code, by their modification times
     left_out: list[str]  # some of the files that stayed on the submitter
     on_path: NotRequired[dict[str, str]]  # the paths of the project's files that are also beside the package, by name
     datasets: NotRequired[list[str]]  # the paths that the spec passes to its dataset
@@ -56,7 +57,7 @@ class WorkFolder:
 
     Attributes:
         root, start: the copies of the project's folder, and of the spec's folder.
-        original: the spec's folder itself. Another host may lack it.
+        original_root, original: these two folders themselves. Another host may lack them.
         copies: the name in the snapshot of each copied file, by its path.
         module_folders: the folder of each top-level module that was on the submitter's PYTHONPATH.
         links: the target of each shared path.
@@ -73,10 +74,13 @@ class WorkFolder:
         self.module_folders: dict[str, str] = {}
         self.copies = self._places()
         self.original = Path(expanded(work["folder"]))
+        self.original_root = Path(os.path.normpath(self.original / os.path.relpath(self.root, self.start)))
         datasets = {name: self.original / name for name in self.layout.get("datasets", ())}
         shared = {name: path for name, path in datasets.items() if path.exists()}
         shared |= {name: Path(expanded(path)) for name, path in self._data.items()}
         self.links = {os.path.normpath(self.start / name): path for name, path in shared.items()}
+        if (git := self.original_root / ".git").exists():  # or a search for the checkout finds the original
+            self.links[str(self.root / ".git")] = git
         self._shared: tuple[str, ...] = ()
         self._made_links: list[str] = []
         self._records_access = False
@@ -134,10 +138,11 @@ class WorkFolder:
         for folder in {str(self.start), *filterfalse(self.is_shared, empty), *map(os.path.dirname, sources)}:
             os.makedirs(folder, exist_ok=True)
         executables = {os.path.join(self.root, name) for name in self.layout["executables"]}
+        ages = {os.path.join(self.root, name): age for age, name in enumerate(self.layout.get("newest_first", ()), 1)}
         temporary = str(scratch / "copy")
         for path, source in sources.items():
             if not os.path.lexists(path):
-                _copy(source, temporary, self._date_of(path), path in executables)
+                _copy(source, temporary, self._date_of(path) - _DAY * ages.get(path, 0), path in executables)
                 os.rename(temporary, path)
         for path, shared in self.links.items():
             if not os.path.lexists(shared):  # Jobs download into it.

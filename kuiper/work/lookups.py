@@ -28,17 +28,19 @@ _KUIPER = str(Path(__file__).parents[1])
 
 
 class Lookups:
-    """Says on which names of a snapshot a job depends, given the paths that it uses.
-
-    Attributes:
-        on_miss: called with the explanation when the code first misses a file that it would find by hand.
-    """
+    """Says on which names of a snapshot a job depends, given the paths that it uses."""
 
     def __init__(self, work: WorkFolder) -> None:
         self._work, self.top, self._pid = work, work.top, os.getpid()
         self._left = _MOST
-        self._has_missed = False
-        self.on_miss: Callable[[str], None] = lambda text: None
+        self._miss = ""
+        self._tell: Callable[[str], None] = lambda text: None
+
+    def on_miss(self, tell: Callable[[str], None]) -> None:
+        """Have a function explain the first file that the code misses and would find by hand, also an earlier one."""
+        self._tell = tell
+        if self._miss:
+            tell(self._miss)
 
     def is_shared(self, path: str) -> bool:
         return self._work.is_shared(path)
@@ -74,13 +76,13 @@ class Lookups:
             is_missed = is_absent or any(Path(each).is_relative_to(name) for each in left_out)
         else:  # Another host lacks the original.
             is_missed = not path.endswith(DOCUMENTS) and (os.path.isfile(original) or str(name) in left_out)
-        if is_missed and not self._has_missed and os.getpid() == self._pid:
-            self._has_missed = True
+        if is_missed and not self._miss and os.getpid() == self._pid:
             entry = Path(*name.parts[: name.parts.count(os.pardir) + 1])
-            self.on_miss(
+            self._miss = (
                 f"your code looked {'into' if is_listing else 'for'} {name}, and the job's copy of the project lacks "
                 f"{'files there' if is_listing else 'it'}; to read the original, add `data: [{entry}]` to the spec"
             )
+            self._tell(self._miss)
 
 
 def _caller() -> str:

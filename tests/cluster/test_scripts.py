@@ -82,6 +82,17 @@ def test_a_missing_program_is_found_before_anything_starts(lab, tmp_path):
 
 
 @pytest.mark.skipif(not shutil.which("git"), reason="needs git")
+def test_a_script_runs_again_once_its_host_gets_a_file_that_it_lacked(lab, tmp_path):
+    source = "import glob; print('files', len(glob.glob('splits/*')))"
+    spec = project(tmp_path / "project", source, {"scores": ["files {files}"]}, **hosts_of(lab, count=2), study={"grid": {"seed": [1]}, "on_workers": True})
+    write_files(spec.parent, {"splits/a.txt": ""})
+    git(spec.parent, "main.py")
+    [first] = submitted(spec)
+    assert submitted(spec)[0]["run_id"] == first["run_id"]
+    git(spec.parent, "splits")
+    assert [curve(job, "files") for job in (first, *submitted(spec))] == [{1: 0}, {1: 1}]
+
+
 def test_untracked_files_of_a_local_run_never_move_to_a_host(lab, tmp_path):
     write_files(tmp_path, {"token.txt": "secret"})
     spec = project(tmp_path, "raise SystemExit(1)", auth=hosts_of(lab)["auth"])

@@ -70,10 +70,11 @@ class ScriptJob(JobKind):
     @classmethod
     def remarks(cls, spec: Spec, jobs: Sequence[tuple[Spec, dict[str, Any]]]) -> list[str]:
         from kuiper.kinds.project import project_of
-        from kuiper.kinds.script.checks import card_warnings
+        from kuiper.kinds.script.checks import card_warnings, unpassed_flag_warnings
 
         project = project_of(spec)
-        warnings = card_warnings(spec, [config for _, config in jobs], project)
+        configs = [config for _, config in jobs]
+        warnings = [*card_warnings(spec, configs, project), *unpassed_flag_warnings(spec, configs, project)]
         return [*(f"note: {line}" for line in project.notes), *(f"warning: {line}" for line in warnings)]
 
     @classmethod

@@ -11,6 +11,7 @@ from typing import Any
 
 from kuiper._base.score.names import BYTES_TO_TARGET, TIME_TO_TARGET, VALIDATION, deciding_target, named_metric
 from kuiper.config.script.compose import has_direction, location_of
+from kuiper.config.script.references import FLAGS
 from kuiper.kinds.project import ProjectFiles
 from kuiper.script.command import MASK
 from kuiper.script.curve import primary_score
@@ -74,6 +75,27 @@ def card_warnings(spec: Spec, configs: Sequence[Mapping[str, Any]], project: Pro
             f"{places[0]} sets {MASK} to a constant, so a job may not use the GPU that kuiper has chosen for it; "
             "remove that, or write `device: cpu`"
         )
+
+
+def unpassed_flag_warnings(spec: Spec, configs: Sequence[Mapping[str, Any]], project: ProjectFiles) -> Iterator[str]:
+    """Yield a warning for each option of the script whose flag the command uses only within a name, such as a path."""
+    flags = {
+        name: conf["script"]["command"]
+        for conf in (each["conf"] for each in configs)
+        for name in conf["script"]["flags"]
+    }
+    for name, command in flags.items():
+        reference = f"${{{FLAGS}{name}}}"
+        is_a_value = re.search(rf"""\s([^\s/]*=)?["']?{re.escape(reference)}["']?(\s|$)""", command)
+        if reference not in command or is_a_value or re.search(rf"\s--{re.escape(name)}[\s=]", command):
+            continue
+        for file in project.named_by(spec):
+            if re.search(rf"""["']--{re.escape(name)}["']""", (project.root / file).read_text(errors="replace")):
+                yield (
+                    f"{file} has the option --{name}, and does not get it, since a flag that script.command refers to "
+                    f"is not appended; add `--{name} {reference}` to the command"
+                )
+                break
 
 
 def criterion_problems(spec: Spec, configs: Sequence[Mapping[str, Any]]) -> Iterator[Problem]:

@@ -352,3 +352,46 @@ def test_the_ranks_of_one_machine_see_all_their_cards_in_order(tmp_path, monkeyp
     write_files(tmp_path / ".node", {f"proc/driver/nvidia/gpus/{index}/information": "" for index in range(3)})
     [job] = submitted(project(tmp_path, script={"command": "echo $LOCAL_RANK $CUDA_VISIBLE_DEVICES", "scores": []}, **hosts))
     assert [log_of(job, name) for name in ("ps", "worker_1")] == ["0 2,0\n", "1 2,0\n"]
+
+
+FINDS_ROOT = """
+import pathlib, sys
+root = next(each for each in pathlib.Path(__file__).resolve().parents if (each / sys.argv[1]).exists())
+(root / "out.txt").write_text("")
+print("acc", (root / "score.txt").read_text())
+"""
+
+
+@pytest.mark.parametrize("marker", [".git", ".project-root"])
+def test_a_search_for_the_root_of_the_project_ends_in_the_copy(tmp_path, marker):
+    spec = project(tmp_path, FINDS_ROOT, {"command": f"python main.py {marker}", "scores": ["acc {top_1}"]}, study={"grid": {"seed": [1]}})
+    write_files(tmp_path, {".git/HEAD" if marker == ".git" else marker: ""})
+    for score in (50, 80):
+        write_files(tmp_path, {"score.txt": str(score)})
+        [job] = submitted(spec)
+        assert curve(job) == {1: score} and not (tmp_path / "out.txt").exists()
+    assert [path.name for path in Path(job["run_dir"], "work", "project").iterdir()] == ["out.txt"] and (tmp_path / marker).exists()
+
+
+def test_a_pythonpath_through_a_link_leads_into_the_copy(tmp_path, monkeypatch):
+    source = "import mine; print('acc', mine.SCORE)"
+    spec = project(tmp_path / "real", source, {"scores": ["acc {top_1}"]}, study={"grid": {"seed": [1]}})
+    (tmp_path / "link").symlink_to(spec.parent)
+    monkeypatch.setenv("PYTHONPATH", str(tmp_path / "link" / "src"))
+    for score in (50, 80):
+        write_files(spec.parent, {"src/mine.py": f"SCORE = {score}"})
+        assert curve(*submitted(spec)) == {1: score}
+
+
+def test_a_script_sees_all_of_its_data_and_the_order_in_which_files_were_written(tmp_path):
+    source = """
+        import glob, os
+        os.mkdir("data/download")
+        print("files", sum(len(names) for _, _, names in os.walk("data")))
+        print("newest", os.path.basename(max(glob.glob("saved/*"), key=os.path.getmtime)))
+    """
+    spec = project(tmp_path, source, {"scores": ["files {files}", "newest {newest}"]}, data=["data"])
+    write_files(tmp_path, {"data/prepare.py": "", "data/a/x": "", "data/b/x": ""} | {f"saved/{number}": "" for number in range(30)})
+    os.utime(tmp_path / "saved" / "17", (2e9, 2e9))
+    [job] = submitted(spec)
+    assert (curve(job, "files"), curve(job, "newest")) == ({1: 3}, {1: 17}) and (tmp_path / "data" / "download").is_dir()

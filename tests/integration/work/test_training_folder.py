@@ -226,3 +226,9 @@ def test_an_artifact_holds_the_tracked_files_that_were_read_and_no_secret(tmp_pa
     assert "cannot be expected" not in output("run", jobs[0]["run_id"], "--from-step", "0", "--allow", "mine")
     [again] = submitted(next(Path().glob("*.yml")), "--allow", "mine", "-o", "study=null", "-o", "dataset.reads=[]", "-o", "job_name=again")
     assert digests(again) == digests(jobs[0]) and events(again["run_dir"], "end")
+
+
+def test_a_file_that_a_module_misses_at_its_import_gives_the_caveat(tmp_path):
+    spec = repository(tmp_path)
+    write_files(tmp_path, {".settings": "1", "mine.py": (tmp_path / "mine.py").read_text() + "\nimport os; os.path.exists('.sett' + 'ings')\n"})
+    assert "data: [.settings]" in submitted(spec)[0]["caveats"][FILE_MISSED]

@@ -54,6 +54,7 @@ def test_the_styles_of_research_code_are_read_whatever_the_size_of_the_blocks(bl
     (["Round {step}", "acc {top_1}"], "Round 2\nacc 10\nRound 1\n", ["'Round 2'", "'Round 1'"]),
     (["acc {top_1}"], "train acc 10\ntest acc 20\n", ["'train acc 10'", "'test acc 20'"]),
     (["acc {top_1}", "loss {loss}"], "acc 10\n", ["'loss {loss}'"]),
+    (["acc={top_1}"], "\r 10%|#  | 1/10 [00:01<00:09, 6.6it/s, acc=10]\n", ["progress bar"]),
     (["acc {top_1}"], "acc 0.5\n", ["{top_1*100}"]),
     (["acc {top_1*100}"], "acc 50\n", ["exceeds 100"]),
     (["Round {step-1} acc {top_1}"], "Round 0 acc 5\nRound 1 acc 6\n", ["'Round 0 acc 5'"]),
@@ -160,3 +161,8 @@ def test_a_file_is_read_once_whether_it_grows_or_is_written_again(tmp_path):
         path.write_text(content)
         seen += [line for text in files.new() for line in text.splitlines()]
     assert seen == ["acc 1", "acc 2", "old 0", "acc 3", "acc 4"]
+
+
+def test_a_score_that_is_printed_behind_a_progress_bar_is_not_in_doubt():
+    output = "\r 10%|#  | 1/10 [00:01<00:09, 6.6it/s]acc 10\n\r 20%|## | 2/10 [00:02<00:08, 6.6it/s]acc 20\n"
+    assert not read(["acc {top_1}"], output).caveats(is_complete=True)

@@ -223,3 +223,20 @@ def test_a_users_group_called_script_keeps_its_meaning(tmp_path):
     })
     conf = kuiper.check(tmp_path / "conf.yml", simulate=True)[0]["conf"]
     assert conf["script"]["_name_"] == "latin" and conf["algorithm"]["_name_"] == "mine"
+
+
+@pytest.mark.parametrize(("arguments", "warns"), [
+    ("--out runs/lr${script.flags.lr}", True), ("--out runs/lr=${script.flags.lr}", True), ("", False),
+    ("--lr=${script.flags.lr} --out runs/lr${script.flags.lr}", False), ("-l ${script.flags.lr}", False), ("--out s${seed}", False),
+])
+def test_check_warns_if_an_option_is_only_part_of_a_name(tmp_path, capsys, arguments, warns):
+    check(project(tmp_path, script={"command": f"python main.py {arguments}", "flags": {"lr": 0.3}}))
+    assert ("add `--lr ${script.flags.lr}`" in " ".join("".join(capsys.readouterr()).split())) == warns
+
+
+def test_a_file_that_only_its_owner_may_read_stays_private_although_the_script_names_it(tmp_path):
+    spec = project(tmp_path, "open('keys.json'), open('settings.json')")
+    write_files(tmp_path, {"keys.json": "", "settings.json": ""})
+    for name, mode in {"keys.json": 0o600, "settings.json": 0o644, "main.py": 0o644, "conf.yml": 0o644}.items():
+        (tmp_path / name).chmod(mode)
+    assert "keys.json" in (private := projects.project_of(load(spec)).private) and "settings.json" not in private
