@@ -52,6 +52,16 @@ def test_a_local_job_moves_to_a_host_without_the_untracked_files_that_it_has_not
     assert list(Path(lab.hosts[1].home).rglob("users_2.json")) and not list(Path(lab.hosts[1].home).rglob("token.txt"))
 
 
+def test_a_host_that_stays_in_a_move_keeps_what_the_job_wrote(lab, tmp_path):
+    spec = prepared(tmp_path / "project", READS, **few(lab, 2).spec("job"), mode=None)
+    with open(spec.with_name("mine.py"), "a") as file:
+        file.write("with open('starts.txt', 'a') as file: file.write('started ')\n")
+    submitted(spec, "-o", "rounds=1", "-o", "checkpoint_interval=1")
+    output("resume", "job", "rounds=2", "-o", f"ps_ip={json.dumps(few(lab, 3).spec('job')['worker_ips'][-1])}", "--follow")
+    before, after = (next(Path(lab.hosts[1].home).glob(f"kuiper/runs/job/*{end}/work/project/starts.txt")).read_text() for end in ("[!+]?", "+1"))
+    assert after == 2 * before
+
+
 def test_a_job_that_has_read_an_untracked_file_stays_here(lab, tmp_path):
     write_files(tmp_path / "project", {"private": "1"})
     submitted(prepared(tmp_path / "project", {"reads": ["private"]}, **few(lab, 2).spec("job")), "-o", "checkpoint_interval=1")

@@ -36,7 +36,7 @@ from kuiper.cluster.runs.ledger import HostRun, Job, config_of
 from kuiper.cluster.runs.run_state import RunState
 from kuiper.cluster.runs.stop import end_old_processes
 from kuiper.config.bounds.processes import default_device
-from kuiper.errors import KuiperError, SpecError
+from kuiper.errors import HostError, KuiperError, SpecError
 from kuiper.identity.code_digest import contents_of
 from kuiper.results.corrections.tensor_rule import with_used_rule
 from kuiper.results.early_end import is_held
@@ -44,10 +44,12 @@ from kuiper.spec.address import Address
 from kuiper.spec.hostnames import LOCAL
 from kuiper.spec.job import Spec, Worker
 from kuiper.spec.placement import recorded
+from kuiper.work.folder import WORK
 
 Choice = Callable[[Job, Carrier], tuple[float, list[int]]]
 """Returns the step that a job continues from, and the ranks that have lost their state."""
 PACK = 'cd -- "$1" && tar -czf - --exclude=__pycache__ . | base64'
+COPY_WORK = f'test ! -d "$1/{WORK}" || {{ mkdir -p "$2" && rm -rf "$2/{WORK}" && cp -RPp "$1/{WORK}" "$2/"; }}'
 
 
 @dataclass(frozen=True)
@@ -202,6 +204,8 @@ def _move(
     carrier = Carrier(job, new, config_of(job), dead)
     step, without = choose(job, carrier)
     carrier.carry(step, without)
+    if "work" in config["job"] and config["job"]["allow"] and not job.is_script:
+        _keep_work_folders(job, new)
     if without:
         config["job"]["lost_state"] = {"step": step, "ranks": without}
     orders = agent_orders(spec, new, config, hosts)
@@ -214,6 +218,16 @@ def _move(
     write_files([file for file in files if file.address.host != LOCAL], silent)
     write_files([*(file for file in files if file.address.host == LOCAL), setup_file(new, spec, setup)], silent)
     ledger.update([job], **vars(new))
+
+
+def _keep_work_folders(old: Job, new: Job) -> None:
+    """Copy the files that a job has written to its new run directories, on the hosts that it stays on."""
+    former = {run.address.host: run.run_dir for run in old.host_runs}
+    for run in new.host_runs:
+        if (run_dir := former.get(run.address.host, run.run_dir)) != run.run_dir:
+            done = connect(run.address).run(["sh", "-c", COPY_WORK, "sh", run_dir, run.run_dir], TIMEOUT)
+            if done.code:
+                raise HostError(f"{run.address.host}: {run_dir}/{WORK} cannot be copied: {done.err.strip()[-200:]}")
 
 
 def _without_private(snapshot: Snapshot, private: Collection[str]) -> Snapshot:
