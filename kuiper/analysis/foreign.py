@@ -21,7 +21,7 @@ from kuiper.files.table import SUFFIXES
 from kuiper.files.text import suffix
 from kuiper.results.display_names import METHOD
 
-_NOT_SCORES = ("round", "clock", "train_clock", "wall", "worst", "bytes", "bytes_in", "bytes_out")
+_NOT_SCORES = ("round", "clock", "train_clock", "wall", "wall_time", "worst", "bytes", "bytes_in", "bytes_out")
 
 
 def is_table(path: Path) -> bool:

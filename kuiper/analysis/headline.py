@@ -91,7 +91,7 @@ def axis_title(axes: Sequence[str], names: DisplayNames) -> str:
 def caption(curves: Sequence[Curve], measured: str = "", view: View = WHOLE) -> str:
     """Title and subtitle in one, for below a picture that has neither."""
     title, subtitle = headline(curves, measured, view)
-    return "; ".join([title, *subtitle.split(SEPARATOR)]) + "."
+    return "; ".join(filter(None, [title, *subtitle.split(SEPARATOR)])) + "."
 
 
 def _with_parameter(group: dict[str, Any], key: str, different: set[str], names: DisplayNames) -> str:

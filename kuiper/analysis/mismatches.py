@@ -25,6 +25,8 @@ def mismatch_notes(runs: Sequence[Run]) -> list[Note]:
         texts[_UNITS] = f"{' and '.join(units).capitalize()} share an axis, although a round has many local steps."
         if any(run.is_script for run in runs):
             texts[_UNITS] = "Steps share an axis with the rounds that a script prints, which may be of any length."
+    elif ends := _other_ends_of_scripts(runs):
+        texts[_UNITS] = f"Scripts ended after {ends[0]} rounds, and kuiper's own runs after {ends[1]}."
     if len({run.virtual for run in runs if run.clock}) > 1:
         texts[_CLOCKS] = "Some clocks are virtual and others wall clocks: their times do not compare."
     if "mode" in different:
@@ -32,6 +34,14 @@ def mismatch_notes(runs: Sequence[Run]) -> list[Note]:
             "Traffic may differ: a simulation counts one message per node, while a real run may count one per process."
         )
     return [Note(code, text, (run.folder for run in runs)) for code, text in texts.items()]
+
+
+def _other_ends_of_scripts(runs: Sequence[Run]) -> list[str]:
+    """Return the last rounds of the scripts and those of the other runs, if they differ by more than counting does."""
+    whole = [run for run in runs if run.state == "SUCCEEDED" and not run.early_end]
+    scripts, own = ({run.rounds[-1] for run in whole if run.is_script == kind} for kind in (True, False))
+    differ = own and any(own.isdisjoint((last - 1, last, last + 1)) for last in scripts)
+    return [" or ".join(map(str, sorted(each))) for each in (scripts, own)] if differ else []
 
 
 def foreign_notes(runs: Sequence[Run]) -> list[Note]:
@@ -43,7 +53,7 @@ def foreign_notes(runs: Sequence[Run]) -> list[Note]:
         ends.setdefault(run.config["job"]["job_name"], set()).add(run.rounds[-1])
         about = run.config["job"][FOREIGN]
         readings[Path(about["file"]).name] = about["readings"]
-    own = {run.rounds[-1] for run in runs if run.rounds and not run.is_foreign}
+    own = {run.rounds[-1] for run in runs if run.rounds and not (run.is_foreign or run.is_script)}
     texts = [
         name if last <= own and len(last) == 1 else f"{name} ({' or '.join(map(str, sorted(last)))} rounds)"
         for name, last in ends.items()

@@ -333,7 +333,7 @@ def named(curve: Curve, curves: Sequence[Curve], view: View = WHOLE) -> str:
     parts = [curve.title]
     if view.time:
         parts += counted_labels((time_marks(run, curve.rounds[-1]) for run in curve.runs), len(curve.runs))
-    if len({each.virtual for each in curves}) > 1:
+    if view.time and len({each.virtual for each in curves}) > 1:
         parts.append(f"{'simulated' if curve.virtual else 'wall'} time")
     return ", ".join(parts)
 

@@ -355,7 +355,7 @@ def _load_from_table(path: Path, measure: str | None, primary: Score | None) -> 
         score = primary or ACCURACY
         raise RecordError(
             f"{path.parent} has no {score.label} of {config['job']['job_name']}, only {', '.join(known) or 'rounds'}",
-            f"name its column {'accuracy' if score == ACCURACY else score.name}, and name methods in a column `method`",
+            f"name its column {'test_acc' if score == ACCURACY else score.name}, and methods in a column `method`",
         )
     score = primary or (ACCURACY if ACCURACY.name in known else describe(known[0], ACCURACY)[0])
     scored = [each for each in evaluations if score.name in each]

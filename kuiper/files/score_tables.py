@@ -113,7 +113,8 @@ def _score_columns(table: Table, columns: Sequence[str]) -> Iterator[tuple[str, 
     seen: dict[tuple[str, str], str] = {}
     for column in columns:
         name, _, title = column.rpartition(" - ") if f"{column}__MIN" in table else ("", "", column)
-        metric = _metric(title)
+        is_of_training = f"val_{title}" in table  # as Keras names them
+        metric = _metric(f"train_{title}" if is_of_training else title)
         is_score = metric.endswith(("top_1", "loss")) or not any(map(is_text, table.columns[column]))
         if not is_score or title.startswith("_") or title.endswith(("__MIN", "__MAX")):
             continue
@@ -153,7 +154,7 @@ def _numbers(table: Table, column: str, metric: str, methods: Sequence[str]) -> 
         raise FileError(table.origin.path, problem, f"use one unit; if all are percent, name the column `{column} (%)`")
     if low:
         return [round(100 * number, 10) for number in numbers], [f"{title} as {metric}, in fractions of 1"]
-    return numbers, [f"{title} as {metric}"] * (title not in (metric, "accuracy"))
+    return numbers, [f"{title} as {metric}"] * (title != metric and (title, metric) != ("accuracy", "top_1"))
 
 
 def _repeated(table: Table, rows: tuple[int, int], step: int, columns: Sequence[str]) -> FileError:

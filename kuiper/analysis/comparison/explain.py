@@ -7,6 +7,7 @@ from collections.abc import Iterator
 from kuiper._base.score import REJECTED
 from kuiper._base.score.names import has_direction
 from kuiper.analysis.budget import UNEQUAL_TIMES, Budget, largest_first
+from kuiper.analysis.cells import axis_names
 from kuiper.analysis.comparison.arrange import Arrangement
 from kuiper.analysis.comparison.measure import Measurement
 from kuiper.analysis.comparison.rank import Ranking, column_entries
@@ -18,6 +19,7 @@ from kuiper.analysis.runs import X
 from kuiper.analysis.scored_models import model_notes
 from kuiper.analysis.study import Runs, notes_on
 from kuiper.results.notes import Note, first_few
+from kuiper.spec.job_conf import LENGTHS
 
 
 def explain(
@@ -27,6 +29,7 @@ def explain(
     return [
         *merged(_on_runs(runs, measurement)),
         *_on_seeds(runs, arrangement, measurement),
+        *_on_lengths(runs, arrangement),
         *_on_early_ends(runs, request, measurement),
         *_on_score(runs, measurement),
         *model_notes(runs, (measurement.target or measurement).score.name.removeprefix("best_")),
@@ -35,6 +38,16 @@ def explain(
         *["Entries with different targets are not compared."] * bool(measurement.mixed_columns),
         *_on_ranking(arrangement, ranking),
     ]
+
+
+def _on_lengths(runs: Runs, arrangement: Arrangement) -> Iterator[str]:
+    """Name a length that differs within a column, if the table has no place for it."""
+    columns = axis_names(arrangement.columns)
+    for axis in (axis for axis in LENGTHS if axis in runs.axes and axis not in axis_names(arrangement.rows)):
+        if axis not in runs.chosen_axes and not runs.is_bound(axis, columns):
+            lengths = sorted((value for value in runs.axes[axis] if value[:1].isdigit()), key=float)
+            if lengths[1:]:
+                yield f"Entries of one column ran for different numbers of {axis}: {first_few(lengths)}."
 
 
 def _on_runs(runs: Runs, measurement: Measurement) -> list[Note]:

@@ -12,6 +12,7 @@ from kuiper.analysis.labels import COMMAND, ENGINE
 from kuiper.analysis.runs import Run
 from kuiper.analysis.study import Runs
 from kuiper.results.display_names import METHOD
+from kuiper.spec.job_conf import LENGTHS
 
 METHODS = (
     METHOD, COMMAND, "aggregator", "algorithm", "selector", "server_optimizer", "pre_aggregator", "worker_momentum",
@@ -86,6 +87,10 @@ class Layout:
             names = _method_axes(runs, free) or names
             layout = cls.of(runs, ",".join(names), columns, worst_over)
         own = [axis for axis in layout.bound if axis not in runs.chosen_axes and runs.is_bound(axis, names)]
+        columned = [*axis_names(layout.columns), *layout.apart]  # Within a column, other lengths must be seen.
+        own += [
+            axis for axis in layout.bound if axis in LENGTHS and axis not in own and not runs.is_bound(axis, columned)
+        ]
         bound = tuple(axis for axis in layout.bound if axis not in own)
         return replace(layout, rows=",".join([*axis_names(layout.rows), *own]), bound=bound)
 

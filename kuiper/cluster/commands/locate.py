@@ -130,11 +130,12 @@ def shown_by_others(selections: Sequence[Selection]) -> dict[Path, str]:
     for log_path in {job.paths.log_path for selection in selections for job in selection.jobs}:
         readers = submits.readers(log_path)
         for selection in selections:
-            files = submits.files_of(selection.name.partition("/")[0], ledger.project_of(selection.jobs))
-            for reader in (selection.name, selection.file or next(reversed(files), "")):
-                readers.pop(reader, None)
-        for reader, run_dirs in readers.items():
-            word = os.path.relpath(reader) if isinstance(reader, Path) else reader
+            name = selection.name.partition("/")[0]
+            files = submits.files_of(name, ledger.project_of(selection.jobs))
+            readers.pop((selection.name, None), None)
+            readers.pop((name, selection.file or next(reversed(files), None)), None)
+        for (name, file), run_dirs in readers.items():
+            word = f"{name} of {os.path.relpath(file)}" if file else name
             found |= dict.fromkeys(map(Path, run_dirs), word)
     return found
 

@@ -73,7 +73,8 @@ def _check_record(job: Job, lengths: Mapping[str, Any]) -> EarlyEnd:
     if last.get("event") != "end":
         raise ConflictError(f"{name} has not finished", f"wait for it or `kuiper resume {job.run_id}`, then extend it")
     if (why := state.why_skipped()) or last["step"] not in state.steps():
-        remedy = "submit it again with the greater length; with `recover: true`, the last step always has a checkpoint"
+        remedy = f"`kuiper submit SPEC {' '.join(_options(lengths))}` trains it anew; "
+        remedy += "later jobs with `recover: true` keep their last checkpoint"
         raise ConflictError(f"{name} has no checkpoint of its last step{why and ': ' + why}", remedy)
     if reason := last.get("length_dependence"):
         raise _refusal(job, reason, lengths)

@@ -106,7 +106,7 @@ def whole_spec(
     final = job.final or {}
     has_deleted_them = bool(job.series) and final.get("state") == State.SUCCEEDED and not final.get("degraded")
     if not (registry.keeps_checkpoints(config) or (config["job"].get("default_checkpoints") and not has_deleted_them)):
-        remedy = "submit it again, with `recover: true` or with checkpoint_interval in job_conf"
+        remedy = "submit its spec with the new length or settings; with checkpoint_interval, the new runs keep theirs"
         raise SpecError(
             f"{job.job_name} {job.run_id} keeps no checkpoints" + " after its end in a study" * has_deleted_them, remedy
         )

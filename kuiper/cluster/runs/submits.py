@@ -188,15 +188,15 @@ def _fall_back(folder: Path, removed: StudyRecord, others: Sequence[Path]) -> No
         latest.save(folder)
 
 
-def readers(log_path: Path) -> dict[Path | str, set[str]]:
-    """Return the run directories that each spec file of a project shows, and those that older studies reuse."""
-    found: dict[Path | str, set[str]] = {}
+def readers(log_path: Path) -> dict[tuple[str, Path | None], set[str]]:
+    """Return the run directories that each name and spec file of a project show. Older studies have no file."""
+    found: dict[tuple[str, Path | None], set[str]] = {}
     for folder in log_path.glob(f"{SUBMITS}/*/*"):
         if (record := studies.load(folder)) and file_of(folder).exists():
-            found.setdefault(file_of(folder), set()).update(record.reused.values())
+            found[folder.parent.name, file_of(folder)] = set(record.reused.values())
     for path in log_path.glob(f"*/{studies.FILE}"):
         if not (log_path / SUBMITS / path.parent.name).exists() and (record := studies.load(path.parent)):
-            found[record.name] = set(record.reused.values())
+            found[record.name, None] = set(record.reused.values())
     return found
 
 

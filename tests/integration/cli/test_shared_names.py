@@ -175,3 +175,22 @@ def test_the_other_files_keep_their_runs_after_the_latest_study_is_cleaned(kuipe
     before = settings(kuiper, "d.yml")
     kuiper("clean c.yml --yes")
     assert settings(kuiper, "d.yml") == settings(kuiper, "demo") == before
+
+
+def test_clean_keeps_the_runs_that_the_same_file_shows_under_another_name(kuiper):
+    write("c.yml", 0.01, seed=[1, 2])
+    kuiper("submit c.yml -o job_name=pilot -o seed=[1,3] --follow")
+    kuiper("submit c.yml --follow")
+    assert "demo of c.yml also shows" in kuiper("clean pilot --yes").err
+    assert settings(kuiper, "demo") == [(0.01, 1), (0.01, 2)] and len(ledger.jobs()) == 2
+
+
+def test_a_table_shows_the_length_of_a_method_that_was_trained_longer_on_one_dataset(kuiper):
+    study = {"methods": {"Slow": {"optimizer.lr": 0.01}, "Fast": {"optimizer.lr": 0.1}}, "grid": {"dataset": ["iris", "digits"]}}
+    Path("c.yml").write_text(yaml.safe_dump({"job_name": "demo", "mode": "simulate", "study": study, "job_conf": CONF | {"checkpoint_interval": 2}}))
+    kuiper("submit c.yml --follow")
+    kuiper("resume demo/method=Fast,dataset=iris steps=40 --follow")
+    kuiper("report demo --table -o default.md")
+    kuiper("report demo --table --rows method --columns dataset -o given.md")
+    assert re.search(r"Fast\s*\|\s*40", Path("default.md").read_text())
+    assert "different numbers of steps: 2, 40" in Path("given.md").read_text()

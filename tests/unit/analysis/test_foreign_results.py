@@ -172,3 +172,11 @@ def test_a_fraction_reaches_the_target_that_it_equals(tmp_path):
 def test_names_that_differ_only_in_case_get_a_warning(tmp_path, caplog):
     runs = kuiper.load(write(tmp_path, "method,round,acc\nMoon,1,50\nMOON,2,60\n"))
     assert runs.axes["method"] == ["Moon", "MOON"] and "'Moon' and 'MOON'" in caplog.text
+
+
+def test_the_bare_columns_of_a_keras_log_are_training_scores(tmp_path):
+    table = write(tmp_path, "epoch,accuracy,loss,val_accuracy,val_loss\n1,0.99,0.1,0.71,0.9\n")
+    [run] = kuiper.load(table)
+    assert run.evaluations[-1] == {"round": 1, "training_top_1": 99, "training_loss": 0.1, "validation_top_1": 71, "validation_loss": 0.9}
+    with pytest.raises(RecordError, match="no accuracy"):
+        kuiper.load(own_run(tmp_path, "Ours", 1, 80.0), table)
