@@ -88,6 +88,7 @@ def default_buffers(conf: Conf, takes_global_model: bool) -> Setting:
         "client_dataset": "the server has no training samples to re-estimate BatchNorm statistics on",
         **dict.fromkeys(STEPS if takes_global_model else (), "`global_model` needs BatchNorm statistics"),
         **{key: f"the models that {key} gets need BatchNorm statistics" for key in READING_MODELS},
+        "personal_model": "the models that clients keep need BatchNorm statistics",
     }
     if cause := next((key for key in reasons if conf.get(key)), None):
         return Setting("buffers", "aggregate", reasons[cause], cause)

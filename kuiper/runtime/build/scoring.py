@@ -2,12 +2,14 @@
 
 from __future__ import annotations
 
+import logging
 from dataclasses import replace
 
 import numpy as np
 
 from kuiper._base.score import Score
 from kuiper.algorithms.federated.clients import Clients
+from kuiper.boundary.functions import EVALUATE, PERSONAL_MODEL
 from kuiper.boundary.objects import MODEL
 from kuiper.config.scoring import expected_facts, scoring_plan
 from kuiper.learner import FlatModel, Learner
@@ -20,6 +22,8 @@ from kuiper.runtime.build.metrics import server_score
 from kuiper.runtime.build.settings import Settings
 from kuiper.runtime.build.user_code import UserCode
 from kuiper.tasks import Task
+
+log = logging.getLogger(__name__)
 
 
 def changed_attribute(model: FlatModel) -> str:
@@ -48,8 +52,24 @@ def plan_scores(settings: Settings, code: UserCode, learner: Learner, attribute:
         model_attribute=attribute,
     )
     plan = scoring_plan(conf, facts)
+    _warn_of_kept_statistics(code, learner.model)
     inferred.announce_unscored_attribute(conf, attribute, plan)
     return plan
+
+
+def _warn_of_kept_statistics(code: UserCode, model: FlatModel) -> None:
+    """Warn if clients keep a whole model in `state` to be scored with, although its statistics restart every round."""
+    keys = [key for key in (PERSONAL_MODEL, EVALUATE) if "state" in code.takes[key]]
+    if (
+        keys
+        and model.reestimated
+        and model.node_calls.trial_bytes >= sum(each.nbytes for each in model.trainable.values())
+    ):
+        log.warning(
+            "buffers: is reestimate, so a model that %s loads from `state` has nearly blank BatchNorm statistics; "
+            "write `buffers: aggregate`",
+            keys[0],
+        )
 
 
 def primary_metric(settings: Settings, task: Task, plan: ScoringPlan) -> Score:

@@ -190,6 +190,18 @@ def test_a_personal_model_keeps_the_batch_norm_statistics_that_it_loads(tmp_path
     assert list(runs.clients()["loss"]) == close(sites.scores(own, list(split(tmp_path))[1], "loss"))
 
 
+def test_a_model_that_a_client_keeps_has_the_statistics_of_all_its_rounds_or_draws_a_warning(tmp_path, caplog):
+    def finished(name, **conf):
+        return run(tmp_path / name, "fedavg", model=fn("normalised"), **IN_STATE, **conf)
+
+    default, aggregated = (finished(name, personal_model=fn("loads_own"), buffers=name.strip("_") or None) for name in ("_", "aggregate"))
+    assert list(load(default).clients()["loss"]) == list(load(aggregated).clients()["loss"])
+    for name, conf in {"blank": {"evaluate": fn("loads", name="top_1")}, "unscored": {}}.items():
+        caplog.clear()
+        finished(name, **conf)
+        assert ("nearly blank" in caplog.text) == bool(conf)
+
+
 def test_the_servers_model_is_scored_with_the_servers_batch_norm_statistics(tmp_path):
     conf = {"model": fn("normalised"), "buffers": "reestimate", "primary_metric": "nodes_mean"}
     labelled, shared = (events(run(tmp_path / key, "evaluate loads acc", **conf, **{key: None}), "evaluation")[-1] for key in ("metrics", "evaluate"))
