@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Collection, Iterable, Mapping, Sequence
 from dataclasses import dataclass, replace
 from itertools import combinations
 from pathlib import Path
@@ -55,11 +55,12 @@ class Source:
         return replace(self, cells=kept)
 
 
-def column_names(sources: Sequence[Source]) -> list[str]:
-    """Return the names under which a column of a table joins an axis of these sources, or is a condition."""
+def column_names(sources: Sequence[Source], asked: Collection[str]) -> list[str]:
+    """Return the names of the columns that are settings: axes of these sources, conditions, and those asked for."""
     axes = [(axis, source.names) for source in sources for axis in source.axes if axis not in (METHOD, SEED)]
     spellings = [name for axis, names in axes for name in _spellings(axis, names) if axis not in _OF_METHOD]
-    return list({fold(name): name for name in [*spellings, *_CONDITIONS]}.values())
+    others = [name for name in asked if name not in (METHOD, SEED)]
+    return list({fold(name): name for name in [*others, *spellings, *_CONDITIONS]}.values())
 
 
 def foreign_source(name: str, runs: Sequence[Run]) -> Source:

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Collection, Sequence
 from dataclasses import replace
 
 from kuiper.analysis.labels import labels
@@ -21,13 +21,19 @@ from kuiper.results.display_names import METHOD
 
 
 def load_chosen(
-    names: Sequence[str], include_degraded: bool = False, loaded: Sequence[Run] = (), *, by_method: bool = True
+    names: Sequence[str],
+    include_degraded: bool = False,
+    loaded: Sequence[Run] = (),
+    *,
+    by_method: bool = True,
+    axes: Collection[str] = (),
 ) -> Runs:
     """Load jobs and studies to compare them; of several, each tuned study at the values chosen for its methods.
 
     Args:
         loaded: runs that need not be read again.
         by_method: give scripts and foreign pickles beside kuiper's training the axis `method`.
+        axes: further columns of tables that tell their runs apart.
     """
     tables, others = split_tables(names)
     if len(names) == 1 and not tables:
@@ -36,7 +42,7 @@ def load_chosen(
     parts = [choose(study)[0] for study in studies]
     programs = {(run.is_script, is_foreign_pickle(run)) for part in parts for run in part}
     if tables or any(METHOD in part.axes for part in parts) or (by_method and len(programs) > 1):
-        return as_methods(dict(zip(others, parts, strict=True)), tables)
+        return as_methods(dict(zip(others, parts, strict=True)), tables, axes)
     tuned = {
         run.folder: keys
         for study, part in zip(studies, parts, strict=True)

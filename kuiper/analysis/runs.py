@@ -15,7 +15,7 @@ import yaml
 
 from kuiper import registry
 from kuiper._base.score import ACCURACY, CLIENT_MEANS, Score
-from kuiper._base.score.names import TRAINING_LOSS, named_metric
+from kuiper._base.score.names import TRAINING, TRAINING_LOSS, named_metric
 from kuiper.analysis.foreign import is_cut_short, is_table, run_paths, table_run
 from kuiper.analysis.labels import FOREIGN, labels
 from kuiper.analysis.measures import NO_SCORES, Series, describe, mean_rejections, series, shared_primary, traffic
@@ -357,6 +357,7 @@ def _load_from_table(path: Path, measure: str | None, primary: Score | None) -> 
             f"{path.parent} has no {score.label} of {config['job']['job_name']}, only {', '.join(known) or 'rounds'}",
             f"name its column {'test_acc' if score == ACCURACY else score.name}, and methods in a column `method`",
         )
+    known.sort(key=lambda name: name.startswith(TRAINING))
     score = primary or (ACCURACY if ACCURACY.name in known else describe(known[0], ACCURACY)[0])
     scored = [each for each in evaluations if score.name in each]
     return _run(path, config, score, scored, (), True, "STOPPED" if is_cut_short(path) else "", None, measure)

@@ -373,7 +373,7 @@ def is_foreign_pickle(run: Run) -> bool:
     return run.folder.is_file() and "num_workers" not in run.config["conf"] and not run.is_script
 
 
-def as_methods(parts: Mapping[str | Path, Runs], tables: Sequence[Path]) -> Runs:
+def as_methods(parts: Mapping[str | Path, Runs], tables: Sequence[Path], axes: Collection[str] = ()) -> Runs:
     """Return the runs of jobs, studies, pickles and tables on shared axes, of which the first is `method`."""
     pickles = {run.folder: run for part in parts.values() for run in part if is_foreign_pickle(run)}
     sources = [
@@ -381,7 +381,7 @@ def as_methods(parts: Mapping[str | Path, Runs], tables: Sequence[Path]) -> Runs
         for name, part in parts.items()
         if part[0].folder not in pickles
     ]
-    columns = column_names(sources)
+    columns = column_names(sources, axes)
     sources += [foreign_source(os.path.relpath(table), load_runs(run_paths(table, columns))) for table in tables]
     for path, config in pickle_configs({path: run.config["conf"] for path, run in pickles.items()}).items():
         sources.append(foreign_source(os.path.relpath(path), [replace(pickles[path], config=config)]))

@@ -125,7 +125,7 @@ def report(
     _check_options(kind, chosen_form, figures, worst_over)
 
     jobs = [*map(as_name, jobs)]
-    runs = load_chosen(jobs, include_degraded)
+    runs = load_chosen(jobs, include_degraded, axes=[*axis_names(rows), *axis_names(columns)])
     base = _parse_baseline(baseline or (), runs.axes.get(METHOD, ()))
     named = {*axis_names(rows), *axis_names(columns), *axis_names(worst_over), *base}
     is_data = chosen_form in ("csv", "parquet")

@@ -71,7 +71,9 @@ def read_scores(path: Path, settings: Collection[str] = ()) -> ScoreTable:
         warn_of_similar(each, path, key)
     if keys["seed"]:
         labels["seed"] = [*map(str, table.integers(keys["seed"]))]
-    unread = [column for column in table.columns if column not in (round_column, *keys.values())]
+    is_by_step = round_column == "epoch" and "step" in table  # Lightning logs training in several steps of an epoch.
+    counters = [round_column, *["step"] * is_by_step]
+    unread = [column for column in table.columns if column not in (*counters, *keys.values())]
     in_rows = [{key: each[row] for key, each in labels.items()} for row in range(len(table))]
     rounds = table.integers(round_column, minimum=0)
     readings = [f"{round_column} as the round"] * (fold(round_column) != "round")
@@ -88,7 +90,8 @@ def read_scores(path: Path, settings: Collection[str] = ()) -> ScoreTable:
         for row, values in enumerate(rows):
             if math.isnan(numbers[row]):
                 continue
-            if (first := lines.setdefault((*values.values(), metric, rounds[row]), row)) != row:
+            first = lines.setdefault((*values.values(), metric, rounds[row]), row)
+            if first != row and not (is_by_step and metric.startswith("training")):  # Its last batch counts.
                 raise _repeated(table, (first, row), rounds[row], unread)
             run = runs.setdefault(tuple(values.values()), ScoredRun(values))
             run.scores.setdefault(rounds[row], {})[metric] = numbers[row]
@@ -163,7 +166,7 @@ def _repeated(table: Table, rows: tuple[int, int], step: int, columns: Sequence[
     differing = [name for name in columns if table.columns[name][first] != table.columns[name][second]]
     problem = f"has round {step} again, as {table.location(first)} does"
     problem += f"; the rows differ in {_listed(differing)}" if differing else ""
-    remedy = "keep one row per round, or name the column that tells runs apart `seed`, `method` or as an axis"
+    remedy = "keep one row per round; a column that tells runs apart is `seed`, `method`, or named by `report --rows`"
     return FileError(table.location(second), problem, remedy)
 
 

@@ -54,7 +54,8 @@ def _longer_hash(job: Job, config: Mapping[str, Any], lengths: Mapping[str, Any]
     after = replace(whole_spec(job, config, _options(lengths)), parent=before.parent)
     old, new = compose(before), compose(after)
     if new["conf"][key] < conf[key]:
-        raise SpecError(f"{key} is {conf[key]} in {job.job_name}, and cannot become smaller", "give a greater number")
+        remedy = "give a greater number" + f", or {_fork(job, lengths)}" * bool(config["job"].get("extended"))
+        raise SpecError(f"{key} is {conf[key]} in {job.job_name}, and cannot become smaller", remedy)
     if following := [name for name in differing(old, new) if name != key]:
         raise _refusal(job, f"{', '.join(following)} is computed from {key}", lengths)
     placed = {"processes": config["job"].get("first_placement", config["processes"])}

@@ -180,3 +180,13 @@ def test_the_bare_columns_of_a_keras_log_are_training_scores(tmp_path):
     assert run.evaluations[-1] == {"round": 1, "training_top_1": 99, "training_loss": 0.1, "validation_top_1": 71, "validation_loss": 0.9}
     with pytest.raises(RecordError, match="no accuracy"):
         kuiper.load(own_run(tmp_path, "Ours", 1, 80.0), table)
+
+
+def test_a_lightning_log_is_led_by_its_validation_score(tmp_path):
+    [run] = kuiper.load(write(tmp_path, "epoch,step,train_loss,val_acc\n0,49,0.9,\n0,99,0.7,\n0,99,,0.6\n1,149,0.5,\n1,199,,0.8\n"))
+    assert (run.score.name, list(run.values)) == ("validation_top_1", [60, 80])
+
+
+def test_a_column_that_a_report_names_tells_runs_apart(tmp_path):
+    table = write(tmp_path, "alpha,seed,round,accuracy\n0.1,1,5,60\n0.1,2,5,62\n0.5,1,5,70\n0.5,2,5,74\n")
+    assert means(load_chosen([str(table)], axes=["alpha"]), rows="alpha", columns="") == {("0.1", ""): 61, ("0.5", ""): 72}
