@@ -219,6 +219,9 @@ class Curve:
                 doubts.append(f"{name} exceeds 100, and it is in percent")
             elif highest <= 1 and is_complete:
                 doubts.append(f"{name} never exceeds 1, and it is in percent: write {{{name}*100}}")
+        unnumbered = [source for source, each in self._positions.items() if each.counts and not each.step_line]
+        if is_complete and self._is_numbered and self.current and unnumbered:
+            doubts.append(f"no round was read from the {unnumbered[0]}, so the scores there count as round 0")
         idle = [pattern.text for pattern in self._patterns if pattern.text not in self.matched]
         found = {}
         if is_complete and self.names and not any(self._series[name].points for name in self.names):

@@ -131,7 +131,7 @@ class ScriptProcess:
         Raises:
             KuiperError: it has failed, or another process has.
         """
-        has_succeeded, words = False, list[str]()
+        has_succeeded, words, began = False, list[str](), time.time()
         try:
             words = self._start()
             self._supervise()
@@ -148,7 +148,7 @@ class ScriptProcess:
                 self._scoring.close(has_succeeded, self._caveats)
             if self.group:
                 self.group.leave()
-            provenance.record(self.folder, self._config, self._rank, self._work, words, self._python)
+            provenance.record(self.folder, self._config, self._rank, self._work, words, self._python, began)
 
     def _start(self) -> list[str]:
         """Make the work folder and start the script, together with the other processes. Return its words."""

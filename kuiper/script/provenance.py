@@ -4,20 +4,31 @@ from __future__ import annotations
 
 import json
 import os
-from collections.abc import Mapping, Sequence
+import re
+from collections.abc import Iterable, Iterator, Mapping, Sequence
+from contextlib import suppress
+from itertools import islice
 from pathlib import Path
 from typing import Any
 
 from kuiper.agent import files, inputs
 from kuiper.identity.code_digest import file_digest
 from kuiper.identity.environment import environment_of
-from kuiper.work.folder import DOCUMENTS, IN_SNAPSHOT, WorkFolder, data_sources
+from kuiper.work.folder import DOCUMENTS, IN_SNAPSHOT, LARGE_BYTES, MAX_FILES, WorkFolder, data_sources
 
 _SOURCES = (".py", ".sh", ".yaml", ".yml", ".json", ".toml")
+_QUOTED_PATH = re.compile(r"""["'](/(?!proc/|sys/|dev/|etc/)[^"'\n]+)["']""")
+_ON_SYS_PATH = re.compile(r"""(?m)^[^#\n]*sys\.path\.\w+\([^"'\n]*["'](/[^"'\n]+)["']""")
 
 
 def record(
-    folder: Path, config: Mapping[str, Any], rank: int, work: WorkFolder, words: Sequence[str], python: str
+    folder: Path,
+    config: Mapping[str, Any],
+    rank: int,
+    work: WorkFolder,
+    words: Sequence[str],
+    python: str,
+    began: float,
 ) -> None:
     """Write used.json, written.json, inputs.json and environment.json, and clear the work folder."""
     if work.is_owner:
@@ -26,7 +37,8 @@ def record(
             read = {path: name for path, name in work.copies.items() if name not in specs}
         # It may have looked for those that its host did not get.
         absent = [f"{IN_SNAPSHOT}/{name}" for name in work.layout["left_out"] if not name.endswith(DOCUMENTS)]
-        used = {"snapshot": [*read.values(), *absent], "outside": _named_outside(words), "is_exact": True}
+        outside = _named_outside(words, read, began)
+        used = {"snapshot": [*read.values(), *absent], "outside": outside, "is_exact": True}
         files.write(str(folder / "used.json"), used, sync=False)
         work.keep_written(folder)
     hosts = [process["host"] for process in config["processes"]]
@@ -37,10 +49,32 @@ def record(
         files.write(str(folder.parent / "environment.json"), environment_of(python), sync=False)
 
 
-def _named_outside(words: Sequence[str]) -> list[dict[str, Any]]:
-    """Describe the source files that a command names by their full paths. A job reads those, and not its copies."""
-    paths = [Path(word) for word in words if os.path.isabs(word) and word.endswith(_SOURCES) and os.path.isfile(word)]
-    return [
-        {"name": path.name, "path": str(path), "digest": file_digest(path.read_bytes()), "statements": None}
-        for path in paths
-    ]
+def _named_outside(words: Sequence[str], read: Iterable[str], began: float) -> list[dict[str, Any]]:
+    """Describe the small files that a script names by their full paths, and that it has not written.
+
+    A job reads those, and not its copies. They are in the command, or in quotes in the source files that were `read`.
+    A folder that is put on `sys.path`, or that holds the program, stands for its modules.
+    """
+    paths = [Path(value) for word in words[1:] if os.path.isabs(value := word.rpartition("=")[2])]
+    folders = [path.parent for path in paths if path.suffix == ".py"]
+    for source in (path for path in read if path.endswith(_SOURCES)):
+        with suppress(OSError):
+            text = Path(source).read_text(errors="replace")
+            paths += map(Path, _QUOTED_PATH.findall(text))
+            folders += map(Path, _ON_SYS_PATH.findall(text))
+    paths += [module for folder in folders for module in islice(_modules_in(folder), MAX_FILES)]
+    found = []
+    for path in dict.fromkeys(paths):
+        with suppress(OSError):
+            if path.is_file() and 0 < (status := path.stat()).st_size < LARGE_BYTES and status.st_mtime < began:
+                digest = file_digest(path.read_bytes())
+                found.append({"name": str(path), "path": str(path), "digest": digest, "statements": None})
+    return found
+
+
+def _modules_in(folder: Path) -> Iterator[Path]:
+    """Yield the modules in a folder and in its subfolders, and those in their packages."""
+    for pattern in ("*.py", "*/*.py"):
+        yield from folder.glob(pattern)
+    for package in folder.glob("*/__init__.py"):
+        yield from package.parent.rglob("*.py")

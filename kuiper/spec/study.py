@@ -297,6 +297,9 @@ def laid(job_conf: Mapping[str, Any], settings: Mapping[str, Any], folder: Path 
     that parameter, wherever job_conf or another of the settings does. `folder` holds the user's group files.
     """
     conf = dict(job_conf)
+    if isinstance(flags := settings.get("script.flags"), dict):  # Each is a setting of its own.
+        others = {key: value for key, value in settings.items() if key != "script.flags"}
+        settings = {f"script.flags.{name}": value for name, value in flags.items()} | others
     for key, value in sorted(settings.items(), key=lambda pair: "." in pair[0]):
         group, _, below = key.partition(".")
         is_inline = f"{group}._target_" in conf or (isinstance(conf.get(group), dict) and "_target_" in conf[group])

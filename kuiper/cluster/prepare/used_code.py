@@ -213,7 +213,7 @@ def _in_snapshot(name: str, snapshot: Snapshot) -> Version | None:
 def _on_path(name: str) -> Path | None:
     """Return where this interpreter would find a file such as `package/module.py`."""
     top, _, below = name.partition("/")
-    location = module_location(top.removesuffix(".py")) if below or top.endswith(".py") else None
+    location = module_location(top.removesuffix(".py")) if top and (below or top.endswith(".py")) else None
     return location / below if location else None
 
 

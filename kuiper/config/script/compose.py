@@ -134,7 +134,9 @@ def _read_script(made: ScriptComposition) -> dict[str, Any]:
                 key, f"is {schema.shown(value)}, and must be a mapping", "write `script: {command: python main.py}`"
             )
             return {}
-        if key.partition(".")[0] == "script":
+        if key == "script.flags" and isinstance(value, dict):  # They join those within `script`.
+            flags |= {str(name): each for name, each in value.items()}
+        elif key.partition(".")[0] == "script":
             written |= value if key == "script" else {key.removeprefix("script."): value}
     for name in [name for name in written if str(name).startswith("flags.")]:
         flags[name.removeprefix("flags.")] = written.pop(name)

@@ -395,3 +395,20 @@ def test_a_script_sees_all_of_its_data_and_the_order_in_which_files_were_written
     os.utime(tmp_path / "saved" / "17", (2e9, 2e9))
     [job] = submitted(spec)
     assert (curve(job, "files"), curve(job, "newest")) == ({1: 3}, {1: 17}) and (tmp_path / "data" / "download").is_dir()
+
+
+@pytest.mark.parametrize(("command", "source"), [
+    ("python main.py", "import sys; sys.path.insert(0, 'TOP'); from lib.model import SCORE"),
+    ("python TOP/main.py", "from lib.model import SCORE"),
+    ("python main.py", "exec(open('TOP/lib/model.py').read())"),
+    ("python main.py --settings=TOP/lib/model.py", "import sys; exec(open(sys.argv[1][11:]).read())"),
+])
+def test_a_run_depends_on_what_it_names_by_a_full_path_and_has_not_written(tmp_path, command, source):
+    source += "\nprint('acc', SCORE); open('TOP/out.txt', 'a').write('done')"
+    script = {"command": command.replace("TOP", str(tmp_path)), "scores": ["acc {top_1}"]}
+    spec = project(tmp_path, source.replace("TOP", str(tmp_path)), script, study={"grid": {"seed": [1, 2]}})
+    write_files(tmp_path, {"lib/model.py": "SCORE = 50"})
+    first = [job["run_id"] for job in submitted(spec)]
+    assert [job["run_id"] for job in submitted(spec)] == first
+    write_files(tmp_path, {"lib/model.py": "SCORE = 80.0"})
+    assert [curve(job) for job in submitted(spec)] == [{1: 80}] * 2

@@ -166,3 +166,9 @@ def test_a_file_is_read_once_whether_it_grows_or_is_written_again(tmp_path):
 def test_a_score_that_is_printed_behind_a_progress_bar_is_not_in_doubt():
     output = "\r 10%|#  | 1/10 [00:01<00:09, 6.6it/s]acc 10\n\r 20%|## | 2/10 [00:02<00:08, 6.6it/s]acc 20\n"
     assert not read(["acc {top_1}"], output).caveats(is_complete=True)
+
+
+def test_a_score_whose_source_names_no_round_is_in_doubt():
+    curve = read(["Round {step}", "acc {top_1}"], "acc 90\n")
+    curve.read("Round 50\n", 1.0, "files")
+    assert "count as round 0" in curve.caveats(is_complete=True)["doubtful scores"]

@@ -203,7 +203,7 @@ def test_other_hosts_get_only_tracked_and_named_files(tmp_path):
         "sizes.json": "", "token.json": "", "notes.py": "", "split.npy": "", "venv/pyvenv.cfg": "", "venv/lib/net.py": "",
         "data/loader.py": "", "data/train.npz": "", "lib/__pycache__/net.pyc": "",
     })
-    spec = project(tmp_path / "run", "from lib import net\nopen('../split.npy')", data=["../data"])
+    spec = project(tmp_path / "run", "from lib import net\nfrom data import loader\nopen('../split.npy')", data=["../data"])
     git(tmp_path, "README.md", ".project-root", "data/loader.py")
     shared = {"README.md", ".project-root", "data/loader.py", "lib/__init__.py", "lib/net.py", "sizes.json", "run/main.py"}
 
@@ -240,3 +240,11 @@ def test_a_file_that_only_its_owner_may_read_stays_private_although_the_script_n
     for name, mode in {"keys.json": 0o600, "settings.json": 0o644, "main.py": 0o644, "conf.yml": 0o644}.items():
         (tmp_path / name).chmod(mode)
     assert "keys.json" in (private := projects.project_of(load(spec)).private) and "settings.json" not in private
+
+
+@pytest.mark.parametrize("overrides", [[], ["script.flags={rounds: 4}"]])
+def test_the_flags_of_a_method_or_an_override_join_the_shared_ones(tmp_path, overrides):
+    study = {"methods": {"Plain": {}, "Prox": {"script.flags": {"mu": 2, "seed": 5}}}}
+    spec = load(project(tmp_path, script={"flags": {"lr": 0.01, "seed": 1}}, study=study), overrides)
+    shared = {"lr": 0.01, "seed": 1} | ({"rounds": 4} if overrides else {})
+    assert [config["conf"]["script"]["flags"] for _, config in composed(spec)] == [shared, shared | {"mu": 2, "seed": 5}]
