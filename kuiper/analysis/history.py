@@ -48,8 +48,9 @@ def earlier_notes(runs: Sequence[Run]) -> list[Note]:
     newest = [run for run in runs if run._earlier.keys() - shown]
     names = [*dict.fromkeys(run.config["job"].get("series") or run.config["job"]["job_name"] for run in newest)]
     keys = [*dict.fromkeys(key for each in hidden.values() for key in each)]
+    ids = " ".join([folder.name for folder in hidden][:3])
     text = (
         f"Earlier runs of {first_few(names)} have other settings ({first_few(keys)}) and are not shown. "
-        f"To include them, add their run ids: {first_few([folder.name for folder in hidden])}."
+        f"To include them, add the run ids {ids}{' and others' * (len(hidden) > 3)} to the command."
     )
     return [Note("earlier runs", text, (run.folder for run in newest))]

@@ -245,7 +245,9 @@ def faults(group: str, conf: Any) -> Iterator[tuple[str, str, str]]:
     if conf.get("_acts_on_") in WITH_FUNCTION and "_target_" not in conf:
         yield "_target_", "is missing", "add the function that attacks"
     for key, value in conf.items():
-        if key.startswith("_") and key not in METADATA:
+        if key == "_partial_":
+            yield key, "is implied, since kuiper makes the call", "remove it"
+        elif key.startswith("_") and key not in METADATA:
             yield key, "is no metadata that kuiper knows", schema.nearest(key, METADATA)
         elif key.startswith("_"):
             wrong = schema.check(METADATA[key], value)[1]

@@ -131,10 +131,10 @@ def _dropped_conditions(new: Node, old: Node) -> str:
 
 
 def _dropped_by(new: Node, old: Node, names: Names) -> list[tuple[str, Node]]:
-    """Return the settings of `old` for the groups of which `new` names another choice, without giving a mapping."""
+    """Return the settings of `old` for the groups of which `new` names another choice."""
     before, after = (spec.children.get("job_conf", Node(None, "")).children for spec in (old, new))
-    chosen = {group: node.value for group, node in after.items() if group in names and isinstance(node.value, str)}
-    changed = {group for group, name in chosen.items() if choice_of(old, group, names) not in (None, name)}
+    chosen = {group: choice_of(new, group, names) for group in after if group in names}
+    changed = {group for group, name in chosen.items() if name and choice_of(old, group, names) not in (None, name)}
     return [(key, deepcopy(node)) for key, node in before.items() if key.partition(".")[0] in changed]
 
 

@@ -143,9 +143,10 @@ def test_every_algorithm_with_steps_and_epochs_declares_which_applies():
 
 
 @pytest.mark.parametrize("setting", [FOUR, "algorithm.clients_per_round: 4"])
-def test_an_inheriting_spec_that_names_another_choice_is_warned_like_an_override(setting):
+@pytest.mark.parametrize("choice", ["fedprox", "{fedprox: {proximal_mu: 0}}"])
+def test_an_inheriting_spec_that_names_another_choice_is_warned_like_an_override(setting, choice):
     write(setting, name="base.yml")
-    Path("conf.yml").write_text("defaults: [base]\njob_conf:\n  algorithm: fedprox\n")
+    Path("conf.yml").write_text(f"defaults: [base]\njob_conf:\n  algorithm: {choice}\n")
     [note] = check()["notes"]
     assert "base.yml:2: algorithm.clients_per_round is 4" in note and "conf.yml:3" in note
     Path("conf.yml").write_text(Path("conf.yml").read_text() + "  " + re.search("`(.*)`", note)[1])
