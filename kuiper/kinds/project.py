@@ -29,6 +29,7 @@ _ROOT_MARKERS = (".project-root", ".root", ".here")
 """Hidden files by which code finds its project's folder. Without them, it would find the original above the copy."""
 _IMPORTED = (".py", ".yaml", ".yml")
 """Files that other files name without their suffix, in imports and in Hydra's defaults."""
+_PROGRAMS = (".py", ".sh")
 _SOURCES = (*_IMPORTED, ".sh", ".json", ".toml", ".ini", ".cfg")
 
 
@@ -59,14 +60,9 @@ class ProjectFiles:
 
     def remove(self, entries: Collection[str]) -> None:
         """Leave out some files and folders."""
-        names = set(entries)
-
-        def is_kept(name: str) -> bool:
-            return names.isdisjoint([name, *map(str, PurePosixPath(name).parents)])
-
-        if names:
-            self.sizes = {name: size for name, size in self.sizes.items() if is_kept(name)}
-            self.folders = list(filter(is_kept, self.folders))
+        prefixes = tuple(f"{entry}/" for entry in entries)
+        self.sizes = {name: size for name, size in self.sizes.items() if not f"{name}/".startswith(prefixes)}
+        self.folders = [name for name in self.folders if not f"{name}/".startswith(prefixes)]
 
     def layout(self, spec: Spec) -> Layout:
         """Return what a host needs to know beside the contents of the files."""
@@ -110,8 +106,10 @@ def project_of(spec: Spec) -> ProjectFiles:
     if project.is_too_large:
         message = f"runs in a copy of {folder}, which {_excess(project)}"
         raise InvalidSpec([Problem(spec.location("job_conf"), "job_conf.script", message, _remedy(project, folder))])
-    named = {name for name in project.named_by(spec) if not _is_protected(project.root / name, spec.path)}
-    project.private = sorted(_untracked(project, tracked) - named)
+    named = set(project.named_by(spec))
+    if settings := [name for name in named - tracked if tracked and not name.endswith(_PROGRAMS)]:
+        named -= _git(project.root, "check-ignore", "-z", "--stdin", given=settings)
+    project.private = sorted((_untracked(project, tracked) - named) | _protected(project, spec.path))
     if _may_run_elsewhere(spec):
         for name in project.private:
             del project.sizes[name]
@@ -151,7 +149,7 @@ def files_beside_code(
             f"a submitted job will not find {first_few(too_large)}: it gets a copy of at most {MAX_BYTES >> 20} MiB "
             f"and {MAX_FILES:,} files, and what `data` lists"
         )
-    project.private = sorted(_untracked(project, tracked))
+    project.private = sorted(_untracked(project, tracked) | _protected(project, spec.path))
     withheld = []
     if _may_run_elsewhere(spec):
         withheld = [name for name in project.private if not (_is_document(name) or f"{name}/".startswith(named))]
@@ -175,9 +173,14 @@ def _newest_first(paths: Mapping[str, Path]) -> list[str]:
     return sorted(times, key=times.__getitem__, reverse=True)
 
 
-def _is_protected(path: Path, spec_file: Path) -> bool:
-    """Return True for a file that only its owner may read, although others may read the spec."""
-    return not path.stat().st_mode & 0o044 and spec_file.is_file() and bool(spec_file.stat().st_mode & 0o044)
+def _protected(project: ProjectFiles, spec_file: Path) -> set[str]:
+    """Return the files, apart from programs, that only their owner may read although others may read the spec."""
+
+    def is_readable(path: Path) -> bool:
+        return path.exists() and bool(path.stat().st_mode & 0o044)
+
+    names = [name for name in project.sizes if not name.endswith(_PROGRAMS)] if is_readable(spec_file) else []
+    return {name for name in names if not is_readable(project.root / name)}
 
 
 def _is_document(name: str) -> bool:
@@ -223,12 +226,17 @@ def _checkout_of(folder: Path) -> tuple[Path, set[str]]:
         return artifact, set(listed_files(artifact))  # It has the layout of the author's checkout.
     if top is None or (top != folder and (top == Path.home() or _is_kuiper(top))):  # Those hold no project of a script.
         return folder, set()
-    command = ["git", "--no-optional-locks", "-C", str(top), "ls-files", "-z", "--recurse-submodules"]
+    return top, _git(top, "ls-files", "-z", "--recurse-submodules")
+
+
+def _git(folder: Path, *words: str, given: Collection[str] = ()) -> set[str]:
+    """Return the names that a git command lists; none if it fails."""
+    command, names = ["git", "--no-optional-locks", "-C", str(folder), *words], "\0".join(given)
     try:
-        listed = subprocess.run(command, capture_output=True, errors="surrogateescape", timeout=30).stdout
+        listed = subprocess.run(command, input=names, capture_output=True, errors="surrogateescape", timeout=30).stdout
     except (OSError, subprocess.TimeoutExpired):
         listed = ""
-    return top, set(filter(None, listed.split("\0")))
+    return set(filter(None, listed.split("\0")))
 
 
 def _listed(root: Path, spec: Spec, tracked: Collection[str], datasets: Collection[Path] = ()) -> ProjectFiles:

@@ -46,6 +46,7 @@ class Layout(TypedDict):
     newest_first: NotRequired[list[str]]  # the files that are not source code, by their modification times
     left_out: list[str]  # some of the files that stayed on the submitter
     on_path: NotRequired[dict[str, str]]  # the paths of the project's files that are also beside the package, by name
+    has_spec_link: NotRequired[bool]  # Up to release 0.10.0, a job found the spec's folder as `spec`.
     datasets: NotRequired[list[str]]  # the paths that the spec passes to its dataset
 
 
@@ -81,6 +82,8 @@ class WorkFolder:
         self.links = {os.path.normpath(self.start / name): path for name, path in shared.items()}
         if (git := self.original_root / ".git").exists():  # or a search for the checkout finds the original
             self.links[str(self.root / ".git")] = git
+        if self.layout.get("has_spec_link"):
+            self.links[str(self.start / IN_SNAPSHOT)] = self.start
         self._shared: tuple[str, ...] = ()
         self._made_links: list[str] = []
         self._records_access = False

@@ -232,3 +232,11 @@ def test_a_file_that_a_module_misses_at_its_import_gives_the_caveat(tmp_path):
     spec = repository(tmp_path)
     write_files(tmp_path, {".settings": "1", "mine.py": (tmp_path / "mine.py").read_text() + "\nimport os; os.path.exists('.sett' + 'ings')\n"})
     assert "data: [.settings]" in submitted(spec)[0]["caveats"][FILE_MISSED]
+
+
+def test_a_path_below_spec_leads_into_the_copy_as_in_earlier_releases(tmp_path):
+    spec = repository(tmp_path, {"tries": ["spec/n.txt"]}, study={"grid": {"seed": [1]}})
+    for number in (2, 3):
+        write_files(tmp_path, {"n.txt": str(number)})
+        [job] = submitted(spec)
+        assert read_sum(job) == number and not written(job)

@@ -248,3 +248,13 @@ def test_the_flags_of_a_method_or_an_override_join_the_shared_ones(tmp_path, ove
     spec = load(project(tmp_path, script={"flags": {"lr": 0.01, "seed": 1}}, study=study), overrides)
     shared = {"lr": 0.01, "seed": 1} | ({"rounds": 4} if overrides else {})
     assert [config["conf"]["script"]["flags"] for _, config in composed(spec)] == [shared, shared | {"mu": 2, "seed": 5}]
+
+
+@needs_git
+def test_other_hosts_get_no_file_that_git_ignores_or_that_only_its_owner_may_read(tmp_path):
+    spec = project(tmp_path, "open('ignored.json'), open('new.json')", ps_ip="node1")
+    write_files(tmp_path, {"ignored.json": "", "new.json": "", ".gitignore": "ignored.json", ".env": ""})
+    git(tmp_path, ".env")
+    for path in filter(Path.is_file, tmp_path.iterdir()):
+        path.chmod(0o600 if path.name == ".env" else 0o644)
+    assert set(projects.project_of(load(spec)).sizes) == {"main.py", "new.json"}
