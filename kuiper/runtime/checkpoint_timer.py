@@ -375,8 +375,9 @@ class CheckpointTimer(Timer):
     def succeed(self) -> None:
         """On rank 0 after the last step, release the checkpoints of all processes unless `resume` may need them."""
         self.is_obsolete = not (self.is_stopping or self._absences())
+        is_resumed_at_end = 0 < self._first == self.reached and self.wants_last()
         self.is_running &= self.is_stopping
-        self.keeps_last = self.wants_last() and self.reached in self._written.get(0, ())
+        self.keeps_last = is_resumed_at_end or (self.wants_last() and self.reached in self._written.get(0, ()))
         if self.is_obsolete and self._mesh:
             self._mesh.send_timing(_SUCCEEDED, int(self.keeps_last))
 

@@ -109,6 +109,14 @@ def test_a_stop_writes_any_checkpoint_that_fits(free, fits, tmp_path):
     assert (job.run_dir / "ps" / "skipped_checkpoint.json").exists() != fits
 
 
+def test_a_job_that_is_resumed_at_its_last_step_keeps_that_checkpoint(tmp_path):
+    timer = CheckpointTimer(CheckpointPolicy(30, 30), tmp_path, Pulse(None), is_optional=True)
+    timer.keeps_last = True
+    timer.start(7, 1)
+    timer.succeed()
+    assert timer.keeps_last
+
+
 def test_the_reason_for_a_skip_ends_with_its_attempt(tmp_path, monkeypatch):
     monkeypatch.setattr(checkpoint_timer, "shutil", SimpleNamespace(disk_usage=lambda _: SimpleNamespace(free=139.7e6)))
     first, second = (CheckpointTimer(CheckpointPolicy(30, 30), tmp_path, Pulse(None), is_optional=True) for _ in range(2))
