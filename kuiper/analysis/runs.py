@@ -357,7 +357,7 @@ def _load_from_table(path: Path, measure: str | None, primary: Score | None) -> 
             f"{path.parent} has no {score.label} of {config['job']['job_name']}, only {', '.join(known) or 'rounds'}",
             f"name its column {'test_acc' if score == ACCURACY else score.name}, and methods in a column `method`",
         )
-    known.sort(key=lambda name: name.startswith(TRAINING))
+    known.sort(key=lambda name: (name.startswith(TRAINING), not name.endswith("top_1"), not name.endswith("loss")))
     score = primary or (ACCURACY if ACCURACY.name in known else describe(known[0], ACCURACY)[0])
     scored = [each for each in evaluations if score.name in each]
     return _run(path, config, score, scored, (), True, "STOPPED" if is_cut_short(path) else "", None, measure)

@@ -14,8 +14,8 @@ from kuiper.files.messages import FileError, quote
 from kuiper.files.table import read_table
 
 _ROUNDS = (
-    "round", "rounds", "comm_round", "communication_round", "global_round", "server_round", "epoch", "global_step",
-    "step", "iteration", "iter",
+    "round", "rounds", "comm_round", "communication_round", "global_round", "server_round", "round_num",
+    "round_number", "epoch", "global_step", "step", "iteration", "iter",
 )  # fmt: skip
 _SEEDS = ("seed", "trial", "repeat")
 _TRAFFIC = re.compile(r"(?:comm[a-z]*|traffic)_(bytes|kb|mb|gb)")
@@ -23,9 +23,10 @@ _BYTES = {"bytes": 1.0, "kb": 1e3, "mb": 1e6, "gb": 1e9}
 _METHODS = ("method", "algorithm", "strategy")
 _WORDS = {
     "acc": "top_1", "accuracy": "top_1", "top1": "top_1", "top5": "top_5", "ppl": "perplexity",
-    "test": "", "global": "", "percent": "",
+    "test": "", "global": "", "percent": "", "metrics": "",
 }  # fmt: skip
-_SAMPLES = {"train": "training", "training": "training", **dict.fromkeys(("val", "valid", "validation"), "validation")}
+_SAMPLES = dict.fromkeys(("train", "training"), "training")
+_SAMPLES |= dict.fromkeys(("val", "valid", "validation", "eval"), "validation")
 _SEED = re.compile(r"[\s,_-]*seed[\s=_-]?(\d+)", re.IGNORECASE)
 _NOT_FINITE = re.compile(r"\s*[+-]?(inf(inity)?|nan)\s*", re.IGNORECASE)
 
@@ -116,7 +117,7 @@ def _score_columns(table: Table, columns: Sequence[str]) -> Iterator[tuple[str, 
     seen: dict[tuple[str, str], str] = {}
     for column in columns:
         name, _, title = column.rpartition(" - ") if f"{column}__MIN" in table else ("", "", column)
-        is_of_training = f"val_{title}" in table  # as Keras names them
+        is_of_training = any(f"{held_out}_{title}" in table for held_out in ("val", "eval", "test"))  # as in Keras
         metric = _metric(f"train_{title}" if is_of_training else title)
         is_score = metric.endswith(("top_1", "loss")) or not any(map(is_text, table.columns[column]))
         if not is_score or title.startswith("_") or title.endswith(("__MIN", "__MAX")):
@@ -133,7 +134,7 @@ def _metric(title: str) -> str:
     words = re.findall(r"[^\W_]+", re.sub(r"top[\s_-]?(\d)([\s_-]?acc(uracy)?)?", r"top\1", spaced))
     samples = [_SAMPLES[word] for word in words if word in _SAMPLES]
     rest = [_WORDS.get(word, word) for word in words if word not in _SAMPLES]
-    return "_".join(filter(None, [*samples, *rest])) or title
+    return "_".join(filter(None, dict.fromkeys([*samples, *rest]))) or title
 
 
 def _numbers(table: Table, column: str, metric: str, methods: Sequence[str]) -> tuple[list[float], list[str]]:

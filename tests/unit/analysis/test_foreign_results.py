@@ -190,3 +190,14 @@ def test_a_lightning_log_is_led_by_its_validation_score(tmp_path):
 def test_a_column_that_a_report_names_tells_runs_apart(tmp_path):
     table = write(tmp_path, "alpha,seed,round,accuracy\n0.1,1,5,60\n0.1,2,5,62\n0.5,1,5,70\n0.5,2,5,74\n")
     assert means(load_chosen([str(table)], axes=["alpha"]), rows="alpha", columns="") == {("0.1", ""): 61, ("0.5", ""): 72}
+
+
+@pytest.mark.parametrize(("header", "primary", "loss"), [
+    ("epoch,grad_norm,loss,eval_loss,eval_accuracy", "validation_top_1", "validation_loss"),
+    ("epoch,lr,train_loss,eval_loss,eval_top1", "validation_top_1", "validation_loss"),
+    ("epoch,time,train/loss,val/loss,metrics/accuracy_top1", "top_1", "validation_loss"),
+    ("round_num,clients,loss,test_loss,test_acc", "top_1", "loss"),
+])
+def test_the_logs_of_common_trainers_are_led_by_their_held_out_accuracy(tmp_path, header, primary, loss):
+    [run] = kuiper.load(write(tmp_path, f"{header}\n1,5,0.3,0.9,74\n"))
+    assert (run.score.name, run.values[-1], run.evaluations[-1]["training_loss"], run.evaluations[-1][loss]) == (primary, 74, 0.3, 0.9)
