@@ -107,8 +107,8 @@ def project_of(spec: Spec) -> ProjectFiles:
         message = f"runs in a copy of {folder}, which {_excess(project)}"
         raise InvalidSpec([Problem(spec.location("job_conf"), "job_conf.script", message, _remedy(project, folder))])
     named = set(project.named_by(spec))
-    if settings := [name for name in named - tracked if tracked and not name.endswith(_PROGRAMS)]:
-        named -= _git(project.root, "check-ignore", "-z", "--stdin", given=settings)
+    settings = [name for name in named - tracked if tracked and not name.endswith(_PROGRAMS)]
+    named -= {name for name in settings if _git(project.root, "check-ignore", "--", name)}  # It gives up at a link.
     project.private = sorted((_untracked(project, tracked) - named) | _protected(project, spec.path))
     if _may_run_elsewhere(spec):
         for name in project.private:
@@ -229,11 +229,11 @@ def _checkout_of(folder: Path) -> tuple[Path, set[str]]:
     return top, _git(top, "ls-files", "-z", "--recurse-submodules")
 
 
-def _git(folder: Path, *words: str, given: Collection[str] = ()) -> set[str]:
+def _git(folder: Path, *words: str) -> set[str]:
     """Return the names that a git command lists; none if it fails."""
-    command, names = ["git", "--no-optional-locks", "-C", str(folder), *words], "\0".join(given)
+    command = ["git", "--no-optional-locks", "-C", str(folder), *words]
     try:
-        listed = subprocess.run(command, input=names, capture_output=True, errors="surrogateescape", timeout=30).stdout
+        listed = subprocess.run(command, capture_output=True, errors="surrogateescape", timeout=30).stdout
     except (OSError, subprocess.TimeoutExpired):
         listed = ""
     return set(filter(None, listed.split("\0")))
@@ -274,9 +274,9 @@ def _listed(root: Path, spec: Spec, tracked: Collection[str], datasets: Collecti
                 project.folders.append(name)
 
     visit("", ())
-    named = set(project.named_by(spec) if any(modules.values()) else ())
-    # A shared folder without copies becomes a single link, so that it also shares new entries, and os.walk enters all.
-    project.remove([name for each in modules.values() if named.isdisjoint(each) for name in each])
+    for names in filter(None, modules.values()):
+        if not _is_any_used(names, project, spec):  # The folder is then one link, which os.walk enters as a whole.
+            project.remove(names)
     stand_in = os.path.relpath(runs, os.path.realpath(root))
     if "/" not in stand_in and stand_in[0] != "." and not os.path.lexists(runs):  # The first submit creates it.
         project.folders.append(stand_in)
@@ -295,6 +295,16 @@ def _modules(folder: Path) -> Iterator[Path]:
         yield from filter(Path.is_file, folder.glob("*.py"))
         for package in folder.glob("*/__init__.py"):
             yield from _modules(package.parent)
+
+
+def _is_any_used(modules: Collection[str], project: ProjectFiles, spec: Spec) -> bool:
+    """Return True if the spec, or another file that it leads to, imports one of some modules or names its file."""
+    others = [name for name in project.named_by(spec) if name not in modules]
+    text = "\n".join([str(spec.job_conf), *((project.root / name).read_text(errors="replace") for name in others)])
+    paths = [PurePosixPath(name) for name in modules]
+    stems = "|".join(re.escape(path.parent.name if path.stem == "__init__" else path.stem) for path in paths)
+    dotted = "|".join(re.escape(f"{path.parent.name}.{path.stem}") for path in paths)
+    return bool(re.search(rf"(?m)^\s*(from|import)\s[^#\n]*\b({stems})\b|\b(({stems})\.py|{dotted})\b", text))
 
 
 def _excess(project: ProjectFiles) -> str:

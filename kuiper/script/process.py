@@ -18,6 +18,7 @@ from kuiper.errors import JobFailed, KuiperError
 from kuiper.record.atomic import write_json
 from kuiper.results.caveats import PROCESSES_LEFT
 from kuiper.script import command, provenance
+from kuiper.script.checkout import add_repository
 from kuiper.script.failure import ScriptFailed, last_lines, script_failure
 from kuiper.script.record import KeptLines, ScoreRecord
 from kuiper.script.running import RunningScript
@@ -155,7 +156,9 @@ class ScriptProcess:
         files.remove(str(self.folder), SCRIPT_STATE)  # of an earlier attempt
         meeting = self.group.meet() if self.group else None
         self._work.create(meeting.attempt if meeting else os.urandom(8).hex())
-        if self._work.is_owner:  # The job would otherwise read an earlier run's scores.
+        if self._work.is_owner:
+            add_repository(self._work)
+            # The job would otherwise read an earlier run's scores.
             self._work.leave_out(matching_files(self._work.start, self._config["conf"]["script"]["files"]))
         if self.group:
             self.group.wait_until_ready()

@@ -14,6 +14,7 @@ from typing import Any
 from kuiper.agent import files, inputs
 from kuiper.identity.code_digest import file_digest
 from kuiper.identity.environment import environment_of
+from kuiper.script.checkout import remove_repository
 from kuiper.work.folder import DOCUMENTS, IN_SNAPSHOT, LARGE_BYTES, MAX_FILES, WorkFolder, data_sources
 
 _SOURCES = (".py", ".sh", ".yaml", ".yml", ".json", ".toml")
@@ -40,6 +41,7 @@ def record(
         outside = _named_outside(words, read, began)
         used = {"snapshot": [*read.values(), *absent], "outside": outside, "is_exact": True}
         files.write(str(folder / "used.json"), used, sync=False)
+        remove_repository(work)
         work.keep_written(folder)
     hosts = [process["host"] for process in config["processes"]]
     if hosts.index(hosts[rank]) == rank and (sources := data_sources(config)):

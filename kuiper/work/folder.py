@@ -12,7 +12,7 @@ import shutil
 import stat
 import time
 import zlib
-from collections.abc import Iterable, Iterator, Mapping
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from contextlib import suppress
 from itertools import count, filterfalse, islice
 from pathlib import Path
@@ -45,7 +45,7 @@ class Layout(TypedDict):
     specs: list[str]
     newest_first: NotRequired[list[str]]  # the files that are not source code, by their modification times
     left_out: list[str]  # some of the files that stayed on the submitter
-    on_path: NotRequired[dict[str, str]]  # the paths of the project's files that are also beside the package, by name
+    on_path: NotRequired[dict[str, str]]  # the paths of nearby files from PYTHONPATH, by their names in the snapshot
     has_spec_link: NotRequired[bool]  # Up to release 0.10.0, a job found the spec's folder as `spec`.
     datasets: NotRequired[list[str]]  # the paths that the spec passes to its dataset
 
@@ -67,7 +67,8 @@ class WorkFolder:
     def __init__(self, run_dir: Path, snapshot: Path, work: Mapping[str, Any]) -> None:
         self.layout: Layout = json.loads((snapshot / LAYOUT).read_bytes())
         self.snapshot, self.top, self._data = snapshot, run_dir / WORK, work["data"]
-        levels = [Path(os.path.normpath(Path(self.layout["start"], name))).parts.count("..") for name in self._data]
+        beside = [*(Path(self.layout["start"], name) for name in self._data), *self.layout.get("on_path", {}).values()]
+        levels = [Path(os.path.normpath(path)).parts.count("..") for path in beside]
         self.root = self.top.joinpath(*[PROJECT] * max([1, *levels]))  # `../data` stays in the run directory
         self.start = Path(os.path.normpath(self.root / self.layout["start"]))
         self.start_name = os.path.relpath(self.start, self.top)
@@ -80,8 +81,6 @@ class WorkFolder:
         shared = {name: path for name, path in datasets.items() if path.exists()}
         shared |= {name: Path(expanded(path)) for name, path in self._data.items()}
         self.links = {os.path.normpath(self.start / name): path for name, path in shared.items()}
-        if (git := self.original_root / ".git").exists():  # or a search for the checkout finds the original
-            self.links[str(self.root / ".git")] = git
         if self.layout.get("has_spec_link"):
             self.links[str(self.start / IN_SNAPSHOT)] = self.start
         self._shared: tuple[str, ...] = ()
@@ -90,7 +89,7 @@ class WorkFolder:
         self.is_owner = False
 
     def _places(self) -> dict[str, str]:
-        """Place the project below `root`. A module from PYTHONPATH keeps its place there, or else goes to `modules`."""
+        """Place the project below `root`. A module from PYTHONPATH keeps its place if nearby, or goes to `modules`."""
         places, on_path = {}, {}
         for name in self._names:
             top, _, below = name.partition("/")
@@ -98,7 +97,7 @@ class WorkFolder:
                 places[os.path.join(self.root, below)] = name
                 continue
             inside = self.layout.get("on_path", {}).get(name)
-            path = os.path.join(self.root, inside) if inside else os.path.join(self.top, MODULES, name)
+            path = os.path.normpath(self.root / inside) if inside else os.path.join(self.top, MODULES, name)
             on_path[path] = name
             if name.endswith(MODULE_SUFFIXES):
                 self.module_folders[top.partition(".")[0]] = os.path.normpath(path.removesuffix(name))
@@ -147,11 +146,18 @@ class WorkFolder:
             if not os.path.lexists(path):
                 _copy(source, temporary, self._date_of(path) - _DAY * ages.get(path, 0), path in executables)
                 os.rename(temporary, path)
+        self._date_folders([path for path in ages if path in sources])
         for path, shared in self.links.items():
             if not os.path.lexists(shared):  # Jobs download into it.
                 shared.mkdir(parents=True, exist_ok=True)
             self._link(shared, path)
         self._records_access = _records_access(scratch / "probe", self.snapshot / LAYOUT)
+
+    def _date_folders(self, newest_first: Sequence[str]) -> None:
+        """Give each subfolder the time of its newest file, so that code which takes the latest run finds that."""
+        for folder, path in {os.path.dirname(path): path for path in reversed(newest_first)}.items():
+            with suppress(OSError):  # Another process of the job has removed it.
+                os.utime(folder, (os.path.getmtime(path),) * 2)
 
     def _added_by_setup(self) -> Iterator[str]:
         """Yield the entries of the snapshot that are not part of it. `setup_commands` run there."""

@@ -33,6 +33,8 @@ class Lookups:
     def __init__(self, work: WorkFolder) -> None:
         self._work, self.top, self._pid = work, work.top, os.getpid()
         self._left = _MOST
+        entries = {Path(path.removesuffix(name)) for name, path in work.layout.get("on_path", {}).items()}
+        self._tops = sorted(entry for entry in entries if entry.name == os.pardir)  # Code by hand would start there.
         self._miss = ""
         self._tell: Callable[[str], None] = lambda text: None
 
@@ -76,13 +78,28 @@ class Lookups:
             is_missed = is_absent or any(Path(each).is_relative_to(name) for each in left_out)
         else:  # Another host lacks the original.
             is_missed = not path.endswith(DOCUMENTS) and (os.path.isfile(original) or str(name) in left_out)
-        if is_missed and not self._miss and os.getpid() == self._pid:
-            entry = Path(*name.parts[: name.parts.count(os.pardir) + 1])
-            self._miss = (
+        if is_missed:
+            self._note_miss(
                 f"your code looked {'into' if is_listing else 'for'} {name}, and the job's copy of the project lacks "
-                f"{'files there' if is_listing else 'it'}; to read the original, add `data: [{entry}]` to the spec"
+                f"{'files there' if is_listing else 'it'}; to read the original, "
+                f"add `data: [{_entry(name)}]` to the spec"
             )
-            self._tell(self._miss)
+        elif not (is_listing or path.endswith(DOCUMENTS)):
+            for meant in (top / name for top in self._tops if os.path.isfile(self._work.original / top / name)):
+                self._note_miss(
+                    f"your code looked for {name}, and a job starts in the spec's folder; move the spec to the top of "
+                    f"the project, or write {meant} and add `data: [{_entry(meant)}]` to the spec"
+                )
+
+    def _note_miss(self, text: str) -> None:
+        if not self._miss and os.getpid() == self._pid:
+            self._miss = text
+            self._tell(text)
+
+
+def _entry(name: Path) -> Path:
+    """Return the first file or folder of a relative path."""
+    return Path(*name.parts[: name.parts.count(os.pardir) + 1])
 
 
 def _caller() -> str:

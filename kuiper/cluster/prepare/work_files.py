@@ -19,6 +19,7 @@ if TYPE_CHECKING:
 
 _PATH_KEYS = "root", "path"
 _PATH_STARTS = "./", "../", "/", "~", "$"
+_NEAR = 2  # levels above the spec, as from configs/experiment/
 _BELOW_SPEC = re.compile(rb"""["'=](\./)?spec/""")
 
 
@@ -56,12 +57,14 @@ def missing_file_notes(spec: Spec) -> list[str]:
 
 
 def _within(on_path: Mapping[str, Path], folder: Path) -> Iterator[tuple[str, str]]:
-    """Yield the name and the path from a folder of each file whose entry of PYTHONPATH lies in that folder."""
+    """Yield the name and the path from a folder of each file whose entry of PYTHONPATH lies in or near it."""
     top = folder.resolve()
     for name, path in on_path.items():
         entry = path.parents[name.count("/")].resolve()
-        if entry.is_relative_to(top):
-            yield name, str(entry.relative_to(top) / name)
+        way = Path(os.path.relpath(entry, top))
+        leads_back = os.pardir in way.parts and (entry / name).is_relative_to(top)  # The copy has another name.
+        if way.parts.count(os.pardir) <= _NEAR and not leads_back:
+            yield name, str(way / name)
 
 
 def dataset_places(jobs: Iterable[Spec], folder: Path) -> list[Path]:

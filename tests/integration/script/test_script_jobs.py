@@ -385,14 +385,15 @@ def test_a_pythonpath_through_a_link_leads_into_the_copy(tmp_path, monkeypatch):
 
 def test_a_script_sees_all_of_its_data_and_the_order_in_which_files_were_written(tmp_path):
     source = """
-        import glob, os
+        import glob, os  # Run prepare first.
         os.mkdir("data/download")
         print("files", sum(len(names) for _, _, names in os.walk("data")))
-        print("newest", os.path.basename(max(glob.glob("saved/*"), key=os.path.getmtime)))
+        print("newest", max(glob.glob("saved/*/model"), key=os.path.getmtime).split("/")[1])
+        assert max(glob.glob("saved/*"), key=os.path.getmtime) == "saved/17"
     """
     spec = project(tmp_path, source, {"scores": ["files {files}", "newest {newest}"]}, data=["data"])
-    write_files(tmp_path, {"data/prepare.py": "", "data/a/x": "", "data/b/x": ""} | {f"saved/{number}": "" for number in range(30)})
-    os.utime(tmp_path / "saved" / "17", (2e9, 2e9))
+    write_files(tmp_path, {"data/prepare.py": "", "data/a/x": "", "data/b/x": ""} | {f"saved/{number}/model": "" for number in range(30)})
+    os.utime(tmp_path / "saved" / "17" / "model", (2e9, 2e9))
     [job] = submitted(spec)
     assert (curve(job, "files"), curve(job, "newest")) == ({1: 3}, {1: 17}) and (tmp_path / "data" / "download").is_dir()
 
@@ -412,3 +413,20 @@ def test_a_run_depends_on_what_it_names_by_a_full_path_and_has_not_written(tmp_p
     assert [job["run_id"] for job in submitted(spec)] == first
     write_files(tmp_path, {"lib/model.py": "SCORE = 80.0"})
     assert [curve(job) for job in submitted(spec)] == [{1: 80}] * 2
+
+
+@pytest.mark.skipif(not shutil.which("git"), reason="needs git")
+def test_the_git_commands_of_a_script_see_the_commit_and_leave_the_repository_alone(tmp_path):
+    commit = "git -c user.name=a -c user.email=a@example.org commit -qam"
+    write_files(tmp_path, {"run.sh": f"""
+        set -e
+        cd "$(git rev-parse --show-toplevel)"
+        echo "commits $(git rev-list --count HEAD)"
+        echo >> main.py && git checkout -qb other && {commit} second
+    """})
+    spec = project(tmp_path, script={"command": "bash run.sh", "scores": ["commits {commits}"]})
+    subprocess.run(f"git init -q && git add run.sh main.py && {commit} first", shell=True, cwd=tmp_path, check=True)
+    before = {path: path.read_bytes() for path in [*(tmp_path / ".git").rglob("*"), tmp_path / "main.py"] if path.is_file()}
+    [job] = submitted(spec)
+    assert curve(job, "commits") == {1: 1} and os.listdir(Path(job["run_dir"], "work", "project")) == ["main.py"]
+    assert before == {path: path.read_bytes() for path in [*(tmp_path / ".git").rglob("*"), tmp_path / "main.py"] if path.is_file()}

@@ -56,7 +56,7 @@ def test_a_module_outside_the_project_writes_beside_its_own_copy(tmp_path, monke
     monkeypatch.setenv("PYTHONPATH", str(tmp_path / "lib"))
     monkeypatch.syspath_prepend(tmp_path / "lib")
     spec = repository(tmp_path / "project", {"saves": True}, {"self_check": False}, "../lib", study=SEEDS | {"parallel": 1})
-    assert [written(job)["modules/beside.out"] for job in submitted(spec)] == ["written"] * 2
+    assert [written(job)["lib/beside.out"] for job in submitted(spec)] == ["written"] * 2
 
 
 def test_a_run_depends_on_the_files_that_it_read(tmp_path):
@@ -240,3 +240,14 @@ def test_a_path_below_spec_leads_into_the_copy_as_in_earlier_releases(tmp_path):
         write_files(tmp_path, {"n.txt": str(number)})
         [job] = submitted(spec)
         assert read_sum(job) == number and not written(job)
+
+
+@pytest.mark.parametrize("path", ["..:settings:n.txt", "settings:n.txt"])
+def test_a_spec_below_the_code_says_which_file_of_the_project_its_job_lacks(tmp_path, monkeypatch, path):
+    monkeypatch.setenv("PYTHONPATH", str(tmp_path))
+    monkeypatch.syspath_prepend(tmp_path)
+    spec = repository(tmp_path / "configs", {"tries": [path]}, code="..")
+    write_files(tmp_path, {"settings/n.txt": "2"})
+    [job] = submitted(spec, "-o", "data=[../splits]")
+    assert read_sum(job) == 0 and "data: [../settings]" in job["caveats"][FILE_MISSED]
+    assert not written(job)  # It has found the stored split beside its module.
