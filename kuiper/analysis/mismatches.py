@@ -26,7 +26,7 @@ def mismatch_notes(runs: Sequence[Run]) -> list[Note]:
         if any(run.is_script for run in runs):
             texts[_UNITS] = "Steps share an axis with the rounds that a script prints, which may be of any length."
     elif ends := _other_ends_of_scripts(runs):
-        texts[_UNITS] = f"Scripts ended after {ends[0]} rounds, and kuiper's own runs after {ends[1]}."
+        texts["other"] = f"Scripts ended after {ends[0]} rounds, and kuiper's own runs after {ends[1]}."
     if len({run.virtual for run in runs if run.clock}) > 1:
         texts[_CLOCKS] = "Some clocks are virtual and others wall clocks: their times do not compare."
     if "mode" in different:

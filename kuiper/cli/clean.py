@@ -103,8 +103,14 @@ def _seconds(older_than: str) -> float:
 def _own_runs(words: Sequence[str], keeps_shared: bool) -> list[Job]:
     """Return the runs that some words mean, without those that belong to another job or file, or that one shows."""
     from kuiper.cluster.commands.locate import select, shown_by_others
+    from kuiper.cluster.runs.project import is_here
 
     selections = [select(word, "clean") for word in words]
+    for word, job in ((word, selection.jobs[0]) for word, selection in zip(words, selections, strict=True)):
+        is_near = is_here(job.paths) or Path.cwd().is_relative_to(job.project.folder)
+        if not (is_near or word == job.run_id or Path(word).exists()):
+            remedy = f"run this command in {job.project.folder}, or give its spec file or run id"
+            raise UsageError(f"{word} is a job of another project", f"nothing was removed; {remedy}")
     shown = shown_by_others(selections) if keeps_shared else {}
     runs: dict[Path, Job] = {}
     for selection in selections:

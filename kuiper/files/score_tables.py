@@ -117,7 +117,7 @@ def _score_columns(table: Table, columns: Sequence[str]) -> Iterator[tuple[str, 
     seen: dict[tuple[str, str], str] = {}
     for column in columns:
         name, _, title = column.rpartition(" - ") if f"{column}__MIN" in table else ("", "", column)
-        is_of_training = any(f"{held_out}_{title}" in table for held_out in ("val", "eval", "test"))  # as in Keras
+        is_of_training = f"val_{title}" in table or f"eval_{title}" in table  # as in Keras and Hugging Face
         metric = _metric(f"train_{title}" if is_of_training else title)
         is_score = metric.endswith(("top_1", "loss")) or not any(map(is_text, table.columns[column]))
         if not is_score or title.startswith("_") or title.endswith(("__MIN", "__MAX")):

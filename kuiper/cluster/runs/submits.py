@@ -192,7 +192,7 @@ def readers(log_path: Path) -> dict[tuple[str, Path | None], set[str]]:
     """Return the run directories that each name and spec file of a project show. Older studies have no file."""
     found: dict[tuple[str, Path | None], set[str]] = {}
     for folder in log_path.glob(f"{SUBMITS}/*/*"):
-        if (record := studies.load(folder)) and file_of(folder).exists():
+        if (record := studies.load(folder)) and file_of(folder).exists() and (log_path / record.name).exists():
             found[folder.parent.name, file_of(folder)] = set(record.reused.values())
     for path in log_path.glob(f"*/{studies.FILE}"):
         if not (log_path / SUBMITS / path.parent.name).exists() and (record := studies.load(path.parent)):

@@ -185,6 +185,24 @@ def test_clean_keeps_the_runs_that_the_same_file_shows_under_another_name(kuiper
     assert settings(kuiper, "demo") == [(0.01, 1), (0.01, 2)] and len(ledger.jobs()) == 2
 
 
+def test_a_cleaned_study_no_longer_keeps_the_runs_that_it_reused(kuiper):
+    write("c.yml", 0.01, seed=[1, 2])
+    kuiper("submit c.yml -o job_name=pilot -o seed=[1,3] --follow")
+    for line in ("submit c.yml --follow", "clean demo --yes", "clean pilot --yes"):
+        kuiper(line)
+    assert not ledger.jobs()
+
+
+def test_clean_takes_no_name_for_the_job_of_another_project(kuiper, tmp_path, monkeypatch):
+    write("c.yml", 0.01)
+    kuiper("submit c.yml --follow")
+    (tmp_path / "copy").mkdir()
+    monkeypatch.chdir(tmp_path / "copy")
+    assert "another project" in kuiper("clean demo --yes", code=2).err and ledger.jobs()
+    kuiper("clean ../project/c.yml --yes")
+    assert not ledger.jobs()
+
+
 def test_a_table_shows_the_length_of_a_method_that_was_trained_longer_on_one_dataset(kuiper):
     study = {"methods": {"Slow": {"optimizer.lr": 0.01}, "Fast": {"optimizer.lr": 0.1}}, "grid": {"dataset": ["iris", "digits"]}}
     Path("c.yml").write_text(yaml.safe_dump({"job_name": "demo", "mode": "simulate", "study": study, "job_conf": CONF | {"checkpoint_interval": 2}}))

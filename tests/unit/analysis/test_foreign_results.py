@@ -196,7 +196,7 @@ def test_a_column_that_a_report_names_tells_runs_apart(tmp_path):
     ("epoch,grad_norm,loss,eval_loss,eval_accuracy", "validation_top_1", "validation_loss"),
     ("epoch,lr,train_loss,eval_loss,eval_top1", "validation_top_1", "validation_loss"),
     ("epoch,time,train/loss,val/loss,metrics/accuracy_top1", "top_1", "validation_loss"),
-    ("round_num,clients,loss,test_loss,test_acc", "top_1", "loss"),
+    ("round_num,clients,train_loss,test_loss,test_acc", "top_1", "loss"),
 ])
 def test_the_logs_of_common_trainers_are_led_by_their_held_out_accuracy(tmp_path, header, primary, loss):
     [run] = kuiper.load(write(tmp_path, f"{header}\n1,5,0.3,0.9,74\n"))
