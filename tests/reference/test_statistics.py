@@ -51,6 +51,12 @@ def test_marks_of_several_comparisons(score: Score) -> None:
     assert correction_mattered
 
 
+def has_higher_mean(first: dict, second: dict) -> bool:
+    """Compare two methods on the seeds that both have, or on all if they share none."""
+    shared = first.keys() & second.keys()
+    return np.mean([first[seed] for seed in shared or first]) > np.mean([second[seed] for seed in shared or second]) + 1e-9
+
+
 def test_marks_with_ties_constant_differences_and_unequal_seeds() -> None:
     rng, seen = np.random.default_rng(0), set()
     for _ in range(150):
@@ -59,7 +65,11 @@ def test_marks_with_ties_constant_differences_and_unequal_seeds() -> None:
         values = [{int(seed): row[seed] for seed in rng.permutation(7)[: rng.integers(1, 8)]} for row in rows]
         column = [Entry(np.mean([*each.values()]), None, each) for each in values]
         mark_best(column, ACCURACY)
-        top, expected = max(column, key=lambda entry: (entry.mean, entry.count)), {}
+        unbeaten = [entry for entry in column if not any(has_higher_mean(other.values, entry.values) for other in column)]
+        assert [entry.best for entry in column] == [any(entry is each for each in unbeaten) for entry in column]
+        if not unbeaten:  # On different shared seeds, each can lose to another.
+            continue
+        top, expected = max(unbeaten, key=lambda entry: (entry.count, [*entry.values.values()])), {}
         for index, entry in enumerate(column):
             pairs = [(top.values[seed], value) for seed, value in entry.values.items() if seed in top.values]
             differences = {a - b for a, b in pairs}
@@ -74,6 +84,6 @@ def test_marks_with_ties_constant_differences_and_unequal_seeds() -> None:
             seen.add(kind)
         adjusted = dict(zip(expected, closed_bonferroni([*expected.values()]), strict=True))
         for index, entry in enumerate(column):
-            assert entry.p_value == pytest.approx(adjusted.get(index)) and entry.best == (entry.mean == top.mean)
+            assert entry.p_value == pytest.approx(adjusted.get(index))
             assert entry.like_best == (not entry.best and adjusted.get(index, 0) >= 0.05)
     assert seen == {"top", "too few", "tie", "sign", "t"}
