@@ -15,7 +15,7 @@ from kuiper.kinds import kind_of
 from kuiper.kinds.base import Rows
 from kuiper.results.display_names import same_key
 from kuiper.results.notes import first_few
-from kuiper.results.settings import Settings, as_record, recorded
+from kuiper.results.settings import as_record, recorded
 
 if TYPE_CHECKING:
     from kuiper.spec.job import Spec
@@ -135,18 +135,6 @@ def _draw_labels(counts: dict[str, Any] | None, output: Path) -> Path:
         raise UsageError("--labels needs a `dataset` whose targets are classes", "use --build without --labels")
     with matplotlib.rc_context(settings(SIZES[Width.PAGE])):
         return save(draw(counts, Width.PAGE), output, Width.PAGE)
-
-
-def summary(
-    config: dict[str, Any],
-    settings: Settings | None = None,
-    shape: Sequence[int] | None = None,
-    score: str | None = None,
-) -> list[str]:
-    """Describe the resolved configuration of a training job in a few lines."""
-    from kuiper.kinds.training.summary import summary_rows
-
-    return _lines(config, summary_rows(config, settings, shape, score))
 
 
 def _lines(config: dict[str, Any], rows: Rows) -> list[str]:

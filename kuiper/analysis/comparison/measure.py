@@ -17,6 +17,7 @@ from kuiper.analysis.runs import Run, X
 from kuiper.analysis.scored_models import mixes_models
 from kuiper.analysis.study import Runs
 from kuiper.analysis.targets import target_of
+from kuiper.results.display_names import ABSENT
 
 
 @dataclass(frozen=True)
@@ -83,10 +84,10 @@ def _metric(runs: Runs, name: str) -> Score:
 
 
 def _count_untried(found: Mapping[Position, Entry]) -> None:
-    tried = {value for entry in found.values() for value in entry.worst_of}
+    tried = {value for entry in found.values() for value in entry.worst_of} - {ABSENT}  # as for a script
     for entry in found.values():
         if entry.worst_of:
-            entry.untried = len(tried) - len(entry.worst_of)
+            entry.untried = len(tried.difference(entry.worst_of))
 
 
 def _most_unspent(readout: Readout, arrangement: Arrangement) -> dict[Position, float]:

@@ -11,7 +11,6 @@ import torch
 
 import kuiper
 from kuiper.analysis.loading import load_chosen
-from kuiper.cli.check import summary
 from kuiper.config.compose import compose
 from kuiper.config.load import load
 from kuiper.display.output import evaluation_text
@@ -26,6 +25,7 @@ from tests.support.building import PartBuilder
 from tests.support.jobs import events, trajectory, write_spec
 from tests.support.releases import as_made_by
 from tests.support.simulating import simulate, ungrouped
+from tests.support.summary import summary
 
 ALLOW, ROUNDS, STEPS, MU = ["tests.laws", "tests.support"], 2, 4, 0.1
 

@@ -6,12 +6,12 @@ import pytest
 import torch
 
 from kuiper import registry
-from kuiper.cli.check import summary
 from kuiper.config.attacked import message
 from kuiper.config.compose import compose
 from kuiper.config.load import load
 from tests.support.jobs import write_spec
 from tests.support.simulating import simulate
+from tests.support.summary import summary
 
 SOURCE = """
 import torch

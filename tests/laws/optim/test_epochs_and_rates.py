@@ -9,7 +9,6 @@ from torch.utils.data import DataLoader
 
 import kuiper
 from kuiper.analysis.groups import by_configuration
-from kuiper.cli.check import summary
 from kuiper.config.compose import compose
 from kuiper.config.load import load
 from kuiper.config.warnings import warnings
@@ -22,6 +21,7 @@ from tests.reference.simulation import BASE, LR, N, Simulation
 from tests.support.jobs import write_spec
 from tests.support.releases import as_made_by
 from tests.support.simulating import simulate
+from tests.support.summary import summary
 
 
 def fedavg(**parameters):

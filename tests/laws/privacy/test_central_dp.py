@@ -20,7 +20,6 @@ from kuiper import random, registry
 from kuiper.algorithms.federated import FedAvg
 from kuiper.analysis.runs import X, load_runs
 from kuiper.analysis.study import compared
-from kuiper.cli.check import summary
 from kuiper.config.compose import compose
 from kuiper.config.load import load
 from kuiper.config.warnings import warnings
@@ -31,6 +30,7 @@ from kuiper.record.privacy import epsilon_note
 from kuiper.runtime.process import Process
 from tests.reference.federated import train
 from tests.reference.simulation import BASE, SEED, N, Simulation
+from tests.support.summary import summary
 
 ROUNDS, STEPS, DELTA = 8, 2, 1e-5
 BATCH_NORM = {"model": {"mlp": {"hidden": [4], "norm": "batch"}}}

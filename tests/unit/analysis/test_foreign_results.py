@@ -201,3 +201,9 @@ def test_a_column_that_a_report_names_tells_runs_apart(tmp_path):
 def test_the_logs_of_common_trainers_are_led_by_their_held_out_accuracy(tmp_path, header, primary, loss):
     [run] = kuiper.load(write(tmp_path, f"{header}\n1,5,0.3,0.9,74\n"))
     assert (run.score.name, run.values[-1], run.evaluations[-1]["training_loss"], run.evaluations[-1][loss]) == (primary, 74, 0.3, 0.9)
+
+
+def test_a_method_with_an_unknown_attack_is_no_further_attack_for_the_others(tmp_path):
+    own = [own_run(tmp_path, "Ours", 1, score, attack={"_name_": attack}) for attack, score in (("alie", 60.0), ("ipm", 80.0))]
+    cells = kuiper.table(kuiper.load(*own, write(tmp_path, "round,acc\n20,70\n")), rows="method", columns="", worst_over="attack").cells
+    assert [(entry.mean, entry.untried) for entry in cells.values()] == [(60, 0), (70, 2)]

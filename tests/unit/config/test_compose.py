@@ -13,13 +13,14 @@ import yaml
 from omegaconf import OmegaConf
 
 from kuiper import registry
-from kuiper.cli.check import check, summary
+from kuiper.cli.check import check
 from kuiper.compat.keys import ALWAYS_STORED
 from kuiper.config import choices, compose, metadata, targets, tree
 from kuiper.config.load import load
 from kuiper.config.signatures import call_of
 from kuiper.spec import schema, source
 from kuiper.spec.schema import InvalidSpec
+from tests.support.summary import summary
 
 HEAD = "job_name: j\nps_ip: localhost\nworker_ips: [localhost:2]\n"
 BASE = {"algorithm": "parameter_server", "num_workers": 10, "model": "softmax", "dataset": "digits",

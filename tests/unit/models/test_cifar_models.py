@@ -6,7 +6,6 @@ from torch import nn
 from torch.utils.flop_counter import FlopCounterMode
 
 from kuiper import registry
-from kuiper.cli.check import summary
 from kuiper.config.memory.sizes import sizes_of
 from kuiper.errors import SpecError
 from kuiper.models._torchvision import import_torchvision
@@ -15,6 +14,7 @@ from kuiper.models.cifar_vgg import cifar_vgg
 from kuiper.models.fedavg_cnn import fedavg_cnn
 from kuiper.spec.job_conf import DEFAULTS
 from tests.laws.own_jobs import configure
+from tests.support.summary import summary
 
 CIFAR = (3, 32, 32)
 
