@@ -132,9 +132,9 @@ def replace_length(document: Document) -> None:
     conf, study = document.data.get("job_conf"), document.data.get("study")
     if not isinstance(conf, dict):
         return
-    grid = study.get("grid") if isinstance(study, dict) else None
+    grid = study["grid"] if isinstance(study, dict) and isinstance(study.get("grid"), dict) else {}
     paths = [("job_conf", key) for key in schema.LENGTHS if conf.get(key) is not None]
-    swept = [("study", "grid", key) for key in schema.LENGTHS if isinstance(grid, dict) and key in grid]
+    swept = [("study", "grid", key) for key in schema.LENGTHS if grid.get(key) not in (None, [None])]
     typed = {path[-1] for path in (*paths, *swept) if document.location(*path).startswith((*source.OVERRIDES, _AXIS))}
     for path in paths:
         if typed and path[-1] not in typed:

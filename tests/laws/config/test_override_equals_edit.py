@@ -77,6 +77,8 @@ def cases():
 def test_every_legal_value(group, name, parameter, key):
     users = [one for one, conf in registry.table("algorithm").items() if group in conf["_uses_"]]
     context = {"algorithm": users[0]} if users else {}
+    if not group and parameter in ("steps", "epochs"):  # On the command line, these would replace the rounds.
+        context = {"rounds": None}
     dotted, full = (f"{group}.{parameter}", f"{group}.{name}.{parameter}") if group else (parameter, parameter)
 
     def nested(value):
@@ -104,6 +106,7 @@ def test_every_legal_value(group, name, parameter, key):
     ({"optimizer.lr": 0.5}, "optimizer.lr", {}),
     ({"optimizer": "adam", "optimizer.momentum": 0.5}, "optimizer.momentum", {"optimizer": "adam"}),
     ({}, "topology.weights", {}),
+    ({}, "steps", {}),
     ({"algorithm": "parameter_server"}, "algorithm.worker_momentum", {"algorithm": "parameter_server"}),
     ({"model": "pretrained"}, "model.lora.r", {"model": "pretrained"}),
     ({"model": {"pretrained": {"lora": {"r": 4}}}}, "model.lora.r", {"model": {"pretrained": {"lora": {}}}}),
