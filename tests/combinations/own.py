@@ -138,7 +138,7 @@ def _accuracy(outputs, y):
 def _tag_accuracy(outputs, y):
     if y.shape[1] == 1:
         return 100 * ((outputs > 0) == (y > 0)).double().mean()
-    return 100 * y.gather(1, outputs.argmax(1, True)).double().sum() / y.any(1).sum().clamp(min=1)
+    return 100 * y.gather(1, outputs.argmax(1, True)).double().sum() / y.any(1).sum()  # undefined without any tag
 
 
 METRICS = {

@@ -39,4 +39,6 @@ def recorded(job: Job, outcome: Outcome) -> list[dict[str, float]]:
         event = {primary: next(iter(event["servers"].values()))}
     elif "average_model" in event:
         event = {primary: event["average_model"]}
+    if job.has("server_message=send") and all(name.startswith("nodes_") for name in about["scores"]):
+        return [event]  # Only the clients' models are scored, and these jobs send each the server's.
     return [about["scores"], event]
