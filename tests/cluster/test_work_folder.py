@@ -58,7 +58,7 @@ def test_a_host_that_stays_in_a_move_keeps_what_the_job_wrote(lab, tmp_path):
         file.write("with open('starts.txt', 'a') as file: file.write('started ')\n")
     submitted(spec, "-o", "rounds=1", "-o", "checkpoint_interval=1")
     output("resume", "job", "rounds=2", "-o", f"ps_ip={json.dumps(few(lab, 3).spec('job')['worker_ips'][-1])}", "--follow")
-    before, after = (next(Path(lab.hosts[1].home).glob(f"kuiper/runs/job/*{end}/work/project/starts.txt")).read_text() for end in ("[!+]?", "+1"))
+    before, after = (next(Path(lab.hosts[1].home).glob(f"kuiper/runs/job/*{end}/**/starts.txt")).read_text() for end in ("[!+]?", "+1"))
     assert after == 2 * before
 
 

@@ -42,7 +42,7 @@ def observe(path):
     seen = {
         "stack": [(os.path.basename(each.filename), each.function) for each in frames if "runpy" not in each.filename],
         "formatted": "observe" in "".join(traceback.format_stack()), "exception": repr(sys.exc_info()),
-        "main": [sys.modules["__main__"].__spec__.name, sys.argv[0], sys.orig_argv[1:3]], "path": [each.rpartition("/work/")[2] for each in (*sys.path, os.getcwd())],
+        "main": [sys.modules["__main__"].__spec__.name, sys.argv[0], sys.orig_argv[1:3]], "path": [each.rpartition(os.sep + "work" + os.sep)[2] for each in (*sys.path, os.getcwd())],
         "logging": [logging.root.level, *(len(logging.getLogger(name).handlers) for name in ("", "kuiper"))],
         "streams": [(each.encoding, each.write_through, each.isatty()) for each in (sys.stdout, sys.stderr)], "input": sys.stdin.read(),
         "handlers": {each.name: str(signal.getsignal(each)).partition(" at ")[0] for each in signal.Signals},
