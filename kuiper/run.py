@@ -140,7 +140,11 @@ def _in_work_folder(
         return
     last_steps.append(place.leave)
     placed = place.enter()
-    with recording_used_files(folder, config["job"], copy=place.lookups), announcing_absent_files():
+    with (
+        recording_used_files(folder, config["job"], copy=place.lookups),
+        announcing_absent_files(),
+        place.trial_writes.guarding(),
+    ):
         yield placed, place.lookups
 
 

@@ -6,7 +6,7 @@ import sys
 import sysconfig
 import traceback
 from collections.abc import Callable, Iterator, Mapping
-from contextlib import contextmanager, suppress
+from contextlib import AbstractContextManager, contextmanager, nullcontext, suppress
 from functools import partial
 from pathlib import Path
 from typing import Any, TypeVar
@@ -19,6 +19,8 @@ _LIBRARIES = Path(__file__).parents[1], Path(sysconfig.get_path("stdlib"))
 _FRAMES, _ITEMS, _WIDTH = 5, 6, 500
 """Limits of a report: frames, items of a container, and characters of a line."""
 T = TypeVar("T")
+write_guards: list[Callable[[], AbstractContextManager[None]]] = []
+"""A process that runs in a work folder puts its context for `undoing_writes` here."""
 
 
 def call_user(key: str, function: Callable[..., T], /, *args: Any, **kwargs: Any) -> T:
@@ -38,12 +40,18 @@ def call_user(key: str, function: Callable[..., T], /, *args: Any, **kwargs: Any
         raise
 
 
+def undoing_writes() -> AbstractContextManager[None]:
+    """Return a context that puts back the files which the user's code changes in the job's work folder."""
+    return write_guards[-1]() if write_guards else nullcontext()
+
+
 @contextmanager
 def trial_calls() -> Iterator[None]:
-    """Let `breakpoint()` do nothing, while kuiper calls the user's code only to learn about it or to warm it up."""
+    """Skip `breakpoint()` and undo writes, while kuiper calls the user's code to learn about it or to warm it up."""
     hook, sys.breakpointhook = sys.breakpointhook, _skip_breakpoint
     try:
-        yield
+        with undoing_writes():
+            yield
     except Exception as error:
         if failed_call(error) and _TRIAL not in error.__notes__:
             error.add_note(_TRIAL)

@@ -20,6 +20,7 @@ from torch import Tensor, nn
 from torch.utils.data import DataLoader, Dataset
 
 from kuiper._base.tensors import storage_of
+from kuiper._base.user_code import undoing_writes
 from kuiper.boundary import places
 from kuiper.boundary.kinds import TENSOR_HOOKS, is_described, is_iterator, is_users_module, slots_of
 from kuiper.boundary.places import ABSENT, Entries, Items, Place, Unrestorable
@@ -406,7 +407,7 @@ def _managed_entries(model: nn.Module) -> dict[int, places.Ignores]:
 def restoring_globals(modules: Collection[str], model: nn.Module | None, reported: set[str]) -> Iterator[list[str]]:
     """Undo what a block does to the global variables of some modules, and of the user's modules that they import.
 
-    The list that it yields holds the names of the changed variables after the block.
+    The list that it yields holds the names of the changed variables after the block. Writes to files are undone too.
 
     Args:
         model: is left alone, even if a global variable refers to it.
@@ -416,7 +417,8 @@ def restoring_globals(modules: Collection[str], model: nn.Module | None, reporte
     objects = Objects({name: sys.modules.get(name) for name in modules}, None, modules, with_code=True, skipped=skipped)
     names: list[str] = []
     try:
-        yield names
+        with undoing_writes():
+            yield names
     finally:
         changes = objects.restore()
     names += dict.fromkeys(each.name for each in changes)

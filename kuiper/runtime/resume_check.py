@@ -16,14 +16,14 @@ import stat
 import sys
 import time
 import traceback
-from collections.abc import Callable, Collection, Iterator, Mapping
+from collections.abc import Collection, Iterator, Mapping
 from contextlib import ExitStack, contextmanager, suppress
 from dataclasses import replace
-from functools import partial
 from pathlib import Path
 from typing import Any
 
 from kuiper import registry
+from kuiper._base import file_use
 from kuiper._base.user_code import is_own
 from kuiper.agent.protocol import RESUME_CHECK
 from kuiper.algorithms.parts import JobParts
@@ -34,6 +34,7 @@ from kuiper.learner.pool.isolation import EFFECTS
 from kuiper.learner.task_context import TaskContext
 from kuiper.results.caveats import ATTRIBUTES_LOST, STATE_LOST, UnsavedChange, lost_at, recorded
 from kuiper.runtime.build.settings import Settings
+from kuiper.runtime.state_files import StateFiles, files_match
 
 _CHECKED_KEYS = frozenset({
     "model", "dataset", "client_dataset", "partition", "loss", "train_step", "local_update", "server_update",
@@ -41,12 +42,6 @@ _CHECKED_KEYS = frozenset({
     "personal_model",
 })  # fmt: skip
 """The user's code under any other key may get its objects only during training, where the check cannot reach them."""
-_NATIVE_WRITERS = {
-    "torch.serialization": "_open_zipfile_writer",
-    "safetensors.torch": "serialize_file",
-    "safetensors.numpy": "serialize_file",
-}
-"""These functions write files without an audit event."""
 _NATIVE_STORES = "h5py", "lmdb", "netCDF4", "tables"
 _INCONCLUSIVE = re.compile(r"the job's |attack$|attack\.|a setting of PyTorch|wandb\.config$")
 """Watched names whose change proves no loss. The job's parts may save themselves, and libraries change settings."""
@@ -67,7 +62,9 @@ class ResumeCheck:
         self._conf, self._allow, self._path = config["conf"], about["allow"], folder / RESUME_CHECK
         self._packages = {name.partition(".")[0] for name in self._allow} - LIBRARIES
         self._began, self._spent = time.time(), 0.0
+        self._host = next(each["host"] for each in config["processes"] if each["name"] == folder.name)
         self._watch: Watch | None = None
+        self._files: StateFiles | None = None
         self._doubt = mmap.mmap(-1, 400)  # The forked workers of a pool share it.
 
     def with_checked_schedule(self, job: JobParts) -> JobParts:
@@ -91,12 +88,9 @@ class ResumeCheck:
                 self._generators, self._seeds = global_states(), job.learner.model.seeds
                 self._watch = self._snapshot(settings, earlier_modules)
                 stack.callback(setattr, self, "_watch", None)
+                stack.enter_context(file_use.observing_files(self._note_file))
             if self._is_on and self._watches_files:
                 sys.addaudithook(self._audit)
-                for module, name in _NATIVE_WRITERS.items():
-                    if writer := getattr(sys.modules.get(module), name, None):
-                        stack.callback(setattr, sys.modules[module], name, writer)
-                        setattr(sys.modules[module], name, partial(self._write_natively, writer))
             yield
 
     def _snapshot(self, settings: Settings, earlier_modules: Collection[str]) -> Watch:
@@ -128,19 +122,31 @@ class ResumeCheck:
 
     def start(self, job: JobParts, rejoins: bool) -> None:
         """Begin to train, with a caveat if a change from an earlier attempt or a fork's parent is now lost."""
-        step, earlier = math.inf if rejoins else job.checkpoints.step, {"doubt": "an earlier attempt was not checked"}
+        step = math.inf if rejoins else job.checkpoints.step
+        earlier: dict[str, Any] = {"doubt": "an earlier attempt was not checked"}
         with suppress(OSError, ValueError):
             earlier = json.loads(self._path.read_bytes())
         self._change = self._inherited or lost_at(step, [earlier])
+        self._set_caveat(job)
+        if self._is_on:
+            match = files_match(earlier.get("files"), step, self._host, self._began)
+            self._files = StateFiles(job.checkpoints, self._host, earlier.get("files"), match, self._save)
+            self._write(earlier["doubt"] if step else "")
+
+    def _set_caveat(self, job: JobParts) -> None:
         text = ""
         if self._change and ATTRIBUTES_LOST not in recorded(self._path.parent):
             text = f"{self._change['what']}, and the run continued from a checkpoint without that; keep it in `state`"
         job.recorder.set_caveats({STATE_LOST: text})
-        if self._is_on:
-            self._write(earlier["doubt"] if step else "")
+
+    def _note_file(self, use: file_use.FileUse) -> None:
+        if self._files:
+            self._files.note(use)
 
     def on_phase(self, name: str, is_over: bool) -> None:
         """Check before each checkpoint. A worker that writes none checks in every step, before and after its reply."""
+        if self._files:
+            self._files.on_phase(name, is_over)
         if self._watch is None or self._change:
             return
         if self._job.checkpoints.roles:
@@ -199,15 +205,11 @@ class ResumeCheck:
                 if stat.S_ISREG(found.st_mode) and found.st_mtime > self._began:
                     self._note_call("reads a file that was written during the run")
 
-    def _write_natively(self, writer: Callable[..., Any], *args: Any, **kwargs: Any) -> Any:
-        self._note_call("writes a file")
-        return writer(*args, **kwargs)
-
     def _note_call(self, effect: str) -> None:
         """Note an effect if the user's code causes it, and not kuiper or the import of a library."""
         for frame, line in traceback.walk_stack(sys._getframe()):
             module = str(frame.f_globals.get("__name__"))
-            if module != __name__ and module.startswith(("kuiper.", "importlib._bootstrap")):
+            if module not in (__name__, file_use.__name__) and module.startswith(("kuiper.", "importlib._bootstrap")):
                 return
             if self._is_users(frame.f_globals):
                 return self._note(f"{Path(frame.f_code.co_filename).name}:{line} {effect}")
@@ -223,8 +225,16 @@ class ResumeCheck:
 
     def _write(self, doubt: str) -> None:
         self._written = doubt
+        self._save()
+
+    def _save(self) -> None:
+        assert self._files
+        if self._files.lost and not self._change:
+            self._change = {"what": self._files.lost, "step": self._job.checkpoints.step}
+            self._set_caveat(self._job)
+        record = {"doubt": self._written, "change": self._change, "files": self._files.record}
         with suppress(OSError):  # In place, so that a full disk leaves an empty file and not the earlier verdict.
-            self._path.write_text(json.dumps({"doubt": doubt, "change": self._change}))
+            self._path.write_text(json.dumps(record))
 
 
 def _has_own_target(conf: Any) -> bool:

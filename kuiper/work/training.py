@@ -20,6 +20,7 @@ from kuiper.identity.code_digest import LAYOUT
 from kuiper.identity.used_files import add_used_files
 from kuiper.work.folder import WorkFolder, data_sources
 from kuiper.work.lookups import Lookups
+from kuiper.work.trial_writes import TrialWrites
 
 _USER, _CLEARING = ".works-in-copy", ".clears-copy"
 """Marks in the folder of a process that uses the work folder, and in the run directory while that is cleared."""
@@ -37,6 +38,7 @@ class TrainingFolder:
         self._mark = run_dir / processes[rank]["name"] / _USER
         self.work = WorkFolder(run_dir, _snapshot_of(config), config["job"]["work"])
         self.lookups = Lookups(self.work)
+        self.trial_writes = TrialWrites(self.work.top, self._mark, [each / _USER for each in self._folders])
 
     @classmethod
     def of(cls, config: Mapping[str, Any], run_dir: Path, rank: int) -> TrainingFolder | None:
@@ -113,6 +115,7 @@ class TrainingFolder:
                 if os.path.exists(compiled):  # It has the time of its source, so no job takes that of an edited one.
                     os.makedirs(os.path.dirname(kept), exist_ok=True)
                     os.replace(compiled, kept)
+        self.trial_writes.close()
         self.work.keep_written(first)
 
 
