@@ -72,8 +72,11 @@ def read_scores(path: Path, settings: Collection[str] = ()) -> ScoreTable:
         warn_of_similar(each, path, key)
     if keys["seed"]:
         labels["seed"] = [*map(str, table.integers(keys["seed"]))]
+    counters = [round_column]
+    if fold(round_column) == "epoch" and any(each % 1 for each in table.numbers(round_column)):  # as in Hugging Face
+        round_column = _steps_beside(table, round_column)
     is_by_step = round_column == "epoch" and "step" in table  # Lightning logs training in several steps of an epoch.
-    counters = [round_column, *["step"] * is_by_step]
+    counters += [round_column, *["step"] * is_by_step]
     unread = [column for column in table.columns if column not in (*counters, *keys.values())]
     in_rows = [{key: each[row] for key, each in labels.items()} for row in range(len(table))]
     rounds = table.integers(round_column, minimum=0)
@@ -110,6 +113,14 @@ def name_and_seed(name: str) -> dict[str, str]:
 def _first(table: Table, names: Sequence[str]) -> str | None:
     """Return the column with the first of these names that the table has, in any letter case."""
     return next((column for name in names for column in table.columns if fold(column) == fold(name)), None)
+
+
+def _steps_beside(table: Table, epochs: str) -> str:
+    """Return the column that counts the rounds of a table whose epochs are fractions."""
+    if column := _first(table, _ROUNDS[_ROUNDS.index("epoch") + 1 :]):
+        return column
+    remedy = "add a column `round` or `step` with whole numbers, or keep only the rows of whole epochs"
+    raise FileError(table.origin.path, f"has fractions in {quote(epochs)}, which counts its rounds", remedy)
 
 
 def _score_columns(table: Table, columns: Sequence[str]) -> Iterator[tuple[str, str, str]]:

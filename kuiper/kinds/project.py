@@ -18,7 +18,7 @@ from kuiper.spec.hostnames import LOCAL
 from kuiper.spec.job import Spec
 from kuiper.spec.provision import data_entries
 from kuiper.spec.schema import InvalidSpec, Problem
-from kuiper.work.folder import DOCUMENTS, MAX_BYTES, MAX_FILES, Layout
+from kuiper.work.folder import DOCUMENTS, MAX_BYTES, MAX_FILES, Layout, checkout_around
 
 _COUNTED = 20 * MAX_FILES
 """No more files of one top-level folder are counted, since a dataset may have millions."""
@@ -220,7 +220,7 @@ def _may_run_elsewhere(spec: Spec) -> bool:
 
 def _checkout_of(folder: Path) -> tuple[Path, set[str]]:
     """Return the git checkout that holds a folder, and its tracked files. Without one, return the folder itself."""
-    top = next((each for each in (folder, *folder.parents) if (each / ".git").exists()), None)
+    top = checkout_around(folder)
     artifact = artifact_of(folder)
     if artifact and folder.is_relative_to(artifact) and not (top and top.is_relative_to(artifact)):
         return artifact, set(listed_files(artifact))  # It has the layout of the author's checkout.

@@ -157,9 +157,9 @@ class ScriptProcess:
         meeting = self.group.meet() if self.group else None
         self._work.create(meeting.attempt if meeting else os.urandom(8).hex())
         if self._work.is_owner:
-            add_repository(self._work)
             # The job would otherwise read an earlier run's scores.
             self._work.leave_out(matching_files(self._work.start, self._config["conf"]["script"]["files"]))
+            add_repository(self._work)
         if self.group:
             self.group.wait_until_ready()
         env = command.environment(self._config, self._rank, self._python, self._work, meeting)

@@ -275,6 +275,11 @@ def data_sources(config: Mapping[str, Any]) -> dict[str, dict[str, Any]]:
     return {f"data.{name}": {"path": path, "below": []} for name, path in named.items()}
 
 
+def checkout_around(folder: Path) -> Path | None:
+    """Return the top of the git checkout that holds a folder."""
+    return next((each for each in (folder, *folder.parents) if (each / ".git").exists()), None)
+
+
 def _is_cache(path: str) -> bool:
     return os.path.basename(path) == "__pycache__"
 

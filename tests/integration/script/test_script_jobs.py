@@ -416,6 +416,19 @@ def test_a_run_depends_on_what_it_names_by_a_full_path_and_has_not_written(tmp_p
 
 
 @pytest.mark.skipif(not shutil.which("git"), reason="needs git")
+def test_a_script_finds_the_changes_that_git_shows_by_hand(tmp_path):
+    write_files(tmp_path, {
+        "run.sh": "echo changes $(git status --porcelain | wc -l)", ".gitignore": "data/\nlogs/\n", "data/x": "1", "b[i]g/tracked": "2", "gone": "",
+    })
+    spec = project(tmp_path, script={"command": "bash run.sh", "scores": ["changes {changes}"]}, data=["data", "b[i]g"])
+    subprocess.run("git init -q && git add -A && git -c user.name=a -c user.email=a@example.org commit -qm first", shell=True, cwd=tmp_path, check=True)
+    assert curve(submitted(spec)[0], "changes") == {1: 0}
+    (tmp_path / "gone").unlink()
+    write_files(tmp_path, {"main.py": "edited"})
+    assert curve(submitted(spec)[0], "changes") == {1: 2}
+
+
+@pytest.mark.skipif(not shutil.which("git"), reason="needs git")
 def test_the_git_commands_of_a_script_see_the_commit_and_leave_the_repository_alone(tmp_path):
     commit = "git -c user.name=a -c user.email=a@example.org commit -qam"
     write_files(tmp_path, {"run.sh": f"""

@@ -12,7 +12,7 @@ from scipy import stats
 import kuiper
 from kuiper.analysis.loading import load_chosen
 from kuiper.cli.plot_input import load_input
-from kuiper.errors import RecordError
+from kuiper.errors import KuiperError, RecordError
 from tests.support.small_studies import write_run
 
 
@@ -185,6 +185,13 @@ def test_the_bare_columns_of_a_keras_log_are_training_scores(tmp_path):
 def test_a_lightning_log_is_led_by_its_validation_score(tmp_path):
     [run] = kuiper.load(write(tmp_path, "epoch,step,train_loss,val_acc\n0,49,0.9,\n0,99,0.7,\n0,99,,0.6\n1,149,0.5,\n1,199,,0.8\n"))
     assert (run.score.name, list(run.values)) == ("validation_top_1", [60, 80])
+
+
+def test_a_log_with_fractions_of_epochs_is_counted_by_its_steps(tmp_path):
+    [run] = kuiper.load(write(tmp_path, "epoch,step,loss,eval_accuracy\n0.5,10,1.2,\n0.5,10,,0.45\n1.0,20,0.8,\n1.5,30,,0.75\n"))
+    assert [(each["round"], each["validation_top_1"]) for each in run.evaluations if "validation_top_1" in each] == [(10, 45), (30, 75)]
+    with pytest.raises(KuiperError, match="fractions in 'epoch'"):
+        kuiper.load(write(tmp_path, "epoch,accuracy\n0.5,45\n1.0,66\n"))
 
 
 def test_a_column_that_a_report_names_tells_runs_apart(tmp_path):
