@@ -104,7 +104,7 @@ def test_untracked_files_of_a_local_run_never_move_to_a_host(lab, tmp_path):
 @pytest.mark.in_ci
 def test_a_script_with_rank_and_master_runs_on_three_hosts(lab, tmp_path, bare_python):
     [job] = submitted(project(tmp_path / "project", RANKS, RANKS_SCRIPT, **hosts_of(lab, bare_python)))
-    assert curve(job, "total") == {1: 3} and output("logs", job["run_id"]).count("local 0 of 1") == 3
+    assert curve(job, "total") == {1: 3} and all(f"local 0 of 1 on machine {each}" in output("logs", job["run_id"]) for each in range(3))
 
 
 def test_a_ddp_script_on_two_hosts_equals_one_on_this_machine(lab, tmp_path):

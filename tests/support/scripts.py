@@ -39,7 +39,8 @@ parser.add_argument("--rank", type=int)
 parser.add_argument("--master")
 args = parser.parse_args()
 host, port = args.master.rsplit(":", 1)
-print("local", os.environ["LOCAL_RANK"], "of", os.environ["LOCAL_WORLD_SIZE"])
+print("local", os.environ["LOCAL_RANK"], "of", os.environ["LOCAL_WORLD_SIZE"], "on machine", os.environ["GROUP_RANK"])
+assert os.environ["TORCHELASTIC_RUN_ID"]
 if args.rank == 0:
     with socket.create_server(("", int(port))) as server:
         print("sum", sum(int(server.accept()[0].recv(8)) for _ in range(int(os.environ["WORLD_SIZE"]) - 1)))

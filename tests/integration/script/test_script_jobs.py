@@ -263,6 +263,17 @@ def test_another_value_of_a_variable_is_another_job(tmp_path, monkeypatch):
         assert curve(job) == by_hand(tmp_path, "--lr", rate) and len(run_ids(tmp_path)) == runs
 
 
+def test_a_table_says_that_a_script_ran_for_other_rounds_than_a_training_job(tmp_path):
+    [script] = submitted(project(tmp_path, "for _ in range(5): print('acc 50')", {"scores": ["acc {top_1}"]}))
+    own = {"dataset": "digits", "model": "mlp", "algorithm": "fedavg", "num_workers": 2}
+    for rounds in (2, 5):
+        write_files(tmp_path, {"own.yml": json.dumps({"job_name": "own", "mode": "simulate", "log_path": str(tmp_path / "logs"), "job_conf": own | {"rounds": rounds}})})
+        [job] = submitted(tmp_path / "own.yml")
+        output("report", script["run_dir"], job["run_dir"], "--format", "md", "-o", tmp_path / "table.md")
+        table = (tmp_path / "table.md").read_text()
+        assert ("Scripts ended after 5 rounds, and kuiper's own runs after 2." in table) == (rounds == 2) == ("Scripts ended" in table)
+
+
 def test_a_new_entry_of_data_takes_effect(tmp_path):
     write_files(tmp_path, {"splits/a.txt": "70"})
     source = "import os\nprint('acc', open('../splits/a.txt').read() if os.path.exists('../splits') else 50)"
@@ -299,7 +310,7 @@ def test_jobs_that_rewrite_their_shared_data_at_once_are_marked_and_run_again(tm
 
 def test_a_script_with_rank_and_master_runs_on_three_processes(tmp_path):
     [job] = submitted(project(tmp_path, RANKS, RANKS_SCRIPT, **THREE))
-    assert curve(job, "total") == {1: 3} and "local 2 of 3" in log_of(job, "worker_2")
+    assert curve(job, "total") == {1: 3} and "local 2 of 3 on machine 0" in log_of(job, "worker_2")
 
 
 def test_an_unchanged_ddp_script_gives_the_losses_of_torchrun(tmp_path):
