@@ -1,4 +1,4 @@
-"""Observe which files the user's code reads and writes, apart from its imports and the samples of its datasets."""
+"""Observe which files the user's code reads and writes, apart from imports, samples and cached functions."""
 
 from __future__ import annotations
 
@@ -9,6 +9,7 @@ from collections.abc import Callable, Iterator
 from contextlib import ExitStack, contextmanager, suppress
 from functools import cache, partial
 from pathlib import Path
+from types import FrameType
 from typing import Any, NamedTuple
 
 from kuiper._base.user_code import is_own
@@ -21,6 +22,7 @@ _NATIVE_WRITERS = (
 """Functions that write a file without an audit event, with the position of its path among their arguments."""
 _REPLACING = {"os.remove": 1, "os.rename": 2, "shutil.rmtree": 1}
 """Audit events that remove or replace paths, with the number of those paths."""
+_EVENTS = frozenset({"open", "sqlite3.connect", *_REPLACING})
 _SAMPLE_READERS = "__getitem__", "__getitems__", "__iter__"
 
 
@@ -64,10 +66,10 @@ def _write_natively(writer: Callable[..., Any], position: int, /, *args: Any, **
 
 
 def _audit(event: str, arguments: tuple[Any, ...]) -> None:
-    if not _listeners or not (event == "open" or event in _REPLACING) or not (line := _users_line()):
+    if event not in _EVENTS or not _listeners or not (line := _users_line()):
         return
-    if event == "open":
-        paths, flags = arguments[:1], arguments[2]
+    if event not in _REPLACING:
+        paths, flags = arguments[:1], arguments[2] if event == "open" else os.O_RDWR
     else:
         paths, flags = arguments[: _REPLACING[event]], os.O_WRONLY
         if any(each not in (None, -1) for each in arguments[len(paths) :]):  # They are relative to an open folder.
@@ -81,7 +83,7 @@ def _audit(event: str, arguments: tuple[Any, ...]) -> None:
 
 
 def _users_line() -> str:
-    """Return the innermost line of the user's code since kuiper called it; "" within an import or a dataset."""
+    """Return the innermost line of the user's code since kuiper called it; "" where uses are not observed."""
     found = ""
     for frame, line in traceback.walk_stack(sys._getframe()):
         module, code = str(frame.f_globals.get("__name__")), frame.f_code
@@ -89,9 +91,19 @@ def _users_line() -> str:
             return ""
         if module != __name__ and module.startswith("kuiper."):
             break
-        if not found and _is_users(code.co_filename):
-            found = f"{os.path.basename(code.co_filename)}:{line}"
+        if _is_users(code.co_filename):
+            if _is_cached(frame):
+                return ""
+            found = found or f"{os.path.basename(code.co_filename)}:{line}"
     return found
+
+
+def _is_cached(frame: FrameType) -> bool:
+    """Return True for a function under `functools.cache`. It runs only once, so its files must stay."""
+    scope = frame.f_globals
+    for name in frame.f_code.co_qualname.split("."):
+        scope = getattr(scope.get(name), "__dict__", {})
+    return "cache_parameters" in scope
 
 
 @cache

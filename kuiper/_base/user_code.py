@@ -19,7 +19,7 @@ _LIBRARIES = Path(__file__).parents[1], Path(sysconfig.get_path("stdlib"))
 _FRAMES, _ITEMS, _WIDTH = 5, 6, 500
 """Limits of a report: frames, items of a container, and characters of a line."""
 T = TypeVar("T")
-write_guards: list[Callable[[], AbstractContextManager[None]]] = []
+write_guards: list[Callable[[bool], AbstractContextManager[None]]] = []
 """A process that runs in a work folder puts its context for `undoing_writes` here."""
 
 
@@ -40,9 +40,14 @@ def call_user(key: str, function: Callable[..., T], /, *args: Any, **kwargs: Any
         raise
 
 
-def undoing_writes() -> AbstractContextManager[None]:
-    """Return a context that puts back the files which the user's code changes in the job's work folder."""
-    return write_guards[-1]() if write_guards else nullcontext()
+def undoing_writes(removes_new: bool = False) -> AbstractContextManager[None]:
+    """Return a context that puts back the files which the user's code changes in the job's work folder.
+
+    Args:
+        removes_new: True to remove every new file. By default, one that the code writes only once stays, since a
+            global variable may say that it exists.
+    """
+    return write_guards[-1](removes_new) if write_guards else nullcontext()
 
 
 @contextmanager

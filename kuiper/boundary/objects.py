@@ -417,7 +417,7 @@ def restoring_globals(modules: Collection[str], model: nn.Module | None, reporte
     objects = Objects({name: sys.modules.get(name) for name in modules}, None, modules, with_code=True, skipped=skipped)
     names: list[str] = []
     try:
-        with undoing_writes():
+        with undoing_writes(removes_new=True):
             yield names
     finally:
         changes = objects.restore()

@@ -19,6 +19,7 @@ import numpy as np
 from kuiper import registry
 from kuiper._base.memory.allocator import trim
 from kuiper._base.roles import WORKER
+from kuiper._base.user_code import undoing_writes
 from kuiper.agent.grace import grace_of
 from kuiper.agent.protocol import CHECKPOINT_PLAN, PULSE
 from kuiper.algorithms.base import Algorithm, JobParts
@@ -349,7 +350,8 @@ class Process:
         if self._trains:
             warm_up_training(algorithm)
         if self.rank == 0:
-            algorithm.warm_up()
+            with undoing_writes(removes_new=True):
+                algorithm.warm_up()
         if self.conf["clock"] == "wall":
             job = algorithm.job
             everyone = np.union1d(job.nodes, [*job.servers, job.observer])

@@ -16,6 +16,7 @@ from pathlib import Path
 from kuiper.work.folder import WorkFolder, checkout_around
 
 _SECONDS = 60
+_SETTINGS = "remote.origin.url", "user.name", "user.email"
 
 
 def add_repository(work: WorkFolder) -> None:
@@ -27,8 +28,13 @@ def add_repository(work: WorkFolder) -> None:
     with suppress(OSError, subprocess.SubprocessError):  # Git may be missing, or the checkout may have no commit.
         _git(work.top, "clone", "--quiet", "--shared", "--no-checkout", "--template=", "--", str(top), str(clone))
         (clone / ".git").rename(work.root / ".git")
+        _git(work.root, "remote", "remove", "origin")  # A push would reach the user's checkout.
         _git(work.root, "read-tree", "HEAD")
         _hide_what_copying_changed(work, top)
+        for entry in filter(None, os.fsdecode(_git(top, "config", "--local", "--list", "-z")).split("\0")):
+            key, _, value = entry.partition("\n")
+            if key in _SETTINGS:
+                _git(work.root, "config", "--", key, value)
     shutil.rmtree(clone, ignore_errors=True)
     (work.root / ".git").mkdir(exist_ok=True)
 

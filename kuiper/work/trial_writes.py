@@ -13,8 +13,9 @@ import fcntl
 import os
 import shutil
 import time
+import zlib
 from collections.abc import Collection, Iterator
-from contextlib import contextmanager, suppress
+from contextlib import contextmanager, nullcontext, suppress
 from pathlib import Path
 from typing import IO
 
@@ -23,7 +24,7 @@ from kuiper._base.user_code import write_guards
 
 _JOURNAL = ".before-trial-calls"
 _APPENDS = "appends"
-"""The mark of a process whose real calls append to files. Undoing a trial call's lines could remove theirs too."""
+"""Begins the mark of a file that a process really appends to. Undoing a trial's lines could remove its lines too."""
 _PATIENCE = 30.0
 """The seconds that a process waits for its turns in all. Long trial calls then run at once, to start in time."""
 
@@ -39,30 +40,42 @@ class TrialWrites:
 
     def __init__(self, top: Path, scratch: Path, all_scratch: Collection[Path]) -> None:
         self._top, self._scratch, self._pid = top.resolve(), scratch, os.getpid()
-        self._marks_of_others = [each / _APPENDS for each in all_scratch if each != scratch]
+        self._others = [each for each in all_scratch if each != scratch]
         self._journal = top.with_name(_JOURNAL)
         self._lock = self._journal.with_suffix(".lock")
-        self._changed: set[Path] = set()
+        self._changed: dict[Path, str] = {}  # For a new file that may have to stay, the line that has created it.
+        self._recent_writes: set[tuple[str, str]] = set()  # lines and paths, since the global variables were restored
+        self._rewriting_lines: set[str] = set()
+        self._removes_new = False
         self._held: IO[bytes] | None = None  # the lock file, during trial calls
         self._has_turn, self._patience = False, _PATIENCE
 
     @contextmanager
     def guarding(self) -> Iterator[None]:
         """Undo the writes of all trial calls within a block."""
-        (self._scratch / _APPENDS).unlink(missing_ok=True)
+        for mark in self._scratch.glob(f"{_APPENDS}*"):
+            mark.unlink()
         write_guards.append(self._undoing)
         try:
-            with observing_files(self._note_real_call):
+            with observing_files(self._note_any_call):
                 yield
         finally:
             write_guards.pop()
 
     @contextmanager
-    def _undoing(self) -> Iterator[None]:
+    def _undoing(self, removes_new: bool) -> Iterator[None]:
         """Put back the files that the user's code changes within a block. Blocks may be nested."""
-        if self._held or os.getpid() != self._pid:
-            yield
-            return
+        outside, self._removes_new = self._removes_new, self._removes_new or removes_new
+        try:
+            with nullcontext() if self._held or os.getpid() != self._pid else self._journaling():
+                yield
+        finally:
+            self._removes_new = outside
+            if removes_new:
+                self._recent_writes.clear()
+
+    @contextmanager
+    def _journaling(self) -> Iterator[None]:
         with open(self._lock, "a+b") as lock:
             _set_lock(lock, fcntl.LOCK_SH)
             self._held, self._has_turn = lock, False
@@ -71,7 +84,7 @@ class TrialWrites:
                     yield
             finally:
                 self._held = None
-                self._spare_open_files()
+                self._spare_files_in_use()
                 if self._journal.exists():
                     if not self._has_turn:
                         _set_lock(lock, fcntl.LOCK_UN)
@@ -83,23 +96,27 @@ class TrialWrites:
         self._put_back()
         self._lock.unlink(missing_ok=True)
 
-    def _note_real_call(self, use: FileUse) -> None:
-        if use.appends and self._marks_of_others and not self._held:
-            (self._scratch / _APPENDS).touch()
+    def _note_any_call(self, use: FileUse) -> None:
+        if use.writes and use.line not in self._rewriting_lines:
+            if (use.line, use.path) in self._recent_writes:
+                self._rewriting_lines.add(use.line)
+            self._recent_writes.add((use.line, use.path))
+        if use.appends and self._others and not self._held:
+            _append_mark(self._scratch, use.path).touch()
 
     def _note_trial_call(self, use: FileUse) -> None:
-        if not use.writes or (use.appends and any(map(os.path.exists, self._marks_of_others))):
+        if not use.writes or (use.appends and any(_append_mark(each, use.path).exists() for each in self._others)):
             return
         if (path := Path(use.path).resolve()).is_relative_to(self._top):  # Other jobs use what lies behind the links.
             if self._held and self._patience > 0 and not (use.appends or self._has_turn):
                 self._wait_for_turn(self._held)
             for each in [*path.rglob("*")] if path.is_dir() else [path]:
                 if not (each.is_symlink() or each.is_dir()):
-                    self._changed.add(each)
+                    self._changed.setdefault(each, "" if self._removes_new or each.exists() else use.line)
                     self._save(each)
 
     def _wait_for_turn(self, lock: IO[bytes]) -> None:
-        self._spare_open_files()
+        self._spare_files_in_use()
         _set_lock(lock, fcntl.LOCK_UN)
         while self._patience > 0:
             if _set_lock(lock, fcntl.LOCK_EX | fcntl.LOCK_NB):
@@ -125,15 +142,16 @@ class TrialWrites:
                 os.link(copy, entry)
         copy.unlink(missing_ok=True)
 
-    def _spare_open_files(self) -> None:
-        """Leave the files that are still open as they are. A logger of the user's code goes on writing to them."""
+    def _spare_files_in_use(self) -> None:
+        """Leave the files that are still open, such as a logger's, and new ones that the code may not write again."""
         open_files = set()
         for number in os.listdir("/dev/fd") if self._changed else ():
             with suppress(OSError):
                 open_files.add(_identity(os.fstat(int(number))))
         while self._changed:
+            path, creator = self._changed.popitem()
             with suppress(OSError):
-                if _identity((path := self._changed.pop()).stat()) in open_files:
+                if _identity(path.stat()) in open_files or (creator and creator not in self._rewriting_lines):
                     self._entry(path).unlink()
 
     def _put_back(self) -> None:
@@ -145,6 +163,10 @@ class TrialWrites:
                 path.parent.mkdir(parents=True, exist_ok=True)
                 _copy(entry, path)
         shutil.rmtree(self._journal, ignore_errors=True)
+
+
+def _append_mark(scratch: Path, path: str) -> Path:
+    return scratch / f"{_APPENDS}-{zlib.crc32(os.fsencode(path)):08x}"
 
 
 def _set_lock(file: IO[bytes], operation: int) -> bool:

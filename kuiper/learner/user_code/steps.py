@@ -15,7 +15,7 @@ from torch import Tensor, nn
 
 from kuiper._base.score.names import NUMBERS
 from kuiper._base.tensors import named_tensors, storage_of
-from kuiper._base.user_code import trial_calls
+from kuiper._base.user_code import trial_calls, undoing_writes
 from kuiper.boundary.calling import UserFunction
 from kuiper.boundary.codec.lost import MAKE_STORABLE, LostValueUsed
 from kuiper.boundary.facts import StepFacts, Work
@@ -141,7 +141,7 @@ class UserStep(Step):
     def without_state(self, is_trial: bool = True, copying: Sequence[int] = ()) -> Iterator[None]:
         before, self._kept = self._kept, _Kept(is_trial)
         try:
-            with self.calls.discarding(copying):
+            with self.calls.discarding(copying), undoing_writes():
                 yield
         finally:
             self._kept = before
@@ -368,7 +368,7 @@ class UserStep(Step):
         self.freeze_global_model()
         flags = Flags(module)
         try:
-            with self.calls.at(None), fixed_modes(module):
+            with self.calls.at(None), fixed_modes(module), undoing_writes():
                 loss, _ = self._call(module, batch)
         except RuntimeError as error:
             if not self._runs_with_gradients(module, batch):

@@ -446,10 +446,13 @@ def test_the_git_commands_of_a_script_see_the_commit_and_leave_the_repository_al
         set -e
         cd "$(git rev-parse --show-toplevel)"
         echo "commits $(git rev-list --count HEAD)"
-        echo >> main.py && git checkout -qb other && {commit} second
+        echo >> main.py && git checkout -qb other && git commit -qam second
+        test "$(git remote get-url origin)" = {tmp_path}/remote.git && git push -q origin other
     """})
     spec = project(tmp_path, script={"command": "bash run.sh", "scores": ["commits {commits}"]})
     subprocess.run(f"git init -q && git add run.sh main.py && {commit} first", shell=True, cwd=tmp_path, check=True)
+    remote = f"git init -q --bare --template= remote.git && git remote add origin {tmp_path}/remote.git"
+    subprocess.run(f"{remote} && git config user.name a && git config user.email a@example.org", shell=True, cwd=tmp_path, check=True)
     before = {path: path.read_bytes() for path in [*(tmp_path / ".git").rglob("*"), tmp_path / "main.py"] if path.is_file()}
     [job] = submitted(spec)
     assert curve(job, "commits") == {1: 1} and os.listdir(Path(job["run_dir"], "work", "project")) == ["main.py"]

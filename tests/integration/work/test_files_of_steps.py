@@ -1,9 +1,12 @@
 """A training function that keeps state or a log in files gives the result of one that keeps them in `state`."""
 
 import shutil
+import sqlite3
+from contextlib import closing
 from pathlib import Path
 
 import pytest
+import torch
 import yaml
 
 from kuiper.results.caveats import STATE_LOST, caveats_in
@@ -11,7 +14,7 @@ from tests.support.jobs import events, manager, only, share_code, wait_over
 from tests.support.scripts import submitted, write_files
 
 MODULE = """
-import logging, os, shutil
+import functools, logging, os, shutil, sqlite3
 import torch
 
 def train(model, batches, saved):
@@ -42,10 +45,46 @@ def if_present(model, batches, node, step):
     os.replace(f"{path}.{os.getpid()}", path)
     log(node, step)
 
+@functools.cache
+def table():
+    torch.save(torch.ones(3), "table.pt")
+    return "table.pt"
+
+def count(name):
+    before = len(open(name).read()) if os.path.exists(name) else 0
+    with open(name, "a") as file:
+        file.write("x")
+    return before + 1
+
+def count_in_database(name):
+    database = sqlite3.connect(name, isolation_level=None)
+    database.executescript("create table if not exists calls (x); insert into calls values (1)")
+    [(calls,)] = database.execute("select count(*) from calls")
+    database.close()
+    return calls
+
+HAS_TABLE = False
+
+def counting_step(model, batch, node):
+    global HAS_TABLE
+    if not HAS_TABLE:
+        HAS_TABLE = torch.save(torch.ones(1), "once.pt") is None
+    calls = int(torch.load(f"calls{node}.pt")) + 1 if os.path.exists(f"calls{node}.pt") else 1
+    torch.save(calls * torch.load("once.pt"), f"calls{node}.pt")
+    return torch.nn.functional.cross_entropy(model(batch[0]), batch[1])
+
+def counting_aggregator(updates, f):
+    count_in_database("aggregator.db")
+    return updates.mean(0)
+
+def counting_server(model, clients):
+    count("server.txt")
+
 def without_state(model, batches, node, step):
     if not os.path.exists(f"cache{node}.pt"):
         torch.save([torch.zeros_like(each) for each in model.parameters()], f"cache{node}.pt")
     torch.save(torch.load(f"cache{node}.pt"), f"scratch{node}.pt")
+    torch.load(table())
     train(model, batches, torch.load(f"scratch{node}.pt"))
     logging.getLogger("mine").handlers or logging.getLogger("mine").addHandler(logging.FileHandler("own.log"))
     logging.getLogger("mine").handlers[0].emit(logging.makeLogRecord({"msg": f"round {step}"}))
@@ -110,6 +149,18 @@ def test_state_in_files_that_do_not_match_the_checkpoint_gives_a_caveat(tmp_path
         assert "keeps state in the file opt" in caveats[STATE_LOST]
     else:
         assert not caveats
+
+
+@pytest.mark.parametrize("keys", [{}, REAL], ids=["simulation", "processes"])
+def test_only_the_steps_of_training_count_in_the_files_of_any_function(tmp_path, keys):
+    own = {"aggregator": {"_target_": "mine.counting_aggregator"}, "server_update": {"_target_": "mine.counting_server"}}
+    folder = first_rounds(tmp_path, "after_round_one", own, **keys) / "work/project"
+    assert (folder / "server.txt").read_text() == "xxx"
+    with closing(sqlite3.connect(folder / "aggregator.db")) as database:
+        assert list(database.execute("select count(*) from calls")) == [(3,)]
+    own = {"local_update": None, "train_step": {"_target_": "mine.counting_step"}, "task": "classification", "fine_tune_steps": 2, "client_holdout": 0.2}
+    folder = first_rounds(tmp_path, "counting_step", own, **keys) / "work/project"
+    assert [int(torch.load(folder / f"calls{node}.pt")) for node in range(2)] == [6, 6]
 
 
 def test_a_log_that_a_trial_call_has_opened_gets_the_real_rounds(tmp_path):
