@@ -44,8 +44,7 @@ def undoing_writes(removes_new: bool = False) -> AbstractContextManager[None]:
     """Return a context that puts back the files which the user's code changes in the job's work folder.
 
     Args:
-        removes_new: True to remove every new file. By default, one that the code writes only once stays, since a
-            global variable may say that it exists.
+        removes_new: True to remove new files too. That is wrong if a global variable goes on saying that they exist.
     """
     return write_guards[-1](removes_new) if write_guards else nullcontext()
 

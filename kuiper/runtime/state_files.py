@@ -87,7 +87,7 @@ class StateFiles:
     def on_phase(self, name: str, is_over: bool) -> None:
         if is_over and self._match and self.record["file"] and not os.path.exists(self.record["file"]):
             self._set_file("", "")  # The code has removed it.
-        if is_over and name == "checkpoint" and self.record["step"] is None:
+        if not is_over and name == "checkpoint" and self.record["step"] is None:  # A `stop` ends the process within it.
             self._set_step(self._checkpoints.reached)
         if not is_over and name in ("compute", "aggregate"):
             if name in self._phases:  # The next step begins.

@@ -43,9 +43,7 @@ class TrialWrites:
         self._others = [each for each in all_scratch if each != scratch]
         self._journal = top.with_name(_JOURNAL)
         self._lock = self._journal.with_suffix(".lock")
-        self._changed: dict[Path, str] = {}  # For a new file that may have to stay, the line that has created it.
-        self._recent_writes: set[tuple[str, str]] = set()  # lines and paths, since the global variables were restored
-        self._rewriting_lines: set[str] = set()
+        self._changed: dict[Path, bool] = {}  # True for a new file that stays.
         self._removes_new = False
         self._held: IO[bytes] | None = None  # the lock file, during trial calls
         self._has_turn, self._patience = False, _PATIENCE
@@ -57,7 +55,7 @@ class TrialWrites:
             mark.unlink()
         write_guards.append(self._undoing)
         try:
-            with observing_files(self._note_any_call):
+            with observing_files(self._note_real_call):
                 yield
         finally:
             write_guards.pop()
@@ -71,8 +69,6 @@ class TrialWrites:
                 yield
         finally:
             self._removes_new = outside
-            if removes_new:
-                self._recent_writes.clear()
 
     @contextmanager
     def _journaling(self) -> Iterator[None]:
@@ -96,11 +92,7 @@ class TrialWrites:
         self._put_back()
         self._lock.unlink(missing_ok=True)
 
-    def _note_any_call(self, use: FileUse) -> None:
-        if use.writes and use.line not in self._rewriting_lines:
-            if (use.line, use.path) in self._recent_writes:
-                self._rewriting_lines.add(use.line)
-            self._recent_writes.add((use.line, use.path))
+    def _note_real_call(self, use: FileUse) -> None:
         if use.appends and self._others and not self._held:
             _append_mark(self._scratch, use.path).touch()
 
@@ -112,7 +104,7 @@ class TrialWrites:
                 self._wait_for_turn(self._held)
             for each in [*path.rglob("*")] if path.is_dir() else [path]:
                 if not (each.is_symlink() or each.is_dir()):
-                    self._changed.setdefault(each, "" if self._removes_new or each.exists() else use.line)
+                    self._changed.setdefault(each, not (self._removes_new or each.exists()))
                     self._save(each)
 
     def _wait_for_turn(self, lock: IO[bytes]) -> None:
@@ -143,15 +135,15 @@ class TrialWrites:
         copy.unlink(missing_ok=True)
 
     def _spare_files_in_use(self) -> None:
-        """Leave the files that are still open, such as a logger's, and new ones that the code may not write again."""
+        """Leave the files that are still open, such as a logger's, and the new ones that stay."""
         open_files = set()
         for number in os.listdir("/dev/fd") if self._changed else ():
             with suppress(OSError):
                 open_files.add(_identity(os.fstat(int(number))))
         while self._changed:
-            path, creator = self._changed.popitem()
+            path, stays = self._changed.popitem()
             with suppress(OSError):
-                if _identity(path.stat()) in open_files or (creator and creator not in self._rewriting_lines):
+                if stays or _identity(path.stat()) in open_files:
                     self._entry(path).unlink()
 
     def _put_back(self) -> None:

@@ -141,10 +141,13 @@ class UserStep(Step):
     def without_state(self, is_trial: bool = True, copying: Sequence[int] = ()) -> Iterator[None]:
         before, self._kept = self._kept, _Kept(is_trial)
         try:
-            with self.calls.discarding(copying), undoing_writes():
+            with self.calls.discarding(copying), self._undoing_writes():
                 yield
         finally:
             self._kept = before
+
+    def _undoing_writes(self) -> AbstractContextManager[None]:
+        return undoing_writes(removes_new=not self.calls.changed_globals)
 
     def user_objects(self) -> dict[str, Any]:
         return {self.facts.key: self.function, "global_model": self._global_model and self._global_model.module}
@@ -368,7 +371,7 @@ class UserStep(Step):
         self.freeze_global_model()
         flags = Flags(module)
         try:
-            with self.calls.at(None), fixed_modes(module), undoing_writes():
+            with self.calls.at(None), fixed_modes(module), self._undoing_writes():
                 loss, _ = self._call(module, batch)
         except RuntimeError as error:
             if not self._runs_with_gradients(module, batch):

@@ -65,12 +65,15 @@ def count_in_database(name):
 
 HAS_TABLE = False
 
-def counting_step(model, batch, node):
+def preparing_step(model, batch):
     global HAS_TABLE
-    if not HAS_TABLE:
-        HAS_TABLE = torch.save(torch.ones(1), "once.pt") is None
-    calls = int(torch.load(f"calls{node}.pt")) + 1 if os.path.exists(f"calls{node}.pt") else 1
-    torch.save(calls * torch.load("once.pt"), f"calls{node}.pt")
+    if not (HAS_TABLE or os.path.exists("once.pt")):
+        torch.save(torch.ones(()), "once.pt")
+    HAS_TABLE = True
+    return torch.load("once.pt") * torch.nn.functional.cross_entropy(model(batch[0]), batch[1])
+
+def counting_step(model, batch, node):
+    torch.save(torch.load(f"calls{node}.pt") + 1 if os.path.exists(f"calls{node}.pt") else 1, f"calls{node}.pt")
     return torch.nn.functional.cross_entropy(model(batch[0]), batch[1])
 
 def counting_aggregator(updates, f):
@@ -158,9 +161,17 @@ def test_only_the_steps_of_training_count_in_the_files_of_any_function(tmp_path,
     assert (folder / "server.txt").read_text() == "xxx"
     with closing(sqlite3.connect(folder / "aggregator.db")) as database:
         assert list(database.execute("select count(*) from calls")) == [(3,)]
-    own = {"local_update": None, "train_step": {"_target_": "mine.counting_step"}, "task": "classification", "fine_tune_steps": 2, "client_holdout": 0.2}
-    folder = first_rounds(tmp_path, "counting_step", own, **keys) / "work/project"
-    assert [int(torch.load(folder / f"calls{node}.pt")) for node in range(2)] == [6, 6]
+    own = {"local_update": None, "train_step": {"_target_": "mine.counting_step"}, "task": "classification"}
+    for scoring in ({"self_check": False}, {"fine_tune_steps": 2, "client_holdout": 0.2}):
+        folder = first_rounds(tmp_path, "counting_step", own | scoring, **keys) / "work/project"
+        assert [torch.load(folder / f"calls{node}.pt") for node in range(2)] == [6, 6]
+
+
+@pytest.mark.parametrize("keys", [{}, REAL], ids=["simulation", "processes"])
+def test_a_file_stays_if_a_global_variable_says_that_it_exists(tmp_path, keys):
+    own = {"local_update": None, "train_step": {"_target_": "mine.preparing_step"}, "task": "classification"}
+    run_dir = first_rounds(tmp_path, "preparing_step", own, **keys)
+    assert len(losses(run_dir)) == 4 and not events(run_dir, "gone")
 
 
 def test_a_log_that_a_trial_call_has_opened_gets_the_real_rounds(tmp_path):
