@@ -1,7 +1,7 @@
 """Notice if a run continues from a checkpoint that does not match the files in which the user's code keeps state.
 
-Checkpoints do not hold these files. They match after a `stop` or a success on the same host, unless the code resets
-them when it starts. After a crash they may be ahead, and a fork or another host lacks them.
+Checkpoints do not hold these files. They match after a success on the same host, unless the code resets them when it
+starts. They are ahead after a crash, or a `stop` that discards a step, and a fork or another host lacks them.
 
 A file holds state if the code reads it before it has written it in that step, and writes it afterwards. A log, a cache
 and a temporary file do not.
