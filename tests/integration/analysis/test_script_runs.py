@@ -16,7 +16,7 @@ from kuiper.results.caveats import CaveatWarning
 from tests.support.jobs import manager
 from tests.support.scored_scripts import LR, SOURCE, accuracy, output, submit
 
-OF_TRAINING = re.compile(r"simulat|virtual|algorithm|dataset|(?<!cpu_kind\.)\bmodel|workers|nodes|traffic|data moved|bytes|eval_interval")
+OF_TRAINING = re.compile(r"simulat|virtual|algorithm|(?<!packages\.)dataset|(?<!cpu_kind\.)\bmodel|workers|nodes|traffic|data moved|bytes|eval_interval")
 GRID = {"grid": {LR: [0.1, 0.2], "seed": [1, 2]}}
 
 
