@@ -26,11 +26,15 @@ class SplitRule:
 
     A rule with `_only_changes_` leaves them to the median: noise or a reversed step can make a variance negative.
     Any other built-in rule is kept within the range of their changes, which FLTrust's rescaling would leave.
+
+    Args:
+        by_median: True leaves the other columns to the median for any rule.
     """
 
-    def __init__(self, rule: Rule, parameters: int) -> None:
+    def __init__(self, rule: Rule, parameters: int, by_median: bool = False) -> None:
         self.parameters = parameters
-        second = Rule(_MEDIAN, f=rule.f, build=lambda _: _median) if rule.conf.get("_only_changes_") else rule.copy()
+        self.by_median = by_median or bool(rule.conf.get("_only_changes_"))
+        second = Rule(_MEDIAN, f=rule.f, build=lambda _: _median) if self.by_median else rule.copy()
         if rule.buffer_layout is not None:
             second.layers, second.reorder = rule.buffer_layout
         self.rules: tuple[Rule, Rule] = (rule, second)
@@ -74,7 +78,7 @@ class SplitRule:
     def copy(self, f: int | None = None, step: int | None = None) -> SplitRule:
         """Return a rule that goes on from the same state; see `Rule.copy`."""
         first, second = self.rules
-        other = SplitRule(first, self.parameters)
+        other = SplitRule(first, self.parameters, self.by_median)
         other.rules = (first.copy(f, step), second.copy(f, step))
         other.f, other._context = other.rules[0].f, self._context
         return other

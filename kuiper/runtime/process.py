@@ -19,7 +19,6 @@ import numpy as np
 from kuiper import registry
 from kuiper._base.memory.allocator import trim
 from kuiper._base.roles import WORKER
-from kuiper._base.user_code import undoing_writes
 from kuiper.agent.grace import grace_of
 from kuiper.agent.protocol import CHECKPOINT_PLAN, PULSE
 from kuiper.algorithms.base import Algorithm, JobParts
@@ -350,7 +349,8 @@ class Process:
         if self._trains:
             warm_up_training(algorithm)
         if self.rank == 0:
-            with undoing_writes(removes_new=True):
+            model = algorithm.job.learner.model
+            with model.node_calls.restoring_globals(model.module):
                 algorithm.warm_up()
         if self.conf["clock"] == "wall":
             job = algorithm.job

@@ -293,6 +293,12 @@ TABLE = (
         client_metrics.led_with_server_under_own_metric,
         is_marked=False,
     ),
+    Correction(
+        "0.11.0",
+        "the calls of an aggregator of your own",
+        "calls for the warm-up and for the flags of unused parameters changed its global variables or files",
+        detectors.unrecognised,
+    ),
 )
 
 CURRENT_RULES = "0.11.0"

@@ -20,10 +20,12 @@ from kuiper.aggregation.batched import multiplies_in_tf32
 from kuiper.aggregation.kernels.inner_products import WIDE
 from kuiper.aggregation.rule import Rule
 from kuiper.boundary.calling import noting_draws
+from kuiper.boundary.objects import restoring_globals
 from kuiper.boundary.sandbox import sandbox
 from kuiper.boundary.seeding import global_states
 from kuiper.compression import Compressor
 from kuiper.config.instantiate import factory, offer
+from kuiper.config.targets import mentioned
 from kuiper.errors import JobFailed
 from kuiper.learner.device import gpu_settings, name_of
 from kuiper.record.atomic import write_json
@@ -63,10 +65,12 @@ def start_on_gpu(settings: Settings, parameters: int, environment: Path) -> None
 def _check_rule(settings: Settings, rule: registry.Conf, pre: list[registry.Conf], width: int) -> None:
     """Check a rule on few rows, or on as many as the job has if its parameters need more."""
     build, f = partial(factory, allow=settings.allow), min(settings.f, 1)
+    modules = [target.rpartition(".")[0] for target in mentioned([rule, *pre]) if target]
 
     def aggregated(rows_nd: Tensor) -> Tensor:
         made = Rule(rule, pre, f, 0, build)
-        return torch.stack([made(rows_nd, step=step) for step in (1, 2)])  # the second call has a state
+        with restoring_globals(modules, None, set()):
+            return torch.stack([made(rows_nd, step=step) for step in (1, 2)])  # the second call has a state
 
     counts = max(ROWS, registry.min_rows_of_chain(pre, rule, f)), min(settings.n, MOST_ROWS)
     _compare(f"aggregator {registry.names([*pre, rule])}", aggregated, (_rows(n, width) for n in counts))

@@ -22,6 +22,7 @@ from kuiper.learner import FlatModel
 from kuiper.runtime.build.settings import Settings
 from kuiper.runtime.checks import gpu_start
 from tests.emulated_gpu import emulated_gpu
+from tests.support import counting_rules
 from tests.support.building import wrapping_modules
 from tests.support.gpu_jobs import ATTACKED, SERVER, losses, spec_of
 from tests.support.jobs import events
@@ -97,6 +98,15 @@ def test_the_check_leaves_the_global_generators_alone(tmp_path: Path, monkeypatc
     monkeypatch.setattr("kuiper.aggregation.kernels.statistic", noisy)
     assert draws(lambda: start(ATTACKED, tmp_path)) == draws(lambda: None)
     assert "aggregator median was not checked against the CPU: it draws" in caplog.text
+
+
+def test_the_check_leaves_the_global_variables_of_an_aggregator_alone(tmp_path: Path, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture) -> None:
+    monkeypatch.setattr(counting_rules, "calls", 0)
+    conf = {"algorithm": "parameter_server", "dataset": "digits", "model": "mlp", "num_workers": 3, "steps": 3, "device": "cuda",
+            "aggregator": {"_target_": f"{counting_rules.__name__}.mean_with_global"}}
+    with emulated_gpu():
+        simulate(tmp_path, conf, allow=[counting_rules.__name__])
+    assert counting_rules.calls == 3 and "CPU" not in caplog.text
 
 
 def test_the_check_does_not_change_the_run(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:

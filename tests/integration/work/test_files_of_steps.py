@@ -174,6 +174,14 @@ def test_a_file_stays_if_a_global_variable_says_that_it_exists(tmp_path, keys):
     assert len(losses(run_dir)) == 4 and not events(run_dir, "gone")
 
 
+@pytest.mark.parametrize("keys", [{}, REAL], ids=["simulation", "processes"])
+def test_the_flags_of_unused_parameters_do_not_count_in_the_files_of_an_aggregator(tmp_path, keys):
+    own = {"algorithm": "parameter_server", "rounds": None, "steps": 3, "local_update": None, "unused_parameters": "skip",
+           "aggregator": {"_target_": "mine.counting_aggregator"}}  # fmt: skip
+    with closing(sqlite3.connect(first_rounds(tmp_path, "flags", own, **keys) / "work/project/aggregator.db")) as database:
+        assert list(database.execute("select count(*) from calls")) == [(3,)]
+
+
 def test_a_log_that_a_trial_call_has_opened_gets_the_real_rounds(tmp_path):
     run_dir = first_rounds(tmp_path, "without_state")
     assert (run_dir / "work/project/own.log").read_text().endswith("round 2\nround 3\nround 3\n")

@@ -1,0 +1,48 @@
+"""An aggregator that counts its calls in a global variable trains as one that counts them in `state`."""
+
+import pytest
+import torch
+from safetensors.torch import load_file
+
+from tests.support import counting_rules
+from tests.support.simulating import simulate
+
+
+def mine(name):
+    return {"_target_": f"{counting_rules.__name__}.{name}"}
+
+
+JOB = {"algorithm": "parameter_server", "num_workers": 5, "steps": 4, "batch_size": 4, "model": "mlp", "optimizer": "sgd",
+       "dataset": {"synthetic": {"samples": 80, "test_samples": 32, "features": 8, "classes": 3}}}
+JOBS = {
+    "default": {},
+    "a step that takes `step`": {"train_step": mine("train_step")},
+    "attack": {"unused_parameters": "skip", "num_byzantine": 1, "attack": "sign_flip"},
+    "fedavg": {"algorithm": {"fedavg": {"clients_per_round": 5, "overcommit": 1, "local_steps": 2}}, "steps": None, "rounds": 4},
+    "diloco": {"algorithm": {"diloco": {"local_steps": 2}}, "steps": 8, "unused_parameters": "skip"},
+}
+PLACES = {
+    "aggregator": lambda name: {"aggregator": mine(f"mean_{name}")},
+    "pre_aggregator": lambda name: {"aggregator": "median", "pre_aggregator": mine(f"rows_{name}")},
+}
+
+
+@pytest.mark.parametrize("place", PLACES.values(), ids=PLACES)
+@pytest.mark.parametrize("changes", JOBS.values(), ids=JOBS)
+def test_only_the_steps_of_training_count(changes, place, tmp_path, monkeypatch):
+    monkeypatch.setattr(counting_rules, "calls", 0)
+    own, expected = (
+        load_file(simulate(tmp_path / name, JOB | changes | place(name), allow=[counting_rules.__name__]) / "ps/model.safetensors")
+        for name in ("with_global", "with_state")
+    )
+    assert counting_rules.calls == 4
+    torch.testing.assert_close(own, expected, rtol=0, atol=0)
+
+
+def test_an_aggregator_without_side_effects_still_combines_the_flags(tmp_path):
+    processes = []
+    simulate(tmp_path, JOB | JOBS["attack"] | {"aggregator": mine("mean")}, allow=[counting_rules.__name__], prepare=processes.append)
+    rule = processes[0].build.job.rule
+    rows = torch.zeros(5, len(processes[0].build.job.theta))
+    rows[0] = 1
+    torch.testing.assert_close(rule(rows), rows.mean(0))
