@@ -72,7 +72,7 @@ from kuiper.runtime.second_start import SecondStart
 from kuiper.runtime.silos import Coordinator, Member
 from kuiper.runtime.start_plan import Start, plan_start
 from kuiper.runtime.stopping import Stopping
-from kuiper.runtime.warm_up import pausing_for_kernels, rehearse, warm_up_training
+from kuiper.runtime.warm_up import pausing_for_kernels, rehearse, warm_up_aggregation, warm_up_training
 from kuiper.runtime.worker_activity import WorkerActivity
 
 
@@ -349,9 +349,7 @@ class Process:
         if self._trains:
             warm_up_training(algorithm)
         if self.rank == 0:
-            model = algorithm.job.learner.model
-            with model.node_calls.restoring_globals(model.module):
-                algorithm.warm_up()
+            warm_up_aggregation(algorithm)
         if self.conf["clock"] == "wall":
             job = algorithm.job
             everyone = np.union1d(job.nodes, [*job.servers, job.observer])

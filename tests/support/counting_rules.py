@@ -1,8 +1,9 @@
-"""Aggregators and pre-aggregators that divide by the number of their calls."""
+"""Aggregators and pre-aggregators that keep state in global variables, and their twins with `state`."""
 
 import torch
 
 calls = 0
+kept = {}
 
 
 def rows_with_global(updates, f):
@@ -24,8 +25,14 @@ def mean_with_state(updates, f, state):
     return rows_with_state(updates, f, state).mean(0)
 
 
-def mean(updates, f):
-    return updates.mean(0)
+def history_with_state(updates, f, state):
+    if (updates != updates[0]).any():
+        state["sum"] = state.get("sum", 0) + updates.mean(0)
+    return state.get("sum", updates[0])
+
+
+def history_with_global(updates, f):
+    return history_with_state(updates, f, kept)
 
 
 def train_step(model, batch, step):

@@ -296,7 +296,8 @@ TABLE = (
     Correction(
         "0.11.0",
         "the calls of an aggregator of your own",
-        "calls for the warm-up and for the flags of unused parameters changed its global variables or files",
+        "it was also called for a warm-up and for the flags of unused parameters, which changed its global variables "
+        "or files, and decided which parameters the optimizer skipped",
         detectors.unrecognised,
     ),
 )

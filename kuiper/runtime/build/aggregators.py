@@ -3,15 +3,12 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
-from contextlib import suppress
 from functools import partial
 
 import numpy as np
 import torch
 
 from kuiper import registry
-from kuiper._base.file_use import FileUse, observing_files
-from kuiper._base.user_code import trial_calls
 from kuiper.aggregation.layers import Layout, consecutive_layers
 from kuiper.aggregation.rule import Rule
 from kuiper.aggregation.split import SplitRule
@@ -65,26 +62,10 @@ def _rule(
         rule.node_samples = learner.samples(np.arange(settings.n))
     if learner.size == learner.parameters:
         return rule
-    split = SplitRule(rule, learner.parameters)
+    # A second call for kuiper's flags alone would advance any state in the user's global variables and files.
     is_users = not all(target.startswith("kuiper.") for target in mentioned([aggregator, *before]) if target)
     only_flags = learner.size == learner.parameters + learner.model.flags
-    if is_users and only_flags and _has_side_effects(split.rules[1], settings.n, learner):
-        return SplitRule(rule, learner.parameters, by_median=True)  # A second call would repeat the effects.
-    return split
-
-
-def _has_side_effects(rule: Rule, rows: int, learner: Learner) -> bool:
-    """Return True if a trial call on the flags of unused parameters changes a global variable or a file."""
-    model = learner.model
-    uses: list[FileUse] = []
-    with (
-        model.node_calls.restoring_globals(model.module) as changed,
-        trial_calls(),
-        observing_files(uses.append),
-        suppress(Exception),  # Only real updates may fail.
-    ):
-        rule.copy()(model.theta.new_ones(rows, model.flags), step=0)
-    return bool(changed) or any(use.writes for use in uses)
+    return SplitRule(rule, learner.parameters, by_median=is_users and only_flags)
 
 
 def build_compressor(settings: Settings, learner: Learner) -> Compressor | None:

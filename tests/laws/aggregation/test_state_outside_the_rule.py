@@ -4,7 +4,8 @@ import pytest
 import torch
 from safetensors.torch import load_file
 
-from tests.support import counting_rules
+from kuiper.results.caveats import UNCHECKED, caveats_in
+from tests.support import counting_rules, layerwise
 from tests.support.simulating import simulate
 
 
@@ -29,20 +30,30 @@ PLACES = {
 
 @pytest.mark.parametrize("place", PLACES.values(), ids=PLACES)
 @pytest.mark.parametrize("changes", JOBS.values(), ids=JOBS)
-def test_only_the_steps_of_training_count(changes, place, tmp_path, monkeypatch):
+def test_only_the_steps_of_training_count(changes, place, tmp_path, monkeypatch, caplog):
     monkeypatch.setattr(counting_rules, "calls", 0)
     own, expected = (
         load_file(simulate(tmp_path / name, JOB | changes | place(name), allow=[counting_rules.__name__]) / "ps/model.safetensors")
         for name in ("with_global", "with_state")
     )
-    assert counting_rules.calls == 4
+    assert counting_rules.calls == 4 and "your aggregator changes" not in caplog.text
     torch.testing.assert_close(own, expected, rtol=0, atol=0)
 
 
-def test_an_aggregator_without_side_effects_still_combines_the_flags(tmp_path):
-    processes = []
-    simulate(tmp_path, JOB | JOBS["attack"] | {"aggregator": mine("mean")}, allow=[counting_rules.__name__], prepare=processes.append)
-    rule = processes[0].build.job.rule
-    rows = torch.zeros(5, len(processes[0].build.job.theta))
-    rows[0] = 1
-    torch.testing.assert_close(rule(rows), rows.mean(0))
+def test_state_that_changes_only_under_attack_and_has_the_size_of_the_model(tmp_path, monkeypatch):
+    monkeypatch.setattr(counting_rules, "kept", {})
+    own, expected = (
+        load_file(simulate(tmp_path / name, JOB | JOBS["attack"] | {"aggregator": mine(name)}, allow=[counting_rules.__name__]) / "ps/model.safetensors")
+        for name in ("history_with_global", "history_with_state")
+    )
+    torch.testing.assert_close(own, expected, rtol=0, atol=0)
+
+
+@pytest.mark.parametrize("name", ["mean_with_global", "mean_with_state"])
+@pytest.mark.parametrize(("changes", "words"), [
+    ({"num_byzantine": 1, "attack": "optimal_ipm"}, "the attack also calls it"),
+    ({"model": {"_target_": f"{layerwise.__name__}.net"}, "buffers": "aggregate"}, "a second time for the model's buffers"),
+])
+def test_further_calls_that_change_a_global_variable_give_a_caveat(changes, words, name, tmp_path):
+    simulate(tmp_path, JOB | changes | {"aggregator": mine(name)}, allow=[counting_rules.__name__, layerwise.__name__])
+    assert (words in caveats_in(tmp_path).get(UNCHECKED, "")) == (name == "mean_with_global")
