@@ -25,14 +25,12 @@ def load_chosen(
     include_degraded: bool = False,
     loaded: Sequence[Run] = (),
     *,
-    by_method: bool = True,
     axes: Collection[str] = (),
 ) -> Runs:
     """Load jobs and studies to compare them; of several, each tuned study at the values chosen for its methods.
 
     Args:
         loaded: runs that need not be read again.
-        by_method: give scripts and foreign pickles beside kuiper's training the axis `method`.
         axes: further columns of tables that tell their runs apart.
     """
     tables, others = split_tables(names)
@@ -41,7 +39,7 @@ def load_chosen(
     studies = [load_reusing([name], include_degraded, loaded) for name in others]
     parts = [choose(study)[0] for study in studies]
     programs = {(run.is_script, is_foreign_pickle(run)) for part in parts for run in part}
-    if tables or any(METHOD in part.axes for part in parts) or (by_method and len(programs) > 1):
+    if tables or any(METHOD in part.axes for part in parts) or len(programs) > 1:
         return as_methods(dict(zip(others, parts, strict=True)), tables, axes)
     tuned = {
         run.folder: keys

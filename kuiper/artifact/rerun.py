@@ -3,15 +3,18 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
+from dataclasses import replace
+from pathlib import Path
 
 from kuiper.artifact.records import some
 from kuiper.cluster.progress import Progress
 from kuiper.cluster.restart.fork import fork
-from kuiper.cluster.restart.stored_spec import setup_of
+from kuiper.cluster.restart.stored_spec import as_it_ran, setup_of
 from kuiper.cluster.runs import studies
 from kuiper.cluster.runs.ledger import Job, config_of
 from kuiper.cluster.study.search.submit import submit_search
 from kuiper.cluster.submit import submit
+from kuiper.compat.changed_defaults import has_old_defaults
 from kuiper.config.artifact_manifest import SCRIPT, require_consent
 from kuiper.config.load import load
 from kuiper.errors import ConflictError
@@ -27,7 +30,21 @@ def retry(jobs: Sequence[Job], allow: Sequence[str], progress: Progress) -> list
     paths = dict.fromkeys(setup_of(job)["path"] for job in jobs)
     sweep = setup_of(jobs[0]).get("sweep", [])
     specs = [load(path, simulate=True, arguments=sweep, multirun=bool(sweep), allow=allow) for path in paths]
-    return [job for spec in specs for job in _submitted(spec, jobs, progress)]
+    return [job for spec in specs for job in _submitted(_as_they_ran(spec, jobs), jobs, progress)]
+
+
+def _as_they_ran(spec: Spec, jobs: Sequence[Job]) -> Spec:
+    """Give the jobs of a spec the defaults and the spellings that their runs had."""
+    configs = [config for config in map(config_of, jobs) if has_old_defaults(config)]
+    if spec.is_script or not configs:
+        return spec
+    if not spec.study:
+        return replace(spec, job_conf=as_it_ran(spec, configs[0]))
+    record = studies.load(jobs[0].paths.log_path / spec.job_name)
+    reused = {Path(run).name: cell for cell, run in (record.reused if record else {}).items()}
+    by_cell = {reused.get(each["job"]["run_id"], each["job"]["job_name"].partition("/")[2]): each for each in configs}
+    cells = {one.cell.name: one for one in spec.each() if one.cell and one.cell.name in by_cell}
+    return replace(spec, stored_job_confs={name: as_it_ran(one, by_cell[name]) for name, one in cells.items()})
 
 
 def _submitted(spec: Spec, jobs: Sequence[Job], progress: Progress) -> list[Job]:

@@ -23,8 +23,7 @@ from kuiper.errors import ConflictError
 from kuiper.results import display_names
 from kuiper.results.display_names import METHOD
 from kuiper.spec import source
-from kuiper.spec.reserved import RESERVED_KEYS
-from kuiper.spec.schema import VALUES
+from kuiper.spec.schema import GROUPS, VALUES
 from kuiper.spec.study import folder_name, short_values
 
 _KEYS = "job_name", "mode", "allow", "data", "labels", "study", "job_conf"
@@ -124,7 +123,7 @@ class Specs:
         study, defaults = deepcopy(spec.get("study", {})), list[dict[str, str]]()
         known = axis_values(self.runs, self.study)
         for axis in (study.get("grid", {}), *study.get("together", ())):
-            for key in (key for key in axis if key in RESERVED_KEYS):
+            for key in (key for key in axis if key in (*VALUES, *GROUPS)):
                 texts = self.study.axes.get(key, []) if self.study else some(self._newest.job.cell, [key]).values()
                 values = {text: self._written(self._newest, known.get((key, text), text)) for text in texts}
                 names = [next((text for text in values if values[text] == value), "?") for value in axis[key]]
@@ -177,4 +176,4 @@ def _trackers(run: RunRecords) -> dict[str, list[str]]:
 def _is_folder_axis(axis: str, run: RunRecords) -> bool:
     if axis == METHOD and not any((run.job.project.folder / axis).glob("*.y*ml")):  # such as a package of that name
         return False
-    return axis not in {*run.conf, *VALUES, *RESERVED_KEYS} and (run.job.project.folder / axis).is_dir()
+    return axis not in {*run.conf, *VALUES, *GROUPS} and (run.job.project.folder / axis).is_dir()

@@ -42,13 +42,8 @@ class PlotInput:
     missing: list[KuiperError]
 
 
-def load_input(
-    keys: Sequence[str], metrics: Sequence[str], include_degraded: bool, *, by_method: bool = True
-) -> PlotInput:
+def load_input(keys: Sequence[str], metrics: Sequence[str], include_degraded: bool) -> PlotInput:
     """Load the curves of some metrics, by default of the primary one. Runs that are left out get a note.
-
-    Args:
-        by_method: see `load_chosen`.
 
     Raises:
         KuiperError: no run has an evaluation, or none has the metric.
@@ -76,7 +71,7 @@ def load_input(
         load_runs([*run_dirs, *files], states, name, lacking=lacking, include_degraded=include_degraded, old_copies=old)
         for name in names
     ]
-    joined = joined or _with_axes(keys, loaded[0], include_degraded, by_method)
+    joined = joined or _with_axes(keys, loaded[0], include_degraded)
     foreign = {run.folder.resolve(): run for run in joined if run.is_foreign}  # A pickle now has a method and a seed.
     loaded = [[replace(run, config=foreign.get(run.folder.resolve(), run).config) for run in runs] for runs in loaded]
     other_seeds = _unevaluated_runs({folder: seen[folder] for folder in seen if folder not in states}, old)
@@ -110,13 +105,13 @@ def _unevaluated_runs(seen: Mapping[Path, JobStatus], old: Mapping[Path, str]) -
         return []
 
 
-def _with_axes(keys: Sequence[str], loaded: Sequence[Run], include_degraded: bool, by_method: bool) -> Runs:
+def _with_axes(keys: Sequence[str], loaded: Sequence[Run], include_degraded: bool) -> Runs:
     """Load the runs as a report does. Keep all of `loaded` if tuning would hide them all, or some while jobs run."""
     from kuiper.analysis.loading import load_chosen
     from kuiper.analysis.study import compared
 
     with suppress(RecordError):
-        chosen = load_chosen(keys, include_degraded, loaded, by_method=by_method)
+        chosen = load_chosen(keys, include_degraded, loaded)
         folders = {run.folder.resolve() for run in chosen}
         kept = [run.folder.resolve() in folders for run in loaded if run.rounds]
         if all(kept) or (any(kept) and all(run.state != "RUNNING" for run in loaded)):

@@ -7,8 +7,7 @@ from collections.abc import Iterator, Mapping
 from typing import Any
 
 from kuiper import registry
-from kuiper.config.choices import Catalogue
-from kuiper.config.reserved import is_built_in
+from kuiper.config.choices import Catalogue, is_built_in
 from kuiper.results.notes import first_few
 from kuiper.spec import kuiper_conf, kuiper_keys, schema, source
 from kuiper.spec.schema import GROUPS, VALUES, InvalidSpec

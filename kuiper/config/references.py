@@ -12,8 +12,7 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
 
-from kuiper.config.choices import Choice
-from kuiper.config.reserved import is_built_in
+from kuiper.config.choices import Choice, is_built_in
 from kuiper.spec.key import Key
 
 _REFERENCE = re.compile(

@@ -85,6 +85,14 @@ def refusal(
     return (f"is {target!r}, {message}", remedy) if message else ("", "")
 
 
+def lacks_parameter(target: Any, name: str, folder: Path) -> bool:
+    """Return True if the files show that a function or a constructor takes no argument of this name."""
+    _, node = _definition(target, folder)
+    if isinstance(node, ast.ClassDef):
+        node = next((each for each in node.body if getattr(each, "name", "") == "__init__"), None)
+    return isinstance(node, ast.FunctionDef) and bool(unknown_keyword(node.args, Call(keywords=[name]))[0])
+
+
 def parameters(target: Any, folder: Path) -> set[str] | None:
     """Return the parameters of a function or of an instance's call, or None if the files do not show them."""
     _, node = _definition(target, folder)

@@ -10,7 +10,7 @@ from collections.abc import Mapping
 from typing import Any
 
 from kuiper import registry
-from kuiper.compat.keys import ALWAYS_STORED, RELEASED_SETTINGS, comparable, fixed_pool, own_groups
+from kuiper.compat.keys import ALWAYS_STORED, OUTSIDE_SETTINGS, comparable, fixed_pool, own_groups
 from kuiper.results.corrections.rules import KEEPS_FROZEN, RULES
 from kuiper.results.corrections.work_rule import WORK_RULE
 from kuiper.results.seed_references import SEED_REFERENCES, conf_of_all_seeds
@@ -48,7 +48,7 @@ def hashed_sections(config: Mapping[str, Any]) -> tuple[dict[str, Any], dict[str
         KEEPS_FROZEN,
         RULES,
         "settings",
-        *(name for name in RELEASED_SETTINGS & SETTINGS.keys() if not SETTINGS[name].identity),
+        *(name for name in OUTSIDE_SETTINGS & SETTINGS.keys() if not SETTINGS[name].identity),
     }
     job = {key: value for key, value in config["job"].items() if key not in ignored}
     if parent := job.get("parent"):

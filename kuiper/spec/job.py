@@ -232,6 +232,7 @@ class Spec:
     host_files: dict[str, bytes] = field(default_factory=dict, repr=False, compare=False)
     smoke_test: bool = False
     parent: dict[str, Any] | None = None
+    stored_job_confs: dict[str, dict[str, Any]] = field(default_factory=dict, repr=False)  # by the name of a cell
     variants: dict[tuple[tuple[str, str], ...], Spec] = field(default_factory=dict, repr=False)
     translation: list[str] = field(default_factory=list, repr=False)
 
@@ -312,10 +313,11 @@ class Spec:
             if self.location("job_conf", key).startswith(ARGUMENT)
         }
         job_conf = laid(self.job_conf, kept | cell.settings, self.path.parent / "groups")
+        job_conf = laid(job_conf, {"attack": "none"}) if cell.unattacked else job_conf
         return replace(
             self,
             job_name=f"{self.job_name}/{cell.name}",
-            job_conf=laid(job_conf, {"attack": "none"}) if cell.unattacked else job_conf,
+            job_conf=self.stored_job_confs.get(cell.name, job_conf),
             document=replace(self.document, locations=self.document.locations | moved),
             study=None,
             cell=cell,

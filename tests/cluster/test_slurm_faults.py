@@ -174,7 +174,7 @@ def test_preemption_by_the_signal_of_the_time_limit_fails_no_job(kind: str, sign
 class Recovering:
     """A job with `retry` and checkpoints on two nodes, which waits at the step that `hold` names."""
 
-    CONF = {**CONF, "algorithm": {"parameter_server": {"worker_momentum": 0.5}}, "steps": 40, "eval_interval": 10,
+    CONF = {**CONF, "algorithm": "parameter_server", "worker_momentum": 0.5, "steps": 40, "eval_interval": 10,
             "model": "softmax", "engine": "sequential", "schedule": "held"}
 
     def __init__(self, lab: SlurmLab, folder: Path) -> None:

@@ -4,7 +4,7 @@
     python -m tests.compat.make_runs RELEASE VERSION
 
 0.1.0 is commit 8274e95, 0.2.0 is 391aecc, 0.3.0 is 25b73ab2, 0.4.0 is 3109a566, 0.5.0 is 7c185d81, 0.6.0 is 99d3f59d,
-0.7.0 is 6949d91d, 0.8.0 is a37b4a05, 0.9.0 is 0adb0651 and 0.10.0 is a99bac56.
+0.7.0 is 6949d91d, 0.8.0 is a37b4a05, 0.9.0 is 0adb0651, 0.10.0 is a99bac56 and 0.11.0 is 1b3d72cc.
 0.2.0 needs tokenizers 1.0.0: install it with `pip install --target FOLDER`, and give FOLDER as a third argument.
 0.4.0 needs Optuna, and all releases from 0.4.0 on need sshd. Those from 0.8.0 on need dp-accounting.
 `clean` must not see other jobs, so on a shared machine use a shell from `unshare -pf --mount-proc`.
@@ -13,7 +13,8 @@ Two files are written to releases/VERSION. home.tar.xz is a user's home folder w
 runs name. expected.json has the key paths of each `--json` answer and the evaluations of each run, for stopped runs
 after the release itself has resumed them. Paths and the names of this machine are replaced by placeholders.
 From 0.7.0 on, artifact.zip is the artifact of the study `published`. From 0.8.0 on, it also holds the study `defence`,
-and the folder `former_host` has the files that described the run `moved` on its first host.
+and the folder `former_host` has the files that described the run `moved` on its first host. From 0.11.0 on,
+the artifact holds the study `script` too.
 """
 
 from __future__ import annotations
@@ -284,6 +285,48 @@ def server(model, clients, state, exchange):
 def message(model, state, exchange):
     return {} if exchange == 1 else {"mean": state["mean"]}
 ''',
+    "specs/own_folder.py": '''"""Clients that keep their optimizers in files and have personal models, and data with unlabelled samples."""
+import os
+import torch
+from torch.nn.functional import cross_entropy
+from torch.utils.data import TensorDataset
+from own_training import update
+
+def optimizer_in_file(model, batches, node):
+    optimizer = torch.optim.Adam(model.parameters(), 0.05)
+    if os.path.exists(f"optimizer_{node}.pt"):
+        optimizer.load_state_dict(torch.load(f"optimizer_{node}.pt"))
+    update(model, batches, optimizer)
+    torch.save(optimizer.state_dict(), f"optimizer_{node}.pt")
+
+def personal(model, state):
+    if "model" in state:
+        model.load_state_dict(state["model"])
+
+def unlabelled():
+    x = torch.randn(120, 4, generator=torch.Generator().manual_seed(0))
+    y = x[:, :3].argmax(1)
+    y[::3] = -100
+    return TensorDataset(x[:80], y[:80]), TensorDataset(x[80:], y[80:])
+
+def summed(outputs, targets):
+    return cross_entropy(outputs, targets, reduction="sum")
+
+def upload_only(model, batches, upload):
+    upload["mean"] = next(iter(batches))[0].mean(0)
+''',
+    "specs/main.py": '''"""A script that reads a file beside it, prints its scores and writes a file."""
+import argparse, json, random
+
+parser = argparse.ArgumentParser()
+parser.add_argument("--seed", type=int)
+random.seed(parser.parse_args().seed)
+decay = json.load(open("settings.json"))["decay"]
+for step in range(5):
+    print(f"Round {step}: loss {decay**step + random.random() / 50:.4f}, accuracy {0.9 - decay**step / 2:.3f}")
+open("done.txt", "w").write("done")
+''',
+    "specs/settings.json": '{"decay": 0.5}\n',
     "specs/groups/schedule/stopping.yaml": "_target_: stopping.stopping\n",
     **{f"tables/{part}_towns.csv": "age,town,owns\n" + "".join(
         f"{20 + n * 7 % 50 if n % 9 else 'NA'},{WORDS[n % 3]},{'yes' if n * 7 % 50 + n % 3 * 10 > 36 else 'no'}\n" for n in rows)
@@ -324,6 +367,55 @@ CASES = {
     "case_tuned": {**SITES, "algorithm": {"ditto": {"clients_per_round": 4, "local_steps": 2}}, "validation": 0.2},
 }
 CASES["case_sent_statistics"] = CASES["case_sent"] | {"model": STATISTICS["model"]}
+KEPT = {**BASE, "checkpoint_interval": 4}
+STEPS = {**KEPT, "steps": 8}
+ATTACKED = {**STEPS, "num_workers": 7, "num_byzantine": 2, "attack": "sign_flip", "aggregator": "median"}
+COHORT = {"clients_per_round": 2, "local_steps": 2, "overcommit": 1}
+ROUNDS = {**KEPT, "rounds": 8, "algorithm": {"fedavg": COHORT}}
+OWN_SITES = {"dataset": SITES["dataset"], "partition": "natural"}
+PRIVATE = {**ROUNDS, "algorithm": {"fedavg": COHORT | {"weighting": "uniform"}}}
+DEFAULTS = {
+    # Each leaves out a key whose default 0.12.0 changes.
+    "default_overcommit": {**ROUNDS, **FEDERATED, "devices": "lognormal"},
+    "default_fednova_work": {**ROUNDS, "algorithm": {"fednova": {"clients_per_round": 2, "overcommit": 1}}},
+    "default_local_only": {**ROUNDS, "num_workers": 12, "algorithm": {"local_only": {"local_steps": 2, "overcommit": 1}}, "client_holdout": 0.25},
+    "default_other_algorithm": ROUNDS,
+    "default_split": {**ROUNDS, "dataset": SITES["dataset"]},
+    "default_own_samples": {**ROUNDS, **OWN_SITES, "local_update": {"_target_": "own_sites.own_loader"}},
+    "default_buffers": {**ROUNDS, "model": BATCH_NORM["model"], "local_update": {"_target_": "own_training.update"}},
+    "default_scored_samples": {**STEPS, **OWN_SITES, "algorithm": "no_comm"},
+    "default_selector": {**ROUNDS, "num_workers": 10, "num_byzantine": 2, "attack": "sign_flip", "aggregator": "median",
+                         "algorithm": {"fedavg": COHORT | {"clients_per_round": 5}}},
+    "default_gossip_f": {**ATTACKED, "num_workers": 10, "algorithm": "robust_gossip", "topology": "ring", "aggregator": "clipped_gossip"},
+    **{f"default_{name}": {**ATTACKED, "aggregator": name} for name in ("centered_clipping", "clip_noise", "rfa")},
+    "default_clip": {**ATTACKED, "pre_aggregator": ["clip"]},
+    "default_bucketing": {**STEPS, "num_workers": 8, "aggregator": "median", "pre_aggregator": ["bucketing"]},
+    "default_sign_majority": {**ROUNDS, "aggregator": "sign_majority"},
+    **{f"default_{name}": {**ATTACKED, "attack": name} for name in ("alie", "min_max", "min_sum")},
+    "default_local_dp": {**PRIVATE, "local_dp": "gaussian"},
+    "default_central_dp": {**PRIVATE, "central_dp": {"gaussian": {"noise": 0.3}}},
+    # Each leaves out a key for which 0.12.0 asks.
+    "default_multistep": {**STEPS, "schedule": "multistep"},
+    "default_diloco": {**BASE, "steps": 8, "algorithm": "diloco"},
+    "default_compressor": {**STEPS, "algorithm": "choco", "topology": "ring"},
+}
+CORRECTED = {
+    # What 0.12.0 corrects.
+    "case_ignored_labels": {**STEPS, "dataset": {"_target_": "own_folder.unlabelled"},
+                            "model": {"_target_": "torch.nn.Linear", "in_features": 4, "out_features": 3}},
+    "case_summed_loss": {**STEPS, "loss": {"_target_": "own_folder.summed"}},
+    "case_unchanged_weights": {**ROUNDS, "local_update": {"_target_": "own_folder.upload_only"}, "server_update": {"_target_": "own_server.server"}},
+    "case_robust_buffers": {**ATTACKED, "model": BATCH_NORM["model"], "buffers": "aggregate", "aggregator": "trimmed_mean"},
+    "case_personal_backdoor": {**ROUNDS, "algorithm": {"fedper": COHORT}, "client_holdout": 0.25, "num_byzantine": 1, "dataset": "digits",
+                               "attack": {"backdoor": {"target": 2, "patches": [[0, 0, 2, 1]]}}, "model": {"mlp": {"hidden": [8]}}},
+}
+WORK_FOLDER = {
+    "script": {"seed": [1, 2], "script": {"command": "python main.py", "flags": {"seed": "${seed}"},
+                                          "scores": ["Round {step+1}: loss {loss}, accuracy {top_1*100}"]}},
+    "state_in_files": {**ROUNDS, "local_update": {"_target_": "own_folder.optimizer_in_file"}},
+    "personal_samples": {**STOPPED, **FEDERATED, **OWN_SITES, "own_samples": True, "personal_model": {"_target_": "own_folder.personal"},
+                         "local_update": {"_target_": "own_training.update_with_state"}},
+}
 JOBS: dict[str, dict[str, Any]] = {
     "finished": {**BASE, "steps": 8, "num_byzantine": 1, "attack": "sign_flip"},
     "study": {**BASE, "steps": 4, "seed": [1, 2]},
@@ -383,6 +475,9 @@ JOBS: dict[str, dict[str, Any]] = {
                               "devices": "lognormal", "server_update": {"_target_": "nested.server"}},
     "asynchronous_attributes": {**STOPPED, "rounds": 8, "algorithm": {"fedbuff": {"buffer": 2, "concurrency": 4, "local_steps": 2}},
                                 "devices": "lognormal", "local_update": {"_target_": "own_objects.Client"}},
+    **WORK_FOLDER,
+    **DEFAULTS,
+    **CORRECTED,
 }
 PROJECT = {
     "carried": {**STOPPED, "steps": 8, "dataset": {"table": {"root": "tables", "train": "train.csv", "test": "test.csv", "label": "owns"}}},
@@ -398,7 +493,8 @@ DEFENCE = {
 }
 """Its cells without attackers are merged, and those with two are beyond the median's bound."""
 OWN_OBJECTS = ("client_attributes", "peer_attributes", "frozen_to_device", "default_checkpoints")
-FINISHED = ("finished", "study", "batchnorm", "categorical", "parent", "race", "reused", "published", "defence", "case_")
+FINISHED = ("finished", "study", "batchnorm", "categorical", "parent", "race", "reused", "published", "defence", "case_", "script",
+            "state_in_files", *DEFAULTS)
 """The names of the runs that are stored after their end begin with these. All others have a checkpoint of step 4."""
 SINCE = {"tokenizer": "0.2.0", "table": "0.3.0", "personalised": "0.3.0", "pytorch": "0.3.0", **dict.fromkeys([
     "train_step", "local_update", "batchnorm_train_step", "batchnorm_local_update", "categorical", "parent", "fork",
@@ -406,9 +502,53 @@ SINCE = {"tokenizer": "0.2.0", "table": "0.3.0", "personalised": "0.3.0", "pytor
     **dict.fromkeys(["nested_uploads", "server_class", "gossip_period"], "0.6.0"),
     **dict.fromkeys(["peer_update", "published"], "0.7.0"), **dict.fromkeys([*OWN_OBJECTS, "defence"], "0.8.0"),
     **dict.fromkeys(["kept_optimizer", *CASES], "0.9.0"),
-    **dict.fromkeys(["exchanges", "asynchronous_messages", "asynchronous_attributes"], "0.10.0")}
+    **dict.fromkeys(["exchanges", "asynchronous_messages", "asynchronous_attributes"], "0.10.0"),
+    **dict.fromkeys([*WORK_FOLDER, *DEFAULTS, *CORRECTED], "0.11.0")}
 """The first release that can run a job."""
 PROCESSES = {"ps_ip": "localhost", "worker_ips": ["localhost:1"]}
+REAL = ("gossip", "moved", "recover", "default_local_dp", "default_central_dp")
+
+
+def spec_of(name: str, conf: dict[str, Any]) -> dict[str, Any]:
+    spec = {"job_name": name, "log_path": "~/logs", "allow": ["pausing"], "limits": {"grace": "1s"},
+            **(PROCESSES if name in REAL else {"mode": "simulate"}), "job_conf": conf}
+    if name == "pytorch":
+        spec["allow"] += ["plain", "torch.nn", "torch.optim"]
+    if "train_step" in conf or "local_update" in conf:
+        spec["allow"] += ["plain", "own_training"]
+    if name == "search":
+        spec["study"] = {"search": SEARCH}
+    if name == "uploads":
+        spec["allow"] += ["own_server"]
+    if name in ("nested_uploads", "server_class", "asynchronous_messages"):
+        spec["allow"] += ["nested"]
+    if name in ("peer_update", "published"):
+        spec["allow"] += ["own_rounds"]
+    if name == "exchanges":
+        spec["allow"] += ["own_exchanges"]
+    if name in (*OWN_OBJECTS, "asynchronous_attributes"):
+        spec["allow"] += ["own_objects", "stopping"]
+    if name == "kept_optimizer" or name in CASES:
+        spec["allow"] += ["plain", "own_sites", "torch.nn", "torchvision.transforms"]
+    if name == "case_tuned":
+        spec["study"] = {"grid": {"algorithm.proximal_mu": [0.01, 5], "seed": [1, 2]}, "tune": {"over": "algorithm.proximal_mu"}}
+    if name == "default_checkpoints":  # It needs time for its checkpoint.
+        del spec["limits"]
+    if name == "defence":
+        spec["study"] = DEFENCE
+    if name == "race":
+        spec["study"] = RACE
+    if name == "recover":
+        spec["recover"] = True
+    if name == "tokenizer":
+        spec["setup_commands"] = ['export PYTHONPATH="$PYTHONPATH${LIBRARIES:+:$LIBRARIES}"']
+    if SINCE.get(name) == "0.11.0":
+        spec["allow"] += ["plain", "own_training", "own_sites", "own_server", "own_folder", "torch.nn"]
+    if name == "default_other_algorithm":
+        spec["study"] = {"methods": {"FedAvg": {}, "FedProx": {"algorithm": "fedprox"}}}
+    if name == "script":
+        del spec["mode"], spec["allow"]
+    return spec
 
 
 def main(release: Path, version: str, home: Path, libraries: list[str]) -> None:
@@ -477,41 +617,10 @@ def main(release: Path, version: str, home: Path, libraries: list[str]) -> None:
         kuiper("wait seeds", folder)
 
     jobs = {name: conf for name, conf in JOBS.items() if SINCE.get(name, version) in VERSIONS[: VERSIONS.index(version) + 1]}
-    stopped = [name for name, conf in jobs.items() if "schedule" in conf]
+    stopped = [name for name, conf in jobs.items() if conf.get("schedule") in ("pausing", "stopping")]
     answers, hosts = {}, {}
     for name, conf in jobs.items():
-        spec = {"job_name": name, "log_path": "~/logs", "allow": ["pausing"], "limits": {"grace": "1s"},
-                **(PROCESSES if name in ("gossip", "moved", "recover") else {"mode": "simulate"}), "job_conf": conf}
-        if name == "pytorch":
-            spec["allow"] += ["plain", "torch.nn", "torch.optim"]
-        if "train_step" in conf or "local_update" in conf:
-            spec["allow"] += ["plain", "own_training"]
-        if name == "search":
-            spec["study"] = {"search": SEARCH}
-        if name == "uploads":
-            spec["allow"] += ["own_server"]
-        if name in ("nested_uploads", "server_class", "asynchronous_messages"):
-            spec["allow"] += ["nested"]
-        if name in ("peer_update", "published"):
-            spec["allow"] += ["own_rounds"]
-        if name == "exchanges":
-            spec["allow"] += ["own_exchanges"]
-        if name in (*OWN_OBJECTS, "asynchronous_attributes"):
-            spec["allow"] += ["own_objects", "stopping"]
-        if name == "kept_optimizer" or name in CASES:
-            spec["allow"] += ["plain", "own_sites", "torch.nn", "torchvision.transforms"]
-        if name == "case_tuned":
-            spec["study"] = {"grid": {"algorithm.proximal_mu": [0.01, 5], "seed": [1, 2]}, "tune": {"over": "algorithm.proximal_mu"}}
-        if name == "default_checkpoints":  # It needs time for its checkpoint.
-            del spec["limits"]
-        if name == "defence":
-            spec["study"] = DEFENCE
-        if name == "race":
-            spec["study"] = RACE
-        if name == "recover":
-            spec["recover"] = True
-        if name == "tokenizer":
-            spec["setup_commands"] = ['export PYTHONPATH="$PYTHONPATH${LIBRARIES:+:$LIBRARIES}"']
+        spec = spec_of(name, conf)
         write(name, spec)
         if name == "moved":
             hosts[move(spec)] = FORMER_HOST
@@ -537,7 +646,8 @@ def main(release: Path, version: str, home: Path, libraries: list[str]) -> None:
     pack(home, folders, RELEASES / version / "home.tar.xz", hosts)
     answers |= {command: kuiper(command) for command in QUERIES[version]}
     if "published" in jobs:
-        shutil.copy(home / ("both.zip" if "defence" in jobs else "paper.zip"), RELEASES / version / "artifact.zip")
+        newest = next(name for name in ("scripts.zip", "both.zip", "paper.zip") if (home / name).exists())
+        shutil.copy(home / newest, RELEASES / version / "artifact.zip")
     for name in stopped:
         answers["resume"] = kuiper(f"resume {name}")
         kuiper(f"wait {name}")

@@ -13,7 +13,7 @@ from pathlib import Path
 from typing import Any
 
 RELEASES = Path(__file__).parent / "releases"
-VERSIONS = ["0.1.0", "0.2.0", "0.3.0", "0.4.0", "0.5.0", "0.6.0", "0.7.0", "0.8.0", "0.9.0", "0.10.0"]
+VERSIONS = ["0.1.0", "0.2.0", "0.3.0", "0.4.0", "0.5.0", "0.6.0", "0.7.0", "0.8.0", "0.9.0", "0.10.0", "0.11.0"]
 HOME, PYTHON = "/PLACEHOLDER/home", "/PLACEHOLDER/python"
 FORMER_HOST = "former-host.invalid"
 """The host that the moved run has left. `clean` would try to reach it, so tests only use `clean --dry-run`."""
@@ -55,6 +55,10 @@ QUERIES["0.9.0"] = [
 ]
 QUERIES["0.10.0"] = [
     *QUERIES["0.9.0"], "check specs/exchanges.yml --build", "show exchanges", "status exchanges asynchronous_messages", "choices fedbuff",
+]
+QUERIES["0.11.0"] = [
+    *QUERIES["0.10.0"], "check specs/script.yml", "plan specs/script.yml", "status script", "show script", "show personal_samples",
+    "report script --format csv -o script.csv", "collect published defence script --artifact scripts.zip",
 ]
 
 

@@ -8,13 +8,13 @@ from kuiper.cluster.restart.fork import fork
 from kuiper.cluster.restart.resume import resume
 from kuiper.cluster.runs import ledger
 from kuiper.config.compose import dump
+from kuiper.errors import SpecError
 from kuiper.results import corrections
 from kuiper.results.caveats import caveats_in
 from kuiper.results.corrections import (
     CURRENT_RULES,
     POSSIBLY_WRONG,
     TABLE,
-    WRONG,
     Affected,
     Correction,
     StoredRun,
@@ -72,10 +72,10 @@ def test_a_fork_lacks_only_the_corrections_that_its_parent_needs_or_keeps(name, 
 
 
 @stored_by_0_9
-def test_resume_and_fork_pass_on_the_fault(home, command, monkeypatch):
+def test_resume_and_fork_pass_on_a_possible_fault(home, command, monkeypatch):
     """The stored runs with faults have ended without a checkpoint, so one more row gives a stopped run a fault."""
     [run_dir] = (home / "logs/federated").iterdir()
-    row = Correction("0.10.0", "a subject", "it went wrong", lambda run: Affected.YES)
+    row = Correction("0.10.0", "a subject", "it went wrong", lambda run: Affected.POSSIBLY)
     monkeypatch.setattr(corrections, "TABLE", (*TABLE, row))
     monkeypatch.setattr("sys.executable", str(fork_server.python()))
     monkeypatch.setattr(run_files, "WARM", None)  # Its jobs are forked from a warm process already.
@@ -86,7 +86,15 @@ def test_resume_and_fork_pass_on_the_fault(home, command, monkeypatch):
 
     [child] = fork(ledger.find("federated"), ["job_name=child"], progress=progress)
     command("wait child")
-    assert sum("it went wrong" in line for line in said) == 1 and WRONG in caveats_in(child.run_dir)
+    assert sum("it went wrong" in line for line in said) == 1 and POSSIBLY_WRONG in caveats_in(child.run_dir)
     resume(ledger.find("federated"), progress)
     command("wait federated")
-    assert sum("it went wrong" in line for line in said) == 2 and WRONG in caveats_in(run_dir)
+    assert sum("it went wrong" in line for line in said) == 2 and POSSIBLY_WRONG in caveats_in(run_dir)
+
+
+@pytest.mark.parametrize("version, name, subject", [("0.6.0", "local_update", "virtual clock"), ("0.7.0", "local_update", "virtual clock")])
+def test_a_fork_across_a_corrected_rule_is_refused(name, subject, home):
+    ledger.register(home / "logs")
+    with pytest.raises(SpecError, match=f"0.8.0 corrected .*{subject}"):
+        fork(ledger.find(name))
+    assert not (home / "logs" / f"{name}-fork").exists()

@@ -52,7 +52,7 @@ class Simulation:
 
         with process.recorder, mock.patch("kuiper.runtime.process.build_job", watched):
             process.run()
-        self.ms_per_sample = process.builder.clock().profiles.ms_per_sample
+        self.ms_per_sample = process.settings.clock().profiles.ms_per_sample
         self.start = self.evaluated[0]
         self.starts = np.tile(self.start, (N, 1))
         self.samples = self.learner.samples(np.arange(config["conf"]["num_workers"]))

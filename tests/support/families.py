@@ -8,7 +8,7 @@ STEPS = {"steps": 10, "optimizer": {"sgd": {"lr": 0.1, "momentum": 0.9, "nestero
 NORMALISED = {"model": {"mlp": {"hidden": [32], "norm": "batch"}}}
 FAMILIES = {
     "parameter_server": {
-        **STEPS, "algorithm": {"parameter_server": {"worker_momentum": 0.5}}, "num_workers": 5,
+        **STEPS, "algorithm": "parameter_server", "worker_momentum": 0.5, "num_workers": 5,
         "num_byzantine": 1, "aggregator": "multi_krum", "attack": "fang_trimmed_mean"},
     "adam_trimmed_mean_optimal_alie": {
         "steps": 10, "algorithm": "parameter_server", "num_workers": 3, "num_byzantine": 1,

@@ -18,7 +18,7 @@ STARS = {
         "algorithm": {"fedprox": {"clients_per_round": 8, "overcommit": 1.3, "local_steps": 2}}, "rounds": 6},
     "quorum_momentum": {
         **SLOW, "num_workers": 7, "num_byzantine": 1, "attack": "sign_flip", "aggregator": "median",
-        "algorithm": {"parameter_server": {"worker_momentum": 0.5}}, "steps": 10, "quorum": 3},
+        "algorithm": "parameter_server", "worker_momentum": 0.5, "steps": 10, "quorum": 3},
     "deadline": {
         **SLOW, "num_workers": 6, "f": 2, "num_byzantine": 1, "attack": "crash", "aggregator": "average",
         "algorithm": "parameter_server", "steps": 8, "deadline": 0.24},

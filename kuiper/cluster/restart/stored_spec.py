@@ -15,6 +15,8 @@ from kuiper.cluster.prepare.compose import spec_hash
 from kuiper.cluster.runs.ledger import Job
 from kuiper.cluster.runs.relocation import Relocation, recorded_spec
 from kuiper.cluster.runs.states import State
+from kuiper.compat.changed_defaults import has_old_defaults, stored_settings
+from kuiper.compat.spellings import respelled
 from kuiper.config.artifact_manifest import REMOTE_CODE
 from kuiper.config.load import load
 from kuiper.errors import SpecError
@@ -22,6 +24,7 @@ from kuiper.spec import reader, source
 from kuiper.spec.job import Spec
 from kuiper.spec.job_conf import LENGTHS
 from kuiper.spec.schema import InvalidSpec
+from kuiper.spec.study import laid
 
 
 def setup_of(job: Job) -> dict[str, Any]:
@@ -114,14 +117,28 @@ def whole_spec(
     data = {key: value for key, value in setup["spec"].items() if value != []}
     data |= {"job_name": job.series or job.job_name, "log_path": str(job.paths.log_path)}
     lengths = {key: config["conf"][key] for key in LENGTHS if config["conf"][key] is not None}
-    document = source.written(data | {"job_conf": source.parse(setup["job_conf"], name).data | lengths}, name)
-    for key in setup["options"]:  # they may set a parameter a second time
-        document.forget(("job_conf", key))
-        document.locations["job_conf", key] = f"-o {key}"
     allow = allow if job.is_from_artifact else [*config["job"]["allow"], REMOTE_CODE]  # Its submit had consent.
-    path = Path(setup["path"])
-    _list_selected_files(document, setup, [*overrides, *arguments])
-    return load(path, overrides, simulate, arguments=arguments, multirun=True, document=document, allow=allow)
+
+    def loaded(job_conf: Mapping[str, Any], overrides: Sequence[str] = (), arguments: Sequence[str] = ()) -> Spec:
+        document = source.written(data | {"job_conf": job_conf}, name)
+        for key in setup["options"]:  # they may set a parameter a second time
+            document.forget(("job_conf", key))
+            document.locations["job_conf", key] = f"-o {key}"
+        _list_selected_files(document, setup, [*overrides, *arguments])
+        path = Path(setup["path"])
+        return load(path, overrides, simulate, arguments=arguments, multirun=True, document=document, allow=allow)
+
+    written = source.parse(setup["job_conf"], name).data | lengths
+    return loaded(as_it_ran(loaded(written), config) if has_old_defaults(config) else written, overrides, arguments)
+
+
+def as_it_ran(spec: Spec, config: Mapping[str, Any]) -> dict[str, Any]:
+    """Return the job_conf that gives the settings of a stored run today, given the spec of that one job."""
+    from kuiper.config.compose import attempt  # imports Hydra
+
+    spec = replace(spec, job_conf=respelled(spec.job_conf, config["conf"]))
+    today, _ = attempt(spec, config["job"]["mode"] == "simulate")
+    return laid(spec.job_conf, stored_settings(config["conf"], today), spec.path.parent / "groups")
 
 
 def _list_selected_files(document: source.Document, setup: Mapping[str, Any], overrides: Sequence[str]) -> None:

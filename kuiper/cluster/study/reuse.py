@@ -28,6 +28,7 @@ from kuiper.cluster.study.finding import Finding, Need
 from kuiper.cluster.study.input_files import CHANGED, InputFiles
 from kuiper.cluster.study.new_scores import apply_scores, can_read_again, has_other_scores
 from kuiper.cluster.study.run_index import RunIndex, WantedJob, hashes_today
+from kuiper.compat.changed_defaults import changed_default
 from kuiper.errors import HostError
 from kuiper.identity.code_digest import NOT_THE_USERS
 from kuiper.identity.configuration import differing, placement
@@ -217,7 +218,7 @@ def _reasons(job: Job, spec: Spec, config: Mapping[str, Any]) -> list[str]:
     """Name the settings in which a job differs from an earlier run."""
     stored = config_of(job)
     if keys := differing(stored, config):
-        return keys
+        return [changed_default(key, stored, config["conf"], spec.job_conf) or key for key in keys]
     labels = {"mode": "mode", "tolerate": "on_failure.tolerate", "retry": "on_failure.retry", "parent": "its parent"}
     labels |= {WORK_RULE: MEASURED_WORK.subject, "variables": "a variable of script.command"}
     if keys := [label for key, label in labels.items() if stored["job"].get(key) != config["job"].get(key)]:

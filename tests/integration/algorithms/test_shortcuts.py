@@ -51,7 +51,7 @@ ATTACKED = JOB | {"algorithm": "parameter_server", "aggregator": "median", "atta
     ({"byzantine": [0, 5], "optimizer": {"_target_": "torch.optim.SGD", "lr": 0.1}}, [1, 2, 3, 4, 5]),
     ({"quorum": 2, "aggregator": "average"}, [0, 3]),  # without an honest gradient, the attackers' own ones count
     ({"attack": "sign_flip"}, [0, 1, 2, 3, 4, 5]),
-    ({"algorithm": {"parameter_server": {"worker_momentum": 0.9}}}, [0, 1, 2, 3, 4, 5]),
+    ({"algorithm": "parameter_server", "worker_momentum": 0.9}, [0, 1, 2, 3, 4, 5]),
     ({"compressor": "top_k"}, [0, 1, 2, 3, 4, 5]),
 ], ids=["omniscient", "last node", "own optimizer", "only attackers", "at the sender", "momentum", "compressed"])
 def test_gradients_that_an_attack_replaces_are_not_computed(conf: dict[str, Any], computed: list[int], tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:

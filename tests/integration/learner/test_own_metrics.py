@@ -17,7 +17,6 @@ from kuiper.analysis.labels import labels
 from kuiper.analysis.report.content import compose as compose_report
 from kuiper.analysis.runs import load_runs
 from kuiper.analysis.study import Runs
-from kuiper.analysis.time_to_accuracy import time_to_accuracy
 from kuiper.analysis.tuning import choose
 from kuiper.config.compose import compose, dump, problems
 from kuiper.config.load import load
@@ -33,6 +32,7 @@ from kuiper.runtime.trial import trial
 from kuiper.tasks import Binary, Classification
 from tests.laws import own_metrics as mine
 from tests.support.building import PartBuilder
+from tests.support.curves import time_to_accuracy
 from tests.support.jobs import events, write_spec
 
 

@@ -16,7 +16,7 @@ from tests.support.jobs import events, follow, manager, only, own_choice, trajec
 
 COMMON = {"dataset": "iris", "model": "softmax", "engine": "sequential", "num_workers": 4, "batch_size": 8,
           "eval_interval": 5, "checkpoint_interval": 5, "schedule": "faults"}
-STAR = {"algorithm": {"parameter_server": {"worker_momentum": 0.5}}, "steps": 20}
+STAR = {"algorithm": "parameter_server", "worker_momentum": 0.5, "steps": 20}
 CLIENTS = {"clients_per_round": 4, "overcommit": 1.0, "local_steps": 2}
 JOBS: dict[str, dict[str, Any]] = {
     "scaffold": {"algorithm": {"scaffold": CLIENTS}, "rounds": 20},

@@ -13,7 +13,7 @@ import pytest
 from tests.support.faults import at_step, await_failure, kill, pid_of, start, status, wait_for
 from tests.support.jobs import events, manager, wait_over, write_spec
 
-LONG = {"dataset": "digits", "model": "softmax", "algorithm": {"parameter_server": {"worker_momentum": 0.5}},
+LONG = {"dataset": "digits", "model": "softmax", "algorithm": "parameter_server", "worker_momentum": 0.5,
         "num_workers": 3, "f": 1, "steps": 100_000, "eval_interval": 1000, "batch_size": 8, "schedule": "paced"}
 
 

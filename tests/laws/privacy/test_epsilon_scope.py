@@ -4,11 +4,11 @@ from pathlib import Path
 
 import pytest
 
-from kuiper.analysis.curves import load_curves
 from kuiper.analysis.study import load
 from kuiper.analysis.tables import table
 from kuiper.record.privacy import epsilon_note
 from tests.reference.simulation import Simulation
+from tests.support.curves import load_curves
 
 
 def test_record_log_and_plot_state_the_scope(tmp_path: Path, capsys: pytest.CaptureFixture) -> None:

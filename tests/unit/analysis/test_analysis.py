@@ -9,16 +9,15 @@ import matplotlib.image
 import pytest
 import yaml
 
-from kuiper.analysis.curves import load_curves
 from kuiper.analysis.headline import headline
 from kuiper.analysis.labels import labels
 from kuiper.analysis.layouts import spread
-from kuiper.analysis.plot import draw, plot_curves
+from kuiper.analysis.plot import draw
 from kuiper.analysis.runs import load_runs
 from kuiper.analysis.summary import compare
-from kuiper.analysis.time_to_accuracy import time_to_accuracy
 from kuiper.display.curve_table import print_table
 from kuiper.errors import RecordError, UsageError
+from tests.support.curves import load_curves, plot_curves, time_to_accuracy
 from tests.support.run_dirs import config, run_dir
 
 

@@ -10,13 +10,13 @@ import pytest
 
 import kuiper
 from kuiper.agent.look import report
-from kuiper.analysis.curves import load_curves
 from kuiper.analysis.report.content import compose
 from kuiper.analysis.report.texts import markdown
 from kuiper.cluster.runs.states import job_status, process_status
 from kuiper.results.caveats import CaveatWarning, caveats_in
 from tests.support import forked
 from tests.support.commands import called
+from tests.support.curves import load_curves
 from tests.support.jobs import manager, only, write_spec
 from tests.support.run_dirs import write_run
 from tests.support.simulating import simulate

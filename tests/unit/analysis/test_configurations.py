@@ -10,11 +10,11 @@ from statistics import mean
 import pytest
 
 import kuiper
-from kuiper.analysis.curves import load_curves
 from kuiper.analysis.report.content import arrange
 from kuiper.analysis.report.progress import curve_parts
 from kuiper.analysis.report.scores import tables
 from kuiper.analysis.summary import compare
+from tests.support.curves import load_curves
 from tests.support.run_dirs import write_run
 
 

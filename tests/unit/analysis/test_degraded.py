@@ -10,12 +10,12 @@ from typing import Any
 import pytest
 
 import kuiper
-from kuiper.analysis.curves import load_curves
 from kuiper.analysis.report.content import compose
 from kuiper.analysis.report.texts import markdown
 from kuiper.cli.plot import plot
 from kuiper.record import Recorder, load_perf
 from kuiper.results.degraded import absences, absences_in, degraded_text
+from tests.support.curves import load_curves
 from tests.support.run_dirs import HEADER, write_run
 
 START = {"event": "start", "num_workers": 4}

@@ -14,7 +14,7 @@ import yaml
 
 import kuiper
 from kuiper._base.score import Score
-from kuiper.analysis import formats, time_to_accuracy
+from kuiper.analysis import formats
 from kuiper.analysis.curves import average
 from kuiper.analysis.outcomes import Target
 from kuiper.analysis.report.content import compose
@@ -29,6 +29,7 @@ from kuiper.cli.report import report
 from kuiper.cluster.study.search.advice import gap_warning
 from kuiper.config.load import load
 from kuiper.errors import UsageError
+from tests.support.curves import time_to_accuracy
 from tests.support.run_dirs import HEADER, config
 
 

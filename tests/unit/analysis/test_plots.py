@@ -12,12 +12,11 @@ import yaml
 from typer.testing import CliRunner
 
 from kuiper._base.score import ACCURACY
-from kuiper.analysis.curves import load_curves
 from kuiper.analysis.headline import headline
-from kuiper.analysis.mismatches import as_caution, mismatch_notes
+from kuiper.analysis.mismatches import mismatch_notes
 from kuiper.analysis.outcomes import parse_target
 from kuiper.analysis.panels import limits
-from kuiper.analysis.plot import draw, plot_curves
+from kuiper.analysis.plot import draw
 from kuiper.analysis.runs import X
 from kuiper.analysis.style import Width, line_style
 from kuiper.analysis.summary import compare
@@ -26,6 +25,7 @@ from kuiper.cluster.runs.ledger import Job
 from kuiper.errors import KuiperError, UsageError
 from kuiper.record.metrics import MetricsLog
 from kuiper.spec.placement import PlacedProcess
+from tests.support.curves import load_curves, plot_curves
 from tests.support.folder_hosts import folders_as_hosts  # noqa: F401
 from tests.support.run_dirs import config, run_dir
 
@@ -108,7 +108,7 @@ def test_wall_and_virtual_time_share_an_axis_only_when_asked(tmp_path: Path) -> 
     figure = draw(curves, X.TIME)
     assert figure.axes[0].get_xlabel() == "Time, wall or simulated (seconds)"
     assert {"cluster, wall time", "simulate, simulated time"} <= {text.get_text() for text in figure.texts}
-    assert any("virtual" in said for said in map(as_caution, mismatch_notes([curve.runs[0] for curve in curves])))
+    assert any("virtual" in said for said in map(str.lower, mismatch_notes([curve.runs[0] for curve in curves])))
     assert [draw([curve], X.TIME).axes[0].get_xlabel() for curve in curves] == ["Time (seconds)", "Simulated time (seconds)"]
 
 
@@ -123,7 +123,7 @@ def test_other_data_and_other_units_are_said(tmp_path: Path, other: dict, word: 
                    **(other if i and word != "tasks" else {})) for i in range(2)]
     more[1]["job"]["task"] = other.get("task")
     curves = load_curves([run_dir(tmp_path / str(i), SCORES, settings) for i, settings in enumerate(more)])
-    said = " ".join(map(as_caution, mismatch_notes([curve.runs[0] for curve in curves])))
+    said = " ".join(map(str.lower, mismatch_notes([curve.runs[0] for curve in curves])))
     if word:
         assert f"different {word}:" in said and f"different {word}" in headline(curves)[0]
         assert curves[0].label != curves[1].label and any(one in curves[1].label for one in ("iris", "b.npz", "language"))

@@ -9,13 +9,13 @@ from typing import Any
 import pytest
 
 from kuiper.agent.look import report
-from kuiper.analysis.curves import load_curves
 from kuiper.analysis.overview import overview
 from kuiper.analysis.summary import compare
 from kuiper.cli.status import _clients
 from kuiper.cluster.runs.states import JobStatus, ProcessStatus, State, process_status
 from kuiper.display.output import evaluation_text
 from kuiper.record import Recorder
+from tests.support.curves import load_curves
 from tests.support.run_dirs import HEADER, config, run_dir
 from tests.support.states import BOOT, ENDED, RUNNING
 

@@ -5,10 +5,11 @@ from __future__ import annotations
 import json
 from pathlib import Path
 
+from kuiper.config.reserved import RESERVED
+
 from kuiper import registry
 from kuiper.config.compose import compose, problems
 from kuiper.config.load import load
-from kuiper.config.reserved import RESERVED
 from tests.compat.stored import RELEASES
 from tests.support.jobs import write_spec
 

@@ -95,28 +95,27 @@ SERVER = {"algorithm": "parameter_server", "aggregator": "average"}
 
 
 def with_momentum(value: Any) -> dict[str, Any]:
-    return {"algorithm": {"parameter_server": {"worker_momentum": value}}}
+    return {"worker_momentum": value}
 
 
 @pytest.mark.parametrize(("more", "options", "name", "parameters"), [
     ({}, [], "none", {}),
     (with_momentum(0.5), [], "damped", {"beta": 0.5}),
     (with_momentum({"storm": {"beta": 0.2}}), [], "storm", {"beta": 0.2}),
-    ({"worker_momentum": 0.5}, [], "damped", {"beta": 0.5}),
     (with_momentum(0.5), ["worker_momentum=storm"], "storm", {"beta": 0.1}),
-    ({"worker_momentum": "storm"}, ["algorithm.worker_momentum=0.5"], "damped", {"beta": 0.5}),
+    ({"worker_momentum": "storm"}, ["worker_momentum=0.5"], "damped", {"beta": 0.5}),
     ({"worker_momentum": "mu2", "optimizer": {"anytime": {"variant": "paper"}}}, [], "mu2", {"variant": "paper"}),
     ({"worker_momentum": {"mu2": {"variant": "repo"}}, "optimizer": {"anytime": {"variant": "paper"}}}, [], "mu2",
      {"variant": "repo"}),
 ])  # fmt: skip
-def test_a_number_and_a_parameter_that_became_a_group(more, options, name, parameters, tmp_path: Path) -> None:
+def test_a_number_stands_for_a_choice(more, options, name, parameters, tmp_path: Path) -> None:
     conf = composed(tmp_path, {}, options, **(SERVER | more))["conf"]
     assert conf["worker_momentum"]["_name_"] == name and parameters.items() <= conf["worker_momentum"].items()
     assert "worker_momentum" not in conf["algorithm"]
 
 
 @pytest.mark.parametrize(("more", "says"), [
-    ({**with_momentum(0.5), "worker_momentum": 0.5}, "worker_momentum is set twice: also as a parameter of the algorithm, at"),
+    ({"algorithm": {"parameter_server": {"worker_momentum": 0.5}}}, "worker_momentum is not a parameter of parameter_server"),
     (with_momentum(1.5), "job_conf.worker_momentum.beta is 1.5, and must be a number from 0 to 1"),
     (with_momentum("strom"), "did you mean 'storm'?"),
     (with_momentum(True), "worker_momentum is True, and must be a choice"),

@@ -12,7 +12,6 @@ import typer
 import yaml
 from typer.testing import CliRunner
 
-from kuiper.analysis.curves import load_curves
 from kuiper.analysis.summary import compare
 from kuiper.cli.app import app
 from kuiper.cli.submit import show
@@ -27,6 +26,7 @@ from kuiper.record.divergence import Divergence
 from kuiper.record.metrics import read_metrics
 from kuiper.spec.address import Address
 from kuiper.spec.placement import PlacedProcess
+from tests.support.curves import load_curves
 from tests.support.run_dirs import HEADER, config, run_dir
 
 NAN, INF = math.nan, math.inf

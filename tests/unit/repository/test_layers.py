@@ -89,8 +89,7 @@ def _circle(graph: dict[str, set[str]]) -> str:
 def test_the_entries_of_every_folder_import_each_other_in_one_direction() -> None:
     """Within each folder, a subfolder counts as one node, whichever of its files import or are imported."""
     graph = defaultdict(set)
-    assert not any("compat.retired" in _imports(name) for name in MODULES)  # so it is part of no circle
-    for name in MODULES.keys() - {"compat.retired"}:
+    for name in MODULES:
         for imported in _imports(name):
             ours, theirs = name.split("."), imported.split(".")
             depth = 1 + sum(ours[:end] == theirs[:end] for end in range(1, len(ours) + 1))
