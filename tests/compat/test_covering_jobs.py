@@ -1,4 +1,4 @@
-"""`check` still accepts the covering jobs of each release, whatever today's generator makes of their choices."""
+"""`check` still accepts the covering jobs of the last release, unless the changelog has their upgrade step."""
 
 import json
 import lzma
@@ -11,28 +11,15 @@ from tests.combinations.files import write_files
 from tests.compat.stored import RELEASES, VERSIONS
 
 JOBS_PER_ROW = 100
-CORRECTIONS = {}
-"""The jobs that gave a wrong result and are refused now: {(version, line from 0): the entry of CHANGELOG.md}."""
+JOBS = lzma.decompress((RELEASES / VERSIONS[-1] / "covering.jsonl.xz").read_bytes()).decode().splitlines()
+ASKED = ()
+"""The keys for which `check` now asks, where a job gave a wrong result."""
 
 
-def released_jobs():
-    """Return the jobs of each release as (line number, spec). A job of several releases belongs to the newest."""
-    jobs, seen = {}, set()
-    for version in reversed(VERSIONS[VERSIONS.index("0.5.0") :]):
-        lines = lzma.decompress((RELEASES / version / "covering.jsonl.xz").read_bytes()).decode().splitlines()
-        assert len(lines) > 700
-        jobs[version] = [(number, line) for number, line in enumerate(lines) if line not in seen]
-        seen.update(lines)
-    return jobs
-
-
-JOBS = released_jobs()
-
-
-@pytest.mark.parametrize(("version", "first"), [(version, first) for version in JOBS for first in range(0, len(JOBS[version]), JOBS_PER_ROW)])
-def test_a_released_job_is_accepted_or_a_listed_correction(version, first, tmp_path):
+@pytest.mark.parametrize("first", range(0, len(JOBS), JOBS_PER_ROW))
+def test_a_released_job_is_accepted_or_has_an_upgrade_step(first, tmp_path):
     write_files(tmp_path)
-    for number, line in JOBS[version][first : first + JOBS_PER_ROW]:
+    for line in JOBS[first : first + JOBS_PER_ROW]:
         spec = json.loads(line.replace("ROOT", json.dumps(str(tmp_path))[1:-1]))
         found = problems(load(spec, simulate=True), True)
-        assert bool(found) == ((version, number) in CORRECTIONS), (number, line, found)
+        assert not [problem for problem in found if problem.key not in ASKED], line

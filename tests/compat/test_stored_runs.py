@@ -88,6 +88,7 @@ def ran_code_of(run_dir: Path) -> str:
     ("0.4.0", "0.4.0", "moved"), ("0.4.0", "0.4.0", "fork"), ("0.5.0", "0.5.0", "recover"), ("0.5.0", "0.5.0", "uploads"),
     ("0.6.0", "0.6.0", "recover"), ("0.6.0", "0.6.0", "server_class"), ("0.7.0", "0.7.0", "peer_update"),
     ("0.8.0", "0.8.0", "default_checkpoints"), ("0.9.0", "0.9.0", "kept_optimizer"), ("0.10.0", "0.10.0", "exchanges"),
+    ("0.11.0", "0.11.0", "personal_samples"),
 ])
 def test_resume_reaches_the_released_result(version: str, code: str, name: str, home: Path, command: Any) -> None:
     if code != version:
@@ -102,7 +103,8 @@ def test_resume_reaches_the_released_result(version: str, code: str, name: str, 
 
 @pytest.mark.parametrize(("version", "code"), [
     ("0.1.0", "0.1.0"), pytest.param("0.1.0", TODAY, id="0.1.0-today"), ("0.2.0", "0.2.0"), ("0.3.0", "0.3.0"), ("0.4.0", "0.4.0"),
-    ("0.5.0", "0.5.0"), ("0.6.0", "0.6.0"), ("0.7.0", "0.7.0"), ("0.8.0", "0.8.0"), ("0.9.0", "0.9.0"), ("0.10.0", "0.10.0")])
+    ("0.5.0", "0.5.0"), ("0.6.0", "0.6.0"), ("0.7.0", "0.7.0"), ("0.8.0", "0.8.0"), ("0.9.0", "0.9.0"), ("0.10.0", "0.10.0"),
+    ("0.11.0", "0.11.0")])
 def test_retry_of_a_study_repeats_the_released_result(version: str, code: str, home: Path, command: Any) -> None:
     if code != version:
         shutil.rmtree(home / "checkout")
