@@ -115,4 +115,4 @@ def test_the_retry_of_an_artifact_has_the_stored_settings(version, tmp_path, mon
     jobs = ledger.find("published")
     rerun.retry(jobs, ["pausing", "plain", "own_training", "own_rounds"], lambda line: None)
     stored = {job.job_name: ledger.config_of(job) for job in jobs}
-    assert {spec.job_name: differing(stored[spec.job_name], {"conf": attempt(spec, True)[0]}) for spec in submitted} == dict.fromkeys(stored, [])
+    assert {spec.job_name: differing(stored[spec.job_name], {"conf": attempt(spec, True)[0]}) for spec in submitted} == {name: [] for name in stored}
