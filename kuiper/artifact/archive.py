@@ -10,6 +10,7 @@ from collections.abc import Callable, Mapping, Sequence
 from dataclasses import asdict, dataclass
 from pathlib import Path
 
+from kuiper.agent.files import replacing
 from kuiper.artifact.aliases import LOGS, Aliases
 from kuiper.artifact.clues import clues_of, deleted_names, findings
 from kuiper.artifact.readme import readme
@@ -151,9 +152,8 @@ def _study_files(name: str, study: studies.StudyRecord | None, runs: Sequence[Ru
 def _write(path: Path, folder: str, files: Files, sources: Sources) -> None:
     """Write the archive atomically. It has no times, owners or modes of the original files but executable bits."""
     executables = set(map(sources.from_top, sources.executables))
-    temporary = path.with_name(f".{path.name}.{os.getpid()}")
     try:
-        with zipfile.ZipFile(temporary, "w") as archive:
+        with replacing(str(path)) as temporary, zipfile.ZipFile(temporary, "w") as archive:
             for name in sorted(set(map(sources.from_top, sources.folders)) - {"."}):
                 archive.mkdir(f"{folder}/{name}", 0o755)
             for name, content in sorted(files.items()):
@@ -164,8 +164,5 @@ def _write(path: Path, folder: str, files: Files, sources: Sources) -> None:
                 original = io.BytesIO(content) if isinstance(content, bytes) else content.open("rb")
                 with original, archive.open(entry, "w") as copy:
                     shutil.copyfileobj(original, copy)
-        temporary.replace(path)
     except OSError as error:
         raise KuiperError(f"cannot write {path}: {error}", "free space there, or choose another folder") from error
-    finally:
-        temporary.unlink(missing_ok=True)

@@ -37,8 +37,6 @@ class Columns:
         ignore_rest: if the columns come first in the file, ignore whatever follows them in a row.
         unused: names of columns that are not read, and that must not be taken for another column by position.
         fallbacks: names such as "label" that can mean several columns. A layout that fits comes first.
-        numeric: columns that will only be read as numbers. Unless this is None, a large delimited file is read in
-            large batches, in which these columns may be arrays.
         keeps_empty_rows: a row of empty cells in delimited text is data. Blank lines are still skipped.
     """
 
@@ -50,7 +48,6 @@ class Columns:
     ignore_rest: bool = False
     unused: Sequence[str] = ()
     fallbacks: Mapping[str, Sequence[str]] = field(default_factory=dict)
-    numeric: Collection[str] | None = None
     keeps_empty_rows: bool = False
 
     def matches(self, header: Sequence[str]) -> dict[str, list[int]]:

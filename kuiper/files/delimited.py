@@ -2,12 +2,10 @@
 
 from __future__ import annotations
 
-import io
 import math
 import re
 from collections.abc import Iterable, Iterator, Sequence
-from importlib.util import find_spec
-from itertools import chain, islice, takewhile
+from itertools import takewhile
 from pathlib import Path
 from typing import TextIO
 
@@ -19,7 +17,6 @@ from kuiper.files.messages import FileError, quote, warn
 from kuiper.files.text import open_text
 
 MAX_BATCH_CELLS = 1 << 19
-_BLOCK = 1 << 22  # characters that are parsed at once; a smaller file is not worth importing pandas
 _UNIT = re.compile(r"\s*(-?|ms|s|kbit/s|\(\D{1,12}\)|\[\D{1,12}\])\s*")
 _TOTAL = re.compile(r"\s*((grand )?totals?|sum):?\s*", re.IGNORECASE)
 
@@ -51,30 +48,8 @@ def stream_batches(stream: TextIO, path: str | Path, columns: Columns, size: int
         above = takewhile(lambda row: row[0] < last, dialect.rows(stream, path))
         return (cells for line, cells in above if line >= start + has_header)
 
-    remaining: Iterable[str] = stream
-    done = 0
-    has_units = header is None or len(sample) < 2 or all(map(_UNIT.fullmatch, sample[1][1]))
-    is_ambiguous = dialect.separator in (" ", origin.mark) or (dialect.separator == ";" and not origin.mark)
-    starts_empty = columns.keeps_empty_rows and not has_units and sample[1][0] > start + 1
-    if columns.numeric is not None and not (has_units or is_ambiguous or starts_empty):
-        done = sum(1 for _ in islice(stream, sample[1][0] - 1))
-        block, more = "".join(islice(stream, size)), stream.read(_BLOCK)
-        is_large, block = len(more) == _BLOCK, block + more + stream.readline()
-        while is_large and block and find_spec("pandas"):  # Hosts need not have pandas.
-            from kuiper.files.clean_csv import parse_block
-
-            last = block.rstrip().rpartition("\n")[2].replace('"', "")
-            if _may_be_totals(last.split(dialect.separator)):  # The loop below checks it.
-                break
-            if not (parsed := parse_block(block, dialect, origin, first, positions, columns.numeric)):
-                break
-            count = len(next(iter(parsed.values())))
-            yield Table(origin, parsed, range(done + 1, done + 1 + count))
-            done, block = done + count, stream.read(_BLOCK) + stream.readline()
-        remaining = chain(io.StringIO(block), stream)
-
     blank_line = 0
-    for line, cells in dialect.rows(remaining, path, skipped=done, keep_blank=columns.keeps_empty_rows):
+    for line, cells in dialect.rows(stream, path, keep_blank=columns.keeps_empty_rows):
         if line < start + has_header:
             if line < start and not has_header:
                 warn(f"{path}:{line}", f"skipped {quote(dialect.separator.join(cells))} above the table")
@@ -87,10 +62,8 @@ def stream_batches(stream: TextIO, path: str | Path, columns: Columns, size: int
             continue
         if cells == header and not all(map(numerals.is_number, cells)) and expected > 1:
             continue  # files that were concatenated
-        if cells == ["```"] and start > 1:
-            continue  # the end of a Markdown fence
         if len(cells) != expected:
-            if len(cells) == 1 and cells[0].startswith(("# ", "```")):
+            if len(cells) == 1 and cells[0].startswith("# "):
                 continue
             if len(cells) < needed or not (
                 width(cells) <= expected or ignore_rest or (columns.layouts and _has_remark(cells, expected))

@@ -14,6 +14,7 @@ from typing import NamedTuple, TextIO
 from kuiper.files.columns import Columns, fold
 from kuiper.files.messages import FileError, warn
 from kuiper.files.numerals import is_number
+from kuiper.files.text import refuse_fence
 
 SEPARATORS = "\t;,| "
 """In order of preference: a comma or a space is more often part of a value than a tab or a semicolon is."""
@@ -35,18 +36,15 @@ class Dialect:
     padded: bool = True
     quoted: bool = True
 
-    def rows(
-        self, lines: Iterable[str], path: object, strict: bool = False, skipped: int = 0, keep_blank: bool = False
-    ) -> Iterator[Row]:
+    def rows(self, lines: Iterable[str], path: object, strict: bool = False, keep_blank: bool = False) -> Iterator[Row]:
         """Yield the rows that are not blank.
 
         Args:
             strict: refuse text after a closing quote, even in a one-line row.
-            skipped: the number of lines of the file that precede `lines`.
             keep_blank: also yield rows of empty cells, and blank lines as rows without cells.
         """
         csv.field_size_limit(max(csv.field_size_limit(), MAX_CELL))
-        last, start = "", skipped + 1
+        last, start = "", 1
 
         def remembered() -> Iterator[str]:
             nonlocal last
@@ -67,11 +65,11 @@ class Dialect:
                         yield start, cells
                     elif keep_blank:
                         yield start, cells if (len(cells) > 1 and self.separator != " ") or last.strip() else []
-                    start = skipped + reader.line_num + 1
+                    start = reader.line_num + 1
                 return
             except csv.Error as error:
                 cells = ["\n"]
-                if not strict and skipped + reader.line_num == start:
+                if not strict and reader.line_num == start:
                     with suppress(csv.Error):
                         cells = next(csv.reader([last.rstrip("\n") + "\n"], reader.dialect, strict=False))
                 if "\n" in cells[-1]:
@@ -88,6 +86,7 @@ def detect(stream: TextIO, columns: Columns, path: object) -> tuple[Dialect, lis
     that has the usual number of cells.
     """
     lines = stream.readlines(1 << 18) + list(islice(stream, 5))
+    refuse_fence("".join(lines), path)
     samples = {separator: _sample(Dialect(separator), lines) for separator in SEPARATORS}
     starts = {separator: _start(rows, columns) for separator, rows in samples.items() if rows}
     delimited = any(starts[one].names or _usual_width(samples[one]) > 1 for one in starts.keys() - {" "})
@@ -118,7 +117,7 @@ def _sample(dialect: Dialect, lines: Sequence[str]) -> list[Row]:
     with suppress(FileError):  # the separator may be wrong, and the sample may end inside a cell
         for line, cells in islice(dialect.rows(lines, ""), SAMPLE_ROWS):
             numpy_header = dialect.separator == " " and cells[0] == "#"
-            if not re.fullmatch(r'"?sep=.?"?|```\w*', lines[line - 1].strip()):
+            if not re.fullmatch(r'"?sep=.?"?', lines[line - 1].strip()):
                 rows.append((line, cells[1:] if numpy_header else cells))
     return rows
 

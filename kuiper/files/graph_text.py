@@ -14,7 +14,7 @@ from kuiper.files.delimited import stream_batches
 from kuiper.files.dialect import SAMPLE_ROWS, Dialect, Row, width
 from kuiper.files.edges import COLUMNS, FORMATS, EdgeList, from_array, from_matrix, from_tables, node_name
 from kuiper.files.messages import FileError, quote, warn
-from kuiper.files.text import suffix
+from kuiper.files.text import refuse_fence, suffix
 
 # NetworkX writes the repr of an edge's attributes, which is not always a literal: {'weight': np.float64(0.5)}.
 _ATTRIBUTES = re.compile(r"[\s,;|]\{(?:\}|['\"])")
@@ -27,6 +27,7 @@ _COMMAS_IN_WORDS = re.compile(r"[^\s,]+\s+[^\s,]+\s+\d+,\d+|\S+,[^\s,]+\s+[^\s,]
 
 def parse(text: str, path: Path) -> EdgeList:
     """Return the graph in a text, whose form is detected from its content."""
+    refuse_fence(text, path)
     lines, weights = _without_comments(text)
     by_node = all(re.match(r"\s*(\w+:(\s|$)|$)", line) for line in lines)  # 0: 1, 2
     if by_node:
@@ -64,7 +65,7 @@ def _without_comments(text: str) -> tuple[list[str], dict[int, str]]:
     lines: list[str] = []
     weights = {}
     for number, whole in enumerate(text.splitlines(), 1):
-        line = "" if whole.lstrip().startswith(("%", "//", "```", "sep=")) else whole
+        line = "" if whole.lstrip().startswith(("%", "//", "sep=")) else whole
         line = re.split(r"(?<![,;\"])#", line, maxsplit=1)[0]  # a cell such as #ff0000 is not a comment
         if number <= SAMPLE_ROWS and not any(lines) and _is_reordering_header(whole):
             line = whole.lstrip("# ")

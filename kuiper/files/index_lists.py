@@ -10,9 +10,9 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Any
 
-from kuiper.files.messages import FileError, quote, warnings_to
+from kuiper.files.messages import FileError, quote
 from kuiper.files.records import read_json
-from kuiper.files.text import open_bytes, open_text, read_text, without_fence
+from kuiper.files.text import open_bytes, open_text, read_text
 
 _GAP = r"(?:\s|(?://|\#|```).*\n)*"  # spaces and comments
 _MAPPING = rf"""\{{{_GAP}(?:"[^"]*"|'[^']*'|[\w.()-]+)\s*:"""
@@ -38,7 +38,7 @@ def _parse(path: Path) -> Any:
     with suppress(FileError):
         return read_json(path)
     try:
-        return _value(ast.parse(without_fence(read_text(path)).lstrip(" \t"), mode="eval").body)
+        return _value(ast.parse(read_text(path).lstrip(" \t"), mode="eval").body)
     except SyntaxError as error:
         raise FileError(f"{path}:{error.lineno}", f"is neither JSON nor Python: {error.msg}", WRITE_LISTS) from error
     except (ValueError, RecursionError, MemoryError) as error:
@@ -111,7 +111,7 @@ def _is_literal(path: Path) -> bool:
     with open_bytes(path) as stream:
         if not re.search(rb"[{\[]", stream.read(4096)):
             return False
-    with suppress(FileError), warnings_to(lambda _: None), open_text(path) as text:
+    with suppress(FileError), open_text(path) as text:
         start = text.read(4096) + text.readline() + text.read(4096)
         return bool(_START.match(start)) and not _JSON_LINES.match(start)
     return False

@@ -3,10 +3,8 @@
 from __future__ import annotations
 
 import json
-import re
 from collections import Counter
 from collections.abc import Callable, Iterable, Iterator
-from contextlib import suppress
 from itertools import islice
 from pathlib import Path
 from typing import Any, TextIO
@@ -15,15 +13,11 @@ from kuiper.files.cells import Origin, Table
 from kuiper.files.columns import Columns
 from kuiper.files.delimited import MAX_BATCH_CELLS
 from kuiper.files.messages import FileError, quote
-from kuiper.files.text import open_bytes, open_text, suffix, without_fence
-
-_STRING = r'("(?:[^"\\]++|\\.)*+"?)'
-_COMMENT = re.compile(_STRING + r"|//.*")
-_TRAILING_COMMA = re.compile(_STRING + r"|,(?=\s*(?:[]}]|\Z))")
+from kuiper.files.text import open_bytes, open_text, suffix
 
 
 def read_json(path: str | Path) -> Any:
-    """Return the value in a JSON file, which may have `//` comments and trailing commas.
+    """Return the value in a JSON file.
 
     Raises:
         FileError: the file cannot be read, is not JSON, or gives one key of an object two values.
@@ -35,7 +29,7 @@ def read_json(path: str | Path) -> Any:
 def json_batches(path: str | Path, columns: Columns, size: int) -> Iterator[Table]:
     """Yield batches of JSON Lines, which are streamed, or of one JSON document, which is loaded whole."""
     with open_text(path) as stream:
-        is_array = re.match(r"(\s|//.*\n|```.*\n)*\[", stream.read(4096))
+        is_array = stream.read(4096).lstrip().startswith("[")
         stream.seek(0)
         one_per_line = stream.readline().rstrip().endswith("}") and stream.read(4096).strip()
         if is_array or (suffix(path) == ".json" and not one_per_line):
@@ -121,7 +115,7 @@ def _objects(records: Iterable[tuple[int, Any]], origin: Origin) -> Iterator[tup
 def _json_lines(stream: TextIO, path: object) -> Iterator[tuple[int, Any]]:
     stream.seek(0)
     for line, text in enumerate(stream, 1):
-        if (text := text.strip().lstrip("\ufeff")) and not text.startswith(("//", "```")):
+        if text := text.strip().lstrip("\ufeff"):
             yield line, _parse(text, path, line)
 
 
@@ -137,13 +131,10 @@ _DECODER = json.JSONDecoder(object_pairs_hook=_unique)
 
 def _parse(text: str, path: object, line: int = 0) -> Any:
     try:
-        with suppress(json.JSONDecodeError):
-            return _DECODER.decode(text)
-        text = _TRAILING_COMMA.sub(r"\1", _COMMENT.sub(r"\1", without_fence(text)))
         return _DECODER.decode(text)
     except json.JSONDecodeError as error:
         cause = f"is not valid JSON: {error.msg} (column {error.colno}, at {quote(text[error.pos : error.pos + 20])})"
-        remedy = "correct the syntax; keys and text need double quotes"
+        remedy = "correct the syntax; JSON has double quotes around keys and text, and no comments or trailing commas"
         raise FileError(f"{path}:{line or error.lineno}", cause, remedy) from error
     except (ValueError, RecursionError) as error:
         raise FileError(f"{path}:{line}" if line else path, f"is not valid JSON: {error}", "correct it") from error

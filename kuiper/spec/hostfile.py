@@ -19,7 +19,7 @@ from pathlib import Path
 from typing import Any
 
 from kuiper.files.messages import FileError
-from kuiper.files.text import decode, open_bytes, without_fence
+from kuiper.files.text import decode, open_bytes, refuse_fence
 from kuiper.spec.hostnames import BadHost, is_ipv6, split
 from kuiper.spec.schema import InvalidSpec, Problem, shown
 from kuiper.spec.source import MAX_BYTES
@@ -42,7 +42,8 @@ def read(path: Path) -> tuple[list[tuple[Any, str]], bytes]:
             content = file.read(MAX_BYTES + 1)
         if len(content) > MAX_BYTES:
             raise FileError(path, f"has more than {MAX_BYTES} bytes", "write one host per line")
-        text = without_fence(decode(content, path))
+        text = decode(content, path)
+        refuse_fence(text, path)
     except FileError as error:
         raise InvalidSpec([Problem(error.location, "", error.problem, error.remedy)]) from None
     entries, problems = [], []

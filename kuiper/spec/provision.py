@@ -39,12 +39,12 @@ def environment(reader: Reader, options: Environment, given: Any, entries: Seque
 
 def _file(path: Path, above: tuple[str, ...]) -> Iterator[str]:
     """Yield the requirements of a file in pip's format; `above` are the files that include it."""
-    from kuiper.files.text import read_text, without_fence
+    from kuiper.files.text import read_text
 
     if os.path.realpath(path) in above:
         raise SpecError(f"{path} includes itself", "remove that -r line")
     pending = ""
-    for number, line in enumerate([*without_fence(read_text(path)).splitlines(), ""], 1):
+    for number, line in enumerate([*read_text(path).splitlines(), ""], 1):
         pending += re.sub(r"(^|\s)#.*", "", line.lstrip("\ufeff")).rstrip()
         if pending.endswith("\\"):
             pending = pending[:-1]

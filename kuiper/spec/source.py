@@ -21,7 +21,7 @@ from typing import Any, ClassVar
 import yaml
 
 from kuiper.files.messages import FileError
-from kuiper.files.text import decode, without_fence
+from kuiper.files.text import decode
 from kuiper.spec import slips, validation
 from kuiper.spec.problems import ARGUMENT as ARGUMENT
 from kuiper.spec.problems import OVERRIDES as OVERRIDES
@@ -234,7 +234,7 @@ def load(path: str | Path) -> Document:
     if len(raw) > MAX_BYTES:
         raise _invalid(name, f"has {size} bytes, and at most {MAX_BYTES} are read", "is it a job spec?")
     try:
-        text = without_fence(decode(raw, name))
+        text = decode(raw, name)
     except FileError as error:
         raise _invalid(error.location, error.problem, error.remedy) from None
     document = parse(text, name)

@@ -107,4 +107,4 @@ def _files(folder: Path) -> list[Path]:
 
 def _texts(files: list[Path]) -> Iterator[str]:
     with for_key("dataset.root"):
-        yield from (read_text(path, replace=True) for path in files)
+        yield from map(read_text, files)

@@ -49,13 +49,13 @@ def table(
     with for_key("dataset.train"):
         _check_header(train_file, options.label)
         layout = options.layout(partial(_other_columns, train_file))
-        first = Store(read_batches(train_file, layout._to_read), layout, [train_file], options.storage)
+        first = Store(read_batches(train_file, Columns(layout.columns)), layout, [train_file], options.storage)
     with for_key("dataset.test"):
         if options.client:
             without = layout.without_client()
             if options.client not in _first_rows(test_file, Columns(without.columns, optional=[options.client])):
                 layout = without
-        second = Store(read_batches(test_file, layout._to_read), layout, [test_file], options.storage)
+        second = Store(read_batches(test_file, Columns(layout.columns)), layout, [test_file], options.storage)
     return to_dataset(first, second, options, seed, preprocessor, _saved)
 
 

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import os
 from collections.abc import Iterable, Mapping, Sequence
-from dataclasses import replace
 from pathlib import Path
 from typing import Any
 
@@ -70,7 +69,7 @@ class Preprocessing:
 
 def _store(rows: Any, layout: Layout, categories: Mapping[str, Sequence[str]] | None = None) -> Store:
     if isinstance(rows, str | os.PathLike):
-        wanted = replace(layout._to_read, keeps_empty_rows=True)  # Input i must belong to row i.
+        wanted = Columns(layout.columns, keeps_empty_rows=True)  # Input i must belong to row i.
         batches: Iterable[Table] = read_batches(Path(rows).expanduser(), wanted)
     else:
         frame = pandas.DataFrame(rows)

@@ -20,7 +20,7 @@ from kuiper.data.cache import Entry
 from kuiper.data.progress import Progress
 from kuiper.data.source import digest_of
 from kuiper.files.messages import FileError, warn
-from kuiper.files.table import Columns, Table
+from kuiper.files.table import Table
 
 _IMPUTE = "set `missing: mean` or `missing: median` to fill in such cells, or remove the row"
 
@@ -51,11 +51,6 @@ class Layout:
     def _categorical(self) -> dict[str, str]:
         """The categorical feature columns, by role."""
         return {role: name for role, name in self.categories.items() if role not in ("label", "client")}
-
-    @property
-    def _to_read(self) -> Columns:
-        numeric = {name for group in self.numbers.values() for name in group}
-        return Columns(self.columns, numeric=numeric - {*self.texts.values(), *self.categories.values()})
 
     def without_client(self) -> Layout:
         """Return the layout for a test set that has no client column."""
@@ -151,7 +146,7 @@ def _matrix(batch: Table, column: str, widths: dict[str, int]) -> np.ndarray:
     cells = batch.columns[column]
     width = widths.setdefault(column, len(cells[0]) if isinstance(cells[0], list) else 0)
     if not width:
-        return np.asarray(cells if isinstance(cells, np.ndarray) else batch.numbers(column, missing=np.nan))[:, None]
+        return np.asarray(batch.numbers(column, missing=np.nan))[:, None]
     matrix = np.empty((len(cells), width))
     for row, cell in enumerate(cells):
         try:

@@ -40,7 +40,7 @@ FILES = {
     "views.pth": from_torch(torch.tensor([4, 0, 2, 1, 3]).split(3)),
     "frame.json": json.dumps({"client_id": dict(enumerate([0, 1, 0, 1, 0]))}),
     "lines.jsonl": "\n".join(json.dumps({"client_id": row % 2}) for row in range(5)),
-    "map.json": json.dumps(LISTS), "indented": json.dumps(LISTS, indent=2), "wide.json": json.dumps(LISTS).encode("utf-16"),
+    "map.json": json.dumps(LISTS), "indented": json.dumps(LISTS, indent=2), "marked.json": json.dumps(LISTS).encode("utf-8-sig"),
     "map.txt": f"# a split\n{LISTS}\n", "sets.py": "{10: {1, 3}, 9: (4, 0, 2),}", "numpy.txt": repr(ARRAYS),
     "names.json": '{"b": [0, 2, 4], "a": [1, 3]}', "map.pkl": pickle.dumps(defaultdict(list, LISTS)),
     "sets.pkl": pickle.dumps({client: set(each) for client, each in ARRAYS.items()}, 3),
@@ -63,6 +63,7 @@ def test_every_format_gives_the_same_clients(name, tmp_path, caplog):
 @pytest.mark.parametrize("content, says", [
     ("{0: [5]}", "index 5"), ("{0: [-1]}", "-1"), ("{0: [1.5]}", "1.5"), ("{0: [True]}", "(?i)true"), ("{0: [1], 1: 2}", "not a list"),
     ('{"0": [1], "0": [2]}', "twice"), ("{0: array([0, ..., 4])}", "indices"), ("{0: [1],\n1: [2", "map:2"),
+    ('// a split\n{"0": [1]}', "map:1"), ('```json\n{"0": [1]}\n```\n', "map:1"), ('{"0": [1, 2]}'.encode("utf-16"), "UTF-8"),
     ("{0: [print(1)]}", "print"), (pickle.dumps({0: [print]}), "print"), (pickle.dumps({0: np.eye(2)}), "indices"),
 ], ids=lambda each: str(each)[:20])
 def test_anything_else_is_refused_and_not_run(content, says, tmp_path, capsys):

@@ -60,13 +60,11 @@ def test_a_row_of_data_that_serves_as_the_header_is_reported(first_row, is_data,
     assert ("first row looks like data" in caplog.text) == is_data
 
 
-@pytest.mark.parametrize("block", [4, 1 << 22], ids=["large", "small"])
 @pytest.mark.parametrize("text", [
     "a,b\n1,2\n,\n3,4\n", "a,b\n,\n1,2\n3,4\n5,6\n", "a,b\n1,2\n3,4\n,\n", "a,b\n,\n", "a\tb\n1\t2\n\t\n3\t4\n",
     "\na,b\r\n1,2\r\n\r\n  \r\n,\r\n3,4\r\n\r\n", 'a\n1\n""\n3\n\n',
 ])
-def test_prediction_keeps_the_rows_that_pandas_reads(text, block, tmp_path, monkeypatch, caplog):
-    monkeypatch.setattr(delimited, "_BLOCK", block)
+def test_prediction_keeps_the_rows_that_pandas_reads(text, tmp_path, monkeypatch, caplog):
     monkeypatch.setattr(delimited, "MAX_BATCH_CELLS", 2)
     (path := tmp_path / "new.csv").write_text(text)
     frame = pandas.read_csv(path, sep="\t" if "\t" in text else ",")

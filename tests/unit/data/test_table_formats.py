@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import sys
 from pathlib import Path
 from typing import Any
 
@@ -15,8 +14,7 @@ from kuiper.data.digest import digests
 from kuiper.data.table.files import table
 from kuiper.data.tokens import split
 from kuiper.errors import SpecError
-from kuiper.files import clean_csv, delimited
-from kuiper.files.table import Columns, read_batches, read_table
+from kuiper.files.table import read_table
 from tests.pretrained.frames import WRITERS, assert_matches, random_frames
 from tests.pretrained.jobs import builder
 
@@ -139,40 +137,3 @@ def test_validation_keeps_the_natural_clients(tmp_path, bounds, clients) -> None
         data = made.dataset()
         assert (len(data.validation), len(data.train)) == (9, 27)
         assert [data.train_x[shard].unique().item() for shard in made.shards(data)] == list(clients)
-
-
-ODD_ROWS = ["", ",,,", "a,b,note,label", "1,2", "1,2,x", "1,2,x,p,extra", "1,2,x,p,", "NA,2,x,p", ",2,,p", "inf,2,x,p", "1,2,x,",
-            '"1,5",2,x,p', '1,"1,234",x,p', '1,2,"x\ny",p', '1,2,"x,p', '1,2,"x" y,"p"', "True,2,x, q ", "1_0,2,x,NA", "# remark",
-            "1,2,x,p\0q", "1e-320,9007199254740993,é,1.0", "1,99999999999999999999999,x,p"]
-
-
-@pytest.mark.parametrize("odd", ODD_ROWS)
-@pytest.mark.parametrize("style", ["comma", "semicolon", "imputed", "text"])
-def test_the_fast_path_agrees_with_reading_row_by_row(tmp_path, monkeypatch, odd, style) -> None:
-    values = np.random.default_rng(0).normal(size=90) * 10.0 ** (np.arange(90) % 30 - 15)
-    lines = ["a,b,note,label", *(f"{value!r},{row},n{row},{'pq'[row % 2]}" for row, value in enumerate(values.tolist()))]
-    text = "\n".join([*lines[:75], odd, *lines[75:]])
-    text = text.replace(",", ";").replace(".", ",") if style == "semicolon" else text
-    options = {"text": "note"} if style == "text" else {"features": ["a", "b"], "missing": "mean" if style == "imputed" else "refuse"}
-
-    def outcome() -> Any:
-        try:
-            data = read(tmp_path, text, **options)
-        except SpecError as error:
-            return error.message.partition(" is ")[0], error.remedy
-        return digests(data), data.names, data._preprocessing
-
-    expected, parsed, parse = outcome(), [], clean_csv.parse_block
-    monkeypatch.setattr(clean_csv, "parse_block", lambda *arguments: parsed.append(parse(*arguments)) or parsed[-1])
-    monkeypatch.setattr(delimited, "_BLOCK", 600)
-    monkeypatch.setattr(delimited, "MAX_BATCH_CELLS", 40)
-    assert outcome() == expected and parsed[0]
-
-
-def test_a_large_file_is_read_on_a_host_without_pandas(tmp_path, monkeypatch):
-    (path := tmp_path / "large.csv").write_text("a,b\n" + "".join(f"{row},{row / 2}\n" for row in range(2000)))
-    monkeypatch.setattr(delimited, "_BLOCK", 600)
-    monkeypatch.setitem(sys.modules, "pandas", None)
-    monkeypatch.setitem(sys.modules, "kuiper.files.clean_csv", None)
-    batches = read_batches(path, Columns(["a", "b"], numeric=["a", "b"]), 100)
-    assert [value for batch in batches for value in batch.numbers("b")] == [row / 2 for row in range(2000)]

@@ -59,7 +59,7 @@ WEIGHTED: dict[str, Writer] = {
     "edges.tsv": lambda graph, path: nx.to_pandas_edgelist(graph).to_csv(path, sep="\t"),
     "german.csv": lambda graph, path: nx.to_pandas_edgelist(graph).to_csv(path, sep=";", decimal=","),
     "edges.parquet": lambda graph, path: nx.to_pandas_edgelist(graph).to_parquet(path),
-    "reordered.csv": lines("{2},{1},{0}", "My graph\n\nWeight,To,From\n", "utf-16"),
+    "reordered.csv": lines("{2},{1},{0}", "My graph\n\nWeight,To,From\n", "utf-8-sig"),
     "names.csv": lines("node {:02},node {:02},{}"),
     "mixed.txt": lines("  {}\t{}  {} # an edge"),
 }

@@ -22,7 +22,7 @@ from kuiper.files.table import read_batches, read_table
 from kuiper.spec import hostfile, source
 from kuiper.spec.schema import InvalidSpec
 
-ENCODINGS = ["utf-8", "utf-8-sig", "utf-16", "utf-16-le", "utf-16-be", "utf-32"]
+ENCODINGS = ["utf-8", "utf-8-sig"]
 PIECES = ["card", "café", "数据", " ", ",", ";", "\t", '"', "\n", "|", "#", "1,5", "NA", "text", "'", "\\"]
 TRIALS = 150
 

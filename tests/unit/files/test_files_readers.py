@@ -107,16 +107,16 @@ def test_client_maps(text: str, tmp_path: Path) -> None:
 
 @pytest.mark.parametrize("header", ["", "client_id,label_name,samples\n", "client_id,label_id,samples\n", "who,class,n\n"])
 def test_counts(header: str, tmp_path: Path) -> None:
-    write(tmp_path / "c.csv", header + "zoé,cat,100\nbob,cat,20\nbob,bird,0\n", "cp1252")
+    write(tmp_path / "c.csv", header + "zoé,cat,100\nbob,cat,20\nbob,bird,0\n")
     assert class_counts(tmp_path / "c.csv") == {"zoé": {"cat": 100}, "bob": {"cat": 20}}
 
 
-def test_texts_in_several_encodings_share_a_vocabulary(tmp_path: Path) -> None:
-    for name in ("train/utf-8", "train/utf-16", "train/cp1252", "test/utf-8"):
+def test_a_byte_order_mark_is_not_part_of_a_text(tmp_path: Path) -> None:
+    for name in ("train/utf-8", "train/utf-8-sig", "test/utf-8"):
         write(tmp_path / name, "the café sells crêpes", Path(name).name)
     write(tmp_path / "train/desktop.ini", "not a user")
     data = user_texts(0, str(tmp_path), predict="next", length=4)
-    assert data.train_x.tolist() == data.test_x.tolist() * 3
+    assert data.train_x.tolist() == data.test_x.tolist() * 2
 
 
 def test_leaf(tmp_path: Path, caplog: pytest.LogCaptureFixture) -> None:
@@ -140,7 +140,7 @@ def test_leaf_compares_users_in_any_order(users: list[str], warns: bool, tmp_pat
 
 
 def test_host_files(tmp_path: Path) -> None:
-    write(tmp_path / "hosts", "node1 slots=4\r\nnode2: 2\r\n", "utf-16")
+    write(tmp_path / "hosts", "node1 slots=4\r\nnode2: 2\r\n", "utf-8-sig")
     assert [entry for entry, _ in hostfile.read(tmp_path / "hosts")[0]] == ["node1:4", "node2:2"]
 
 
@@ -157,7 +157,7 @@ def test_commands_report_on_a_file_once(
     conf = {"algorithm": "parameter_server", "num_workers": 2, "dataset": "iris", "model": "softmax", "steps": 1,
             "partition": {"client_map": {"path": path}}}
     spec = {"job_name": "j", "mode": "simulate", "log_path": str(tmp_path), "job_conf": conf}
-    monkeypatch.setattr(sys, "argv", ["kuiper", command, write(tmp_path / "conf.yml", json.dumps(spec), "utf-16")])
+    monkeypatch.setattr(sys, "argv", ["kuiper", command, write(tmp_path / "conf.yml", json.dumps(spec), "utf-8-sig")])
     with pytest.raises(SystemExit) as end:
         app.run()
     assert (end.value.code or 0) == code and capsys.readouterr().err.count(says.format(path)) == 1

@@ -2,16 +2,21 @@
 
 from __future__ import annotations
 
+import gzip
 import tracemalloc
 import unicodedata
+from collections.abc import Callable
 from pathlib import Path
 
 import pandas
 import pytest
 
 from kuiper.errors import SpecError
+from kuiper.files.graphs import read_graph
+from kuiper.files.records import read_json
 from kuiper.files.table import Columns, read_batches, read_table
-from kuiper.files.text import read_text
+from kuiper.files.text import read_lines, read_text
+from kuiper.spec import hostfile, source
 
 COLUMNS = Columns(["name", "size"], layouts=[["name", "size"]])
 
@@ -29,7 +34,6 @@ def read(folder: Path, text: str, name: str = "t.csv") -> list[tuple[str, float]
     ("name\tsize\ra\t1\u202f234,5\rb\t2", ""),
     ("# size name\n1.2345e3   a\n2 b\n", ""),
     ("name,size\na,1234.5\nname,size\nb,2\n", ""),
-    ("```csv\nname,size\na,1234.5\nb,2\n```\n", ""),
     ("name,size\na,1234.5\nb,2\nTotal,1236.5\n", "t.csv:4: skipped a row of totals"),
     ("name,size\n,(kg)\na,1234.5\nb,2\n", "t.csv:2: skipped a row of units"),
     ("a,1234.5\nb,2\n", "has no header; reading by position"),
@@ -104,9 +108,31 @@ def test_a_single_column_of_sentences(tmp_path: Path) -> None:
     assert read_table(tmp_path / "t.csv", ["text"]).texts("text") == texts
 
 
-def test_json_typed_by_hand(tmp_path: Path) -> None:
-    text = '```json\n// sizes\n[{"name": "a//b\\",]", "size": 1,}, // the only one\n]\n```\n'
-    assert read(tmp_path, text, "t.json") == [('a//b",]', 1)]
+@pytest.mark.parametrize(("name", "text"), [
+    ("t.json", '\n// sizes\n[{"name": "a", "size": 1}]'),
+    ("t.json", '[\n{"name": "a", "size": 1,}]'),
+    ("t.jsonl", '{"name": "a", "size": 1}\n// the last one\n'),
+])  # fmt: skip
+def test_comments_and_trailing_commas_in_json_are_refused_by_line(name: str, text: str, tmp_path: Path) -> None:
+    with pytest.raises(SpecError, match=f"{name}:2: is not valid JSON"):
+        read(tmp_path, text, name)
+
+
+FORMATS = [
+    (read_table, "t.csv", "name\na\n"), (read_table, "t.jsonl", '{"a": 1}\n'), (read_json, "t.json", "[1]\n"),
+    (read_lines, "tags", "a\nb\n"), (read_graph, "g.adjlist", "0 1 2\n"), (hostfile.read, "hosts", "node1\n"),
+    (source.load, "conf.yml", "job_name: a\n"),
+]  # fmt: skip
+
+
+@pytest.mark.parametrize(("reader", "name", "text"), FORMATS)
+def test_a_code_fence_is_refused_by_line(reader: Callable[[Path], object], name: str, text: str, tmp_path: Path) -> None:
+    (tmp_path / name).write_text(f"\n```text\n{text}```\n")
+    with pytest.raises(SpecError, match=f"{name}:2"):
+        reader(tmp_path / name)
+
+
+def test_a_json_key_with_two_values_is_refused(tmp_path: Path) -> None:
     with pytest.raises(SpecError, match=r"t\.jsonl:2: .* 'size' appears twice"):
         read(tmp_path, '\n{"name": "a", "size": 1, "size": 2}', "t.jsonl")
 
@@ -121,22 +147,31 @@ def test_batches_do_not_hold_the_file(tmp_path: Path) -> None:
         tracemalloc.stop()
 
 
-@pytest.mark.parametrize(("encoding", "form"), [("utf-8", "NFD"), ("utf-16", "NFC"), ("utf-16-be", "NFC"), ("cp1252", "NFC")])
-def test_encodings(encoding: str, form: str, tmp_path: Path, caplog: pytest.LogCaptureFixture) -> None:
+@pytest.mark.parametrize(("encoding", "form"), [("utf-8", "NFD"), ("utf-8-sig", "NFC")])
+def test_encodings(encoding: str, form: str, tmp_path: Path) -> None:
     (tmp_path / "t").write_bytes(unicodedata.normalize(form, "the\r\ncafé, Größe").encode(encoding))
     assert read_text(tmp_path / "t") == "the\ncafé, Größe"
-    assert ("t:2: is not UTF-8 and was read as Windows-1252; if 'café'" in caplog.text) == (encoding == "cp1252")
 
 
-@pytest.mark.parametrize(("text", "encoding"), [("привет", "cp1251"), ("训练数据", "gbk"), ("こんにちは", "shift_jis")])
-def test_other_legacy_encodings_are_refused(text: str, encoding: str, tmp_path: Path) -> None:
-    (tmp_path / "t").write_bytes(f"a\n{text}".encode(encoding))
-    with pytest.raises(SpecError, match="t:2: is not UTF-8"):
-        read_text(tmp_path / "t", replace=True)
+@pytest.mark.parametrize("encoding", ["cp1252", "utf-16", "utf-16-le", "utf-16-be", "utf-32"])
+@pytest.mark.parametrize(("reader", "name", "text"), FORMATS)
+def test_other_encodings_are_refused(
+    reader: Callable[[Path], object], name: str, text: str, encoding: str, tmp_path: Path
+) -> None:
+    (tmp_path / name).write_bytes(("é" * (encoding == "cp1252") + text).encode(encoding))
+    with pytest.raises(SpecError, match=f"{name}:1: .*not UTF-8"):
+        reader(tmp_path / name)
 
 
-def test_damaged_utf8_is_not_taken_for_another_encoding(tmp_path: Path) -> None:
-    (tmp_path / "t").write_bytes("café é".encode()[:-1])
-    assert read_text(tmp_path / "t", replace=True) == "café \ufffd"
-    with pytest.raises(SpecError, match="t:1: is not UTF-8"):
-        read_text(tmp_path / "t")
+@pytest.mark.parametrize("name", ["t.csv", "t.csv.gz"])
+@pytest.mark.parametrize("rows", [0, 50_000])
+@pytest.mark.parametrize("end", [b"caf\xe9\nb\n", b"caf\xc3"], ids=["Windows-1252", "truncated"])
+@pytest.mark.parametrize("reader", [read_text, read_table])
+def test_the_first_invalid_byte_is_named_with_its_line(
+    reader: Callable[[Path], object], end: bytes, rows: int, name: str, tmp_path: Path
+) -> None:
+    data = ("text\n" + "Größe\n" * rows).encode("utf-8-sig") + end
+    (tmp_path / name).write_bytes(gzip.compress(data) if name.endswith("gz") else data)
+    with pytest.raises(SpecError, match=f"{name}:{rows + 2}: .*UTF-8.*{end[3]:#x}") as caught:
+        reader(tmp_path / name)
+    assert "UTF-8" in caught.value.remedy

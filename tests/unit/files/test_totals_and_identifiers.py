@@ -11,27 +11,29 @@ from kuiper.data.preprocessing import preprocessing_of
 from kuiper.data.table.files import table
 from kuiper.data.table.predict import Preprocessing
 from kuiper.errors import SpecError
-from kuiper.files import delimited
 from kuiper.files.client_maps import client_sizes
 from kuiper.files.graphs import read_graph
-from kuiper.files.table import Columns, read_batches
+from kuiper.files.table import read_batches, read_table
 from kuiper.files.traces import timelines
 from kuiper.spec import hostfile
 
 
 @pytest.mark.parametrize("name", ["t.csv", "t.csv.gz"])
-@pytest.mark.parametrize("block", [50, 1 << 22], ids=["pandas", "rows"])
 @pytest.mark.parametrize("count", [2, 15, 16, 17, 100])
-def test_a_total_is_found_wherever_batches_end(tmp_path, monkeypatch, caplog, name, block, count):
-    monkeypatch.setattr(delimited, "_BLOCK", block)
+def test_a_total_is_found_wherever_batches_end(tmp_path, caplog, name, count):
     sales, path = list(range(1, count + 1)), tmp_path / name
     for last, is_total in ((sum(sales), True), (2 * sum(sales), False)):
         text = "shop,sales\n" + "".join(f"s,{one}\n" for one in sales) + f'"Total",{last}\n' + "\n" * (count % 2)
         path.write_bytes(gzip.compress(text.encode()) if name.endswith("gz") else text.encode())
         caplog.clear()
-        batches = read_batches(path, Columns(["sales"], numeric=["sales"]), rows=16)
+        batches = read_batches(path, ["sales"], rows=16)
         assert [float(one) for batch in batches for one in batch.columns["sales"]] == sales + [last] * (not is_total)
         assert caplog.messages == [f"{path}:{count + 2}: skipped a row of totals"] * is_total
+
+
+def test_a_total_is_found_by_a_column_that_is_not_read(tmp_path, caplog):
+    (path := tmp_path / "t.csv").write_text("id,x,y\nr1,1,2\nr2,3,4\nTotal,4,6\n")
+    assert read_table(path, ["x", "y"]).numbers("x") == [1, 3] and "t.csv:4" in caplog.text
 
 
 @pytest.mark.parametrize("suffix, label", [("parquet", "Total"), ("json", "Total"), ("csv", "Summe")])

@@ -37,7 +37,7 @@ def test_options_and_requirements_imply_an_environment(keys: dict[str, Any], mod
 def test_requirements_files_as_windows_and_pip_write_them(tmp_path: Path) -> None:
     (tmp_path / "more.txt").write_text("lib @ https://example.org/lib.zip#sha256=ab\n")
     text = "# ours\r\n\r\neinops >= 0.8  # why\r\nrich[jupyter]\\\r\n  ==15\r\n-r more.txt\r\n"
-    (tmp_path / "requirements.txt").write_bytes(text.encode("utf-16"))
+    (tmp_path / "requirements.txt").write_bytes(text.encode("utf-8-sig"))
     assert spec_of(tmp_path, requirements=["requirements.txt", "tqdm"]).environment.requirements == (
         "einops>=0.8", "lib @ https://example.org/lib.zip#sha256=ab", "rich[jupyter]==15", "tqdm")
 
