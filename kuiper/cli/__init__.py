@@ -1,9 +1,8 @@
-"""The command line: one file per verb, imported only as far as the verb needs."""
+"""The command line: one file per subcommand, which imports what it needs when it runs."""
 
 from __future__ import annotations
 
 import gc
-import sys
 
 GC_THRESHOLD = 100_000
 """New objects between two garbage collections. Most objects of a command belong to modules and stay alive."""
@@ -14,18 +13,9 @@ def main() -> None:
     thresholds = gc.get_threshold()
     gc.set_threshold(GC_THRESHOLD)
     try:
-        _run()
+        from kuiper.cli.app import run
+
+        run()
     finally:
         gc.freeze()  # or Python scans every object again as it exits
         gc.set_threshold(*thresholds)
-
-
-def _run() -> None:
-    from kuiper.cli.exits import run_and_exit
-    from kuiper.cli.quick import parse
-
-    if subcommand := parse(sys.argv[1:]):
-        run_and_exit(subcommand)
-    from kuiper.cli.app import run
-
-    run()

@@ -4,8 +4,11 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 from pathlib import Path
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Annotated
 
+import typer
+
+from kuiper.cli.options import AsJson, Quiet, Verbose
 from kuiper.display.output import COLOURS, age, console, job_json, marks_text, mode, note, print_json, score_text, short
 from kuiper.errors import KuiperError
 
@@ -16,8 +19,17 @@ LIMIT = 20
 NARROW = 100
 
 
-def list_jobs(limit: int = LIMIT, every: bool = False, as_json: bool = False, quiet: bool = False) -> None:
-    """Print the newest jobs, first those under the working directory."""
+def list_jobs(
+    limit: Annotated[int, typer.Option("--limit", "-n", min=1, metavar="N", help="Show N runs.")] = LIMIT,
+    every: Annotated[bool, typer.Option("--all", "-a", help="Show all runs.")] = False,
+    as_json: AsJson = False,
+    quiet: Quiet = False,
+    verbose: Verbose = False,
+) -> None:
+    """List jobs, newest first, and this project's before others.
+
+    -q prints only run ids.
+    """
     from kuiper.cluster.runs.ledger import damage_of, damaged, jobs
     from kuiper.cluster.runs.project import is_here
     from kuiper.cluster.runs.watch import observe

@@ -4,8 +4,11 @@ from __future__ import annotations
 
 import time
 from collections.abc import Iterator, Mapping, Sequence
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Annotated, Any
 
+import typer
+
+from kuiper.cli.options import AsJson, Checkpoints, OptionalJobs, Quiet, Verbose
 from kuiper.display.called import as_called
 from kuiper.display.notices import leave, tell_copies, tell_old_copies, unreached
 from kuiper.display.output import (
@@ -37,9 +40,23 @@ RESTART_STATES = "QUEUED", "STARTING", "RUNNING"
 
 
 def status(
-    job: Sequence[str] = (), watch: bool = False, as_json: bool = False, quiet: bool = False, checkpoints: bool = False
+    job: OptionalJobs = None,
+    watch: Annotated[bool, typer.Option("--watch", "-w", help="Refresh until the job ends.")] = False,
+    checkpoints: Checkpoints = False,
+    as_json: AsJson = False,
+    quiet: Quiet = False,
+    verbose: Verbose = False,
 ) -> None:
-    """Print the state of jobs or studies, by default the active ones; with `watch`, until they end."""
+    """Show the state and progress of a job or study.
+
+    Without JOB, show the active jobs of this project.
+
+    For each process of a job, the table shows its state, step or round, rate, training loss and last heartbeat. Above
+    the table is the server's recent time per step, split by phase. `logs JOB --phases` shows that split for every
+    process over the whole run.
+
+    For a study, the output counts the jobs in each state and lists those that are running or have failed.
+    """
     from concurrent.futures import ThreadPoolExecutor
 
     from kuiper.cluster.commands.locate import active_here, select
@@ -50,7 +67,7 @@ def status(
         raise UsageError(
             "--checkpoints needs --watch", f"add it, or run `kuiper collect {job[0] if job else 'JOB'} --checkpoints`"
         )
-    named = [group for word in dict.fromkeys(job) for group in select(word).groups()] or active_here()
+    named = [group for word in dict.fromkeys(job or ()) for group in select(word).groups()] or active_here()
     found = list({one.run_dir: one for same in named for one in same}.values())
     if not found:
         note("no job of this project is active; `kuiper list` shows the others")

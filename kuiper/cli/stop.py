@@ -3,8 +3,11 @@
 from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Annotated
 
+import typer
+
+from kuiper.cli.options import AsJson, JobKeys, Quiet, Verbose, time_given
 from kuiper.display.notices import tell_old_copies
 from kuiper.display.output import job_json, print_json
 from kuiper.display.wrapping import print_lines
@@ -17,17 +20,28 @@ if TYPE_CHECKING:
 
 
 def stop(
-    job: str | Sequence[str],
-    grace: float | None = None,
-    as_json: bool = False,
-    quiet: bool = False,
-    give_up: str | None = None,
+    job: JobKeys,
+    grace: Annotated[
+        float | None,
+        typer.Option(
+            parser=time_given, metavar="TIME", help="Time between asking a process to end and killing it: 30s, 2m."
+        ),
+    ] = None,
+    give_up: Annotated[
+        str | None, typer.Option(metavar="HOST", help="Count this host as dead, and stop only the jobs that use it.")
+    ] = None,
+    as_json: AsJson = False,
+    quiet: Quiet = False,
+    verbose: Verbose = False,
 ) -> None:
-    """Stop jobs or studies, and print their final states. Nothing is stopped unless all names are known."""
+    """Stop jobs and verify that all their processes have exited.
+
+    The command is safe to repeat.
+    """
     from kuiper.cluster.commands.locate import select
     from kuiper.cluster.runs.fetch import update_copies
 
-    selections = [select(word, "stop") for word in dict.fromkeys([job] if isinstance(job, str) else job)]
+    selections = [select(word, "stop") for word in dict.fromkeys(job)]
     named = [group for selection in {each.key: each for each in selections}.values() for group in selection.groups()]
     jobs = list({one.run_dir: one for same in named for one in same}.values())
     is_silent = as_json or quiet
