@@ -20,9 +20,9 @@ from kuiper.data.whole_batch import model_inputs, whole_batch
 from kuiper.errors import SpecError
 from kuiper.tasks.calling import Substituted, call_module
 from kuiper.tasks.custom import Custom
-from kuiper.tasks.ignored_targets import LossTerms
+from kuiper.tasks.ignored_targets import ClassTask, LossTerms
 from kuiper.tasks.language import Language, counted_targets
-from kuiper.tasks.segmentation import Segmentation
+from kuiper.tasks.set_loss import LossOverBatches
 from kuiper.tasks.shared_forward import SharedForward
 from kuiper.tasks.task import Task
 
@@ -66,6 +66,7 @@ class StepTask(Task):
         self._shifts = False
         self._ignored: set[int] = set()
         self._shared = SharedForward(context)
+        self._over_batches = LossOverBatches(scored_as)
         self.leading = Custom.leading if scored_as is None else scored_as.leading
 
     @property
@@ -141,6 +142,7 @@ class StepTask(Task):
     def _sums(self, outputs: Any, targets: Any) -> dict[str, Any]:
         sums: dict[str, Any] = {}
         loss = self._loss_with_predictions(outputs, targets)
+        logits = scored = None
         if self._task is not None:
             logits, scored = self._predictions(outputs, targets), self.scored_targets(targets)
             if isinstance(self._task, Language):
@@ -150,8 +152,12 @@ class StepTask(Task):
             batch = whole_batch(*cloned((outputs.inputs, targets)))
             count = len(targets) if isinstance(targets, Tensor | list) else _samples(batch)
             loss = self._test_loss(outputs.module, batch) if loss is None else loss
-            sums |= {"step loss": float(loss) * count, "step samples": count}
+            self._over_batches.learn(partial(self._part_loss, outputs.module), (outputs.inputs, targets), count)
+            sums |= self._over_batches.sums(float(loss), logits, scored, count)
         return sums
+
+    def _part_loss(self, module: nn.Module, part: Any) -> Any:
+        return self._test_loss and self._test_loss(module, whole_batch(*cloned(part)))
 
     def _loss_with_predictions(self, call: _Call, targets: Any) -> Tensor | None:
         """Return the step's loss and give the call its outputs, if one forward pass may serve both."""
@@ -176,7 +182,7 @@ class StepTask(Task):
 
     def scores(self, sums: Mapping[str, Any]) -> dict[str, float]:
         scores = {} if self._task is None else self._task.scores(sums)
-        return scores if self._test_loss is None else scores | {"loss": sums["step loss"] / sums["step samples"]}
+        return scores if self._test_loss is None else scores | {"loss": self._over_batches.mean(sums)}
 
     def scored_targets(self, targets: Any) -> Any:
         """Return the targets that predictions are compared with."""
@@ -203,8 +209,8 @@ class StepTask(Task):
 
 
 def following_training(task: Task) -> AbstractContextManager[None]:
-    """Return a context for the first calls of a step, which show the pixels that its loss ignores."""
-    if isinstance(task, StepTask) and isinstance(task.scored_as, Segmentation):
+    """Return a context for the first calls of a step, which show the targets that its loss ignores."""
+    if isinstance(task, StepTask) and isinstance(task.scored_as, ClassTask):
         return task.scored_as.following_loss()
     return nullcontext()
 

@@ -78,7 +78,7 @@ def is_number(value: Any) -> bool:
     return value.numel() == 1 if isinstance(value, Tensor) else isinstance(value, Real)
 
 
-def select(batch: Any, samples: slice, count: int) -> Any:
+def select(batch: Any, samples: slice | Tensor, count: int) -> Any:
     """Return some of the `count` samples of a nested batch. Tensors without a sample dimension stay whole."""
     return tree_map_only(Tensor, lambda each: each[samples] if each.dim() and len(each) == count else each, batch)
 

@@ -5,6 +5,7 @@ Letters: B samples of a batch.
 
 from __future__ import annotations
 
+import math
 from collections.abc import Callable, Mapping
 from typing import Any, NamedTuple
 
@@ -16,18 +17,19 @@ from kuiper._base.score import ACCURACY
 from kuiper.data.targets import are_soft_labels, class_of, flat_labels
 from kuiper.errors import SpecError
 from kuiper.tasks.chain import Chain
-from kuiper.tasks.task import Backpropagation, PredictionTask, require_targets
+from kuiper.tasks.ignored_targets import ClassTask
+from kuiper.tasks.task import Backpropagation, require_targets
 
 TOP = 5
 
 
-class Classification(PredictionTask):
+class Classification(ClassTask):
     """Classify samples: outputs (B, classes) are logits, targets (B,) or (B, 1) int64 class numbers.
 
     Targets may also be soft labels (B, classes). Accuracy then counts their most likely class as the true one.
 
     Scores: top_1 and top_5, the percentage of samples whose class is the most likely, or among the five most likely
-    ones; and the mean loss.
+    ones; and the mean loss. They leave out negative labels, and those that the user's loss ignores.
 
     Args:
         loss: a name of `LOSSES`: cross_entropy, nll (of log-probabilities), mse or bce (both of one-hot labels).
@@ -43,6 +45,13 @@ class Classification(PredictionTask):
             require_targets("classification", flat_labels(targets), "classes")
         return (classes,)
 
+    def ignored(self, classes: int) -> set[int]:
+        return self._ignored_by_loss.get(classes, set())  # Another head may ignore a padding token.
+
+    def counted(self, targets: torch.Tensor, classes: int) -> torch.Tensor:
+        labels = class_of(targets)
+        return super().counted(labels, classes) & (labels >= 0)
+
     def torch_loss_arguments(self, outputs: torch.Tensor, targets: torch.Tensor) -> tuple[torch.Tensor, torch.Tensor]:
         return outputs, flat_labels(targets)
 
@@ -56,6 +65,8 @@ class Classification(PredictionTask):
         return self._functions.vmapped(outputs, flat_labels(targets))
 
     def sums(self, outputs: torch.Tensor, targets: torch.Tensor) -> dict[str, Any]:
+        if not (counted := self.counted(targets, outputs.shape[1])).all():
+            outputs, targets = outputs[counted], targets[counted]
         classes = class_of(targets)
         ranked = outputs.topk(min(TOP, outputs.shape[1]), dim=1).indices == classes[:, None]
         correct = outputs.argmax(1) == classes  # of equal outputs the first counts; topk has no rule for them
@@ -63,11 +74,11 @@ class Classification(PredictionTask):
             "samples": len(targets),
             "top_1": correct.sum().item(),
             "top_5": (ranked.any(1) | correct).sum().item(),
-            "loss": self.loss(outputs, targets).item() * len(targets),
+            "loss": self.loss(outputs, targets).item() * len(targets) if len(targets) else 0.0,
         }
 
     def scores(self, sums: Mapping[str, Any]) -> dict[str, float]:
-        total = sums["samples"]
+        total = sums["samples"] or math.nan
         return {
             "top_1": 100.0 * sums["top_1"] / total,
             "top_5": 100.0 * sums["top_5"] / total,

@@ -5,6 +5,7 @@ from __future__ import annotations
 import logging
 from collections.abc import Callable, Mapping
 from contextlib import suppress
+from copy import copy, deepcopy
 from functools import partial
 from typing import Any
 
@@ -17,9 +18,10 @@ from kuiper._base.score import Score
 from kuiper._base.user_code import call_user
 from kuiper.errors import SpecError
 from kuiper.tasks.calling import call_module, select
-from kuiper.tasks.ignored_targets import LossCall
+from kuiper.tasks.ignored_targets import ClassTask, LossCall
 from kuiper.tasks.language import Language, counted_targets
 from kuiper.tasks.segmentation import Segmentation
+from kuiper.tasks.set_loss import LossOverBatches
 from kuiper.tasks.task import Task
 
 log = logging.getLogger(__name__)
@@ -54,8 +56,15 @@ class Custom(Task):
         self._from_torch = getattr(loss, "func", loss).__module__.startswith("torch.")
         self._device = torch.device("cpu")
         self._warned = False
+        reduction = getattr(loss, "keywords", {}).get("reduction", getattr(loss, "reduction", None))
+        self._over_batches = LossOverBatches(scored_as, True if reduction == "sum" else None)
         if scored_as is not None:
             self.leading = scored_as.leading
+
+    @property
+    def scored_as(self) -> Task | None:
+        """The task that adds its metrics."""
+        return self._task
 
     def forward(self, module: nn.Module, inputs: Any) -> Any:
         return call_module(module, inputs)
@@ -81,7 +90,7 @@ class Custom(Task):
             outputs = self.predictions_in(outputs)
             if self._task is not None:
                 outputs, targets = self._task.torch_loss_arguments(outputs, targets)
-        if not isinstance(self._task, Segmentation):
+        if not isinstance(self._task, ClassTask):
             return call_user("loss", self._loss, outputs, targets)
         with self._task.following_loss(LossCall(self._loss, outputs, self.predictions_in(outputs), targets)):
             return call_user("loss", self._loss, outputs, targets)
@@ -107,16 +116,23 @@ class Custom(Task):
 
     def sums(self, outputs: Any, targets: Any) -> dict[str, Any]:
         count = len(_first_tensor(targets))
-        reduction = getattr(self._loss, "keywords", {}).get("reduction", getattr(self._loss, "reduction", "mean"))
-        total = self.loss(outputs, targets).item() * (1 if reduction == "sum" else count)
+        self._over_batches.learn(self._trial_loss, (outputs, targets), count)
+        loss = self.loss(outputs, targets).item()
+        predictions = None if self._task is None else self.predictions_in(outputs)
         if isinstance(self._task, Language):
-            targets = counted_targets(self.loss, outputs, targets, self.predictions_in(outputs))
+            targets = counted_targets(self.loss, outputs, targets, predictions)
         others = {} if self._task is None else self._task.sums(self.predictions_in(outputs), targets)
-        return others | {"custom loss": total, "custom samples": count}
+        return others | self._over_batches.sums(loss, predictions, targets, count)
+
+    def _trial_loss(self, batch: tuple[Any, Any]) -> Tensor:
+        """Call a copy of the loss, because it may keep statistics of its inputs."""
+        other = copy(self)
+        other._loss = deepcopy(self._loss)
+        return other.loss(*batch)
 
     def scores(self, sums: Mapping[str, Any]) -> dict[str, float]:
         others = {} if self._task is None else self._task.scores(sums)
-        return others | {"loss": sums["custom loss"] / sums["custom samples"]}
+        return others | {"loss": self._over_batches.mean(sums)}
 
 
 def _moved(loss: nn.Module | partial[Tensor], device: torch.device) -> LossFunction:

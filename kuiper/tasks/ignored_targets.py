@@ -4,11 +4,12 @@ from __future__ import annotations
 
 import warnings
 from collections import defaultdict
-from collections.abc import Iterator
-from contextlib import contextmanager, suppress
+from collections.abc import Iterator, Mapping
+from contextlib import contextmanager, nullcontext, suppress
 from copy import deepcopy
 from dataclasses import dataclass
 from functools import partial
+from types import MappingProxyType
 from typing import Any
 
 import torch
@@ -19,6 +20,8 @@ from torch.overrides import TorchFunctionMode
 from torch.utils._pytree import tree_map
 
 from kuiper.boundary.seeding import seeded
+from kuiper.data import IGNORED
+from kuiper.tasks.task import PredictionTask
 
 
 @dataclass(frozen=True)
@@ -72,6 +75,7 @@ class LossTerms(TorchFunctionMode):
     Attributes:
         indices: the `ignore_index` of each cross entropy, by its number of classes.
         calls: those of the cross entropies. Within `with_modules`, a loss module replaces the calls inside it.
+        weights: the class weights of a mean cross entropy, by its number of classes.
         takes_logits: True if a term is a binary cross entropy of logits.
     """
 
@@ -79,6 +83,7 @@ class LossTerms(TorchFunctionMode):
         super().__init__()
         self.indices: dict[int, set[int]] = defaultdict(set)
         self.calls: list[LossCall] = []
+        self.weights: dict[int, Tensor] = {}
         self.takes_logits = False
 
     def __torch_function__(self, function: Any, types: Any, args: Any = (), kwargs: Any = None) -> Any:
@@ -86,6 +91,8 @@ class LossTerms(TorchFunctionMode):
         if function in (functional.cross_entropy, functional.nll_loss) and _are_logits_and_targets(args):
             index = kwargs["ignore_index"]
             self.indices[args[0].shape[1]].add(index)
+            if kwargs["weight"] is not None and kwargs["reduction"] == "mean":
+                self.weights[args[0].shape[1]] = kwargs["weight"].detach().to("cpu", torch.float32)
             self.calls.append(LossCall.shaped_like(partial(function, ignore_index=index), *args))
         return function(*args, **(kwargs or {}))
 
@@ -106,20 +113,64 @@ class LossTerms(TorchFunctionMode):
             warnings.filterwarnings("ignore", ".*torch.compile.* global hooks")
             yield
 
-    def ignored_pixels(self, calls: list[LossCall]) -> set[int]:
-        """Return the targets that a segmentation loss, which consists of some calls, leaves out.
+    def ignored_targets(self, calls: list[LossCall]) -> dict[int, set[int]]:
+        """Return the targets that a loss, which consists of some calls, leaves out, by the number of classes.
 
         An `ignore_index` that is no class always counts. A class counts if all cross entropies ignore it, or if no
         call depends on its positions. The `ignore_index` of a Dice loss may only skip the channel of that class.
         """
-        ignored = set()
+        ignored: dict[int, set[int]] = defaultdict(set)
         for classes, indices in self.indices.items():
-            ignored |= {each for each in indices if len(indices) == 1 or not 0 <= each < classes}
+            ignored[classes] = {each for each in indices if len(indices) == 1 or not 0 <= each < classes}
         for classes, index in {(call.classes, index) for call in calls for index in call.declared_indices()}:
-            is_class = 0 <= index < classes
-            if index in ignored or not is_class or all(call.masks(index) for call in calls if call.classes == classes):
-                ignored.add(index)
+            is_known = index in ignored[classes] or not 0 <= index < classes
+            if is_known or all(call.masks(index) for call in calls if call.classes == classes):
+                ignored[classes].add(index)
         return ignored
+
+
+class ClassTask(PredictionTask):
+    """A task whose targets are class numbers. Its scores leave out the targets that the user's loss ignores."""
+
+    _ignored = IGNORED
+    _ignored_by_loss: Mapping[int, set[int]] = MappingProxyType({})
+    _class_weights: Mapping[int, Tensor] = MappingProxyType({})
+    _takes_logits = True
+    _has_seen_loss = False
+
+    @contextmanager
+    def following_loss(self, call: LossCall | None = None) -> Iterator[None]:
+        """Take the ignored targets from the loss in the first such block, unless the task has its own.
+
+        The block also shows the class weights of the loss, and whether it takes a single channel as a logit.
+
+        Args:
+            call: that of the user's loss. None if the block calls the user's step, which computes the loss itself.
+        """
+        if self._has_seen_loss:
+            yield
+            return
+        with LossTerms() as terms, nullcontext() if call else terms.with_modules():
+            yield
+        self._has_seen_loss, self._takes_logits, self._class_weights = True, terms.takes_logits, terms.weights
+        if self._ignored == IGNORED:
+            self._ignored_by_loss = terms.ignored_targets([call] if call else terms.calls)
+
+    def ignored(self, classes: int) -> set[int]:
+        """Return the targets that the scores of a model with so many classes leave out."""
+        return {self._ignored}.union(*self._ignored_by_loss.values())
+
+    def counted(self, targets: Tensor, classes: int) -> Tensor:
+        """Return a mask of the targets that the scores include."""
+        targets = targets.long()
+        return ~torch.isin(targets, targets.new_tensor(list(self.ignored(classes))))
+
+    def loss_weight(self, targets: Tensor, classes: int) -> float:
+        """Return the number by which the mean loss of a batch is divided."""
+        counted = self.counted(targets, classes)
+        if classes not in self._class_weights or targets.is_floating_point():
+            return int(counted.sum())
+        return float(self._class_weights[classes][targets[counted].long().cpu()].sum())
 
 
 def _are_logits_and_targets(args: tuple[Any, ...]) -> bool:

@@ -2,10 +2,8 @@
 
 from __future__ import annotations
 
-import logging
 import math
-from collections.abc import Iterator, Mapping
-from contextlib import contextmanager, nullcontext
+from collections.abc import Mapping
 from typing import Any
 
 import torch
@@ -15,14 +13,12 @@ from torch.nn import functional
 from kuiper._base.score import Score
 from kuiper.data import IGNORED
 from kuiper.errors import SpecError
-from kuiper.tasks.ignored_targets import LossCall, LossTerms
-from kuiper.tasks.task import PredictionTask
+from kuiper.tasks.ignored_targets import ClassTask
 
-log = logging.getLogger("kuiper.inferred")
 _OF_PROBABILITIES = "probabilities: "
 
 
-class Segmentation(PredictionTask):
+class Segmentation(ClassTask):
     """Classify each position: outputs (B, classes, ...) are logits, targets (B, ...) are class numbers.
 
     Scores: mean_iou, the intersection over union in percent, averaged over the classes that occur in the targets or
@@ -37,31 +33,9 @@ class Segmentation(PredictionTask):
     """
 
     leading = Score("mean_iou", "mean IoU", "%")
-    _ignored_by_loss: list[int] | None = None
-    _takes_logits = True
 
     def __init__(self, ignore_index: int = IGNORED) -> None:
         self._ignored = ignore_index
-
-    @contextmanager
-    def following_loss(self, call: LossCall | None = None) -> Iterator[None]:
-        """Take the ignored targets from the loss in the first such block, unless the task has its own.
-
-        The block also shows whether the loss takes a single channel as a logit.
-
-        Args:
-            call: that of the user's loss. None if the block calls the user's step, which computes the loss itself.
-        """
-        if self._ignored_by_loss is not None:
-            yield
-            return
-        with LossTerms() as terms, nullcontext() if call else terms.with_modules():
-            yield
-        self._takes_logits, self._ignored_by_loss = terms.takes_logits, []
-        if self._ignored == IGNORED:
-            self._ignored_by_loss = sorted(terms.ignored_pixels([call] if call else terms.calls) - {IGNORED})
-        for index in self._ignored_by_loss:
-            log.info("task: the scores leave out the target %d, which is the ignore_index of the loss", index)
 
     def output_shape(self, targets: Tensor, classes: int) -> tuple[int, ...]:
         if not isinstance(targets, Tensor) or targets.is_floating_point() or targets.dim() < 2:
@@ -94,8 +68,7 @@ class Segmentation(PredictionTask):
         return self._by_position(outputs, targets).sum() / (targets.long() != self._ignored).sum().clamp(min=1)
 
     def sums(self, outputs: Tensor, targets: Tensor) -> dict[str, Any]:
-        for index in self._ignored_by_loss or ():
-            targets = targets.long().masked_fill(targets.long() == index, IGNORED)
+        targets = targets.long().masked_fill(~self.counted(targets, outputs.shape[1]), self._ignored)
         sums = self._sums(outputs, targets)
         if outputs.shape[1] == 1 and not self._takes_logits:  # Only the whole set tells logits from probabilities.
             sums |= {_OF_PROBABILITIES + name: each for name, each in self._sums(outputs.logit(1e-7), targets).items()}
@@ -115,7 +88,7 @@ class Segmentation(PredictionTask):
         confusion = sums["confusion"]
         correct, total = confusion.diag(), confusion.sum().item() or math.nan
         union = confusion.sum(0) + confusion.sum(1) - correct
-        scored = [each not in (self._ignored, *(self._ignored_by_loss or ())) for each in range(len(union))]
+        scored = [each not in self.ignored(len(union)) for each in range(len(union))]
         return {
             "mean_iou": 100.0 * (correct / union)[scored].nanmean().item(),
             "top_1": 100.0 * correct.sum().item() / total,

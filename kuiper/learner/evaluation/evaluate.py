@@ -34,7 +34,7 @@ from kuiper.learner.evaluation.user_metrics import EvaluationBatches, UserMetric
 from kuiper.learner.flat import FlatModel
 from kuiper.learner.module.batch_norm import Moments, average_moments, batch_moments, reestimate
 from kuiper.learner.pool.tasks import Task as PoolTask
-from kuiper.tasks import Task
+from kuiper.tasks import Classification, Task
 from kuiper.tasks._own_step import StepTask
 from kuiper.tasks.calling import select
 
@@ -224,7 +224,7 @@ def _scores(
         results = reduced_batches(model, data, source, reduce, keeps_much=keeps_much) if needs_outputs else ()
         for sums, for_metrics, pairs in results:
             total = _added(total, sums)
-            if own.metrics:
+            if own.metrics and len(for_metrics[0]):
                 own.update(*for_metrics)
             if confusion is not None:
                 confusion += pairs.bincount(minlength=confusion.numel()).view_as(confusion).cpu()
@@ -256,8 +256,18 @@ def _batch_results(
     task, for_metrics = model.task, None
     sums = task.sums(outputs, held) if task_scores else {}
     if has_metrics:
-        for_metrics = _predictions(model, outputs), task.scored_targets(held) if isinstance(task, StepTask) else held
-    return sums, for_metrics, _cells(classes, _by_class(model, outputs), class_of(held)) if classes else None
+        targets = task.scored_targets(held) if isinstance(task, StepTask) else held
+        for_metrics = _labelled(model, _predictions(model, outputs), targets)
+    cells = _cells(classes, *_labelled(model, _by_class(model, outputs), class_of(held))) if classes else None
+    return sums, for_metrics, cells
+
+
+def _labelled(model: FlatModel, predictions: torch.Tensor, targets: Any) -> tuple[torch.Tensor, Any]:
+    """Leave out the samples whose labels classification ignores."""
+    task = getattr(model.task, "scored_as", model.task)
+    if not isinstance(task, Classification) or (counted := task.counted(targets, predictions.shape[1])).all():
+        return predictions, targets
+    return predictions[counted], targets[counted]
 
 
 def _predictions(model: FlatModel, outputs: Any) -> torch.Tensor:
@@ -297,7 +307,8 @@ def _triggered(poisoning: Poisoning, inputs: Any, labels: torch.Tensor) -> Batch
 
 def _hits(model: FlatModel, poisoning: Poisoning, outputs: Any, labels: Any, start: int) -> tuple[int, int]:
     """Return how many samples of other classes are classified as the target, and how many there are."""
-    largest, other = _by_class(model, outputs).max(1), class_of(labels) != poisoning.target
+    values, classes = _labelled(model, _by_class(model, outputs), class_of(labels))
+    largest, other = values.max(1), classes != poisoning.target
     return int((other & (largest.indices == poisoning.target) & ~largest.values.isnan()).sum()), int(other.sum())
 
 

@@ -147,11 +147,9 @@ LOSSES = {
 @pytest.mark.parametrize("void", [3, 255])
 @pytest.mark.parametrize("loss", LOSSES)
 def test_a_perfect_model_scores_100(tmp_path, caplog, loss, void):
-    caplog.set_level("INFO", "kuiper.inferred")
     scores = events(run(tmp_path, void, LOSSES[loss](void)), "evaluation")
     assert {(each["mean_iou"], each["top_1"]) for each in scores} == {(100, 100)}
     assert not [each for each in caplog.records if each.levelname == "WARNING"]
-    assert f"leave out the target {void}" in caplog.text
 
 
 def test_a_dice_loss_that_skips_a_channel_keeps_its_pixels(tmp_path):

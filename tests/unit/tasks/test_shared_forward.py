@@ -74,7 +74,7 @@ def test_scores_are_those_of_two_passes(outputs: Any, noise: bool, passes: int) 
     torch.manual_seed(0)
     model, x, y = Net(noise).eval(), torch.randn(200, 4), torch.randint(6, (200,))
     task = StepTask(lambda module, batch: F.cross_entropy(outputs(module, batch[0]), batch[1]), Classification("cross_entropy"))
-    counted = 0
+    task._over_batches._is_sum, counted = False, 0  # Finding that out takes two more passes, once.
     for batch in range(4):
         torch.manual_seed(batch)
         expected = (model(x).argmax(1) == y).sum().item(), F.cross_entropy(outputs(model, x.clone()), y).item() * 200
@@ -82,7 +82,7 @@ def test_scores_are_those_of_two_passes(outputs: Any, noise: bool, passes: int) 
         PASSES.clear()
         sums = task.sums(task.forward(model, x), y)
         counted += len(PASSES)
-        assert (sums["top_1"], sums["step loss"]) == expected
+        assert (sums["top_1"], sums["own loss"]) == expected
         model.shift.normal_()
     assert counted == passes and not (model._forward_hooks or model._forward_pre_hooks)
 
@@ -102,4 +102,4 @@ def test_a_model_that_writes_to_its_input_gets_it_unchanged_in_every_pass(output
     task = StepTask(lambda module, batch: F.cross_entropy(outputs(module, batch[0]), batch[1]), Classification("cross_entropy"))
     for _ in range(3):
         sums = task.sums(task.forward(model, x), y)
-        assert (sums["top_1"], sums["step loss"]) == expected
+        assert (sums["top_1"], sums["own loss"]) == expected

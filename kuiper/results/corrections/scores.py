@@ -1,0 +1,42 @@
+"""Detectors for the runs before 0.12.0 whose scores described other samples or other models than they should."""
+
+from __future__ import annotations
+
+import re
+
+from kuiper.results.corrections.detectors import NO, POSSIBLY, YES, Affected, own_step, yes_if
+from kuiper.results.corrections.stored_run import StoredRun
+
+_IGNORES = re.compile(r"ignore_index|-100\b")
+_SUMS = re.compile(r"""reduction\s*=\s*["']sum|size_average\s*=\s*False""")
+
+
+def counted_ignored_labels(run: StoredRun) -> Affected:
+    if run.choice("task").get("_name_") != "classification" or not (run.choice("loss") or _has_own_data(run)):
+        return NO
+    texts = [str(run.choice("loss")), *run.own_sources()]
+    return POSSIBLY if any(map(_IGNORES.search, texts)) else NO
+
+
+def summed_test_loss(run: StoredRun) -> Affected:
+    loss = run.choice("loss")
+    is_own = not loss.get("_target_", "torch.").startswith("torch.") and loss.get("reduction") != "sum"
+    is_scored = is_own or (own_step(run) == "train_step" and not run.choice("evaluate"))
+    return POSSIBLY if is_scored and any(map(_SUMS.search, run.own_sources())) else NO
+
+
+def counted_unchanged_weights(run: StoredRun) -> Affected:
+    return yes_if("unchanged weights counted" in run.text("ps/caveats.json"))
+
+
+def advanced_by_search(run: StoredRun) -> Affected:
+    return yes_if("the attack also calls it in its search" in run.text("ps/caveats.json"))
+
+
+def peers_on_pooled_tests(run: StoredRun) -> Affected:
+    plan = next(run.events("start"), {}).get("scoring") or {} if run.declares("_own_models_") else {}
+    return YES if plan.get("reason", "").startswith("`primary_metric: nodes_mean` scores each peer") else NO
+
+
+def _has_own_data(run: StoredRun) -> bool:
+    return bool(run.choice("client_dataset")) or not run.choice("dataset").get("_target_", "").startswith("kuiper.")
