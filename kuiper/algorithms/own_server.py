@@ -102,7 +102,7 @@ class OwnServer:
         """Return the bytes of the current message for client 0, and of its upload as the virtual clock assumes it."""
         from_server = self._messages.from_server
         message = len(from_server(0)) if from_server else 0
-        return self.sent.nbytes + message, int(self.sizes.of(np.zeros(1, np.int64))[0])
+        return self.sent.nbytes + message, max(0, int(self.sizes.of(np.zeros(1, np.int64))[0]))
 
     def begin(self, step: int, theta: Tensor) -> None:
         """Make the messages from now on for a round that starts from the model theta (d,)."""
@@ -213,8 +213,6 @@ class OwnServer:
             The new model (d,), and the values for the record of the round.
         """
         uploads, self._uploads = self._uploads, {}
-        honest = (row for node, row in zip(updates.nodes, updates.rows, strict=True) if node not in self._byzantine)
-        self.audit.note_answers(honest, has_uploads=any(uploads.values()))
         answers = zip(updates.nodes.tolist(), updates.columns["samples"], updates.rows, updates.seconds, strict=True)
         clients = []
         for (node, samples, row, seconds), (start, staleness) in zip(answers, origins, strict=True):

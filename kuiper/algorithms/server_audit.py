@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import logging
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Callable, Sequence
 from contextlib import AbstractContextManager, suppress
 from dataclasses import dataclass
 from itertools import compress
@@ -15,7 +15,7 @@ from torch import Tensor
 from kuiper._base.kernel_settings import exact_kernels
 from kuiper._base.score import REJECTED
 from kuiper.record import Recorder
-from kuiper.results.caveats import UNADAPTED, UNCHECKED, UNDEFENDED, UNUSED, WEIGHTS_COUNTED, Caveats
+from kuiper.results.caveats import UNADAPTED, UNCHECKED, UNDEFENDED, UNUSED, Caveats
 
 log = logging.getLogger(__name__)
 
@@ -29,7 +29,7 @@ _MOST = 24
 _SKETCH = 4093
 """Values of a sketch. It is a prime, so that the rows of a tensor do not line up with it."""
 _RATES = ("influence", *REJECTED)
-_FINDINGS = ("aggregates", "changes model", "leaves statistics", "does not repeat", "clients upload", "clients train")
+_FINDINGS = ("aggregates", "changes model", "leaves statistics", "does not repeat")
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -90,13 +90,6 @@ class ServerAudit:
         """Note that the function has called `aggregate`."""
         self._found.add("aggregates")
 
-    def note_answers(self, updates: Iterable[Tensor], has_uploads: bool) -> None:
-        """Note whether the honest clients of a round have changed a parameter, given their updates (d,)."""
-        if has_uploads:
-            self._found.add("clients upload")
-        if "clients train" not in self._found and any(each[: self._job.parameters].any() for each in updates):
-            self._found.add("clients train")
-
     def rehearse(
         self,
         step: int,
@@ -147,8 +140,7 @@ class ServerAudit:
         caveats = self._caveats(step)
         self._recorder.set_caveats(caveats)
         for label, text in caveats.items():
-            is_provisional = label == WEIGHTS_COUNTED or (not self._job.parameters and label != UNCHECKED)
-            may_be_withdrawn = is_provisional and step < self._job.rounds
+            may_be_withdrawn = not self._job.parameters and label != UNCHECKED and step < self._job.rounds
             if text and label not in self._warned and not may_be_withdrawn:
                 self._warned.add(label)
                 log.warning("%s", text)
@@ -182,7 +174,7 @@ class ServerAudit:
 
     def _caveats(self, step: int) -> Caveats:
         job, found = self._job, self._found
-        caveats = dict.fromkeys((UNUSED, UNADAPTED, UNDEFENDED, WEIGHTS_COUNTED), "")
+        caveats = dict.fromkeys((UNUSED, UNADAPTED, UNDEFENDED), "")
         unused = [*(() if "aggregates" in found else job.aggregation), *job.stepping]
         if unused and (rounds := [str(each) for each, verdict in self._verdicts.items() if verdict == 0]):
             caveats[UNUSED] = (
@@ -204,11 +196,6 @@ class ServerAudit:
             caveats[UNDEFENDED] = (
                 "server_update replaces the parameters, and leaves the running statistics at the mean over all "
                 "clients, attackers included; set every tensor of `client.weights`, or write an `aggregator`"
-            )
-        if job.parameters and "clients upload" in found and "clients train" not in found:
-            caveats[WEIGHTS_COUNTED] = (
-                "no client has changed a parameter, but each still sends its change of zeros, so the traffic and the "
-                "simulated time include the weights as well as the uploads"
             )
         if "does not repeat" in found:
             caveats[UNCHECKED] = (

@@ -9,7 +9,7 @@ import torch
 
 
 class AnswerSizes:
-    """The bytes that each node last attached to an answer.
+    """The bytes that each node last attached to an answer, less those of a row that it left out.
 
     Args:
         first: stands for a node that has not answered yet: one number, or (n,).

@@ -61,6 +61,7 @@ class Channel:
             8 bytes. They are the column ATTACHED, or `Request.attached` on a channel with a reply.
         check_attached: raises ProtocolError for an attachment from another process that is malformed.
         attached_per_receiver: True if each receiver of a request gets other attached bytes.
+        omits_zeros: True if rows that are all zero neither travel nor count. Only for answers with attachments.
         passes: the estimates by which `work` is multiplied, if it varies. The column PASSES corrects them.
         _acknowledged: True if process 0 tells all others when it has gathered a step, see `Group.wait_gathered`.
         _stays_encoded: True if a gather returns the compressor's bytes, for a receiver that decodes them itself.
@@ -88,6 +89,7 @@ class Channel:
     attached: int = field(default=0, kw_only=True)
     check_attached: Callable[[np.ndarray], object] | None = field(default=None, compare=False, kw_only=True)
     attached_per_receiver: bool = field(default=False, kw_only=True)
+    omits_zeros: bool = field(default=False, kw_only=True)
     passes: AnswerPasses | None = field(default=None, compare=False, kw_only=True)
     _acknowledged: bool = field(default=False, repr=False)
     _stays_encoded: bool = field(default=False, repr=False)

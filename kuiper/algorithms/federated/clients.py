@@ -163,8 +163,11 @@ class Clients(ServerAlgorithm):
         layout, work = SUM if self.sums else EDGE, self._samples_per_pass(self.job.nodes)
         channel = self.gradient_channel(SERVER, layout, name="update", columns=columns, work=work, unit=self.job.unit)
         channel = channel.with_passes(assumed_passes(self.job, work))
-        is_users = self.job.learner.model.step.facts.key  # It may have an upload, or return more numbers later.
-        return replace(channel, attached=MAX_BYTES, check_attached=check) if is_users else channel
+        facts = self.job.learner.model.step.facts
+        if not facts.key:  # The user's step may have an upload, or return more numbers later.
+            return channel
+        omits_zeros = "upload" in facts.takes and layout == EDGE and channel.compressor is None
+        return replace(channel, attached=MAX_BYTES, check_attached=check, omits_zeros=omits_zeros)
 
     @cached_property
     def _exchanges(self) -> Exchanges | None:

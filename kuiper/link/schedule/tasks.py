@@ -20,7 +20,7 @@ from kuiper.link.channel import ATTACHED, PASSES, STEP, Channel
 from kuiper.link.clock import VirtualClock
 from kuiper.link.gathered import Attached, Gathered
 from kuiper.link.in_flight import Working
-from kuiper.link.transport.wire import attachment_bytes
+from kuiper.link.transport.wire import answer_bytes, attachment_bytes
 
 Compute = Callable[[Channel, int, np.ndarray, torch.Tensor, int, int, Attached | None], Awaitable[Gathered]]
 """(channel of the request, step, nodes (k,), row (d,), asker, minimum, attached) -> the answers of the nodes.
@@ -113,7 +113,7 @@ class VirtualTasks(Working):
         """Update the estimates of work and upload size from these answers. Their arrival times stay as estimated."""
         wrong = None
         if (sizes := self.request.answer_sizes) is not None and ATTACHED in got.columns:
-            true = attachment_bytes(got.columns[ATTACHED])
+            true = answer_bytes(channel, got)
             seconds = partial(self._clock.expected, self.request.channel, got.nodes)
             if not np.allclose(seconds(sizes.of(got.nodes)), seconds(true), rtol=_TOLERANCE, atol=0):
                 wrong = sizes

@@ -22,7 +22,7 @@ from kuiper.link.schedule.base import Rows, Schedule
 from kuiper.link.schedule.tasks import VirtualTasks
 from kuiper.link.schedule.waiting import Quorum
 from kuiper.link.transport.base import ANY, Message, Transport
-from kuiper.link.transport.wire import attachment_bytes
+from kuiper.link.transport.wire import answer_bytes, attachment_bytes
 from kuiper.topology import Exchange
 
 DEPARTED = "departed"
@@ -87,7 +87,7 @@ class VirtualSchedule(Schedule):
                 got = await self._compute(model, step, chosen, row, asker, quorum.minimum, request.attached)
             else:
                 got = rows[asker].only(among(rows[asker].nodes, chosen))
-            if self.simulated and (corrected := _correct_estimates(got, sizes, model.reply.passes)):
+            if self.simulated and (corrected := _correct_estimates(model.reply, got, sizes)):
                 self._timeline.times[asker] = asked_at
                 seconds = self._retimed(request, asker, chosen, *arrivals()[asker], quorum, corrected)
             if self.clock is not self._timeline:
@@ -194,9 +194,10 @@ class VirtualSchedule(Schedule):
         return rows, in_time
 
 
-def _correct_estimates(got: Gathered, sizes: AnswerSizes, passes: AnswerSizes | None) -> AnswerSizes | None:
+def _correct_estimates(channel: Channel, got: Gathered, sizes: AnswerSizes) -> AnswerSizes | None:
     """Take the true sizes and work of some answers. Return the estimates that were wrong, or None."""
-    other_sizes = ATTACHED in got.columns and sizes.note(got.nodes, attachment_bytes(got.columns[ATTACHED]))
+    passes = channel.passes
+    other_sizes = ATTACHED in got.columns and sizes.note(got.nodes, answer_bytes(channel, got))
     other_work = passes is not None and PASSES in got.columns and passes.note(got.nodes, got.columns[PASSES])
     return passes if other_work else sizes if other_sizes else None
 

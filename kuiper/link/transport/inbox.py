@@ -15,7 +15,14 @@ from kuiper.link.transport.base import ANY, Traffic
 from kuiper.link.transport.mailbox import Mailbox, StepMailbox
 from kuiper.link.transport.newest import CollectedMailbox, NewestMailbox
 from kuiper.link.transport.requests import Requests
-from kuiper.link.transport.wire import Header, announced_attachments, byte_view, counted_bytes, decode_attachments
+from kuiper.link.transport.wire import (
+    Header,
+    announced_attachments,
+    byte_view,
+    counted_bytes,
+    decode_attachments,
+    omitted_bytes,
+)
 
 
 class Inbox:
@@ -69,7 +76,11 @@ class Inbox:
         else:
             views = self.mailbox(channel, header.other).buffers(header, _senders(channel, header, nodes))
         if views is None and channel.charged:  # a late row has been transferred all the same
-            self.traffic.add(bytes_in=counted_bytes(channel, header.nodes) + attached)
+            self.traffic.add(bytes_in=_received_bytes(channel, header) + attached)
+        if views and omitted_bytes(header, channel):
+            for view in views:
+                np.asarray(view).fill(0)
+            views = []
         if views is None or not attached:
             return views
         try:
@@ -87,7 +98,7 @@ class Inbox:
         channel, data = self.channels[header.channel], self._attaching.pop(sender, None)
         attachments = [] if data is None else decode_attachments(data, channel, header.nodes)
         if channel.charged:
-            self.traffic.add(bytes_in=counted_bytes(channel, header.nodes) + (0 if data is None else len(data)))
+            self.traffic.add(bytes_in=_received_bytes(channel, header) + (0 if data is None else len(data)))
         if channel.reply is not None:
             attached = dict(zip(nodes.tolist(), cycle(attachments))) or None
             self.requests[channel.number].put(header.step, header.other, nodes.astype(np.int64), attached)
@@ -134,6 +145,10 @@ class Inbox:
     def _wake(self) -> None:
         for mailbox in self._all:
             mailbox.signal.set()
+
+
+def _received_bytes(channel: Channel, header: Header) -> int:
+    return counted_bytes(channel, header.nodes) - omitted_bytes(header, channel)
 
 
 def _senders(channel: Channel, header: Header, nodes: np.ndarray) -> np.ndarray:

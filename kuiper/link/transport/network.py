@@ -89,10 +89,13 @@ class NetworkTransport(Transport):
         """Post a frame, or put its rows where they would arrive if the receivers are in this process."""
         channel, step, nodes, rows, columns, other = content
         if rank != self.rank:
+            omitted = 0
+            if channel.omits_zeros and not rows.any():
+                omitted, rows = rows.nbytes, rows[:, :0]
             if channel.charged:
                 values = senders_of(channel, len(nodes)) * len(channel.columns)
                 attached = 8 * (columns.size - values) if channel.attached and columns is not None else 0
-                self.traffic.add(bytes_out=counted_bytes(channel, len(nodes)) + attached)
+                self.traffic.add(bytes_out=counted_bytes(channel, len(nodes)) + attached - omitted)
             self.post(rank, content._replace(rows=rows.contiguous()), keep)
         elif channel.reply is not None:
             requests = self.inbox.requests[channel.number]

@@ -11,8 +11,8 @@
 `nodes` are the senders of the rows, and `other` the one receiver that they were made for (0 where they are for any).
 On a shared channel `nodes` are the receivers, and `other` is the sender of the one row. With layout SUM there is one
 row too, the sum of those of all `nodes`. `length` counts the bytes
-after the header. `flags` is the code of the rows' dtype. A frame that arrives is checked against its channel before
-any memory is taken for it.
+after the header. `flags` is the code of the rows' dtype, or ZEROS if they are all zero and left out. A frame that
+arrives is checked against its channel before any memory is taken for it.
 """
 
 from __future__ import annotations
@@ -26,13 +26,15 @@ import numpy as np
 import torch
 
 from kuiper.errors import ProtocolError
-from kuiper.link.channel import EDGE, NODE, SUM, Channel
+from kuiper.link.channel import ATTACHED, EDGE, NODE, SUM, Channel
+from kuiper.link.gathered import Gathered
 
 MAGIC = b"kpr2"
 HEADER = struct.Struct("<4sHHqIIQ")
 HEADER_BYTES = HEADER.size
 CONTROL = 0
 """The channel number of control frames; `flags` holds their kind."""
+ZEROS = 0
 
 DTYPE_CODES: dict[torch.dtype, int] = {
     torch.float32: 1,
@@ -117,6 +119,19 @@ def attachment_bytes(attachments: Iterable[np.ndarray]) -> np.ndarray:
     return np.array([len(each) and 8 + len(each) for each in attachments], np.int64)
 
 
+def answer_bytes(channel: Channel, answers: Gathered) -> np.ndarray:
+    """Return the bytes (k,) by which the frame of each answer with an attachment differs from `node_bytes`."""
+    sizes = attachment_bytes(answers.columns[ATTACHED])
+    if channel.omits_zeros and len(sizes):
+        sizes[~answers.rows.any(1).cpu().numpy()] -= channel.row_bytes
+    return sizes
+
+
+def omitted_bytes(header: Header, channel: Channel) -> int:
+    """Return the bytes of the rows that a frame leaves out."""
+    return rows_of(channel, header.nodes) * channel.row_bytes if header.flags == ZEROS else 0
+
+
 def with_attachments(columns: np.ndarray | None, attachments: Sequence[np.ndarray]) -> np.ndarray | None:
     """Return the columns of a frame followed by its attachments, as float64 for `encode`."""
     if not any(map(len, attachments)):
@@ -131,7 +146,8 @@ def announced_attachments(header: Header, channel: Channel) -> int:
     Raises:
         ProtocolError: the frame's length does not fit its channel.
     """
-    length, count = frame_bytes(channel, header.nodes) - HEADER_BYTES, _attachments_of(channel, header.nodes)
+    length = frame_bytes(channel, header.nodes) - HEADER_BYTES - omitted_bytes(header, channel)
+    count = _attachments_of(channel, header.nodes)
     more, most = header.length - length, count * (8 + channel.attached) if channel.attached else 0
     if more and (more % 8 or not 8 * count < more <= most):
         rows, allowed = rows_of(channel, header.nodes), f" and at most {most} attached" if most else ""
@@ -187,7 +203,7 @@ def check(header: Header, channel: Channel, allowed: np.ndarray, others: np.ndar
         ProtocolError: a field is not as declared; it names the first one.
     """
     where = f"channel {channel.name}"
-    if header.flags != dtype_code(channel):
+    if header.flags != dtype_code(channel) and not (channel.omits_zeros and header.flags == ZEROS):
         raise ProtocolError(f"{where}: dtype code {header.flags}, declared {dtype_code(channel)}")
     if header.step < 0:
         raise ProtocolError(f"{where}: step {header.step} is negative")
@@ -225,6 +241,7 @@ def encode(
     Args:
         nodes: (m,) strictly increasing ids.
         rows: (m, d), or (1, d) or (d,) on a shared channel and of a sum; only shape and dtype are read.
+            On a channel that omits zeros, (m, 0) stands for those.
         columns: (m, len(channel.columns)) float64, of each sender, or None where the channel has none; or the result
             of `with_attachments`.
         other: the node at the other end, where the channel's layout has one.
@@ -232,7 +249,8 @@ def encode(
     Raises:
         ProtocolError: the rows or columns are not what the channel declares.
     """
-    count = rows_of(channel, len(nodes))
+    are_zeros = channel.omits_zeros and not rows.numel()
+    count = 0 if are_zeros else rows_of(channel, len(nodes))
     in_memory = rows.is_contiguous() and rows.is_cpu
     if not in_memory or rows.dtype != channel.wire_dtype or rows.numel() != count * channel.wire_width:
         raise ProtocolError(
@@ -245,7 +263,7 @@ def encode(
     if attached < 0 or (attached and not channel.attached):
         raise ProtocolError(f"channel {channel.name}: columns {values.shape} to send, declared {declared}")
     length = index_bytes(channel, len(nodes)) + 8 * attached + count * channel.row_bytes
-    header = Header(channel.number, dtype_code(channel), step, len(nodes), other, length)
+    header = Header(channel.number, ZEROS if are_zeros else dtype_code(channel), step, len(nodes), other, length)
     return b"".join((header.pack(), np.asarray(nodes, "<u4").tobytes(), values.ravel().data))
 
 

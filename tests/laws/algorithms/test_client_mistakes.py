@@ -1,4 +1,4 @@
-"""kuiper reports clients that would otherwise fail obscurely, lose their training, or show misleading traffic."""
+"""kuiper reports clients that would otherwise fail obscurely or lose their training, and counts only what they send."""
 
 import pytest
 import torch
@@ -6,12 +6,13 @@ from torch.nn import functional as F
 
 from kuiper.config.compose import problems
 from kuiper.config.load import load
-from kuiper.results.caveats import WEIGHTS_COUNTED, caveats_in
+from kuiper.results.caveats import caveats_in
 from tests.support.jobs import events, write_spec
 from tests.support.simulating import simulate
 
 CLIENTS, PARAMETERS = 3, 650
 COHORT = {"clients_per_round": CLIENTS, "overcommit": 1, "local_steps": 1}
+SLOW = {"uniform": {"kbit_per_s": 1}}
 CONF = {"algorithm": {"fedavg": COHORT}, "num_workers": CLIENTS, "rounds": 3, "dataset": "digits", "model": "softmax", "checkpoint_interval": 1}
 
 
@@ -59,13 +60,17 @@ def test_a_report_that_steps_the_optimizer_warns_once(steps_in, count, tmp_path,
 
 
 @pytest.mark.parametrize("trains_in", [[], [1], [3]], ids=["never", "before a resume", "late"])
-def test_weights_that_no_client_changes_are_named_as_traffic(trains_in, tmp_path, caplog):
-    conf = CONF | {"local_update": own(uploading, trains_in=trains_in), "server_update": own(voting)}
+def test_weights_that_a_client_leaves_unchanged_are_no_traffic(trains_in, tmp_path):
+    conf = CONF | {"local_update": own(uploading, trains_in=trains_in), "server_update": own(voting), "devices": SLOW}
     simulate(tmp_path, conf, pause_at=1, allow=[__name__])
     simulate(tmp_path, conf, resume=True, allow=[__name__])
-    assert all(each["bytes_in"] > CLIENTS * 4 * PARAMETERS for each in events(tmp_path, "step"))
-    assert (WEIGHTS_COUNTED in caveats_in(tmp_path)) == (not trains_in)
-    assert sum("traffic" in each for each in warnings_in(caplog)) == (not trains_in)
+    steps = events(tmp_path, "step")
+    uploads = min(each["bytes_in"] for each in steps)
+    assert uploads < CLIENTS * 200
+    assert [each["bytes_in"] - uploads for each in steps] == [CLIENTS * 4 * PARAMETERS * (step in trains_in) for step in (1, 2, 3)]
+    seconds = [each["client_seconds"][0] for each in steps]
+    assert [each > 1.5 * min(seconds) for each in seconds] == [step in trains_in for step in (1, 2, 3)]
+    assert not caveats_in(tmp_path)
 
 
 @pytest.mark.parametrize(("key", "source", "says"), [

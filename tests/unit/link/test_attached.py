@@ -52,6 +52,23 @@ def with_outline(outline):
     return np.frombuffer(bytearray(len(text).to_bytes(8, "little") + text + bytes(-len(text) % 8)), np.uint8)
 
 
+@pytest.mark.parametrize("omits_zeros", [True, False])
+def test_rows_of_zeros_arrive_without_their_bytes_only_where_the_channel_allows_it(omits_zeros):
+    channel = replace(UPDATE, omits_zeros=omits_zeros)
+    data = wire.encode(replace(UPDATE, omits_zeros=True), 1, NODES, torch.zeros(2, 0), np.ones((2, 1)), 2)
+    inbox = Inbox(0, Attendance(PLACEMENT, NAMES), [channel])
+    (mailbox := inbox.mailbox(channel, 2)).ask(1, NODES)
+    mailbox._slot(1).rows.fill_(7)
+    ours, theirs = socket.socketpair()
+    with ours, theirs:
+        ours.sendall(data)
+        ours.shutdown(socket.SHUT_WR)
+        Receiver(Peer(Mesh(0, NAMES, [channel], PLACEMENT, inbox, "run", None), 1, theirs, theirs), theirs).read()
+    senders, frames = mailbox.arrivals(1)
+    assert mailbox.take(1, senders[frames > 0]).rows.tolist() == [[0, 0, 0]] * 2 * omits_zeros
+    assert len(data) == wire.frame_bytes(UPDATE, 2) - 24 and inbox.traffic.take()["bytes_in"] == len(data) * omits_zeros
+
+
 def test_a_tree_arrives_beside_an_empty_message_and_a_frame_without_any_is_no_longer():
     _, (first, second) = deliver(frame(messages.EMPTY, messages.pack({"upload": TREE}, "")))
     assert messages.unpack(first, CPU) == {} and repr(messages.unpack(second, CPU)) == repr({"upload": TREE})
