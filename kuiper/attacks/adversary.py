@@ -11,6 +11,7 @@ from __future__ import annotations
 import inspect
 import logging
 from collections.abc import Callable
+from contextlib import nullcontext
 from dataclasses import dataclass, field, replace
 from functools import cached_property, partial
 from typing import TYPE_CHECKING, Any
@@ -26,7 +27,7 @@ from kuiper.aggregation import kernels
 from kuiper.aggregation.arguments import as_returned
 from kuiper.aggregation.context import Context
 from kuiper.attacks.with_model import call_with_model
-from kuiper.boundary.calling import UserFunction, noting_draws
+from kuiper.boundary.calling import Undoing, UserFunction, noting_draws, undoing_calls
 
 if TYPE_CHECKING:
     from kuiper.aggregation import Rule
@@ -39,6 +40,7 @@ log = logging.getLogger(__name__)
 
 OFFERED = ("generator", "rule", "state", "across", "n", "before")
 """The arguments that an attack may get."""
+_RULES = ("aggregator", "pre_aggregator")
 
 
 @dataclass(eq=False)
@@ -84,6 +86,8 @@ class Adversary:
     sides: Callable[[], np.ndarray] | None = None
     servers: Adversary | None = None
     timing: str | None = None
+    undoing: Undoing = nullcontext
+    """Undoes what one call of the user's aggregator in a search does to global variables and files."""
     window: range | None = field(default=None, init=False)
     """The steps whose messages an attack on samples alters; None for all."""
     has_changed: bool | None = field(default=None, init=False)
@@ -142,9 +146,10 @@ class Adversary:
         """Call the attack's function. The user's gets global generators that are keyed by this node and step."""
         if self.attack is None:
             raise ValueError(f"an attack on {self.acts_on} needs a function")
-        if isinstance(self.attack, UserFunction):
-            return self.attack.call_seeded(self._key(node, step), *args, **given, step=step)
-        return self.attack(*args, **given)
+        with undoing_calls(_RULES, self.undoing):
+            if isinstance(self.attack, UserFunction):
+                return self.attack.call_seeded(self._key(node, step), *args, **given, step=step)
+            return self.attack(*args, **given)
 
     def note_models(self, nodes: np.ndarray, models: torch.Tensor) -> None:
         """Keep the model (d,) or the models (k, d) of nodes that are about to send or to gather updates."""
@@ -260,7 +265,8 @@ class Adversary:
         if isinstance(self.attack, UserFunction) and receiver is None:
             given.pop("state", None)
             call = partial(self.attack.kept_in(state).call_with_state, self._key(0, draw), step=draw)
-            made = self._with_model(call, model)(honest, count, **given)
+            with undoing_calls(_RULES, self.undoing):
+                made = self._with_model(call, model)(honest, count, **given)
         else:
             made = self._with_model(partial(self._call, 0, draw), model)(honest, count, **given)
             if isinstance(self.attack, UserFunction) and state and not self._has_dropped_state:

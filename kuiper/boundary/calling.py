@@ -6,7 +6,7 @@ import copy
 import inspect
 import logging
 from collections.abc import Callable, Collection, Iterable, Iterator, Mapping
-from contextlib import contextmanager
+from contextlib import AbstractContextManager, contextmanager
 from functools import cached_property, partial
 from typing import Any
 
@@ -33,6 +33,8 @@ _SELF, _OBJECTS = "(self)", "(objects)"
 _COUNTERS = ("node", "step", "client", "min_rows", "n")
 """Arguments that are integers, for which a default of -1, 0 or 1 is only a placeholder."""
 _draw_notes: list[list[str]] = []
+Undoing = Callable[[], AbstractContextManager[Any]]
+_undoing: dict[str, Undoing] = {}
 
 
 class UserFunction:
@@ -104,7 +106,10 @@ class UserFunction:
         for name in self._overwritten.keys() & given.keys() if self._overwritten else ():
             message = "%s: kuiper passes its own `%s`, so %s=%r has no effect; rename the parameter if it is a setting"
             log.warning(message, self.key, name, name, self._overwritten.pop(name))
-        return call_user(self.key, self.function, *args, *self._args, **given)
+        if self.key not in _undoing:
+            return call_user(self.key, self.function, *args, *self._args, **given)
+        with _undoing[self.key]():  # The result may be a tensor that is about to be restored.
+            return replace_tensors(call_user(self.key, self.function, *args, *self._args, **given), Tensor.clone)
 
     def required_after(self, positional: int) -> set[str]:
         """Return the parameters that have no default or value in the spec, except for the first `positional` ones."""
@@ -301,6 +306,16 @@ def noting_draws() -> Iterator[list[str]]:
         yield _draw_notes[-1]
     finally:
         _draw_notes.pop()
+
+
+@contextmanager
+def undoing_calls(keys: Collection[str], undoing: Undoing) -> Iterator[None]:
+    """Within a block, make each call of the functions of these keys inside its own `undoing()`."""
+    _undoing.update(dict.fromkeys(keys, undoing))
+    try:
+        yield
+    finally:
+        _undoing.clear()
 
 
 def _generator_states() -> tuple[object, ...]:

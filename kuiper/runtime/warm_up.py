@@ -54,16 +54,9 @@ def warm_up_aggregation(algorithm: Algorithm) -> None:
     rule, learner = algorithm.job.rule, algorithm.job.learner
     with learner.model.node_calls.restoring_globals(learner.model.module) as changed:
         algorithm.warm_up()
-    if not changed:
+    if not (changed and isinstance(rule, SplitRule)) or rule.by_median or algorithm.job.local_statistics:
         return
-    adversary = learner.batches.adversary
-    if adversary.alters_messages and "rule" in adversary.takes:
-        reason = "the attack also calls it in its search"
-    elif isinstance(rule, SplitRule) and not (rule.by_median or algorithm.job.local_statistics):
-        reason = "it is called a second time for the model's buffers"
-    else:
-        return
-    text = f"your aggregator changes {first_few(changed)}, and {reason}"
+    text = f"your aggregator changes {first_few(changed)}, and it is called a second time for the model's buffers"
     log.warning("%s; keep such values in its argument `state`", text)
     algorithm.job.recorder.set_caveats({UNCHECKED: text})
 

@@ -4,6 +4,7 @@ import torch
 
 calls = 0
 kept = {}
+factors = iter(())
 
 
 def rows_with_global(updates, f):
@@ -23,6 +24,10 @@ def mean_with_global(updates, f):
 
 def mean_with_state(updates, f, state):
     return rows_with_state(updates, f, state).mean(0)
+
+
+def mean_with_iterator(updates, f):
+    return updates.mean(0) / next(factors)
 
 
 def history_with_state(updates, f, state):

@@ -5,13 +5,17 @@ The batches need the adversary, so it is built before the model and the graph. I
 
 from __future__ import annotations
 
+from collections.abc import Iterator
+from contextlib import contextmanager
 from functools import partial
 
 import numpy as np
 
 from kuiper import registry
 from kuiper.attacks.adversary import Adversary
-from kuiper.learner import Learner
+from kuiper.boundary.objects import restoring_globals
+from kuiper.errors import SpecError
+from kuiper.learner import FlatModel, Learner
 from kuiper.runtime.build import own_parts
 from kuiper.runtime.build.aggregators import build_rule, layouts
 from kuiper.runtime.build.settings import Settings
@@ -60,6 +64,19 @@ def reveal_updates(settings: Settings, learner: Learner) -> None:
     adversary = learner.batches.adversary
     adversary.rule = build_rule(settings, learner)
     adversary.layout = layouts(learner)[0] if "model" in adversary.takes else None
+    for each in filter(None, (adversary, adversary.servers)):
+        each.undoing = partial(_undoing_search, learner.model)
+
+
+@contextmanager
+def _undoing_search(model: FlatModel) -> Iterator[None]:
+    """Undo the changes of a block to the user's global variables and files, or raise SpecError if some last."""
+    lasting: set[str] = set()
+    with restoring_globals(model.node_calls.modules, model.module, lasting):
+        yield
+    if lasting:
+        message = f"it changes {min(lasting)} when the attack tries it, and kuiper cannot undo that"
+        raise SpecError(message, "keep such values in its argument `state`", key="aggregator")
 
 
 def reveal_graph(settings: Settings, adversary: Adversary, graph: Topology | None) -> None:

@@ -4,9 +4,10 @@ import pytest
 import torch
 from safetensors.torch import load_file
 
+from kuiper.errors import SpecError
 from kuiper.results.caveats import UNCHECKED, caveats_in
 from tests.support import counting_rules, layerwise
-from tests.support.simulating import simulate
+from tests.support.simulating import simulate, ungrouped
 
 
 def mine(name):
@@ -19,6 +20,7 @@ JOBS = {
     "default": {},
     "a step that takes `step`": {"train_step": mine("train_step")},
     "attack": {"unused_parameters": "skip", "num_byzantine": 1, "attack": "sign_flip"},
+    "search": {"num_byzantine": 1, "attack": {"optimal_ipm": {"evaluations": 8}}},
     "fedavg": {"algorithm": {"fedavg": {"clients_per_round": 5, "overcommit": 1, "local_steps": 2}}, "steps": None, "rounds": 4},
     "diloco": {"algorithm": {"diloco": {"local_steps": 2}}, "steps": 8, "unused_parameters": "skip"},
 }
@@ -40,10 +42,18 @@ def test_only_the_steps_of_training_count(changes, place, tmp_path, monkeypatch,
     torch.testing.assert_close(own, expected, rtol=0, atol=0)
 
 
-def test_state_that_changes_only_under_attack_and_has_the_size_of_the_model(tmp_path, monkeypatch):
+def test_a_search_is_refused_if_its_calls_cannot_be_undone(tmp_path, monkeypatch):
+    monkeypatch.setattr(counting_rules, "factors", iter(range(1, 1000)))
+    with pytest.raises(SpecError, match="factors") as error, ungrouped():
+        simulate(tmp_path, JOB | JOBS["search"] | {"aggregator": mine("mean_with_iterator")}, allow=[counting_rules.__name__])
+    assert error.value.key == "aggregator"
+
+
+@pytest.mark.parametrize("attack", ["attack", "search"])
+def test_state_that_changes_only_under_attack_and_has_the_size_of_the_model(attack, tmp_path, monkeypatch):
     monkeypatch.setattr(counting_rules, "kept", {})
     own, expected = (
-        load_file(simulate(tmp_path / name, JOB | JOBS["attack"] | {"aggregator": mine(name)}, allow=[counting_rules.__name__]) / "ps/model.safetensors")
+        load_file(simulate(tmp_path / name, JOB | JOBS[attack] | {"aggregator": mine(name)}, allow=[counting_rules.__name__]) / "ps/model.safetensors")
         for name in ("history_with_global", "history_with_state")
     )
     torch.testing.assert_close(own, expected, rtol=0, atol=0)
@@ -51,7 +61,6 @@ def test_state_that_changes_only_under_attack_and_has_the_size_of_the_model(tmp_
 
 @pytest.mark.parametrize("name", ["mean_with_global", "mean_with_state"])
 @pytest.mark.parametrize(("changes", "words"), [
-    ({"num_byzantine": 1, "attack": "optimal_ipm"}, "the attack also calls it"),
     ({"model": {"_target_": f"{layerwise.__name__}.net"}, "buffers": "aggregate"}, "a second time for the model's buffers"),
 ])
 def test_further_calls_that_change_a_global_variable_give_a_caveat(changes, words, name, tmp_path):
