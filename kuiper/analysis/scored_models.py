@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 
-from kuiper._base.score import CLIENTS, PEERS, SERVER, Score
+from kuiper._base.score import ATTACK_SUCCESS, CLIENTS, PEERS, SERVER, Score
 from kuiper._base.score.names import NODES, NODES_MEAN, VALIDATION
 from kuiper.analysis.measures import holder_of
 from kuiper.analysis.runs import Run
@@ -41,7 +41,7 @@ def _scored_model(run: Run, name: str) -> str:
     if holder := holder_of(name, primary):
         return holder
     is_per_client = name.startswith(NODES) or (name.startswith(VALIDATION) and plan.validation != COMMON)
-    if is_per_client:
+    if is_per_client or (name == ATTACK_SUCCESS.name and plan.tests_backdoor_at_clients):
         return CLIENTS if plan.own_models else plan.common_model
     return plan.common_model if holder_of(name.removeprefix(VALIDATION), primary.of_server()) else ""
 

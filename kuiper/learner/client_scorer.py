@@ -36,7 +36,7 @@ class ClientScorer(NodeScorer):
         whole = self._whole
         data = scored_set(cast(ClientData, whole.data), client)
         with self._own_model(model, client) as own:
-            return node_scores(evaluate_samples(whole.model, own, data, whole.trusted, data.test))
+            return node_scores(evaluate_samples(whole.model, own, data, whole.trusted, data.test, self._poisoning))
 
     def _ask(self, model: torch.Tensor, clients: list[int]) -> dict[int, Any]:
         ask = cast(ClientData, self._whole.data).silos.ask or self.answer

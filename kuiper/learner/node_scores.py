@@ -14,9 +14,9 @@ from typing import Any, TypedDict
 import numpy as np
 import torch
 
-from kuiper._base.score import SERVER
+from kuiper._base.score import ATTACK_SUCCESS, SERVER
 from kuiper._base.score.names import NODES_EACH, NODES_MEAN, VALIDATION
-from kuiper._base.score.undefined import has_diverged, mean_over_nodes, warn_once
+from kuiper._base.score.undefined import has_diverged, mean_over_nodes
 from kuiper.data import Source
 from kuiper.errors import SpecError
 from kuiper.learner.evaluation.client_scores import NODE_SCORES
@@ -101,6 +101,7 @@ class NodeScorer:
         batches = learner.batches
         self.part, self._samples, self._sizes = local_samples(batches.data, batches, nodes, settings.most_nodes)
         self.nodes, self._candidates = np.array(list(self._samples)), nodes
+        self._poisoning = batches.poisoning if settings.plan.tests_backdoor_at_clients else None
 
     def check(self) -> None:
         """Warn if scores come from training samples, or raise SpecError if they must not."""
@@ -161,7 +162,8 @@ class NodeScorer:
         means = mean_over_nodes([scores["own"] for scores in each])
         summary = self._spread([self.primary(scores) for scores in each], self._sizes[answered])
         for name in names:
-            summary |= {NODES_MEAN + key: means[key] for key in (name, f"{name}_left_out") if key in means}
+            prefix = "" if name == ATTACK_SUCCESS.name else NODES_MEAN
+            summary |= {prefix + key: means[key] for key in (name, f"{name}_left_out") if key in means}
         values = {name: [scores["own"].get(name, math.nan) for scores in each] for name in names}
         if (leading := self._whole.model.task.leading.name) not in names:
             values[f"{SERVER}_{leading}"] = [scores["own"].get(leading, math.nan) for scores in each]
@@ -169,9 +171,6 @@ class NodeScorer:
 
     def _spread(self, scores: list[float], sizes: np.ndarray) -> dict[str, Any]:
         leading, batches, defined = self._whole.model.task.leading, self._whole.batches, ~np.isnan(scores)
-        if undefined := len(scores) - int(defined.sum()):
-            message = f"scores: {leading.name} is undefined at {undefined} of {len(scores)} nodes"
-            warn_once(batches, "nodes", f"{message}; `nodes_mean` leaves them out, and `nodes_left_out` counts them")
         values = np.where(np.isinf(scores), np.nan, scores)[defined].tolist()
         weighted = float(np.average(values, weights=sizes[defined])) if values else math.nan
         summary = leading.spread(values or [math.nan]) | {"nodes_scored": len(values), "nodes_weighted_mean": weighted}
@@ -205,10 +204,14 @@ class NodeScorer:
 
     def _test_all(self, model: torch.Tensor, trusted: list[torch.Tensor], nodes: list[int]) -> list[Scored]:
         whole, shards = self._whole, [self._samples[node] for node in nodes]
-        return evaluate_nodes(whole.model, model, whole.data, trusted, self.part, shards, whole.batches.seed)
+        return evaluate_nodes(
+            whole.model, model, whole.data, trusted, self.part, shards, whole.batches.seed, self._poisoning
+        )
 
     def _validate(self, model: torch.Tensor, trusted: list[torch.Tensor], node: int) -> Scored:
-        return evaluate_samples(self._whole.model, model, self._whole.data, trusted, self._validation[node])
+        return evaluate_samples(
+            self._whole.model, model, self._whole.data, trusted, self._validation[node], self._poisoning
+        )
 
     @cached_property
     def _validation(self) -> dict[int, Source]:

@@ -66,6 +66,11 @@ class ScoringPlan:
             return None
         return cls(**{each.name: stored[each.name] for each in fields(cls) if each.name in stored})
 
+    @property
+    def tests_backdoor_at_clients(self) -> bool:
+        """True if attack success is a mean over the clients' own models and samples, like the primary metric."""
+        return bool(self.client_mean and self.own_models and self.common_model == SERVER and not self.only_evaluate)
+
     def primary(self, metric: Score) -> Score:
         """Return the primary metric with its label, given that of the task."""
         if not self.client_mean:

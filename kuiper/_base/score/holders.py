@@ -19,7 +19,9 @@ def other_holder(name: str, primary: Score) -> str:
         return ""
     if primary._returned and metric not in primary._returned and primary._common_model != PEERS:
         return SERVER
-    if name != metric:
+    if name != metric or (
+        name == ATTACK_SUCCESS.name and primary.name in CLIENT_MEANS and primary._common_model == SERVER
+    ):
         return ""
     return primary._common_model if primary._common_model == SERVER or primary.name in CLIENT_MEANS else ""
 

@@ -67,11 +67,6 @@ def warnings(conf: Mapping[str, Any]) -> Iterator[str]:
     attack, algorithm = conf["attack"], conf["algorithm"]
     if registry.acts_on(attack) != "samples":
         return
-    if algorithm.get("_personal_") and "client_models" not in conf["scores"]:
-        yield (
-            "attack_success_rate is that of the server's model, not of the clients' own models; "
-            "write `scores: [client_models]` to measure those"
-        )
     if (forced := attack.get("forced")) and "aggregator" in conf:
         clients, cohort = conf["num_workers"], algorithm[algorithm["_cohort_"]]
         expected = registry.cohort_f(conf["num_byzantine"] if conf["f"] is None else conf["f"], clients, cohort)

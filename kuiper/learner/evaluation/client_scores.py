@@ -9,7 +9,7 @@ from typing import Any
 import numpy as np
 import torch
 
-from kuiper._base.score.undefined import mean_over_nodes, warn_once
+from kuiper._base.score.undefined import mean_over_nodes
 from kuiper.data import Dataset
 from kuiper.data.silos import ClientData
 from kuiper.learner.batches import Batches
@@ -49,8 +49,4 @@ def mean_over_clients(
     mean = {name: np.array(one) if isinstance(one, list) else one for name, one in mean_over_nodes(each).items()}
     if "confusion" in mean:
         mean["confusion"] = np.sum([scores["confusion"] for scores in each], 0)
-    if undefined := [name for name in mean if isinstance(mean.get(f"{name}_left_out"), int)]:
-        counts = ", ".join(f"{name} at {mean[f'{name}_left_out']} of {len(each)}" for name in undefined)
-        message = f"scores: means leave out the clients at which a score is undefined: {counts}"
-        warn_once(batches, "means", f"{message}; `NAME_left_out` records the number")
     return mean | ({"clients_left_out": len(honest) - len(each)} if len(each) < len(honest) else {})

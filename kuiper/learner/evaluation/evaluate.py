@@ -110,12 +110,19 @@ def evaluate(
 
 @torch.no_grad()
 def evaluate_samples(
-    model: FlatModel, theta: torch.Tensor, data: Dataset, trusted: list[torch.Tensor], samples: Source
+    model: FlatModel,
+    theta: torch.Tensor,
+    data: Dataset,
+    trusted: list[torch.Tensor],
+    samples: Source,
+    poisoning: Poisoning | None = None,
 ) -> Scored:
     """Return all metrics of theta (d,) on samples of one client."""
     put(model, theta, data, trusted)
     with operator_threads(model), reusing_large_blocks():
-        return _scores(model, data, samples, of_client=True)
+        scored = _scores(model, data, samples, of_client=True)
+        scored.values.update(_attack_scores(model, data, samples, poisoning))
+    return scored
 
 
 @torch.no_grad()
@@ -158,6 +165,7 @@ def evaluate_nodes(
     part: str,
     shards: Sequence[np.ndarray],
     seed: int,
+    poisoning: Poisoning | None = None,
 ) -> list[Scored]:
     """Return all metrics of theta (d,) on the samples of each of some nodes, without augmentation.
 
@@ -168,7 +176,12 @@ def evaluate_nodes(
     """
     put(model, theta, data, trusted)
     with operator_threads(model):
-        return _scores_of_nodes(model, data, part, shards, seed)
+        each = _scores_of_nodes(model, data, part, shards, seed)
+        if poisoning is not None:
+            source = data.test if part == "test" else data.train
+            for scored, shard in zip(each, shards, strict=True):
+                scored.values.update(_attack_scores(model, data, source.subset(shard), poisoning))
+    return each
 
 
 def _scores_of_nodes(
