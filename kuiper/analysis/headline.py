@@ -48,7 +48,7 @@ def headline(curves: Sequence[Curve], measured: str = "", view: View = WHOLE) ->
     ]
     if len(curves) == 1:
         facts.append(shared("aggregator"))
-    if shared("partition") not in (None, "iid"):
+    if shared("partition") not in (None, "iid", "as_given"):
         facts.append(_with_parameter(conf["partition"], "partition", different, names))
     if byzantine and not {"num_workers", "num_byzantine"} & different:
         title += f", {byzantine} of {nodes} nodes Byzantine"

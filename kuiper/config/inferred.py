@@ -211,7 +211,7 @@ def _timing(config: Conf) -> Setting | None:
 
 def _has_unequal_clients(conf: Conf) -> bool | None:
     partition = conf["partition"]
-    if sizes.has_client_datasets(conf) or not _is_built_in(partition) or partition.get("_by_client_"):
+    if sizes.has_client_datasets(conf) or not _is_built_in(partition) or sizes.may_go_by_client(conf):
         return None
     return not (
         partition.get("_even_") or partition.get("exponent") == 0 or partition.get("sizes") in ("equal", "grouped")

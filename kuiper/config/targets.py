@@ -105,40 +105,12 @@ def required_of_rule(choice: Mapping[str, Any], folder: Path, passed: int = 2) -
     return {each.arg for each in required}.difference(() if is_method else choice)
 
 
-def returns_three(target: Any, folder: Path, depth: int = 4) -> bool:
-    """Return True if the files show that a function always returns three items, directly or from another function."""
-    path, node = _definition(target, folder)
-    if not isinstance(node, ast.FunctionDef) or node.decorator_list or not depth:
-        return False
-
-    def has_three(value: ast.expr | None) -> bool:
-        match value:
-            case ast.Tuple(items) | ast.List(items):
-                return len(items) == 3 and not any(isinstance(item, ast.Starred) for item in items)
-            case ast.Call(function) if (name := ast.unparse(function)).replace(".", "").isidentifier():
-                first, dot, rest = name.partition(".")
-                called = _definition(f"{path.rpartition('.')[0]}.{first}", folder)[0] + dot + rest
-                return returns_three(called, folder, depth - 1)
-        return False
-
-    results = list(_returned(node))
-    return bool(results) and all(map(has_three, results))
-
-
 def returns_validation(target: Any, folder: Path) -> bool:
     """Return True if the files show that a dataset function names `validation` as a keyword or the key of a dict."""
     _, node = _definition(target, folder)
     parts = list(ast.walk(node)) if node else []
     keywords = [part.arg for part in parts if isinstance(part, ast.keyword)]
     return "validation" in [*keywords, *(part.value for part in parts if isinstance(part, ast.Constant))]
-
-
-def _returned(node: ast.AST) -> Iterator[ast.expr | None]:
-    for child in ast.iter_child_nodes(node):
-        if isinstance(child, ast.Return):
-            yield child.value
-        elif not isinstance(child, ast.FunctionDef):
-            yield from _returned(child)
 
 
 def lineage(target: str, folder: Path, depth: int = 8) -> Iterator[tuple[str, set[str]]]:

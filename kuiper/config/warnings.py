@@ -11,13 +11,6 @@ def warnings(conf: Conf) -> list[str]:
     found = []
     if conf["clock"] == "wall" and conf.get("availability", {}).get("_name_", "always") != "always":
         found.append(f"availability {conf['availability']['_name_']} has no effect: the clock is wall, not virtual")
-    dataset, partition = conf["dataset"], conf["partition"]
-    by_column = partition.get("_by_client_") and not partition.get("_client_map_")
-    if str(dataset.get("_target_")).startswith("kuiper.data.table.") and dataset.get("client") and not by_column:
-        found.append(
-            f"dataset.client is {dataset['client']}, but partition {partition['_name_']} mixes the rows of all "
-            "clients; write `partition: natural` to give each node one client"
-        )
     algorithm, momentum = conf["algorithm"], conf["optimizer"].get("momentum")
     if algorithm["_target_"] == "kuiper.algorithms.gossip.QuasiGlobal" and algorithm.get("beta") and momentum:
         found.append(

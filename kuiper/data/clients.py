@@ -74,9 +74,10 @@ def natural(
     taking_part = int((~out_c).sum())
     if taking_part != nodes:
         bounds = f"{min_samples} samples or more" if max_samples is None else f"{min_samples} to {max_samples} samples"
+        remedy = f"write `num_workers: {taking_part}`, or `partition: iid` to pool the clients' samples"
         raise SpecError(
             f"is {nodes}, and the data set has {taking_part} clients with {bounds}",
-            f"write `num_workers: {taking_part}`" if taking_part else "lower partition.min_samples",
+            remedy if taking_part else "lower partition.min_samples",
             key="num_workers",
         )
     return [part for part, out in zip(parts, out_c, strict=True) if not out]

@@ -90,6 +90,7 @@ def build_local(
 
 def build_job(settings: Settings, site: Site, local: LocalParts, outputs: Outputs) -> Build:
     """Decide how the job is scored, and build everything that its algorithm gets."""
+    settings = settings.for_data(local.data.dataset)
     learner = with_private_tensors(settings, local.learner)
     plan = plan_scores(settings, local.code, learner, local.changed_attribute)
     job = assemble(settings, site, local.code, learner, plan, outputs)

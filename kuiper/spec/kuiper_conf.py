@@ -313,6 +313,8 @@ class _Translator:
             if count:
                 self.ours["num_workers"] = count
                 self.notes.append(f"{self.document.name}: num_workers {count}, {source}")
+        if self.ours.get("dataset") in ("femnist", "google_speech", "openimage", "stackoverflow_tags"):
+            self.ours.setdefault("partition", "iid")  # Without a map, both programs split the samples uniformly.
         share, all_of_them = self.theirs.get("malicious_clients"), self.ours.get("num_workers")
         if not share or not isinstance(all_of_them, int):
             return

@@ -204,6 +204,8 @@ def _with_sizes(job: Job) -> Job:
         conf.pop("client_holdout", None)
     if declared.get("_no_feedback_") and job.declared("compressor").get("error_feedback"):
         conf["compressor"][job.declared("compressor")["_name_"]]["error_feedback"] = False
+    if job.dataset in _WITH_CLIENTS and "client_dataset" not in conf:
+        conf.setdefault("partition", "iid")  # Not every job has as many nodes as its data has clients.
     if job.has("partition=client_map"):
         owners = n - job.has("partition_among=honest")
         samples = {"google_speech": "speech", "image_folder": "images"}.get(job.dataset, job.samples)
@@ -303,6 +305,10 @@ def _torch_optimizer(job: Job) -> dict[str, Any]:
     return {"_target_": f"torch.optim.{conf['_target_'].rpartition('.')[2]}", **options}
 
 
+def _goes_by_client(job: Job) -> bool:
+    return job.has("partition=natural") or (job.has("partition=as_given") and job.dataset in _WITH_CLIENTS)
+
+
 _WITH_CLIENTS = ("femnist", "openimage", "google_speech", "leaf", "shakespeare", "user_texts", "stackoverflow_tags", "table", "masks")
 _ONE_LAYER = ("softmax", "bigram", "bag_of_words")
 AT_BUILD = {
@@ -315,7 +321,7 @@ AT_BUILD = {
     "a table has no masks": lambda job: job.task == "segmentation" and job.dataset == "table",
     "binary needs two classes": lambda job: job.task == "binary" and job.dataset not in ("synthetic", "table"),
     "the samples have no clients": lambda job: job.has("partition=natural") and job.dataset not in _WITH_CLIENTS and not job.has("client_dataset=own"),
-    "the samples have another number of clients": lambda job: job.has("partition=natural") and not job.has("client_dataset=own")
+    "the samples have another number of clients": lambda job: _goes_by_client(job) and not job.has("client_dataset=own")
     and (job.conf["num_workers"] != WORKERS or job.has("partition_among=honest")),
     "a trigger needs images or texts": lambda job: job.has("attack=backdoor") and job.inputs == "numbers",
     "a trigger of words needs a tokenizer": lambda job: job.has("attack=backdoor") and job.inputs == "tokens"
@@ -325,7 +331,7 @@ AT_BUILD = {
     "the graph changes": lambda job: job.has("topology=own") and "fixed" in job.declared("algorithm").get("_graph_", ()),
     "matched test sets need classes": lambda job: job.has("client_test=matched") and job.task not in ("classification", "binary"),
     "masked test samples cannot be pooled": lambda job: job.has("client_test=pooled") and job.dataset == "user_texts",
-    "the test samples have no clients": lambda job: job.has("client_test=pooled") and job.has("partition=natural")
+    "the test samples have no clients": lambda job: job.has("client_test=pooled") and _goes_by_client(job)
     and job.dataset in ("shakespeare", "stackoverflow_tags"),
     "the client map lacks the test samples": lambda job: job.has("client_test=pooled") and job.has("partition=client_map"),
     "tokens cannot be scaled": lambda job: job.has("attack=corrupt_inputs") and job.inputs == "tokens",

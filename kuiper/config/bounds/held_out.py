@@ -7,6 +7,7 @@ from fnmatch import fnmatch
 from typing import Any
 
 from kuiper.compat.keys import comparable, data_seed, with_defaults
+from kuiper.config.sizes import may_go_by_client
 from kuiper.errors import SpecError
 from kuiper.results.seed_references import conf_of_all_seeds
 
@@ -116,7 +117,7 @@ def _deciding_keys(
     if "pooled" in (old["client_test"], new["client_test"]):
         yield "test set", ("client_test",)
     if new["validation"] or (validated and not old["validation"]):
-        by_client = any(conf["partition"].get("_by_client_") for conf in (old, new))
+        by_client = may_go_by_client(old) or may_go_by_client(new)
         sizes = ("partition", "partition.m*_samples") if by_client else ()
         yield "validation set", (*_SAMPLES, "validation", *sizes)
     if new["client_holdout"]:

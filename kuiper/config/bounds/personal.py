@@ -6,6 +6,7 @@ from typing import Any
 
 from kuiper._base.score.names import client_mean
 from kuiper.config.scoring import needing_one_model, requires_client_mean
+from kuiper.config.sizes import may_go_by_client
 from kuiper.spec.job import Spec
 from kuiper.spec.problems import Report
 
@@ -23,15 +24,13 @@ def client_test(conf: dict[str, Any], spec: Spec, simulate: bool, report: Report
 
 def held_out(conf: dict[str, Any], spec: Spec, simulate: bool, report: Report) -> None:
     """Check that clients can have samples that they do not train on. Only the data tells if natural clients do."""
-    has_samples = conf["client_holdout"] or conf["client_test"] or conf["partition"].get("_by_client_")
+    has_samples = conf["client_holdout"] or conf["client_test"] or may_go_by_client(conf)
     if requires_client_mean(conf) and not has_samples:
         method = "fine-tuning" if conf["fine_tune_steps"] else client_mean(conf) or conf["algorithm"]["_name_"]
         method = "personal_model" if conf["personal_model"] else method
         remedy = (
             "write `client_holdout: 0.25` to hold out a quarter of each client's samples, or `client_test: matched`"
         )
-        if conf["dataset"].get("_inline_"):
-            remedy += "; if the dataset has a test set per client, write `partition: natural`"
         message = f"is 0, and {method} is scored on samples of each client that the client does not train on"
         report("client_holdout", message, remedy, "client_holdout=0.25")
     if requires_client_mean(conf) and conf["allow_different_data"]:

@@ -112,7 +112,8 @@ def _expected_score(conf: dict[str, Any], folder: Path) -> str:
 
     plan, name = expected_plan(conf, folder), primary_name(conf)
     text = plan.describe(ACCURACY if name == ACCURACY.name else Score(name, label_of(name)))
-    expects_test_sets = plan.client_mean and not plan.is_required
+    may_have_test_sets = plan.own_models and conf["partition"]["_name_"] == "as_given"
+    expects_test_sets = (plan.client_mean or may_have_test_sets) and not plan.is_required
     is_open = expects_test_sets or not conf["algorithm"]["_target_"].startswith("kuiper.")
     return f"{text} (expected; --build confirms it)" if is_open else text
 

@@ -16,7 +16,9 @@ from kuiper import random, registry
 from kuiper.boundary.seeding import undoing_reseeds
 from kuiper.compat.keys import as_stored, data_seed, with_defaults
 from kuiper.config.instantiate import factory
+from kuiper.config.sizes import AS_GIVEN
 from kuiper.config.targets import mentioned
+from kuiper.data import Dataset
 from kuiper.data.silos import Report
 from kuiper.devices.matching import for_clients
 from kuiper.learner.device import configure_kernels
@@ -58,6 +60,13 @@ class Settings:
         """Return a copy in which some keys of `conf` and `values` are replaced."""
         values = replace(self.values, **{name: value for name, value in keys.items() if name in VALUES})
         return replace(self, conf={**self.conf, **keys}, values=values)
+
+    def for_data(self, data: Dataset) -> Settings:
+        """Return the settings with the partition that `as_given` stands for. A single node gets all samples."""
+        if self.conf["partition"]["_name_"] != AS_GIVEN:
+            return self
+        by_client = data.train_clients is not None and (self.n > 1 or data.train_clients.max() == 0)
+        return self.changed(partition=registry.table("partition")["natural" if by_client else "iid"])
 
     @property
     def allow(self) -> Sequence[str]:

@@ -75,11 +75,8 @@ def test_a_written_partition_replaces_the_groups_and_is_another_configuration(tm
     assert configuration_key(default.config) != configuration_key(iid.config)
 
 
-def test_groups_that_the_source_does_not_show_are_not_dropped(tmp_path):
-    changes = {"dataset": mine("either", with_groups=True)}
-    with pytest.raises(SpecError, match="groups"):
-        held(built(tmp_path, changes))
-    assert held(built(tmp_path, changes | {"partition": "natural"})) == LISTS
+def test_groups_that_a_function_returns_only_on_request_are_used(tmp_path):
+    assert held(built(tmp_path, {"dataset": mine("either", with_groups=True)})) == LISTS
 
 
 @pytest.mark.usefixtures("forked_jobs")

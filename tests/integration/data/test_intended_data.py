@@ -8,9 +8,9 @@ import pytest
 import kuiper
 from kuiper.config.compose import compose
 from kuiper.config.load import load
-from kuiper.errors import DifferentData
-from kuiper.identity.configuration import configuration_key, hashed_sections
-from kuiper.results.caveats import CLIENTS_MIXED, LEAKED, WRONG, caveats_in
+from kuiper.errors import DifferentData, SpecError
+from kuiper.identity.configuration import configuration_key
+from kuiper.results.caveats import LEAKED, WRONG, caveats_in
 from tests.integration.data.own_data import mine
 from tests.support.building import PartBuilder
 from tests.support.jobs import events
@@ -34,12 +34,37 @@ def samples_of(config):
     return [[x[0].item() for source in part for x in source.take(np.arange(len(source)))[0]] for part in parts]
 
 
-@pytest.mark.parametrize("changes, is_mixed", [({}, True), ({"partition": "natural"}, False), ({"partition": "iid"}, False),
-                                               ({"dataset": mine("wrapped")}, False)])
-def test_clients_that_the_default_partition_mixes_are_reported(changes, is_mixed, tmp_path, caplog):
-    run = simulate(tmp_path, config=config_of(**{"dataset": mine("clients")} | changes))
-    assert (CLIENTS_MIXED in caveats_in(run)) == ("partition: natural" in caplog.text) == is_mixed
-    assert hashed_sections(config_of()) == hashed_sections(config_of(partition="iid"))
+@pytest.mark.parametrize("dataset, workers, meant", [("clients", 4, "natural"), ("clients", 1, "iid"), ("wrapped", 4, "iid")])
+def test_the_default_split_keeps_the_clients_that_the_data_names(dataset, workers, meant, tmp_path, caplog):
+    conf = {"dataset": mine(dataset), "num_workers": workers, "algorithm": {"fedavg": {"local_steps": 2, "clients_per_round": workers}}}
+    default, written = (simulate(tmp_path / str(len(more)), config=config_of(**conf, **more)) for more in ({}, {"partition": meant}))
+    assert events(default, "evaluation")[-1]["digest"] == events(written, "evaluation")[-1]["digest"]
+    assert not caveats_in(default) and "partition" not in caplog.text
+    shards = np.split(np.asarray(PartBuilder(config_of(**conf)).batches().samples), workers)
+    assert all(np.array_equal(np.sort(shard), np.arange(40) + 40 * node) for node, shard in enumerate(shards)) == (meant == "natural")
+
+
+def test_another_number_of_workers_than_clients_is_refused_unless_the_spec_pools_them():
+    with pytest.raises(SpecError, match="num_workers: 4.*partition: iid"):
+        PartBuilder(config_of(dataset=mine("clients"), num_workers=5)).batches()
+    assert PartBuilder(config_of(dataset=mine("clients"), num_workers=5, partition="iid")).batches().sizes.tolist() == [32] * 5
+
+
+@pytest.mark.parametrize("dataset, algorithm, partition", [
+    ("digits", "fedavg", "iid"), ("shakespeare", "fedavg", "as_given"), ("shakespeare", "d_psgd", "as_given"), ("shakespeare", "all_reduce", "iid"),
+])
+def test_built_in_data_is_split_as_given_where_it_has_clients_and_nodes_are_clients(dataset, algorithm, partition):
+    conf = {"dataset": dataset, "model": "mlp" if dataset == "digits" else "bigram", "algorithm": algorithm, "num_workers": 20}
+    conf |= {"rounds": 1} if algorithm == "fedavg" else {"steps": 1}
+    assert compose(load({"job_name": "job", "job_conf": conf}, simulate=True), True, "run")["conf"]["partition"]["_name_"] == partition
+
+
+def test_central_dp_may_watch_a_test_set_only_if_it_belongs_to_no_client():
+    algorithm = {"fedavg": {"local_steps": 2, "clients_per_round": 4, "overcommit": 1, "weighting": "uniform"}}
+    conf = {"algorithm": algorithm, "central_dp": {"gaussian": {"noise": 1.0}}, "stop_at": {"top_1": 99}}
+    assert PartBuilder(config_of(**conf)).batches().sizes.tolist() == [40] * 4
+    with pytest.raises(SpecError, match="stop_at.*central_dp"):
+        PartBuilder(config_of(**conf, dataset=mine("clients"))).batches()
 
 
 def test_data_seed_takes_the_place_of_seed_for_the_data_only(tmp_path):

@@ -41,7 +41,7 @@ def test_clients_that_fall_out_are_counted_and_other_numbers_of_nodes_refused(ca
     assert "2 of 4 clients take no part, with 10 of 20 samples: 1 have fewer than 2, 1 more than 8" in caplog.text
     with pytest.raises(SpecError, match="num_workers: is 10, and the data set has 3 clients with 2 samples") as caught:
         natural(owners, 10, RNG, min_samples=2)
-    assert caught.value.remedy == "write `num_workers: 3`"
+    assert "`num_workers: 3`" in caught.value.remedy
 
 
 def data_of(names: list[str] | None = NAMES, size: int = 4) -> Dataset:

@@ -23,7 +23,7 @@ categorical: []
 missing: refuse
 # column of the class, or of the numbers to predict
 label: label
-# column of client ids, for partition natural
+# column of client ids; each node gets the rows of one client
 client: null
 # class names in the order of the model's outputs; by default the sorted training labels
 classes: []

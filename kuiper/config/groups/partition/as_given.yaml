@@ -1,0 +1,2 @@
+_target_: kuiper.data.partition.iid
+_doc_: natural if the data names its clients, and otherwise iid; the default for data that may name them
