@@ -30,9 +30,10 @@ Part = tuple[Any, np.ndarray, np.ndarray]
 """An innermost Dataset, indices into it, and the rows of the batch that these samples fill."""
 
 
-def read_batch(dataset: Any, indices: np.ndarray, key: int) -> tuple[tuple[Tensor, ...], torch.Generator | None]:
+def read_batch(dataset: Any, indices: np.ndarray, key: int | None) -> tuple[tuple[Tensor, ...], torch.Generator | None]:
     """Return the stacked items of the samples, as if they were read in order after `seed_globals(key)`.
 
+    Without a key, the draws go on from the state of torch's generator, which is not changed.
     The second result is a generator in the state in which that would leave torch's; None if nothing is drawn.
 
     Raises:
@@ -46,7 +47,11 @@ def read_batch(dataset: Any, indices: np.ndarray, key: int) -> tuple[tuple[Tenso
     # Each draw takes one word from the generator. So all words are drawn once for each kind, and then picked.
     starts, streams, generator = counts.cumsum() - counts, {}, None
     for kind in {kind for _, pipeline in loaded if pipeline for kind in pipeline.draws}:
-        generator, size = torch.Generator().manual_seed(key & 0x7FFFFFFFFFFFFFFF), (int(counts.sum()),)
+        generator, size = torch.Generator(), (int(counts.sum()),)
+        if key is None:
+            generator.set_state(torch.get_rng_state())
+        else:
+            generator.manual_seed(key & 0x7FFFFFFFFFFFFFFF)
         if kind == UNIFORM:
             streams[kind] = torch.rand(size, generator=generator)
         else:

@@ -112,7 +112,10 @@ class _Joined(Source):
         self.independent = first.independent and second.independent
         self.threaded = first.threaded and second.threaded
         if first._own_dataset and second._own_dataset:
-            self._own_dataset = OwnDataset(ConcatDataset([first._own_dataset.dataset, second._own_dataset.dataset]))
+            one, other = first._own_dataset, second._own_dataset
+            are_known = one.has_known_images and other.has_known_images
+            both = ConcatDataset[Any]([one.dataset, other.dataset])
+            self._own_dataset = OwnDataset(both, has_known_images=are_known, example=one.example)
 
     def __len__(self) -> int:
         return len(self.first) + len(self.second)

@@ -15,7 +15,6 @@ from kuiper.data.class_numbers import check_sources
 from kuiper.data.collate import Collator, Keys
 from kuiper.data.dataset import Dataset
 from kuiper.data.groups import with_groups
-from kuiper.data.own_dataset import OwnDataset
 from kuiper.data.progress import Progress
 from kuiper.data.sample_cache import CacheBudget
 from kuiper.data.source import are_classes, tensors_in
@@ -133,9 +132,6 @@ def from_torch(
         dataset, own_collate, ids = _unwrap(given, "train" if is_train else name, collate_fn is not None)
         collator = Collator(collate_fn or own_collate, inputs, target, pad_value, _whole, _pads_left)
         source = TorchSource(dataset, collator, name)
-        if _own_samples:
-            is_per_client = isinstance(given, list | tuple) and dataset is not given
-            source._own_dataset = OwnDataset(dataset, is_per_client)
         sources[name] = sources.get("train", source) if is_train else source
         ids = ids if clients.get(name) is None else np.asarray(clients[name])
         if ids is not None and ids.shape != (len(dataset),):
@@ -148,6 +144,9 @@ def from_torch(
     cached, budget = {sources[name] for name in cache}, _budget or CacheBudget()
     for source in reversed(dict.fromkeys(sources.values())):  # test samples are read most often, so they come first
         source.choose_reading(budget if source in cached else None)
+        if _own_samples:
+            given = sets[source.name]
+            source.lend_dataset(is_per_client=isinstance(given, list | tuple) and source.dataset is not given)
     counts = [_index(source, classes is None, tokens is None) for source in dict.fromkeys(sources.values())]
     found_classes, found_tokens = map(max, zip(*counts, strict=True))
     check_sources(list(dict.fromkeys(sources.values())))

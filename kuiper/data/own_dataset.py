@@ -25,12 +25,16 @@ class OwnDataset:
     Attributes:
         is_per_client: True if `dataset` is the ConcatDataset that kuiper has made of one Dataset per client.
         groups: the indices of each client in the user's order, if the function has returned them.
+        has_known_images: True if `kuiper.data.known_images` can read its samples.
+        example: one of its samples.
         edited: the name of an attribute that a call has left changed, or "".
     """
 
     dataset: Any
     is_per_client: bool = False
     groups: Sequence[np.ndarray] = ()
+    has_known_images: bool = False
+    example: Any = None
     edited: str = ""
 
     @cached_property

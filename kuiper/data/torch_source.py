@@ -19,6 +19,7 @@ from kuiper.data.batch_reader import parts_of, read_batch
 from kuiper.data.batch_transforms import Unsupported
 from kuiper.data.collate import Collator
 from kuiper.data.layout import layout_of
+from kuiper.data.own_dataset import OwnDataset
 from kuiper.data.sample_cache import CacheBudget, copy_of, read_all, require_fixed
 from kuiper.data.source import Batch, Source, digest_of, probe_indices, tensors_in
 from kuiper.errors import SpecError
@@ -88,6 +89,14 @@ class TorchSource(Source):
     def has_own_samples(self) -> bool:
         """True if the user's functions get the Dataset's samples, with nothing but their items turned into tensors."""
         return self._only_stacks and not self._has_getitems and cast(Collator, self.collate)._whole
+
+    def lend_dataset(self, is_per_client: bool) -> None:
+        """Let the user's functions get the Dataset itself. Call this after `choose_reading`."""
+        probes = probe_indices(len(self), _COMPARED if self._in_whole_batches else 1)
+        with seeded(0):
+            samples = [self._sample(index) for index in probes.tolist()]
+        are_known = self._in_whole_batches and all(list(map(type, each)) == [torch.Tensor, int] for each in samples)
+        self._own_dataset = OwnDataset(self.dataset, is_per_client, has_known_images=are_known, example=samples[0])
 
     def own_sample(self, index: int, key: int) -> Any:
         """Return one sample as the Dataset gives it with a key. It may share the Dataset's memory."""

@@ -48,9 +48,14 @@ def test_code_that_leaves_its_samples_on_the_cpu_is_told_to_move_them(tmp_path):
 
 @pytest.mark.parametrize("code", [{"local_update": own("ordinary", "laws.own_datasets")}, {"evaluate": own("evaluate_raw", "laws.own_datasets")}], ids=["local_update", "evaluate"])
 def test_code_that_leaves_its_own_samples_on_the_cpu_is_told_to_move_them(code, tmp_path):
-    data = {"dataset": own("data", "laws.own_datasets"), "model": own("net", "laws.own_datasets"), "partition": "iid", "own_samples": True}
+    data = {"dataset": own("data", "laws.own_datasets"), "model": own("net", "laws.own_datasets"), "partition": "iid"}
     remedy = report_of(tmp_path, SHORT | data | code)["remedy"]
-    assert "`own_samples`" in remedy and ".to(device)" in remedy
+    assert "`own_samples: false`" in remedy and ".to(device)" in remedy
+
+
+def test_code_that_reads_only_its_batches_gets_them_on_the_gpu_from_its_own_dataset(tmp_path):
+    data = {"dataset": own("data", "laws.own_datasets"), "model": own("net", "laws.own_datasets"), "partition": "iid"}
+    assert "`sample_device: cpu`" in report_of(tmp_path, SHORT | data | CODE["batches with numpy"])["remedy"]
 
 
 @pytest.mark.parametrize("source", ["batches", "local_data"])

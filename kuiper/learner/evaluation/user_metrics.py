@@ -51,11 +51,6 @@ class EvaluationBatches(LoaderLike):
         own = own_samples.for_evaluation(self._source) if isinstance(self._source, Source) else None
         return _Samples(self._read, self._source) if own is None else own
 
-    @property
-    def gave_own_samples(self) -> bool:
-        """True if `dataset` was used, and is the user's."""
-        return "dataset" in vars(self) and not isinstance(self.dataset, _Samples)
-
     def on_cpu(self) -> EvaluationBatches:
         """Return the same batches on the CPU. Reading them needs no GPU, which a DataLoader's worker could not use."""
         read = self._read_on_cpu or [to_device(batch, "cpu") for batch in self._read()].__iter__
@@ -253,7 +248,7 @@ class UserMetrics:
         try:
             result = self.evaluate(module, batches.on_cpu() if self.samples_on_cpu else batches)
         except Exception as error:
-            explain_devices(error, module, self.samples_on_cpu or batches.gave_own_samples)
+            explain_devices(error, module, self.samples_on_cpu)
             raise
         return _numbers(EVALUATE, read_result(EVALUATE, result, module))
 

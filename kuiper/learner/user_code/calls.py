@@ -36,11 +36,12 @@ from kuiper.errors import JobFailed
 from kuiper.learner.batches import Batches
 from kuiper.learner.node_states import ATTRIBUTES, BorrowedStates, NodeStates
 from kuiper.learner.pool.workers import NeedsOneProcess
-from kuiper.learner.user_code import local_data, own_samples
+from kuiper.learner.user_code import dataset_edits, local_data, own_samples
 from kuiper.learner.user_code.large_arrays import require_undone, warn_of_table
 from kuiper.learner.user_code.lent import Lent
 from kuiper.learner.user_code.messages import NodeMessages
 from kuiper.learner.user_code.round_batches import RoundBatches
+from kuiper.learner.user_code.sample_device import explain_devices
 from kuiper.record.atomic import write_json
 from kuiper.tasks.notices import warn_once
 
@@ -171,6 +172,8 @@ class NodeCalls:
                     yield kept
         except Exception as error:
             local_data.explain_loader(error, self.device)
+            if dataset_edits.is_watching():
+                explain_devices(error, self._module, samples_on_cpu=False)
             raise
         finally:
             self._is_entered, self._owner, self._may_hold_optimizer = False, None, False

@@ -22,6 +22,11 @@ def watch(samples: Located) -> None:
     _WATCHED.append((samples, _marks(samples)))
 
 
+def is_watching() -> bool:
+    """Return True if the current call has got the user's Dataset."""
+    return bool(_WATCHED)
+
+
 def forget() -> None:
     """Stop watching the Datasets of an earlier job in this process, which their owner may since have changed."""
     _WATCHED.clear()

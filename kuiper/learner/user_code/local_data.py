@@ -13,7 +13,7 @@ from contextlib import contextmanager, suppress
 from copy import deepcopy
 from dataclasses import dataclass
 from functools import cache, cached_property, partial
-from itertools import islice
+from itertools import chain, islice
 from typing import Any
 
 import numpy as np
@@ -41,8 +41,8 @@ MAYBE_EDITED: set[Any] = set()
 """The sets whose method `edited` is called at the end of the current call."""
 _POSITIONS: list[dict[int, tuple[_Reader, int]]] = []
 _LIMITS: list[int] = []
-_SINGLE_READS: dict[_Reader, int] = {}
-_STACKED: dict[_Reader, tuple[Tensor, ...]] = {}
+_SINGLE_READS: dict[object, int] = {}
+_STACKED: dict[object, Any] = {}
 """The shards that the current call reads one sample at a time."""
 _SAMPLES_PER_READ = 64
 """About so many samples of a batch cost as much as a single read."""
@@ -192,6 +192,14 @@ def limit() -> int:
     return min(_LIMITS, default=sys.maxsize)
 
 
+def read_at_once(shard: object, length: int, read: Callable[[], Any]) -> Any:
+    """Count a single read of a shard. Once those of a call have cost as much as `read`, return its cached result."""
+    count = _SINGLE_READS[shard] = _SINGLE_READS.get(shard, 0) + 1
+    if count == 1 + length // _SAMPLES_PER_READ:
+        _STACKED[shard] = read()
+    return _STACKED.get(shard)
+
+
 def end_call() -> list[str]:
     """Free the samples cached for a call. Return the labels and transforms that it has edited without effect."""
     _SINGLE_READS.clear()
@@ -217,6 +225,7 @@ class _Reader:
         change: applies augmentation and attacks to a batch, given its key and the position of its first sample.
         one_by_one: True if `change` needs batches of one sample.
         is_unchanged: True if `change` does nothing, and the device is the CPU.
+        example: a sample of the user's Dataset, whose types the samples get; None leaves them tensors.
     """
 
     source: Source
@@ -228,6 +237,7 @@ class _Reader:
     is_unchanged: bool = False
     reads: int = 0
     next_keys: Any = ()
+    example: Any = None
 
     def __call__(self, positions: Sequence[int], copies: bool = True) -> list[Any]:
         source, indices = self.source, self.shard[list(positions)]
@@ -241,11 +251,13 @@ class _Reader:
             batches = list(map(source.take, indices.reshape(count, -1), keys.tolist()))
         moved = ((to_device(inputs, self.device), to_device(targets, self.device)) for inputs, targets in batches)
         changed = map(self.change, moved, keys.tolist(), positions)
-        return [sample for batch in changed for sample in uncollated(whole_batch(*batch), len(indices) // len(batches))]
+        split = (uncollated(whole_batch(*batch), len(indices) // len(batches)) for batch in changed)
+        samples = list(chain.from_iterable(split))
+        return samples if self.example is None else [_in_types_of(self.example, each) for each in samples]
 
     def single(self, position: int) -> Any:
         """Return `self([position])[0]` at a lower cost, for a reader that changes nothing."""
-        if stacked := _STACKED.get(self) or self._stack_if_worthwhile():
+        if stacked := read_at_once(self, len(self.shard), lambda: stacked_samples(self.source, self.shard)):
             self._advance(1)
             self.next_keys = ()
             return tuple([torch.select_copy(each, 0, position) for each in stacked])
@@ -254,13 +266,6 @@ class _Reader:
             return self([position])[0]
         sample = source.own_sample(self.shard.item(position), self._take_keys(1).item())
         return collated_copy(sample) or uncollated(whole_batch(*source.collate([sample])), 1)[0]
-
-    def _stack_if_worthwhile(self) -> tuple[Tensor, ...]:
-        """Count a single read. Once those of a call have cost as much as reading the whole shard, try that."""
-        count = _SINGLE_READS[self] = _SINGLE_READS.get(self, 0) + 1
-        if count != 1 + len(self.shard) // _SAMPLES_PER_READ:
-            return ()
-        return _STACKED.setdefault(self, stacked_samples(self.source, self.shard))
 
     def _take_keys(self, count: int) -> np.ndarray:
         if len(self.next_keys) < count:  # Hundreds take hardly longer than one.
@@ -305,6 +310,8 @@ def of_node(batches: Batches, node: int, step: int, reads: int = 0) -> LocalData
     keys = partial(random.keys, batches.seed, f"local data {step}", node)
     is_unchanged = batches.sample_device.type == "cpu" and not (is_attacked or draws_in_change)
     reader = _Reader(source, shard, batches.sample_device, keys, change, one_by_one, is_unchanged, reads)
+    if own := source._own_dataset:
+        reader.example, reader.is_unchanged = own.example, False
     if batches.noise and batches.label_noise.get(node):
         reader.source, reader.shard = NoisyShard(data.train, indices, batches.noise, node), np.arange(len(shard))
     return LocalData(
@@ -350,6 +357,21 @@ def like_targets(dataset: Any, labels: np.ndarray) -> Any:
         dataset = dataset.datasets[0] if isinstance(dataset, ConcatDataset) else dataset.dataset
     own = getattr(dataset, "targets", None)
     return torch.from_numpy(labels) if isinstance(own, Tensor) else labels.tolist() if isinstance(own, list) else labels
+
+
+def _in_types_of(example: Any, value: Any) -> Any:
+    """Convert the tensors of a sample back to the types that a Dataset's own sample has, on the CPU."""
+    if isinstance(value, Mapping) and isinstance(example, Mapping):
+        return {key: _in_types_of(example.get(key), each) for key, each in value.items()}
+    if type(value) is tuple and isinstance(example, tuple | list) and len(value) == len(example):
+        return tuple(map(_in_types_of, example, value))
+    if not isinstance(value, Tensor):
+        return value
+    if isinstance(example, np.ndarray):
+        return value.cpu().numpy().astype(example.dtype)
+    if isinstance(example, int | float | np.generic) and not value.ndim:
+        return type(example)(value.item())
+    return value.tolist() if isinstance(example, list) else value.cpu()
 
 
 def _augmented(augmentation: Augmentation, node: int, batch: Batch, key: int, position: int) -> Batch:

@@ -1,4 +1,4 @@
-"""The key `own_samples`: `local_data` as a Subset of the user's Dataset."""
+"""`local_data` as a Subset of the user's Dataset."""
 
 from __future__ import annotations
 
@@ -11,6 +11,7 @@ import numpy as np
 from torch.utils.data import Subset
 
 from kuiper.data import Dataset, Source
+from kuiper.data.known_images import TransformedImages, read_images
 from kuiper.data.own_dataset import Located, in_part, locate
 from kuiper.data.silos import ClientData
 from kuiper.data.source import probe_indices
@@ -26,6 +27,7 @@ class OwnSamples(Subset[Any]):
         super().__init__(samples.dataset, samples.indices.tolist())
         self._part, self._labels, self.was_read = samples.part, samples.labels, False
         self._given_targets: Any = None
+        self._known = self.dataset if samples.own.has_known_images else None  # A call may replace `dataset`.
         dataset_edits.watch(samples)
 
     @cached_property
@@ -53,14 +55,23 @@ class OwnSamples(Subset[Any]):
         return names
 
     def __getitem__(self, index: Any) -> Any:
-        sample = super().__getitem__(index)
+        sample = self._transformed(index) or super().__getitem__(index)
         self._count(len(self.indices[index]) if isinstance(index, slice) else len(index) if type(index) is list else 1)
         return sample
 
     def __getitems__(self, indices: list[int]) -> list[Any]:
-        samples = super().__getitems__(indices)
+        is_known = self._known is self.dataset and len(indices) > 1
+        samples = read_images(self.dataset, [self.indices[index] for index in indices]) if is_known else []
+        samples = samples or super().__getitems__(indices)
         self._count(len(indices))
         return samples
+
+    def _transformed(self, index: Any) -> Any:
+        """Return a sample from the set's transformed images, or None where the Dataset has to make it."""
+        if self._known is not self.dataset or not isinstance(index, int | np.integer):
+            return None
+        images = local_data.read_at_once(self, len(self), lambda: TransformedImages(self.dataset, self.indices))
+        return images and images.get(self.indices[index])
 
     def _count(self, samples: int) -> None:
         vars(self)["was_read"] = True

@@ -1,6 +1,5 @@
 """With `own_samples`, the user's functions get the user's Dataset, as in the repository's script."""
 
-import logging
 from collections import Counter
 from functools import partial
 
@@ -139,19 +138,16 @@ def test_trial_calls_get_part_of_one_client_and_reads_count_as_work(tmp_path):
 @pytest.mark.parametrize("more", [
     {"attack": "label_flip", "num_byzantine": 1, "byzantine": [1], "f": 0}, {"label_noise": {"clients": 0.34, "rate": 1.0}},
 ], ids=["attack", "label_noise"])
-def test_changed_labels_reach_their_client(more, tmp_path, caplog):
-    caplog.set_level(logging.INFO)
+def test_changed_labels_reach_their_client(more, tmp_path):
     run(tmp_path, job("observing", "per_client", **more))
     changed = [[int(y) for _, y in found] != whole.dataset.targets for found, whole in zip(last_round(), mine.script_sets("per_client"))]
     assert sum(changed) == 1 and changed == [not isinstance(each, Subset) for each in last_round()]
-    assert f"nodes {changed.index(True)}," in caplog.text
+    assert {tuple(map(type, sample)) for each in last_round() for sample in each} == {(torch.Tensor, int)}
 
 
-def test_a_built_in_dataset_is_read_as_without_the_key(tmp_path, caplog):
-    caplog.set_level(logging.INFO)
+def test_a_built_in_dataset_is_read_as_without_the_key(tmp_path):
     conf = job("ordinary", dataset="digits", model="softmax", partition="iid", rounds=1)
     assert trajectory(run(tmp_path / "with", conf)) == trajectory(run(tmp_path / "without", conf | {"own_samples": False}))
-    assert "own_samples: " in caplog.text
 
 
 @pytest.mark.parametrize(("conf", "name"), [

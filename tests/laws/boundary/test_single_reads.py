@@ -1,19 +1,20 @@
 """A wrapper Dataset reads `local_data` one index at a time. It gets what a DataLoader over the Dataset would give."""
 
 import random
+import sys
 from functools import partial
 
 import numpy as np
 import pytest
 import torch
-from torch.utils.data import Subset, TensorDataset, default_collate
+from torch.utils.data import DataLoader, Subset, TensorDataset, default_collate
 
 from kuiper.boundary import seeding
 from kuiper.boundary.seeding import SampleSeeds, global_states, seeded
 from kuiper.config.compose import compose
 from kuiper.config.load import load
 from kuiper.data import single_samples
-from kuiper.learner.user_code import local_data
+from kuiper.learner.user_code import dataset_edits, local_data, own_samples
 from kuiper.random import keys
 from tests.support.building import PartBuilder
 from tests.support.jobs import write_spec
@@ -64,11 +65,11 @@ def client(model, batches, local_data):
     raise AssertionError("no model is built")
 
 
-def of_second_node(folder, kind):
-    conf = {"algorithm": {"fedavg": {"clients_per_round": 2}}, "num_workers": 2, "rounds": 1, "seed": 0, "partition": "natural", "model": "softmax", "batch_size": 4,
+def of_second_node(folder, kind, are_own=False):
+    conf = {"own_samples": are_own, "algorithm": {"fedavg": {"clients_per_round": 2}}, "num_workers": 2, "rounds": 1, "seed": 0, "partition": "natural", "model": "softmax", "batch_size": 4,
             "dataset": {"_target_": f"{HERE}.data", "kind": kind}, "local_update": {"_target_": f"{HERE}.client"}}
     builder = PartBuilder(compose(load(write_spec(folder, "job", conf, 0, allow=["tests"]), [], simulate=True), True, "run"))
-    return local_data.of_node(builder.batches(), 1, 3)
+    return own_samples.of_node(builder.batches(), 1, 3)
 
 
 def items(sample):
@@ -94,6 +95,47 @@ def test_single_reads_give_copies_of_the_datasets_samples(kind, limit, tmp_path,
     assert counts == [(1, 70)] * 12 and global_states() == before
     with pytest.raises(IndexError):
         singly[70]
+
+
+@pytest.fixture
+def one_call():
+    yield
+    local_data.end_call()
+    dataset_edits.forget()
+
+
+@pytest.mark.parametrize("read", [list, lambda data: list(DataLoader(data, 16, shuffle=True, collate_fn=list))], ids=["singly", "in batches"])
+@pytest.mark.parametrize("kind", ["images", "random images"])
+def test_own_images_are_transformed_at_once_with_the_datasets_values_types_and_draws(kind, read, tmp_path, one_call):
+    own, calls = of_second_node(tmp_path, kind, are_own=True), []
+    with seeded(3):
+        expected, state = read(Subset(SETS[kind](), range(SIZE // 2, SIZE))), global_states()
+    getitem = type(own.dataset).__getitem__.__code__
+    sys.setprofile(lambda frame, event, _: event == "call" and frame.f_code is getitem and calls.append(1))
+    try:
+        with seeded(3):
+            found = read(own)
+            assert global_states() == state
+    finally:
+        sys.setprofile(None)
+    torch.testing.assert_close(found, expected, rtol=0, atol=0)
+    samples = found if read is list else sum(found, [])
+    assert {tuple(map(type, each)) for each in samples} == {(torch.Tensor, int)}
+    assert len(calls) == (0 if read is not list else 70 if kind == "random images" else 1)
+
+
+@pytest.mark.parametrize("edit", [
+    lambda data: data.data.numpy().fill(9), lambda data: setattr(data, "targets", Y + 1), lambda data: data.transform.transforms.pop(),
+    lambda data: setattr(data, "target_transform", str),
+], ids=["pixels", "labels", "transform", "target_transform"])
+def test_own_images_follow_an_edit_within_a_call(edit, tmp_path, one_call):
+    own = of_second_node(tmp_path, "images", are_own=True)
+    for image, _ in own:
+        image.zero_()
+    assert torch.equal(own[5][0], own.dataset[75][0])
+    edit(own.dataset)
+    for image, label in (own[5], own.__getitems__([5, 6])[0]):
+        assert torch.equal(image, own.dataset[75][0]) and label == own.dataset[75][1]
 
 
 def test_a_call_that_follows_sees_a_changed_dataset(tmp_path):
