@@ -38,6 +38,8 @@ SAME: dict[str, dict[str, Any]] = {
     "krum": {"variant": "byzfl"},
     "multi_krum": {"variant": "byzfl"},
     "centered_clipping": {"tau": 100.0, "iterations": 1},
+    "rfa": {"nu": 0.1},
+    "clip": {"c": 2.0},
     "bucketing": {"s": 2},
 }
 """Parameters with which ours is what ByzFL's is."""

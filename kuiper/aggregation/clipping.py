@@ -14,14 +14,14 @@ from kuiper.errors import SpecError
 
 @of_rows
 def centered_clipping(
-    rows_nd: Tensor, f: int, *, tau: float = 10.0, iterations: int = 3, state: dict[str, Tensor] | None = None
+    rows_nd: Tensor, f: int, *, tau: float | None = None, iterations: int = 3, state: dict[str, Tensor] | None = None
 ) -> Tensor:
     """v <- v + mean((x_i - v) min(1, tau / ||x_i - v||)) (Karimireddy, He & Jaggi 2021).
 
     Args:
         rows_nd: (n, d), any float dtype. Rows that are infinitely far are left out.
         f: declared Byzantine rows, 2f < n; it only sets how many may be infinitely far.
-        tau: how far one row can pull, times 1/n.
+        tau: how far one row can pull, times 1/n. None for the rows' median distance from v before the first iteration.
         iterations: of the line above.
         state: holds `v` (d,), zero at first, which is replaced; None starts from zero and keeps nothing.
 
@@ -33,16 +33,17 @@ def centered_clipping(
         JobFailed: more than f rows are infinitely far.
         SpecError: tau or iterations below what means something, or rows of another width than v.
 
-    Laws: permutation, orthogonal from v = 0; no row moves the result by more than iterations tau / n.
+    Laws: permutation, orthogonal from v = 0, scale without tau; no row moves the result by more than
+    iterations tau / n.
     """
     view = GramView(rows_nd, f, "centered_clipping")
     return _clipped(view, f, tau=tau, iterations=iterations, state={} if state is None else state)[0]
 
 
-def _clipped(view: GramView, f: int, *, tau: float, iterations: int, state: dict[str, Tensor]) -> Applied:
+def _clipped(view: GramView, f: int, *, tau: float | None, iterations: int, state: dict[str, Tensor]) -> Applied:
     """Centred clipping of a view about state["v"], which is replaced; and the weight of each vector."""
     majority("centered_clipping", len(view), f)
-    if not tau > 0 or iterations < 1:
+    if not (tau is None or tau > 0) or iterations < 1:
         raise SpecError(f"centered_clipping: tau = {tau}, iterations = {iterations}", "give tau > 0, iterations >= 1")
     v_d = state["v"].to(view.rows_nd) if "v" in state else torch.zeros_like(view.rows_nd[0])
     if v_d.shape != view.rows_nd[0].shape:
@@ -51,12 +52,12 @@ def _clipped(view: GramView, f: int, *, tau: float, iterations: int, state: dict
             f"have {view.rows_nd.shape[1]}",
             "make another rule for rows of another width",
         )
-    view = view.about(v_d)
+    given, view = view, view.about(v_d)
     weights_m = np.zeros(len(view))
     for _ in range(iterations):  # once from v is one read, without a Gram product
         squared_m = view.squared_from(weights_m) if iterations > 1 else view.squared_from_centre()
-        with np.errstate(divide="ignore"):
-            pull_m = np.minimum(1, tau / np.sqrt(squared_m)) / len(view)
+        tau = given.derive_radius(squared_m) if tau is None else tau
+        pull_m = _scale(squared_m, tau) / len(view)
         pull_m[np.isinf(squared_m)] = 0
         weights_m = weights_m * (1 - pull_m.sum()) + pull_m
     state["v"] = view.mean(weights_m[None]) + (1 - weights_m.sum()) * v_d
@@ -67,19 +68,20 @@ centered_clipping.on_view = _clipped
 
 
 @mixes
-def clip(view: GramView, f: int, *, c: float = 2.0) -> Weights:
+def clip(view: GramView, f: int, *, c: float | None = None) -> Weights:
     """Scale rows whose norm is above c down to it.
 
     Args:
         view: rows (n, d), any float dtype. Rows that are infinitely far stay so.
-        c: the largest norm.
+        c: the largest norm; None for the median norm.
 
     Returns:
         (n, d), the input's dtype and device.
     """
-    if not c > 0:
+    if c is not None and not c > 0:
         raise SpecError(f"clip: c = {c} is not above 0", "give the largest norm that may pass")
-    return np.diag(_scale(view.squared_norms(), c))
+    squared_m = view.squared_norms()
+    return np.diag(_scale(squared_m, view.derive_radius(squared_m) if c is None else c))
 
 
 @mixes

@@ -19,7 +19,7 @@ def geometric_median(
     view: GramView,
     f: int,
     *,
-    nu: float = 1e-6,
+    nu: float | None = 1e-6,
     absolute: bool = False,
     start: str = "median",
     iterations: int | None = None,
@@ -27,14 +27,15 @@ def geometric_median(
     """The point whose sum of distances to the rows is smallest, smoothed (Pillutla et al. 2022).
 
     z <- the mean of the x_i with weights 1 / max(||x_i - z||, nu), until a step moves it by less than
-    1e-9 of the median distance. The preset `rfa` is what ByzFL and epfml's code compute: 3 iterations from
-    zero with nu = 0.1 absolute, the mean where gradients are small (the authors' code: 4 from the mean).
+    1e-9 of the median distance. The preset `rfa` takes 3 iterations from zero, as ByzFL and epfml's code do
+    (the authors' code: 4 from the mean). Their absolute nu = 0.1 gives the mean of small updates, so its nu is None.
 
     Args:
         view: rows (n, d), any float dtype. Rows that are infinitely far are left out.
         f: declared Byzantine rows, 2f < n; it only sets how many may be infinitely far.
-        nu: smoothing: the least distance that a weight is divided by.
-        absolute: true: nu is a distance; false: nu is relative to the median distance.
+        nu: smoothing: the least distance that a weight is divided by. None for a tenth of the median distance from
+            the start, which keeps a row at the start from holding the iteration there.
+        absolute: true: a given nu is a distance; false: nu is relative to the median distance.
         start: `median`, the rows' coordinate median, or `zero`.
         iterations: their number; None to iterate until convergence.
 
@@ -53,11 +54,15 @@ def geometric_median(
     majority("geometric_median", len(view), f)
     if start not in STARTS:
         raise SpecError(f"geometric_median: start = {start!r}", f"choose one of {', '.join(STARTS)}")
+    given = view
     if start == "median":
         view = view.about_median()
     near = view.near  # first: the norms then come from the Gram product that this needs anyway
     squared = view.squared_from_centre() if start == "median" else view.squared_norms()
-    floor = nu if absolute else nu * _median_distance(squared[near])
+    if nu is None:
+        floor = given.derive_radius(squared, 0.1)
+    else:
+        floor = nu if absolute else nu * _median_distance(squared[near])
     return weiszfeld(view, squared, (~view.far).astype(float), floor, iterations)
 
 

@@ -48,9 +48,11 @@ class GramView:
         n: rows.
         is_known: the products are given, about the mean of some rows (`kuiper.attacks.line`), and the rows are only a
             sample of their columns.
+        radius: the length that a rule has derived from these vectors, for the record; see `derive_radius`.
     """
 
     is_known = False
+    radius: float | None = None
 
     def __init__(
         self,
@@ -183,6 +185,12 @@ class GramView:
         along_m = self.gram_mm @ weights_m
         squared = self.gram_mm.diagonal() - 2 * along_m + weights_m @ along_m
         return np.where(self.far, np.inf, np.maximum(squared, 0))
+
+    def derive_radius(self, squared_m: np.ndarray, factor: float = 1.0) -> float:
+        """Set and return `radius`: a multiple of the median of the finite lengths whose squares are given."""
+        finite = squared_m[np.isfinite(squared_m)]
+        self.radius = factor * float(np.median(np.sqrt(finite))) if len(finite) else 0.0
+        return self.radius
 
     def products_with(self, vector_d: Tensor) -> np.ndarray:
         """Return the inner products (m,) of the vectors with another one, in one read. Non-finite rows count as 0."""

@@ -43,15 +43,20 @@ def with_noise(weigh: Callable[..., tuple[Weights, float]]) -> RuleFunction:
 
 @with_noise
 def clip_noise(
-    view: GramView, f: int, *, c: float = 3.0, sigma: float = 0.002, generator: np.random.Generator | None = None
+    view: GramView,
+    f: int,
+    *,
+    c: float | None = None,
+    sigma: float | None = None,
+    generator: np.random.Generator | None = None,
 ) -> tuple[Weights, float]:
     """Average the rows after clipping them to norm c, and add noise (Sun et al. 2019). It gives no privacy guarantee.
 
     Args:
         view: rows (n, d), any float dtype. Non-finite rows are left out.
         f: the number of rows that may be non-finite, f < n.
-        c: the largest norm.
-        sigma: the standard deviation of the noise in each coordinate of the mean.
+        c: the largest norm; None for the median norm.
+        sigma: the standard deviation of the noise in each coordinate of the mean; None for 0.001 c, as in FLAME.
         generator: of the noise; None for one that is always the same.
 
     Returns:
@@ -65,7 +70,9 @@ def clip_noise(
     Laws: permutation; without noise, orthogonal and a norm of at most c.
     """
     require("clip_noise", len(view), f, factor=1, plus=1)
-    if not (c > 0 and sigma >= 0):
+    if not ((c is None or c > 0) and (sigma is None or sigma >= 0)):
         raise SpecError(f"clip_noise: c = {c}, sigma = {sigma}", "give c > 0 and sigma >= 0")
-    norms_m = np.sqrt(view.read_squared_norms())
-    return mean_of_clipped(norms_m, c, np.flatnonzero(np.isfinite(norms_m))), sigma
+    squared_m = view.read_squared_norms()
+    c = view.derive_radius(squared_m) if c is None else c
+    weights = mean_of_clipped(np.sqrt(squared_m), c, np.flatnonzero(np.isfinite(squared_m)))
+    return weights, 0.001 * c if sigma is None else sigma

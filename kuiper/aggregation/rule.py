@@ -26,6 +26,7 @@ Build = Callable[[Conf], Callable[..., Any]]
 """The function of a choice, with its parameters filled in."""
 _NOTHING: Mapping[str, Any] = MappingProxyType({})
 _OFFERED = ("generator", "state", "min_rows", "reference", "weights")
+RADII = ("aggregator_radius", "pre_aggregator_radius")
 _FROM_CONTEXT = object()
 """Placeholder of an argument that each call takes from its context."""
 
@@ -48,6 +49,7 @@ class Rule:
         state: what is kept between calls, named tensors; replaced, never changed in place. A part that the user
             wrote is an entry itself, with its own state; see `kuiper.boundary.calling.stored`.
         weights: (n,) float64, what each row counted in the last result; None for a rule without weights.
+        radii: the lengths that the parts derived from the rows in the last call, by their names in `RADII`.
         takes: names of the values of a `Context` that the parts declare in `_context_`.
         context: of the next calls, and of attacks that search against the rule. An algorithm replaces it each step.
         reorder: converts vectors for the user's parts, and back with `inverse=True`; None passes them as they are.
@@ -80,6 +82,7 @@ class Rule:
         )
         self.state: dict[str, Any] = {}
         self.weights: np.ndarray | None = None
+        self.radii: dict[str, float] = {}
         self.takes = tuple(registry.context(pre, rule))
         self.context = Context()
         self.reorder: Callable[..., Tensor] | None = None
@@ -208,6 +211,7 @@ class Rule:
 
     def _before(self, view: GramView, f: int, step: int, context: Mapping[str, Any]) -> GramView:
         """Return the view of the vectors that pre-aggregators make for the rule."""
+        self.radii = {}
         if self._pres:
             view = view.about_median()  # some rules start there: then one Gram product is enough
         for index, pre in enumerate(self._pres):
@@ -216,7 +220,9 @@ class Rule:
         return view
 
     def _keep(self, weights: np.ndarray | None, view: GramView, n: int) -> None:
-        """Keep the shares of n rows in a result, from the weights of the vectors, if they have any."""
+        """Keep the rule's radius, and the shares of n rows in a result if the vectors have weights."""
+        if view.radius is not None:
+            self.radii["aggregator_radius"] = view.radius
         self.weights = None
         if weights is not None and view.n == n and self._knows_senders:
             share = view.of(weights[None])[0]
@@ -258,7 +264,10 @@ class Rule:
     def _mixed(self, view: GramView, pre: Callable[..., Any], f: int) -> GramView:
         function, parameters = unwrapped(pre)
         if hasattr(function, "weigh"):
-            return view.mixed(function.weigh(view, f, **parameters), f)
+            weights_km = function.weigh(view, f, **parameters)
+            if view.radius is not None:
+                self.radii["pre_aggregator_radius"] = view.radius
+            return view.mixed(weights_km, f)
         return GramView(as_mixed(pre(rows_nd := view.vectors(), f), rows_nd), f, view.rule)
 
     def _bound(

@@ -19,6 +19,7 @@ import torch
 from kuiper._base.node_sets import among
 from kuiper._base.roles import OBSERVER, WORKER
 from kuiper._base.score import REJECTED
+from kuiper.aggregation.rule import RADII
 from kuiper.algorithms.attachments import attached, opened
 from kuiper.algorithms.base import Algorithm
 from kuiper.algorithms.reports import ATTACKED, MOVED, report_columns, traffic_of
@@ -68,9 +69,10 @@ class PeerAlgorithm(Algorithm):
 
     @cached_property
     def _rejection_columns(self) -> tuple[str, ...]:
-        """Peers report whom they reject only in jobs with attackers."""
-        defended = self.job.rule is not None and not self.job.averages
-        return tuple(REJECTED) if defended and len(self.job.byzantine) else ()
+        """Peers report the radii of a defence, and whom they reject in jobs with attackers."""
+        if self.job.rule is None or self.job.averages:
+            return ()
+        return (*RADII, *REJECTED) if len(self.job.byzantine) else RADII
 
     @cached_property
     def _rejections(self) -> dict[int, dict[str, float]]:
@@ -140,7 +142,7 @@ class PeerAlgorithm(Algorithm):
             if self.records:
                 values = traffic_of(reports) | self.about(step) | self._honest_numbers(reports)
                 values |= self._honest_numbers(reports, sorted(late))
-                values |= self._honest_numbers(reports, REJECTED)
+                values |= self._honest_numbers(reports, self._rejection_columns)
                 values["conditions"] = self._conditions(step, reports)
                 trained = float(columns["trained"].max())
                 self.record_step(step, clock, trained_seconds=trained, loss=self.honest_loss(reports), **values)

@@ -1,4 +1,4 @@
-"""Measure whom an aggregator rejects, from the weights that it gives to its inputs."""
+"""Measure whom an aggregator rejects, from the weights that it gives to its inputs, and the radii that it uses."""
 
 from __future__ import annotations
 
@@ -35,6 +35,11 @@ def rejection(
     lost = np.minimum(1 - weights[judged] / expected[judged], 1)
     lost[lost < _ROUNDING] = 0
     return rejected_percentages(lost, honest[judged])
+
+
+def radii(rule: Rule | SplitRule | None) -> dict[str, float]:
+    """Return the radii that the last call of an aggregator derived from the parameters of its inputs."""
+    return getattr(rule.rules[0] if isinstance(rule, SplitRule) else rule, "radii", {})
 
 
 def rejected_percentages(lost: np.ndarray, honest: np.ndarray) -> dict[str, float]:

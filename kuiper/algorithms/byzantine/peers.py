@@ -84,6 +84,6 @@ class RobustPeers(PeerAlgorithm):
         usable, rule = self.policy.gathered(step, gathered), self.rule_of[node]
         self.require_trusted_row(step, usable)
         result = rule(usable.rows, self.job.f, step, nodes=usable.nodes)
-        if self._rejection_columns and node not in self._rejections:
+        if node not in self._rejections:
             self._rejections[node] = self._rejection(usable, rule)
         return result

@@ -15,7 +15,7 @@ from kuiper._base.node_sets import among
 from kuiper._base.roles import SERVER, WORKER
 from kuiper._base.score import REJECTED
 from kuiper.aggregation.median import median
-from kuiper.aggregation.rule import Rule, make
+from kuiper.aggregation.rule import RADII, Rule, make
 from kuiper.aggregation.split import SplitRule
 from kuiper.algorithms.base import Algorithm, Gather
 from kuiper.algorithms.byzantine.answers import Answers
@@ -118,7 +118,7 @@ class ReplicatedServers(Algorithm):
 
     @cached_property
     def report(self) -> Channel:
-        columns = ("loss", "clock", "finite", *_MEASURES, *REJECTED, *MOVED, *ATTACKED, *self._number_columns)
+        columns = ("loss", "clock", "finite", *_MEASURES, *REJECTED, *RADII, *MOVED, *ATTACKED, *self._number_columns)
         return Channel("report", 100, 0, SERVER, SERVER, columns=(*columns, "trained", _HONEST), charged=False)
 
     @cached_property
@@ -214,7 +214,7 @@ class ReplicatedServers(Algorithm):
 
     @property
     def _seen_columns(self) -> tuple[str, ...]:
-        return "loss", _HONEST, *_MEASURES, *REJECTED, *self._number_columns
+        return "loss", _HONEST, *_MEASURES, *REJECTED, *RADII, *self._number_columns
 
     def aggregate_each(
         self, step: int, mine: np.ndarray, gradients: Received
@@ -272,7 +272,7 @@ class ReplicatedServers(Algorithm):
         losses = dict(zip(map(str, reports.nodes[honest]), columns["loss"][honest].tolist(), strict=True))
         loss = float(np.mean(list(losses.values()))) if losses else None
         each: dict[str, Any] = {"servers": losses} if len(self.job.servers) > 1 else {}
-        each |= self._honest_numbers(reports) | self._honest_numbers(reports, REJECTED)
+        each |= self._honest_numbers(reports) | self._honest_numbers(reports, (*REJECTED, *RADII))
         if len(counts := columns[_HONEST][honest & np.isfinite(columns[_HONEST])]):
             planned = self.round_conditions.planned(self.job.nodes, *self._planned_work(step))
             each["conditions"] = planned | {"nodes": float(counts.mean())}

@@ -84,7 +84,7 @@ class RobustGossip(GossipMethod):
         rule, left = self.rule_of[int(block.nodes[0])], np.ones(len(block.nodes), bool)
         if isinstance(rule, SplitRule) or not rule.takes_groups or received.tamper is not None:
             return np.flatnonzero(left)
-        if self._rejection_columns and rule._takes_weights:  # a call on groups does not return its weights
+        if len(self.job.byzantine) and rule._takes_weights:  # a call on groups does not return its weights
             return np.flatnonzero(left)
         for indices, senders in received.neighbourhoods(block.nodes):
             if len(indices) == 1:
@@ -121,7 +121,8 @@ class RobustGossip(GossipMethod):
         weights = np.insert(weights, place, 1 - weights.sum())
         senders: dict[str, Any] = {"nodes": np.insert(got.nodes, place, node)} if "nodes" in first.takes else {}
         result = rule(rows, self.job.f, block.step, own=place, weights=weights, **senders)
-        if self._rejection_columns:
+        self._rejections[node] = dict(first.radii)
+        if len(self.job.byzantine):
             honest = self.honest(np.insert(got.nodes, place, node))
-            self._rejections[node] = rejection(first, honest, place, weights if first._takes_weights else None)
+            self._rejections[node] |= rejection(first, honest, place, weights if first._takes_weights else None)
         return result

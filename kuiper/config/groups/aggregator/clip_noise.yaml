@@ -1,5 +1,5 @@
 _target_: kuiper.aggregation.noise.clip_noise
-_doc_: mean of the updates clipped to norm c, plus Gaussian noise of standard deviation sigma
+_doc_: mean of the updates clipped to norm c (by default the median norm), plus Gaussian noise of standard deviation sigma (by default 0.001 c)
 _needs_: {f: 1, plus: 1}
 _only_changes_: true
 _gossips_: true
@@ -7,6 +7,7 @@ _breakdown_: each update moves the mean by at most c/n
 _cost_: n d
 _source_: Sun et al. 2019
 _also_: {weak_dp: {}}
+_types_: {c: float, sigma: float}
 _bounds_: {c: [1.0e-12, null], sigma: [0, null]}
-c: 3.0
-sigma: 0.002
+c: null
+sigma: null
