@@ -18,14 +18,15 @@ Largest = Callable[[np.ndarray, np.ndarray, np.ndarray, float], float]
 """(squared distances (h, h), b (h,), a (h,), c) -> the largest gamma allowed; letters as in `_pushed`."""
 
 
-def min_max(honest_hd: Tensor, count: int, *, direction: str = "std", parameters: int | None = None) -> Tensor:
+def min_max(honest_hd: Tensor, count: int, *, direction: str = "unit", parameters: int | None = None) -> Tensor:
     """mu - gamma p with the largest gamma for which no honest row is farther from it than two are from each
     other (section IV-B; by the quadratic equation, not by bisection).
 
     Args:
         honest_hd: (h, d), h >= 1; not changed.
         count: attackers.
-        direction: p: `std`, the deviation per coordinate; `unit`, mu / ||mu||; `sign`, the sign of mu.
+        direction: p: `unit`, mu / ||mu||, as in the authors' code; `std`, the deviation per coordinate;
+            `sign`, the sign of mu.
         parameters: the number of leading columns that are parameters; None for all. The others, such as BatchNorm's
             statistics, are attacked separately, because they are aggregated separately and would dominate mu.
 
@@ -47,7 +48,7 @@ def min_max(honest_hd: Tensor, count: int, *, direction: str = "std", parameters
     )
 
 
-def min_sum(honest_hd: Tensor, count: int, *, direction: str = "std", parameters: int | None = None) -> Tensor:
+def min_sum(honest_hd: Tensor, count: int, *, direction: str = "unit", parameters: int | None = None) -> Tensor:
     """mu - gamma p with the largest gamma for which its squared distances to the honest rows sum to no more
     than an honest row's do (section IV-C).
 

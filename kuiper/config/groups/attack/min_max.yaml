@@ -6,6 +6,6 @@ _source_: Shejwalkar & Houmansadr 2021
 _choices_: {direction: [std, unit, sign], knowledge: [omniscient, own]}
 _bounds_: {batches: [2, null]}
 _only_with_: {batches: {knowledge: own}}
-direction: std
+direction: unit
 knowledge: omniscient
 batches: 8
