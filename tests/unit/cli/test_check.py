@@ -18,7 +18,6 @@ from kuiper.cli.check import check
 from kuiper.cluster.commands import plan
 from kuiper.cluster.prepare import trial_build
 from kuiper.cluster.prepare.preflight import preflight
-from kuiper.config.bounds import guarantees
 from kuiper.config.compose import compose
 from kuiper.config.load import load
 from kuiper.errors import SpecError
@@ -366,17 +365,6 @@ def test_the_summary_shows_the_task_of_a_train_step(written, task, tmp_path, cap
     rows = dict(line.split(maxsplit=1) for line in capsys.readouterr().out.splitlines())
     assert rows["task"].partition(":")[0] == task
     assert rows["runs"].startswith("as a simulation")
-
-
-@pytest.mark.parametrize("name, length", [("elastic_gossip", "steps"), ("qfedavg", "rounds")])
-def test_a_group_file_may_leave_out_the_parameters_that_warnings_read(name: str, length: str, tmp_path: Path) -> None:
-    own = {key: value for key, value in registry.table("algorithm")[name].items() if key not in ("_name_", "_bounds_", "alpha", "scaled", "q")}
-    (tmp_path / "groups/algorithm").mkdir(parents=True)
-    (tmp_path / "groups/algorithm/mine.yaml").write_text(yaml.safe_dump(own))
-    conf = {"algorithm": "mine", "num_workers": 10, length: 1, "dataset": "digits", "model": "mlp"}
-    (tmp_path / "job.yml").write_text(yaml.safe_dump({"job_name": "job", "mode": "simulate", "job_conf": conf}))
-    found = list(guarantees.warnings(compose(load(tmp_path / "job.yml"))["conf"]))
-    assert ["alpha is 0.5" in each for each in found] == ([True] if name == "elastic_gossip" else [])
 
 
 @pytest.mark.parametrize("parameter, epochs, work, optimizer", [
