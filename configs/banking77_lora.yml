@@ -6,7 +6,7 @@ job_name: banking77-lora
 ps_ip: localhost
 worker_ips: [localhost:2]
 job_conf:
-  algorithm: {fedavg: {clients_per_round: 4, overcommit: 1.0, local_steps: 5}}
+  algorithm: {fedavg: {clients_per_round: 4, local_steps: 5}}
   num_workers: 10
   dataset:
     table: {train: banking77/train.csv, test: banking77/test.csv, text: text, label: category, length: 32}

@@ -8,7 +8,6 @@ job_conf:
   algorithm:
     fedavg:
       clients_per_round: 5
-      overcommit: 1         # the default selects more clients and keeps the fastest
       local_steps: 20
   num_workers: 100
   dataset:

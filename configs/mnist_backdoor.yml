@@ -5,7 +5,7 @@ job_name: mnist-backdoor
 ps_ip: localhost
 worker_ips: [localhost:2]
 job_conf:
-  algorithm: {fedavg: {clients_per_round: 10, overcommit: 1.0, local_steps: 5}}
+  algorithm: {fedavg: {clients_per_round: 10, local_steps: 5}}
   num_workers: 50
   num_byzantine: 4
   attack: {backdoor: {target: 2, fraction: 0.5, start: 11, forced: 2, local_steps: 15}}

@@ -5,7 +5,7 @@
 job_name: mnist-central-dp
 mode: simulate
 job_conf:
-  algorithm: {fedavg: {clients_per_round: 150, overcommit: 1, weighting: uniform, local_steps: 2}}
+  algorithm: {fedavg: {clients_per_round: 150, weighting: uniform, local_steps: 2}}
   central_dp: {gaussian: {clip: 1.0, epsilon: 4, delta: 1.0e-5}}
   num_workers: 3000
   dataset: mnist

@@ -5,7 +5,7 @@
 job_name: mnist-personalization
 mode: simulate
 job_conf:
-  algorithm: {fedper: {clients_per_round: 20, overcommit: 1.0, local_epochs: 1}}
+  algorithm: {fedper: {clients_per_round: 20, local_epochs: 1}}
   num_workers: 100
   dataset: mnist
   partition: {dirichlet: {alpha: 0.1, min_samples: 40}}

@@ -5,7 +5,7 @@
 job_name: mnist-pfllib
 mode: simulate
 job_conf:
-  algorithm: {fedper: {clients_per_round: 20, overcommit: 1, local_epochs: 1}}
+  algorithm: {fedper: {clients_per_round: 20, local_epochs: 1}}
   num_workers: 20
   dataset: {mnist: {normalize: {mean: 0.5, std: 0.5}}}
   partition: {dirichlet: {alpha: 0.1, sizes: capped, min_samples: 40}}

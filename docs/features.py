@@ -26,7 +26,7 @@ def load(client): ...
 """
 """The user's module `mine`, of which `check` reads only the signatures."""
 _NOISE = {"gaussian": {"clip": 1.0, "noise": 1.0}}
-_POISSON = {"algorithm.overcommit": 1, "algorithm.weighting": "uniform"}
+_POISSON = {"algorithm.weighting": "uniform"}
 _SPARSE = {"top_k": {"error_feedback": False}}
 _REPORTS = {"local_update": {"_target_": "mine.report"}, "server_update": {"_target_": "mine.server"}}
 FEATURES: dict[str, tuple[str, dict[str, Any]]] = {

@@ -12,7 +12,7 @@ from evals.machine import measured_with
 
 IMAGES = {"algorithm": "parameter_server", "model": "softmax", "num_workers": 2, "batch_size": 32, "steps": 5}
 FEDERATED = {
-    "algorithm": {"fedavg": {"clients_per_round": 100, "local_steps": 1}},
+    "algorithm": {"fedavg": {"clients_per_round": 100, "overcommit": 1.3, "local_steps": 1}},
     "model": {"mlp": {"hidden": [64]}},
     "partition": "natural",
     "num_workers": CLIENTS,

@@ -21,7 +21,7 @@ labels:
   partition=iid: IID
   partition=shards: Non-IID
 job_conf:
-  algorithm: {fedavg: {local_epochs: 1, overcommit: 1}}
+  algorithm: {fedavg: {local_epochs: 1}}
   num_workers: 100
   dataset: mnist
   model: {mlp: {hidden: [200, 200]}}

@@ -17,7 +17,7 @@ def measure(session: Session, folder: Path) -> None:
         return
     model, shape, steps, batch = ("softmax", (4, 4), 1, 2) if session.small else ("mnist_cnn", (28, 28), 5, 20)
     data = samples(folder / "federated.npz", shape, POPULATION * batch, 20)
-    fedavg = {"clients_per_round": CLIENTS, "overcommit": 1.0, "local_steps": steps}
+    fedavg = {"clients_per_round": CLIENTS, "local_steps": steps}
     conf = {"algorithm": {"fedavg": fedavg}, "num_workers": POPULATION, "rounds": ROUNDS, "eval_interval": ROUNDS}
     taken, config = simulated(session, data, "federated", model=model, batch_size=batch, **conf)
     seconds = statistics.median(taken)

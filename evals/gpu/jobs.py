@@ -104,7 +104,7 @@ class Jobs:
 
     def server_update(self) -> str:
         """Check the user's own model and server step, which keeps tensors in its state."""
-        fedavg = {"clients_per_round": self._hosts.workers, "overcommit": 1.0, "local_steps": 2}
+        fedavg = {"clients_per_round": self._hosts.workers, "local_steps": 2}
         conf = self._images | {"algorithm": {"fedavg": fedavg}, "rounds": COMPARED, "steps": None}
         conf |= {key: {"_target_": f"own_objects.{key}"} for key in ("model", "server_update")}
         return self._compared("server-update", conf, TF32)[1]
@@ -112,7 +112,7 @@ class Jobs:
     def step_time(self) -> str:
         """Time all_reduce over the default transport, and a plain loop with one worker's batch in every worker."""
         function = {"_target_": "plain_loop.report", "shape": list(self._shape), "batch": self._batch}
-        fedavg = {"clients_per_round": self._hosts.workers, "overcommit": 1.0, "local_steps": 1}
+        fedavg = {"clients_per_round": self._hosts.workers, "local_steps": 1}
         conf = self._timed | {"algorithm": {"fedavg": fedavg}, "rounds": plain_loop.TIMED_ROUND, "steps": None}
         run_dir = self._run("plain-loop", conf | {"local_update": function | {"steps": self._steps}})
         seconds = []

@@ -64,7 +64,7 @@ def counts(
     """Return the operators that one more step of SGD takes in kuiper and in a plain loop, without augmentation."""
     model = {"depth": depth, "norm": norm, "width": width}
     conf = {
-        "algorithm": {"fedavg": {"clients_per_round": 1, "overcommit": 1}}, "num_workers": 1, "rounds": 1,
+        "algorithm": {"fedavg": {"clients_per_round": 1}}, "num_workers": 1, "rounds": 1,
         "dataset": {"npz": {"path": str(samples(folder / "operators.npz", SHAPE, 20, 10))}}, "batch_size": BATCH,
         "model": {"cifar_resnet": model}, "buffers": buffers, "optimizer": {"sgd": {"lr": LR, "momentum": momentum}},
     }  # fmt: skip

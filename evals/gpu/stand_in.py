@@ -45,7 +45,7 @@ PROGRAMS: dict[str, Conf] = {
     "ported client, samples on the GPU": {"local_update": {"_target_": "repository.client"}},
 }
 _MLP = {"model": {"mlp": {"hidden": [2048, 2048]}}, "dataset": {"synthetic": {"features": 2000, "test_samples": 100}}}
-_ROUND = {"algorithm": {"fedavg": {"clients_per_round": 2, "overcommit": 1, "local_steps": 1}}, "rounds": 2}
+_ROUND = {"algorithm": {"fedavg": {"clients_per_round": 2, "local_steps": 1}}, "rounds": 2}
 _ROUND |= {"num_workers": 2}
 MEMORY_JOBS: dict[str, Conf] = {
     "parameter_server, MLP": _MLP | {"num_workers": 4, "steps": 2},
@@ -101,7 +101,7 @@ def job_counts(folder: Path, model: str, program: str) -> Counts:
     def count_round(steps: int) -> np.ndarray:
         path = samples(folder / f"{steps}.npz", SHAPE, CLIENTS * steps * repository.BATCH, CLASSES)
         conf = PROGRAMS[program] | {
-            "algorithm": {"fedavg": {"clients_per_round": CLIENTS, "overcommit": 1, "local_steps": steps}},
+            "algorithm": {"fedavg": {"clients_per_round": CLIENTS, "local_steps": steps}},
             "dataset": {"npz": {"path": str(path)}}, "model": {make.__name__: options}, "buffers": "aggregate",
             "optimizer": {"sgd": {"lr": repository.LR, "momentum": repository.MOMENTUM}},
             "num_workers": CLIENTS, "batch_size": repository.BATCH, "rounds": 3,

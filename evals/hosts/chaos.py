@@ -40,7 +40,7 @@ from tests.wandb_server import KEY, WandbServer
 
 STEPS, HOSTS, SPARES, TIMEOUT = 24, 6, 2, 900.0
 FAULTS = "kill ps", "kill ps", "kill worker", "kill worker", "reboot", "remove", "fill", "cut", "damage"
-CLIENTS = {"clients_per_round": 6, "overcommit": 1, "local_steps": 1}
+CLIENTS = {"clients_per_round": 6, "local_steps": 1}
 OWN_STEPS = {"local_update": {"_target_": "mine.client"}, "server_update": {"_target_": "mine.server"}}
 FAMILIES: dict[str, dict[str, Any]] = {
     "all_reduce": {"algorithm": "all_reduce", "steps": STEPS},

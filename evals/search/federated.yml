@@ -10,7 +10,7 @@ study:
     by: validation_top_1
     worst_over: attack
 job_conf:
-  algorithm: {fedavg: {clients_per_round: 20, local_steps: 5, overcommit: 1}}
+  algorithm: {fedavg: {clients_per_round: 20, local_steps: 5}}
   server_optimizer: fedadam
   aggregator: trimmed_mean
   num_workers: 20

@@ -3,7 +3,7 @@
 job_name: fedacg
 mode: simulate
 job_conf:
-  algorithm: {fedavg: {clients_per_round: 5, overcommit: 1, local_epochs: 5}}
+  algorithm: {fedavg: {clients_per_round: 5, local_epochs: 5}}
   num_workers: 100
   dataset:
     cifar100:

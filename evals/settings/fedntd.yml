@@ -2,7 +2,7 @@
 job_name: fedntd
 mode: simulate
 job_conf:
-  algorithm: {fedavg: {clients_per_round: 10, overcommit: 1, local_epochs: 5}}
+  algorithm: {fedavg: {clients_per_round: 10, local_epochs: 5}}
   num_workers: 100
   dataset: {cifar10: {augment: [random_crop_black, random_flip, cutout]}}
   partition: {shards: {shards_per_node: 2}}

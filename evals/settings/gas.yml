@@ -2,7 +2,7 @@
 job_name: gas
 mode: simulate
 job_conf:
-  algorithm: {fedavg: {clients_per_round: 10, overcommit: 1, local_epochs: 1}}
+  algorithm: {fedavg: {clients_per_round: 10, local_epochs: 1}}
   num_workers: 100
   num_byzantine: 20
   attack: {alie: {z: 1.5}}

@@ -3,7 +3,7 @@ job_name: heterofl
 mode: simulate
 allow: [heterofl_cnn]
 job_conf:
-  algorithm: {fedavg: {clients_per_round: 10, overcommit: 1, local_epochs: 5}}
+  algorithm: {fedavg: {clients_per_round: 10, local_epochs: 5}}
   num_workers: 100
   dataset: mnist
   model: {_target_: heterofl_cnn.network}

@@ -2,7 +2,7 @@
 job_name: moon
 mode: simulate
 job_conf:
-  algorithm: {fedavg: {clients_per_round: 10, overcommit: 1, local_epochs: 10}}
+  algorithm: {fedavg: {clients_per_round: 10, local_epochs: 10}}
   num_workers: 10
   dataset:
     cifar10:

@@ -4,7 +4,7 @@ mode: simulate
 log_path: logs
 allow: [random_images, turns]
 job_conf:
-  algorithm: {fedavg: {overcommit: 1.0, weighting: uniform}}
+  algorithm: {fedavg: {weighting: uniform}}
   dataset: random_images
   selector: turns
   optimizer: {sgd: {lr: 0.05}}

@@ -56,7 +56,7 @@ class OnSelf:
 def job_conf(variant: str, clients: int, megabytes: float) -> dict[str, Any]:
     """Return a job in which every client trains twice. Only SCAFFOLD needs a model as large as the state."""
     values, rounds = int(megabytes * 1e6 / 4), 2 * clients // COHORT
-    cohort = {"clients_per_round": COHORT, "overcommit": 1, "local_steps": 1}
+    cohort = {"clients_per_round": COHORT, "local_steps": 1}
     conf = {
         "num_workers": clients, "selector": "round_robin", "rounds": rounds, "eval_interval": rounds, "batch_size": 2,
         "dataset": {"_target_": "keeping.data", "clients": clients}, "save_model": "none", "pool": None,

@@ -43,7 +43,7 @@ MODELS: dict[str, dict[str, Any]] = {
     "MobileNetV2": {"model": {"torchvision": {"name": "mobilenet_v2"}}, **IMAGES},
 }
 SERVER, RING = {"algorithm": "parameter_server"}, {"algorithm": "d_psgd", "topology": "ring"}
-ROUND = {"clients_per_round": 4, "overcommit": 1.0, "local_steps": 2}
+ROUND = {"clients_per_round": 4, "local_steps": 2}
 
 
 class Case(NamedTuple):

@@ -41,7 +41,7 @@ def run(clients: int) -> None:
 
     FedAvg.record_model = timed  # type: ignore[method-assign]
     job_conf = {
-        "algorithm": {"fedavg": {"clients_per_round": 1000, "overcommit": 1.0, "local_steps": 1}}, "model": "softmax",
+        "algorithm": {"fedavg": {"clients_per_round": 1000, "local_steps": 1}}, "model": "softmax",
         "dataset": {"synthetic": {"samples": 1_000_000, "features": 16}}, "num_workers": clients, "batch_size": 1,
         "rounds": ROUNDS, "eval_interval": 1000,
     }  # fmt: skip

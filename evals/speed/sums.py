@@ -36,7 +36,7 @@ def run(clients: int, sums: bool) -> None:
     if not sums:
         FedAvg.sums = False  # type: ignore[assignment]
     job_conf = {
-        "algorithm": {"fedavg": {"clients_per_round": clients, "overcommit": 1.0, "local_steps": 1}},
+        "algorithm": {"fedavg": {"clients_per_round": clients, "local_steps": 1}},
         "dataset": "digits", "model": {"mlp": {"hidden": [HIDDEN]}}, "num_workers": clients, "batch_size": 1,
         "rounds": 2,
     }  # fmt: skip

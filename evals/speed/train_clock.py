@@ -27,7 +27,7 @@ FAMILIES: dict[str, dict[str, Any]] = {
     "parameter_server": {"worker_momentum": 0.9},  # so that workers write checkpoints too
     "all_reduce": {},
     "diloco": {"algorithm": {"diloco": {"local_steps": 2, "delay": 1}}},
-    "fedavg": {"algorithm": {"fedavg": {"clients_per_round": 2, "overcommit": 1, "local_steps": 1}}},
+    "fedavg": {"algorithm": {"fedavg": {"clients_per_round": 2, "local_steps": 1}}},
     "d_psgd": {"algorithm": {"d_psgd": {"evaluated_peers": 1}}},
     "byzsgd": {"num_servers": 2, "aggregator": "average", "model": MODEL | {"evaluation": 0.2}},  # 3 models each time
 }

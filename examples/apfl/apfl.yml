@@ -1,7 +1,7 @@
 job_name: apfl
 allow: [apfl]
 job_conf:
-  algorithm: {fedavg: {clients_per_round: 10, overcommit: 1, local_steps: 10, weighting: uniform}}
+  algorithm: {fedavg: {clients_per_round: 10, local_steps: 10, weighting: uniform}}
   num_workers: 20
   rounds: 20
   eval_interval: 2

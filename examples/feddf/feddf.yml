@@ -1,7 +1,7 @@
 job_name: feddf
 allow: [feddf]
 job_conf:
-  algorithm: {fedavg: {clients_per_round: 5, overcommit: 1, local_steps: 20}}
+  algorithm: {fedavg: {clients_per_round: 5, local_steps: 20}}
   num_workers: 10
   rounds: 10
   eval_interval: 1

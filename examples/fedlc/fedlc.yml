@@ -1,7 +1,7 @@
 job_name: fedlc
 allow: [fedlc]
 job_conf:
-  algorithm: {fedavg: {clients_per_round: 10, overcommit: 1, local_steps: 10}}
+  algorithm: {fedavg: {clients_per_round: 10, local_steps: 10}}
   num_workers: 10
   rounds: 20
   eval_interval: 2

@@ -1,7 +1,7 @@
 job_name: fedrep
 allow: [fedrep]
 job_conf:
-  algorithm: {fedper: {head: [head], clients_per_round: 10, overcommit: 1, local_steps: 5, weighting: uniform}}
+  algorithm: {fedper: {head: [head], clients_per_round: 10, local_steps: 5, weighting: uniform}}
   num_workers: 20
   rounds: 20
   eval_interval: 2

@@ -2,7 +2,7 @@
 job_name: flora
 allow: [flora]
 job_conf:
-  algorithm: {fedavg: {clients_per_round: 6, overcommit: 1, local_steps: 20}}
+  algorithm: {fedavg: {clients_per_round: 6, local_steps: 20}}
   num_workers: 6
   rounds: 20
   eval_interval: 2

@@ -1,7 +1,7 @@
 job_name: gan
 allow: [gan]
 job_conf:
-  algorithm: {fedavg: {clients_per_round: 4, overcommit: 1, local_steps: 10}}
+  algorithm: {fedavg: {clients_per_round: 4, local_steps: 10}}
   num_workers: 4
   rounds: 50
   eval_interval: 5

@@ -1,7 +1,7 @@
 job_name: lg_fedavg
 allow: [lg_fedavg]
 job_conf:
-  algorithm: {fedavg: {clients_per_round: 6, overcommit: 1, local_steps: 10}}
+  algorithm: {fedavg: {clients_per_round: 6, local_steps: 10}}
   num_workers: 6
   rounds: 20
   eval_interval: 2

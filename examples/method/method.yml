@@ -18,7 +18,7 @@ study:
     race: true                       # skip runs of learning rates that cannot win
     worst_over: attack
 job_conf:
-  algorithm: {fedavg: {clients_per_round: 10, overcommit: 1, local_steps: 5}}
+  algorithm: {fedavg: {clients_per_round: 10, local_steps: 5}}
   algorithm.weighting: uniform       # alike for both methods; an aggregator can also take `samples`
   num_workers: 10
   num_byzantine: 2

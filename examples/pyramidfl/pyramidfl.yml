@@ -1,7 +1,7 @@
 job_name: pyramidfl
 allow: [pyramidfl]
 job_conf:
-  algorithm: {fedavg: {clients_per_round: 10, overcommit: 1, local_steps: 30}}
+  algorithm: {fedavg: {clients_per_round: 10, local_steps: 30}}
   num_workers: 10
   rounds: 10
   eval_interval: 1

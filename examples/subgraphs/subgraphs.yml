@@ -1,7 +1,7 @@
 job_name: subgraphs
 allow: [subgraphs]
 job_conf:
-  algorithm: {fedavg: {clients_per_round: 4, overcommit: 1, local_steps: 5}}
+  algorithm: {fedavg: {clients_per_round: 4, local_steps: 5}}
   num_workers: 4
   rounds: 20
   eval_interval: 2

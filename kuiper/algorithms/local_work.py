@@ -45,6 +45,6 @@ def note_misjudged(job: JobParts, estimates: Iterable[AnswerSizes | None], async
     else:
         text = (
             "other clients would have answered first with their true work and uploads; the virtual clock chooses by "
-            "each client's last call; `overcommit: 1` without a deadline avoids that"
+            "each client's last call, because a deadline, overcommit or availability lets only some count"
         )
     job.recorder.set_caveats({MISJUDGED: f"in {rounds} of the rounds, {text}" if rounds else ""})

@@ -236,6 +236,7 @@ OORT = Dialect(
     {
         "fedavg": {"local_steps": 20, "overcommit": 1.1, "weighting": "uniform"},
         "fedprox": {"local_steps": 20, "overcommit": 1.1, "weighting": "uniform"},
+        "qfedavg": {"overcommit": 1.3},
         "sgd": {"lr": 0.04, "momentum": 0.9, "weight_decay": 5e-4},
         "step": {"every": 5, "factor": 0.95, "ahead": 1},
         "client_map": {"min_samples": 32, "max_samples": 100_000},

@@ -38,8 +38,7 @@ from tests.support.simulating import simulate
 
 pytestmark = pytest.mark.usefixtures("forked_jobs")
 
-EXACT = "-o", "algorithm.overcommit=1", "-o", "rounds=400"
-"""Without overcommitment, the wall clock does not decide which updates count."""
+EXACT = "-o", "rounds=400"
 
 
 def run(*words: str, code: int = 0) -> subprocess.CompletedProcess[str]:
@@ -94,7 +93,6 @@ def stop_elsewhere_and_resume(server: LabHost) -> tuple[dict[str, Any], int]:
 def assert_undisturbed(job: dict[str, Any], stopped: int, folder: Path) -> None:
     assert only(run("wait", "demo", "--json"))["degraded"] == []
     conf = yaml.safe_load(readme_spec())["job_conf"] | {"rounds": 400}
-    conf["algorithm"]["fedavg"]["overcommit"] = 1
     expected = trajectory(simulate(folder / "alone", conf))["evaluations"]
     assert trajectory(job["run_dir"])["evaluations"] == expected
     assert events(job["run_dir"], "resumed")[-1]["step"] == stopped

@@ -33,7 +33,7 @@ MODELS: dict[str, dict[str, Any]] = {
     "thesis_mnist": {"model": "thesis_mnist", "dataset": {"noise": {"shape": [1, 28, 28]}}},
 }
 ALL_REDUCE, SERVER = {"algorithm": "all_reduce"}, {"algorithm": "parameter_server"}
-FEDAVG = {"algorithm": {"fedavg": {"clients_per_round": 8, "overcommit": 1.0, "local_steps": 1}}}
+FEDAVG = {"algorithm": {"fedavg": {"clients_per_round": 8, "local_steps": 1}}}
 
 
 class Comparison(NamedTuple):

@@ -24,7 +24,7 @@ JOBS: dict[str, dict[str, Any]] = {
     "parameter_server": SERVER,
     "parameter_server, median": SERVER | {"aggregator": "median"},
     "all_reduce": ALL_REDUCE | {"transport": "collective"},
-    "fedavg": {"algorithm": {"fedavg": {"clients_per_round": NODES, "overcommit": 1.0, "local_steps": 1}}},
+    "fedavg": {"algorithm": {"fedavg": {"clients_per_round": NODES, "local_steps": 1}}},
     "d_psgd": {"algorithm": "d_psgd", "topology": "ring"},
 }
 OWN_MLP = MODELS["mlp"] | {"model": {"_target_": "without.Mlp"}}

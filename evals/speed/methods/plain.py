@@ -8,7 +8,7 @@ import torch
 from torch import Tensor
 
 CLIENTS, COHORT, LOCAL_STEPS, BATCH, LR = 20, 10, 5, 32, 0.01
-ROUND: dict[str, Any] = {"clients_per_round": COHORT, "overcommit": 1.0, "local_steps": LOCAL_STEPS}
+ROUND: dict[str, Any] = {"clients_per_round": COHORT, "local_steps": LOCAL_STEPS}
 FEDERATED: dict[str, Any] = {
     "algorithm": {"fedavg": ROUND},
     "num_workers": CLIENTS,

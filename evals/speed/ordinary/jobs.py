@@ -43,7 +43,7 @@ class _EnoughTurns(Exception):
 def job_conf(job: Job, rounds: int) -> dict[str, Any]:
     own_step = {"train_step": {"_target_": f"project.{job.train_step}"}, "task": "classification"}
     return {
-        "algorithm": {"fedavg": {"clients_per_round": loops.CLIENTS, "overcommit": 1, "local_steps": loops.STEPS}},
+        "algorithm": {"fedavg": {"clients_per_round": loops.CLIENTS, "local_steps": loops.STEPS}},
         "num_workers": loops.CLIENTS,
         "batch_size": loops.BATCH,
         "model": {"_target_": f"project.{job.model}"},

@@ -99,7 +99,7 @@ def memory(pool: int | None) -> float:
                     peaks.append(sum(each.memory_full_info().pss for each in (first, *first.children())))
             time.sleep(0.1)
 
-    rounds = {"algorithm": {"fedavg": {"clients_per_round": 32}}, "num_workers": 100, "rounds": 8}
+    rounds = {"algorithm": {"fedavg": {"clients_per_round": 32, "overcommit": 1.3}}, "num_workers": 100, "rounds": 8}
     submit(rounds | {"dataset": LARGE_DATA, "model": {"mlp": {"hidden": [200]}}, "pool": pool}, watch)
     return max(peaks) / 1e9
 

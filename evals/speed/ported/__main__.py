@@ -57,7 +57,7 @@ class Project:
     def spec(self, job: str, client: dict[str, Any], data: dict[str, Any], **more: Any) -> str:
         """Write the spec of a job, given the further keys of its `local_update` and its `dataset`."""
         settings = JOBS[job]
-        fedavg = {"clients_per_round": settings["per_round"], "overcommit": 1, "local_epochs": 1}
+        fedavg = {"clients_per_round": settings["per_round"], "local_epochs": 1}
         conf = {
             "algorithm": {"fedavg": fedavg | {"weighting": "uniform"}},
             "dataset": {"_target_": "repository.get_data", "job": job} | data,

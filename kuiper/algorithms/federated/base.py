@@ -37,7 +37,6 @@ from kuiper.link.channel import ATTACHED
 from kuiper.optim import SGD, Optimizer, SplitOptimizer, State
 from kuiper.optim.in_place import is_elementwise
 from kuiper.record.privacy import EPSILON_COVERS
-from kuiper.results.caveats import CLIENTS_DROPPED
 from kuiper.selection import Selector
 from kuiper.topology import Exchange
 
@@ -81,7 +80,7 @@ class FederatedMethod(Clients):
         selector: Selector,
         server_optimizer: Optimizer = _AVERAGE,
         clients_per_round: int = 10,
-        overcommit: float = 1.3,
+        overcommit: float = 1.0,
         **base: Any,
     ) -> None:
         super().__init__(job, **base)
@@ -424,24 +423,6 @@ class FederatedMethod(Clients):
         attached = {"attached": own.first_bytes} if own and own.first_bytes else {}
         self.expected[clients] = link.expected_seconds(self.model, clients, **attached)
         self.selector.register(clients, samples, self.expected[clients])
-        self._note_largest_clients(clients)
-
-    def _note_largest_clients(self, clients: np.ndarray) -> None:
-        """Add a caveat if the clients that are too slow ever to count are exactly those with the most local steps."""
-        spare = min(self.asked, len(clients)) - self.wanted
-        if spare <= 0:
-            return
-        seconds, steps = self.expected[clients], self.steps_of[clients]
-        slowest, largest = (values > np.sort(values)[-spare - 1] for values in (seconds, steps))
-        if largest.any() and np.array_equal(slowest, largest):
-            samples = self.job.learner.samples(clients)
-            share = samples[largest].sum() / samples.sum()
-            text = (
-                "algorithm.overcommit drops the slowest clients of a round, and with local_epochs these are the "
-                f"largest: {largest.sum()} of {len(clients)} clients, with {share:.0%} of the samples, "
-                "are too slow to count; write `overcommit: 1`"
-            )
-            self.job.recorder.set_caveats({CLIENTS_DROPPED: text})
 
     def report(self, step: int, answers: Gathered) -> None:
         """Tell the selector of a round; a straggler takes at least as long as the slowest client that counts."""

@@ -2,24 +2,22 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Mapping
+from collections.abc import Mapping
 from math import ceil, exp, lgamma
 from typing import Any, NamedTuple
 
 from kuiper import registry
 from kuiper.config.bounds.rows import arrival
-from kuiper.spec.job import Spec
 
 _NEGLIGIBLE = 0.0005
 """A difference of shares that a percentage with one decimal does not show."""
 
 
 class Share(NamedTuple):
-    """An expected share, its cause, and the algorithm's parameter that leaves out late messages, if one does."""
+    """An expected share and its cause."""
 
     value: float
     cause: str
-    parameter: str = ""
 
 
 def share_text(config: Mapping[str, Any]) -> str:
@@ -44,23 +42,6 @@ def share_text(config: Mapping[str, Any]) -> str:
     return "; ".join(parts)
 
 
-def share_warnings(spec: Spec, config: Mapping[str, Any]) -> Iterator[str]:
-    """Yield a warning if only default settings change the attackers' share."""
-    conf = config["conf"]
-    if conf["byzantine_timing"] is not None or not (share := _expected(config)) or not share.parameter:
-        return
-    algorithm, name = conf["algorithm"], share.parameter
-    built_in = registry.table("algorithm")
-    related = [built_in[algorithm["_name_"]]] if algorithm["_name_"] in built_in else built_in.values()
-    if any(each.get(name) == algorithm[name] for each in related) and not _names(spec.job_conf, name):
-        count, n = conf["num_byzantine"], conf["num_workers"]
-        yield (
-            f"{count} of {n} nodes attack ({count / n:.1%}), but by default they supply {share.value:.1%} of the "
-            f"accepted messages: {share.cause}; add `-o byzantine_timing=device` for their share of the nodes, "
-            "or `-o byzantine_timing=first` to keep this worst case"
-        )
-
-
 def depends_on_timing(config: Mapping[str, Any]) -> bool:
     """Return True if `byzantine_timing` decides which messages of a job count."""
     conf = config["conf"]
@@ -68,13 +49,6 @@ def depends_on_timing(config: Mapping[str, Any]) -> bool:
         return False
     has_race = conf["deadline"] is not None or _asked(conf) > arrival(conf).rows
     return has_race and not registry.uses(conf["algorithm"], "topology")
-
-
-def _names(written: Any, parameter: str) -> bool:
-    """Return True if a key at any depth of a job_conf, dotted or not, is this parameter."""
-    return isinstance(written, Mapping) and any(
-        str(key).rpartition(".")[2] == parameter or _names(value, parameter) for key, value in written.items()
-    )
 
 
 def _sends(conf: Mapping[str, Any]) -> bool:
@@ -115,7 +89,7 @@ def _expected(config: Mapping[str, Any]) -> Share | None:
         mean = sum(min(drawn, accepted) * _hypergeometric(drawn, n, count, asked) for drawn in possible)
         name = "overcommit" if conf["algorithm"].get("_cohort_") else "asynchronous" if conf["quorum"] is None else ""
         setting = f"algorithm.{name}" if name else "quorum"
-        share = Share(mean / accepted, f"theirs arrive first, and {setting} accepts {accepted} of {asked}", name)
+        share = Share(mean / accepted, f"theirs arrive first, and {setting} accepts {accepted} of {asked}")
     else:
         return None
     return share if abs(share.value - count / n) > _NEGLIGIBLE else None

@@ -91,13 +91,12 @@ class TrainingJob(JobKind):
 
     def warnings(self, spec: Spec) -> Iterable[str]:
         from kuiper.config.bounds import peer_rounds
-        from kuiper.config.bounds.attack_share import share_warnings
         from kuiper.config.inline import relative_paths
         from kuiper.config.warnings import warnings
 
         conf = self.config["conf"]
         paths = relative_paths(conf, spec.path.parent)
-        return [*warnings(conf), *paths, *peer_rounds.warnings(spec, conf), *share_warnings(spec, self.config)]
+        return [*warnings(conf), *paths, *peer_rounds.warnings(spec, conf)]
 
     @classmethod
     def remarks(cls, spec: Spec, jobs: Sequence[tuple[Spec, dict[str, Any]]]) -> list[str]:

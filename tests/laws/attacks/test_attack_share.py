@@ -1,18 +1,16 @@
 """The attackers' share of the accepted messages: expected by `check`, measured by the run, and noted in tables."""
 
-import re
-from pathlib import Path
 
 import pytest
 from scipy.stats import hypergeom
 
 import kuiper
-from kuiper.config.bounds.attack_share import share_text, share_warnings
+from kuiper.config.bounds.attack_share import share_text
 from kuiper.config.compose import compose
 from kuiper.config.load import load
 from kuiper.record import load_perf
 from kuiper.results.attack_shares import share_lines
-from tests.support.jobs import ROOT, events, write_spec
+from tests.support.jobs import events, write_spec
 from tests.support.simulating import simulate
 
 BASE = {"dataset": {"synthetic": {"samples": 400, "test_samples": 20, "features": 4}}, "model": "softmax", "batch_size": 2,
@@ -24,7 +22,7 @@ SERVER = BASE | {"algorithm": "parameter_server", "num_workers": 10, "num_byzant
 def checked(folder, conf, options=(), simulated=True):
     spec = load(write_spec(folder, "a", conf, 0 if simulated else 1), options, simulate=simulated)
     config = compose(spec, simulated, "run")
-    return share_text(config), list(share_warnings(spec, config))
+    return share_text(config)
 
 
 def shares(run_dir):
@@ -35,46 +33,34 @@ def first_ten_of(asked, attackers=20):
     return hypergeom(100, attackers, asked).expect(lambda drawn: drawn.clip(max=10)) / 10
 
 
-@pytest.mark.parametrize(("conf", "share", "warns"), [
-    (FEDAVG, first_ten_of(13), True),
-    (FEDAVG | {"byzantine_timing": "first"}, first_ten_of(13), False),
-    (FEDAVG | {"algorithm.overcommit": 1.3}, first_ten_of(13), False),
-    (FEDAVG | {"algorithm": {"fedavg": {"overcommit": 3}}, "num_byzantine": 30}, first_ten_of(30, 30), False),
-    (FEDAVG | {"algorithm.overcommit": 1}, None, False),
-    (FEDAVG | {"algorithm.clients_per_round": 100}, None, False),
-    (FEDAVG | {"algorithm": "fedbuff"}, None, False),
-    (FEDAVG | {"attack": "label_flip"}, None, False),
-    (FEDAVG | {"attack": "crash"}, None, False),
-    (FEDAVG | {"dataset": "digits", "algorithm.overcommit": 1, "attack": {"backdoor": {"forced": 3}}}, 0.3, False),
-    (SERVER, None, False),
-    (SERVER | {"quorum": 5}, 2 / 5, False),
-    (SERVER | {"algorithm": "byzsgd"}, 2 / 8, True),
+@pytest.mark.parametrize(("conf", "share"), [
+    (FEDAVG, None),
+    (FEDAVG | {"byzantine_timing": "first", "algorithm.overcommit": 1.3}, first_ten_of(13)),
+    (FEDAVG | {"algorithm.overcommit": 1.3}, first_ten_of(13)),
+    (FEDAVG | {"algorithm": {"fedavg": {"overcommit": 3}}, "num_byzantine": 30}, first_ten_of(30, 30)),
+    (FEDAVG | {"algorithm.clients_per_round": 100, "algorithm.overcommit": 1.3}, None),
+    (FEDAVG | {"algorithm": "fedbuff"}, None),
+    (FEDAVG | {"attack": "label_flip"}, None),
+    (FEDAVG | {"attack": "crash"}, None),
+    (FEDAVG | {"dataset": "digits", "algorithm.overcommit": 1, "attack": {"backdoor": {"forced": 3}}}, 0.3),
+    (SERVER, None),
+    (SERVER | {"quorum": 5}, 2 / 5),
+    (SERVER | {"algorithm": "byzsgd"}, 2 / 8),
 ])
-def test_check_shows_the_expected_share_and_warns_only_of_defaults(conf, share, warns, tmp_path):
-    text, warnings = checked(tmp_path, conf)
-    assert (f"{share:.1%}" in text if share else not text) and len(warnings) == warns
-    for warning in warnings:
-        nominal, kept = (checked(tmp_path, conf, [option]) for option in re.findall(r"`-o (.*?)`", warning))
-        assert f"{share:.1%}" in warning and nominal == ("", []) and kept == (text, [])
+def test_check_shows_the_expected_share(conf, share, tmp_path):
+    text = checked(tmp_path, conf)
+    assert f"{share:.1%}" in text if share else not text
 
 
 @pytest.mark.parametrize(("conf", "simulated", "cause"), [
     (SERVER | {"deadline": 5}, True, "deadline"),
     (FEDAVG | {"selector": "oort", "algorithm.overcommit": 1}, True, "selector oort"),
-    (FEDAVG | {"devices": "phones", "byzantine_timing": "device"}, True, "speeds"),
+    (FEDAVG | {"devices": "phones", "byzantine_timing": "device", "algorithm.overcommit": 1.3}, True, "speeds"),
     (SERVER | {"quorum": 5}, False, "speeds"),
 ])
 def test_check_names_what_shifts_the_share_by_an_unknown_amount(conf, simulated, cause, tmp_path):
-    text, warnings = checked(tmp_path, conf, simulated=simulated)
-    assert cause in text and "%" not in text and not warnings
-
-
-@pytest.mark.parametrize("path", [path for folder in ("configs", "examples", "evals") for path in sorted((ROOT / folder).rglob("*.yml"))
-                                  if "num_byzantine" in path.read_text() and re.search("fed[a-z]+|byzsgd|asynchronous", path.read_text())],
-                         ids=lambda path: f"{path.parent.name}/{path.name}")
-def test_no_shipped_spec_leaves_the_share_to_defaults(path: Path):
-    spec = load(path, simulate=True).each()[-1]
-    assert not list(share_warnings(spec, compose(spec, True, "run")))
+    text = checked(tmp_path, conf, simulated=simulated)
+    assert cause in text and "%" not in text
 
 
 def test_the_record_has_the_share_of_the_listed_clients_and_only_a_real_shift_is_noted(tmp_path):

@@ -14,7 +14,6 @@ from kuiper.config.load import load
 from kuiper.config.warnings import warnings
 from kuiper.errors import SpecError
 from kuiper.identity.configuration import configuration_key
-from kuiper.results.caveats import CLIENTS_DROPPED, caveats_in
 from kuiper.runtime.trial import trial
 from tests.reference.federated import train
 from tests.reference.simulation import BASE, LR, N, Simulation
@@ -43,20 +42,6 @@ def test_small_clients_take_the_steps_of_a_data_loader(tmp_path):
     steps = [5 * len(DataLoader(range(int(n)), 24)) if n < 24 else math.ceil(5 * n / 24) for n in run.samples]
     updates = [train(run, run.start, client, 1, count)[0] for client, count in enumerate(steps)]
     np.testing.assert_allclose(run.evaluated[-1], run.start + np.average(updates, 0, run.samples), atol=1e-5)
-
-
-@pytest.mark.parametrize("overcommit, devices, warns", [
-    (2, "uniform", True), (1, "uniform", False), (2, "phones", True),
-    (2, {"lognormal": {"ms_per_sample": 0}}, False),  # Only the bandwidth decides which client is dropped.
-])
-def test_clients_that_are_too_large_to_count_draw_a_warning(overcommit, devices, warns, tmp_path):
-    conf = {"partition": "zipf", "batch_size": 2, "devices": devices}
-    run = Simulation(tmp_path, fedavg(local_epochs=1, clients_per_round=N - 1, overcommit=overcommit) | conf)
-    largest_is_dropped = run.samples.argmax() in run.events("step")[0]["stragglers"]
-    caveats = caveats_in(next(tmp_path.rglob("metrics.jsonl")).parents[1])
-    assert (CLIENTS_DROPPED in caveats) == largest_is_dropped == warns
-    if warns:
-        assert f"1 of {N} clients, with {run.samples.max() / run.samples.sum():.0%} of the samples" in caveats[CLIENTS_DROPPED]
 
 
 def test_repeated_samples_take_no_virtual_time(tmp_path):

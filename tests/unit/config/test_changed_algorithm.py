@@ -109,7 +109,7 @@ def test_a_null_attack_is_no_attack(robust: Path) -> None:
     assert compose(load(robust, ["attack=null"]))["conf"] == compose(load(robust, ["attack=none"]))["conf"]
 
 
-@pytest.mark.parametrize(("options", "is_said"), [([], True), (["algorithm.overcommit=1"], False), (["num_workers=10"], False)])
+@pytest.mark.parametrize(("options", "is_said"), [([], False), (["algorithm.overcommit=1.3"], True), (["algorithm.overcommit=1.3", "num_workers=10"], False)])
 def test_check_says_when_fedavg_selects_more_than_its_cohort(
         options: list[str], is_said: bool, robust: Path, capsys: pytest.CaptureFixture[str]) -> None:
     assert check(robust, ["algorithm=fedavg", "steps=null", "rounds=3", "num_workers=50", *options], simulate=True) == 0

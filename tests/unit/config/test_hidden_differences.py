@@ -72,8 +72,8 @@ STUDIES = {
     "samples has a default": ({}, {"aggregator": ["average", mine("optional")]}, [WEIGHTING]),
     "robust": ({}, {"aggregator": ["average", "median"]}, []),
     "both unweighted": ({}, {"aggregator": ["median", mine("mean")]}, []),
-    "a race": ({"num_byzantine": 4}, ATTACKS, ["byzantine_timing: device"]),
-    "no race": ({"num_byzantine": 4, "algorithm.overcommit": 1}, ATTACKS, []),
+    "a race": ({"num_byzantine": 4, "algorithm.overcommit": 1.3}, ATTACKS, ["byzantine_timing: device"]),
+    "no race": ({"num_byzantine": 4}, ATTACKS, []),
 }
 
 

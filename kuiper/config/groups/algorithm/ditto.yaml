@@ -15,7 +15,7 @@ _choices_: {weighting: [samples, uniform]}
 _types_: {local_epochs: float}
 _only_with_: {local_steps: {local_epochs: null}}
 clients_per_round: 10
-overcommit: 1.3
+overcommit: 1.0
 local_steps: 20
 # passes over a client's own samples, instead of local_steps
 local_epochs: null

@@ -1,5 +1,5 @@
 _target_: kuiper.algorithms.federated.FedAvg
-_doc_: selected clients train locally; the server aggregates the updates of the first to finish
+_doc_: selected clients train locally; the server aggregates their updates
 _copies_: {server: 3, worker: 2, input: 2, sum: 2}
 _source_: McMahan et al. 2017
 _uses_: [aggregator, pre_aggregator, compressor, selector, availability, server_optimizer, local_dp, central_dp, deadline]
@@ -14,7 +14,7 @@ _types_: {local_epochs: float, exchanges: int}
 _beside_: [exchanges]
 _only_with_: {local_steps: {local_epochs: null}}
 clients_per_round: 10
-overcommit: 1.3
+overcommit: 1.0
 local_steps: 20
 # passes over a client's own samples, instead of local_steps
 local_epochs: null

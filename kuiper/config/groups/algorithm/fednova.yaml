@@ -16,7 +16,7 @@ _choices_: {weighting: [samples, uniform]}
 _types_: {local_steps: int}
 _only_with_: {local_steps: {local_epochs: null}}
 clients_per_round: 10
-overcommit: 1.3
+overcommit: 1.0
 # passes over a client's own samples
 local_epochs: 1.0
 # steps on every client, instead of local_epochs

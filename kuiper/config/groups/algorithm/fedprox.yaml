@@ -14,7 +14,7 @@ _types_: {local_epochs: float, exchanges: int}
 _beside_: [exchanges]
 _only_with_: {local_steps: {local_epochs: null}}
 clients_per_round: 10
-overcommit: 1.3
+overcommit: 1.0
 local_steps: 20
 # passes over a client's own samples, instead of local_steps
 local_epochs: null

@@ -12,7 +12,7 @@ _bounds_: {clients_per_round: [1, null], overcommit: [1, null], local_steps: [1,
 _types_: {local_epochs: float}
 _only_with_: {local_steps: {local_epochs: null}}
 clients_per_round: 10
-overcommit: 1.3
+overcommit: 1.0
 local_steps: 20
 # passes over a client's own samples, instead of local_steps
 local_epochs: null

@@ -1,0 +1,26 @@
+"""A federated spec that leaves a key out gets the result of the method's paper."""
+
+import numpy as np
+import pytest
+
+from kuiper import registry
+from kuiper.config.compose import compose
+from kuiper.config.load import load
+from kuiper.spec.schema import InvalidSpec
+from tests.reference.simulation import BASE, N, Simulation
+from tests.support.jobs import write_spec
+
+ROUNDS = [name for name, each in registry.table("algorithm").items() if "clients_per_round" in each]
+
+
+def composed(folder, conf, options=(), simulated=True):
+    spec = write_spec(folder, "job", BASE | {"rounds": 2} | conf, 0 if simulated else 1)
+    return compose(load(spec, options, simulate=simulated), simulated)["conf"]
+
+
+def test_every_sampled_client_counts_also_the_largest(tmp_path):
+    conf = {"algorithm": {"fedavg": {"clients_per_round": N - 1, "local_epochs": 1}}, "partition": "zipf", "rounds": 4}
+    run = Simulation(tmp_path, conf)
+    steps = run.events("step")
+    assert all(len(step["clients"]) == N - 1 and not step["stragglers"] for step in steps)
+    assert any(run.samples.argmax() in step["clients"] for step in steps)
