@@ -1,7 +1,6 @@
 """Federated algorithms that correct the drift of clients towards their own optimum by a variate at each client.
 
-On the wall clock a client whose update comes too late has changed its variate all the same. Statistics of BatchNorm
-behind the parameters are not corrected.
+Statistics of BatchNorm behind the parameters are not corrected.
 """
 
 from __future__ import annotations

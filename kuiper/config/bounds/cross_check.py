@@ -84,7 +84,7 @@ def cross_check(conf: dict[str, Any], good: set[str], spec: Spec, simulate: bool
         ({"compression_cost", "compressor"}, compressor.cost),
         ({"algorithm", "num_servers"}, run.retry),
         ({*COUNTS, "algorithm", "topology", "seed"}, topology.graph),
-        ({"algorithm", "deadline", "clock"}, topology.deadline),
+        ({"algorithm", "deadline", "clock", "num_workers"}, run.late_messages),
         ({"algorithm", "buffers"}, run.buffers),
         ({"algorithm", "steps", "checkpoint_interval"}, fragments.timetable),
         ({"init_from"}, run.weights),

@@ -58,6 +58,22 @@ def clock(conf: dict[str, Any], spec: Spec, simulate: bool, report: Report) -> N
         report("clock", "is virtual, and transport collective has only the real time", "write `transport: mesh`")
 
 
+def late_messages(conf: dict[str, Any], spec: Spec, simulate: bool, report: Report) -> None:
+    """Check that a sender whose state depends on whether its message counted can know that."""
+    algorithm = conf["algorithm"]
+    if not algorithm.get("_takes_back_") or conf["clock"] == "virtual" or simulate:
+        return
+    reason = (
+        f"on the wall clock a node of {algorithm['_name_']} does not learn that its message was late, "
+        "so its state would no longer match that of the others"
+    )
+    remedy = "write `clock: virtual`, or leave it out"
+    if conf["deadline"] is not None:
+        report("deadline", f"is {conf['deadline']}, and {reason}", remedy)
+    if registry.overcommit(conf) > 1 and algorithm.get("clients_per_round") != conf["num_workers"]:
+        report("algorithm.overcommit", f"is {algorithm['overcommit']}, and {reason}", remedy)
+
+
 def retry(conf: dict[str, Any], spec: Spec, simulate: bool, report: Report) -> None:
     """Check that there are checkpoints where a restarted process needs them."""
     again = spec.on_failure["retry"]

@@ -56,18 +56,6 @@ def graph(conf: dict[str, Any], spec: Spec, simulate: bool, report: Report) -> N
         report("topology", f"is {name}, and {message}", remedy, *(["topology=tree"] if needs_tree else []))
 
 
-def deadline(conf: dict[str, Any], spec: Spec, simulate: bool, report: Report) -> None:
-    """Check that senders that take back late rows know which are late."""
-    virtual = conf["clock"] == "virtual" or (conf["clock"] == "auto" and simulate)
-    if conf["deadline"] is not None and conf["algorithm"].get("_takes_back_") and not virtual:
-        report(
-            "deadline",
-            f"is {conf['deadline']}, and on the wall clock a node of {conf['algorithm']['_name_']} does not learn "
-            "that its row was late: that mass would be lost",
-            "write `clock: virtual`, leave deadline out, or choose the algorithm d_psgd",
-        )
-
-
 def _topology(conf: dict[str, Any]) -> Topology | None:
     """Return the graph; None of a function of the user's own, which is checked when the job is built."""
     group = conf["topology"]

@@ -24,3 +24,15 @@ def test_every_sampled_client_counts_also_the_largest(tmp_path):
     steps = run.events("step")
     assert all(len(step["clients"]) == N - 1 and not step["stragglers"] for step in steps)
     assert any(run.samples.argmax() in step["clients"] for step in steps)
+
+
+@pytest.mark.parametrize("name", ["scaffold", "feddyn"])
+@pytest.mark.parametrize("key, value", [("algorithm.overcommit", 1.5), ("deadline", 10)])
+def test_control_variates_drop_clients_only_on_the_virtual_clock(name, key, value, tmp_path):
+    conf = {"algorithm": {name: {"clients_per_round": 3}}}
+    assert composed(tmp_path, conf, simulated=False)["clock"] == "wall"
+    assert composed(tmp_path, conf | {key: value, "clock": "virtual"}, simulated=False)["clock"] == "virtual"
+    with pytest.raises(InvalidSpec) as raised:
+        composed(tmp_path, conf | {key: value}, simulated=False)
+    [problem] = raised.value.problems
+    assert problem.key == f"job_conf.{key}" and "clock: virtual" in problem.remedy

@@ -8,6 +8,7 @@ _refuses_: {central_dp: "its server state must follow the exact sum of the clien
 _server_: true
 _unit_: round
 _cohort_: clients_per_round
+_takes_back_: true
 _attacks_: [rows, labels, inputs, batches, gather, nothing_sent]
 _bounds_: {clients_per_round: [1, null], overcommit: [1, null], local_steps: [1, null], local_epochs: [1.0e-6, null], alpha: [1.0e-12, null], exchanges: [1, 100]}
 _choices_: {weighting: [samples, uniform]}

@@ -11,6 +11,7 @@ _refuses_:
 _server_: true
 _unit_: round
 _cohort_: clients_per_round
+_takes_back_: true
 _attacks_: [rows, labels, inputs, batches, gather, nothing_sent]
 _diverges_with_: {random_k: "its variates take up the noise of each update, and make that of the next one larger"}
 _with_: {optimizer: [sgd]}
