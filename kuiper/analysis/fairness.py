@@ -12,13 +12,12 @@ from typing import Any
 
 from kuiper.analysis.labels import show
 from kuiper.analysis.units import number
-from kuiper.config.local_work import are_unequal, default_work_warning, family, is_written, planned_work
+from kuiper.config.local_work import are_unequal, family, is_written, planned_work
 from kuiper.identity.configuration import effective, forked_at
 from kuiper.results.conditions import Conditions, conditions_in
 from kuiper.results.notes import Note, as_note, first_few
 from kuiper.results.settings import Settings, equalizing_line, recorded
 
-UNEQUAL_DEFAULTS = "unequal defaults"
 _COLUMN = ("attack", "num_byzantine", "dataset", "partition", "devices")
 _SPLIT = (
     "client_dataset", "num_workers", "partition_among", "byzantine", "byzantine_data", "validation", "client_holdout",
@@ -78,7 +77,6 @@ def condition_notes(runs: Sequence[Measured]) -> list[Note]:
     batch, aggregation = ("batch_size", "grad_accumulation"), ("aggregator", "pre_aggregator")
     return [
         *(_digest_note(columns, "split", "training") or _digest_note(columns, "scored", "scored")),
-        *_note(UNEQUAL_DEFAULTS, columns, batch, partial(_default_work, runs=known)),
         *_note("different work", columns, batch, _work),
         *_note("different optimizers", columns, (), _optimizer),
         *_unmeasured_optimizer_note(columns),
@@ -163,16 +161,10 @@ def _unequal_work(base: Measured, other: Measured) -> str:
     return "steps" if are_unequal(*steps) and not is_by_size else ""
 
 
-def _default_work(base: Measured, other: Measured, runs: Sequence[Measured] = ()) -> str:
-    if not _unequal_work(base, other):
-        return ""
-    return default_work_warning(base.config, other.config, [run.config for run in runs])
-
-
 def _work(base: Measured, other: Measured) -> str:
     plans = [planned_work(run.conf) for run in (base, other)]
     is_meant = plans[0] != plans[1] and is_written(base.config, plans[0][0]) and is_written(other.config, plans[1][0])
-    if is_meant or not (measure := _unequal_work(base, other)) or _default_work(base, other):
+    if is_meant or not (measure := _unequal_work(base, other)):
         return ""
     (_, base_steps, base_epochs), (samples, steps, epochs) = _own_work(base), _own_work(other)
     if measure == "epochs":

@@ -1,16 +1,9 @@
-"""The local work that a configuration plans, and the warning about unequal defaults. Imports no torch."""
+"""The local work that a configuration plans. Imports no torch."""
 
 from __future__ import annotations
 
-import math
-from collections.abc import Sequence
-from itertools import combinations
-
 from kuiper import registry
-from kuiper.config import sizes
 from kuiper.registry import Conf
-from kuiper.results.notes import Note
-from kuiper.results.settings import equalizing_line
 
 _TOLERANCE = 1.25
 
@@ -55,42 +48,3 @@ def is_written(config: Conf, parameter: str) -> bool:
 
 def _in_label(value: object) -> str:
     return f".{value:g}." if isinstance(value, float) else f".{value}."
-
-
-def default_work_warning(first: Conf, second: Conf, configs: Sequence[Conf]) -> str:
-    """Return a warning if two of a study's configurations leave their local work to different defaults; else ""."""
-    confs = first["conf"], second["conf"]
-    plans, names = list(map(planned_work, confs)), [conf["algorithm"]["_name_"] for conf in confs]
-    if plans[0] == plans[1] or names[0] == names[1] or set(map(family, confs)) != {"federated"}:
-        return ""
-    if is_written(first, plans[0][0]) or is_written(second, plans[1][0]):
-        return ""
-    key, value = min(plans)  # Epochs come first, and replace the steps of any algorithm.
-    fact = (
-        f"The defaults of local work differ: {names[0]} trains {work_text(confs[0])} per round, {names[1]} "
-        f"{work_text(confs[1])}."
-    )
-    line = equalizing_line(f"algorithm.{key}", f"{value:g}", configs)
-    return Note("unequal defaults", fact, advice=f"For equal work, write {line}.")
-
-
-def work_warnings(configs: Sequence[Conf]) -> list[str]:
-    """Return that warning before a study starts, unless the known size of its dataset makes the defaults alike."""
-    columns: dict[str, dict[str, Conf]] = {}
-    for config in configs:
-        column = repr([config["conf"][key] for key in ("dataset", "num_workers", "batch_size")])
-        if family(config["conf"]) == "federated" and not is_written(config, planned_work(config["conf"])[0]):
-            columns.setdefault(column, {}).setdefault(config["conf"]["algorithm"]["_name_"], config)
-    for first, second in (pair for methods in columns.values() for pair in combinations(methods.values(), 2)):
-        steps = _expected_steps(first["conf"]), _expected_steps(second["conf"])
-        if (math.isnan(sum(steps)) or are_unequal(*steps)) and (text := default_work_warning(first, second, configs)):
-            return [text]
-    return []
-
-
-def _expected_steps(conf: Conf) -> float:
-    key, value = planned_work(conf)
-    if key == "local_steps":
-        return value
-    batch = conf["batch_size"] * conf["grad_accumulation"]
-    return value * (sizes.samples(conf["dataset"]) or math.nan) / conf["num_workers"] / batch

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 from contextlib import suppress
 
-from kuiper.analysis.fairness import UNEQUAL_DEFAULTS, Measured, condition_notes
+from kuiper.analysis.fairness import Measured, condition_notes
 from kuiper.cluster.runs.ledger import Job, config_of, find, project_of, study_of
 from kuiper.cluster.runs.states import JobStatus, parse_events
 from kuiper.cluster.runs.submits import selecting
@@ -17,7 +17,8 @@ class ConditionNotices:
     """Gives each kind of note once. It reads the runs of one seed, after their first step and after their last."""
 
     def __init__(self, jobs: Sequence[Job]) -> None:
-        self._seed, self._given = jobs[0].cell.get("seed"), {UNEQUAL_DEFAULTS}  # `submit` has warned of those.
+        self._seed = jobs[0].cell.get("seed")
+        self._given: set[str] = set()
         self._runs: dict[str, Measured] = {}
         self._was_final: dict[str, bool] = {}
         followed = {job.run_id for job in jobs}

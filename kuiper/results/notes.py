@@ -38,7 +38,6 @@ KINDS = dict.fromkeys(LABELS, Kind(level=WARNING)) | {
     "different code": Kind(),
     "different inputs": Kind(),
     "hidden difference": Kind(level=WARNING),
-    "unequal defaults": Kind(level=WARNING),
     "different samples": Kind(level=WARNING),
     "different rounds": Kind(level=WARNING),
     "different work": Kind({SCORE, TIME}),

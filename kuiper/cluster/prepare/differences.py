@@ -10,7 +10,6 @@ from typing import TYPE_CHECKING, Any
 from kuiper.cluster.prepare.trial_build import SOON, build_once
 from kuiper.config import inferred
 from kuiper.config.bounds.peer_rounds import sets_parameter
-from kuiper.config.local_work import work_warnings
 from kuiper.errors import SpecError
 from kuiper.results.settings import Setting, hidden_differences
 
@@ -27,7 +26,7 @@ _MAX_BUILDS = 3
 
 
 def difference_warnings(jobs: Sequence[tuple[Spec, dict[str, Any]]]) -> list[str]:
-    """Return a warning for hidden differences, unequal defaults of work, and a `weighting` without effect.
+    """Return a warning for hidden differences, and a `weighting` without effect.
 
     If the spec cannot show whether a difference matters, the model or the partition is built in another process.
     """
@@ -48,7 +47,7 @@ def difference_warnings(jobs: Sequence[tuple[Spec, dict[str, Any]]]) -> list[str
                 f"{_WEIGHTING} is samples, which has no effect: {used.reason}; "
                 f"use an aggregator `(updates, f, samples)`, or write `{_WEIGHTING}: uniform`",
             )
-    return [*warnings.values(), *work_warnings([config for _, config in jobs])]
+    return [*warnings.values()]
 
 
 def _matters(setting: Setting, spec: Spec, config: dict[str, Any], built: dict[str, bool | None]) -> bool | None:

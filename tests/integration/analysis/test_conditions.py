@@ -258,7 +258,7 @@ def test_measuring_adds_no_traffic_to_real_processes(tmp_path):
     (EPOCH, federated("fedprox", local_epochs=3), "local epochs", None, ""),
     (EPOCH | {"client_holdout": 0.25}, federated("ditto", local_epochs=1), "local epochs", None, ""),
     (EPOCH, own("loop") | {"optimizer": "adam"}, "optimizer", None, ""), (EPOCH, {"validation": 0.1}, "split", None, ""),
-    (federated(), federated("fednova"), "local steps", "unequal defaults", "algorithm.local_epochs: 1"),
+    (federated(), federated("fednova"), None, None, ""),
     (EPOCH, own("loop", passes=5), "local epochs", "different work", "algorithm.local_epochs: 5"),
     (EPOCH, own("scoring"), None, None, ""), (EPOCH, own("scoring_loader"), None, None, ""),
     (EPOCH, own("server", "server_update"), "server training steps", None, ""), (EPOCH, own("few", "evaluate"), "scored set", None, ""),
@@ -368,14 +368,12 @@ def test_every_federated_algorithm_takes_steps_and_epochs(tmp_path, name):
     assert (steps["local_steps"], steps["local_epochs"], epochs["local_epochs"]) == (3, None, 3)
 
 
-@pytest.mark.parametrize("grid, warns, differs", [
-    ({}, True, True), ({"algorithm.local_epochs": [1]}, False, False), ({"algorithm.local_steps": [5]}, False, False),
-    ({"algorithm": [{"fedavg": {"local_steps": 20}}, {"fednova": {"local_epochs": 1}}]}, False, True),
-    ({"algorithm": [{"fedavg": {"clients_per_round": 20}}, {"fednova": {"overcommit": 1}}]}, True, True),
-    ({"dataset.samples": [20 * 20 * 8]}, False, True),
+@pytest.mark.parametrize("grid, differs", [
+    ({}, False), ({"algorithm.local_epochs": [1]}, False),
+    ({"algorithm": [{"fedavg": {"local_steps": 20}}, {"fednova": {"local_epochs": 1}}]}, True),
 ])
-def test_check_warns_of_unequal_defaults(tmp_path, capsys, grid, warns, differs):
+def test_check_shows_unequal_work_without_a_warning(tmp_path, capsys, grid, differs):
     conf = BASE | {"num_workers": 20, "rounds": 1, "dataset": "synthetic", "dataset.samples": 320}
     assert check(write_spec(tmp_path, "job", conf, 0, study={"grid": {"algorithm": ["fedavg", "fednova"]} | grid}), simulate=True) == 0
     out, err = capsys.readouterr()
-    assert ("algorithm.local_epochs: [1]" in err, "warning" in err, "20 steps" in out and "1 epoch" in out) == (warns, warns, differs), err
+    assert ("warning" in err, "20 steps" in out and "1 epoch" in out) == (False, differs), err

@@ -36,3 +36,15 @@ def test_control_variates_drop_clients_only_on_the_virtual_clock(name, key, valu
         composed(tmp_path, conf | {key: value}, simulated=False)
     [problem] = raised.value.problems
     assert problem.key == f"job_conf.{key}" and "clock: virtual" in problem.remedy
+
+
+@pytest.mark.parametrize("name", ROUNDS)
+def test_all_algorithms_have_the_same_cohort_and_work_and_local_only_trains_all(name, tmp_path):
+    algorithm = composed(tmp_path, {"algorithm": name, "num_workers": 12, "client_holdout": 0.25})["algorithm"]
+    found = [algorithm[key] for key in ("clients_per_round", "overcommit", "local_steps", "local_epochs")]
+    assert found == [12 if name == "local_only" else 10, 1, 20, None]
+
+
+def test_fednova_without_parameters_is_fedavg(tmp_path):
+    fedavg, fednova = (Simulation(tmp_path / name, {"algorithm": name, "rounds": 2}) for name in ("fedavg", "fednova"))
+    np.testing.assert_allclose(fednova.evaluated, fedavg.evaluated, atol=1e-6)

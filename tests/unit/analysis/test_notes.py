@@ -123,7 +123,6 @@ CASES: dict[str, Callable[[], object]] = {
     "different code": pair({"files": {"code.json": {"files": {"kuiper/run.py": "1"}}}}, files={"code.json": {"files": {"kuiper/run.py": "2"}}}),
     "different inputs": lambda: (run("a", **trace("1")), run("b", **trace("2"))),
     "hidden difference": pair(weighting("samples"), **weighting("uniform", cause="aggregator")),
-    "unequal defaults": pair(measured(), **measured("fednova", {"samples": 8, "steps": 1})),
     "different samples": pair(measured(), **measured("fedprox", start={"split": "b"})),
     "different work": pair(measured(), **measured(work={"samples": 8, "steps": 1}, local_update=OWN)),
     "different optimizers": pair(measured(), **measured(work={"optimizer": "Adam"}, local_update=OWN)),

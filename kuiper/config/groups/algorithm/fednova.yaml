@@ -13,12 +13,11 @@ _attacks_: [rows, labels, inputs, batches, gather, nothing_sent]
 _with_: {optimizer: [sgd]}
 _bounds_: {clients_per_round: [1, null], overcommit: [1, null], local_steps: [1, null], local_epochs: [1.0e-6, null]}
 _choices_: {weighting: [samples, uniform]}
-_types_: {local_steps: int}
+_types_: {local_epochs: float}
 _only_with_: {local_steps: {local_epochs: null}}
 clients_per_round: 10
 overcommit: 1.0
-# passes over a client's own samples
-local_epochs: 1.0
-# steps on every client, instead of local_epochs
-local_steps: null
+local_steps: 20
+# passes over a client's own samples, instead of local_steps
+local_epochs: null
 weighting: samples

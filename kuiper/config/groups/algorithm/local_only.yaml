@@ -1,5 +1,5 @@
 _target_: kuiper.algorithms.federated.private_layers.LocalOnly
-_doc_: baseline in which selected clients train their own models and share nothing
+_doc_: baseline in which all clients train their own models and share nothing
 _copies_: {worker: 7, node: 1}
 _uses_: [selector, availability, deadline]
 _server_: true
@@ -11,7 +11,8 @@ _bounds_: {clients_per_round: [1, null], overcommit: [1, null], local_steps: [1,
 _types_: {local_epochs: float, exchanges: int}
 _beside_: [exchanges]
 _only_with_: {local_steps: {local_epochs: null}}
-clients_per_round: 10
+# all clients, because a default is lowered to num_workers
+clients_per_round: 1000000000
 overcommit: 1.0
 local_steps: 20
 # passes over a client's own samples, instead of local_steps
