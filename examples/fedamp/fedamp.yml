@@ -1,7 +1,7 @@
 job_name: fedamp
 allow: [fedamp]
 job_conf:
-  algorithm: {local_only: {clients_per_round: 10, local_steps: 5}}
+  algorithm: {local_only: {local_steps: 5}}
   num_workers: 10
   rounds: 20
   eval_interval: 2

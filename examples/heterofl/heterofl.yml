@@ -1,7 +1,7 @@
 job_name: heterofl
 allow: [heterofl]
 job_conf:
-  algorithm: {local_only: {clients_per_round: 9, local_steps: 5}}    # only the slices travel
+  algorithm: {local_only: {local_steps: 5}}    # only the slices travel
   num_workers: 9
   rounds: 20
   eval_interval: 2

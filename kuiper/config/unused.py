@@ -18,6 +18,7 @@ from kuiper.errors import SpecError
 from kuiper.spec import schema
 from kuiper.spec.job import Spec
 from kuiper.spec.merge import Node
+from kuiper.spec.protocol import COHORT, LOCAL_WORK
 from kuiper.spec.schema import InvalidSpec, Problem
 from kuiper.spec.source import OVERRIDES
 
@@ -51,13 +52,16 @@ class _Job:
     written: dict[str, _Leaf]
 
     def choice_with(self, leaf: _Leaf) -> dict[str, Any]:
-        """Return the resolved choice that has this parameter, or {}."""
+        """Return the resolved choice that has this parameter, or {}. local_only is not meant to inherit a cohort."""
+        if leaf.key == f"algorithm.{COHORT}" and self.conf["algorithm"]["_name_"] == "local_only":
+            return {}
         choices = registry.as_list(self.conf.get(leaf.group))
         return next((one for one in choices if isinstance(one, dict) and leaf.name.partition(".")[0] in one), {})
 
     def overwriting(self, leaf: _Leaf) -> _Leaf | None:
-        """Return the value that this job writes for a parameter, or for the mapping around it."""
-        return self.written.get(leaf.key) or self.written.get(f"{leaf.group}.{leaf.name.partition('.')[0]}")
+        """Return the value that this job writes for a parameter, for the mapping around it, or in its place."""
+        names = [leaf.name, leaf.name.partition(".")[0], *(LOCAL_WORK if leaf.name in LOCAL_WORK else ())]
+        return next(filter(None, (self.written.get(f"{leaf.group}.{name}") for name in names)), None)
 
     def precedence(self, location: str) -> int:
         if location.startswith((*OVERRIDES, "--set ")):

@@ -28,6 +28,7 @@ from kuiper.spec.hostnames import LOCAL, LOOPBACK, BadHost, canonical, split
 from kuiper.spec.job import Recover, Spec, Worker
 from kuiper.spec.merge import Names
 from kuiper.spec.overrides import Edit, apply, axis, option, replace_length
+from kuiper.spec.protocol import with_protocol
 from kuiper.spec.schema import InvalidSpec, Key, Problem
 from kuiper.spec.source import Document, KeyPath
 from kuiper.spec.study import MAX_CELLS
@@ -117,9 +118,14 @@ def read(
         edits = reader.translate(edits, early, selected or {}, choices)
     reader.host_file("servers", "ps_ip", host_files.get("servers"))
     reader.host_file("workers", "worker_ips", host_files.get("workers"))
+    replaced = None
     for edit in edits:
+        if edit.path == ("job_conf", "algorithm"):
+            replaced = replaced or deepcopy(document.data.get("job_conf"))
         with reader.collecting():
             apply(edit, document, choices)
+    if isinstance(replaced, dict) and isinstance(conf := document.data.get("job_conf"), dict):
+        conf.update(with_protocol(replaced, conf, path.parent / "groups"))
     replace_length(document)
     return reader.spec(path, simulate), reader.problems, {f"job_conf.{group}" for group in reader.unresolved}
 

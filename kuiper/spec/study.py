@@ -16,6 +16,7 @@ from typing import Any
 
 from kuiper import registry
 from kuiper.results.display_names import METHOD
+from kuiper.spec.protocol import with_protocol
 from kuiper.spec.source import KeyPath
 
 MAX_CELLS = 10_000
@@ -293,8 +294,9 @@ def without_attack(labels: Mapping[str, str]) -> dict[str, str]:
 def laid(job_conf: Mapping[str, Any], settings: Mapping[str, Any], folder: Path | None = None) -> dict[str, Any]:
     """Return job_conf with other values for some keys.
 
-    A choice replaces the one that was there with all its parameters; `optimizer.lr` and `optimizer.sgd.lr` replace
-    that parameter, wherever job_conf or another of the settings does. `folder` holds the user's group files.
+    A choice replaces the one that was there with all its parameters, but see `with_protocol`. `optimizer.lr` and
+    `optimizer.sgd.lr` replace that parameter, wherever job_conf or another of the settings does. `folder` holds the
+    user's group files.
     """
     conf = dict(job_conf)
     if isinstance(flags := settings.get("script.flags"), dict):  # Each is a setting of its own.
@@ -316,7 +318,7 @@ def laid(job_conf: Mapping[str, Any], settings: Mapping[str, Any], folder: Path 
             if not conf[group]:
                 del conf[group]
         conf[key] = value
-    return conf
+    return with_protocol(job_conf, conf, folder) if "algorithm" in settings else conf
 
 
 def _split(key: str, folder: Path | None) -> tuple[str, str]:
