@@ -10,6 +10,7 @@ study:
   parallel: 1
 job_conf:
   algorithm: {fedavg: {clients_per_round: 10, overcommit: 1.0, local_steps: 4, weighting: uniform}}
+  selector: random
   num_workers: 40
   num_byzantine: 4
   f: 16  # 4 of the 10 clients of a round; for these aggregators it only bounds the updates that may be non-finite

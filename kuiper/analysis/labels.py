@@ -8,6 +8,7 @@ from contextlib import suppress
 from typing import Any, NamedTuple
 
 from kuiper._base.score.names import read_target
+from kuiper.config.bounds.attack_share import default_selector
 from kuiper.identity.configuration import effective
 from kuiper.registry import is_script
 from kuiper.results.seed_references import conf_of_all_seeds
@@ -169,11 +170,17 @@ def _differing(configs: Sequence[dict[str, Any]]) -> list[str]:
     scripts = [_flatten(config) for config in configs if is_script(config["conf"])]
     trainings = [_flatten(config) for config in configs if not is_script(config["conf"])]
     keys = _differing_in_training(trainings)
+    if "selector" in keys and all(_has_default_selector(config["conf"]) for config in configs):
+        keys.remove("selector")  # It follows from the attackers.
     flags_first = sorted(dict.fromkeys(key for each in scripts for key in each), key=lambda key: "." not in key)
     keys += [key for key in flags_first if _varies(key, scripts)]
     if scripts and trainings:
         keys = [COMMAND, *keys, *["seed"] * _varies("seed", [*scripts, *trainings])]
     return list(dict.fromkeys(keys))
+
+
+def _has_default_selector(conf: Mapping[str, Any]) -> bool:
+    return "selector" not in conf or conf["selector"]["_name_"] == default_selector(conf)
 
 
 def _varies(key: str, settings: Sequence[dict[str, _Setting]]) -> bool:

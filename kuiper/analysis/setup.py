@@ -40,7 +40,7 @@ _KEYS = {
     "honest nodes per round": "clients_per_round",
 }  # fmt: skip
 """The key that sets a condition, where that is not its heading with underscores."""
-_WRITTEN = ("dataset", "model", "partition", "nodes", "attackers", "fine-tuning steps", "gradient clipping")
+_WRITTEN = ("dataset", "model", "partition", "nodes", "attackers", "selector", "fine-tuning steps", "gradient clipping")
 """Conditions that are copied from the spec. They need no column if their key is an axis of the table."""
 _REPORTS = "reports before training"
 _LISTING = ("condition", "shared by all")
@@ -272,11 +272,15 @@ def _texts(
         return f"{known}, {word} {show(conf[key])}" if conf[key] and known != _UNKNOWN else known
 
     low, high = text("smallest"), text("largest")
+    is_averaged = show(conf.get("aggregator")) in ("average", _NONE) and not conf["pre_aggregator"]
+    is_defended = mean["rounds_over_f"] is not None and not is_averaged
     has_weights = mean["weighting"] or mean["nodes"] is None
     return {
         "seeds": str(seeds) if seeds == len(row) else f"{seeds} ({len(row)} measured)",
         "nodes": show(conf["num_workers"] or _UNKNOWN),
         "attackers": show(conf["num_byzantine"] or None),
+        "selector": show(conf["server_select"] or conf.get("selector")),
+        f"{unit}s with more attackers than f": text("rounds_over_f") if is_defended else _NONE,
         **{heading: text(name, str) for name, heading in _DIGESTS.items()},
         "samples held": low if low == high else f"{text('median')} ({low} to {high})",
         "share of main class": text("main_class", share),

@@ -13,7 +13,7 @@ NAMES = (
     "scored", "scored_samples", "scored_on", "initial_model", "trained", "private", "frozen",
     "nodes", "weighting", "utility", "samples", "steps", "epochs", "batch_size", "server_steps",
     "optimizer", "momentum", "weight_decay", "lr", "last_lr", "bytes_in", "bytes_out", "rounds", "candidates",
-    "optimizer_state",
+    "optimizer_state", "rounds_over_f",
 )  # fmt: skip
 
 
@@ -30,6 +30,8 @@ def conditions_in(events: Sequence[Mapping[str, Any]], forked_at: int = -1) -> C
     steps = [event for event in events if event.get("event") == "step"]
     own = [event for event in steps if event["step"] > forked_at]
     found = {name: start.get(name) for name in NAMES} | {"rounds": len(steps), "candidates": 1}
+    counted = [event["attack_over_f"] for event in steps if "attack_over_f" in event]
+    found["rounds_over_f"] = sum(count > 0 for count in counted) if counted else None
     for name in ("bytes_in", "bytes_out"):
         found[name] = _ratio(sum(event.get(name, 0) for event in own), len(own))
     rounds = [start["round"] | event["conditions"] for event in own if "conditions" in event]

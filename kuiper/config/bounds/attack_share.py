@@ -3,10 +3,11 @@
 from __future__ import annotations
 
 from collections.abc import Mapping
-from math import ceil, exp, lgamma
+from math import ceil, comb
 from typing import Any, NamedTuple
 
 from kuiper import registry
+from kuiper.config.bounds import privacy
 from kuiper.config.bounds.rows import arrival
 
 _NEGLIGIBLE = 0.0005
@@ -18,6 +19,23 @@ class Share(NamedTuple):
 
     value: float
     cause: str
+
+
+def default_selector(conf: Mapping[str, Any]) -> str:
+    """Return `stratified` for a job with attackers, unless another setting decides how many of them a round has."""
+    is_forced = "selection" in registry.also_acts_on(conf.get("attack") or {}).values()
+    is_decided = is_forced or privacy.mechanism(conf) or conf.get("server_select")
+    return "stratified" if conf.get("num_byzantine") and not is_decided else "random"
+
+
+def drawn_attackers(conf: Mapping[str, Any], asked: int) -> dict[int, float]:
+    """Return the probability of each number of attackers among the nodes that a step asks."""
+    n, count = conf["num_workers"], conf["num_byzantine"]
+    if conf.get("selector", {}).get("_name_") == "stratified":
+        whole, rest = divmod(asked * count, n)
+        return {whole: 1 - rest / n, whole + 1: rest / n}
+    possible = range(max(0, asked - (n - count)), min(asked, count) + 1)
+    return {drawn: comb(count, drawn) * comb(n - count, asked - drawn) / comb(n, asked) for drawn in possible}
 
 
 def share_text(config: Mapping[str, Any]) -> str:
@@ -32,7 +50,7 @@ def share_text(config: Mapping[str, Any]) -> str:
     equal_devices = _is_simulated(config) and conf.get("devices", {}).get("_name_", "uniform") == "uniform"
     is_race = _asked(conf) > arrival(conf).rows or "concurrency" in algorithm
     shifting = {
-        f"selector {selector}": selector not in ("random", "round_robin"),
+        f"selector {selector}": selector not in ("random", "round_robin", "stratified"),
         "the deadline": conf["deadline"] is not None,
         "the nodes' speeds": is_race and not (equal_devices or _arrive_first(config)),
         "the graph": registry.uses(algorithm, "topology"),
@@ -85,20 +103,10 @@ def _expected(config: Mapping[str, Any]) -> Share | None:
         among = accepted if _arrive_first(config) else asked
         share = Share(forced / among, f"attack.forced selects {forced} in each attacked round")
     elif asked > accepted and _arrive_first(config):
-        possible = range(max(0, asked - (n - count)), min(asked, count) + 1)
-        mean = sum(min(drawn, accepted) * _hypergeometric(drawn, n, count, asked) for drawn in possible)
+        mean = sum(min(drawn, accepted) * chance for drawn, chance in drawn_attackers(conf, asked).items())
         name = "overcommit" if conf["algorithm"].get("_cohort_") else "asynchronous" if conf["quorum"] is None else ""
         setting = f"algorithm.{name}" if name else "quorum"
         share = Share(mean / accepted, f"theirs arrive first, and {setting} accepts {accepted} of {asked}")
     else:
         return None
     return share if abs(share.value - count / n) > _NEGLIGIBLE else None
-
-
-def _hypergeometric(drawn: int, n: int, count: int, asked: int) -> float:
-    """Return the probability that `drawn` of the `count` attackers are among `asked` of n nodes."""
-
-    def log_comb(total: int, chosen: int) -> float:
-        return lgamma(total + 1) - lgamma(chosen + 1) - lgamma(total - chosen + 1)
-
-    return exp(log_comb(count, drawn) + log_comb(n - count, asked - drawn) - log_comb(n, asked))

@@ -24,6 +24,7 @@ from kuiper.runtime.build import own_parts, torch_objects
 from kuiper.runtime.build.adversary import reveal_graph, reveal_updates
 from kuiper.runtime.build.settings import Settings
 from kuiper.selection.forced import Forced
+from kuiper.selection.stratified import Stratified
 from kuiper.topology import Topology
 from kuiper.topology.needs import require
 from kuiper.topology.topology import METROPOLIS
@@ -70,6 +71,8 @@ def build_components(settings: Settings, adversary: Adversary) -> dict[str, Any]
     if "local_dp" in components and (parent := settings.config["job"].get("parent")):
         spent = parent["spent"]
         components["local_dp"] = _Forked(components["local_dp"], spent.get("local_dp"), spent["later"])
+    if isinstance(selector := components.get("selector"), Stratified):
+        selector.attackers = settings.byzantine
     attack = settings.conf["attack"]
     if "selection" in registry.also_acts_on(attack).values():
         rounds = window(attack.get("start"), attack.get("end"), attack.get("every"))

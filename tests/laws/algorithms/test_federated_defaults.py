@@ -3,12 +3,15 @@
 import numpy as np
 import pytest
 
+import kuiper
 from kuiper import registry
+from kuiper.analysis.labels import differing_keys
 from kuiper.config.compose import compose
 from kuiper.config.load import load
 from kuiper.spec.schema import InvalidSpec
 from tests.reference.simulation import BASE, N, Simulation
-from tests.support.jobs import write_spec
+from tests.support.jobs import events, write_spec
+from tests.support.simulating import simulate
 
 ROUNDS = [name for name, each in registry.table("algorithm").items() if "clients_per_round" in each]
 
@@ -48,3 +51,33 @@ def test_all_algorithms_have_the_same_cohort_and_work_and_local_only_trains_all(
 def test_fednova_without_parameters_is_fedavg(tmp_path):
     fedavg, fednova = (Simulation(tmp_path / name, {"algorithm": name, "rounds": 2}) for name in ("fedavg", "fednova"))
     np.testing.assert_allclose(fednova.evaluated, fedavg.evaluated, atol=1e-6)
+
+
+ATTACKED = {"algorithm": {"fedavg": {"local_steps": 1}}, "num_workers": 15, "num_byzantine": 4, "attack": "sign_flip"}
+
+
+@pytest.mark.parametrize("changes, selector", [
+    ({}, "stratified"), ({"attack": "none"}, "stratified"), ({"selector": "random"}, "random"),
+    ({"attack": "none", "num_byzantine": 0}, "random"),
+    ({"attack": {"backdoor": {"forced": 1}}, "dataset": "digits"}, "random"),
+    ({"central_dp": {"gaussian": {"noise": 1}}, "algorithm.weighting": "uniform"}, "random"),
+])
+def test_the_default_selector_follows_the_attackers(changes, selector, tmp_path):
+    assert composed(tmp_path, ATTACKED | changes)["selector"] == composed(tmp_path, {"algorithm": "fedavg", "selector": selector})["selector"]
+
+
+def test_the_default_selector_is_no_difference_between_runs(tmp_path):
+    changes = {}, {"num_byzantine": 0, "attack": "none"}, {"selector": "random"}
+    attacked, clean, written = ({"job": {}, "conf": composed(tmp_path, ATTACKED | each)} for each in changes)
+    assert "selector" not in differing_keys([attacked, clean]) and differing_keys([attacked, written]) == {"selector"}
+
+
+def test_no_default_round_exceeds_f_and_the_set_up_table_counts_those_that_do(tmp_path):
+    conf = BASE | ATTACKED | {"byzantine": [0, 1, 2, 3], "aggregator": "trimmed_mean", "partition": "iid", "rounds": 30, "eval_interval": 30}
+    runs = [simulate(tmp_path / "default", conf), simulate(tmp_path / "random", conf | {"selector": "random"})]
+    stratified, uniform = ([sum(client < 4 for client in step["clients"]) for step in events(run, "step")] for run in runs)
+    over = sum(count > 3 for count in uniform)  # 4 of 15 are 2.67 of 10.
+    assert set(stratified) == {2, 3} and over
+    table = kuiper.table(kuiper.load(*runs), value="setup")
+    assert {row["selector"]: row["rounds_over_f"] for row in table.records()} == {"stratified": 0, "random": over}
+    assert "rounds with more attackers than f" in table.column_values

@@ -15,7 +15,7 @@ from tests.support.simulating import simulate
 
 BASE = {"dataset": {"synthetic": {"samples": 400, "test_samples": 20, "features": 4}}, "model": "softmax", "batch_size": 2,
         "save_model": "none", "attack": "sign_flip"}
-FEDAVG = BASE | {"algorithm": "fedavg", "num_workers": 100, "num_byzantine": 20, "rounds": 30, "eval_interval": 30}
+FEDAVG = BASE | {"algorithm": "fedavg", "selector": "random", "num_workers": 100, "num_byzantine": 20, "rounds": 30, "eval_interval": 30}
 SERVER = BASE | {"algorithm": "parameter_server", "num_workers": 10, "num_byzantine": 2, "steps": 3}
 
 
@@ -35,6 +35,7 @@ def first_ten_of(asked, attackers=20):
 
 @pytest.mark.parametrize(("conf", "share"), [
     (FEDAVG, None),
+    (FEDAVG | {"selector": "stratified", "algorithm.overcommit": 1.3}, 13 * 0.2 / 10),
     (FEDAVG | {"byzantine_timing": "first", "algorithm.overcommit": 1.3}, first_ten_of(13)),
     (FEDAVG | {"algorithm.overcommit": 1.3}, first_ten_of(13)),
     (FEDAVG | {"algorithm": {"fedavg": {"overcommit": 3}}, "num_byzantine": 30}, first_ten_of(30, 30)),

@@ -19,6 +19,7 @@ from kuiper.selection.sampling import normals, sample
 ROWS: list[tuple[str, dict]] = [
     ("random", {}),
     ("round_robin", {}),
+    ("stratified", {}),
     ("power_of_choice", {}),
     ("power_of_choice", {"candidates": 1.0}),
     ("oort", {}),
@@ -99,6 +100,17 @@ def test_random_is_uniform_and_one_that_leaves_changes_one_place() -> None:
 
 def test_random_selects_the_same_as_in_former_versions() -> None:
     assert Random().select(3, 4, np.array([9, 2, 40, 7, 11, 5, 30, 1]), seed=1).tolist() == [7, 9, 11, 40]
+
+
+@pytest.mark.parametrize("attackers", [0, 3, 5, 20])
+def test_stratified_rounds_hold_the_attackers_share_and_all_clients_have_the_same_chance(attackers: int) -> None:
+    selector, everyone, rounds = made("stratified", {}), np.arange(20), 2000
+    selector.attackers = everyone[:attackers]
+    cohorts = np.array([selector.select(round, 8, everyone, 1) for round in range(1, rounds + 1)])
+    assert set((cohorts < attackers).sum(1)) == {np.floor(8 * attackers / 20), np.ceil(8 * attackers / 20)}
+    assert np.abs(np.bincount(cohorts.ravel()) / rounds - 0.4).max() < 4 * np.sqrt(0.4 * 0.6 / rounds)
+    if not attackers:
+        assert np.array_equal(cohorts[:50], [Random().select(round, 8, everyone, 1) for round in range(1, 51)])
 
 
 def test_round_robin_takes_turns() -> None:
