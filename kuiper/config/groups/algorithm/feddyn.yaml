@@ -8,6 +8,7 @@ _refuses_: {central_dp: "its server state must follow the exact sum of the clien
 _server_: true
 _unit_: round
 _cohort_: clients_per_round
+_takes_back_: true
 _attacks_: [rows, labels, inputs, batches, gather, nothing_sent]
 _bounds_: {clients_per_round: [1, null], overcommit: [1, null], local_steps: [1, null], local_epochs: [1.0e-6, null], alpha: [1.0e-12, null], exchanges: [1, 100]}
 _choices_: {weighting: [samples, uniform]}
@@ -15,7 +16,7 @@ _types_: {local_epochs: float, exchanges: int}
 _beside_: [exchanges]
 _only_with_: {local_steps: {local_epochs: null}}
 clients_per_round: 10
-overcommit: 1.3
+overcommit: 1.0
 local_steps: 20
 # passes over a client's own samples, instead of local_steps
 local_epochs: null

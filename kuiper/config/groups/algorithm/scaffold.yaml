@@ -11,6 +11,7 @@ _refuses_:
 _server_: true
 _unit_: round
 _cohort_: clients_per_round
+_takes_back_: true
 _attacks_: [rows, labels, inputs, batches, gather, nothing_sent]
 _diverges_with_: {random_k: "its variates take up the noise of each update, and make that of the next one larger"}
 _with_: {optimizer: [sgd]}
@@ -19,7 +20,7 @@ _choices_: {weighting: [samples, uniform]}
 _types_: {local_epochs: float}
 _only_with_: {local_steps: {local_epochs: null}}
 clients_per_round: 10
-overcommit: 1.3
+overcommit: 1.0
 local_steps: 20
 # passes over a client's own samples, instead of local_steps
 local_epochs: null
