@@ -417,6 +417,7 @@ WORK_FOLDER = {
                          "local_update": {"_target_": "own_training.update_with_state"}},
 }
 JOBS: dict[str, dict[str, Any]] = {
+    **WORK_FOLDER,  # A script gets a copy of all specs, so it comes before `moved`, whose spec has paths of this machine.
     "finished": {**BASE, "steps": 8, "num_byzantine": 1, "attack": "sign_flip"},
     "study": {**BASE, "steps": 4, "seed": [1, 2]},
     "byzantine": {**STOPPED, "steps": 8, "algorithm": {"parameter_server": {"worker_momentum": 0.9}},
@@ -475,7 +476,6 @@ JOBS: dict[str, dict[str, Any]] = {
                               "devices": "lognormal", "server_update": {"_target_": "nested.server"}},
     "asynchronous_attributes": {**STOPPED, "rounds": 8, "algorithm": {"fedbuff": {"buffer": 2, "concurrency": 4, "local_steps": 2}},
                                 "devices": "lognormal", "local_update": {"_target_": "own_objects.Client"}},
-    **WORK_FOLDER,
     **DEFAULTS,
     **CORRECTED,
 }

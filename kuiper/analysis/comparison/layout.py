@@ -75,7 +75,7 @@ class Layout:
     def for_reading(
         cls, runs: Runs, rows: str | None = None, columns: str | None = None, worst_over: str | None = None
     ) -> Layout:
-        """Return the layout of `of`, which CSV files keep, with rows that name whole methods and only methods."""
+        """Return the layout of every table: that of `of`, with rows that name whole methods and only methods."""
         layout = cls.of(runs, rows, columns, worst_over)
         if rows is not None:
             return layout

@@ -57,7 +57,7 @@ def write_data(
     import pandas
 
     runs, _, _ = arrange(runs, rows, columns)
-    layout = Layout.of(runs, rows, columns)
+    layout = Layout.for_reading(runs, rows, columns)
     records = []
     for shared, made, _ in tables(runs, layout, value, **options):
         records += [{**shared, **record} for record in made.records()]

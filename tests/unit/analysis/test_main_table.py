@@ -68,12 +68,12 @@ def rows_of(markdown_text: str) -> list[list[str]]:
 
 
 @pytest.mark.parametrize("order", [("alpha", "algorithm"), ("algorithm", "alpha")])
-def test_methods_are_the_rows_for_readers_and_programs_keep_the_order_of_the_grid(tmp_path, report, order):
+def test_methods_are_the_rows_for_readers_and_programs_alike(tmp_path, report, order):
     values = {"alpha": ["0.1", "1"], "algorithm": METHODS[:2]}
     runs = study(tmp_path, {axis: values[axis] for axis in order})
     assert rows_of(report(runs, "t.md", "--table"))[1:] == [["FedAvg", "31.00", "31.00"], ["FedProx", "**46.00**", "**46.00**"]]
-    assert (kuiper.table(runs).rows, kuiper.table(runs).columns) == order
-    assert report(runs, "t.csv", "--table").startswith(f"{order[0]},{order[1]},score,")
+    assert (kuiper.table(runs).rows, kuiper.table(runs).columns) == ("algorithm", "alpha")
+    assert report(runs, "t.csv", "--table").startswith("algorithm,alpha,score,")
 
 
 def test_every_condition_is_a_column_so_that_bold_compares_only_methods(tmp_path):

@@ -182,7 +182,8 @@ def test_keys_that_change_together_give_no_diagonal_table(tmp_path: Path, rows: 
     folders = [write_run(tmp_path / step, {"seed": 1}, top_1=score) for step, _, score in methods]
     runs = Runs(load_runs(folders), [{"local_update": step, "aggregator": rule} for step, rule, _ in methods])
     made = tables.table(runs, rows)
-    assert {at: entry.best for at, entry in made.cells.items()} == {("none, average", ""): False, ("mine, clipped", ""): True}
+    names = ["none, average", "mine, clipped"] if rows else ["average, none", "clipped, mine"]
+    assert {at: entry.best for at, entry in made.cells.items()} == {(names[0], ""): False, (names[1], ""): True}
     costs = tables.table(runs, rows, target=50, baseline={"local_update": "none"})
     assert [entry.speedup for entry in costs.cells.values()] == [1, 1]
 
@@ -195,7 +196,7 @@ def test_a_method_that_differs_from_each_baseline_in_another_key_shares_their_co
         cells.append({"train_step": step, "algorithm": algorithm, "topology": topology})
     runs = Runs(load_runs(folders), cells)
     assert {at: (entry.mean, entry.best) for at, entry in tables.table(runs, worst_over="topology").cells.items()} == {
-        ("none, d_psgd", ""): (65, False), ("mine, d_psgd", ""): (85, True), ("none, sgp", ""): (55, False)}
+        ("d_psgd, none", ""): (65, False), ("d_psgd, mine", ""): (85, True), ("sgp, none", ""): (55, False)}
     assert tables.table(runs).columns == "topology"
     assert Layout.of(runs) == Layout("algorithm,train_step", "topology")
     tuned = Runs(runs, [{**cell, "lr": str(index)} for index, cell in enumerate(cells)])
@@ -285,7 +286,7 @@ def test_axes_of_jobs_are_the_settings_that_differ(tmp_path: Path) -> None:
     summary = runs.summary()
     assert [*summary["job_conf.loss"].unique()] == ["nll", "mse"] and [*summary["loss"].unique()] == [0.5]
     assert len(runs.evaluations()) == 12 and [*runs.steps()["bytes_in"].unique()] == [10]
-    assert tables.table(runs, "loss").columns == tables.table(runs).columns == "attack"
+    assert tables.table(runs, "loss").columns == "attack"
     with pytest.raises(UsageError, match="differ in attack too"):
         tables.table(runs, "loss", "")
     with pytest.raises(UsageError, match="'rule' is no axis"):
