@@ -213,6 +213,7 @@ class _Selection(NamedTuple):
     runs: Runs
     numbers: list[list[Curve]]
     notes: list[Note]
+    leaves_out_curves: bool
 
 
 def _select(runs: Runs, numbers: Sequence[Sequence[Curve]], panels: str | None) -> _Selection:
@@ -220,16 +221,14 @@ def _select(runs: Runs, numbers: Sequence[Sequence[Curve]], panels: str | None) 
     cells = _cells(shown)
     kept = [[curve for curve in curves if _key(curve) in cells] for curves in numbers]
     notes = [note for note in selection_notes(shown) if note not in selection_notes(runs)]
-    if not notes and len(kept[0]) < len(numbers[0]):
-        notes = [Note("tuning", "Only the chosen values of tuned keys are shown.")]
-    return _Selection(shown, kept, notes)
+    return _Selection(shown, kept, notes, len(kept[0]) < len(numbers[0]))
 
 
 def _needs_axis_names(runs: Runs, shown: _Selection) -> bool:
     """Return True if the curves' own labels would name tuned values or derived defaults, or miss the spec's labels."""
     differing = {key.partition(".")[0] for key in differing_keys([curve.config for curve in shown.numbers[0]])}
     derived = differing - {SEED, *(axis.partition(".")[0] for axis in runs.axes)}
-    return bool(METHOD in runs.axes or shown.notes or runs.display_names.labels or derived)
+    return bool(METHOD in runs.axes or shown.notes or shown.leaves_out_curves or runs.display_names.labels or derived)
 
 
 def _default_panels(shown: _Selection) -> str | None:

@@ -15,7 +15,7 @@ _BLOCK = 1024  # samples
 
 
 def warn_of_blanks(name: str, array: np.ndarray, training: bool) -> None:
-    """Count pictures without a picture in them and, of a training set, features that never change.
+    """Count pictures without a picture in them and, warn of a training set in which no feature changes.
 
     Args:
         name: of the array in messages.
@@ -30,14 +30,6 @@ def warn_of_blanks(name: str, array: np.ndarray, training: bool) -> None:
             constant = constant[(array[start : start + _BLOCK, constant] == array[0, constant]).all(0)]
     if len(constant) == array.shape[1]:
         log.warning("%s: every feature has one value in all samples: there is nothing to learn from", name)
-    elif len(constant):
-        log.warning(
-            "%s: %d of %d features have one value in all samples; the first is feature %d",
-            name,
-            len(constant),
-            array.shape[1],
-            constant[0],
-        )
 
 
 def warn_of_blank_pictures(name: str, blank: np.ndarray, total: int) -> None:

@@ -1,4 +1,4 @@
-"""Gives the learner of a simulation its pool, and tells the user how many processes compute."""
+"""Gives the learner of a simulation its pool, and logs how many processes compute."""
 
 from __future__ import annotations
 
@@ -6,8 +6,7 @@ import ctypes
 import logging
 from collections.abc import Collection, Iterator
 from contextlib import contextmanager
-
-import torch
+from functools import partial
 
 from kuiper.agent.processes import HAS_PROC
 from kuiper.algorithms.parts import JobParts
@@ -16,7 +15,6 @@ from kuiper.learner.pool.memory import sharing_obstacle
 from kuiper.learner.pool.pool import Pool, system_failure
 from kuiper.learner.pool.tasks import Runner
 from kuiper.learner.task_context import TaskContext
-from kuiper.runtime.build import inferred
 from kuiper.runtime.build.settings import Settings
 from kuiper.runtime.cores import Cores
 
@@ -36,19 +34,18 @@ def pooled(settings: Settings, job: JobParts, cores: Cores | None, earlier_modul
     if cores is None or not job.in_process or setting in (None, 1):
         yield
         return
-    explain = (log if setting == "auto" else inferred.log).info  # One process surprises only who asked for more.
     if reason := _obstacle(job, cores, setting == "auto"):
-        explain("pool: the simulation runs in one process, because %s", reason)
+        log.info("pool: the simulation runs in one process, because %s", reason)
         yield
         return
     context = TaskContext(job.learner, job.optimizer, settings.allow, earlier_modules, settings, job.peer_code)
     processes = cores.processes if setting == "auto" else lambda *memory: int(setting)
     try:
-        pool = model.pool = Pool(context, processes, setting != "auto", _announce)
+        pool = model.pool = Pool(context, processes, setting != "auto", partial(log.info, "pool: %s"))
     except OSError as error:
         reason = system_failure(error)
     if reason:
-        _announce(f"the simulation runs in one process, because {reason}")
+        log.info("pool: the simulation runs in one process, because %s", reason)
         yield
         return
     try:
@@ -56,7 +53,7 @@ def pooled(settings: Settings, job: JobParts, cores: Cores | None, earlier_modul
     finally:
         model.pool, reason = Runner(), pool.close(cores.limit)
     if reason:
-        explain("pool: the simulation ran in one process, because %s", reason)
+        log.info("pool: the simulation ran in one process, because %s", reason)
 
 
 def _obstacle(job: JobParts, cores: Cores, is_automatic: bool) -> str:
@@ -73,20 +70,3 @@ def _obstacle(job: JobParts, cores: Cores, is_automatic: bool) -> str:
     if adversary.acts_on == "labels" and isinstance(adversary.attack, UserFunction) and job.learner.data.in_memory:
         return "your attack gets the labels of several nodes in one call"
     return sharing_obstacle()
-
-
-def advise_on_gpus(settings: Settings) -> None:
-    """Tell how a simulation that sees several GPUs can use all of them. The jobs of a study each get their own."""
-    count = min(torch.cuda.device_count(), settings.n)
-    if count > 1 and settings.config["job"]["mode"] == "simulate" and not settings.config["job"].get("series"):
-        inferred.log.info(
-            "a simulation uses one of the %d GPUs. To use all with the same virtual clock, submit without `--simulate` "
-            "or `mode: simulate`, and write `ps_ip: localhost`, `worker_ips: [localhost:%d]` and, in job_conf, "
-            "`clock: virtual`",
-            torch.cuda.device_count(),
-            count,
-        )
-
-
-def _announce(text: str) -> None:
-    inferred.log.info("pool: %s", text)

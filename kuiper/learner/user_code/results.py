@@ -17,9 +17,8 @@ from kuiper.boundary.functions import EVALUATE, LOCAL_UPDATE, STEPS, TRAIN_STEP
 from kuiper.boundary.state import leaves_by_path
 from kuiper.errors import JobFailed, SpecError
 from kuiper.tasks.calling import is_number
-from kuiper.tasks.notices import announce_once, warn_once
+from kuiper.tasks.notices import warn_once
 
-_NAME_THEM = "return a dict such as {'loss': loss, 'accuracy': accuracy}"
 _LOAD = "if you have trained a copy, end with model.load_state_dict(copy.state_dict())"
 
 
@@ -100,8 +99,6 @@ def _named_items(items: Sequence[Any], module: nn.Module, before: Mapping[str, T
             foreign[index] = _foreign_tensor(item, module, before)
         elif isinstance(item, Mapping):
             named |= {name: value for name, value in item.items() if is_number(value)}
-            if others := [str(name) for name in item if name not in named]:
-                announce_once(module, f"local_update: only single numbers are recorded, so {others[0]} is not")
         elif item is not None:
             unnamed.append(item)
     for index, name in (item for item in foreign.items() if item[1]):
@@ -116,10 +113,7 @@ def _named_items(items: Sequence[Any], module: nn.Module, before: Mapping[str, T
         warn_once(module, f"local_update: {text}, which is not sent with the model; to send it, put it in `upload`")
     is_one_float = len(unnamed) == 1 and is_number(unnamed[0]) and torch.as_tensor(unnamed[0]).is_floating_point()
     if is_one_float and "loss" not in named:
-        announce_once(module, f"local_update: the number in its result is taken as the loss; otherwise {_NAME_THEM}")
         return named | {"loss": unnamed[0]}
-    if unnamed:
-        announce_once(module, f"local_update: results without names are not recorded; to record them, {_NAME_THEM}")
     return named
 
 

@@ -4,8 +4,9 @@ from __future__ import annotations
 
 import re
 
-from kuiper.results.corrections.detectors import NO, POSSIBLY, YES, Affected, own_step, yes_if
+from kuiper.results.corrections.detectors import NO, POSSIBLY, Affected, own_step, yes_if
 from kuiper.results.corrections.stored_run import StoredRun
+from kuiper.results.scoring_plan import OWN, ScoringPlan
 
 _IGNORES = re.compile(r"ignore_index|-100\b")
 _SUMS = re.compile(r"""reduction\s*=\s*["']sum|size_average\s*=\s*False""")
@@ -34,8 +35,16 @@ def advanced_by_search(run: StoredRun) -> Affected:
 
 
 def peers_on_pooled_tests(run: StoredRun) -> Affected:
-    plan = next(run.events("start"), {}).get("scoring") or {} if run.declares("_own_models_") else {}
-    return YES if plan.get("reason", "").startswith("`primary_metric: nodes_mean` scores each peer") else NO
+    plan = ScoringPlan.recorded(next(run.events("start"), {})) if run.declares("_own_models_") else None
+    return yes_if(plan and plan.client_samples == OWN and not plan.client_mean)
+
+
+def backdoor_of_unused_model(run: StoredRun) -> Affected:
+    if run.choice("attack").get("_acts_on_") != "samples":
+        return NO
+    if plan := ScoringPlan.recorded(next(run.events("start"), {})):
+        return yes_if(plan.tests_backdoor_at_clients)
+    return yes_if(run.declares("_personal_") and "client_models" not in run.conf.get("scores", ()))
 
 
 def _has_own_data(run: StoredRun) -> bool:

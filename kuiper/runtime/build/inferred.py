@@ -86,24 +86,20 @@ def announce_unscored_attribute(conf: Mapping[str, Any], name: str, plan: Scorin
 
 
 def announce_scoring(conf: Mapping[str, Any], task: Task, data: Dataset) -> None:
-    """Log the direction of the primary metric and the positive class, unless the spec or the task fixes them."""
-    if source := getattr(task, "direction_source", ""):
-        _announce_direction(task.leading.name, task.leading.lower_is_better, source)
+    """Report an unknown direction of the primary metric and the positive class, unless the spec or task fixes them."""
+    if getattr(task, "directed_by_name", False):
+        _warn_of_direction(task.leading.name)
     if isinstance(name := server_primary(conf), str):
-        _announce_direction(name, is_minimized(name), "name")
+        _warn_of_direction(name)
     group = conf.get("task", {})
     if group.get("_target_") == "kuiper.tasks.binary.Binary" and group.get("positive") is None:
         _announce_positive_class(data, listed=bool(conf["dataset"].get("classes")))
 
 
-def _announce_direction(name: str, lower: bool, source: str) -> None:
-    other = f"`primary_metric: {{{name}: {'max' if lower else 'min'}}}`"
-    if source == "name" and not (is_minimized(name) or is_maximized(name)):
+def _warn_of_direction(name: str) -> None:
+    if not (is_minimized(name) or is_maximized(name)):
         message = "primary_metric: %s has no known direction, so higher counts as better; write %s or `{%s: max}`"
-        log.warning(message, name, other, name)
-    else:
-        better = "lower" if lower else "higher"
-        log.info("%s %s is better, according to its %s; %s changes that", better, name, source, other)
+        log.warning(message, name, f"`primary_metric: {{{name}: min}}`", name)
 
 
 def _announce_positive_class(data: Dataset, listed: bool) -> None:

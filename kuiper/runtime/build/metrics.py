@@ -36,7 +36,6 @@ from kuiper.learner.evaluation.evaluate import EVALUATION_KEY
 from kuiper.learner.evaluation.user_metrics import EvaluationBatches, FunctionMetric, UserMetrics
 from kuiper.learner.user_code.calls import NodeCalls
 from kuiper.learner.user_code.local_data import end_call, refuse_edits
-from kuiper.runtime.build import inferred
 from kuiper.tasks import Binary, Task
 from kuiper.tasks.notices import warn_once
 
@@ -59,7 +58,7 @@ def with_metrics(task: Task, conf: Mapping[str, Any], allow: Sequence[str], eval
         on_cpu = conf.get("sample_device") == "cpu"
         added["_user_metrics"] = UserMetrics(evaluate, metrics, added.get("_probabilities"), binary, as_given, on_cpu)
     if made or task_primary(conf):
-        added["leading"], added["direction_source"] = _primary(task.leading, task_primary(conf), made)
+        added["leading"], added["directed_by_name"] = _primary(task.leading, task_primary(conf), made)
     vars(task).update(added)
     return task
 
@@ -100,7 +99,6 @@ def lead_by_trial(
             vars(model.task)["leading"] = _primary(model.task.leading, next(iter(scores)), own.metrics)[0]
     elif lacks_loss and "top_1" in scores:
         vars(model.task)["leading"] = _primary(model.task.leading, "top_1", own.metrics)[0]
-        inferred.log.info("the primary metric is top_1, as evaluate returns no loss; `primary_metric` changes that")
 
 
 class ScoringFunction:
@@ -148,10 +146,10 @@ def _made(entry: Mapping[str, Any], allow: Sequence[str]) -> Any:
     return make()
 
 
-def _primary(default: Score, setting: Any, metrics: Mapping[str, Any]) -> tuple[Score, str]:
+def _primary(default: Score, setting: Any, metrics: Mapping[str, Any]) -> tuple[Score, bool]:
     """Return the primary metric, with the direction of each metric that declares `higher_is_better`.
 
-    The second value is the source of its direction: "higher_is_better", "name", or "" if nothing was inferred.
+    The second value is True if only its name tells its direction.
     """
     name, lower = named_metric(setting) or (default.name, None)
     declared = {key: getattr(getattr(each, "func", each), "higher_is_better", None) for key, each in metrics.items()}
@@ -159,6 +157,7 @@ def _primary(default: Score, setting: Any, metrics: Mapping[str, Any]) -> tuple[
     known = {} if name in metrics else {**_PERCENTAGES, default.name: default}
     score = known.get(name) or Score(name, label_of(name), lower_is_better=directions.get(name, is_minimized(name)))
     is_fixed = lower is not None or (name not in metrics and name in (*known, *BUILT_IN))
-    source = "" if is_fixed else "higher_is_better" if name in directions else "name"
     lower = score.lower_is_better if lower is None else lower
-    return replace(score, lower_is_better=lower, _directions=directions | {name: lower}), source
+    return replace(score, lower_is_better=lower, _directions=directions | {name: lower}), not (
+        is_fixed or name in directions
+    )

@@ -142,8 +142,6 @@ def report_findings(model: FlatModel, values: JobConf) -> None:
             "buffers: is reestimate, and re-estimated statistics do not reach the clients, so the BatchNorm layers of "
             "`global_model` keep their initial statistics; write `buffers: aggregate`"
         )
-    if NUMBERS + TRAINED_SAMPLES in own.numbers and not own.gives_update and values.clock == "virtual":
-        log.warning("train_step: `trained_samples` is only recorded; the virtual clock charges it for a local_update")
     has_own_loader = own.work and own.work.samples and NUMBERS + TRAINED_SAMPLES not in own.numbers
     if values.fine_tune_steps > 1 and has_own_loader and own.can_fine_tune:
         log.warning(

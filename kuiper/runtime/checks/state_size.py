@@ -17,7 +17,7 @@ from kuiper.algorithms.federated.clients import Clients
 from kuiper.config.bounds.state_size import StateSize, size_text, state_size
 
 _NOTABLE_BYTES = 100e6
-"""A smaller total is only written to the log."""
+"""A smaller total is assumed to fit."""
 _GROWTH = 1.25
 """The size is checked again once it has grown by this factor."""
 
@@ -43,13 +43,11 @@ class StateSizeCheck:
             return
         size = state_size(self._config, self._hosted, per_node)
         self._checked = per_node
-        if size.total < _NOTABLE_BYTES:
-            log.info("the state takes %s", str(size))
-        elif shortage := self._shortage(size):
+        if size.total >= _NOTABLE_BYTES and (shortage := self._shortage(size)):
             logging.getLogger(__name__).warning("the state takes %s, but %s", str(size), shortage)
             self._checked = math.inf
         else:
-            logging.getLogger("kuiper.inferred").info("the state takes %s", str(size))
+            log.info("the state takes %s", str(size))
 
     def _shortage(self, size: StateSize) -> str:
         device, folder = self._job.theta.device, self._job.recorder.metrics.path.parent

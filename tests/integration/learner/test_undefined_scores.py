@@ -49,7 +49,7 @@ def run(tmp_path, monkeypatch):
     return run
 
 
-def test_a_client_without_positives_is_left_out_where_a_score_needs_them(run, caplog):
+def test_a_client_without_positives_is_left_out_where_a_score_needs_them(run):
     metrics = {"roc": binary("AUROC"), "recall": binary("Recall"), "specificity": binary("Specificity"), "own_f1": own("own_f1"),
                "ap": {"_target_": "sklearn.metrics.average_precision_score"}, "positives": own("positives"),
                "stated": binary("Recall", zero_division=0)}
@@ -64,7 +64,6 @@ def test_a_client_without_positives_is_left_out_where_a_score_needs_them(run, ca
     counts = {name.removesuffix("_left_out"): value for name, value in last.items() if name.endswith("_left_out")}
     means = [f"nodes_mean_{name}" for name in defined_at_two]
     assert counts == dict.fromkeys([*defined_at_two, *means], 1) | {"per_class": [0, 1], "nodes": 1}
-    assert sum("means leave out" in line for line in caplog.messages) == 1
 
 
 @pytest.mark.parametrize("key, count", [("client_dataset", "clients_left_out"), ("dataset", "nodes_left_out")])

@@ -43,9 +43,9 @@ def spec(tmp_path, monkeypatch):
     ({"labels": ("fraud", *["legit"] * 3), "task": {"binary": {"positive": 1}}}, "", ""),
     ({"metrics": {"spread": COUNT}, "primary_metric": "spread"}, "", "write `primary_metric: {spread: min}`"),
     ({"metrics": {"spread": COUNT}, "primary_metric": {"spread": "max"}}, "", ""),
-    ({"metrics": {"my_error": COUNT}, "primary_metric": "my_error"}, "lower my_error is better, according to its name", ""),
-    ({"metrics": {"my_f1": COUNT}, "primary_metric": "my_f1"}, "higher my_f1 is better, according to its name", ""),
-    ({"metrics": {"m1": ERROR}, "primary_metric": "m1"}, "lower m1 is better, according to its higher_is_better", ""),
+    ({"metrics": {"my_error": COUNT}, "primary_metric": "my_error"}, "", ""),
+    ({"metrics": {"my_f1": COUNT}, "primary_metric": "my_f1"}, "", ""),
+    ({"metrics": {"m1": ERROR}, "primary_metric": "m1"}, "", ""),
 ])
 def test_a_build_reports_only_guesses(spec, conf, inferred, warning):
     report = trial(compose(load(spec(**conf), simulate=True), True, "run"))
@@ -54,27 +54,13 @@ def test_a_build_reports_only_guesses(spec, conf, inferred, warning):
         assert len(lines) == bool(expected) and expected in "".join(lines)
 
 
-def test_a_build_says_how_torch_datasets_are_read(tmp_path):
-    conf = {"algorithm": "parameter_server", "num_workers": 2, "steps": 1, "model": "softmax", "dataset": {"_target_": f"{__name__}.three_ways"}}
-    report = trial(compose(load(write_spec(tmp_path, "job", conf, 0, allow=[__name__]), simulate=True), True, "run"))
-    assert not report["problems"] and not report["warnings"]
-    test, validation = report["job"]["inferred"]
-    assert test == "test samples are read once, and cached"
-    assert validation.startswith("validation samples are read one at a time, because list is not a known")
-
-
-def three_ways():
-    tensors = torch.utils.data.TensorDataset(torch.rand(8, 2), torch.arange(8) % 2)
-    return {"train": tensors, "test": list(tensors), "validation": list(tensors), "cache": ["test"]}
-
-
 def test_a_run_shows_and_logs_each_line_once(spec, capsys):
     path = spec(("fraud", "legit"), metrics={"my_error": COUNT}, primary_metric="my_error")
     job = in_process.stage(load(path, simulate=True))
     in_process.run(job, path.parent)
     shown = [line.removeprefix("inferred: ") for line in capsys.readouterr().err.splitlines() if line.startswith("inferred: ")]
     logged = map(json.loads, job.paths.process("ps").log.read_text().splitlines())
-    assert len(shown) == 2 and shown == [line["msg"] for line in logged if line.get("inferred")]
+    assert len(shown) == 1 and shown == [line["msg"] for line in logged if line.get("inferred")]
 
 
 @pytest.mark.parametrize("conf, count", [({}, 1), ({"buffers": "aggregate"}, 0)])

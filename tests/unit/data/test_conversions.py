@@ -139,7 +139,6 @@ BYTES = np.random.default_rng(0).integers(0, 256, (250, 3, 8, 8), dtype=np.uint8
     ({"train": pictures(200, 8, 8), "test": pictures(50, 8, 8, blank=50)}, {"standardise": False},
      r"x_test of .*: 50 of 50 pictures are blank"),
     ({"train": np.ones((200, 4))}, {}, "x_train of .*: every feature has one value in all samples"),
-    ({"train": np.where(np.arange(4) == 1, 5.0, A)}, {}, "x_train of .*: 1 of 4 features have one value .* feature 1"),
     ({"test": np.ones((50, 4))}, {}, None),
 ])  # fmt: skip
 def test_what_may_be_meant_otherwise_is_told(file: Path, caplog: pytest.LogCaptureFixture, change: dict, how: dict,

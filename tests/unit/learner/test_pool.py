@@ -25,7 +25,6 @@ from kuiper.learner.pool.tasks import Task
 from kuiper.learner.task_context import TaskContext
 from kuiper.optim import SGD
 from kuiper.runtime import cores
-from kuiper.runtime.pool import advise_on_gpus
 from tests.support.learners import NODES, N, dense, learner, points
 
 SGD_ = SGD(0.2, momentum=0.9)
@@ -257,11 +256,3 @@ def test_the_quota_of_a_cgroup(line, files, limit, tmp_path):
         (tmp_path / name).parent.mkdir(exist_ok=True)
         (tmp_path / name).write_text(text + "\n")
     assert cpu_limit(str(tmp_path), str(tmp_path)) == limit
-
-
-@pytest.mark.parametrize(("gpus", "job", "advised"), [(4, {}, True), (1, {}, False), (4, {"series": "study"}, False), (4, {"mode": "cluster"}, False)])
-def test_a_simulation_with_several_gpus_says_how_to_use_all(gpus, job, advised, monkeypatch, caplog):
-    monkeypatch.setattr(torch.cuda, "device_count", lambda: gpus)
-    with caplog.at_level(logging.INFO):
-        advise_on_gpus(SimpleNamespace(n=3, config={"job": {"mode": "simulate"} | job}))
-    assert ("worker_ips: [localhost:3]" in caplog.text and "clock: virtual" in caplog.text) == advised
