@@ -1,7 +1,7 @@
 # Get the data first: python manager.py download mnist
 # Needs the extra `privacy`: pip install -e '.[privacy]'
 # DP-FedAvg on 3,000 clients with skewed labels. Each client takes part in a round with probability 150 / 3000.
-# `check` shows the noise multiplier that the target epsilon needs. Add `randomness: system` to protect real data.
+# `check` shows the noise multiplier that the target epsilon needs.
 job_name: mnist-central-dp
 mode: simulate
 job_conf:

@@ -5,6 +5,7 @@ job_conf:
   algorithm: {fedavg: {clients_per_round: 10, local_epochs: 1}}
   num_workers: 100
   num_byzantine: 20
+  selector: random
   attack: {alie: {z: 1.5}}
   aggregator: median
   dataset: {cifar10: {augment: [random_crop_black, random_flip]}}

@@ -6,14 +6,14 @@ from collections.abc import Mapping, Sequence
 from pathlib import Path
 from typing import Any
 
+from kuiper.config.bounds.privacy import mechanism, noise_source
 from kuiper.results.notes import Note
 
 Entries = Sequence[Mapping[str, Any]]
 RECORDED = ("epsilon", "noise_multiplier", "repeated_rounds")
 TUNING_NOT_COVERED = Note("tuning", "Epsilon is that of one run. It does not include the privacy cost of tuning.")
 _TEXTS = {
-    "seed": "took noise and cohorts from the seed: epsilon does not hold against anyone who knows it",
-    "system": "took noise and cohorts from the operating system, and cannot be reproduced",
+    "seed": "took their noise from the seed: epsilon does not hold against anyone who knows it",
     "overspent": "repeated rounds after a resume, and spent a larger epsilon than planned",
     "shortened": "repeated rounds after a resume, and trained for fewer rounds to stay within the target epsilon",
 }
@@ -27,13 +27,13 @@ def privacy_by_round(events: Entries) -> dict[int, dict[str, float]]:
 
 
 def privacy_notes(runs: Mapping[Path, tuple[Mapping[str, Any], Entries]]) -> list[Note]:
-    """Return what a table must say about runs with `central_dp`, given the `conf` and the evaluations of each."""
+    """Return what a table must say about private runs, given the `conf` and the evaluations of each."""
     found: dict[str, list[Path]] = {cause: [] for cause in _TEXTS}
     for folder, (conf, evaluations) in runs.items():
-        if "central_dp" in conf and evaluations and "noise_multiplier" in evaluations[-1]:
-            found[conf["central_dp"]["randomness"]].append(folder)
-            if evaluations[-1].get("repeated_rounds"):
-                found["overspent" if conf["central_dp"]["epsilon"] is None else "shortened"].append(folder)
+        if noise_source(conf) == "seed":
+            found["seed"].append(folder)
+        if evaluations and evaluations[-1].get("repeated_rounds"):
+            found["shortened" if (mechanism(conf) or {}).get("epsilon") else "overspent"].append(folder)
     return [
         Note("privacy", f"{len(some)} of {len(runs)} runs {_TEXTS[cause]}.", some)
         for cause, some in found.items()

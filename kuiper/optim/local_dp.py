@@ -10,6 +10,7 @@ import numpy as np
 import torch
 
 from kuiper import random
+from kuiper.privacy.gaussian import add_normal
 
 
 @dataclass(frozen=True)
@@ -29,27 +30,30 @@ class LocalPrivacy:
 class Gaussian(LocalPrivacy):
     """The Gaussian mechanism on each update: scaled down to a norm of `clip` at most, then noise in every coordinate.
 
-    The noise is keyed by the job's seed, so that runs can be repeated: whoever knows the seed can remove it. It shows
-    what privacy costs; it does not protect real clients from a server that knows the spec. Losses and numbers of
-    samples are sent as they are.
+    Losses and numbers of samples are sent as they are.
 
     Args:
         clip: largest norm of an update.
         noise: standard deviation of the noise, as a multiple of `clip`.
         delta: probability with which epsilon may be exceeded.
+        randomness: 'system' for noise from `os.urandom`, or 'seed' for noise that anyone who knows the seed can remove.
     """
 
     clip: float = 1.0
     noise: float = 1.0
     delta: float = 1e-5
+    randomness: str = "seed"
 
     def privatise(self, rows: torch.Tensor, seed: int, nodes: np.ndarray, step: int) -> torch.Tensor:
         """Return clipped updates (k, d) with noise."""
         norms = torch.linalg.vector_norm(rows, dim=1, keepdim=True, dtype=torch.float64)
         rows = rows * (self.clip / norms.clamp(min=self.clip)).to(rows.dtype)
         for row, key in zip(rows, random.keys(seed, "local dp", nodes, step).tolist(), strict=True):
-            random.key_torch(key)
-            row += torch.randn_like(row) * (self.clip * self.noise)
+            if self.randomness == "system":
+                add_normal(row, self.noise, self.clip, None)
+            else:
+                random.key_torch(key)
+                row += torch.randn_like(row) * (self.clip * self.noise)
         return rows
 
     def epsilon(self, rounds: int) -> float | None:
@@ -65,17 +69,19 @@ class Gaussian(LocalPrivacy):
 
 
 @dataclass(frozen=True)
-class _Forked(LocalPrivacy):
+class Forked(LocalPrivacy):
     """The mechanism of a fork, which adds to the epsilon of its parent.
 
     Args:
         earlier: the epsilon and delta of the parent's Gaussian mechanism; None if it had none.
         later: rounds of the parent after the checkpoint. The fork skips their noise, which would cancel out.
+        first: the round that the fork starts from.
     """
 
     own: LocalPrivacy
     earlier: Sequence[float] | None
     later: int
+    first: int
 
     def privatise(self, rows: torch.Tensor, seed: int, nodes: np.ndarray, step: int) -> torch.Tensor:
         return self.own.privatise(rows, seed, nodes, step + self.later)

@@ -65,11 +65,7 @@ class Gaussian:
 
     def add_noise(self, total_d: torch.Tensor, noise: float, seed: int, step: int) -> None:
         """Add N(0, (noise clip)^2) to each value of a float64 sum, in place."""
-        source = self._source(seed, "central dp noise", step)
-        for span in spans(len(total_d), total_d):
-            part = total_d[span]
-            uniforms = torch.from_numpy(_uniforms(len(part), source)).to(part.device)
-            part.add_(uniforms.mul_(2).sub_(1).erfinv_(), alpha=math.sqrt(2) * noise * self.clip)
+        add_normal(total_d, noise, self.clip, self._source(seed, "central dp noise", step))
 
     def _source(self, seed: int, purpose: str, step: int) -> np.random.BitGenerator | None:
         return None if self.is_secret else np.random.PCG64DXSM(int(random.keys(seed, purpose, step + self._later)))
@@ -77,6 +73,14 @@ class Gaussian:
 
 def none() -> None:
     """Return no mechanism: the server aggregates updates as they are."""
+
+
+def add_normal(values_d: torch.Tensor, noise: float, clip: float, source: np.random.BitGenerator | None) -> None:
+    """Add N(0, (noise clip)^2) to each value in place, from a seeded generator or else from the operating system."""
+    for span in spans(len(values_d), values_d):
+        part = values_d[span]
+        uniforms = torch.from_numpy(_uniforms(len(part), source)).to(part.device)
+        part.add_(uniforms.mul_(2).sub_(1).erfinv_(), alpha=math.sqrt(2) * noise * clip)
 
 
 def _uniforms(count: int, source: np.random.BitGenerator | None) -> np.ndarray:

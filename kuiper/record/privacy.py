@@ -10,21 +10,26 @@ from typing import Any
 from kuiper.errors import RecordError
 from kuiper.record.atomic import write_json
 
-EPSILON_COVERS = "model updates only; clients send their losses, sample counts and utilities without noise"
-_CENTRAL = "the server's models only, not the recorded training losses, client ids, traffic or times"
-CENTRAL_COVERS = {
-    "system": _CENTRAL,
-    "seed": f"{_CENTRAL}; noise and cohorts follow from the seed, so there is no privacy against anyone who knows it",
+_COVERS = {
+    "central_dp": "the server's models only, not the recorded training losses, client ids, traffic or times",
+    "local_dp": "model updates only; clients send their losses, sample counts and utilities without noise",
 }
-"""By the source of the randomness."""
+
+
+def epsilon_covers(group: str, randomness: str | None) -> str:
+    """Return the scope of the epsilon of `central_dp` or `local_dp`."""
+    seeded = "; the noise follows from the seed, so there is no privacy against anyone who knows it"
+    return _COVERS[group] + seeded * (randomness == "seed")
 
 
 def epsilon_note(config: Mapping[str, Any]) -> str | None:
     """Return the sentence that a tracker shows beside epsilon, or None for a job that records none."""
     local, central = (config.get("conf", {}).get(group) or {} for group in ("local_dp", "central_dp"))
     if central.get("noise") or central.get("epsilon"):
-        return f"train/epsilon covers {CENTRAL_COVERS[central['randomness']]}."
-    return None if local.get("_name_", "none") == "none" else f"train/epsilon covers {EPSILON_COVERS}."
+        return f"train/epsilon covers {epsilon_covers('central_dp', central['randomness'])}."
+    if local.get("_name_", "none") != "none":
+        return f"train/epsilon covers {epsilon_covers('local_dp', local.get('randomness'))}."
+    return None
 
 
 class PrivacyLedger:

@@ -73,7 +73,7 @@ PARAMETERS = {
                "random": {"scale": 0.05}, "reverse": {"c": 2.0},
                **{name: {"evaluations": 8} for name in ("optimal_alie", "optimal_ipm", "small_perturbation")}},
     "availability": {"diurnal": {"share": 0.9}, "trace": {"path": "ROOT/availability.csv"}},
-    "central_dp": {"gaussian": {"clip": 0.1, "noise": 0.05}},
+    "central_dp": {"gaussian": {"clip": 0.1, "noise": 0.05, "randomness": "seed"}},
     "compressor": {"top_k": {"ratio": 0.3}, "random_k": {"ratio": 0.5}},
     "dataset": {
         "digits": {"test_samples": 32}, "synthetic": {**_SIZES, "features": 6, "classes": 3},
@@ -88,7 +88,7 @@ PARAMETERS = {
         "table": {"root": "ROOT", "train": "train.csv", "test": "test.csv", "client": "client", **_TEXTS},
     },
     "devices": {"trace": {"path": "ROOT/devices.csv"}, **{name: {"ms_per_sample": 1.0, "kbit_per_s": 1e6} for name in ("lognormal", "phones")}},
-    "local_dp": {"gaussian": {"clip": 0.1, "noise": 0.05}},
+    "local_dp": {"gaussian": {"clip": 0.1, "noise": 0.05, "randomness": "seed"}},
     "model": {"mlp": {"hidden": [6], "norm": "batch", "dropout": 0.2}, "convnet": {"norm": "batch"}, "thesis_mnist": {"hidden": [6, 6]},
               "lstm": {"embedding": 4, "width": 6, "dropout": 0.2}, "transformer": {"width": 8, "layers": 1, "heads": 2},
               "cifar_resnet": {"depth": 20, "width": 4}, "torchvision": {"name": "shufflenet_v2_x0_5"}},

@@ -24,7 +24,7 @@ from kuiper.algorithms.base import Gather
 from kuiper.algorithms.checkpointing import SELECTOR, Stateful
 from kuiper.algorithms.federated.clients import Clients
 from kuiper.algorithms.federated.own_cohorts import OwnCohorts
-from kuiper.algorithms.federated.private_rounds import PrivateRounds
+from kuiper.algorithms.federated.private_rounds import LocalBudget, PrivateRounds
 from kuiper.algorithms.federated.root_client import RootClient
 from kuiper.algorithms.federated.statistics import rebased
 from kuiper.algorithms.local_work import ASSUMED_PASSES, note_misjudged
@@ -36,7 +36,6 @@ from kuiper.link import SHARED, Channel, Gathered, Link
 from kuiper.link.channel import ATTACHED
 from kuiper.optim import SGD, Optimizer, SplitOptimizer, State
 from kuiper.optim.in_place import is_elementwise
-from kuiper.record.privacy import EPSILON_COVERS
 from kuiper.selection import Selector
 from kuiper.topology import Exchange
 
@@ -115,6 +114,10 @@ class FederatedMethod(Clients):
     def _private_rounds(self) -> PrivateRounds:
         """Of the server, once it knows the round that it continues from."""
         return PrivateRounds(self.job, self.wanted)
+
+    @cached_property
+    def _local_budget(self) -> LocalBudget:
+        return LocalBudget(self.job, self.local_dp)
 
     @cached_property
     def sums(self) -> bool:
@@ -230,11 +233,10 @@ class FederatedMethod(Clients):
 
     async def server_steps(self, link: Link, fresh: State) -> AsyncIterator[tuple[int, Server]]:
         self.register(link)
-        if self.local_dp.epsilon(1) is not None:
-            self.job.recorder.log.warning("local_dp: epsilon covers %s", EPSILON_COVERS)
         never = torch.zeros(len(self.job.nodes), dtype=torch.int64)
         fresh = {"counted": never, "asked": never, **self.server_state(), **fresh}
         async for step, server in super().server_steps(link, fresh):
+            self._local_budget.count_round(server.state["asked"])
             self._times_lost = link.losses(self.job.nodes)
             server.state |= self.renewed(step, self._times_lost, server.state)
             if self.job.own_server is not None:
@@ -450,8 +452,7 @@ class FederatedMethod(Clients):
         """Return epsilon so far, with `local_dp` that of the client asked most often; {} without privacy."""
         if self.job.central_dp is not None:
             return self._private_rounds.metrics()
-        epsilon = self.local_dp.epsilon(int(state["asked"].max()))
-        return {} if epsilon is None else {"epsilon": epsilon, "epsilon_covers": EPSILON_COVERS}
+        return self._local_budget.metrics(state["asked"])
 
     def _declared(self, rows: int) -> int:
         return registry.cohort_f(self.job.f, len(self.job.nodes), rows)

@@ -1,4 +1,4 @@
-"""The server's rounds under central differential privacy: who takes part, what is released, and what it costs."""
+"""The server's rounds under differential privacy: who takes part, what is released, and what it costs."""
 
 from __future__ import annotations
 
@@ -10,8 +10,9 @@ import torch
 from kuiper.aggregation.sums import divided
 from kuiper.algorithms.parts import JobParts
 from kuiper.errors import JobFailed
+from kuiper.optim.local_dp import Forked, Gaussian, LocalPrivacy
 from kuiper.privacy.accountant import epsilon_of, noise_for
-from kuiper.record.privacy import CENTRAL_COVERS, PrivacyLedger
+from kuiper.record.privacy import PrivacyLedger, epsilon_covers
 
 
 class PrivateRounds:
@@ -50,13 +51,10 @@ class PrivateRounds:
         return self._mechanism.epsilon is not None and self.released >= self._planned
 
     def announce(self) -> None:
-        """Log the scope of the guarantee, and the cost of a resume."""
-        log = self._job.recorder.log
-        if self.noise:
-            log.warning("central_dp: epsilon covers %s", CENTRAL_COVERS[self._mechanism.randomness])
+        """Log the cost of a resume."""
         if self._repeated:
             ends = f"; to stay within the target, training ends {self._repeated} rounds early"
-            log.warning(
+            self._job.recorder.log.warning(
                 "central_dp: %d rounds after the checkpoint count in epsilon%s",
                 self._repeated,
                 ends if self._mechanism.epsilon else "",
@@ -96,7 +94,8 @@ class PrivateRounds:
                 key="central_dp",
             )
         randomness = self._mechanism.randomness
-        spent = {"epsilon": self._epsilon, "epsilon_covers": CENTRAL_COVERS[randomness]} if self.noise else {}
+        covers = epsilon_covers("central_dp", randomness)
+        spent = {"epsilon": self._epsilon, "epsilon_covers": covers} if self.noise else {}
         repeated = {"repeated_rounds": self._repeated} if self._repeated else {}
         return {**spent, "noise_multiplier": self.noise, "randomness": randomness, **repeated}
 
@@ -104,3 +103,35 @@ class PrivateRounds:
         if not self.noise or self._mechanism._earlier is None:
             return np.inf
         return epsilon_of(self.noise, self._rate, self.released, self._mechanism.delta, self._mechanism._earlier)
+
+
+class LocalBudget:
+    """The epsilon of `local_dp`, for the client that was asked most often.
+
+    With the system's randomness, a ledger counts the rounds that resumes repeat, as for `PrivateRounds`. That client is
+    assumed to have taken part in all of them.
+    """
+
+    def __init__(self, job: JobParts, mechanism: LocalPrivacy) -> None:
+        own, first = (mechanism.own, mechanism.first) if isinstance(mechanism, Forked) else (mechanism, 0)
+        self._mechanism, self._randomness = mechanism, getattr(own, "randomness", None)
+        self._secret = own if isinstance(own, Gaussian) and own.noise and own.randomness == "system" else None
+        self._released = kept = max(0, job.checkpoints.step - first)
+        if self._secret:
+            self._ledger = PrivacyLedger(job.recorder.metrics.path.parent)
+            self._released, _ = self._ledger.read(kept) or (0, None)
+        self._repeated = self._released - kept
+
+    def count_round(self, asked: torch.Tensor) -> None:
+        """Count a round before its clients are asked, given how often each (n,) was asked before."""
+        if self._secret:
+            self._released += 1
+            most = self._mechanism.epsilon(int(asked.max()) + self._repeated + 1) or 0.0
+            self._ledger.write(self._released, self._secret.noise, most, self._secret.delta)
+
+    def metrics(self, asked: torch.Tensor) -> dict[str, Any]:
+        """Return what each round records; {} without a guarantee."""
+        if (epsilon := self._mechanism.epsilon(int(asked.max()) + self._repeated)) is None:
+            return {}
+        repeated = {"repeated_rounds": self._repeated} if self._repeated else {}
+        return {"epsilon": epsilon, "epsilon_covers": epsilon_covers("local_dp", self._randomness), **repeated}

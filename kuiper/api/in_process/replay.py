@@ -73,7 +73,7 @@ def replay(
 
     Raises:
         UsageError: `run` is a study, or `step` is beyond its length.
-        SpecError: the run has no record, or uses a module that is not allowed.
+        SpecError: the run has no record, uses a module that is not allowed, or drew from the operating system.
     """
     jobs = [run] if isinstance(run, Job) else jobs_of(run)
     job = jobs[0] if jobs else None
@@ -86,6 +86,10 @@ def replay(
     config, state = relocated_config(paths.folder, read_config(paths.folder)), RunState(paths.folder, job)
     kind_of(config).require_engine("replay it", f"`kuiper retry {config['job']['run_id']}` runs it again")
     config = config if "task" in config["conf"] else upgraded_config(config)
+    for key in ("central_dp", "local_dp"):
+        if config["conf"].get(key, {}).get("randomness") == "system":
+            remedy = f"submit the spec with `-o {key}.randomness=seed`, and replay that run"
+            raise SpecError(f"is system in {run}, so its draws cannot be repeated", remedy, key=f"{key}.randomness")
     if not state.events("start"):
         raise SpecError(
             f"{run} has no record in {FIRST}/metrics.jsonl", "`kuiper collect` fetches it, if it has trained"
@@ -181,8 +185,6 @@ def _as_simulation(config: Mapping[str, Any], paths: RunPaths, on_gpu: bool) -> 
     job = config["job"] | {"mode": "simulate", "retry": 0, "recover": None, "pause_at": None}
     job.pop("default_checkpoints", None)
     conf = config["conf"] | {"pool": None, "checkpoint_interval": None, "save_model": "none"}
-    if conf.get("central_dp", {}).get("randomness") == "system":
-        conf["central_dp"] = conf["central_dp"] | {"randomness": "seed"}
     if job.get("weights") and not os.path.exists(job["weights"]["file"]):
         job["weights"] = weights_record(conf["init_from"]) or job["weights"]
     if job.get("parent") and (paths.folder / PARENT).is_dir():
@@ -219,8 +221,6 @@ def _caveats(
         yield WALL_CLOCK
     if absences(state.record):
         yield "it is degraded"
-    if conf.get("central_dp", {}).get("randomness") == "system":
-        yield "its noise and cohorts came from the operating system"
     if edited:
         more = f" and {len(edited) - SHOWN} more files" if len(edited) > SHOWN else ""
         yield f"it ran other code ({', '.join(edited[:SHOWN])}{more})"

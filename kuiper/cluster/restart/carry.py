@@ -20,6 +20,7 @@ from kuiper.cluster.runs.checkpoint_files import checkpoint_name, states_of, sto
 from kuiper.cluster.runs.collect import collect
 from kuiper.cluster.runs.ledger import Job, config_of
 from kuiper.cluster.runs.states import State, parse_events
+from kuiper.config.bounds.privacy import noise_source
 from kuiper.errors import ConflictError, HostError
 from kuiper.results.degraded import absences_in, nodes_text
 from kuiper.spec.hostnames import LOCAL
@@ -159,9 +160,8 @@ class Carrier:
             ConflictError: the count of the privacy budget is gone.
             HostError: a file cannot be copied.
         """
-        privacy, first = self._config["conf"].get("central_dp") or {}, self._new.processes[0]
-        is_private = (privacy.get("noise") or privacy.get("epsilon")) and privacy["randomness"] == "system"
-        if is_private and self._remains[0].host is None:
+        first = self._new.processes[0]
+        if noise_source(self._config["conf"]) == "system" and self._remains[0].host is None:
             raise ConflictError(
                 f"{self._old.job_name}: the epsilon spent so far is known only to {self._old.processes[0].host}",
                 "bring that host back, or submit a new job, whose epsilon adds to that of this one",

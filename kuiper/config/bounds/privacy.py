@@ -38,6 +38,14 @@ def mechanism(conf: Conf) -> Conf | None:
     return choice if choice and choice["_name_"] != "none" else None
 
 
+def noise_source(conf: Conf) -> str | None:
+    """Return the source of a job's privacy noise, "seed" or "system"; None for a job without any."""
+    for choice in (conf.get("central_dp") or {}, conf.get("local_dp") or {}):
+        if choice.get("noise") or choice.get("epsilon"):
+            return str(choice.get("randomness", "seed"))
+    return None
+
+
 def check(conf: dict[str, Any], good: set[str], report: Callable[[str, str, str], None]) -> None:
     """Report all that conflicts with `central_dp`, among the keys that are `good`."""
     if {"algorithm", "central_dp"} <= good and (choice := mechanism(conf)):
@@ -107,11 +115,6 @@ def warnings(conf: Conf) -> Iterator[str]:
     choice, clients = mechanism(conf), conf["num_workers"]
     if choice is None or choice["noise"] == 0:
         return
-    if choice["randomness"] == "seed":
-        yield (
-            "central_dp.randomness is seed: there is no privacy against anyone who knows the seed, which the run "
-            "records; write `randomness: system` to protect real data"
-        )
     if choice["delta"] * clients >= 1:
         yield f"central_dp.delta is {choice['delta']:g}: with {clients} clients it should be well below {1 / clients:g}"
 

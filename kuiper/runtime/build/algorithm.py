@@ -18,7 +18,7 @@ from kuiper.errors import SpecError
 from kuiper.learner import FlatModel, Learner
 from kuiper.learner.module.call_order import in_forward_order
 from kuiper.learner.personal import ALL, PersonalLearner
-from kuiper.optim.local_dp import _Forked
+from kuiper.optim.local_dp import Forked
 from kuiper.results.corrections import PRIVATE_HEAD, PRIVATE_STATISTICS
 from kuiper.runtime.build import own_parts, torch_objects
 from kuiper.runtime.build.adversary import reveal_graph, reveal_updates
@@ -70,7 +70,7 @@ def build_components(settings: Settings, adversary: Adversary) -> dict[str, Any]
     components = {group: build_component(settings, group) for group in groups}
     if "local_dp" in components and (parent := settings.config["job"].get("parent")):
         spent = parent["spent"]
-        components["local_dp"] = _Forked(components["local_dp"], spent.get("local_dp"), spent["later"])
+        components["local_dp"] = Forked(components["local_dp"], spent.get("local_dp"), spent["later"], parent["step"])
     if isinstance(selector := components.get("selector"), Stratified):
         selector.attackers = settings.byzantine
     attack = settings.conf["attack"]
