@@ -85,6 +85,14 @@ def refusal(
     return (f"is {target!r}, {message}", remedy) if message else ("", "")
 
 
+def lacks_parameter(target: Any, name: str, folder: Path) -> bool:
+    """Return True if the files show that a function or a constructor takes no argument of this name."""
+    _, node = _definition(target, folder)
+    if isinstance(node, ast.ClassDef):
+        node = next((each for each in node.body if getattr(each, "name", "") == "__init__"), None)
+    return isinstance(node, ast.FunctionDef) and bool(unknown_keyword(node.args, Call(keywords=[name]))[0])
+
+
 def parameters(target: Any, folder: Path) -> set[str] | None:
     """Return the parameters of a function or of an instance's call, or None if the files do not show them."""
     _, node = _definition(target, folder)
@@ -105,40 +113,12 @@ def required_of_rule(choice: Mapping[str, Any], folder: Path, passed: int = 2) -
     return {each.arg for each in required}.difference(() if is_method else choice)
 
 
-def returns_three(target: Any, folder: Path, depth: int = 4) -> bool:
-    """Return True if the files show that a function always returns three items, directly or from another function."""
-    path, node = _definition(target, folder)
-    if not isinstance(node, ast.FunctionDef) or node.decorator_list or not depth:
-        return False
-
-    def has_three(value: ast.expr | None) -> bool:
-        match value:
-            case ast.Tuple(items) | ast.List(items):
-                return len(items) == 3 and not any(isinstance(item, ast.Starred) for item in items)
-            case ast.Call(function) if (name := ast.unparse(function)).replace(".", "").isidentifier():
-                first, dot, rest = name.partition(".")
-                called = _definition(f"{path.rpartition('.')[0]}.{first}", folder)[0] + dot + rest
-                return returns_three(called, folder, depth - 1)
-        return False
-
-    results = list(_returned(node))
-    return bool(results) and all(map(has_three, results))
-
-
 def returns_validation(target: Any, folder: Path) -> bool:
     """Return True if the files show that a dataset function names `validation` as a keyword or the key of a dict."""
     _, node = _definition(target, folder)
     parts = list(ast.walk(node)) if node else []
     keywords = [part.arg for part in parts if isinstance(part, ast.keyword)]
     return "validation" in [*keywords, *(part.value for part in parts if isinstance(part, ast.Constant))]
-
-
-def _returned(node: ast.AST) -> Iterator[ast.expr | None]:
-    for child in ast.iter_child_nodes(node):
-        if isinstance(child, ast.Return):
-            yield child.value
-        elif not isinstance(child, ast.FunctionDef):
-            yield from _returned(child)
 
 
 def lineage(target: str, folder: Path, depth: int = 8) -> Iterator[tuple[str, set[str]]]:

@@ -34,7 +34,7 @@ from kuiper.learner.evaluation.user_metrics import EvaluationBatches, UserMetric
 from kuiper.learner.flat import FlatModel
 from kuiper.learner.module.batch_norm import Moments, average_moments, batch_moments, reestimate
 from kuiper.learner.pool.tasks import Task as PoolTask
-from kuiper.tasks import Task
+from kuiper.tasks import Classification, Task
 from kuiper.tasks._own_step import StepTask
 from kuiper.tasks.calling import select
 
@@ -110,12 +110,19 @@ def evaluate(
 
 @torch.no_grad()
 def evaluate_samples(
-    model: FlatModel, theta: torch.Tensor, data: Dataset, trusted: list[torch.Tensor], samples: Source
+    model: FlatModel,
+    theta: torch.Tensor,
+    data: Dataset,
+    trusted: list[torch.Tensor],
+    samples: Source,
+    poisoning: Poisoning | None = None,
 ) -> Scored:
     """Return all metrics of theta (d,) on samples of one client."""
     put(model, theta, data, trusted)
     with operator_threads(model), reusing_large_blocks():
-        return _scores(model, data, samples, of_client=True)
+        scored = _scores(model, data, samples, of_client=True)
+        scored.values.update(_attack_scores(model, data, samples, poisoning))
+    return scored
 
 
 @torch.no_grad()
@@ -158,6 +165,7 @@ def evaluate_nodes(
     part: str,
     shards: Sequence[np.ndarray],
     seed: int,
+    poisoning: Poisoning | None = None,
 ) -> list[Scored]:
     """Return all metrics of theta (d,) on the samples of each of some nodes, without augmentation.
 
@@ -168,7 +176,12 @@ def evaluate_nodes(
     """
     put(model, theta, data, trusted)
     with operator_threads(model):
-        return _scores_of_nodes(model, data, part, shards, seed)
+        each = _scores_of_nodes(model, data, part, shards, seed)
+        if poisoning is not None:
+            source = data.test if part == "test" else data.train
+            for scored, shard in zip(each, shards, strict=True):
+                scored.values.update(_attack_scores(model, data, source.subset(shard), poisoning))
+    return each
 
 
 def _scores_of_nodes(
@@ -224,7 +237,7 @@ def _scores(
         results = reduced_batches(model, data, source, reduce, keeps_much=keeps_much) if needs_outputs else ()
         for sums, for_metrics, pairs in results:
             total = _added(total, sums)
-            if own.metrics:
+            if own.metrics and len(for_metrics[0]):
                 own.update(*for_metrics)
             if confusion is not None:
                 confusion += pairs.bincount(minlength=confusion.numel()).view_as(confusion).cpu()
@@ -256,8 +269,18 @@ def _batch_results(
     task, for_metrics = model.task, None
     sums = task.sums(outputs, held) if task_scores else {}
     if has_metrics:
-        for_metrics = _predictions(model, outputs), task.scored_targets(held) if isinstance(task, StepTask) else held
-    return sums, for_metrics, _cells(classes, _by_class(model, outputs), class_of(held)) if classes else None
+        targets = task.scored_targets(held) if isinstance(task, StepTask) else held
+        for_metrics = _labelled(model, _predictions(model, outputs), targets)
+    cells = _cells(classes, *_labelled(model, _by_class(model, outputs), class_of(held))) if classes else None
+    return sums, for_metrics, cells
+
+
+def _labelled(model: FlatModel, predictions: torch.Tensor, targets: Any) -> tuple[torch.Tensor, Any]:
+    """Leave out the samples whose labels classification ignores."""
+    task = getattr(model.task, "scored_as", model.task)
+    if not isinstance(task, Classification) or (counted := task.counted(targets, predictions.shape[1])).all():
+        return predictions, targets
+    return predictions[counted], targets[counted]
 
 
 def _predictions(model: FlatModel, outputs: Any) -> torch.Tensor:
@@ -297,7 +320,8 @@ def _triggered(poisoning: Poisoning, inputs: Any, labels: torch.Tensor) -> Batch
 
 def _hits(model: FlatModel, poisoning: Poisoning, outputs: Any, labels: Any, start: int) -> tuple[int, int]:
     """Return how many samples of other classes are classified as the target, and how many there are."""
-    largest, other = _by_class(model, outputs).max(1), class_of(labels) != poisoning.target
+    values, classes = _labelled(model, _by_class(model, outputs), class_of(labels))
+    largest, other = values.max(1), classes != poisoning.target
     return int((other & (largest.indices == poisoning.target) & ~largest.values.isnan()).sum()), int(other.sum())
 
 
