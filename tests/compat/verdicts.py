@@ -53,9 +53,9 @@ def _give_local_hashes(jobs: list[ledger.Job], wanted: list[Any]) -> None:
     by_name = {job.job_name: job for job in jobs}
     for spec, config in wanted:
         if job := by_name.get(spec.job_name):
-            stored = ledger.config_of(job)["job"]
-            as_released = {key: value for key, value in config["job"].items() if key in stored}
-            job.spec_hash = spec_hash(spec, config | {"job": as_released})
+            stored = ledger.config_of(job)
+            as_released = {key: value for key, value in config["job"].items() if key in stored["job"]}
+            job.spec_hash = spec_hash(spec, config | {"job": as_released, "conf": stored["conf"]})
             job.save()
 
 
