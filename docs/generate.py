@@ -19,7 +19,7 @@ import typer
 import yaml
 
 from docs import api, features, layers, spec_schema
-from kuiper.cli import choices
+from kuiper.cli import choice_tables
 from kuiper.cli.app import SECTIONS, command
 from kuiper.spec import schema
 
@@ -89,15 +89,15 @@ Each group is a key of `job_conf`. Set it to a name, as in `aggregator: median`,
 In the tables, n is the number of updates that reach the aggregator, d is their length, and f is the number of Byzantine
 updates to tolerate. [Aggregators and attacks](robustness.md#attacks) explains "acts on" and "attacks on".
 Parameters are shown with their defaults. The values of common parameters are listed below the group's table."""
-    index = ", ".join(f"[`{group}`](#{group})" for group in choices.groups())
-    tables = [f"## {group}\n\n{choices_table(group)}" for group in choices.groups()]
+    index = ", ".join(f"[`{group}`](#{group})" for group in choice_tables.groups())
+    tables = [f"## {group}\n\n{choices_table(group)}" for group in choice_tables.groups()]
     return "\n\n".join([GENERATED, head, index, *tables]) + "\n"
 
 
 def choices_table(group: str) -> str:
     """Return a group's choices in three columns; a column per fact would not fit the page."""
     rows = []
-    listed = choices.listed(group)
+    listed = choice_tables.listed(group)
     of_fedavg = next((set(map(_parameter, one.parameters)) for one in listed if one.name == "fedavg"), set())
     shared = _shared_values(listed)
     for choice in listed:
@@ -112,13 +112,13 @@ def choices_table(group: str) -> str:
     return "\n\n".join([table(["Name", "Description", "Parameters"], rows), *(common if shared else [])])
 
 
-def _shared_values(listed: Sequence[choices.Listed]) -> dict[str, str]:
+def _shared_values(listed: Sequence[choice_tables.Listed]) -> dict[str, str]:
     """Return the allowed values of the parameters that at least three choices have in common."""
     counts = Counter((one.name, one.values) for choice in listed for one in choice.parameters)
     return dict(pair for pair, count in reversed(counts.most_common()) if count >= 3)
 
 
-def _parameter(parameter: choices.Parameter) -> str:
+def _parameter(parameter: choice_tables.Parameter) -> str:
     is_obvious = parameter.values == "true or false"  # The default shows that it is a flag.
     return f"`{parameter}`" if is_obvious else f"`{parameter}`: {parameter.values}"
 

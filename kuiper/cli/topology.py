@@ -9,7 +9,6 @@ from typing import TYPE_CHECKING, Annotated, Any
 
 import typer
 
-from kuiper import registry
 from kuiper.cli.options import AsJson, Quiet, Verbose
 from kuiper.display.output import print_json
 from kuiper.errors import SpecError, UsageError
@@ -23,6 +22,8 @@ DRAWN_NODES = 300
 
 def graph_names(incomplete: str) -> list[str]:
     """Return the graphs that begin with what was typed."""
+    from kuiper import registry
+
     return [name for name in registry.table("topology") if name.startswith(incomplete)]
 
 
@@ -50,6 +51,7 @@ def topology(
     The output also lists the gossip algorithms that can use the graph. The spectral gap is 1 minus the worst-case
     factor by which one exchange shrinks the nodes' distance from their mean.
     """
+    from kuiper import registry
     from kuiper.analysis.graph import draw
     from kuiper.analysis.plot import check_output
     from kuiper.topology import Topology
@@ -90,6 +92,7 @@ def _split(parameters: Sequence[str]) -> Iterator[tuple[str, Any]]:
 
 def _algorithms(made: Topology) -> tuple[list[str], dict[str, str]]:
     """Return the algorithms that run on a graph, and what it lacks for each of the others."""
+    from kuiper import registry
     from kuiper.topology.needs import missing
 
     runs, lacks = [], {}

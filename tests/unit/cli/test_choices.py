@@ -9,7 +9,7 @@ from typer.testing import CliRunner
 
 from kuiper import registry
 from kuiper.cli.app import app
-from kuiper.cli.choices import groups
+from kuiper.cli.choice_tables import groups
 
 
 def printed(*arguments: str) -> str:
