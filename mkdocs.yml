@@ -91,5 +91,6 @@ nav:
       - reproductions.md
       - architecture.md
       - compatibility.md
+      - corrections.md
       - CHANGELOG.md
       - CONTRIBUTING.md

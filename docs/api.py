@@ -21,8 +21,9 @@ SECTIONS: dict[str, dict[str, str]] = {
         "kuiper:plot": "",
         "kuiper.analysis.study:Runs": "__getitem__ __iter__ __len__ axes clients evaluations model preprocessing rows "
         "score steps summary tune where",
-        "kuiper.analysis.runs:Run": "bytes caveats clock config degraded disturbances diverged early_end epochs "
-        "evaluations folder label loss model moved preprocessing rounds score state train_clock unit values wall worst",
+        "kuiper.analysis.runs:Run": "bytes caveats clock conditions config degraded disturbances diverged early_end "
+        "epochs evaluations folder label loss model moved preprocessing rounds score state train_clock unit values "
+        "wall worst",
         "kuiper.analysis.tables:Table": "caption cells columns frame notes records rows score worst_over",
         "kuiper.analysis.tables:Cell": "",
         "kuiper.analysis.tables:Entry": "best half_width mean p_value values",
@@ -37,55 +38,42 @@ SECTIONS: dict[str, dict[str, str]] = {
         "kuiper.aggregation:Rule": "__call__ context influence selected state weights",
         "kuiper.aggregation:Context": "model nodes root scale",
         "kuiper.aggregation:*": "",
-        "kuiper.aggregation._bounds:require": "",
-        "kuiper.aggregation._finite:infinitely_far": "",
-        "kuiper.aggregation.gram:by_coordinate": "",
     },
     "Attacks": {
         "kuiper.attacks:Attack": "__call__",
         "kuiper.attacks:*": "",
-        "kuiper.attacks._moments:mean": "",
         "kuiper.attacks.poisoning:Poisoning": "boost fraction local_steps lr_scale mask neurotoxin steps target",
     },
     "Algorithms, tasks and data": {
-        "kuiper.algorithms.base:Algorithm": "__init__ channels job make_root row_scale serve steps work",
-        "kuiper.algorithms.base:JobParts": "byzantine f learner nodes optimizer rule seed steps theta",
-        "kuiper.algorithms.federated:FedAvg": "__init__ client_state correct keeps_optimizer_state mean_update message "
-        "personal_model private_tensors server_state train weights",
+        "kuiper.algorithms.federated:FedAvg": "__init__ client_state correct job keeps_optimizer_state make_root "
+        "mean_update message personal_model private_tensors row_scale server_state train weights",
+        "kuiper.algorithms.federated:FedBuff": "",
+        "kuiper.algorithms.federated:FedDyn": "",
+        "kuiper.algorithms.federated:FedNova": "",
+        "kuiper.algorithms.federated:FedProx": "",
+        "kuiper.algorithms.federated:QFedAvg": "",
+        "kuiper.algorithms.federated:Scaffold": "",
         "kuiper.algorithms.federated:summable": "",
-        "kuiper.algorithms.gossip:GossipMethod": "__init__ step",
-        "kuiper.algorithms.gossip:Block": "descended pull",
+        "kuiper.algorithms.federated.ditto:Ditto": "",
+        "kuiper.algorithms.federated.private_layers:FedBN": "",
+        "kuiper.algorithms.federated.private_layers:FedPer": "",
+        "kuiper.algorithms.federated.private_layers:LocalOnly": "",
         "kuiper.selection:Selector": "register select state update",
         "kuiper.compression:Compressor": "decode distortion encode for_span row_bytes runs_on_device",
-        "kuiper.optim:State": "",
         "kuiper.tasks:Task": "check forward loss losses scores sums",
+        "kuiper.tasks:*": "",
+        "kuiper.tasks.custom:Custom": "",
+        "kuiper.tasks.segmentation:Segmentation": "",
         "kuiper.topology:Exchange": "",
         "kuiper.data:Dataset": "__init__",
     },
-    "Launchers and transports": {
+    "Launchers": {
         "kuiper.cluster.hosts.host:Host": "agent name python run",
         "kuiper.cluster.launchers.batch:Batch": "ask cancel check jobs name prepare script start stop submit",
         "kuiper.cluster.launchers.batch:Entry": "nodes reason state",
         "kuiper.cluster.launchers.batch:ENDED": "",
         "kuiper.cluster.launchers.batch:RUNS": "",
         "kuiper.cluster.launchers.batch:WAITS": "",
-        "kuiper.link.build:network_channels": "",
-        "kuiper.link.build:network_link": "",
-        "kuiper.link.transport.attendance:Attendance": "__init__ gone",
-        "kuiper.link.transport.attendance:FAILED": "",
-        "kuiper.link.transport.attendance:LEFT": "",
-        "kuiper.link.transport.inbox:Inbox": "__init__ arrived buffers gone shut",
-        "kuiper.link.transport.network:Content": "channel columns nodes rows step",
-        "kuiper.link.transport.network:NetworkTransport": "__init__ close post start",
-        "kuiper.link.transport.wire:HEADER_BYTES": "",
-        "kuiper.link.transport.wire:MAGIC": "",
-        "kuiper.link.transport.wire:byte_view": "",
-        "kuiper.link.transport.wire:check": "",
-        "kuiper.link.transport.wire:decode_index": "",
-        "kuiper.link.transport.wire:encode": "",
-        "kuiper.link.transport.wire:index_bytes": "",
-        "kuiper.link.transport.wire:unpack": "",
-        "kuiper.runtime.process:Process": "__init__ builder connect placement rank run",
     },
     "Errors": {
         "kuiper.errors:KuiperError": "exit_code message remedy",
@@ -97,8 +85,8 @@ SECTIONS: dict[str, dict[str, str]] = {
 """Heading -> `module:name` -> public members. `*` stands for `__all__`, or else for the errors of the module."""
 HEAD = """# Python API reference
 
-This page lists the public Python names, and the public members of each class. Any other name can change in any
-release, unless an [earlier release offered it](compatibility.md#what-is-public). [Python](python.md) has examples.
+This page lists the [public](compatibility.md#what-is-public) Python names, and the public members of each class.
+Of `FedAvg.job`, only `theta` is public. Any other name can change in any release. [Python](python.md) has examples.
 The site that `make docs` builds adds signatures and docstrings; `help()` shows the same text.
 
 In `kuiper.aggregation` and `kuiper.attacks`, a suffix gives an argument's shape, so `rows_nd` is `(n, d)`."""

@@ -1,8 +1,7 @@
 """MkDocs hooks that let the same Markdown work both in the repository and as a site.
 
 Pages link to each other by their repository paths. The site also includes some pages from outside docs/, so those
-links need new targets. API directives are written as comments, which plain Markdown viewers hide. The address of a
-page that was merged into another redirects to it.
+links need new targets. API directives are written as comments, which plain Markdown viewers hide.
 """
 
 from __future__ import annotations
@@ -22,35 +21,6 @@ ROOT = DOCS.parent
 OUTSIDE_DOCS = ("CHANGELOG.md", "CONTRIBUTING.md", "evals/**/*.md", "evals/**/*.png")
 LINK = re.compile(r"\[(?P<text>[^\[\]]*)\]\((?P<path>[^):#\s]+)(?P<anchor>#[^)\s]*)?\)")
 API_DIRECTIVE = re.compile(r"<!-- ::: (.*?) -->", re.DOTALL)
-MOVED = {
-    "kuiper-files.md": "migrating.md#oort-kuiper-and-fedscale",
-    "garfield.md": "migrating.md#garfield",
-    "tables.md": "data.md#tables",
-    "models.md": "saving.md#save-and-load-a-model",
-    "hydra.md": "studies.md#hydra",
-    "trackers.md": "results.md#experiment-trackers",
-    "backdoors.md": "robustness.md#backdoors",
-    "personalization.md": "federated.md#personalised-models",
-    "diloco.md": "families.md#diloco",
-    "metrics.md": "training-step.md#your-own-metrics",
-    "pytorch.md": "extending.md#name-objects-in-the-spec",
-    "launchers.md": "slurm.md#other-schedulers",
-    "ssh.md": "cluster.md#logging-in",
-    "setup.md": "cluster.md#environments",
-    "memory.md": "gpus.md#memory",
-    "platforms.md": "gpus.md#macos-and-windows",
-}
-"""Former pages, and the sections that replace them."""
-REDIRECT = """<!doctype html>
-<html lang="en">
-<meta charset="utf-8">
-<title>This page has moved</title>
-<link rel="canonical" href="{page}">
-<script>location.replace(location.hash ? "{page}" + location.hash : "{section}")</script>
-<noscript><meta http-equiv="refresh" content="0; url={section}"></noscript>
-<p>This page has <a href="{section}">moved</a>.</p>
-</html>
-"""
 
 
 def on_files(files: Files, config: MkDocsConfig) -> Files:
@@ -77,14 +47,6 @@ def on_page_markdown(markdown: str, page: Page, config: MkDocsConfig, files: Fil
         return f"[{link['text']}]({os.path.relpath(uri, Path(page.file.src_uri).parent)}{link['anchor'] or ''})"
 
     return API_DIRECTIVE.sub(_expand, LINK.sub(retarget, markdown))
-
-
-def on_post_build(config: MkDocsConfig) -> None:
-    """Write a redirect for each former page. An address with an anchor keeps that anchor."""
-    for former, target in MOVED.items():
-        section = target.replace(".md", ".html")
-        text = REDIRECT.format(page=section.partition("#")[0], section=section)
-        Path(config.site_dir, former).with_suffix(".html").write_text(text)
 
 
 def _expand(directive: re.Match[str]) -> str:

@@ -31,7 +31,7 @@ def yes_if(condition: object) -> Affected:
 
 
 def unrecognised(run: StoredRun) -> Affected:
-    """Stand for a correction that leaves no trace in a run's files. Only the changelog can describe its runs."""
+    """Stand for a correction that leaves no trace in a run's files. Only docs/corrections.md describes its runs."""
     return NO
 
 

@@ -6,12 +6,11 @@ import configparser
 import re
 import shlex
 from pathlib import Path
-from types import SimpleNamespace
 
 import pytest
 import yaml
 
-from docs import api, generate, hooks
+from docs import api, generate
 from kuiper import __version__, registry
 from kuiper.boundary import functions
 from kuiper.cli.app import command
@@ -38,7 +37,7 @@ def test_the_table_of_features_is_what_check_accepts() -> None:
 
 
 def test_the_api_reference_lists_the_names_that_the_guides_mention() -> None:
-    guides = [page for page in ROOT.glob("docs/*.md") if page.name not in ("api.md", "architecture.md")]
+    guides = [page for page in ROOT.glob("docs/*.md") if page.name not in ("api.md", "architecture.md", "corrections.md")]
     mentioned = {name for page in guides for name in re.findall(r"`(kuiper(?:\.\w+)+)", page.read_text())}
     listed = {name.replace(":", ".") for name in api.public()}
     assert "kuiper.selection.Selector" in mentioned
@@ -53,7 +52,7 @@ def test_the_install_lines_of_the_extras_are_those_of_the_package() -> None:
     for names, line in re.findall(r"^\| (`.*?) \|.*`pip install (.*)` \|$", section, re.MULTILINE):
         documented.update(names := re.findall(r"\w+", names))
         assert set(shlex.split(line)) == {wanted for name in names for wanted in extras[name].split()}
-    assert documented == {name for name in extras if extras[name]} - {"docs", "evals", "lint", "test"}
+    assert documented == set(extras) - {"docs", "evals", "lint", "test"}
 
 
 def test_every_key_of_job_conf_has_one_topic() -> None:
@@ -87,23 +86,6 @@ def anchors(page: Path) -> set[str]:
 def test_the_menu_of_the_site_has_every_page() -> None:
     menu = re.findall(r"[\w/-]+\.md", str(yaml.safe_load((ROOT / "mkdocs.yml").read_text())["nav"]))
     assert {page.name for page in ROOT.glob("docs/*.md")} <= set(menu)
-
-
-FORMER_PAGES = """api architecture backdoors choices cluster commands communication compatibility data diloco extending families
-federated files garfield gossip gpus hydra index kuiper-files launchers limits memory metrics migrating models personalization
-platforms pretrained privacy python pytorch record reliability reproductions results robustness setup simulation slurm spec speed
-ssh studies tables trackers training-step tutorial"""
-
-
-def test_every_former_page_exists_or_redirects_to_a_heading(tmp_path: Path) -> None:
-    hooks.on_post_build(SimpleNamespace(site_dir=str(tmp_path)))
-    current = {page.stem for page in ROOT.glob("docs/*.md")}
-    redirects = {page.stem: page.read_text() for page in tmp_path.iterdir()}
-    assert set(FORMER_PAGES.split()) <= current | redirects.keys() and not current & redirects.keys()
-    for name, text in redirects.items():
-        [(page, anchor)] = re.findall(r'http-equiv="refresh" content="0; url=([\w-]+)\.html#?([\w-]*)"', text)
-        assert page in current and (not anchor or anchor in anchors(ROOT / "docs" / f"{page}.md")), name
-        assert f'"{page}.html" + location.hash' in text
 
 
 def test_every_command_of_the_pages_has_a_verb_and_options_that_exist() -> None:
@@ -169,11 +151,6 @@ def test_the_pages_that_the_source_names_exist() -> None:
 
 def test_the_citation_names_this_version() -> None:
     assert yaml.safe_load((ROOT / "CITATION.cff").read_text())["version"] == __version__
-
-
-def test_the_transport_of_the_manual_is_the_tested_one() -> None:
-    tested = (ROOT / "tests/integration/toy_transport.py").read_text()
-    assert tested[tested.index("import asyncio"):] in (ROOT / "CONTRIBUTING.md").read_text()
 
 
 def test_the_manual_lists_the_arguments_that_a_training_function_can_take():
