@@ -15,7 +15,7 @@ from typing import Any
 import pytest
 
 from kuiper.cluster.prepare.compose import spec_hash
-from kuiper.compat.keys import ALWAYS_STORED, RELEASED_SETTINGS, with_defaults
+from kuiper.compat.keys import ALWAYS_STORED, OUTSIDE_SETTINGS, with_defaults
 from kuiper.config.compose import compose, dump
 from kuiper.config.load import load
 from kuiper.spec import schema
@@ -159,7 +159,7 @@ CHANGES = {
 }
 
 
-@pytest.mark.parametrize("name", sorted(RELEASED_SETTINGS & schema.SETTINGS.keys() - {"launcher", "study"}))
+@pytest.mark.parametrize("name", sorted(OUTSIDE_SETTINGS & schema.SETTINGS.keys() - {"launcher", "study"}))
 def test_the_hash_covers_a_released_key_exactly_if_its_declaration_says_so(name: str, spec_file: Path) -> None:
     specs = load(spec_file), load(spec_file, [f"{name}={CHANGES[name]}"])
     assert (len({spec_hash(spec, compose(spec)) for spec in specs}) == 2) == schema.SETTINGS[name].identity
