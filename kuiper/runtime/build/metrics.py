@@ -156,7 +156,7 @@ def _primary(default: Score, setting: Any, metrics: Mapping[str, Any]) -> tuple[
     directions = {key: not higher for key, higher in declared.items() if higher is not None}
     known = {} if name in metrics else {**_PERCENTAGES, default.name: default}
     score = known.get(name) or Score(name, label_of(name), lower_is_better=directions.get(name, is_minimized(name)))
-    is_fixed = lower is not None or (name not in metrics and name in (*known, *BUILT_IN))
+    is_fixed = lower is not None or name in directions or (name not in metrics and name in (*known, *BUILT_IN))
     lower = score.lower_is_better if lower is None else lower
     return replace(score, lower_is_better=lower, _directions=directions | {name: lower}), not (
         is_fixed or name in directions

@@ -2,6 +2,7 @@
 
 import copy
 import json
+import re
 import shutil
 from statistics import fmean
 
@@ -16,7 +17,7 @@ from kuiper.config.load import load
 from kuiper.display.output import evaluation_text
 from kuiper.errors import KuiperError
 from kuiper.learner.evaluation.local_samples import matched_validation_samples
-from kuiper.results.corrections import POSSIBLY_WRONG, release_faults
+from kuiper.results.corrections import POSSIBLY_WRONG, StoredRun, faults_of, release_faults
 from kuiper.run import read_config
 from tests.laws import sites
 from tests.laws.sites import SITES, train
@@ -191,8 +192,7 @@ def test_the_primary_metric_and_its_validation_twin_equal_a_plain_loop(tmp_path,
         with pytest.raises(KuiperError, match="client_holdout"):
             run(tmp_path, way, source)
         return
-    asks = {"primary_metric": "nodes_mean"} if way == "peers" and tests == "own" else {}
-    run_dir = run(tmp_path, way, source, **asks)
+    run_dir = run(tmp_path, way, source)
     last, plain = events(run_dir, "evaluation")[-1], Plain(run_dir)
     server, models = plain.models(way)
     if (way in ONE_MODEL and tests == "own") or not tests:
@@ -210,6 +210,15 @@ def test_the_primary_metric_and_its_validation_twin_equal_a_plain_loop(tmp_path,
         models, validation = [models[0]] * SITES, "common"
     is_common = way in ONE_MODEL or (not tests and way != "subclass")
     assert_validation(last, plain, models, "common" if is_common else validation)
+
+
+def test_an_earlier_run_of_peers_is_marked_if_it_led_with_the_pooled_test_set(tmp_path):
+    run_dir = run(tmp_path, "peers")
+    config, record = read_config(run_dir), run_dir / "ps" / "metrics.jsonl"
+    earlier = StoredRun(run_dir, config | {"job": config["job"] | {"rules": "0.11.0"}})
+    assert not faults_of(earlier)
+    record.write_text(re.sub(r'"client_mean": ?"nodes_mean"', '"client_mean": ""', record.read_text()))
+    assert ["peers" in each.correction.subject for each in faults_of(earlier)] == [True]
 
 
 @pytest.mark.parametrize("way, source", [("send with client", "natural"), ("state", "groups"), ("attribute", "natural"), ("peers", "pooled"), ("send with client", "client_dataset")])

@@ -1,7 +1,6 @@
 """The parts of the pool: a learner in workers, shared memory, the decision to use workers, and the share of the cores."""
 
 import errno
-import logging
 import mmap
 import os
 import sys
