@@ -19,24 +19,23 @@ UNUSED, UNADAPTED, UNDEFENDED = "settings unused", "attack not adapted", "statis
 BYPASSED, MISJUDGED = "evaluate bypassed", "cohorts estimated"
 WORK_ESTIMATED = "work estimated"
 ATTRIBUTES_LOST, STATE_LOST = "attributes lost", "state lost"
-CLIENTS_DROPPED = "largest clients dropped"  # Only stored runs have it.
 EXCHANGE_MISSED = "exchange missed"
 PERSONAL_DROPPED = "personal updates dropped"
 FILE_MISSED = "file not copied"
 OLD_COPY = "old copy"
 OTHER_MODEL = "shared model scored"
 NEGATIVE_VARIANCE = "negative variance"
-CLIENTS_MIXED, LEAKED = "clients mixed", "scored on trained samples"
+LEAKED = "scored on trained samples"
 NO_SCORES, DOUBTFUL_SCORES, THINNED = "no scores", "doubtful scores", "curve thinned"
 PROCESSES_LEFT, DATA_REWRITTEN = "processes left", "data rewritten"
 LABELS = (
     *(NO_SCORES, DOUBTFUL_SCORES, THINNED, PROCESSES_LEFT, DATA_REWRITTEN),
-    *(CLIENTS_MIXED, LEAKED),
-    *(OLD_COPY, STATE_LOST, NEGATIVE_VARIANCE),
+    *(LEAKED, OLD_COPY, STATE_LOST, NEGATIVE_VARIANCE),
     *(MISSED, PARTLY_MISSED, NO_EFFECT, UNCHECKED, WRONG, POSSIBLY_WRONG, UNCHANGED),
-    *(UNUSED, UNADAPTED, UNDEFENDED, BYPASSED, MISJUDGED, WORK_ESTIMATED, ATTRIBUTES_LOST, CLIENTS_DROPPED),
+    *(UNUSED, UNADAPTED, UNDEFENDED, BYPASSED, MISJUDGED, WORK_ESTIMATED, ATTRIBUTES_LOST),
     *(EXCHANGE_MISSED, OTHER_MODEL, PERSONAL_DROPPED, FILE_MISSED),
 )
+"""The labels that a run can get. A stored run may have others, which are shown alike."""
 
 Caveats = dict[str, str]
 """Explanations by label."""

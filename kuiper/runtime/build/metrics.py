@@ -158,6 +158,4 @@ def _primary(default: Score, setting: Any, metrics: Mapping[str, Any]) -> tuple[
     score = known.get(name) or Score(name, label_of(name), lower_is_better=directions.get(name, is_minimized(name)))
     is_fixed = lower is not None or name in directions or (name not in metrics and name in (*known, *BUILT_IN))
     lower = score.lower_is_better if lower is None else lower
-    return replace(score, lower_is_better=lower, _directions=directions | {name: lower}), not (
-        is_fixed or name in directions
-    )
+    return replace(score, lower_is_better=lower, _directions=directions | {name: lower}), not is_fixed

@@ -609,11 +609,12 @@ LEARNED = {
 
 @pytest.mark.docs
 @pytest.mark.parametrize("name", LEARNED)
-def test_the_whole_spec_learns(name, tmp_path):
+def test_the_whole_spec_learns(name, tmp_path, caplog):
     metric, low, high = LEARNED[name]
     # These two bounds belong to one partition: scores at alpha 0.1 differ by over 10 points between partitions.
     overrides = ["partition.rounding=up"] if name in ("fedrep", "fedlc") else []
     assert low <= Job(name, tmp_path, overrides).scores[metric] <= high
+    assert not caveats_in(tmp_path) and not [each.message for each in caplog.records if each.levelname == "WARNING"]
 
 
 def test_the_attack_of_the_method_example_hurts_only_fedavg(tmp_path):

@@ -1,4 +1,4 @@
-"""The blocks of README.md and docs/ that need no hosts run as pasted, in order, in a scratch copy."""
+"""The blocks of README.md and docs/ that need no hosts run as pasted, in order, in a scratch copy, without a warning."""
 
 from __future__ import annotations
 
@@ -9,6 +9,7 @@ import shutil
 import subprocess
 import sys
 import venv
+from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
@@ -20,8 +21,12 @@ from tests.support import fork_server
 from tests.support.copies import copy_repository
 from tests.support.jobs import ROOT, events
 from tests.support.pages import blocks
+from tests.support.warned import warnings_of_runs
 
 CLONE = re.compile(r"^git clone .*\n", re.MULTILINE)
+PRINTED: list[str] = []
+SHOWN: tuple[str, ...] = ()
+"""Words of the warnings and caveats that a page exists to show."""
 SMALL_DEFENCE = "-o steps=4 -o study.search.trials=2 --set seed=1 --set num_byzantine=0,6 --set attack=optimal_ipm,label_flip"
 
 
@@ -41,6 +46,21 @@ def clone(tmp_path_factory: pytest.TempPathFactory) -> Path:
     return folder
 
 
+@pytest.fixture(autouse=True)
+def no_warning(request: pytest.FixtureRequest) -> Iterator[None]:
+    """Fail a test whose commands print a warning, or whose runs log one or get a caveat."""
+    if "clone" not in request.fixturenames:
+        yield
+        return
+    folder = request.getfixturevalue("clone")
+    earlier = set(warnings_of_runs(folder))
+    PRINTED.clear()
+    yield
+    printed = re.findall(r"(?m)^ *(?:warning\b|.*CaveatWarning).*", "\n".join(PRINTED))
+    found = [*printed, *(f"{run.name}: {text}" for run, text in set(warnings_of_runs(folder)) - earlier)]
+    assert not (unexpected := [line for line in found if not any(words in line for words in SHOWN)]), "\n".join(unexpected)
+
+
 def paste(folder: Path, language: str, text: str) -> str:
     """Run a block, up to its first error; what it printed."""
     forked = f"import sys; sys.executable = {str(folder / '.venv' / 'bin' / 'python')!r}\n"  # as in fork_from_now_on
@@ -50,7 +70,8 @@ def paste(folder: Path, language: str, text: str) -> str:
                           env={**os.environ, "PATH": path, "WANDB_MODE": "offline", "COLUMNS": "160",
                                "XDG_STATE_HOME": str(folder.parent / "state")})
     assert done.returncode == 0, f"{text}\n{done.stdout}{done.stderr}"
-    return done.stdout + done.stderr
+    PRINTED.append(done.stdout + done.stderr)
+    return PRINTED[-1]
 
 
 @pytest.mark.docs

@@ -189,16 +189,16 @@ def test_local_data_is_attacked(attack, tmp_path):
 PERSONAL = {"dataset": own("one_class_each"), "partition": "natural", "num_workers": 4, "model": "softmax", "buffers": None}
 
 
-@pytest.mark.parametrize("changes", [{"scores": ["nodes"]}, {"client_holdout": 0.25}])
+@pytest.mark.parametrize("changes", [{}, {"client_holdout": 0.25}])
 def test_a_peer_is_scored_on_its_own_samples(changes, tmp_path):
     alone = PERSONAL | changes | {"algorithm": {"no_comm": {"local_steps": 5}}, "topology": None, "optimizer": {"sgd": {"lr": 1.0}}}
     scores = events(run(tmp_path, alone), "evaluation")[-1]
     assert (scores["top_1"], scores["nodes_mean"], scores["nodes_worst"]) == (25, 100, 100)
-    assert scores["worst"] == min(scores["peers"]["score"]) == (100 if "client_holdout" in changes else 25)
+    assert scores["worst"] == min(scores["peers"]["score"]) == 100
 
 
 @pytest.mark.parametrize(("changes", "name", "samples"), [
-    (PERSONAL | {"partition": None}, "top_1", 160), (PERSONAL, "nodes_mean", 40),
+    (PERSONAL | {"partition": "iid"}, "top_1", 160), (PERSONAL, "nodes_mean", 40),
     (PERSONAL | FEDERATED | {"algorithm": {"fedavg": {"clients_per_round": 4, "overcommit": 1, "local_steps": LOCAL}}}, "nodes_mean", 40),
 ])
 def test_evaluate_gets_the_state_of_the_node_that_it_scores(changes, name, samples, tmp_path):

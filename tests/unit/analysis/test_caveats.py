@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import re
 import shutil
 from pathlib import Path
 
@@ -13,11 +14,12 @@ from kuiper.agent.look import report
 from kuiper.analysis.report.content import compose
 from kuiper.analysis.report.texts import markdown
 from kuiper.cluster.runs.states import job_status, process_status
+from kuiper.results import caveats
 from kuiper.results.caveats import CaveatWarning, caveats_in
 from tests.support import forked
 from tests.support.commands import called
 from tests.support.curves import load_curves
-from tests.support.jobs import manager, only, write_spec
+from tests.support.jobs import ROOT, manager, only, write_spec
 from tests.support.run_dirs import write_run
 from tests.support.simulating import simulate
 
@@ -42,6 +44,20 @@ def seeds(tmp_path: Path) -> list[Path]:
     (runs[2] / "worker_1").mkdir()
     (runs[2] / "worker_1/caveats.json").write_text(json.dumps({"caveats": {"unchecked": REASON}}))
     return runs
+
+
+def test_the_manual_explains_every_caveat_in_one_table() -> None:
+    section = (ROOT / "docs" / "results.md").read_text().partition("### Caveats")[2].partition("\n#")[0]
+    labels = {value for name, value in vars(caveats).items() if name.isupper() and isinstance(value, str)} - {caveats.FILE}
+    assert sorted(re.findall(r"(?m)^\| `([^`]+)` \| \S", section)) == sorted(caveats.LABELS) == sorted(labels)
+
+
+@pytest.mark.parametrize("label", ["largest clients dropped", "clients mixed", "unchanged weights counted"])
+def test_a_stored_caveat_is_shown_although_no_new_run_gets_it(label: str, tmp_path: Path) -> None:
+    run = write_run(tmp_path, 90.0)
+    (run / "ps/caveats.json").write_text(json.dumps({"caveats": {label: REASON}}))
+    with pytest.warns(CaveatWarning, match=REASON):
+        assert label in repr(kuiper.table(kuiper.load(run), rows=""))
 
 
 def test_tables_curves_and_reports_mark_a_seed_and_keep_it(seeds: list[Path]) -> None:

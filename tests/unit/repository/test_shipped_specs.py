@@ -1,4 +1,4 @@
-"""The specs of configs/: each composes as it is, and docs/spec.md lists it."""
+"""The specs of configs/: each composes as it is, and docs/spec.md lists it. No shipped spec draws a warning."""
 
 from __future__ import annotations
 
@@ -8,11 +8,13 @@ from pathlib import Path
 import pytest
 
 from kuiper import registry
+from kuiper.cli.init import init
+from kuiper.cli.shipped import shipped_specs
 from kuiper.config.bounds import attackers
 from kuiper.config.compose import compose
 from kuiper.config.load import load
-from kuiper.config.unused import unused_values
 from tests.support.datasets import touch_datasets
+from tests.support.warned import warnings_of_check
 
 ROOT = Path(__file__).parents[3]
 SPECS = sorted(path.name for path in ROOT.glob("configs/*.yml"))
@@ -26,9 +28,21 @@ def test_it_composes_as_processes_and_as_a_simulation(
     monkeypatch.setenv("KUIPER_DATA", str(tmp_path))
     spec = load(ROOT / "configs" / name)
     config, simulated = compose(spec), compose(spec, simulate=True)
-    assert not unused_values(spec, [(job, compose(job)) for job in spec.each()])
     assert len(simulated["processes"]) == 1 <= len(config["processes"])
     assert registry.servers(config["conf"]) == sum(each["role"] == "server" for each in config["processes"])
+
+
+@pytest.mark.parametrize("name", shipped_specs())
+def test_check_gives_no_warning(name: str, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("kuiper.cluster.prepare.compose.preflight", lambda spec, config: None)  # It needs their data and libraries.
+    path = shipped_specs()[name]
+    assert not warnings_of_check(path, *["num_workers=1000"] * (path.name == "conf.yml"))  # Oort's files count clients on disk.
+
+
+@pytest.mark.parametrize("options", [{}, {"local": 2}, {"source": "simulation"}], ids=str)
+def test_check_gives_no_warning_for_a_template(options: dict, tmp_path: Path) -> None:
+    init(tmp_path / "conf.yml", **options)
+    assert not warnings_of_check(tmp_path / "conf.yml")
 
 
 ATTACKED = [path for folder in ("configs", "examples", "evals") for path in sorted((ROOT / folder).rglob("*.yml")) if "num_byzantine" in path.read_text()]
