@@ -65,7 +65,6 @@ def settings(config: Conf, facts: Facts | None = None) -> Settings:
         _buffers(conf, facts),
         _order(conf),
         _weighting(conf, facts),
-        _overcommit(conf),
         _task(conf),
         _primary_metric(conf, facts.scoring),
         _engine(conf),
@@ -160,17 +159,6 @@ def _weighting(conf: Conf, facts: Facts) -> Setting | None:
         return Setting(key, "uniform", "robust aggregators ignore sample counts", "aggregator", matters, True)
     reason = "an aggregator gets the clients' weights only through an argument `samples` without a default"
     return Setting(key, "uniform", reason, "aggregator", matters)
-
-
-def _overcommit(conf: Conf) -> Setting | None:
-    key, algorithm = "algorithm.overcommit", conf["algorithm"]
-    if algorithm.get("overcommit", 1) == 1:
-        return None
-    if conf["server_select"]:
-        return Setting(key, "1", "the server waits for all clients that it selects", "server_select")
-    if registry.exchanges(conf) > 1:
-        return Setting(key, "1", "the server waits for all clients in each exchange", "algorithm.exchanges")
-    return Setting(key, str(algorithm["overcommit"]), matters=algorithm.get("clients_per_round") != conf["num_workers"])
 
 
 def _task(conf: Conf) -> Setting | None:

@@ -108,10 +108,10 @@ FAMILIES = {
     "central_dp": {  # round 1 is empty
         "rounds": 5, "algorithm": {"fedprox": {"clients_per_round": 1, "overcommit": 1.0, "local_steps": 2, "weighting": "uniform"}},
         "num_workers": 5, "num_byzantine": 1, "byzantine": [3], "attack": "sign_flip", "compressor": {"top_k": {"ratio": 0.5}},
-        "central_dp": {"gaussian": {"clip": 0.05, "noise": 0.3}}, "server_optimizer": "fedadam"},
+        "central_dp": {"gaussian": {"clip": 0.05, "noise": 0.3, "randomness": "seed"}}, "server_optimizer": "fedadam"},
     "qfedavg": {
         "rounds": 5, "algorithm": {"qfedavg": {"clients_per_round": 2, "overcommit": 1.0, "local_steps": 2}},
-        "num_workers": 2, "local_dp": {"gaussian": {"noise": 0.01}}, "server_optimizer": "fedavgm"},
+        "num_workers": 2, "local_dp": {"gaussian": {"noise": 0.01, "randomness": "seed"}}, "server_optimizer": "fedavgm"},
     "fednova": {
         "rounds": 5, "algorithm": {"fednova": {"clients_per_round": 2, "overcommit": 1.0, "local_epochs": 0.1}},
         "num_workers": 2, "partition": {"dirichlet": {"alpha": 1.0}}, "server_optimizer": "fedadagrad"},

@@ -26,14 +26,12 @@ class Composed:
         choices: by group, without the wrong ones.
         parameters: the declarations of the parameters of each group that is sound and used.
         used: the groups and optional values that the algorithm uses.
-        defaults_to_epochs: True if the algorithm's clients train for whole epochs unless the spec says otherwise.
     """
 
     conf: dict[str, Any]
     choices: dict[str, Choice]
     parameters: dict[str, dict[str, Key]]
     used: set[str]
-    defaults_to_epochs: bool = False
 
 
 def compose_groups(draft: Draft, values: dict[str, Any]) -> Composed | None:
@@ -49,14 +47,13 @@ def compose_groups(draft: Draft, values: dict[str, Any]) -> Composed | None:
     if "algorithm" not in parameters:
         return Composed(conf, made, parameters, set(draft.known.groups))
     algorithm = conf["algorithm"]
-    defaults_to_epochs = "_cohort_" in algorithm and not algorithm.get("local_steps", 1)
     if (update := made.get("local_update")) and update.is_inline and "server_update" in made:
         own_server.allow_for_uploads(algorithm, update.parameters, draft.spec)
     used = _used(draft, algorithm, values)
     for group in (parameters.keys() & draft.known.groups) - used - {*EVERY_JOB}:
         del parameters[group]
         draft.good.discard(group)
-    return Composed(conf, made, parameters, used, defaults_to_epochs)
+    return Composed(conf, made, parameters, used)
 
 
 def _tree_of(draft: Draft, made: dict[str, Choice]) -> dict[str, Any] | None:

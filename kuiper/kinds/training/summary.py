@@ -67,6 +67,8 @@ def summary_rows(
         rows.append(("momentum", f"{_call(momentum)} at the workers"))
     if budget := privacy.budget(conf):
         rows.append(("privacy", privacy.budget_text(budget)))
+    elif privacy.noise_source(conf):
+        rows.append(("privacy", _call(conf["local_dp"])))
     if values["server_select"]:
         rows.append(("clients", f"selected by {_call(values['server_select'])}"))
     elif "selector" in conf:
@@ -192,7 +194,7 @@ def _overcommit(conf: dict[str, Any], clients: int) -> str:
     selected = min(clients, math.ceil(round(cohort * registry.overcommit(conf), 9)))
     if selected <= cohort:
         return ""
-    return f": {selected} per round, and the first {cohort} to finish count, as in Oort; McMahan's is `overcommit: 1`"
+    return f": {selected} per round, and the first {cohort} to finish count"
 
 
 def compared_settings(config: dict[str, Any]) -> dict[str, str]:

@@ -160,7 +160,7 @@ def test_repeated_rounds_count_with_the_randomness_of_the_system(tmp_path: Path)
     runs = compared(load_runs([tmp_path]))
     assert (runs.rows()[0]["epsilon"], runs.rows()[0]["repeated_rounds"]) == (lines[-1]["epsilon"], 3)
     assert runs[0].along(X.EPSILON) == (0, *(line["epsilon"] for line in lines))
-    assert "cannot be reproduced" in runs.notes[0] and "larger epsilon than planned" in runs.notes[1]
+    assert "larger epsilon than planned" in runs.notes[0]
 
 
 def test_a_resumed_job_ends_its_training_at_the_target(tmp_path: Path) -> None:
@@ -198,7 +198,7 @@ def test_check_shows_the_other_value_and_the_source_of_the_noise() -> None:
     seeded, secret = composed(job(1, epsilon=1.0355) | conf), composed(job(1, noise=4, randomness="system", delta=0.01) | conf)
     assert "epsilon 1.035 at delta 1e-05: noise multiplier 4, clip 1, randomness from the seed" in "".join(summary(seeded))
     assert "randomness from the operating system" in "".join(summary(secret))
-    assert "knows the seed" in "".join(warnings(seeded["conf"])) and "knows it" in epsilon_note(seeded)
+    assert not list(warnings(seeded["conf"])) and "knows it" in epsilon_note(seeded)
     assert "should be well below 0.01" in "".join(warnings(secret["conf"])) and "seed" not in epsilon_note(secret)
 
 

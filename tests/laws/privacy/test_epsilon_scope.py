@@ -2,8 +2,6 @@
 
 from pathlib import Path
 
-import pytest
-
 from kuiper.analysis.study import load
 from kuiper.analysis.tables import table
 from kuiper.record.privacy import epsilon_note
@@ -11,13 +9,13 @@ from tests.reference.simulation import Simulation
 from tests.support.curves import load_curves
 
 
-def test_record_log_and_plot_state_the_scope(tmp_path: Path, capsys: pytest.CaptureFixture) -> None:
+def test_record_and_plot_state_the_scope(tmp_path: Path) -> None:
     conf = {"algorithm": {"fedavg": {"clients_per_round": 3, "local_steps": 1}}, "rounds": 1, "local_dp": "gaussian"}
     [line] = Simulation(tmp_path, conf).events("step")
     [curve] = load_curves([tmp_path], measure="epsilon")
     assert curve.values == (line["epsilon"],)
-    for text in (line["epsilon_covers"], curve.measured, epsilon_note(curve.config), capsys.readouterr().err):
-        assert all(words in text for words in ("updates only", "losses", "sample counts", "utilities"))
+    for text in (line["epsilon_covers"], curve.measured, epsilon_note(curve.config)):
+        assert all(words in text for words in ("updates only", "losses", "sample counts", "utilities", "seed"))
 
 
 def test_plots_and_tables_state_the_scope_of_central_privacy(tmp_path: Path) -> None:

@@ -170,7 +170,7 @@ def test_ways_to_set_a_parameter(job, form):
         ({"model": {"mlp": {"norm": "layer"}}}, "model.norm", "one of none, batch"),
         ({"buffers": "local"}, "buffers", "a worker's own statistics never reach it"),
         ({"algorithm": "local"}, "algorithm", "write `no_comm`"),
-        ({"algorithm": "sgp", "deadline": 1.0}, "deadline", "mass would be lost"),
+        ({"algorithm": "sgp", "deadline": 1.0}, "deadline", "clock: virtual"),
         ({"algorithm": "d2", "compressor": "top_k"}, "compressor", "d2 mixes the models"),
         ({"algorithm": "collectives", "compressor": "top_k"}, "compressor", "error_feedback: false"),
         ({"algorithm": {"scaffold": {"clients_per_round": 2}}, "steps": ..., "rounds": 2, "compressor": "random_k"},
