@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from kuiper.config.bounds import attackers, client_data, ending, guarantees, own_server, poisoning, privacy, schedule
+from kuiper.config.bounds import attackers, client_data, ending, guarantees, own_server, privacy, schedule
 from kuiper.config.sizes import Conf, smallest_shard
 
 
@@ -23,4 +23,4 @@ def warnings(conf: Conf) -> list[str]:
     found += [*client_data.warnings(conf), *ending.warnings(conf), *attackers.warnings(dict(conf))]
     found += [*own_server.warnings(conf), *guarantees.warnings(conf)]
     found += schedule.warnings(conf, schedule.known_factors(conf))
-    return [*found, *poisoning.warnings(conf), *privacy.warnings(conf)]
+    return [*found, *privacy.warnings(conf)]

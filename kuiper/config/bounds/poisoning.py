@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Mapping
 from typing import Any
 
 from kuiper import registry
@@ -60,22 +59,6 @@ def effects(conf: dict[str, Any], spec: Spec, simulate: bool, report: Report) ->
     for name, changed in registry.also_acts_on(conf["attack"]).items():
         if refusal := _REFUSALS[changed](conf):
             report(f"attack.{name}", f"is {shown(conf['attack'][name])}, but {refusal[0]}", refusal[1])
-
-
-def warnings(conf: Mapping[str, Any]) -> Iterator[str]:
-    """Yield the ways in which the attack success rate of a job is easy to misread."""
-    attack, algorithm = conf["attack"], conf["algorithm"]
-    if registry.acts_on(attack) != "samples":
-        return
-    if (forced := attack.get("forced")) and "aggregator" in conf:
-        clients, cohort = conf["num_workers"], algorithm[algorithm["_cohort_"]]
-        expected = registry.cohort_f(conf["num_byzantine"] if conf["f"] is None else conf["f"], clients, cohort)
-        needing = registry.needing_f(conf["pre_aggregator"], conf["aggregator"])
-        if needing is not None and expected < forced:
-            yield (
-                f"attack.forced is {forced}, and the aggregator expects {expected} attackers among {cohort} clients; "
-                f"write `f: {forced * clients // cohort}` to tell it of all"
-            )
 
 
 def _training(conf: dict[str, Any]) -> tuple[str, str] | None:

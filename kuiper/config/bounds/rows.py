@@ -9,8 +9,15 @@ from kuiper import registry
 
 
 def declared(conf: dict[str, Any]) -> int:
-    """Return f, the Byzantine nodes that the rule tolerates: num_byzantine unless the job sets f."""
-    return conf["num_byzantine"] if conf["f"] is None else conf["f"]
+    """Return f, the Byzantine nodes that the rule tolerates. The default also covers a round's forced attackers."""
+    if conf["f"] is not None:
+        return conf["f"]
+    algorithm, attack, rule = (conf.get(key) or {} for key in ("algorithm", "attack", "aggregator"))
+    forced, cohort = attack.get("forced"), algorithm.get("clients_per_round")
+    is_defended = rule.get("_name_") != "average" or conf["pre_aggregator"]
+    if is_defended and isinstance(forced, int) and isinstance(cohort, int) and 0 < forced <= cohort:
+        return max(conf["num_byzantine"], (forced - 1) * conf["num_workers"] // cohort + 1)
+    return conf["num_byzantine"]
 
 
 def expected(conf: dict[str, Any], f: int, rows: int) -> int:

@@ -101,13 +101,6 @@ def test_check_says_whose_attack_success_is_measured(scores, warns):
     assert any("attack_success_rate" in each for each in warnings(conf)) == warns
 
 
-@pytest.mark.parametrize("change, warns", [({}, True), ({"f": 3}, False), ({"aggregator": "average"}, False)])
-def test_check_says_when_more_attackers_are_forced_than_the_aggregator_expects(change, warns):
-    conf = {"algorithm": {"fedavg": COHORT | {"clients_per_round": 3}}, "rounds": 1, "num_byzantine": 2,
-            "attack": {"backdoor": {"forced": 2}}, "aggregator": "rlr"}
-    assert any("write `f: 4`" in each for each in warnings(composed(conf | change)["conf"])) == warns
-
-
 def test_training_alone_is_a_baseline_under_attack(tmp_path, capsys):
     for name in ("local_only", "fedavg"):
         steps = Simulation(tmp_path / name, IMAGES | BACKDOOR | personal(name)).events("step")

@@ -66,6 +66,12 @@ def test_the_default_selector_follows_the_attackers(changes, selector, tmp_path)
     assert composed(tmp_path, ATTACKED | changes)["selector"] == composed(tmp_path, {"algorithm": "fedavg", "selector": selector})["selector"]
 
 
+@pytest.mark.parametrize("written, told", [({}, 3), ({"f": 10}, 1), ({"aggregator": "average"}, 1)])
+def test_a_defence_is_told_of_all_forced_attackers(written, told, tmp_path):
+    conf = {"num_workers": 100, "dataset": "digits", "attack": {"backdoor": {"forced": 3}}, "aggregator": "trimmed_mean"}
+    assert np.ceil(composed(tmp_path, ATTACKED | conf | written)["f"] * 10 / 100) == told
+
+
 def test_the_default_selector_is_no_difference_between_runs(tmp_path):
     changes = {}, {"num_byzantine": 0, "attack": "none"}, {"selector": "random"}
     attacked, clean, written = ({"job": {}, "conf": composed(tmp_path, ATTACKED | each)} for each in changes)

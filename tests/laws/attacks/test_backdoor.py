@@ -216,7 +216,7 @@ def test_every_algorithm_trains_its_attackers_on_the_trigger(tmp_path, monkeypat
     (ROUNDS | {"algorithm": {"fedbuff": {"buffer": 2, "concurrency": 2}}}, {"forced": 1}, "fedbuff does not select a cohort"),
     (ROUNDS, {"forced": 3}, "num_byzantine is 2"),
     (ROUNDS | {"algorithm": {"fedavg": {"clients_per_round": 1}}}, {"forced": 2}, "a round has 1 clients"),
-    (ROUNDS | {"algorithm": {"fedavg": {"clients_per_round": 2}}}, {"forced": 1}, "may be too slow to count"),
+    (ROUNDS | {"algorithm": {"fedavg": {"clients_per_round": 2, "overcommit": 1.3}}}, {"forced": 1}, "may be too slow to count"),
     (ROUNDS | {"local_dp": "gaussian"}, {"boost": 2}, "local_dp would clip the update"),
     (FAMILIES["d_psgd"] | {"optimizer": "adam"}, {"boost": 2}, "an adaptive optimizer or clip_grad_norm would undo"),
     (FAMILIES["d_psgd"] | {"clip_grad_norm": 1}, {"boost": 2}, "an adaptive optimizer or clip_grad_norm would undo"),

@@ -30,10 +30,20 @@ def epsilon(releases):
     return optimize.brentq(lambda e: stats.norm.cdf(mu / 2 - e / mu) - np.exp(e) * stats.norm.cdf(-mu / 2 - e / mu) - 1e-5, 0, 50)
 
 
+class Killed(BaseException):
+    """Stands in for SIGKILL."""
+
+
 def interrupt(folder, conf):
     """Run a job until the server has the updates of round 4, two rounds after its checkpoint."""
+
+    def correct(self, step, change, *_):
+        if step == 4:
+            raise Killed
+        return change, {}
+
     with pytest.MonkeyPatch.context() as patch, pytest.raises(BaseExceptionGroup):
-        patch.setattr(FedAvg, "correct", lambda self, step, change, *_: (change, {}) if step < 4 else 1 / 0)
+        patch.setattr(FedAvg, "correct", correct)
         simulate(folder, conf)
 
 
@@ -73,11 +83,11 @@ def test_a_fork_counts_the_round_that_its_parent_did_not_record(tmp_path):
 
 def test_a_fork_of_a_seeded_run_has_no_guarantee(tmp_path):
     parent = simulate(tmp_path / "parent", local("seed"))
-    assert events(simulate(tmp_path / "fork", local("system"), parent=parent, from_step=2), "step")[-1]["epsilon"] == np.inf
+    assert events(simulate(tmp_path / "fork", local("system"), parent=parent, from_step=2), "step")[-1]["non_finite"]["epsilon"] == "inf"
 
 
 @pytest.mark.parametrize("group", ["local_dp", "central_dp"])
 def test_a_replay_is_refused(group, tmp_path):
     run = simulate(tmp_path, JOB | {"rounds": 1, group: {"gaussian": {"noise": 1, "randomness": "system"}}})
     with pytest.raises(SpecError, match=f"{group}.randomness"):
-        replay(str(run))
+        replay(str(run), 0)
