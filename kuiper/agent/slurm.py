@@ -67,10 +67,14 @@ def main(folders: list[str]) -> int:
         signal.signal(number, lambda number, _: signals.add(number))
     if restarts and not recovers:  # as at its first start: only `renew` makes a run ready for another one
         subprocess.call(["scontrol", "update", "JobId=" + job, "Requeue=0"])
-    settled = not recovers
+    settled, silence = not recovers, Silence(folders)
     for ended in start_tasks(here, folders):
         while not select.select([ended], [], [], POLL)[0]:
             attend(folders, signals)
+            if recovers and not signals and (lost := silence.lost_process()):
+                say("%s gives no sign from its node: job %s is queued again" % (os.path.basename(lost), job))
+                note_interruption(server, job, restarts, "node failure")
+                subprocess.call(["scontrol", "requeue", job])
             if not settled and signal.SIGTERM in signals:  # now, because Slurm may kill the script before its tasks end
                 settled = True
                 cause = cause_of_end(server, job, logged)  # A requeue makes Slurm forget a preemption.
@@ -102,6 +106,32 @@ def main(folders: list[str]) -> int:
     elif recovers and not end:
         note_interruption(server, job, restarts, cause or REQUEUE)
     return 1
+
+
+class Silence:
+    """Finds a process whose node has failed. Slurm does not notice if the node returns within SlurmdTimeout.
+
+    Time is counted in the server's heartbeats, which also cease while the job is suspended or the disk is full.
+    """
+
+    def __init__(self, folders: list[str]) -> None:
+        self._folders = folders
+        self._beats: dict[str, object] = {}
+        self._missed = dict.fromkeys(folders, 0)
+
+    def lost_process(self) -> str:
+        """Return the folder of a process that has just completed NODE_SILENCE without a heartbeat; else ""."""
+        if read(self._folders[0], "heartbeat") == self._beats.get(self._folders[0]):
+            return ""
+        for folder in self._folders:
+            beat = read(folder, "heartbeat")
+            is_silent = beat and beat == self._beats.get(folder) and not has(folder, "exit.json")
+            self._beats[folder] = beat
+            self._missed[folder] = self._missed[folder] + 1 if is_silent and not has(folder, "stop") else 0
+            if self._missed[folder] * timeouts.HEARTBEAT >= timeouts.NODE_SILENCE:
+                self._missed[folder] = 0
+                return folder
+        return ""
 
 
 def time_limit_text(server: str, begun_at: int) -> str:

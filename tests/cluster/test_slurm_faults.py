@@ -231,6 +231,19 @@ def test_a_job_with_retry_is_requeued_after_preemption_and_lost_nodes(recovering
     assert "preemption, node failure (2 times)" in manager("status", "job").stdout
 
 
+def test_a_job_is_requeued_if_a_node_returns_before_slurm_marks_it_down(recovering: Recovering) -> None:
+    [node] = (one["host"] for one in status("job")["processes"] if one["name"] == "worker_1")
+    recovering.lab.kill(node)
+    recovering.lab.heal(node)
+    wait_for(lambda: "no sign from its node" in recovering.server.with_name("slurm.log").read_text(), 300)
+    recovering.is_requeued()
+    recovering.hold(40)
+    assert manager("wait", "job").returncode == 0
+    run_dir = Path(recovering.job["run_dir"])
+    assert [event["step"] for event in events(run_dir, "resumed")] == [10] and not absences_in(run_dir)
+    assert trajectory(run_dir) == trajectory(forked.follow(recovering.spec, "job_name=alone", simulate=True))
+
+
 def test_a_job_with_retry_stays_cancelled_after_an_earlier_preemption(recovering: Recovering) -> None:
     recovering.preempt("REQUEUE")
     recovering.is_requeued()
