@@ -3,12 +3,14 @@
 from __future__ import annotations
 
 import json
+from pathlib import Path
 
 import pytest
 
 from tests.cluster.jobs import SHORT, begin, few, held, recorded, spec, step, submit, there
 from tests.support.faults import wait_for
 from tests.support.jobs import manager
+from tests.support.scripts import WAITS, output, project
 
 pytestmark = pytest.mark.usefixtures("forked_jobs")
 CONF = {**SHORT, "num_workers": 4, "schedule": "held", "silence": 3, "join_timeout": 3600, "seed": [1, 2, 3]}
@@ -64,6 +66,21 @@ def test_a_watch_starts_them_again(network, tmp_path, rebooted):
     limit.write_text("99")
     assert waiting.wait(150) == (0 if rebooted else 100)
     assert outcomes()[1:] == [("SUCCEEDED", False)] * 2
+
+
+@pytest.mark.parametrize(("hosts", "is_stopped"), [(2, False), (1, False), (1, True)])
+def test_a_watch_queues_the_waiting_jobs_of_on_workers_again(network, tmp_path, hosts, is_stopped):
+    source = WAITS + f"open('begun', 'w')\nwait_for({str(tmp_path / '.go')!r})\nprint('Round 0\\nTest accuracy: 0.5')"
+    keys = few(network, hosts + 1).spec("seeds") | {"ps_ip": [], "study": {"on_workers": True, "grid": {"seed": [1, 2, 3, 4]}}}
+    output("submit", project(tmp_path, source, {"flags": {"seed": "${seed}"}}, **keys))
+    wait_for(lambda: list(Path(network.hosts[1].home).glob("kuiper/runs/seeds/*/*/work/project/begun")))
+    network.hosts[1].reboot()
+    (tmp_path / ".go").touch()
+    assert [state for state, _ in outcomes()].count("LOST") == 4 // hosts
+    if is_stopped:
+        output("stop", "seeds")
+    output("wait", "seeds", code=100)
+    assert sorted(state for state, _ in outcomes()) == (["LOST"] * 4 if is_stopped else ["LOST", *["SUCCEEDED"] * 3])
 
 
 def test_a_host_that_was_only_cut_off_is_waited_for(network, tmp_path):

@@ -13,11 +13,12 @@ from kuiper.errors import Cause
 
 def lost_before_start(job: Job, status: JobStatus) -> list[ProcessStatus]:
     """Return the lost processes of a study's job that has not begun to train, and was not stopped."""
-    if not job.series or job.scheduled or len(status.processes) < 2 or not status.phase.is_recoverable:
+    if not job.series or job.scheduled or not status.processes or not status.phase.is_recoverable:
         return []
     first = status.processes[0]
     is_training = first.state is State.RUNNING and not first.starting
-    has_begun = first.state is not State.QUEUED and (first.step is not None or is_training)
+    has_trained = first.state is not State.QUEUED and (first.step is not None or is_training)
+    has_begun = has_trained if status.processes[1:] else first.began  # A script records no step for a long time.
     lost = [one for one in status.processes if one.reached and one.cause in (Cause.REBOOTED, Cause.LOST)]
     return [] if has_begun or job.stranded else lost
 
@@ -29,10 +30,12 @@ def incomplete(seen: Sequence[Seen]) -> list[Seen]:
 
 
 def due_for_restart(found: Sequence[Seen], seen: Sequence[Seen]) -> list[Job]:
-    """Return the incomplete jobs that a watch starts again: after a reboot, and only while their study goes on."""
+    """Return the incomplete jobs that a watch starts again after a reboot.
+
+    A job of several processes qualifies only while its study goes on. A reboot may end all jobs of one process.
+    """
     running = {job.series for job, status in seen if not status.over}
-    return [
-        job
-        for job, status in found
-        if job.series in running and status.reached and any(one.cause is Cause.REBOOTED for one in status.processes)
+    rebooted = [
+        job for job, status in found if status.reached and any(one.cause is Cause.REBOOTED for one in status.processes)
     ]
+    return [job for job in rebooted if job.series in running or len(job.processes) == 1]

@@ -7,8 +7,8 @@ from collections.abc import Callable, Sequence
 
 from kuiper.agent import timeouts
 from kuiper.cluster.runs.incomplete import due_for_restart, incomplete
-from kuiper.cluster.runs.watch import Seen
-from kuiper.errors import KuiperError
+from kuiper.cluster.runs.watch import Seen, observe
+from kuiper.errors import Cause, KuiperError
 
 
 class RestartStep:
@@ -20,7 +20,9 @@ class RestartStep:
         self._tries, self._next_try = 0, 0.0
 
     def act(self, seen: Sequence[Seen], tell: Callable[[str], None], warn: Callable[[str], None]) -> bool:
-        due = [job for job in due_for_restart(incomplete(seen), seen) if not job.origin]
+        ended = [job for job, status in seen if job.series and not status.processes and Cause.REBOOTED in status.causes]
+        detailed = [*seen, *zip(ended, observe(ended, detailed=True), strict=True)]
+        due = [job for job in due_for_restart(incomplete(detailed), seen) if not job.origin]
         if not due or time.monotonic() < self._next_try:
             return False
         from kuiper.cluster.restart.changes import Changes  # Only a reboot pays for these imports.
