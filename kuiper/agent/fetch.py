@@ -12,7 +12,7 @@ import zlib
 from contextlib import suppress
 from typing import Any, BinaryIO
 
-from .files import answer, has
+from .files import answer, has, read
 from .look import checkpoint_steps
 from .protocol import CHECKPOINTS, PRIVATE
 
@@ -93,6 +93,18 @@ def _change(path: str, final: bool, known: list[Any] | None) -> tuple[int, str] 
 def _is_shared(folder: str) -> bool:
     """Tell if the folder of a run or a process is in the submitter's run directory, which alone has a job.json."""
     return has(folder, "job.json") or has(os.path.dirname(folder), "job.json")
+
+
+def written_command(words: list[str]) -> int:
+    """Run `written WORK RECORD...`: print {name: [size, time, mode]} for the listed files that are still in WORK."""
+    found = {}
+    for record in words[1:]:
+        for name, *_ in (read(record) or {}).get("files", ()):
+            with suppress(FileNotFoundError):
+                status = os.lstat(os.path.join(words[0], name))
+                found[name] = status.st_size, int(status.st_mtime), status.st_mode
+    answer(found)
+    return 0
 
 
 def hold_command(folders: list[str]) -> int:

@@ -13,7 +13,6 @@ from kuiper.cli.options import AsJson, Checkpoints, JobKey, Quiet, Verbose
 from kuiper.display.output import fail, note, print_json, short
 from kuiper.errors import KuiperError, PartlyDone, UsageError
 from kuiper.results.early_end import is_held
-from kuiper.results.notes import first_few
 
 if TYPE_CHECKING:
     from kuiper.artifact.archive import Artifact
@@ -39,8 +38,8 @@ def collect(
 ) -> None:
     """Copy a job's results and logs from its hosts.
 
-    training_perf, logs and metrics are verified after the copy. The command is safe to repeat. If wandb logged
-    offline, it prints the command that uploads the run.
+    training_perf, logs and metrics are verified after the copy. It also fetches all files that your code has written.
+    The command is safe to repeat. If wandb logged offline, it prints the command that uploads the run.
 
     --artifact packs the spec, the code and the results. With --checkpoints it also holds models and checkpoints.
     """
@@ -141,7 +140,6 @@ def _copy_json(job: Job, copy: Collected) -> dict[str, Any]:
         "files": [str(path) for path in copy.files],
         "bytes": copy.bytes,
         "failure": copy.failure,
-        **({"left": copy.left} if copy.left else {}),
         "wandb_offline_runs": [str(run) for run in unsynced(job)],
         **({"wandb_incomplete": True} if is_incomplete(job) else {}),
     }
@@ -162,8 +160,6 @@ def _show_copies(name: str, jobs: Sequence[Job], copies: Copies, count: int) -> 
             print(f"{one.job_name} {one.run_id}  {each.host}: {len(each.files)} files, {each.bytes} bytes")
         for one in jobs:
             print(f"  {short(one.run_dir)}")
-    if left := [f"{each.host}:{path}" for _, each in copies for path in each.left]:
-        note(f"at most 50 MiB of a job's own files are copied; these stay on their hosts: {first_few(left)}")
     for line in sync_lines(jobs):
         print(line)
 

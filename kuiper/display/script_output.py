@@ -6,12 +6,17 @@ import os
 import time
 from collections import Counter
 from collections.abc import Iterator, Sequence
-from pathlib import PurePosixPath
+from pathlib import Path, PurePosixPath
 
 from kuiper.cluster.files import read_json
 from kuiper.cluster.runs.ledger import Job, config_of
 from kuiper.cluster.runs.states import JobStatus, State
+from kuiper.display.called import program
+from kuiper.display.output import short
 from kuiper.errors import Cause
+from kuiper.results.notes import first_few
+from kuiper.spec.hostnames import LOCAL
+from kuiper.work.folder import WORK, WRITTEN
 
 OUTPUT_INTERVAL = 10.0
 """Seconds between two last lines of output in `--follow`."""
@@ -52,11 +57,28 @@ class OutputNotices:
         return lines
 
 
+def written_lines(jobs: Sequence[Job], word: str) -> Iterator[str]:
+    """Yield a line that says where the files are that some jobs have written. `word` selects the jobs in a command."""
+    sizes, places = [], []
+    for job in jobs:
+        for process in job.processes:
+            if files := (read_json(job.paths.process(process.name).folder / WRITTEN) or {}).get("files"):
+                sizes += [size for _, size, _ in files]
+                places.append((process.host, Path(job.host_run(process).run_dir, WORK)))
+    if not places:
+        return
+    line = f"your code wrote {len(sizes)} file{'s' * (len(sizes) > 1)} ({sum(sizes) / 1e6:.1f} MB)"
+    if hosts := list(dict.fromkeys(host for host, _ in places if host != LOCAL)):
+        yield f"{line} on {first_few(hosts)}: `{program()} collect {word}` fetches everything"
+    else:
+        yield f"{line}: {short(places[0][1])}" + (f" and {len(places) - 1} more folders" if places[1:] else "")
+
+
 def sharing_lines(jobs: Sequence[Job]) -> Iterator[str]:
     """Yield the `data` line for the largest file that several jobs have written alike, such as a download."""
     written, start = Counter[tuple[int, str, str]](), ""
     for job in jobs:
-        record = read_json(job.paths.process(job.processes[0].name).folder / "written.json") or {}
+        record = read_json(job.paths.process(job.processes[0].name).folder / WRITTEN) or {}
         written.update((size, name, checksum) for name, size, checksum in record.get("files", ()) if checksum)
         start = record.get("start", start)
     if repeated := [file for file, count in written.items() if count > 1]:

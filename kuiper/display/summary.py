@@ -19,7 +19,7 @@ from kuiper.display.dashboards import tracker_lines
 from kuiper.display.identical import identical_lines
 from kuiper.display.log_warnings import study_lines
 from kuiper.display.output import dated_score_text, evaluation_text, marks_text, short
-from kuiper.display.script_output import failure_lines, sharing_lines
+from kuiper.display.script_output import failure_lines, sharing_lines, written_lines
 from kuiper.display.search import search_lines
 from kuiper.display.tuned import tuned_summary
 from kuiper.errors import KuiperError
@@ -52,6 +52,7 @@ def job_summary(job: Job, status: JobStatus, quiet: bool = False) -> Iterator[st
     yield from _warnings([job])
     yield from (f"  {line}" for line in disturbance_lines(first.training_perf, unit))
     yield from (f"  {line}" for line in tracker_lines([job], [status]))
+    yield from (f"  {line}" for line in written_lines([job], job.run_id))
     if first.training_perf.exists():
         yield f"  training_perf: {short(first.training_perf)}"
     else:
@@ -69,7 +70,7 @@ def study_summary(jobs: Sequence[Job], statuses: Sequence[JobStatus]) -> Iterato
     yield from (f"  {as_called(line)}" for line in study_lines(jobs, word))
     yield from _warnings(jobs)
     yield from (f"  {line}" for line in tracker_lines(jobs, statuses))
-    yield from (f"  {line}" for line in sharing_lines(jobs))
+    yield from (f"  {line}" for line in (*written_lines(jobs, word), *sharing_lines(jobs)))
     yield from _breakdown(selecting(jobs)[0] or name, word, jobs)
     if lines := search_lines(jobs, statuses):
         yield from lines

@@ -8,11 +8,11 @@ from pathlib import Path
 
 import pytest
 
-from kuiper.cluster.runs import written
-from tests.cluster.jobs import few, nothing_left, status
+from tests.cluster.jobs import few, nothing_left, status, there
 from tests.cluster.lab import SSHD
 from tests.support.faults import wait_for
 from tests.support.jobs import manager
+from tests.support.projects import files_in
 from tests.support.scripts import (
     DDP,
     RANKS,
@@ -69,11 +69,37 @@ def test_a_study_runs_on_hosts_without_torch_and_is_read_again_there(lab, tmp_pa
     assert Path(jobs[0]["run_dir"], "work", "project", "model.txt").read_text() == "trained"
 
 
-def test_collect_names_the_files_beyond_its_limit(lab, tmp_path):
-    source = f"open('small.txt', 'w').write('a')\nopen('large.bin', 'wb').truncate({written.MAX_BYTES})"
-    [job] = submitted(project(tmp_path, source, {"scores": []}, **hosts_of(lab) | {"worker_ips": []}))
-    assert "large.bin" in output("collect", job["run_id"])
-    assert [path.name for path in Path(job["run_dir"], "work").rglob("*.*")] == ["small.txt"]
+def test_collect_fetches_all_that_a_script_wrote(lab, tmp_path):
+    source = """
+        import os, random
+        os.mkdir('a b')
+        for seed, (name, size) in enumerate({'best.pt': 45 << 20, 'a b/-empty': 0, 'a b/key': 7, 'last.pt': 45 << 20}.items()):
+            open(name, 'wb').write(random.Random(seed).randbytes(size))
+        os.chmod('a b/key', 0o600)
+    """
+    spec = project(tmp_path, source, {"scores": []}, **hosts_of(lab) | {"worker_ips": []})
+    shown = " ".join(output("submit", spec, "--follow").split())
+    job = status("job")
+    assert "4 files (94.4 MB)" in shown and f"collect {job['run_id']}" in shown
+    output("collect", "job")
+    here, on_host = Path(job["run_dir"], "work"), there(lab.hosts[0], job, "work")
+    assert len(files_in(here)) == 4 and files_in(here) == files_in(on_host)
+    assert (here / "project/a b/key").stat().st_mode & 0o777 == 0o600
+    assert json.loads(output("collect", "job", "--json"))[0]["files"] == []
+
+
+def test_collect_replaces_a_copy_of_the_same_size_from_an_earlier_attempt(lab, tmp_path):
+    weights = tmp_path / ".weights"
+    source = f"import sys\ntext = open({str(weights)!r}).read()\nopen('model.txt', 'w').write(text)\nsys.exit(text != 'round 9')"
+    weights.write_text("round 1")
+    [job] = submitted(project(tmp_path, source, {"scores": []}, **hosts_of(lab) | {"worker_ips": []}), code=100)
+    model = Path(job["run_dir"], "work/project/model.txt")
+    output("collect", "job")
+    assert model.read_text() == "round 1"
+    weights.write_text("round 9")
+    output("resume", "job", "--follow")
+    output("collect", "job")
+    assert model.read_text() == "round 9"
 
 
 def test_a_missing_program_is_found_before_anything_starts(lab, tmp_path):
@@ -109,9 +135,9 @@ def test_a_script_with_rank_and_master_runs_on_three_hosts(lab, tmp_path, bare_p
 
 def test_a_ddp_script_on_two_hosts_equals_one_on_this_machine(lab, tmp_path):
     script = {"command": f"GLOO_SOCKET_IFNAME=lo {sys.executable} main.py", "scores": ["step {step} loss {loss}"]}
-    [there] = submitted(project(tmp_path / "there", DDP, script, **hosts_of(lab, count=2)))
+    [away] = submitted(project(tmp_path / "there", DDP, script, **hosts_of(lab, count=2)))
     [here] = submitted(project(tmp_path / "here", DDP, script, job_name="here", ps_ip="localhost", worker_ips=["localhost"]))
-    assert curve(there, "loss") == curve(here, "loss") and len(curve(here, "loss")) == 3
+    assert curve(away, "loss") == curve(here, "loss") and len(curve(here, "loss")) == 3
 
 
 def test_stop_ends_the_scripts_on_all_hosts_and_resume_begins_again(lab, tmp_path):

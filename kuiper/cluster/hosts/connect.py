@@ -8,6 +8,7 @@ import sys
 from collections.abc import Mapping, Sequence
 from functools import cache
 from pathlib import Path, PurePath
+from typing import IO
 
 from kuiper.cluster.files import make_folder, write_bytes
 from kuiper.cluster.hosts.agent import agent_folder
@@ -78,6 +79,9 @@ class LocalHost:
         except OSError as error:
             remedy = "check that it is there and may be read"
             raise HostError(f"{self.name}: cannot read {path}: {error.strerror}", remedy) from error
+
+    def get_all(self, paths: Sequence[PurePath], sink: IO[bytes]) -> None:
+        sink.writelines(map(self.get, paths))
 
     def exists(self, path: PurePath) -> bool:
         return os.path.exists(path)

@@ -7,7 +7,7 @@ import json
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 from pathlib import Path, PurePath
-from typing import Any, Protocol
+from typing import IO, Any, Protocol
 
 from kuiper.errors import HostError
 
@@ -81,6 +81,9 @@ class Host(Protocol):
         Raises:
             HostError: it does not exist, or may not be read.
         """
+
+    def get_all(self, paths: Sequence[PurePath], sink: IO[bytes]) -> None:
+        """Write the contents of some files to `sink`, one after the other, in one request."""
 
     def exists(self, path: PurePath) -> bool:
         """True if the file or folder exists."""

@@ -13,9 +13,9 @@ import re
 import secrets
 import threading
 import time
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from functools import cache
-from typing import NamedTuple
+from typing import IO, NamedTuple
 
 import paramiko
 
@@ -121,12 +121,13 @@ class Shell:
         except (TimeoutError, ShellEnded, OSError, paramiko.SSHException):
             return False
 
-    def run(self, script: str, seconds: float, data: bytes = b"") -> Output:
+    def run(self, script: str, seconds: float, data: bytes = b"", sink: IO[bytes] | None = None) -> Output:
         """Run a script in a subshell, and wait for its end.
 
         Args:
             script: in the language of sh; it must read all of `data`, or fail.
             seconds: maximum time without output; the shell cannot be used after that.
+            sink: gets the output as it arrives, except for its end, which is returned.
 
         Raises:
             TimeoutError: there was no output for too long.
@@ -145,7 +146,7 @@ class Shell:
             self.session.send(encoded(line) + b"\n")
             self.session.send(data)
         begin, end = f"{mark}<".encode(), f"{mark}>".encode()
-        ends = self._until(end, b";", seconds)
+        ends = self._until(end, b";", seconds, (lambda: self._spill(begin, end, sink)) if sink else None)
         answer = [
             bytes(memoryview(buffer)[buffer.index(begin) + len(begin) : first])
             for buffer, (first, _) in zip((self._out, self._err), ends, strict=True)
@@ -157,10 +158,22 @@ class Shell:
         """End the shell."""
         self.session.close()
 
-    def _until(self, mark: bytes, end: bytes, seconds: float) -> list[tuple[int, int]]:
+    def _spill(self, begin: bytes, end: bytes, sink: IO[bytes]) -> None:
+        """Move output from the buffer to a file. Enough stays in the buffer to find the marks."""
+        if begin in self._out and end not in self._out:
+            piece = slice(self._out.index(begin) + len(begin), -MARK_BYTES)
+            sink.write(self._out[piece])
+            del self._out[piece]
+
+    def _until(
+        self, mark: bytes, end: bytes, seconds: float, spill: Callable[[], None] | None = None
+    ) -> list[tuple[int, int]]:
         """Read until both streams have the mark, and `end` after it; returns where these are in each."""
         deadline, searched = time.monotonic() + seconds, [0, 0]
         while True:
+            if spill:
+                spill()
+                searched[0] = 0
             before = len(self._out) + len(self._err)
             ended = self.session.receive(self._out, self._err, min(max(deadline - time.monotonic(), 0.0), 1.0))
             found = []

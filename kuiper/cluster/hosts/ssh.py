@@ -2,12 +2,14 @@
 
 from __future__ import annotations
 
+import os
 import re
 import secrets
 import shlex
 from collections.abc import Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from pathlib import Path, PurePath
+from typing import IO
 
 from kuiper.agent import timeouts
 from kuiper.cluster.hosts.agent import agent_folder, carried, sources
@@ -139,6 +141,14 @@ class SshHost:
                 b"leaves a process that prints" % (len(data), size),
             )
         return data
+
+    def get_all(self, paths: Sequence[PurePath], sink: IO[bytes]) -> None:
+        names = b"\0".join(map(os.fsencode, paths))
+        with self._use_shell(f"while {paths[0]} was read") as shell:
+            done = shell.run(f"head -c {len(names)} | xargs -0 cat --", timeouts.FETCH, names, sink)
+        if done.code:
+            raise self._refused("cannot read files", done.err)
+        sink.write(done.out)
 
     def exists(self, path: PurePath) -> bool:
         with self._use_shell(f"while {path} was looked for") as shell:

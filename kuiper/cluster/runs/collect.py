@@ -36,14 +36,12 @@ class Collected:
     Attributes:
         files: copied files; those that were here unchanged are not among them.
         failure: why copying failed, '' if it did not.
-        left: the files that the job has written and that stay on the host, because they are too large.
     """
 
     host: str
     files: list[Path] = field(default_factory=list)
     bytes: int = 0
     failure: str = ""
-    left: list[str] = field(default_factory=list)
 
     def include(self, job: Job, sizes: Mapping[Path, int]) -> None:
         """Count those of some further copied files that belong to the job's processes on this host."""
@@ -90,7 +88,7 @@ def _copy_from(job: Job, host_run: HostRun) -> Collected:
                 found.bytes += size
             if METRICS in files:
                 _drop_replaced(job.run_dir / Path(folder).relative_to(host_run.run_dir), files)
-        copied, found.left = collect_written(job, host_run, host)
+        copied = collect_written(job, host_run, host)
         found.files += copied
         found.bytes += sum(copied.values())
     except HostError as error:

@@ -2,11 +2,15 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+import os
+import shutil
+import stat
+import tempfile
 from pathlib import Path, PurePosixPath
-from typing import TYPE_CHECKING
+from typing import IO, TYPE_CHECKING, NamedTuple
 
-from kuiper.cluster.files import make_folder, read_json, write_bytes
+from kuiper.cluster.files import make_folder
+from kuiper.cluster.runs.fetch import ask_agent
 from kuiper.cluster.runs.ledger import HostRun, Job
 from kuiper.errors import HostError
 from kuiper.work.folder import WORK, WRITTEN
@@ -14,33 +18,61 @@ from kuiper.work.folder import WORK, WRITTEN
 if TYPE_CHECKING:
     from kuiper.cluster.hosts.host import Host
 
-MAX_BYTES = 50 << 20
+
+class _File(NamedTuple):
+    there: Path
+    here: Path
+    size: int
+    modified: int
+    mode: int
+
+    @property
+    def has_current_copy(self) -> bool:
+        status = self.here.stat() if self.here.is_file() else None
+        return status is not None and (status.st_size, int(status.st_mtime)) == (self.size, self.modified)
 
 
-def collect_written(job: Job, host_run: HostRun, host: Host) -> tuple[dict[Path, int], list[str]]:
-    """Copy up to `MAX_BYTES` of a host's work folder, the smallest files first. Call it after the other files.
+def collect_written(job: Job, host_run: HostRun, host: Host) -> dict[Path, int]:
+    """Copy the files that are missing or stale here, and return the size of each. Call it after the other files."""
+    files = [file for file in _listed(job, host_run) if not file.has_current_copy]
+    if not files:
+        return {}
+    try:
+        with tempfile.TemporaryFile(dir=job.run_dir) as stream:
+            host.get_all([file.there for file in files], stream)
+            if stream.tell() != sum(file.size for file in files):
+                raise HostError(f"{host.name}: the files of {host_run.run_dir} changed while they were read", "")
+            for file in reversed(files):
+                _cut_off(file, stream)
+    except OSError as error:
+        raise HostError(f"cannot copy from {host.name} to {job.run_dir}: {error.strerror}", "") from error
+    return {file.here: file.size for file in files}
 
-    Returns:
-        The size of each new copy, and the paths on the host of the files that stay there.
-    """
-    copied, left, budget = {}, [], MAX_BYTES
-    for here, name, size in sorted(_listed(job, host_run), key=lambda file: file[2]):
-        there = Path(host_run.run_dir, WORK, name)
-        budget -= size
-        if budget < 0:
-            left.append(str(there))
-        elif not (here.is_file() and here.stat().st_size == size):
-            write_bytes(make_folder(here.parent) / here.name, host.get(there)[:size])
-            copied[here] = size
-    return copied, left
+
+def _listed(job: Job, host_run: HostRun) -> list[_File]:
+    """Ask a host for the files that the job has left there. Each host has a folder of its own here."""
+    own = [each for each in job.processes if each.host == host_run.address.host]
+    listing = [each for each in own if (job.paths.process(each.name).folder / WRITTEN).exists()]
+    if not listing:
+        return []
+    there, records = Path(host_run.run_dir, WORK), [str(job.at(each).folder / WRITTEN) for each in listing]
+    here = (job.run_dir if job.processes[0] in own else job.paths.process(listing[0].name).folder) / WORK
+    found = []
+    for name, (size, modified, mode) in ask_agent(host_run.address, "written", [str(there), *records]).items():
+        if PurePosixPath(name).is_absolute() or ".." in PurePosixPath(name).parts or size < 0:
+            raise HostError(f"{own[0].host}: it has listed {name}, which does not belong to this run", "")
+        if stat.S_ISREG(mode):
+            found.append(_File(there / name, here / name, size, modified, mode))
+    return found
 
 
-def _listed(job: Job, host_run: HostRun) -> Iterator[tuple[Path, str, int]]:
-    """Yield the place for the copy, the name and the size of each file. Each host has a folder of its own."""
-    for process in (each for each in job.processes if each.host == host_run.address.host):
-        folder = job.paths.process(process.name).folder
-        top = (job.run_dir if process.host == job.processes[0].host else folder) / WORK
-        for name, size, _ in (read_json(folder / WRITTEN) or {}).get("files", ()):
-            if PurePosixPath(name).is_absolute() or ".." in PurePosixPath(name).parts or size < 0:
-                raise HostError(f"{process.host}: it has listed {name}, which does not belong to this run", "")
-            yield top / name, name, size
+def _cut_off(file: _File, stream: IO[bytes]) -> None:
+    """Move the last file of a stream to its place, so that the disk never holds more than one file twice."""
+    start = stream.seek(-file.size, os.SEEK_END)
+    partial = make_folder(file.here.parent) / ".collecting"
+    with open(partial, "wb") as copy:
+        partial.chmod(file.mode & 0o755 | 0o600)
+        shutil.copyfileobj(stream, copy)
+    os.utime(partial, (file.modified, file.modified))
+    partial.replace(file.here)
+    stream.truncate(start)
