@@ -44,7 +44,7 @@ def clean(
     """Remove runs, locally and on their hosts.
 
     With JOB, its runs are removed, except those that it shares with other jobs or files. Without JOB, the old runs
-    in the folder `logs` are removed; see --older-than, --log-path and --everywhere.
+    in the folder `logs` that no job or study uses any more are removed; see --older-than, --log-path and --everywhere.
 
     The command also removes unused code snapshots from hosts and ends processes left behind by dead jobs. Running jobs
     are not touched.
@@ -67,12 +67,18 @@ def clean(
         note(
             f"kept: runs in {', '.join(found.other_log_paths)}, which are not in {folder} (--everywhere includes them)"
         )
+    if found.current and not (quiet or as_json):
+        names = first_few(list(dict.fromkeys(job.lock for job in found.current)))
+        note(f"kept: the runs of {names} that are still in use (`kuiper clean JOB` removes them)")
     anything = bool(found.runs or found.checkpoints or found.code or found.leftovers)
     if not as_json and not quiet:
-        nothing = "nothing can be removed yet" if found.failures else f"nothing is older than {older_than}"
+        nothing = "nothing can be removed yet" if found.failures else f"nothing unused is older than {older_than}"
         if checkpoints and not found.failures:
             nothing = "no run that has succeeded" + (f" {older_than} ago" if age else "") + " has checkpoints to remove"
-        print("\n".join(_text(found)) or nothing)
+        print("\n".join(_text(found)) or nothing, flush=True)
+    elif not dry_run:  # Results are never removed without being named first.
+        for old in found.runs:
+            note(f"to be removed: {old.job.job_name} {old.job.run_id}  {old.state}")
     asks = anything and not dry_run and not yes and sys.stdin.isatty()
     removed = not dry_run and (yes or (asks and typer.confirm("remove all of these?")))
     failures = list(dict.fromkeys(found.failures + (remove(found) if removed else [])))

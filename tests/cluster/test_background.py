@@ -20,6 +20,7 @@ from tests.cluster.jobs import LONG, begin, few, held, nothing_left, spec, statu
 from tests.cluster.lab import Lab
 from tests.support import forked
 from tests.support.faults import wait_for
+from tests.support.commands import clean_everything
 from tests.support.jobs import events, manager, write_spec
 
 pytestmark = pytest.mark.usefixtures("forked_jobs")
@@ -130,7 +131,7 @@ def test_a_job_on_one_host_moves_without_the_files_beside_its_spec(lab: Lab, tmp
     assert done.returncode == 0 and "continues from step 4" in done.stderr, done.stderr
     assert digests(job["run_dir"]) == expected
     host.start()
-    assert manager("clean", "--older-than", "0s", "--yes").returncode == 0
+    clean_everything()
     assert not list(tmp_path.glob("logs/.code/*"))
 
 

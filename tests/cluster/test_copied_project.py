@@ -27,7 +27,7 @@ def test_a_copy_resumes_into_new_folders(lab: Lab, tmp_path: Path, monkeypatch: 
     before = list(map(files_in, folders))
 
     monkeypatch.chdir(shutil.copytree(original, tmp_path / "b", symlinks=True))
-    says("clean --older-than 0s --yes")
+    says("clean copied --yes")
     monkeypatch.chdir(shutil.copytree(original, tmp_path / "c", symlinks=True))
     assert [one["run_id"] for one in says(f"submit {path} --needed")] == [job["run_id"]]
     [resumed] = says("resume copied -o steps=6 --follow")
@@ -38,5 +38,6 @@ def test_a_copy_resumes_into_new_folders(lab: Lab, tmp_path: Path, monkeypatch: 
     [fresh] = says("wait copied")
     assert resumed["evaluation"]["digest"] == fresh["evaluation"]["digest"]
     says("clean --older-than 0s --yes")
+    says("clean copied --yes")
     assert all(before) and list(map(files_in, folders)) == before
     assert all(list(folder.parent.iterdir()) == [folder] for folder in folders[1:])

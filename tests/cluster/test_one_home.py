@@ -47,13 +47,13 @@ def test_two_submits_of_new_code_at_once(home: Lab, tmp_path: Path) -> None:
     one, two = (Path(status(name)["run_dir"]) for name in names)
     assert trajectory(one) == trajectory(two)
 
-    found = json.loads(manager("clean", "--older-than", "0s", "--dry-run", "--json").stdout)
+    found = json.loads(manager("clean", *names, "--dry-run", "--json").stdout)
     assert len(found["runs"]) == 2 and [Path(code["folder"]).parent for code in found["code"]] == [base / "code", tmp_path / "logs" / ".code"]
     there = sum(path.lstat().st_size for path in (base / "runs").rglob("*") if path.is_file())
     here = sum(path.lstat().st_size for run in (one, two) for path in run.rglob("*") if path.is_file())
     assert sum(run["bytes"] for run in found["runs"]) == there + here
-    for code, _, err in at_once(*[["clean", "--older-than", "0s", "--yes"]] * 2):
-        assert code == 0, err
+    ends = at_once(*[["clean", *names, "--yes"]] * 2)
+    assert sorted(code for code, _, _ in ends) in ([0, 0], [0, 102]), ends  # The slower one may no longer find the jobs.
     left = json.loads(manager("clean", "--older-than", "0s", "--yes", "--json").stdout)
     assert left["runs"] == left["code"] == left["failures"] == []
     assert not list((base / "code").iterdir()) and not list((base / "runs").glob("*/*"))

@@ -175,7 +175,7 @@ def test_a_host_that_comes_back_does_not_disturb_the_simulations_that_left_it(la
         assert waiting.wait() == 0
     assert digests(jobs[1]["run_dir"]) == expected and resumed_at(jobs[1]) == [4]
     assert {job.processes[0].host for job in ledger.find("cells")} == {stays.address}
-    assert manager("clean", "--older-than", "0s", "--yes").returncode == 0
+    assert manager("clean", "cells", "--yes").returncode == 0
     assert not list(lab.folder.glob("*/home/kuiper/runs/cells/*/*"))
 
 

@@ -26,6 +26,7 @@ from tests.cluster.slurm_lab import SlurmLab
 from tests.cluster.sshd import LabHost
 from tests.cluster.wheelhouse import TORCH, UV, Index, only_this, publish, publish_libraries, served
 from tests.support.faults import kill_together, wait_for
+from tests.support.commands import clean_everything
 from tests.support.jobs import PYTHON, ROOT, follow, manager
 
 pytestmark = pytest.mark.skipif(UV is None or SSHD is None, reason="needs uv and sshd")
@@ -282,7 +283,7 @@ def test_resume_retry_and_clean_know_the_environment(site: Site, tmp_path: Path)
     assert manager("clean", "--older-than", "0s", "--yes").returncode == 0
     assert Path(built["executable"]).exists()
     assert manager("stop", "job", "--grace", "0").returncode == 0
-    assert manager("clean", "--older-than", "0s", "--yes").returncode == 0
+    clean_everything()
     assert not kept(host)
 
 

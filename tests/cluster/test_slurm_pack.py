@@ -59,7 +59,7 @@ def test_many_jobs_finish_under_a_limit_of_4_submitted_jobs(count: int, accounte
     assert all(len(events(job["run_dir"], "step")) == 1 for job in jobs)
     assert {json.loads(Path(job["run_dir"], "environment.json").read_text())["hostname"] for job in jobs} == {"n0", "n1"}
     wait_for(lambda: not allocations(accounted))
-    output("clean", "--older-than", "0s", "--yes")
+    output("clean", "grid", "--yes")
     assert not (tmp_path / "logs" / "grid").exists()
 
 

@@ -111,22 +111,22 @@ def test_clean_takes_what_is_dead_and_nothing_else(lab: Lab, tmp_path: Path) -> 
             processes.send(json.loads((there(host, dead, process) / name).read_text()), signal.SIGKILL)
     wait_for(lambda: status("dead")["state"] == "LOST")
 
-    assert says("clean", "--dry-run")["runs"] == []  # a week is not over
-    found = says("clean", "--older-than", "0s", "--dry-run")
+    assert says("clean", "--older-than", "0s", "--dry-run")["runs"] == []  # They are the latest runs of their jobs.
+    found = says("clean", "old", "dead", "--dry-run")
     assert {run["run_id"] for run in found["runs"]} == {old["run_id"], dead["run_id"]}
     assert {left["run_id"] for left in found["leftovers"]} == {dead["run_id"]} and len(found["leftovers"]) == 3
     assert found["code"] == []  # the running job needs it
-    assert manager("clean", "--older-than", "0s").returncode == 2  # nobody to ask
+    assert manager("clean", "old", "dead").returncode == 2  # nobody to ask
     assert Path(old["run_dir"]).exists()
 
     lab.hosts[2].stop()
-    partly = manager("clean", "--older-than", "0s", "--yes")
+    partly = manager("clean", "old", "dead", "--yes")
     assert partly.returncode == 104 and f"{lab.hosts[2].address} port" in partly.stderr
-    assert "nothing is older" not in partly.stdout
+    assert "is older" not in partly.stdout
     assert Path(old["run_dir"]).exists()  # a record of what is still on a host
     lab.hosts[2].start()
 
-    assert says("clean", "--older-than", "0s", "--yes")["failures"] == []
+    assert says("clean", "old", "dead", "--yes")["failures"] == []
     nothing_left(dead)
     for run, name in ((old, "old"), (dead, "dead")):
         assert not Path(run["run_dir"]).exists()
@@ -135,7 +135,7 @@ def test_clean_takes_what_is_dead_and_nothing_else(lab: Lab, tmp_path: Path) -> 
     seen = status("alive")
     assert {process["state"] for process in seen["processes"]} == {"RUNNING"}
     assert manager("stop", "alive", "--grace", "2").returncode == 0
-    assert len(says("clean", "--older-than", "0s", "--yes")["code"]) == 4  # on three hosts, and here
+    assert len(says("clean", "alive", "--yes")["code"]) == 4  # on three hosts, and here
     assert not os.listdir(tmp_path / "logs" / ".code")
     assert not any(os.listdir(Path(host.home, "kuiper", "code")) for host in lab.hosts)
     nothing_left(alive)

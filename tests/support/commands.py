@@ -9,6 +9,7 @@ from typing import Any
 import pytest
 
 from kuiper.cli import app
+from kuiper.cluster.runs import ledger
 from kuiper.cluster.runs.ledger import HostRun, Job, PlacedProcess
 from kuiper.spec.address import Address
 
@@ -25,6 +26,14 @@ def ended(folder: Path, name: str, state: str = "SUCCEEDED", reason: str = "", t
               [HostRun(Address("localhost"), str(run_dir))], final=final, **more)
     job.save()
     return job
+
+
+def clean_everything() -> None:
+    """Remove all runs that have ended, also those in use, and then the code that no run needs."""
+    ids = [job.run_id for job in ledger.jobs()]
+    for words in (ids, ["--older-than", "0s"]):
+        done = manager("clean", *words, "--yes")
+        assert done.returncode == 0, done.stdout + done.stderr
 
 
 def called(monkeypatch: pytest.MonkeyPatch, *arguments: str) -> int:

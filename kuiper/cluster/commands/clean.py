@@ -9,6 +9,7 @@ import shutil
 import time
 from collections import Counter
 from collections.abc import Iterable, Iterator, Mapping, Sequence
+from contextlib import suppress
 from dataclasses import dataclass, field
 from pathlib import Path, PurePosixPath
 
@@ -25,7 +26,7 @@ from kuiper.cluster.runs.ledger import Job
 from kuiper.cluster.runs.states import JobStatus, State
 from kuiper.cluster.runs.stop import end_old_processes, on_nodes, stop, sweep
 from kuiper.cluster.runs.studies import remove_empty, remove_reusing
-from kuiper.cluster.runs.submits import remove_without_runs
+from kuiper.cluster.runs.submits import readers, remove_without_runs
 from kuiper.cluster.study.search.state import record_of
 from kuiper.errors import ConflictError, HostError, KuiperError
 from kuiper.spec.address import Address
@@ -97,6 +98,7 @@ class Removable:
         submitters: the machine and folder of each of these runs, where its host knows them.
         failures: hosts that could not be inspected, and why.
         other_log_paths: log_paths of other runs on record, which were not inspected.
+        current: the runs that are old enough, but that a job or study still uses.
     """
 
     runs: list[OldRun] = field(default_factory=list)
@@ -107,6 +109,7 @@ class Removable:
     submitters: dict[str, str] = field(default_factory=dict)
     failures: list[str] = field(default_factory=list)
     other_log_paths: list[str] = field(default_factory=list)
+    current: list[Job] = field(default_factory=list)
 
 
 def find_removable(older_than: float, log_path: Path | None = None, only: Sequence[Job] = ()) -> Removable:
@@ -115,7 +118,7 @@ def find_removable(older_than: float, log_path: Path | None = None, only: Sequen
     Args:
         older_than: minimum seconds since the end of a run, or since its code was sent.
         log_path: only runs in it, and the hosts that they used; None for all runs.
-        only: just these runs, and the code that only they use.
+        only: just these runs, and the code that only they use. Otherwise the runs in use stay.
 
     Raises:
         ConflictError: one of `only` is active.
@@ -133,6 +136,7 @@ def find_removable(older_than: float, log_path: Path | None = None, only: Sequen
     there = _inventories(jobs, log_paths, found)
     known = Counter(job.run_id for job in everything)
     needed = _needed_by_searches([job for job in everything if job.paths.log_path in log_paths])
+    current = set() if only else _in_use(everything)
     for job, status in zip(jobs, statuses, strict=True):
         if not is_removable(status) or any(host_run.address not in there for host_run in job.host_runs):
             continue
@@ -144,11 +148,25 @@ def find_removable(older_than: float, log_path: Path | None = None, only: Sequen
             continue
         age = _age(job, status)
         if age >= older_than and job.run_id not in needed and all(_as_laid_out(job, run) for run in job.host_runs):
-            found.runs.append(OldRun(job, status.state.value, age, _bytes_of(job, there)))
+            if job.run_dir in current:
+                found.current.append(job)
+            else:
+                found.runs.append(OldRun(job, status.state.value, age, _bytes_of(job, there)))
     found.code = _unused_code(there, found.runs, older_than, only_of_runs=bool(only))
     if not only:
         _note_unknown_runs(there, known, found)
     return found
+
+
+def _in_use(jobs: Sequence[Job]) -> set[Path]:
+    """Return the directories of the runs that a latest submit has, and of those from which they were forked."""
+    used = {run_dir for log_path in {job.paths.log_path for job in jobs} for run_dir in readers(log_path)}
+    for job in reversed(jobs):  # A fork is newer than its parent.
+        if job.run_dir in used and not job.series:
+            with suppress(KuiperError, KeyError, TypeError):  # It is no fork, or its config.yaml is damaged.
+                parent = ledger.config_of(job)["job"]["parent"]["run_id"]
+                used.update(other.run_dir for other in jobs if other.run_id == parent)
+    return used
 
 
 def _inventories(jobs: Sequence[Job], log_paths: Iterable[Path], found: Removable) -> dict[Address, Inventory]:

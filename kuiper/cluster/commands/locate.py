@@ -126,17 +126,16 @@ def as_name(word: str) -> str:
 
 def shown_by_others(selections: Sequence[Selection]) -> dict[Path, str]:
     """Return a spec file or study that shows a run, by run directory, apart from the selected files and studies."""
+    selected = set()
+    for selection in selections:
+        name = selection.name.partition("/")[0]
+        files = submits.files_of(name, ledger.project_of(selection.jobs))
+        selected |= {(name, None), (name, selection.file or next(reversed(files), None))}
     found: dict[Path, str] = {}
     for log_path in {job.paths.log_path for selection in selections for job in selection.jobs}:
-        readers = submits.readers(log_path)
-        for selection in selections:
-            name = selection.name.partition("/")[0]
-            files = submits.files_of(name, ledger.project_of(selection.jobs))
-            readers.pop((selection.name, None), None)
-            readers.pop((name, selection.file or next(reversed(files), None)), None)
-        for (name, file), run_dirs in readers.items():
-            word = f"{name} of {os.path.relpath(file)}" if file else name
-            found |= dict.fromkeys(map(Path, run_dirs), word)
+        for run_dir, readers in submits.readers(log_path).items():
+            if others := [reader for reader in readers if reader not in selected]:
+                found[run_dir] = str(others[-1])
     return found
 
 

@@ -12,6 +12,7 @@ from kuiper.cluster.runs import studies
 from kuiper.cluster.runs.causes import diverged_in_evaluation
 from kuiper.cluster.runs.ledger import Job, config_of, unit_of
 from kuiper.cluster.runs.run_state import RunState
+from kuiper.cluster.runs.submits import readers
 from kuiper.errors import ConflictError, SpecError, Unreachable
 from kuiper.identity.configuration import differing
 from kuiper.kinds import kind_of
@@ -24,7 +25,7 @@ def extended(jobs: Sequence[Job], lengths: Mapping[str, Any]) -> dict[str, str]:
 
     Raises:
         SpecError: the length is invalid or not greater, or it has entered the steps so far.
-        ConflictError: a job has not finished, or has no checkpoint of its last step.
+        ConflictError: a job has not finished, has no checkpoint of its last step, or is shared by several submits.
     """
     configs = [(job, config_of(job)) for job in jobs]
     kind_of(configs[0][1]).require_engine("train it longer", "submit its spec with another value of the script's flag")
@@ -33,6 +34,7 @@ def extended(jobs: Sequence[Job], lengths: Mapping[str, Any]) -> dict[str, str]:
         study = studies.load(job.paths.log_path / name) if name else None
         if study and study.search and not job.smoke:
             raise SpecError(f"{job.job_name} belongs to a search, whose runs must stay comparable", _fork(job, lengths))
+    _refuse_shared([job for job, _ in shorter], lengths)
     hashes = {job.run_id: _longer_hash(job, config, lengths) for job, config in shorter}
     ends = in_parallel(lambda job: _check_record(job, lengths), [job for job, _ in shorter])
     if ends and all(end and not is_paused(end) for end in ends):  # In a study, the other runs may still gain.
@@ -40,6 +42,15 @@ def extended(jobs: Sequence[Job], lengths: Mapping[str, Any]) -> dict[str, str]:
         message = f"{job.job_name} {early_end_text(end, unit_of(job))}, so a greater length trains nothing"
         raise SpecError(message, _fork(job, {**lengths, end["cause"]: "null"}))
     return hashes
+
+
+def _refuse_shared(jobs: Sequence[Job], lengths: Mapping[str, Any]) -> None:
+    shown = {path: readers(path) for path in {job.paths.log_path for job in jobs}}
+    for job in jobs:
+        if len(sharing := shown[job.paths.log_path].get(job.run_dir, ())) > 1:
+            names = " and ".join(map(str, sharing))
+            remedy = f"`kuiper submit SPEC {' '.join(_options(lengths))}` trains it anew; or {_fork(job, lengths)}"
+            raise ConflictError(f"{names} share the run {job.run_id}, so a new length would change each", remedy)
 
 
 def _longer_hash(job: Job, config: Mapping[str, Any], lengths: Mapping[str, Any]) -> str:

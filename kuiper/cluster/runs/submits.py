@@ -15,7 +15,7 @@ from collections.abc import Callable, Sequence
 from contextlib import suppress
 from dataclasses import replace
 from pathlib import Path
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, NamedTuple
 from urllib.parse import unquote
 
 from kuiper.cluster.files import make_folder, write_json
@@ -33,6 +33,16 @@ if TYPE_CHECKING:
 
 SINGLE = ""
 """The only cell in the record of a job that is no study."""
+
+
+class Reader(NamedTuple):
+    """A job or study that shows a run. `file` is its spec file, or None if that is gone or unknown."""
+
+    name: str
+    file: Path | None
+
+    def __str__(self) -> str:
+        return f"{self.name} of {os.path.relpath(self.file)}" if self.file else self.name
 
 
 def record_submit(spec: Spec, jobs: Sequence[Job]) -> None:
@@ -188,16 +198,25 @@ def _fall_back(folder: Path, removed: StudyRecord, others: Sequence[Path]) -> No
         latest.save(folder)
 
 
-def readers(log_path: Path) -> dict[tuple[str, Path | None], set[str]]:
-    """Return the run directories that each name and spec file of a project show. Older studies have no file."""
-    found: dict[tuple[str, Path | None], set[str]] = {}
-    for folder in log_path.glob(f"{SUBMITS}/*/*"):
-        if (record := studies.load(folder)) and file_of(folder).exists() and (log_path / record.name).exists():
-            found[folder.parent.name, file_of(folder)] = set(record.reused.values())
-    for path in log_path.glob(f"*/{studies.FILE}"):
-        if not (log_path / SUBMITS / path.parent.name).exists() and (record := studies.load(path.parent)):
-            found[record.name, None] = set(record.reused.values())
+def readers(log_path: Path) -> dict[Path, list[Reader]]:
+    """Return the jobs and studies of a log_path whose latest submit has a run, by run directory."""
+    project, found = Project(log_path, log_path), dict[Path, list[Reader]]()
+    for name in sorted(folder.name for folder in log_path.glob("[!.]*/")):
+        files = files_of(name, project)
+        shown = {file: _run_dirs_of(key_of(file, name, project), project) for file in files if file.exists()}
+        for file, run_dirs in shown.items():
+            for run_dir in run_dirs:
+                found.setdefault(run_dir, []).append(Reader(name, file))
+        for run_dir in _run_dirs_of(name, project).difference(*shown.values()):
+            found.setdefault(run_dir, []).append(Reader(name, None))
     return found
+
+
+def _run_dirs_of(key: str, project: Project) -> set[Path]:
+    try:
+        return {job.run_dir for job in ledger.find(key, project)}
+    except UnknownJob:
+        return set()
 
 
 def as_word(key: str) -> str:

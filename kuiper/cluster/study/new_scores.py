@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import json
 import tempfile
-from collections.abc import Mapping
+from collections.abc import Collection, Mapping
 from contextlib import suppress
 from pathlib import Path
 from typing import Any
@@ -14,6 +14,7 @@ from kuiper.cluster.files import make_folder, read_json, write_bytes
 from kuiper.cluster.runs import ledger, watch
 from kuiper.cluster.runs.ledger import Job
 from kuiper.cluster.runs.run_state import RunState
+from kuiper.cluster.runs.submits import Reader
 from kuiper.config.compose import dump
 from kuiper.errors import HostError
 from kuiper.results import caveats
@@ -29,9 +30,10 @@ def has_other_scores(run: Job, config: Mapping[str, Any]) -> bool:
     return any(state.get(key) != value for key, value in wanted.items())
 
 
-def can_read_again(run: Job, name: str) -> bool:
-    """Return True if a run has kept all its lines, and belongs to this job or study. Others keep their own scores."""
-    if run.lock != name or not _state(run).get("has_lines"):
+def can_read_again(run: Job, reader: Reader, sharing: Collection[Reader]) -> bool:
+    """Return True if a run has kept all its lines, and belongs to this reader alone. Others keep their own scores."""
+    is_own = run.lock == reader.name and set(sharing) <= {reader, Reader(reader.name, None)}
+    if not (is_own and _state(run).get("has_lines")):
         return False
     first = run.processes[0]
     with suppress(HostError):

@@ -9,6 +9,7 @@ from __future__ import annotations
 import json
 from collections.abc import Mapping, Sequence
 from dataclasses import replace
+from functools import cache
 from typing import TYPE_CHECKING, Any
 
 from kuiper.agent.protocol import RESUME_CHECK
@@ -24,6 +25,7 @@ from kuiper.cluster.runs.fetch import fetch_records, is_remote, missing_results
 from kuiper.cluster.runs.ledger import Job, PlacedProcess, config_of
 from kuiper.cluster.runs.project import Project
 from kuiper.cluster.runs.states import JobStatus
+from kuiper.cluster.runs.submits import Reader, readers
 from kuiper.cluster.study.finding import Finding, Need
 from kuiper.cluster.study.input_files import CHANGED, InputFiles
 from kuiper.cluster.study.new_scores import apply_scores, can_read_again, has_other_scores
@@ -73,6 +75,7 @@ class _Judge:
         self._index, self._accept_code = index, accept_code
         self._code = snapshot_of(wanted[0].spec)
         self._environment = environment_of(active_python() if wanted[0].spec.is_script else None)
+        self._readers = cache(readers)
         self._inputs = InputFiles(wanted[0].spec, index.hosts)
         results = {run.run_id: run for job in wanted for run in index.results(job) if not self._flaw(job, run)}
         self._missing = _missing([(run, index.status(run)) for run in results.values()])
@@ -92,7 +95,8 @@ class _Judge:
         if files or inputs:
             return Finding(job.spec, Need.AGAIN, run, files=files, inputs=inputs, seconds=_seconds(run))
         has_new_scores = has_other_scores(run, job.config)
-        if has_new_scores and not can_read_again(run, job.name.partition("/")[0]):
+        reader = Reader(job.name.partition("/")[0], job.spec.path.resolve())
+        if has_new_scores and not can_read_again(run, reader, self._readers(run.paths.log_path).get(run.run_dir, ())):
             return Finding(job.spec, Need.AGAIN, run, keys=["script.scores"], seconds=_seconds(run))
         return Finding(
             job.spec,

@@ -116,6 +116,7 @@ def test_a_local_job_on_macos_equals_one_on_linux(python: str, tmp_path: Path) -
     on_mac(python, "plot", "local", "-o", tmp_path / "plot.png")
     on_linux = follow(write_spec(tmp_path / "logs", "linux", CONF, 0), "--simulate")
     assert trajectory(job["run_dir"]) == trajectory(on_linux["run_dir"]) and (tmp_path / "plot.png").stat().st_size
+    on_mac(python, "clean", "local", "--yes")
     on_mac(python, "clean", "--older-than", "0s", "--yes")
     assert not list(tmp_path.glob("logs/local/*")) and not list(tmp_path.glob("logs/.code/*"))
 

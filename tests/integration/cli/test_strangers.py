@@ -183,6 +183,8 @@ def test_clean_wants_a_unit(called: Any, time: str) -> None:
 def test_clean_keeps_to_its_log_path(tmp_path: Path, called: Any, monkeypatch: pytest.MonkeyPatch) -> None:
     (tmp_path / "other").mkdir()
     mine, other = ended(tmp_path, "true", 1)[0], ended(tmp_path / "other", "true", 1)[0]
+    for folder in (tmp_path, tmp_path / "other"):
+        ended(folder, "true", 1)  # The earlier runs are no longer in use.
 
     def cleans(*words: str) -> set[str]:
         said = json.loads(called("clean", "--older-than", "0s", "--dry-run", "--json", *words)[1])

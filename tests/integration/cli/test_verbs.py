@@ -101,18 +101,18 @@ def test_plan_tells_and_makes_nothing(tmp_path: Path, monkeypatch: pytest.Monkey
     assert [process["nodes"] for process in host["processes"]] == [[2], [0], [1]]
 
 
-def test_clean_removes_what_is_old(tmp_path: Path) -> None:
+def test_clean_removes_a_run_and_its_code(tmp_path: Path) -> None:
     (tmp_path / "logs").mkdir()  # with code of its own
     run = follow(write_spec(tmp_path, "job", CONF, 0), "--simulate")
     assert says("clean", "--dry-run")["runs"] == []
-    assert says("clean", "--older-than", "0s", code=2)["removed"] is False
-    found = find_removable(0.0)
+    assert says("clean", "job", code=2)["removed"] is False
+    found = find_removable(0.0, only=find("job"))
     [code] = found.code
     assert remove(replace(found, code=[])) == [] and Path(code.folder).exists()
     os.utime(code.folder)  # as a submit does that is about to run it
     assert remove(found) == [] and Path(code.folder).exists()
     run = follow(write_spec(tmp_path, "job", CONF, 0), "--simulate")
-    assert says("clean", "--older-than", "0s", "--yes")["runs"][0]["run_id"] == run["run_id"]
+    assert says("clean", "job", "--yes")["runs"][0]["run_id"] == run["run_id"]
     assert not Path(code.folder).exists()
     assert not Path(run["run_dir"]).parent.exists() and says("list") == []
     assert manager("clean", "--older-than", "a while").returncode == 2

@@ -103,9 +103,10 @@ def test_an_edit_after_the_submit_changes_no_run_of_it(tmp_path: Path) -> None:
         shutil.move(tmp_path / "aside", snapshot)
     assert sorted((tmp_path / "logs").rglob("*")) == before
 
-    assert says("clean", "--older-than", "0s", "--dry-run")["code"][0]["folder"] == str(snapshot)
+    every = [path.parent.name for path in (tmp_path / "logs").rglob("job.json")]
+    assert says("clean", *every, "--dry-run")["code"][0]["folder"] == str(snapshot)
     assert says("clean", "--older-than", "1d", "--yes")["code"] == [] and snapshot.exists()
-    assert says("clean", "--older-than", "0s", "--yes")["failures"] == []
+    assert says("clean", *every, "--yes")["failures"] == []
     assert not list((tmp_path / "logs" / ".code").iterdir())
 
 

@@ -94,7 +94,7 @@ class Life:
 
     def clean(self) -> None:
         says("clean --older-than 0s --yes")
-        self.now.runs = set()
+        self.now.runs = {(factor, seed) for factor, seed in self.now.runs if factor == self.now.submitted}
 
     def check(self) -> None:
         now, said = self.now, []
