@@ -11,6 +11,7 @@ from __future__ import annotations
 import re
 from collections import Counter
 from collections.abc import Iterable, Mapping, Sequence
+from dataclasses import replace
 from inspect import cleandoc
 from pathlib import Path
 from typing import Any
@@ -31,6 +32,8 @@ IMPORTS = re.compile(r"(?<=<!-- imports -->\n).*?(?=<!-- end -->)", re.DOTALL)
 COMMON = ("json", "quiet", "verbose", "help")
 SHARED = 4
 """An option that at least this many commands have is described once."""
+HIDDEN = ("partition.rounding",)
+"""Parameters that exist only for stored runs."""
 USUAL_ARGUMENTS = ("The job spec. ", "A job name", "Job names")
 """How the help of those arguments begins that the top of the page explains."""
 TOPICS = {
@@ -97,7 +100,7 @@ Parameters are shown with their defaults. The values of common parameters are li
 def choices_table(group: str) -> str:
     """Return a group's choices in three columns; a column per fact would not fit the page."""
     rows = []
-    listed = choice_tables.listed(group)
+    listed = [_without_hidden(group, one) for one in choice_tables.listed(group)]
     of_fedavg = next((set(map(_parameter, one.parameters)) for one in listed if one.name == "fedavg"), set())
     shared = _shared_values(listed)
     for choice in listed:
@@ -110,6 +113,10 @@ def choices_table(group: str) -> str:
         rows.append([name, "<br>".join([choice.about, *facts]), "<br>".join(parameters)])
     common = ["Common parameters:", "\n".join(f"- `{name}`: {values}" for name, values in sorted(shared.items()))]
     return "\n\n".join([table(["Name", "Description", "Parameters"], rows), *(common if shared else [])])
+
+
+def _without_hidden(group: str, choice: choice_tables.Listed) -> choice_tables.Listed:
+    return replace(choice, parameters=tuple(one for one in choice.parameters if f"{group}.{one.name}" not in HIDDEN))
 
 
 def _shared_values(listed: Sequence[choice_tables.Listed]) -> dict[str, str]:

@@ -61,7 +61,7 @@ class Mine(ParameterServer):
 
 
 def declare_in(path: Path, after: str, *lines: str) -> None:
-    text, count = re.subn(rf"^    {after}: .*\)\n", lambda found: found[0] + "".join(f"    {line}\n" for line in lines),
+    text, count = re.subn(rf"^    {after}: .*(\)|None)\n", lambda found: found[0] + "".join(f"    {line}\n" for line in lines),
                           path.read_text(), flags=re.M)
     assert count == 1
     path.write_text(text)
