@@ -52,4 +52,7 @@ def on_page_markdown(markdown: str, page: Page, config: MkDocsConfig, files: Fil
 def _expand(directive: re.Match[str]) -> str:
     """Return one mkdocstrings directive per `name:member,member`."""
     entries = [entry.partition(":") for entry in directive[1].split()]
-    return "\n\n".join(f"::: {name}\n    options:\n      members: [{members}]" for name, _, members in entries)
+    return "\n\n".join(
+        f"::: {name}\n    options:\n      members: [{members}]\n      inherited_members: [{members}]"
+        for name, _, members in entries
+    )
