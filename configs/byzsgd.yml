@@ -9,7 +9,7 @@ job_conf:
   aggregator: multi_krum
   num_workers: 10
   num_byzantine: 2
-  attack: {alie: {z: 1.5}}          # the paper's formula gives z = 0 for 2 attackers among 8
+  attack: {alie: {z: 1.5}}          # the honest mean minus 1.5 standard deviations
   byzantine_timing: first           # the worst case: attackers supply 2 of the 8 accepted gradients
   num_servers: 5
   num_byzantine_servers: 1

@@ -1,9 +1,9 @@
 # Get the data first: python manager.py download mnist
 # Double momentum under attack, with the settings of the CTMA study (Dahan & Levy 2024): 8 of 17 workers send the opposite
 # of their momentum, and the aggregator is the median boosted by CTMA. The study also has, as options here:
-#   -o aggregator=X      {ctma: {base: rfa, ties: all}}, {ctma: {base: trimmed_mean, ties: all}}, median, trimmed_mean, rfa, average
-#   -o pre_aggregator=X  [nnm], [bucketing], before any of them
-#   -o attack=X          label_flip, {ipm: {eps: 0.5}} (called empire there), alie (little)
+#   -o aggregator=X      {ctma: {base: trimmed_mean, ties: all}}, median, trimmed_mean, {rfa: {nu: 0.1}}, average
+#   -o pre_aggregator=X  [nnm], [{bucketing: {s: null}}], before any of them
+#   -o attack=X          label_flip, {ipm: {eps: 0.5}} (called empire there), {alie: {z: null}} (little)
 #   -o 'worker_momentum={damped: {beta: 0.9, clip: 2.0, start: gradient}}' -o optimizer=sgd, its other optimiser
 # What differs: float32 (there float64); a worker has a shard of its own (there chunks of one shuffled batch); BatchNorm's
 # statistics are estimated anew at each evaluation.

@@ -1,5 +1,6 @@
 # Decentralised SGD on a ring: eight nodes, each of which averages its model with two neighbours in every step.
-# Others on the same graph: -o algorithm=gradient_tracking, exact_diffusion, quasi_global, choco, power_gossip.
+# Others on the same graph: -o algorithm=gradient_tracking, exact_diffusion, quasi_global, power_gossip, or choco
+# with -o compressor=top_k.
 job_name: d-psgd
 ps_ip: localhost
 worker_ips: [localhost:2]

@@ -9,7 +9,7 @@ worker_ips: [localhost:2]
 job_conf:
   algorithm: parameter_server
   aggregator: multi_krum
-  attack: alie
+  attack: {alie: {z: null}}            # the paper's formula for z
   num_workers: 20
   num_byzantine: 4
   dataset: mnist

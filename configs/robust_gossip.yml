@@ -8,7 +8,7 @@ job_conf:
   topology: dumbbell
   aggregator: cs_plus
   num_workers: 10
-  num_byzantine: 1                      # also f, the most Byzantine neighbours of one node
+  num_byzantine: 1
   attack: {dissensus: {eps: 2.0}}
   dataset: digits
   model: {mlp: {hidden: [64]}}

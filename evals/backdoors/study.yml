@@ -5,7 +5,7 @@ mode: simulate
 study:
   grid:
     attack: [unattacked, pixel, replacement, distributed, neurotoxin]
-    aggregator: [average, {clip_noise: {c: 0.4}}, {rlr: {threshold: 4}}, foolsgold, flame, fltrust_root]
+    aggregator: [average, {clip_noise: {c: 0.4, sigma: 0.002}}, {rlr: {threshold: 4}}, foolsgold, flame, fltrust_root]
     seed: [1, 2, 3]
   parallel: 1
 job_conf:

@@ -6,12 +6,12 @@ study:
     aggregator:
       - {krum: {variant: epfml}}
       - median
-      - {rfa: {iterations: 8}}
+      - {rfa: {iterations: 8, nu: 0.1}}
       - {centered_clipping: {tau: 10}}   # the authors' radius without momentum
       - {centered_clipping: {tau: 100}}  # and with it: 10 / (1 - beta)
     pre_aggregator: [[], [{bucketing: {s: 2}}]]
     worker_momentum: [none, {undamped: {beta: 0.9, honest_only: true}}]
-    attack: [sign_flip, label_flip, {mimic: {warm_up: 1}}, {ipm: {eps: 0.1}}, alie]
+    attack: [sign_flip, label_flip, {mimic: {warm_up: 1}}, {ipm: {eps: 0.1}}, {alie: {z: null}}]
     seed: [1, 2, 3]
   exclude:  # not run; this leaves rfa with buckets under three attacks, and centered clipping under sign_flip
     - {aggregator: [krum, median, {centered_clipping: {tau: 10}}]}

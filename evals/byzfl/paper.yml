@@ -4,7 +4,7 @@ mode: simulate
 allow: [byzfl_search, byzfl_split]
 study:
   grid:
-    aggregator: [rfa, trimmed_mean]
+    aggregator: [{rfa: {nu: 0.1}}, trimmed_mean]
     partition.byzfl_split.gamma: [0, 0.33, 0.66, 1]
     attack: [{ipm: {eps: 1}}, byzfl_ipm, byzfl_alie]
     seed: [1, 2, 3]
@@ -16,7 +16,7 @@ study:
     - {num_byzantine: [2, 3]}
 job_conf:
   algorithm: parameter_server
-  pre_aggregator: [clip, nnm]
+  pre_aggregator: [{clip: {c: 2}}, nnm]
   dataset: mnist
   partition_among: honest
   model: mnist_cnn

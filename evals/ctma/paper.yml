@@ -6,7 +6,7 @@ job_name: ctma-paper
 mode: simulate
 study:
   grid:
-    attack: [label_flip, sign_flip, {ipm: {eps: 0.5}}, alie]
+    attack: [label_flip, sign_flip, {ipm: {eps: 0.5}}, {alie: {z: null}}]
     optimizer.lr: [0.1, 0.01, 1]
     seed: [1, 2, 3]
   together:

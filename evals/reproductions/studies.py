@@ -82,7 +82,7 @@ def megabytes(lines: Sequence[Line], key: str = "bytes", digits: int = 1) -> str
 def backdoors(groups: Groups) -> Rows:
     attacks, aggregators = (list(dict.fromkeys(axis)) for axis in zip(*groups, strict=True))
     yield ["Aggregator", *attacks]
-    names = {"clip_noise.0.4": "`clip_noise`, c 0.4", "rlr.4": "`rlr`, threshold 4"}
+    names = {"clip_noise.0.4.0.002": "`clip_noise`, c 0.4", "rlr.4": "`rlr`, threshold 4"}
     for aggregator in aggregators:
         cells = [groups[attack, aggregator] for attack in attacks]
         pairs = (f"{mean(final(lines)):.1f} / {last(lines, 'attack_success_rate').mean():.1f}" for lines in cells)

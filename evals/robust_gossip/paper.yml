@@ -5,7 +5,7 @@ mode: simulate
 allow: [cliques]
 study:
   grid:
-    aggregator: [{clipped_gossip: {tau: 1.0}}, trimmed_mean, {rfa: {iterations: 8}}, average]
+    aggregator: [{clipped_gossip: {tau: 1.0}}, trimmed_mean, {rfa: {iterations: 8, nu: 0.1}}, average]
     partition.cliques.iid: [false, true]
     seed: [1]
   exclude:  # not run; this leaves clipped gossip and the trimmed mean on non-IID data

@@ -5,7 +5,7 @@ mode: simulate
 study:
   grid:
     aggregator: [average, median, trimmed_mean, multi_krum, geometric_median]
-    attack: [none, sign_flip, label_flip, alie, {ipm: {eps: 3}}]
+    attack: [none, sign_flip, label_flip, {alie: {z: null}}, {ipm: {eps: 3}}]
     seed: [1, 2, 3, 4, 5]
 job_conf:
   algorithm: parameter_server

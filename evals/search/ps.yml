@@ -2,7 +2,7 @@
 job_name: search
 mode: simulate
 study:
-  grid: {aggregator: [median, multi_krum], attack: [alie, ipm], seed: [1, 2, 3]}
+  grid: {aggregator: [median, multi_krum], attack: [{alie: {z: null}}, ipm], seed: [1, 2, 3]}
   search:
     space: {optimizer.lr: {log: [0.001, 1]}, optimizer.momentum: [0, 0.9, 0.99]}
     trials: 16
