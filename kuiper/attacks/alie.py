@@ -35,13 +35,14 @@ def largest_hidden_z(n: int, f: int) -> float:
     return z
 
 
-def alie(honest_hd: Tensor, count: int, *, z: float | None = None, n: int | None = None) -> Tensor:
+def alie(honest_hd: Tensor, count: int, *, z: float | None = -1.5, n: int | None = None) -> Tensor:
     """mu - z sigma per coordinate, for every attacker (Baruch, Baruch & Goldberg 2019).
 
     Args:
         honest_hd: (h, d), h >= 1; not changed.
         count: attackers.
-        z: None takes `largest_hidden_z(n, count)`.
+        z: the default is ByzFL's attack on gradients, mu + 1.5 sigma; for updates or models the same attack is 1.5.
+            None takes the paper's `largest_hidden_z(n, count)`.
         n: nodes; None for h + count.
 
     Returns:

@@ -31,7 +31,7 @@ def test_the_first_of_equal_outputs_is_the_predicted_class():
 def test_alie_needs_its_z_where_nodes_meet_in_pairs(root):
     job = job_of(["algorithm=ad_psgd", "attack=alie"])
     assert not refusal(job, root)
-    assert refusal(job.changed(attack="alie"), root).startswith("job_conf.attack.z is empty")
+    assert refusal(job.changed(attack={"alie": {"z": None}}), root).startswith("job_conf.attack.z is empty")
 
 
 def test_labels_that_equal_the_ids_of_client_datasets_pass_the_self_check(root):

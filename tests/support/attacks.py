@@ -33,7 +33,7 @@ ATTACKS = [
     Row("alie", "gather", {"alie": {"z": 1.5}}),
     Row("little", "gather", {"little": {"z": 1.5}}),
     Row("mimic-warm-up", "gather", {"mimic": {"warm_up": 3}}),
-    Row("min_max-unit", "gather", {"min_max": {"direction": "unit"}}),
+    Row("min_max-std", "gather", {"min_max": {"direction": "std"}}),
     Row("min_sum-sign", "gather", {"min_sum": {"direction": "sign"}}),
     Row("optimal_ipm", "gather"),
     Row("optimal_alie", "gather"),

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 from collections.abc import Collection, Iterator
 from math import ceil, comb
-from statistics import NormalDist
 from typing import Any
 
 from kuiper import registry
@@ -171,10 +170,6 @@ def warnings(conf: dict[str, Any]) -> Iterator[str]:
     parameter, value = _IDENTITIES.get(attack.get("_target_"), ("", None))
     if parameter and attack.get(parameter) == value:
         yield f"attack.{parameter} is {value}, with which {name} changes nothing; write another value"
-    if (z := alie_z(conf)) == 0 or (z is not None and z < 0 and attack["z"] is None):
-        effect = "the attackers send the honest mean" if z == 0 else "too few attackers for the paper's formula"
-        derived = "" if attack["z"] is not None else " by default"
-        yield f"attack.z is {z:.3g}{derived}: {effect}; write a value such as `attack: {{{name}: {{z: 1.5}}}}`"
     if kind == "gather" and registry.has_server(algorithm) and (missed := _only_attackers(conf)) >= _RARE:
         got, unit = arrival(conf), registry.unit(conf)
         when = "never act" if missed == 1 or got.rows == 1 else f"miss about {100 * missed:.2g}% of the {unit}s"
@@ -183,23 +178,6 @@ def warnings(conf: dict[str, Any]) -> Iterator[str]:
             f"attack {name} will {when}: it computes its messages from the honest ones of the same {unit}, and with "
             f"{got.why} the attackers can be alone; raise {got.key} above {count}{own}"
         )
-
-
-def alie_z(conf: dict[str, Any]) -> float | None:
-    """Return the z of ALIE; None for other attacks, and where it differs between gathers."""
-    attack, algorithm, count = conf["attack"], conf["algorithm"], conf["num_byzantine"]
-    if attack.get("_target_") != "kuiper.attacks.alie.alie":
-        return None
-    if attack.get("z") is not None:
-        return float(attack["z"])
-    n = conf["num_workers"]
-    if registry.acts_on(attack) == "gather":  # z follows from the messages of one gather
-        first = not algorithm.get("_cohort_") and conf["byzantine_timing"] != "device"
-        if not registry.has_server(algorithm) or not (first or arrival(conf).rows == n):
-            return None
-        n = arrival(conf).rows
-    quantile = (n - n // 2 - 1) / (n - count) if n > count else 0
-    return NormalDist().inv_cdf(quantile) if 0 < quantile < 1 else None
 
 
 def _only_attackers(conf: dict[str, Any]) -> float:

@@ -9,7 +9,6 @@ from kuiper._base.roles import SERVER, WORKER
 from kuiper.algorithms.base import Algorithm
 from kuiper.attacks.adversary import Adversary
 from kuiper.attacks.poisoning import window
-from kuiper.config.bounds import attackers
 from kuiper.record import Recorder
 
 _KEYS = {WORKER: "attack", SERVER: "server_attack"}
@@ -37,4 +36,4 @@ def attack_without_effect(conf: dict[str, Any], adversary: Adversary, where: str
     for role, key in _KEYS.items():
         if adversary.of(role).has_changed is False:
             return f"{key} {conf[key]['_name_']} returned all its inputs unchanged{where}"
-    return "alie sent the honest mean, because z is 0" if attackers.alie_z(conf) == 0 else ""
+    return ""

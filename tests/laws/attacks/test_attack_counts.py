@@ -145,12 +145,11 @@ def test_a_function_that_changes_nothing_is_reported_by_the_process_that_calls_i
     }
 
 
-def test_alie_with_z_0_has_no_effect(tmp_path: Path) -> None:
-    conf = STEPS | {"algorithm": "parameter_server", "num_workers": 11, "num_byzantine": 1, "byzantine": [0], "attack": "alie"}
+def test_the_formula_of_alie_warns_where_it_gives_z_0(tmp_path: Path) -> None:
+    conf = STEPS | {"algorithm": "parameter_server", "num_workers": 11, "num_byzantine": 1, "byzantine": [0], "attack": {"alie": {"z": None}}}
     with pytest.warns(UserWarning, match="z = 0"):
         run = simulate(tmp_path, conf)
     assert max(step["deviation"] for step in events(run, "step")) < 1e-6
-    assert list(caveats_in(run)) == ["attack had no effect"]
 
 
 SERVER = STEPS | {"algorithm": "parameter_server", "byzantine": None}
@@ -167,12 +166,7 @@ SERVER = STEPS | {"algorithm": "parameter_server", "byzantine": None}
     (fedavg(10, num_workers=100, num_byzantine=20, byzantine=None), ""),
     (SERVER | {"quorum": 2}, "ipm will never act"),
     (SERVER | {"quorum": 3}, ""),
-    (SERVER | {"attack": "alie", "num_workers": 11, "num_byzantine": 1}, "attack.z is 0 by default"),
-    (SERVER | {"attack": "little", "num_workers": 12, "num_byzantine": 1, "quorum": 11}, "attack.z is 0 by default"),
-    (SERVER | {"attack": "alie", "num_workers": 10, "num_byzantine": 1}, "attack.z is -0.14 by default"),
-    (SERVER | {"attack": "alie", "num_workers": 15, "num_byzantine": 3}, ""),
-    (SERVER | {"attack": {"alie": {"z": 0}}}, "attack.z is 0:"),
-    (SERVER | {"attack": {"alie": {"z": -1.5}}}, ""),
+    (SERVER | {"attack": "alie", "num_workers": 11, "num_byzantine": 1}, ""),
     (SERVER | {"attack": {"drop": {"p": 0}}}, "drop changes nothing"),
     (STEPS | {"algorithm": "no_comm", "f": None}, "reaches no honest node"),
 ])

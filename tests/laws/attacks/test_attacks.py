@@ -85,7 +85,15 @@ def test_alie_takes_z_from_n_and_f(n: int, f: int, z: float) -> None:
     assert largest_hidden_z(n, f) == pytest.approx(z, abs=5e-6)
     honest = normal(n, n - f, 30)
     expected = honest.mean(0) - largest_hidden_z(n, f) * honest.std(0, correction=1)
-    torch.testing.assert_close(alie(honest, f), expected.expand(f, -1))
+    torch.testing.assert_close(alie(honest, f, z=None), expected.expand(f, -1))
+
+
+def test_the_defaults_are_those_of_byzfl_and_of_the_authors_of_min_max() -> None:
+    honest = normal(0, 8, 30) + 1
+    mean = honest.mean(0)
+    torch.testing.assert_close(alie(honest, 1)[0], mean + 1.5 * honest.std(0, correction=1))
+    for attack in (min_max, min_sum):
+        assert float(torch.cosine_similarity(attack(honest, 1)[0] - mean, mean, dim=0)) == pytest.approx(-1)
 
 
 def test_alie_known_answers() -> None:

@@ -159,7 +159,7 @@ def test_ways_to_set_a_parameter(job, form):
          "aggregator", "fltrust trusts the row of node 0, which is Byzantine"),
         ({"aggregator": "monna", "algorithm": {"fedavg": {"clients_per_round": 5}}, "steps": ..., "rounds": 2},
          "aggregator", "which is not among every round's clients"),
-        ({"attack": "alie", "num_byzantine": 6, "f": 1}, "attack.z", "attackers are at most half"),
+        ({"attack": {"alie": {"z": None}}, "num_byzantine": 6, "f": 1}, "attack.z", "attackers are at most half"),
         ({"algorithm": "elastic_gossip", "quorum": 3}, "quorum", "does not use it; it uses deadline"),
         ({"algorithm": {"fedavg": {"clients_per_round": 11}}, "steps": ..., "rounds": 2},
          "algorithm.clients_per_round", "at most 10"),

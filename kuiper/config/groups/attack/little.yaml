@@ -7,6 +7,6 @@ _types_: {z: float}
 _bounds_: {batches: [2, null]}
 _choices_: {knowledge: [omniscient, own]}
 _only_with_: {batches: {knowledge: own}}
-z: null
+z: -1.5
 knowledge: omniscient
 batches: 8

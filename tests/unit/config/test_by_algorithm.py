@@ -1,0 +1,41 @@
+"""Defaults that depend on the algorithm, and those for which `check` asks."""
+
+import pytest
+
+from kuiper.config.compose import compose
+from kuiper.config.load import load
+from kuiper.spec.schema import InvalidSpec
+from tests.support.jobs import write_spec
+
+FEDAVG, RING = {"algorithm": "fedavg", "steps": None, "rounds": 2}, {"algorithm": "robust_gossip", "topology": "ring"}
+DILOCO = {"algorithm": {"diloco": {"local_steps": 2}}}
+
+
+@pytest.fixture
+def composed(tmp_path):
+    def conf(keys):
+        job = {"algorithm": "parameter_server", "dataset": "digits", "model": "mlp", "num_workers": 20, "steps": 72} | keys
+        return compose(load(write_spec(tmp_path, "job", job, 0), simulate=True), True, "run")["conf"]
+
+    return conf
+
+
+@pytest.mark.parametrize(("keys", "z"), [({}, -1.5), ({"algorithm": "learn"}, -1.5), (DILOCO, -1.5), (FEDAVG, 1.5), (RING, 1.5)], ids=str)
+def test_alie_takes_its_sign_from_what_nodes_send(keys, z, composed):
+    keys = keys | {"num_byzantine": 1, "aggregator": "median"}
+    assert composed(keys | {"attack": "alie"})["attack"]["z"] == composed(keys | {"attack": "little"})["attack"]["z"] == z
+    for written in (-1.5, None):
+        assert composed(keys | {"attack": {"alie": {"z": written}}})["attack"]["z"] == written
+
+
+@pytest.mark.parametrize(("attack", "z"), [("alie", 1.5), ({"alie": {"z": -1.5}}, -1.5)], ids=str)
+def test_servers_attack_models(attack, z, composed):
+    keys = {"algorithm": "byzsgd", "aggregator": "median", "num_servers": 5, "num_byzantine_servers": 1, "server_attack": attack}
+    assert composed(keys)["server_attack"]["z"] == z
+
+
+@pytest.mark.parametrize(("line", "z"), [("", 1.5), ("z: -1.5", -1.5)])
+def test_a_group_file_keeps_the_z_that_it_writes(line, z, composed, tmp_path):
+    (tmp_path / "groups/attack").mkdir(parents=True)
+    (tmp_path / "groups/attack/mine.yaml").write_text(f"defaults: [alie, _self_]\n{line}")
+    assert composed(FEDAVG | {"num_byzantine": 1, "attack": "mine"})["attack"]["z"] == z
