@@ -2,13 +2,15 @@
 
 from __future__ import annotations
 
+import math
+
 import numpy as np
 import torch
 from torch import Tensor
 
 from kuiper.aggregation import batched, kernels
 from kuiper.aggregation._finite import infinitely_far
-from kuiper.aggregation.gram import GramView, Weights, by_coordinate, in_n_space, majority, of_rows, weighted
+from kuiper.aggregation.gram import Applied, GramView, Weights, by_coordinate, in_n_space, majority, of_rows, weighted
 from kuiper.aggregation.nearest import trusted
 
 
@@ -127,13 +129,15 @@ def larger_cluster(view: GramView, f: int, *, state: dict[str, Tensor]) -> Weigh
 clipped_clustering.on_view = weighted(larger_cluster)
 
 
-@by_coordinate
-def sign_majority(rows_nd: Tensor, f: int) -> Tensor:
-    """Per coordinate the sign that most rows have: -1, 0 or 1 (Bernstein et al. 2019, signSGD).
+@of_rows
+def sign_majority(rows_nd: Tensor, f: int, *, magnitude: float | None = 1.0) -> Tensor:
+    """Per coordinate the sign that most rows have, times a magnitude (Bernstein et al. 2019, signSGD).
 
     Args:
         rows_nd: (n, d), any float dtype. Non-finite rows do not vote.
         f: declared Byzantine rows, 2f < n; it only sets how many non-finite rows are accepted.
+        magnitude: of each coordinate. 1 suits gradients, which a learning rate scales. None suits model updates:
+            it is the median norm / sqrt(d), so that a vote without ties has the median norm.
 
     Returns:
         (d,), the input's dtype and device.
@@ -142,8 +146,23 @@ def sign_majority(rows_nd: Tensor, f: int) -> Tensor:
         TooManyByzantine: 2f >= n.
         JobFailed: more than f rows are non-finite.
 
-    Laws: permutation; any positive scale leaves it as it is.
+    Laws: permutation; any positive scale leaves it as it is, or scales it if magnitude is None.
     """
+    return _scaled_vote(GramView(rows_nd, f, "sign_majority"), f, magnitude=magnitude)[0]
+
+
+def _scaled_vote(view: GramView, f: int, *, magnitude: float | None = 1.0) -> Applied:
+    vote_d = _vote.on_view(view, f)[0]
+    if magnitude is None:
+        magnitude = view.derive_radius(view.read_squared_norms()) / math.sqrt(max(len(vote_d), 1))
+    return vote_d.mul_(magnitude), None
+
+
+sign_majority.on_view = _scaled_vote
+
+
+@by_coordinate
+def _vote(rows_nd: Tensor, f: int) -> Tensor:
     majority("sign_majority", len(rows_nd), f)
     far = infinitely_far("sign_majority", rows_nd, f)
     return (kernels if rows_nd.is_cpu else batched).majorities(rows_nd, far)

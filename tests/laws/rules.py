@@ -136,15 +136,14 @@ RULES = [
     _row("cs_plus", trusts=True, inside=False, orthogonal=True),
     _row("gts", trusts=True, inside=False, orthogonal=True),
     _row("geometric_median", inside=False, orthogonal=True, tolerance=ITERATED, kappa=_median),
-    _row("rfa", inside=False, translation=False, scale=False, odd=False, orthogonal=True),
+    _row("rfa", inside=False, translation=False, orthogonal=True),
     _row("medoid", orthogonal=True),
     # It ends where its objective, which is flat at the best point, moves by less than 1e-10.
     _row("auto_gm", inside=False, scale=False, odd=False, orthogonal=True, tolerance=1e-5),
-    _row("centered_clipping", inside=False, translation=False, scale=False, odd=False, orthogonal=True,
-         identical=False, hull=False),
+    _row("centered_clipping", inside=False, translation=False, orthogonal=True, identical=False, hull=False),
     _row("ctma", orthogonal=True, kappa=partial(_around, _median)),
     _row("ctma-trimmed_mean", {"ctma": {"base": "trimmed_mean"}}, kappa=partial(_around, _trimmed)),
-    _row("ctma-rfa", {"ctma": {"base": "rfa"}}, translation=False, scale=False, odd=False, orthogonal=True),
+    _row("ctma-rfa", {"ctma": {"base": "rfa"}}, translation=False, orthogonal=True),
     _row("caf", inside=False, orthogonal=True),
     # One direction does not show rows that are remote in several, which draw the mean that it is about.
     _row("dnc", robust="together", orthogonal=True),

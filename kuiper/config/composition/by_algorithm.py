@@ -11,6 +11,7 @@ from kuiper.config.composition.draft import Draft
 from kuiper.files.yaml_text import parse
 
 _ALIE = "kuiper.attacks.alie.alie"
+_SIGN_MAJORITY = "kuiper.aggregation.clusters.sign_majority"
 
 
 def adapt_defaults(draft: Draft, conf: dict[str, Any], server_attack: Any) -> None:
@@ -31,6 +32,9 @@ def adapt_defaults(draft: Draft, conf: dict[str, Any], server_attack: Any) -> No
         attack = conf["server_attack"]
         if attack.get("_target_") == _ALIE and attack.get("z") and _is_left_open(draft, "attack", name, written, "z"):
             attack["z"] *= -1
+    applies_updates = algorithm.get("_cohort_") or "outer_lr" in algorithm
+    if applies_updates and _has_default(draft, conf, "aggregator", _SIGN_MAJORITY, "magnitude"):
+        conf["aggregator"]["magnitude"] = None
 
 
 def _has_default(draft: Draft, conf: dict[str, Any], group: str, target: str, parameter: str) -> bool:

@@ -39,3 +39,9 @@ def test_a_group_file_keeps_the_z_that_it_writes(line, z, composed, tmp_path):
     (tmp_path / "groups/attack").mkdir(parents=True)
     (tmp_path / "groups/attack/mine.yaml").write_text(f"defaults: [alie, _self_]\n{line}")
     assert composed(FEDAVG | {"num_byzantine": 1, "attack": "mine"})["attack"]["z"] == z
+
+
+@pytest.mark.parametrize(("keys", "magnitude"), [({}, 1), (FEDAVG, None), (DILOCO, None)], ids=str)
+def test_a_vote_on_updates_follows_their_size(keys, magnitude, composed):
+    assert composed(keys | {"aggregator": "sign_majority"})["aggregator"]["magnitude"] == magnitude
+    assert composed(keys | {"aggregator": {"sign_majority": {"magnitude": 1}}})["aggregator"]["magnitude"] == 1
