@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import re
+from importlib.util import find_spec
 from pathlib import Path
 
 import pytest
@@ -34,6 +35,8 @@ def test_it_composes_as_processes_and_as_a_simulation(
 
 @pytest.mark.parametrize("name", shipped_specs())
 def test_check_gives_no_warning(name: str, monkeypatch: pytest.MonkeyPatch) -> None:
+    if name in ("flora", "stackoverflow") and not find_spec("peft"):
+        pytest.skip("needs the pretrained extra")
     monkeypatch.setattr("kuiper.cluster.prepare.compose.preflight", lambda spec, config: None)  # It needs their data and libraries.
     path = shipped_specs()[name]
     assert not warnings_of_check(path, *["num_workers=1000"] * (path.name == "conf.yml"))  # Oort's files count clients on disk.
