@@ -18,7 +18,7 @@ def client(model, batches, optimizer, global_model, mu=0.01):
 def clipped_mean(updates, f):
     """Combine the updates (n, d), of which up to f are malicious: clip each to the median norm, and take their mean.
 
-    Adaptive attacks see this function, and it is also applied to BatchNorm's statistics. A method that trains on the
+    Adaptive attacks see this function. BatchNorm's statistics get their median instead. A method that trains on the
     server or sends messages of its own needs a `server_update`; `kuiper init --from feddf` writes an example.
     """
     norms = updates.norm(dim=1)

@@ -17,7 +17,7 @@ from kuiper import random, registry
 from kuiper.aggregation.arguments import as_count, as_mixed, as_returned, as_rows
 from kuiper.aggregation.context import Context
 from kuiper.aggregation.gram import GramView, RuleFunction, apply, unwrapped
-from kuiper.aggregation.layers import Layer, Layout
+from kuiper.aggregation.layers import Layer
 from kuiper.boundary.calling import UserFunction, copies, is_callable_class, is_users
 from kuiper.errors import SpecError
 from kuiper.registry import Conf
@@ -56,7 +56,6 @@ class Rule:
         requires: those of `samples` and `layers` that the user's parts take.
         node_samples: the weight of each node by id, for calls that pass no `samples`; None for equal weights.
         layers: the tensors in a row, if a part takes them.
-        buffer_layout: the same for the values that follow the parameters, which a `SplitRule` aggregates separately.
     """
 
     def __init__(
@@ -91,7 +90,6 @@ class Rule:
             raise SpecError(*conflict, key="pre_aggregator")
         self.node_samples: np.ndarray | None = None
         self.layers: tuple[Layer, ...] = ()
-        self.buffer_layout: Layout | None = None
         self._calls = 0
 
     def __call__(

@@ -6,7 +6,6 @@ gather, as a step does. `rehearse` leaves out the user's own functions, because 
 
 from __future__ import annotations
 
-import logging
 import sys
 import warnings
 from collections.abc import Iterator, Mapping
@@ -21,7 +20,6 @@ from kuiper import aggregation
 from kuiper._base.memory import buffers
 from kuiper._base.memory.pieces import PIECE, is_large
 from kuiper.aggregation.context import Context
-from kuiper.aggregation.split import SplitRule
 from kuiper.algorithms.base import Algorithm, Gather
 from kuiper.attacks.adversary import Adversary
 from kuiper.compression.feedback import Residual
@@ -29,10 +27,6 @@ from kuiper.errors import KuiperError
 from kuiper.learner.user_code.short_data import succeeds_on_short_data
 from kuiper.link import Channel
 from kuiper.record.train_clock import TrainClock
-from kuiper.results.caveats import UNCHECKED
-from kuiper.results.notes import first_few
-
-log = logging.getLogger(__name__)
 
 
 def warm_up_training(algorithm: Algorithm) -> None:
@@ -50,15 +44,10 @@ def warm_up_training(algorithm: Algorithm) -> None:
 
 
 def warm_up_aggregation(algorithm: Algorithm) -> None:
-    """Make a trial call of the aggregators, with a caveat if extra calls will change their global variables."""
-    rule, learner = algorithm.job.rule, algorithm.job.learner
-    with learner.model.node_calls.restoring_globals(learner.model.module) as changed:
+    """Make a trial call of the aggregators, and undo its changes to global variables."""
+    model = algorithm.job.learner.model
+    with model.node_calls.restoring_globals(model.module):
         algorithm.warm_up()
-    if not (changed and isinstance(rule, SplitRule)) or rule.by_median or algorithm.job.local_statistics:
-        return
-    text = f"your aggregator changes {first_few(changed)}, and it is called a second time for the model's buffers"
-    log.warning("%s; keep such values in its argument `state`", text)
-    algorithm.job.recorder.set_caveats({UNCHECKED: text})
 
 
 def rehearse(conf: Mapping[str, Any], algorithm: Algorithm, adversary: Adversary, nodes: np.ndarray) -> None:

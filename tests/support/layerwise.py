@@ -26,13 +26,11 @@ class Mean:
 
 
 def first_channel(updates, f, layers):
-    """Change only the convolution's weights of input channel 0, and the running mean."""
+    """Change only the convolution's weights of input channel 0."""
     result = torch.zeros_like(updates[0])
     for name, shape, columns in layers:
         if name == "1.weight":
             result[columns].view(shape)[:, 0] = updates[:, columns].view(-1, *shape).mean(0)[:, 0]
-        elif name == "2.running_mean":
-            result[columns] = updates[:, columns].mean(0)
     return result
 
 

@@ -73,7 +73,7 @@ def split_model(job: JobParts, count: int, optimizer: Optimizer) -> list[Fragmen
             f"write at most {parameters}",
             key="algorithm.fragments",
         )
-    rule, by_median = (job.rule.rules[0], job.rule.by_median) if isinstance(job.rule, SplitRule) else (job.rule, False)
+    rule = job.rule.rules[0] if isinstance(job.rule, SplitRule) else job.rule
     assert rule is not None
     fragments = []
     for start, stop in pairwise([*(parameters * index // count for index in range(count)), size]):
@@ -81,7 +81,7 @@ def split_model(job: JobParts, count: int, optimizer: Optimizer) -> list[Fragmen
         if stop > parameters:
             own = parameters - start
             outer = SplitOptimizer(optimizer, own)
-            fragments.append(Fragment(slice(start, stop), outer, SplitRule(rule.copy(), own, by_median), compressor))
+            fragments.append(Fragment(slice(start, stop), outer, SplitRule(rule.copy(), own), compressor))
         else:
             fragments.append(Fragment(slice(start, stop), optimizer, rule.copy(), compressor))
     return fragments

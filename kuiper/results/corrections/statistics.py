@@ -68,6 +68,15 @@ def extrapolating_aggregator(run: StoredRun) -> Affected:
     return min(_aggregates_batch_norm(run), POSSIBLY) if rescales else NO
 
 
+def aggregated_in_second_call(run: StoredRun) -> Affected:
+    aggregator = run.choice("aggregator")
+    averages = aggregator.get("_name_", "average") == "average" and not run.conf.get("pre_aggregator")
+    is_median = aggregator.get("_name_") == "median" and not run.conf.get("pre_aggregator")
+    if averages or is_median or aggregator.get("_only_changes_") or run.conf.get("buffers") == "local":
+        return NO
+    return yes_if(run.conf.get("running_buffers")) or _aggregates_batch_norm(run)
+
+
 def shared_by_private_layers(run: StoredRun) -> Affected:
     if not run.mentions("FedPer") or not _aggregates_batch_norm(run):
         return NO

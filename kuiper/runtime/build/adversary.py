@@ -17,7 +17,7 @@ from kuiper.boundary.objects import restoring_globals
 from kuiper.errors import SpecError
 from kuiper.learner import FlatModel, Learner
 from kuiper.runtime.build import own_parts
-from kuiper.runtime.build.aggregators import build_rule, layouts
+from kuiper.runtime.build.aggregators import build_rule, shared_layout
 from kuiper.runtime.build.settings import Settings
 from kuiper.topology import Topology
 from kuiper.topology.graphs import complete
@@ -63,7 +63,7 @@ def reveal_updates(settings: Settings, learner: Learner) -> None:
     """Give the learner's adversary the layout of the updates, and the job's aggregator for them."""
     adversary = learner.batches.adversary
     adversary.rule = build_rule(settings, learner)
-    adversary.layout = layouts(learner)[0] if "model" in adversary.takes else None
+    adversary.layout = shared_layout(learner) if "model" in adversary.takes else None
     for each in filter(None, (adversary, adversary.servers)):
         each.undoing = partial(_undoing_search, learner.model)
 

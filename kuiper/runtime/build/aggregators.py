@@ -6,7 +6,6 @@ from collections.abc import Sequence
 from functools import partial
 
 import numpy as np
-import torch
 
 from kuiper import registry
 from kuiper.aggregation.layers import Layout, consecutive_layers
@@ -15,24 +14,17 @@ from kuiper.aggregation.split import SplitRule
 from kuiper.compression import Compressor, SplitCompressor
 from kuiper.config.bounds.own_server import shares_no_weights
 from kuiper.config.instantiate import factory
-from kuiper.config.targets import mentioned
 from kuiper.learner import Learner
 from kuiper.optim.layout import reorder
 from kuiper.runtime.build import own_parts
 from kuiper.runtime.build.settings import Settings
 
 
-def layouts(learner: Learner) -> list[Layout]:
-    """Return the layout of the shared parameters, and that of the buffers and flags which follow them in an update."""
+def shared_layout(learner: Learner) -> Layout:
+    """Return the layout of the shared parameters, with which an update begins."""
     model = learner.model
-    others = {name: shape for name, (_, shape) in model.slices.items() if name not in learner.private}
-    parameters = {name: others.pop(name) for name in model.trainable if name in others}
-    if model.flags:
-        others["(has gradient)"] = torch.Size([model.flags])
-    return [
-        Layout(consecutive_layers(shapes), partial(reorder, shapes=list(shapes.values())))
-        for shapes in (parameters, others)
-    ]
+    shapes = {name: model.slices[name][1] for name in model.trainable if name not in learner.private}
+    return Layout(consecutive_layers(shapes), partial(reorder, shapes=list(shapes.values())))
 
 
 def build_rule(settings: Settings, learner: Learner) -> Rule | SplitRule | None:
@@ -56,16 +48,10 @@ def _rule(
     rule = Rule(aggregator, before, f, settings.seed, partial(factory, allow=settings.allow))
     algorithm = settings.conf["algorithm"]
     if "layers" in rule.requires or "model" in rule.takes or algorithm.get("_sends_models_"):
-        (rule.layers, rule.reorder), buffers = layouts(learner)  # It may load a vector into a module.
-        rule.buffer_layout = buffers if "layers" in rule.requires else None
+        rule.layers, rule.reorder = shared_layout(learner)  # It may load a vector into a module.
     if "samples" in rule.requires and algorithm.get("weighting") == "samples":
         rule.node_samples = learner.samples(np.arange(settings.n))
-    if learner.size == learner.parameters:
-        return rule
-    # A second call for kuiper's flags alone would advance any state in the user's global variables and files.
-    is_users = not all(target.startswith("kuiper.") for target in mentioned([aggregator, *before]) if target)
-    only_flags = learner.size == learner.parameters + learner.model.flags
-    return SplitRule(rule, learner.parameters, by_median=is_users and only_flags)
+    return rule if learner.size == learner.parameters else SplitRule(rule, learner.parameters)
 
 
 def build_compressor(settings: Settings, learner: Learner) -> Compressor | None:

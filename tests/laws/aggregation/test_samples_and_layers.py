@@ -20,8 +20,9 @@ STEPS = {"rounds": None, "steps": 4}
 
 
 def trained(folder, **changes):
+    """Return the parameters that a job ends with. No aggregator but `average` gets the running statistics."""
     simulate(folder, JOB | changes, allow=[layerwise.__name__])
-    return load_file(folder / "ps" / "model.safetensors")
+    return {name: each for name, each in load_file(folder / "ps" / "model.safetensors").items() if "running" not in name}
 
 
 JOBS = {
@@ -52,7 +53,7 @@ def test_a_class_gets_samples_behind_a_pre_aggregator_that_keeps_the_senders(tmp
 def test_layers_locate_each_value_of_the_model(tmp_path):
     own, mean, expected = (trained(tmp_path / name, rounds=1, aggregator=mine(name)) for name in ("first_channel", "inputs_named_samples", "nothing"))
     assert not torch.isclose(mean["1.weight"], expected["1.weight"]).any()
-    expected["1.weight"][:, 0], expected["2.running_mean"] = mean["1.weight"][:, 0], mean["2.running_mean"]
+    expected["1.weight"][:, 0] = mean["1.weight"][:, 0]
     torch.testing.assert_close(own, expected)
 
 
@@ -62,7 +63,7 @@ def test_a_searching_attack_sees_all_layers_and_its_own_samples_last(tmp_path):
     assert {tuple(each) for each in layerwise.CALLS} - {(1, 1, 1, 1)} == {(8, 16, 24, 32), (8, 24, 32, 16)}  # The warm-up passes ones.
 
 
-@pytest.mark.parametrize("aggregator", [mine("inputs_named_samples"), mine("settings_of_those_names", samples=3, layers=3)])
+@pytest.mark.parametrize("aggregator", [mine("inputs_named_samples"), mine("settings_of_those_names", samples=3, layers=3), mine("fixed_sizes")])
 def test_other_parameters_of_these_names_keep_their_meaning(aggregator, tmp_path):
     torch.testing.assert_close(trained(tmp_path / "own", aggregator=aggregator), trained(tmp_path / "built-in", **JOBS["uniform"]))
 
@@ -70,7 +71,6 @@ def test_other_parameters_of_these_names_keep_their_meaning(aggregator, tmp_path
 @pytest.mark.parametrize(("changes", "words"), [
     ({"aggregator": mine("mean"), "pre_aggregator": "bucketing"}, "pre_aggregator.*bucketing.*`samples`"),
     (STEPS | {"aggregator": mine("mean"), "algorithm": {"diloco": {"local_steps": 2, "fragments": 2}}}, "aggregator.*`layers`.*fragments"),
-    ({"aggregator": mine("fixed_sizes")}, "aggregator.* 6 values.*BatchNorm.*`layers`"),
 ])
 def test_an_aggregator_that_cannot_know_its_inputs_stops_with_the_remedy(changes, words, tmp_path):
     with pytest.raises(SpecError, match=f"(?s){words}"):

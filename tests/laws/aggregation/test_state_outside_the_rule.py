@@ -5,8 +5,7 @@ import torch
 from safetensors.torch import load_file
 
 from kuiper.errors import SpecError
-from kuiper.results.caveats import UNCHECKED, caveats_in
-from tests.support import counting_rules, layerwise
+from tests.support import counting_rules
 from tests.support.simulating import simulate, ungrouped
 
 
@@ -18,6 +17,7 @@ JOB = {"algorithm": "parameter_server", "num_workers": 5, "steps": 4, "batch_siz
        "dataset": {"synthetic": {"samples": 80, "test_samples": 32, "features": 8, "classes": 3}}}
 JOBS = {
     "default": {},
+    "BatchNorm": {"model": {"mlp": {"hidden": [6], "norm": "batch"}}, "buffers": "aggregate"},
     "a step that takes `step`": {"train_step": mine("train_step")},
     "attack": {"unused_parameters": "skip", "num_byzantine": 1, "attack": "sign_flip"},
     "search": {"num_byzantine": 1, "attack": {"optimal_ipm": {"evaluations": 8}}},
@@ -57,12 +57,3 @@ def test_state_that_changes_only_under_attack_and_has_the_size_of_the_model(atta
         for name in ("history_with_global", "history_with_state")
     )
     torch.testing.assert_close(own, expected, rtol=0, atol=0)
-
-
-@pytest.mark.parametrize("name", ["mean_with_global", "mean_with_state"])
-@pytest.mark.parametrize(("changes", "words"), [
-    ({"model": {"_target_": f"{layerwise.__name__}.net"}, "buffers": "aggregate"}, "a second time for the model's buffers"),
-])
-def test_further_calls_that_change_a_global_variable_give_a_caveat(changes, words, name, tmp_path):
-    simulate(tmp_path, JOB | changes | {"aggregator": mine(name)}, allow=[counting_rules.__name__, layerwise.__name__])
-    assert (words in caveats_in(tmp_path).get(UNCHECKED, "")) == (name == "mean_with_global")

@@ -10,6 +10,8 @@ from torch.utils.data import TensorDataset
 from kuiper import registry
 from kuiper.results.caveats import NEGATIVE_VARIANCE, caveats_in
 from kuiper.results.corrections import POSSIBLY_WRONG, WRONG, release_faults
+from kuiper.results.corrections.statistics import aggregated_in_second_call
+from kuiper.results.corrections.stored_run import StoredRun
 from tests.support.jobs import events
 from tests.support.releases import as_made_by
 from tests.support.simulating import simulate
@@ -120,6 +122,21 @@ def test_fedbuff_weights_the_values_of_stale_clients(changes, tmp_path):
 def test_statistics_are_the_mean_by_samples(job, tmp_path):
     expected = np.average([levels(client) for client in range(4)], 0, SIZES)
     assert saved_mean(run(tmp_path, job)).tolist() == pytest.approx(expected, abs=1e-6)
+
+
+def weighted_mean(updates, f, samples):
+    return samples @ updates / samples.sum(), samples
+
+
+@pytest.mark.parametrize("defence", [{"aggregator": "centered_clipping"}, {"aggregator": "cge", "f": 1}, {"pre_aggregator": "nnm"}, {"aggregator": mine("weighted_mean")}])
+def test_statistics_are_the_median_under_another_aggregator(defence, tmp_path):
+    expected = np.median([levels(client) for client in range(4)], 0)
+    assert saved_mean(run(tmp_path, FEDAVG | defence)).tolist() == pytest.approx(expected, abs=1e-6)
+
+
+@pytest.mark.parametrize("job, is_affected", [(JOBS["aggregator cge"], True), (JOBS["aggregator cge"] | {"model": "softmax"}, False), (JOBS["aggregator median"], False), (FEDAVG, False)])
+def test_runs_whose_aggregator_got_the_statistics_are_recognised(job, is_affected, tmp_path):
+    assert bool(aggregated_in_second_call(StoredRun(run(tmp_path, job)))) == is_affected
 
 
 def test_fedbuff_at_equal_speeds_is_fedavg(tmp_path):
