@@ -197,10 +197,9 @@ class JobConf:
     precision: Literal["float32", "bfloat16"] = declare(
         "dtype of the forward and backward pass; parameters and gradients stay float32", default="float32"
     )
-    own_samples: bool = declare(
+    own_samples: bool | None = declare(
         "`local_data` is a Subset of the Dataset that your function returns, and `batches.dataset` in evaluate is "
-        "your test set; false: both have kuiper's copies of the samples, as tensors",
-        default=False,
+        "your test set; false: both have kuiper's copies of the samples, as tensors; empty: true for your own data"
     )
     sample_device: Literal["model", "cpu"] = declare(
         "device of `local_data` and of the batches of local_update and evaluate; with cpu, your code moves them",

@@ -131,6 +131,8 @@ def job_of(ids: Iterable[str]) -> Job:
             job = _derived(job, key, chosen[key].name)
     if job.has("task=custom") and not chosen.keys() & {"loss", "train_step"}:
         job = with_own(job, "loss")
+    if job.has("local_update=loader") and not job.has("own_samples"):
+        job = job.changed(own_samples=False)
     if job.has("own_samples") and not chosen.keys() & {"dataset", "client_dataset"}:  # The key acts only on the user's Dataset.
         job = with_own(job, "dataset")
     return job

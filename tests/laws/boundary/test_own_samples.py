@@ -1,4 +1,4 @@
-"""With `own_samples`, the user's functions get the user's Dataset, as in the repository's script."""
+"""The user's functions get the user's Dataset, as in the repository's script."""
 
 from collections import Counter
 from functools import partial
@@ -31,8 +31,8 @@ def own(name, **arguments):
 
 def job(client, split="overlapping", **more):
     algorithm = {"clients_per_round": CLIENTS, "overcommit": 1, "local_steps": 1, "weighting": "uniform"}
-    return {"algorithm": {"fedavg": algorithm}, "num_workers": CLIENTS, "dataset": own("data", split=split), "partition": "natural",
-            "own_samples": True, "model": own("net"), "task": "classification", "local_update": own(client) if isinstance(client, str) else client,
+    return {"algorithm": {"fedavg": algorithm}, "num_workers": CLIENTS, "dataset": own("data", split=split),
+            "model": own("net"), "task": "classification", "local_update": own(client) if isinstance(client, str) else client,
             "batch_size": mine.BATCH, "rounds": ROUNDS, "eval_interval": 1, "checkpoint_interval": 1, **more}
 
 
@@ -146,7 +146,7 @@ def test_changed_labels_reach_their_client(more, tmp_path):
 
 
 def test_a_built_in_dataset_is_read_as_without_the_key(tmp_path):
-    conf = job("ordinary", dataset="digits", model="softmax", partition="iid", rounds=1)
+    conf = job("ordinary", dataset="digits", model="softmax", own_samples=True, rounds=1)
     assert trajectory(run(tmp_path / "with", conf)) == trajectory(run(tmp_path / "without", conf | {"own_samples": False}))
 
 
@@ -181,5 +181,5 @@ def test_personal_model_and_evaluate_get_each_clients_own_sets(tmp_path):
     assert evaluation["nodes_mean_commonest"] == pytest.approx(np.mean([max(Counter(each.targets).values()) for each in tests]))
 
 
-def test_specs_without_the_key_keep_their_identity():
+def test_a_stored_run_without_the_key_had_copies():
     assert "own_samples" not in comparable(with_defaults({})) and comparable({"own_samples": True})["own_samples"]
