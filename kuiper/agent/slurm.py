@@ -70,11 +70,9 @@ def main(folders: list[str]) -> int:
     settled, silence = not recovers, Silence(folders)
     for ended in start_tasks(here, folders):
         while not select.select([ended], [], [], POLL)[0]:
+            if recovers and not signals and (silence.has_lost_process() or has_died(server)):
+                requeue_after_loss(folders, job, restarts, signals)
             attend(folders, signals)
-            if recovers and not signals and (lost := silence.lost_process()):
-                say("%s gives no sign from its node: job %s is queued again" % (os.path.basename(lost), job))
-                note_interruption(server, job, restarts, "node failure")
-                subprocess.call(["scontrol", "requeue", job])
             if not settled and signal.SIGTERM in signals:  # now, because Slurm may kill the script before its tasks end
                 settled = True
                 cause = cause_of_end(server, job, logged)  # A requeue makes Slurm forget a preemption.
@@ -84,6 +82,8 @@ def main(folders: list[str]) -> int:
                     for folder in folders:
                         remove(folder, "secrets.json")
         os.close(ended)
+        if recovers and not signals and has_died(server):  # srun ends all tasks if it notices a lost node
+            requeue_after_loss(folders, job, restarts, signals)
         if signal.SIGTERM not in signals and not any(has(server, name) for name in STATE_FILES):
             write_end(server, "not started", CANNOT_START, "srun failed: see slurm.log")  # or workers would wait for it
     # In the grace time of a preemption only the tasks get SIGTERM. They have then cleaned up themselves.
@@ -119,19 +119,24 @@ class Silence:
         self._beats: dict[str, object] = {}
         self._missed = dict.fromkeys(folders, 0)
 
-    def lost_process(self) -> str:
-        """Return the folder of a process that has just completed NODE_SILENCE without a heartbeat; else ""."""
+    def has_lost_process(self) -> bool:
+        """Return True if a process that was not asked to end has had no heartbeat for NODE_SILENCE."""
         if read(self._folders[0], "heartbeat") == self._beats.get(self._folders[0]):
-            return ""
+            return False
         for folder in self._folders:
             beat = read(folder, "heartbeat")
             is_silent = beat and beat == self._beats.get(folder) and not has(folder, "exit.json")
             self._beats[folder] = beat
             self._missed[folder] = self._missed[folder] + 1 if is_silent and not has(folder, "stop") else 0
-            if self._missed[folder] * timeouts.HEARTBEAT >= timeouts.NODE_SILENCE:
-                self._missed[folder] = 0
-                return folder
-        return ""
+        return max(self._missed.values()) * timeouts.HEARTBEAT >= timeouts.NODE_SILENCE
+
+
+def requeue_after_loss(folders: list[str], job: str, restarts: int, signals: set[int]) -> None:
+    """End the processes that are left and requeue the job, as Slurm does for a node that stays down."""
+    say("a process of job %s is lost" % job)
+    note_interruption(folders[0], job, restarts, "node failure")
+    ask(folders, {"again": True})
+    requeue(job, signals)
 
 
 def time_limit_text(server: str, begun_at: int) -> str:
@@ -255,10 +260,15 @@ def attend(folders: list[str], signals: set[int]) -> None:
         ask(folders, {"again": True} if REQUEUES in os.environ else {})
     elif signal.SIGUSR1 in signals:  # first the server, for others end without it, and not the other way round
         ask(folders[:1] if owner(server) else folders, {"again": True})
-    agent = read(os.path.join(server, "agent.lock"))
-    dead = agent and agent["boot_id"] == boot_id() and not alive(agent)
-    if dead and not has(server, "exit.json") and not interrupted(server):  # its task may have been killed with it
+    if has_died(server):  # its task may have been killed with it
         end_unsupervised(server, signal.SIGTERM in signals)
+
+
+def has_died(server: str) -> bool:
+    """Return True if the server's agent ran on this node, and is gone without having been interrupted or ended."""
+    agent = read(os.path.join(server, "agent.lock"))
+    is_gone = agent and agent["boot_id"] == boot_id() and not alive(agent)
+    return bool(is_gone) and not has(server, "exit.json") and not interrupted(server)
 
 
 def ask(folders: list[str], request: dict[str, bool]) -> None:
