@@ -19,8 +19,8 @@ from kuiper.cluster.runs import ledger
 from tests.cluster.jobs import LONG, begin, few, held, nothing_left, spec, status, step, submit, there
 from tests.cluster.lab import Lab
 from tests.support import forked
-from tests.support.faults import wait_for
 from tests.support.commands import clean_everything
+from tests.support.faults import wait_for
 from tests.support.jobs import events, manager, write_spec
 
 pytestmark = pytest.mark.usefixtures("forked_jobs")

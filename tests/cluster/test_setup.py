@@ -25,8 +25,8 @@ from tests.cluster.lab import SSHD, Lab
 from tests.cluster.slurm_lab import SlurmLab
 from tests.cluster.sshd import LabHost
 from tests.cluster.wheelhouse import TORCH, UV, Index, only_this, publish, publish_libraries, served
-from tests.support.faults import kill_together, wait_for
 from tests.support.commands import clean_everything
+from tests.support.faults import kill_together, wait_for
 from tests.support.jobs import PYTHON, ROOT, follow, manager
 
 pytestmark = pytest.mark.skipif(UV is None or SSHD is None, reason="needs uv and sshd")

@@ -80,7 +80,7 @@ def test_a_watch_queues_the_waiting_jobs_of_on_workers_again(network, tmp_path, 
     if is_stopped:
         output("stop", "seeds")
     output("wait", "seeds", code=100)
-    assert sorted(state for state, _ in outcomes()) == (["LOST"] * 4 if is_stopped else ["LOST", *["SUCCEEDED"] * 3])
+    assert sorted(state for state, _ in outcomes()) == ["LOST", *["STOPPED" if is_stopped else "SUCCEEDED"] * 3]
 
 
 def test_a_host_that_was_only_cut_off_is_waited_for(network, tmp_path):

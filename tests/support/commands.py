@@ -12,6 +12,7 @@ from kuiper.cli import app
 from kuiper.cluster.runs import ledger
 from kuiper.cluster.runs.ledger import HostRun, Job, PlacedProcess
 from kuiper.spec.address import Address
+from tests.support.jobs import manager
 
 
 def ended(folder: Path, name: str, state: str = "SUCCEEDED", reason: str = "", top_1: float = 90.0, **more: Any) -> Job:
