@@ -13,6 +13,7 @@ from kuiper import registry
 from kuiper.agent.protocol import DESCRIPTION, Order
 from kuiper.cluster.credentials import forbidding_mode
 from kuiper.cluster.files import read_json
+from kuiper.cluster.prepare import variables
 from kuiper.cluster.prepare.code import Snapshot
 from kuiper.cluster.prepare.hosts import PreparedHost
 from kuiper.cluster.prepare.run_files import (
@@ -29,6 +30,7 @@ from kuiper.cluster.runs.relocation import recorded_spec
 from kuiper.kinds import kind_of
 from kuiper.kinds.base import JobKind
 from kuiper.spec import source
+from kuiper.spec.address import Address
 from kuiper.spec.hostnames import LOCAL
 from kuiper.spec.placement import PlacedProcess
 
@@ -77,6 +79,9 @@ def attempt_files(
         new = (written or {}).get(job.paths.setup)
         description = describe(job, json.loads(new) if new else read_json(job.paths.setup) or {})
         shared += [File(run.address, Path(run.run_dir, DESCRIPTION), description) for run in away]
+    if (job.is_script or config["job"].get("allow")) and any(process.host == LOCAL for process in job.processes):
+        inherited = variables.variables_record(job.run_dir, list(secrets), resumes)
+        shared.append(File(Address(LOCAL), job.run_dir / variables.RECORD, inherited, 0o600))
     return [*shared, *process_files(job, config, placed, secrets)]
 
 

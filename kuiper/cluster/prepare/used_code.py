@@ -4,9 +4,9 @@ from __future__ import annotations
 
 import os
 import re
-from collections.abc import Callable, Iterable, Iterator, Mapping
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass
-from functools import cache, lru_cache
+from functools import cache, cached_property, lru_cache
 from pathlib import Path, PurePosixPath
 from typing import Any
 
@@ -14,6 +14,7 @@ from kuiper.cluster.files import read_json
 from kuiper.cluster.paths import RunPaths, absolute, code_folder
 from kuiper.cluster.prepare.code import NO_CODE, SPEC, Snapshot
 from kuiper.cluster.prepare.own_modules import GROUPS, file_names_in, module_location
+from kuiper.cluster.prepare.releases import is_release
 from kuiper.cluster.runs.relocation import Relocation
 from kuiper.identity.code_digest import LAYOUT, NOT_THE_USERS, changes, file_digest, statements_digest
 from kuiper.identity.used_files import RECORD
@@ -52,71 +53,92 @@ def _read(path: Path) -> Version | None:
 
 
 class UsedCode:
-    """The files that the processes of one run imported or read."""
+    """The files that the processes of one run imported or read.
+
+    Attributes:
+        files: the digest of each file of its snapshot, by name.
+        read: the names of the user's files that it has read, looked for or listed.
+    """
 
     def __init__(self, run_dir: Path) -> None:
         self._run = RunPaths(absolute(run_dir))
         self._record = read_json(self._run.code) or {}
-        self._files: dict[str, str] = self._record.get("files", {})
+        self.files: dict[str, str] = self._record.get("files", {})
         self._extra = _extra_files(self._record)
         self._snapshot = code_folder(self._run.log_path) / self._record.get("digest", "")
         ends = [read_json(path) or {} for path in run_dir.glob("*/code.json")]
         watched = [record for path in run_dir.glob(f"*/{RECORD}") if (record := read_json(path))]
         self._imported = {name for record in ends for name in record.get("files", ())}
-        self._own = {name for record in watched for name in record["snapshot"]}
-        self._own |= {name for name in self._imported if not name.startswith(NOT_THE_USERS)}
+        self.read = {name for record in watched for name in record["snapshot"]}
+        self.read |= {name for name in self._imported if not name.startswith(NOT_THE_USERS)}
         self._outside = [entry for record in watched for entry in record["outside"]]
         self._is_watched = bool(watched)
         self._is_exact = any(record.get("is_exact") for record in watched)  # A script depends on nothing else.
         self._is_complete = bool(self._imported or (ends and watched))
 
+    @cached_property
+    def is_of_release(self) -> bool:
+        """True if the run had an unedited release of kuiper."""
+        return is_release(self.files)
+
     def uses(self, name: str) -> bool:
         """Return True if the run may have used a file of a snapshot. An unfinished run may still use any."""
         if self._is_exact:
-            return name in self._own
+            return name in self.read
         if name.startswith(NOT_THE_USERS):
             return name in self._imported if self._imported else not name.startswith(NO_CODE)
         return not (self._is_complete or name in self._extra) or self._has_used(name)
 
     def _has_used(self, name: str) -> bool:
         if name in self._extra:
-            return name in self._own
-        if self._is_exact or name in self._own or name.endswith(".py") or name.startswith(f"{SPEC}/{GROUPS}/"):
-            return name in self._own
+            return name in self.read
+        if self._is_exact or name in self.read or name.endswith(".py") or name.startswith(f"{SPEC}/{GROUPS}/"):
+            return name in self.read
         # Compiled libraries open files without Python's knowledge, so any file that the run could name counts.
-        path, modules = PurePosixPath(name), [self._snapshot / each for each in self._own if each.endswith(".py")]
-        return bool(modules) and (
+        path, modules = PurePosixPath(name), [self._snapshot / each for each in self.read if each.endswith(".py")]
+        return bool(modules and not self._is_apart(path, modules)) and (
             path.suffix == ".so"
-            or any(f"{package}/__init__.py" in self._own for package in path.parents)
+            or any(f"{package}/__init__.py" in self.read for package in path.parents)
             or any(not module.is_file() or path.name in _names_in_snapshot(module) for module in modules)
             or os.fsencode(path.name) in self._run.config.read_bytes()
         )
 
+    def _is_apart(self, path: PurePosixPath, modules: Sequence[Path]) -> bool:
+        """Return True for a file in a subfolder of the project that the run has neither used nor named."""
+        if path.parts[0] != SPEC or not path.parts[2:] or not all(map(Path.is_file, modules)):
+            return False
+        folder = path.parts[1]
+        word = re.compile(rb"(?<!\w)%b(?!\w)" % re.escape(os.fsencode(folder)))
+        is_used = any(name.startswith(f"{SPEC}/{folder}/") for name in self.read)
+        return not (is_used or any(word.search(file.read_bytes()) for file in (self._run.config, *modules)))
+
     def unread_extra_files(self) -> set[str]:
         """Return the files that the work folder had beside the code, and that the run has not read."""
-        return self._extra - self._own
+        return self._extra - self.read
 
     def _version(self, name: str) -> Version:
         def statements() -> str | None:
-            kept = None if name.startswith(NOT_THE_USERS) else _read(self._snapshot / name)
-            return kept.statements() if kept and kept.digest == self._files[name] else None
+            if name.startswith(NOT_THE_USERS):  # Only corrections tell the files of two releases apart.
+                return "released" if name.startswith("kuiper/") and self.is_of_release else None
+            kept = _read(self._snapshot / name)
+            return kept.statements() if kept and kept.digest == self.files[name] else None
 
-        return Version(self._files[name], statements)
+        return Version(self.files[name], statements)
 
     def versions(self) -> dict[str, Version]:
         """Return the version of each used file by name."""
         outside = {entry["name"]: _recorded(entry) for entry in self._outside}
-        return outside | {name: self._version(name) for name in self._files if self.uses(name)}
+        return outside | {name: self._version(name) for name in self.files if self.uses(name)}
 
     def changes(self, now: Snapshot) -> dict[str, str]:
         """Return "added", "removed" or "changed" for each used file that differs for a job with this snapshot."""
-        found = {name: how for name, how in changes({"files": self._files}, now.record).items() if self.uses(name)}
-        for name in _extra_files(now.record) - self._files.keys() - self._own:  # The run did not look for these.
+        found = {name: how for name, how in changes({"files": self.files}, now.record).items() if self.uses(name)}
+        for name in _extra_files(now.record) - self.files.keys() - self.read:  # The run did not look for these.
             found.pop(name, None)
-        for folder in (name for name in self._own if name.endswith("/")):
-            before, after = _entries(folder, self._files), _entries(folder, now.contents)
+        for folder in (name for name in self.read if name.endswith("/")):
+            before, after = _entries(folder, self.files), _entries(folder, now.contents)
             found |= dict.fromkeys(after - before, "added") | dict.fromkeys(before - after, "removed")
-        for name in (name for name in self._files if not name.startswith(NOT_THE_USERS) and self.uses(name)):
+        for name in (name for name in self.files if not name.startswith(NOT_THE_USERS) and self.uses(name)):
             if current := _in_snapshot(name, now):
                 found.pop(name, None)
                 found |= {name: "changed"} if current != self._version(name) else {}
@@ -137,7 +159,7 @@ class UsedCode:
         changed = self.changes(now)
         code = now.contents.keys() - _extra_files(now.record)  # Another spec may mention any script.
         names = {name for name in (*code, *changed) if not name.startswith(NOT_THE_USERS)}
-        scripts = {name: found[1] for name in names - self._own if (found := _SCRIPT.fullmatch(name))}
+        scripts = {name: found[1] for name in names - self.read if (found := _SCRIPT.fullmatch(name))}
         unread = [self._run.config.read_bytes(), *(now.contents.get(name, b"") for name in names - scripts.keys())]
         while unread and scripts.keys() & changed.keys():
             text = unread.pop()
@@ -153,7 +175,7 @@ class UsedCode:
         Each has its recorded digest, a content, and True if that is today's text. Today's is preferred where only
         comments and blank lines differ. The content is None if the run's version no longer exists.
         """
-        names = [name for name in self._files if name in self._own or (name.endswith(".so") and self._has_used(name))]
+        names = [name for name in self.files if name in self.read or (name.endswith(".so") and self._has_used(name))]
         copies = [(name.removeprefix(f"{SPEC}/"), self._version(name), self._snapshot / name) for name in names]
         found: dict[str, tuple[str, bytes | None, bool]] = {name: (one.digest, None, False) for name, one, _ in copies}
         found |= {entry["name"]: (entry["digest"], None, False) for entry in self._outside}
@@ -172,7 +194,7 @@ class UsedCode:
 
         is_without_project = relocation.folders and not relocation.spec_text  # Only the runs were copied.
         is_known = self._is_complete or self._is_watched
-        for name in self._files:
+        for name in self.files:
             if name.startswith(NOT_THE_USERS) or ((is_known or name in self._extra) and not self._has_used(name)):
                 continue
             top, _, below = name.partition("/")

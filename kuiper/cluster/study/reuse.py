@@ -26,20 +26,21 @@ from kuiper.cluster.runs.ledger import Job, PlacedProcess, config_of
 from kuiper.cluster.runs.project import Project
 from kuiper.cluster.runs.states import JobStatus
 from kuiper.cluster.runs.submits import Reader, readers
+from kuiper.cluster.study.code_changes import CodeChanges
 from kuiper.cluster.study.finding import Finding, Need
 from kuiper.cluster.study.input_files import CHANGED, InputFiles
 from kuiper.cluster.study.new_scores import apply_scores, can_read_again, has_other_scores
 from kuiper.cluster.study.run_index import RunIndex, WantedJob, hashes_today
 from kuiper.compat.changed_defaults import changed_default
 from kuiper.errors import HostError
-from kuiper.identity.code_digest import NOT_THE_USERS
+from kuiper.identity.code_digest import LAYOUT, NOT_THE_USERS
 from kuiper.identity.configuration import differing, placement
 from kuiper.identity.environment import drift, environment_of
 from kuiper.results.caveats import DATA_REWRITTEN, FILE_MISSED
-from kuiper.results.corrections import MEASURED_WORK
+from kuiper.results.corrections import MEASURED_WORK, StoredRun, faults_of
 from kuiper.results.corrections.work_rule import WORK_RULE
 from kuiper.script.command import active_python
-from kuiper.work.folder import data_sources
+from kuiper.work.folder import DOCUMENTS, data_sources
 
 if TYPE_CHECKING:
     from kuiper.spec.job import Spec
@@ -73,7 +74,7 @@ class _Judge:
 
     def __init__(self, wanted: Sequence[WantedJob], index: RunIndex, accept_code: bool) -> None:
         self._index, self._accept_code = index, accept_code
-        self._code = snapshot_of(wanted[0].spec)
+        self._code = CodeChanges(snapshot_of(wanted[0].spec), list(wanted[0].spec.secrets))
         self._environment = environment_of(active_python() if wanted[0].spec.is_script else None)
         self._readers = cache(readers)
         self._inputs = InputFiles(wanted[0].spec, index.hosts)
@@ -86,7 +87,7 @@ class _Judge:
             return flaw
         if run.run_id in self._missing:
             return Finding(job.spec, Need.AGAIN, run, missing=self._missing[run.run_id])
-        files = {} if self._accept_code else UsedCode(run.run_dir).changes(self._code)
+        files = {} if self._accept_code else self._code.of(run, job.config)
         inputs = self._inputs.changes(run, job.config)
         if self._accept_code:
             inputs = {name: how for name, how in inputs.items() if how == CHANGED}
@@ -116,12 +117,12 @@ class _Judge:
         shares_more = FILE_MISSED in caveats and data_sources(job.config).keys() - data_sources(config_of(run)).keys()
         if DATA_REWRITTEN in caveats or shares_more:
             return Finding(job.spec, Need.AGAIN, run, inputs={"data": CHANGED})
-        for fault in sorted(
-            self._index.faults(run), key=lambda each: (not each.correction.is_marked, not each.is_certain)
-        ):
+        faults = sorted(self._index.faults(run), key=lambda each: (not each.correction.is_marked, not each.is_certain))
+        is_of_release = UsedCode(run.run_dir).is_of_release  # Otherwise the changed code is reason enough.
+        for fault in [*faults, *(faults_of(StoredRun(run.run_dir), of_model=True) if is_of_release else ())]:
             if fault.correction.affects == "time":
                 return Finding(job.spec, Need.AGAIN, run, keys=[fault.correction.subject])
-            if fault.correction.is_marked or self._accept_code:  # Otherwise the changed code is reason enough.
+            if fault.correction.is_marked or self._accept_code or is_of_release:
                 return Finding(job.spec, Need.AGAIN, run, wrong=True, fault=fault.sentence)
         return None
 
@@ -130,8 +131,12 @@ class _Judge:
         return min(reusable, key=self._code_distance) if self._accept_code and reusable[1:] else reusable[0]
 
     def _code_distance(self, finding: Finding) -> tuple[bool, bool]:
-        files = UsedCode(finding.job.run_dir).changes(self._code) if finding.job else {}
+        files = self._code.of(finding.job, config_of(finding.job)) if finding.job else {}
         return any(not name.startswith(NOT_THE_USERS) for name in files), bool(files)
+
+    def edits_since(self, job: WantedJob, run: Job) -> dict[str, str]:
+        """Return the changes of code that an unfinished run has used or may still use."""
+        return {} if self._accept_code else self._code.of(run, job.config, is_finished=False)
 
     def obstacles(self, job: WantedJob, run: Job, status: JobStatus) -> list[str]:
         """Return what has changed since a run was interrupted; [] if it can be continued."""
@@ -145,7 +150,7 @@ class _Judge:
             return ["its nodes"]
         if not status.reached or run.stranded:
             return ["the availability of its hosts"]
-        files = [] if self._accept_code else UsedCode(run.run_dir).reachable_changes(self._code)
+        files = self.edits_since(job, run)
         return [*_other_settings(run, job.spec, job.config), *files] or list(self._inputs.changes(run, job.config))
 
 
@@ -155,7 +160,9 @@ def _find_result(job: WantedJob, index: RunIndex, judge: _Judge) -> Finding:
     if reusable := [each for each in earlier if each.need is not Need.AGAIN]:
         return judge.best(reusable)
     if running := index.running(job):
-        return Finding(job.spec, Need.RUNNING, running, superseded=not index.is_newest(running))
+        edits = judge.edits_since(job, running) if job.spec.launcher else {}  # Elsewhere, a submit is refused anyway.
+        files = {name: how for name, how in edits.items() if not name.endswith((LAYOUT, *DOCUMENTS))}
+        return Finding(job.spec, Need.RUNNING, running, files=files, superseded=not index.is_newest(running))
     if earlier:
         return earlier[0]
     if last := index.last_success(job):
@@ -281,7 +288,8 @@ def remaining(spec: Spec, found: Sequence[Finding]) -> tuple[Spec | None, dict[s
         return None, reused
     queued = []
     for one in found if spec.launcher else ():
-        if one.need is Need.RUNNING and one.spec.cell and one.job and one.job.job_name == one.spec.job_name:
+        is_current = one.need is Need.RUNNING and not one.files
+        if is_current and one.spec.cell and one.job and one.job.job_name == one.spec.job_name:
             queued.append(one.spec.cell.name)
             reused |= {one.spec.cell.name: str(one.job.run_dir)} if one.superseded else {}
     return spec.without([*done, *(queued if len(done) + len(queued) < len(found) else ())]), reused

@@ -1,0 +1,37 @@
+"""Record the variables that a job on this machine inherits from the user's shell, and compare them later."""
+
+from __future__ import annotations
+
+import json
+import os
+import re
+from pathlib import Path
+
+from kuiper.cluster.files import read_json
+from kuiper.identity.code_digest import file_digest
+
+RECORD = "variables.json"
+_NO_SETTING = re.compile(
+    r"(KUIPER|SLURM|SSH|XDG|LC|TERM|TMUX|CONDA|WANDB)(_.*)?|.*_PROXY|(.*_)?(TOKEN|KEY|SECRET|PASSWORD)"
+    r"|HOME|USER|LOGNAME|HOSTNAME|SHELL|SHLVL|LANG|DISPLAY|PATH|(OLD)?PWD|TMPDIR|COLUMNS|LINES|_"
+    r"|(LOCAL_)?(RANK|WORLD_SIZE)|MASTER_(ADDR|PORT)|CUDA_VISIBLE_DEVICES",
+    re.IGNORECASE,
+)
+"""Secrets, proxies, and the variables that kuiper, a login or Slurm sets."""
+
+
+def variables_record(run_dir: Path, secrets: list[str], resumes: bool) -> bytes:
+    """Return the record for a new attempt. A variable that changes between the attempts of a run matches no value."""
+    mixed = dict.fromkeys(changed_variables(run_dir, secrets), "mixed") if resumes else {}
+    return json.dumps(_digests(secrets) | mixed).encode()
+
+
+def changed_variables(run_dir: Path, secrets: list[str]) -> set[str]:
+    """Return the variables that differ from those that a run has inherited; none if it has no record."""
+    before, now = read_json(run_dir / RECORD), _digests(secrets)
+    return set() if before is None else {name for name, _ in before.items() ^ now.items() if name not in secrets}
+
+
+def _digests(secrets: list[str]) -> dict[str, str]:
+    names = (name for name in os.environ if name not in secrets and not _NO_SETTING.fullmatch(name))
+    return {name: file_digest(os.fsencode(os.environ[name])) for name in names}

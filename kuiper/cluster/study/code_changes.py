@@ -1,0 +1,88 @@
+"""Find the edits that may change the result of an earlier run.
+
+A run records the files that it has read. It leaves no trace of a file that it looked for in vain, of a module that a
+new file would shadow, or of a variable that it has read. These are found by the names in its sources.
+"""
+
+from __future__ import annotations
+
+import json
+import os
+from collections.abc import Iterator, Mapping
+from pathlib import PurePosixPath
+from typing import Any
+
+from kuiper.cluster.files import read_json
+from kuiper.cluster.prepare.code import SPEC, Snapshot
+from kuiper.cluster.prepare.releases import VERSION_FILE, is_release
+from kuiper.cluster.prepare.used_code import UsedCode
+from kuiper.cluster.prepare.variables import changed_variables
+from kuiper.cluster.runs.ledger import Job
+from kuiper.cluster.study.mentions import Mentions, mentions_in, mentions_in_text, named_files
+from kuiper.identity.code_digest import LAYOUT, NOT_THE_USERS, changes
+from kuiper.work.folder import DOCUMENTS, MODULE_SUFFIXES, WRITTEN
+
+
+class CodeChanges:
+    """Compares earlier runs with the snapshot and the variables that a new job would get."""
+
+    def __init__(self, now: Snapshot, secrets: list[str]) -> None:
+        self._now, self._secrets = now, secrets
+        self._is_release = is_release(now.record["files"])
+        self._start = PurePosixPath(SPEC, json.loads(now.contents.get(LAYOUT, "{}")).get("start", ""))
+
+    def of(self, run: Job, config: Mapping[str, Any], is_finished: bool = True) -> dict[str, str]:
+        """Return "added", "removed" or "changed" for each file and `$VARIABLE` on which a run depends."""
+        used = UsedCode(run.run_dir)
+        found = used.changes(self._now)
+        if not is_finished:
+            found = {name: found[name] for name in used.reachable_changes(self._now)}
+        ignored = "kuiper/" if self._is_release and used.is_of_release else VERSION_FILE
+        found = {name: how for name, how in found.items() if not name.startswith(ignored)}
+
+        read = {name: self._now.contents[name] for name in used.read & self._now.contents.keys()}
+        sources = {name: mentions_in(name, content) for name, content in read.items()}
+        others = changes({"files": used.files}, self._now.record)
+        others = {name: how for name, how in others.items() if not (name in read or name.startswith(NOT_THE_USERS))}
+        found |= dict.fromkeys(self._importable([name for name in others if others[name] == "added"], sources), "added")
+        if run.is_script:  # A training job records its own lookups.
+            command = mentions_in_text(" ".join(config["job"]["command_line"]["words"]))
+            found |= self._named(run, others, sources | {str(self._start / "command"): command})
+        for variable in changed_variables(run.run_dir, self._secrets):
+            if any(variable in source.words for source in sources.values()):
+                found[f"${variable}"] = "changed"
+        return found
+
+    def _importable(self, added: list[str], sources: Mapping[str, Mentions]) -> Iterator[str]:
+        """Yield the new modules that the sources would import, in place of another one or of none."""
+        modules = [PurePosixPath(name) for name in sources if name.endswith(".py")]
+        folders = {self._start, *(folder for module in modules for folder in module.parents)}
+        imported = {name for source in sources.values() for name in source.modules}
+        for path in (PurePosixPath(name) for name in added if name.endswith(MODULE_SUFFIXES)):
+            module = path.parent if path.stem == "__init__" else path.with_name(path.name.partition(".")[0])
+            is_imported = any(str(module.relative_to(top)) in imported for top in folders.intersection(module.parents))
+            if is_imported or f"{module}.py" in sources:
+                yield str(path)
+
+    def _named(self, run: Job, others: Mapping[str, str], sources: Mapping[str, Mentions]) -> dict[str, str]:
+        """Select the unread files that a script's sources name, unless the run itself wrote under that name.
+
+        A change of content matters only for documents, whose reads are not recorded on every file system.
+        """
+        names = frozenset(name for name, how in others.items() if how != "changed" or name.endswith(DOCUMENTS))
+        if not names:
+            return {}
+        written = frozenset(self._written(run))
+        found = {name for name in names if name.endswith(".py") and f"{os.path.dirname(name)}/__init__.py" in sources}
+        for source, (words, _) in sources.items():
+            for folder in map(str, {self._start, *PurePosixPath(source).parents[:-1]}):
+                outputs = named_files(words, folder, written)
+                for word, files in named_files(words, folder, names).items():
+                    if word not in outputs and not self._start.is_relative_to(os.path.normpath(f"{folder}/{word}")):
+                        found.update(files)
+        return {name: others[name] for name in found}
+
+    def _written(self, run: Job) -> Iterator[str]:
+        for record in filter(None, map(read_json, run.run_dir.glob(f"*/{WRITTEN}"))):
+            for name, *_ in record["files"]:
+                yield os.path.normpath(self._start / os.path.relpath(name, record["start"]))
