@@ -27,7 +27,6 @@ OLD_VALUES = {
     "default_split": ["partition=iid"],
     "default_own_samples": ["own_samples=false"],
     "default_buffers": ["buffers=reestimate"],
-    "default_scored_samples": ["client_test=common"],
     "default_selector": ["selector=random"],
     "default_gossip_f": ["f=2"],
     "default_centered_clipping": ["aggregator.tau=10.0"],
@@ -43,6 +42,8 @@ OLD_VALUES = {
     "default_central_dp": ["central_dp.randomness=seed"],
 }
 """The overrides that restore what each stored run had. The other runs leave out a key for which `check` now asks."""
+KEPT = [name for name in DEFAULTS if name != "default_scored_samples"]
+"""That run's config.yaml is the same under the new rule, so test_corrections.py has it."""
 of_0_11 = pytest.mark.parametrize("version", ["0.11.0"])
 
 
@@ -53,7 +54,7 @@ def stored_run(name, home):
 
 
 @of_0_11
-@pytest.mark.parametrize("name", DEFAULTS)
+@pytest.mark.parametrize("name", KEPT)
 def test_the_replay_is_equal(name, home):
     result = replay(stored_run(name, home)[0], 0)
     assert not any("corrected" in caveat for caveat in result.caveats)
@@ -64,7 +65,7 @@ def test_the_replay_is_equal(name, home):
 
 
 @of_0_11
-@pytest.mark.parametrize("name", DEFAULTS)
+@pytest.mark.parametrize("name", KEPT)
 def test_a_fork_changes_nothing(name, home):
     job, stored = stored_run(name, home)
     [(_, forked)] = composed(whole_spec(job, stored))
@@ -79,15 +80,14 @@ def test_the_run_is_reused_only_with_the_old_value(name, home):
     def finding(overrides):
         spec = load(home / f"specs/{name}.yml", overrides)
         [(one, config)] = [pair for pair in composed(spec) if pair[0].job_name == job.job_name]
-        about = stored["job"] | {key: config["job"][key] for key in ("spec_folder", "allow")}
-        job.spec_hash = spec_hash(one, stored | {"job": about})  # The stored one covers the path of another home folder.
+        job.spec_hash = spec_hash(one, config | {"conf": stored["conf"]})  # The stored one covers another home folder.
         job.save()
         return search([(one, config)], accept_code=True)[0], configuration_key(config) == configuration_key(stored)
 
     found, is_averaged = finding([])
     assert found.need is Need.AGAIN and "the default of" in found.because and not is_averaged
     found, is_averaged = finding(OLD_VALUES[name])
-    assert (found.need, found.job.run_id, is_averaged) == (Need.DONE, job.run_id, True)
+    assert (found.need, found.job.run_id, is_averaged) == (Need.DONE, job.run_id, True), found.because
 
 
 @pytest.mark.parametrize("version", VERSIONS[VERSIONS.index("0.4.0") :])

@@ -21,6 +21,7 @@ from kuiper.results.corrections import (
     rules_of_fork,
 )
 from kuiper.results.corrections.rules import release
+from tests.compat.make_runs import CORRECTED
 from tests.support import fork_server
 from tests.support.releases import may_round_differently
 
@@ -98,3 +99,12 @@ def test_a_fork_across_a_corrected_rule_is_refused(name, subject, home):
     with pytest.raises(SpecError, match=f"0.8.0 corrected .*{subject}"):
         fork(ledger.find(name))
     assert not (home / "logs" / f"{name}-fork").exists()
+
+
+@pytest.mark.parametrize("version", ["0.11.0"])
+def test_of_the_runs_of_0_11_only_the_affected_have_faults(home):
+    faults = {path.parts[-3]: corrections.faults_of(StoredRun(path.parent)) for path in home.glob("logs/*/*/config.yaml")}
+    assert {name for name, found in faults.items() if found} == {*CORRECTED, "default_scored_samples"}
+    ledger.register(home / "logs")
+    with pytest.raises(SpecError, match="0.12.0 corrected the samples on which peers are scored"):
+        fork(ledger.find("default_scored_samples"))

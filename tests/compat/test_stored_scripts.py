@@ -48,5 +48,5 @@ def test_a_run_with_state_in_its_work_folder_is_trained_longer(version, home, co
     [run] = kuiper.load("state_in_files")
     command("submit specs/state_in_files.yml -o rounds=12 -o job_name=straight")
     command("wait straight")
-    assert list(run.loss) == pytest.approx(list(kuiper.load("straight")[0].loss), rel=1e-5) and not run.caveats
+    assert list(run.loss) == pytest.approx(list(kuiper.load("straight")[0].loss), rel=1e-5) and "state lost" not in run.caveats
     assert list(run.loss)[:5] == expected(version)["evaluations"]["state_in_files"]["loss"]

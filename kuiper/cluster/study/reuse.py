@@ -229,7 +229,10 @@ def _reasons(job: Job, spec: Spec, config: Mapping[str, Any]) -> list[str]:
     """Name the settings in which a job differs from an earlier run."""
     stored = config_of(job)
     if keys := differing(stored, config):
-        return [changed_default(key, stored, config["conf"], spec.job_conf) or key for key in keys]
+        written = spec.job_conf | (
+            spec.cell.settings if spec.cell else {}
+        )  # without what the cell's algorithm inherits
+        return [changed_default(key, stored, config["conf"], written) or key for key in keys]
     labels = {"mode": "mode", "tolerate": "on_failure.tolerate", "retry": "on_failure.retry", "parent": "its parent"}
     labels |= {WORK_RULE: MEASURED_WORK.subject, "variables": "a variable of script.command"}
     if keys := [label for key, label in labels.items() if stored["job"].get(key) != config["job"].get(key)]:

@@ -15,7 +15,7 @@ _SUMS = re.compile(r"""reduction\s*=\s*["']sum|size_average\s*=\s*False""")
 def counted_ignored_labels(run: StoredRun) -> Affected:
     if run.choice("task").get("_name_") != "classification" or not (run.choice("loss") or _has_own_data(run)):
         return NO
-    texts = [str(run.choice("loss")), *run.own_sources()]
+    texts = [str(run.choice("loss")), *run.used_sources()]
     return POSSIBLY if any(map(_IGNORES.search, texts)) else NO
 
 
@@ -23,7 +23,7 @@ def summed_test_loss(run: StoredRun) -> Affected:
     loss = run.choice("loss")
     is_own = not loss.get("_target_", "torch.").startswith("torch.") and loss.get("reduction") != "sum"
     is_scored = is_own or (own_step(run) == "train_step" and not run.choice("evaluate"))
-    return POSSIBLY if is_scored and any(map(_SUMS.search, run.own_sources())) else NO
+    return POSSIBLY if is_scored and any(map(_SUMS.search, run.used_sources())) else NO
 
 
 def counted_unchanged_weights(run: StoredRun) -> Affected:

@@ -100,6 +100,13 @@ class StoredRun:
         parts = (part for code in self._code_folders() for part in code.glob("*") if part.name != "kuiper")
         return [_text(path) for part in parts for path in part.rglob("*.py")]
 
+    def used_sources(self) -> list[str]:
+        """Return those of `own_sources` that its first process has imported, or all if that is not on record."""
+        with suppress(ValueError, KeyError):
+            names = [name for name in json.loads(self.text("ps/used.json"))["snapshot"] if name.endswith(".py")]
+            return [_text(code / name) for code in self._code_folders() for name in names]
+        return self.own_sources()
+
     def own_source(self, module: str) -> bytes:
         """Return the text of a module beside its spec; b"" if it is lost. The copy of its code moves with a run."""
         folders = [code / "spec" for code in self._code_folders()]
