@@ -112,7 +112,7 @@ def build_once(
                 input=json.dumps(placed),
                 cwd=folder,
                 capture_output=True,
-                text=True,
+                errors="replace",
                 timeout=patience,
                 env=_environment(folder),
                 pass_fds=inherited,

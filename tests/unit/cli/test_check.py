@@ -382,3 +382,12 @@ def test_the_summary_presents_no_unused_setting_as_used(parameter, epochs, work,
     rows = dict(line.split(maxsplit=1) for line in capsys.readouterr().out.splitlines())
     assert [each for each in rows["algorithm"].split(", ") if each.startswith("local_")] == [work]
     assert rows["optimizer"] == optimizer
+
+
+def test_output_that_is_not_utf8_does_not_hide_why_a_build_fails(write: Write) -> None:
+    path = write({})
+    path.write_text(path.read_text() + "setup_commands:\n- printf 'caf\\351\\n' >&2; false\n")
+    spec = load(path)
+    with pytest.raises(SpecError, match="cannot be built") as caught:
+        trial_build.build_once(spec, compose(spec))
+    assert "setup_commands" in caught.value.remedy

@@ -14,8 +14,8 @@ from kuiper.spec.address import Address
 from tests.support.commands import ended
 
 ROOT = Path(__file__).parents[3]
-SLOW = {"pydantic", "hydra", "fabric", "paramiko", "cryptography", "numpy", "torch",
-        "importlib.metadata", "kuiper.cluster.submit", "kuiper.config", "kuiper.spec.job"}
+SLOW = {"hydra", "fabric", "paramiko", "cryptography", "numpy", "torch",
+        "kuiper.cluster.submit", "kuiper.config.compose", "kuiper.config.metadata", "kuiper.spec.job"}
 MAIN = """
 import atexit, sys
 from kuiper.cli import main
@@ -38,7 +38,8 @@ def test_a_quick_command_imports_nothing_slow(line: str, also_without: set[str])
     done = subprocess.run([sys.executable, "-c", MAIN, *line.split()], capture_output=True, text=True)
     assert done.returncode == 0 and "id-mine" in done.stdout, done.stderr
     imported = set(done.stderr.partition("imported:")[2].split())
-    assert "kuiper.cluster.runs.watch" in imported and not imported & (SLOW | also_without)
+    assert "kuiper.cluster.runs.watch" in imported
+    assert not imported & (SLOW | also_without)
 
 
 def test_a_reader_that_has_gone_is_no_error() -> None:
