@@ -10,6 +10,7 @@ from pathlib import Path
 import pytest
 
 from kuiper.cluster.runs.watch import look
+from kuiper.results.corrections import CURRENT_RULES
 from kuiper.spec.address import Address
 from tests.support.commands import ended
 
@@ -29,7 +30,8 @@ def recorded(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.chdir(tmp_path)
     monkeypatch.setenv("XDG_STATE_HOME", str(tmp_path / "state"))
     monkeypatch.setenv("PYTHONPATH", str(ROOT))
-    ended(tmp_path, "mine")
+    config = ended(tmp_path, "mine").run_dir / "config.yaml"  # An older run's is parsed to look for corrected results.
+    config.write_text(f"job:\n  rules: {CURRENT_RULES}\n{config.read_text()}")
 
 
 @pytest.mark.parametrize(("line", "also_without"), [
