@@ -199,6 +199,8 @@ def _differing_in_training(settings: Sequence[dict[str, _Setting]]) -> list[str]
         for each in settings:
             if key != group and group not in each and group not in found:
                 continue
+            if key == "f" and "topology" in each and "aggregator" not in each:  # It has no effect there.
+                continue
             is_off = each.get(key) in (_Setting(f"no {key}", True), _Setting(NEUTRAL.get(key, ""), True))
             value = None if is_off else each.get(key)
             values.setdefault(each.get(group) if group in found else None, set()).add(value)

@@ -86,6 +86,20 @@ class Topology:
         halved = 2 if self.weights == LAZY else 1
         return Mixing(mixing.exchange, shares(mixing.exchange, self.nodes) / halved)
 
+    def most_attackers(self, byzantine: Sequence[int] | np.ndarray) -> int:
+        """Return the most Byzantine nodes that send to one honest node.
+
+        In a graph that changes, they may come to be all neighbours of a node.
+        """
+        if self.is_complete:
+            return len(byzantine)
+        if self.changes:
+            degree = max(self.exchange(step).degrees(self.nodes)[0].max() for step in self.steps_of_union())
+            return min(len(byzantine), int(degree))
+        edges = self.exchange(1)
+        attacked = edges.receivers[np.isin(edges.senders, byzantine) & ~np.isin(edges.receivers, byzantine)]
+        return int(np.bincount(attacked, minlength=1).max())
+
     def steps_of_union(self) -> Sequence[int]:
         """Return the steps whose edges together must connect the nodes: one, or many of a changing graph."""
         return range(1, 2 + 8 * self.nodes.bit_length() if self.changes else 2)

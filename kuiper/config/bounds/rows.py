@@ -20,6 +20,15 @@ def declared(conf: dict[str, Any]) -> int:
     return conf["num_byzantine"]
 
 
+def byzantine_nodes(conf: dict[str, Any]) -> list[int]:
+    """Return the ids of the Byzantine workers: those listed, or those that the seed draws."""
+    from kuiper import random
+
+    if conf["byzantine"] is not None:
+        return list(conf["byzantine"])
+    return list(random.chosen(conf["seed"], "byzantine", conf["num_workers"], conf["num_byzantine"]))
+
+
 def expected(conf: dict[str, Any], f: int, rows: int) -> int:
     """Return f for the rows that arrive; for a round's clients, their share of it."""
     return registry.cohort_f(f, conf["num_workers"], rows) if conf["algorithm"].get("_cohort_") else f

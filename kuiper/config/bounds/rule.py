@@ -6,7 +6,7 @@ from typing import Any
 
 from kuiper import registry
 from kuiper.config import sizes
-from kuiper.config.bounds.rows import arrival, declared, expected, grows_with_less_f, silent_nodes
+from kuiper.config.bounds.rows import arrival, byzantine_nodes, declared, expected, grows_with_less_f, silent_nodes
 from kuiper.config.targets import required_of_rule
 from kuiper.spec.job import Spec
 from kuiper.spec.problems import Kind, Report
@@ -101,11 +101,7 @@ def trusted_row(conf: dict[str, Any], spec: Spec, simulate: bool, report: Report
             f"{start}, which with `asynchronous: true` may come too late",
             "write `asynchronous: false`, or choose a rule that trusts no row",
         )
-    from kuiper import random
-
-    attackers = conf["byzantine"]
-    if attackers is None:
-        attackers = random.chosen(conf["seed"], "byzantine", n, conf["num_byzantine"])
+    attackers = byzantine_nodes(conf)
     if node in attackers:
         honest = next(one for one in range(n) if one not in attackers)
         drawn = "" if conf["byzantine"] is not None else f", drawn with seed {conf['seed']}"

@@ -6,7 +6,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
 from kuiper import registry
-from kuiper.config.bounds.rows import declared
+from kuiper.config.bounds.rows import byzantine_nodes, declared
 from kuiper.errors import SpecError
 from kuiper.spec.problems import Kind, Report
 
@@ -56,6 +56,20 @@ def graph(conf: dict[str, Any], spec: Spec, simulate: bool, report: Report) -> N
         report("topology", f"is {name}, and {message}", remedy, *(["topology=tree"] if needs_tree else []))
 
 
+def f_follows_graph(conf: dict[str, Any]) -> bool:
+    """Return True if f is the most attackers beside an honest node. That depends on the seed, so it stays empty."""
+    is_robust_gossip = all(registry.uses(conf["algorithm"], name) for name in ("topology", "aggregator"))
+    is_open = conf["f"] is None and conf["num_byzantine"] > 0
+    return is_robust_gossip and is_open and conf["topology"]["_target_"] != "kuiper.topology.graphs.complete"
+
+
+def neighbourhood_f(conf: dict[str, Any]) -> int:
+    """Return the f of a job's aggregator. For the user's own graph, which only the job builds, it is an upper bound."""
+    if not f_follows_graph(conf) or (made := _topology(conf)) is None:
+        return declared(conf)
+    return made.most_attackers(byzantine_nodes(conf))
+
+
 def _topology(conf: dict[str, Any]) -> Topology | None:
     """Return the graph; None of a function of the user's own, which is checked when the job is built."""
     group = conf["topology"]
@@ -68,7 +82,7 @@ def _topology(conf: dict[str, Any]) -> Topology | None:
 
 def _check_neighbours(conf: dict[str, Any], made: Topology, report: Report) -> None:
     """Check that the aggregator is defined for the smallest neighbourhood."""
-    pres, rule, f = conf["pre_aggregator"], conf["aggregator"], declared(conf)
+    pres, rule, f = conf["pre_aggregator"], conf["aggregator"], neighbourhood_f(conf)
     rows = conf["num_workers"]
     if not made.is_complete:
         rows = 1 + min(int(made.exchange(step).degrees(rows)[0].min()) for step in made.steps_of_union())
@@ -77,7 +91,7 @@ def _check_neighbours(conf: dict[str, Any], made: Topology, report: Report) -> N
         return
     most = registry.largest_f(f, lambda lower: registry.is_defined(pres, rule, rows, lower))
     if most is not None:
-        remedy = f"write `f: {most}` if a node has at most so many Byzantine neighbours, or choose a denser graph"
+        remedy = f"choose a denser graph, or write `f: {most}` to tolerate only so many Byzantine neighbours"
     message = f"with {rows} rows in the smallest neighbourhood, the node's own among them, {message}"
     kind = None if most is None else Kind.BEYOND_BOUND
     report("topology", f"is {conf['topology']['_name_']}, and {message}", remedy, kind=kind)

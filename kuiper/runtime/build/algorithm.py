@@ -25,9 +25,6 @@ from kuiper.runtime.build.adversary import reveal_graph, reveal_updates
 from kuiper.runtime.build.settings import Settings
 from kuiper.selection.forced import Forced
 from kuiper.selection.stratified import Stratified
-from kuiper.topology import Topology
-from kuiper.topology.needs import require
-from kuiper.topology.topology import METROPOLIS
 
 log = logging.getLogger(__name__)
 
@@ -85,25 +82,12 @@ def build_component(settings: Settings, group: str) -> Any:
     """Build the object of one group. A torch optimizer of the server is None here, because each role gets its own."""
     choice = settings.config["conf"][group]  # `settings.conf` hides some of the user's groups.
     if group == "topology":
-        return _topology(settings)
+        return settings.topology()
     if group == "selector":
         return own_parts.selector(choice, settings.allow, settings.seed)
     if group == "server_optimizer" and torch_objects.is_torch_optimizer(choice):
         return None
     return factory(choice, settings.allow)()
-
-
-def _topology(settings: Settings) -> Topology:
-    """Build the communication graph, and check that it has the properties that the algorithm needs."""
-    group, algorithm, graph = settings.conf["topology"], settings.conf["algorithm"], settings.factory("topology")
-    if group.get("_inline_"):
-        from kuiper.topology.own_graph import OwnTopology  # SciPy and NetworkX are slow to import.
-
-        topology: Topology = OwnTopology(graph, settings.n, settings.seed, group.get("weights"))
-    else:
-        topology = Topology(graph, settings.n, settings.seed, group.get("weights", METROPOLIS))
-    require(topology, algorithm.get("_graph_", ()), algorithm["_name_"])
-    return topology
 
 
 def build_algorithm(settings: Settings, job: JobParts, components: Mapping[str, Any], records: bool) -> Algorithm:

@@ -5,7 +5,7 @@ from __future__ import annotations
 import sys
 from collections.abc import Callable, Collection, Mapping, Sequence
 from dataclasses import dataclass, replace
-from functools import partial
+from functools import cached_property, partial
 from pathlib import Path
 from typing import Any
 
@@ -15,6 +15,7 @@ import torch
 from kuiper import random, registry
 from kuiper.boundary.seeding import undoing_reseeds
 from kuiper.compat.keys import as_stored, data_seed, with_defaults
+from kuiper.config.bounds.topology import f_follows_graph
 from kuiper.config.instantiate import factory
 from kuiper.config.sizes import AS_GIVEN
 from kuiper.config.targets import mentioned
@@ -26,6 +27,8 @@ from kuiper.link.clock import Clock, VirtualClock, WallClock
 from kuiper.models.pretrained.model import PRETRAINED
 from kuiper.models.pretrained.preprocessor import Preprocessor
 from kuiper.spec.job_conf import VALUES, JobConf
+from kuiper.topology.needs import require
+from kuiper.topology.topology import METROPOLIS, Topology
 
 
 @dataclass(frozen=True, eq=False, repr=False)
@@ -86,9 +89,11 @@ class Settings:
         """The number of workers, peers or clients."""
         return self.values.num_workers
 
-    @property
+    @cached_property
     def f(self) -> int:
-        """The number of Byzantine workers that aggregators expect."""
+        """The number of Byzantine workers that aggregators expect; in gossip, among a node's neighbours."""
+        if f_follows_graph(self.conf):
+            return self.topology().most_attackers(self.byzantine)
         return self.values.num_byzantine if self.values.f is None else self.values.f
 
     @property
@@ -106,6 +111,18 @@ class Settings:
         """The node ids of the Byzantine servers, in ascending order."""
         listed, count = self.values.byzantine_servers, self.values.num_byzantine_servers
         return self._listed_or_drawn(listed, "byzantine servers", self.servers, count)
+
+    def topology(self) -> Topology:
+        """Build the communication graph, and check that it has the properties that the algorithm needs."""
+        group, algorithm, graph = self.conf["topology"], self.conf["algorithm"], self.factory("topology")
+        if group.get("_inline_"):
+            from kuiper.topology.own_graph import OwnTopology  # SciPy and NetworkX are slow to import.
+
+            topology: Topology = OwnTopology(graph, self.n, self.seed, group.get("weights"))
+        else:
+            topology = Topology(graph, self.n, self.seed, group.get("weights", METROPOLIS))
+        require(topology, algorithm.get("_graph_", ()), algorithm["_name_"])
+        return topology
 
     def _listed_or_drawn(self, listed: list[int] | None, purpose: str, nodes: np.ndarray, count: int) -> np.ndarray:
         chosen = nodes[random.chosen(self.seed, purpose, len(nodes), count)] if listed is None else listed

@@ -2,8 +2,10 @@
 
 import pytest
 
+from kuiper.config.bounds.topology import neighbourhood_f
 from kuiper.config.compose import compose
 from kuiper.config.load import load
+from kuiper.runtime.build.settings import Settings
 from kuiper.spec.schema import InvalidSpec
 from tests.support.jobs import write_spec
 
@@ -45,3 +47,12 @@ def test_a_group_file_keeps_the_z_that_it_writes(line, z, composed, tmp_path):
 def test_a_vote_on_updates_follows_their_size(keys, magnitude, composed):
     assert composed(keys | {"aggregator": "sign_majority"})["aggregator"]["magnitude"] == magnitude
     assert composed(keys | {"aggregator": {"sign_majority": {"magnitude": 1}}})["aggregator"]["magnitude"] == 1
+
+
+@pytest.mark.parametrize(("keys", "stored", "used"), [
+    ({"byzantine": [0, 1, 5]}, None, 1), ({"byzantine": [0, 2, 5]}, None, 2), ({"topology": "matchings"}, None, 1),
+    ({"topology": "complete"}, 3, 3), ({"f": 2}, 2, 2), ({"num_byzantine": 0}, 0, 0),
+], ids=str)
+def test_f_in_gossip_is_the_most_attackers_beside_an_honest_node(keys, stored, used, composed):
+    conf = composed(RING | {"aggregator": "clipped_gossip", "num_byzantine": 3} | keys)
+    assert (conf["f"], neighbourhood_f(conf), Settings.of({"conf": conf, "job": {"allow": []}}).f) == (stored, used, used)
