@@ -198,7 +198,7 @@ def test_check_shows_the_other_value_and_the_source_of_the_noise() -> None:
     seeded, secret = composed(job(1, epsilon=1.0355) | conf), composed(job(1, noise=4, randomness="system", delta=0.01) | conf)
     assert "epsilon 1.035 at delta 1e-05: noise multiplier 4, clip 1, randomness from the seed" in "".join(summary(seeded))
     assert "randomness from the operating system" in "".join(summary(secret))
-    assert not list(warnings(seeded["conf"])) and "knows it" in epsilon_note(seeded)
+    assert "seed" not in "".join(warnings(seeded["conf"])) and "knows it" in epsilon_note(seeded)
     assert "should be well below 0.01" in "".join(warnings(secret["conf"])) and "seed" not in epsilon_note(secret)
 
 

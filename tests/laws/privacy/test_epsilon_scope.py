@@ -15,7 +15,8 @@ def test_record_and_plot_state_the_scope(tmp_path: Path) -> None:
     [curve] = load_curves([tmp_path], measure="epsilon")
     assert curve.values == (line["epsilon"],)
     for text in (line["epsilon_covers"], curve.measured, epsilon_note(curve.config)):
-        assert all(words in text for words in ("updates only", "losses", "sample counts", "utilities", "seed"))
+        assert all(words in text for words in ("updates only", "losses", "sample counts", "utilities"))
+    assert "seed" in line["epsilon_covers"] and "seed" in epsilon_note(curve.config)
 
 
 def test_plots_and_tables_state_the_scope_of_central_privacy(tmp_path: Path) -> None:

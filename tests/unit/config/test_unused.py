@@ -15,6 +15,7 @@ from kuiper.cluster.prepare.compose import composed
 from kuiper.config.load import load
 
 FOUR = "algorithm: {fedavg: {clients_per_round: 4}}"
+UNIFORM = "algorithm: {fedavg: {weighting: uniform}}"
 BOTH = "algorithm: {fedavg: {local_steps: 5, local_epochs: 1}}"
 METHODS = "algorithm: [fedavg, fedprox]"
 
@@ -37,8 +38,8 @@ def check(arguments=""):
 
 
 @pytest.mark.parametrize("setting, grid, arguments, start, remedy", [
-    (FOUR, METHODS, "", "conf.yml:2: algorithm.clients_per_round is 4", "`algorithm.clients_per_round: [4]`"),
-    (FOUR, "algorithm: [fedavg, fedbuff]", "", "conf.yml:2: algorithm.clients_per_round", "`{fedavg: {clients_per_round: 4}}`"),
+    (UNIFORM, METHODS, "", "conf.yml:2: algorithm.weighting is uniform", "`algorithm.weighting: [uniform]`"),
+    (UNIFORM, "algorithm: [fedavg, qfedavg]", "", "conf.yml:2: algorithm.weighting", "`{fedavg: {weighting: uniform}}`"),
     ("optimizer.lr: 0.5", "optimizer: [sgd, adam]", "", "conf.yml:2: optimizer.lr is 0.5", "`optimizer.lr: [0.5]`"),
     ("optimizer.momentum: 0.5", "optimizer: [adam, adamw]", "", "conf.yml:2: optimizer.momentum", "remove it"),
     ("pre_aggregator: [{bucketing: {s: 3}}]", "pre_aggregator: [bucketing, nnm]", "", "conf.yml:2: pre_aggregator.s", "`{bucketing: {s: 3}}`"),
@@ -55,8 +56,8 @@ def test_an_unused_value_is_reported(setting, grid, arguments, start, remedy):
 
 
 @pytest.mark.parametrize("setting, grid, arguments", [
-    (FOUR, METHODS, ""), (FOUR, "", "-o algorithm=fedprox"), (FOUR, "", "-m algorithm=fedavg,fedprox"),
-    ("seed: 1", METHODS, "-o algorithm.clients_per_round=4"),
+    (UNIFORM, METHODS, ""), (UNIFORM, "", "-o algorithm=fedprox"), (UNIFORM, "", "-m algorithm=fedavg,fedprox"),
+    ("seed: 1", METHODS, "-o algorithm.weighting=uniform"),
 ])
 def test_the_remedy_can_be_pasted(setting, grid, arguments):
     write(setting, grid)
@@ -66,7 +67,7 @@ def test_the_remedy_can_be_pasted(setting, grid, arguments):
     else:
         arguments += note.rpartition(", add")[2].removeprefix(" the trailing argument")
     result = check(arguments)
-    assert not result["notes"] and result["config"]["conf"]["algorithm"]["clients_per_round"] == 4
+    assert not result["notes"] and result["config"]["conf"]["algorithm"]["weighting"] == "uniform"
 
 
 @pytest.mark.parametrize("setting, grid, arguments", [
@@ -82,12 +83,12 @@ def test_a_deliberate_or_harmless_change_draws_no_warning(setting, grid, argumen
 
 
 def test_inherited_values():
-    write("algorithm: {fedavg: {local_steps: 5}}", name="base.yml")
+    write("algorithm: {fedavg: {local_steps: 5, weighting: uniform}}", name="base.yml")
     Path("conf.yml").write_text("defaults: [base]\njob_conf: {algorithm.local_epochs: 1}")
     assert not check()["notes"]
     Path("conf.yml").write_text(f"defaults: [base]\nstudy: {{grid: {{{METHODS}}}}}")
     [note] = check()["notes"]
-    assert "base.yml:2: algorithm.local_steps" in note
+    assert "base.yml:2: algorithm.weighting" in note
 
 
 @pytest.mark.parametrize("setting, grid", [
@@ -112,12 +113,12 @@ def test_a_file_that_is_merged_after_the_spec_counts_as_the_later_value():
 
 
 def test_a_value_that_one_swept_file_drops_is_not_called_unused():
-    write(FOUR)
+    write(UNIFORM)
     Path("experiment").mkdir()
     Path("experiment/a.yml").write_text("job_conf: {batch_size: 8}")
     Path("experiment/b.yml").write_text("job_conf: {algorithm: fedprox}")
     [note] = check("-m +experiment=a,b")["notes"]
-    assert "is 4, but some jobs do not use it: experiment/b.yml" in note
+    assert "is uniform, but some jobs do not use it: experiment/b.yml" in note
 
 
 def test_an_override_that_the_file_excludes_is_refused():
@@ -142,16 +143,16 @@ def test_every_algorithm_with_steps_and_epochs_declares_which_applies():
             assert conf["_only_with_"]["local_steps"] == {"local_epochs": None}, name
 
 
-@pytest.mark.parametrize("setting", [FOUR, "algorithm.clients_per_round: 4"])
+@pytest.mark.parametrize("setting", [UNIFORM, "algorithm.weighting: uniform"])
 @pytest.mark.parametrize("choice", ["fedprox", "{fedprox: {proximal_mu: 0}}"])
 def test_an_inheriting_spec_that_names_another_choice_is_warned_like_an_override(setting, choice):
     write(setting, name="base.yml")
     Path("conf.yml").write_text(f"defaults: [base]\njob_conf:\n  algorithm: {choice}\n")
     [note] = check()["notes"]
-    assert "base.yml:2: algorithm.clients_per_round is 4" in note and "conf.yml:3" in note
+    assert "base.yml:2: algorithm.weighting is uniform" in note and "conf.yml:3" in note
     Path("conf.yml").write_text(Path("conf.yml").read_text() + "  " + re.search("`(.*)`", note)[1])
     result = check()
-    assert not result["notes"] and result["config"]["conf"]["algorithm"]["clients_per_round"] == 4
+    assert not result["notes"] and result["config"]["conf"]["algorithm"]["weighting"] == "uniform"
 
 
 def test_a_file_may_replace_an_inherited_choice_that_has_other_parameters():

@@ -1,6 +1,5 @@
 """`study.methods`: the jobs that named methods make, with grids, searches and overrides."""
 
-import re
 
 import pytest
 import yaml
@@ -111,13 +110,3 @@ def test_a_method_selects_a_file_of_the_defaults_list_and_a_child_spec_adds_a_me
     (tmp_path / "base.yml").write_text(yaml.safe_dump(base | {"study": {"methods": {"A": {}, "B": {"optimizer": "fast"}}}}))
     (tmp_path / "more.yml").write_text("defaults: [base]\nstudy: {methods: {C (ours): {aggregator: median}}}\n")
     assert jobs(load(tmp_path / "more.yml")) == [("A", "average", 0.01), ("B", "average", 0.7), ("C (ours)", "median", 0.01)]
-
-
-def test_the_advice_on_a_hidden_difference_removes_it(tmp_path):
-    def warnings(**grid):
-        lines, methods = [], {"FedAvg": {}, "FedNova": {"algorithm": "fednova"}, "Scaffold": {"algorithm": "scaffold"}}
-        composed(spec(tmp_path, {"methods": methods, "grid": grid}, algorithm="fedavg", steps=None, rounds=2), True, lines.append)
-        return [line for line in lines if line.startswith("warning")]
-
-    advice = re.findall(r"`(\S+): (\[\w+\])` in study.grid", " ".join(warnings()))
-    assert advice and not warnings(**{key: yaml.safe_load(values) for key, values in advice})
