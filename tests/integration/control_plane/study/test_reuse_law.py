@@ -27,7 +27,7 @@ def value():
     total = helper.X + parts.X + getattr(local_settings, "X", 0) + int(open("base.txt").read())
     total += int(open("local.txt").read()) if os.path.exists("local.txt") else 0
     total += 2 * os.path.exists("flag") + 3 * (Path(__file__).parent / f"extra_{1 + 1}.json").exists()
-    total += len(os.listdir("splits")) + len(glob.glob("*.csv")) + int(os.environ.get("MU", 0))
+    total += len(os.listdir("splits")) + len(glob.glob("tables/*.csv")) + int(os.environ.get("MU", 0))
     total += sqlite3.connect("scale.db").execute("pragma user_version").fetchone()[0]
     os.environ.get("HF_TOKEN"), os.environ.get("https_proxy"), f"{total}s"
     os.makedirs("save", exist_ok=True)
@@ -35,7 +35,7 @@ def value():
         Path(name).write_text(str(os.getpid()))
     return total
 """
-FILES = {"settings.py": SETTINGS, "helper.py": "X = 1", "tools/parts.py": "X = 1", "base.txt": "1", "flag": "", "splits/a.txt": "",
+FILES = {"settings.py": SETTINGS, "helper.py": "X = 1", "tools/parts.py": "X = 1", "base.txt": "1", "flag": "", "splits/a.txt": "", "tables/a.csv": "",
          "figure.py": "X = 1", "README.md": "a", "model.txt": "by hand", "scale.db": ""}
 STUDY = {"grid": {"seed": [1]}}
 MAIN = "import settings\nprint('value', settings.value())"
@@ -70,7 +70,7 @@ EDITS = {
     "a file with a computed name": (writing({"extra_2.json": ""}), "extra_2.json"),
     "a removed file": (running("rm flag"), "flag"),
     "a listed folder": (writing({"splits/b.txt": ""}), "splits/b.txt"),
-    "a glob": (writing({"more.csv": ""}), "more.csv"),
+    "a glob": (writing({"tables/more.csv": ""}), "tables/more.csv"),
     "a package that shadows a module": (writing({"helper/__init__.py": "X = 7"}), "helper/__init__.py"),
     "a package that shadows a submodule": (writing({"tools/parts/__init__.py": "X = 7"}), "tools/parts/__init__.py"),
     "an optional module": (writing({"local_settings.py": "X = 7"}), "local_settings.py"),
