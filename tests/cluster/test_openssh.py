@@ -142,7 +142,7 @@ def test_every_subcommand(setup: Setup, own_lab: Lab, tmp_path: Path) -> None:
         succeeds(subcommand, "idle")
     nothing_left(job)
     assert Path(job["run_dir"], "ps", "exit.json").exists()
-    succeeds("clean", "--older-than", "0s", "--yes")
+    succeeds("clean", *(path.parent.name for path in tmp_path.glob("logs/*/*/job.json")), "--yes")
     assert not list(Path(server.home).glob("kuiper/runs/*/*"))
 
 
