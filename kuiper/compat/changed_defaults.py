@@ -33,7 +33,7 @@ def has_old_defaults(config: Conf) -> bool:
 
 def stored_settings(stored: Conf, today: Conf) -> dict[str, Any]:
     """Return the settings with which the spec of a run gives its `stored` job_conf, and not that of `today`."""
-    settings = {}
+    settings: dict[str, Any] = {}
     for key, old, new in _differences(stored, today):
         if _is_same_choice(old, new) and key not in _TABLES:
             changed = [name for name in _parameters(old) if old[name] != new.get(name)]
