@@ -16,7 +16,6 @@ job_conf:
       normalize: {mean: [0.491, 0.482, 0.447], std: [0.247, 0.243, 0.262]}
   partition: {dirichlet: {alpha: 0.5, sizes: equal}}
   model: {cifar_resnet: {depth: 18, norm: group, groups: 2}}
-  buffers: aggregate        # with `norm: batch`, average the statistics as papers do; the default re-estimates them
   optimizer: {sgd: {lr: 0.01, weight_decay: 1.0e-4}}
   schedule: {exponential: {factor: 0.998}}
   clip_grad_norm: 10

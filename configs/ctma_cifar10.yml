@@ -16,6 +16,7 @@ job_conf:
   num_byzantine: 8
   dataset: {cifar10: {augment: [random_crop, random_flip]}}
   model: simple_cnn
+  buffers: reestimate
   batch_size: 4
   epochs: 1                            # 736 steps
   eval_interval: 20

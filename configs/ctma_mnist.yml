@@ -22,6 +22,7 @@ job_conf:
   num_byzantine: 8
   dataset: mnist
   model: simple_cnn
+  buffers: reestimate
   batch_size: 4
   epochs: 1                            # 883 steps
   eval_interval: 20

@@ -74,7 +74,6 @@ def _accepts(algorithm: str, keys: Mapping[str, Any]) -> bool:
     declared = registry.table("algorithm")[algorithm]
     job = {"algorithm": algorithm, "num_workers": 20, "dataset": "digits", "model": "mlp", "client_holdout": 0.25}
     job["rounds" if declared.get("_unit_") == "round" else "steps"] = 1000
-    job["buffers"] = "aggregate"  # as fedbn needs
     if registry.uses(declared, "topology"):
         job["topology"] = "chain"  # It is static, undirected and a tree, so it suits every algorithm.
     spec = load({"job_name": "features", "allow": ["mine"], "job_conf": {**job, **keys}}, simulate=True)

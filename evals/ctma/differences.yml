@@ -17,6 +17,7 @@ job_conf:
   optimizer: {sgd: {lr: 0.1}}
   dataset: mnist
   model: simple_cnn
+  buffers: reestimate
   batch_size: 4
   steps: 294
   eval_interval: 294

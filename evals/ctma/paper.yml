@@ -33,6 +33,7 @@ job_conf:
   num_byzantine: 8
   dataset: mnist
   model: simple_cnn
+  buffers: reestimate
   batch_size: 4
   steps: 882  # one epoch
   eval_interval: 294

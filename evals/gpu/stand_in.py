@@ -51,7 +51,7 @@ MEMORY_JOBS: dict[str, Conf] = {
     "parameter_server, MLP": _MLP | {"num_workers": 4, "steps": 2},
     "parameter_server, median, MLP": _MLP | {"num_workers": 7, "steps": 2, "aggregator": "median", "f": 1},
     "d_psgd, MLP": _MLP | {"algorithm": "d_psgd", "topology": "ring", "num_workers": 4, "steps": 2},
-    "fedavg, ResNet-18": _ROUND | {"model": "cifar_resnet", "dataset": "digits", "buffers": "aggregate"},
+    "fedavg, ResNet-18": _ROUND | {"model": "cifar_resnet", "dataset": "digits"},
     "parameter_server, Adam, transformer": {
         "model": {"transformer": {"width": 256, "layers": 4}},
         "dataset": {"synthetic_text": {"tokens": 2000, "test_samples": 100}},
@@ -102,7 +102,7 @@ def job_counts(folder: Path, model: str, program: str) -> Counts:
         path = samples(folder / f"{steps}.npz", SHAPE, CLIENTS * steps * repository.BATCH, CLASSES)
         conf = PROGRAMS[program] | {
             "algorithm": {"fedavg": {"clients_per_round": CLIENTS, "local_steps": steps}},
-            "dataset": {"npz": {"path": str(path)}}, "model": {make.__name__: options}, "buffers": "aggregate",
+            "dataset": {"npz": {"path": str(path)}}, "model": {make.__name__: options},
             "optimizer": {"sgd": {"lr": repository.LR, "momentum": repository.MOMENTUM}},
             "num_workers": CLIENTS, "batch_size": repository.BATCH, "rounds": 3,
         }  # fmt: skip

@@ -11,7 +11,6 @@ job_conf:
   dataset: {cifar10: {augment: [random_crop_black, random_flip]}}
   partition: {dirichlet: {alpha: 0.5, sizes: capped, min_samples: 10}}
   model: cifar_resnet
-  buffers: aggregate
   optimizer: {adam: {lr: 0.001}}
   batch_size: 32
   rounds: 10

@@ -27,7 +27,7 @@ HERE = Path(__file__).parent
 MANAGER = (sys.executable, str(HERE.parents[1] / "manager.py"))
 PATIENCE, TOLERANCE = 240.0, 0.25
 COMMON = {"batch_size": 32, "optimizer": {"sgd": {"lr": 0.001, "momentum": 0.9}}, "device": "cpu"}
-BLOBS, IMAGES = {"synthetic": {"features": 2000, "test_samples": 100}}, {"dataset": "noise", "buffers": "aggregate"}
+BLOBS, IMAGES = {"synthetic": {"features": 2000, "test_samples": 100}}, {"dataset": "noise"}
 NOISE = {"_target_": "noise.noise", "shape": [3, 32, 32], "test_samples": 100, "_beside_": ["test_samples"]}
 NOISE |= {"_shape_": NOISE["shape"], "_classes_": 10, "_samples_": {"plus": 2000}}
 """The group file of the images, with the sizes that built-in datasets declare."""

@@ -91,7 +91,7 @@ def ours(name: str, pool: int | str | None, rounds: int, folder: Path) -> tuple[
     options = {
         "job_name": f"speed-{pool}", "log_path": str(folder), "num_workers": clients, "batch_size": batch,
         "algorithm.clients_per_round": per_round, "algorithm.local_steps": samples // batch, "pool": pool,
-        "dataset.samples": clients * samples, "rounds": rounds, "model": MODELS[kind],
+        "dataset.samples": clients * samples, "rounds": rounds, "model": MODELS[kind], "buffers": "reestimate",
         "selector.go": str(pipes[0]), "selector.done": str(pipes[1]),
     }  # fmt: skip
     words = [sys.executable, "manager.py", "submit", str(HERE / "fedavg.yml"), "--follow", "-q"]

@@ -27,7 +27,6 @@ job_conf:
   validation: 0.1                    # held out from training, to choose the learning rate
   model: mlp
   task: classification
-  buffers: aggregate                 # BatchNorm's statistics, alike for both methods
   optimizer: sgd
   rounds: 20
   eval_interval: 2

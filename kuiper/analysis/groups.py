@@ -10,7 +10,7 @@ from typing import Any
 
 from kuiper import registry
 from kuiper.analysis.inputs import changed_inputs, input_axes, input_versions
-from kuiper.analysis.labels import FOREIGN, FUNCTIONS, show
+from kuiper.analysis.labels import FOREIGN
 from kuiper.analysis.runs import Run, read_json
 from kuiper.cluster.prepare.used_code import UsedCode, Version
 from kuiper.compat.keys import with_defaults
@@ -157,7 +157,7 @@ def compression_notes(runs: Iterable[Run]) -> list[Note]:
 
 
 def difference_notes(runs: Sequence[Run]) -> list[Note]:
-    """Return a note for each hidden difference. Runs before 0.8.0 record at most whether they re-estimated."""
+    """Return a note for each hidden difference."""
     found = hidden_differences([(run.config, run.inferred) for run in runs])
     notes = []
     for each in found:
@@ -165,28 +165,7 @@ def difference_notes(runs: Sequence[Run]) -> list[Note]:
         folders = [runs[index].folder for index in each.jobs]
         # Tables and figures show notes as plain text.
         notes.append(Note(code, each.fact.replace("`", ""), folders, advice=each.advice.replace("`", "")))
-    is_known = all(run.inferred for run in runs) or any(each.key == "buffers" for each in found)
-    return notes if is_known else notes + _batch_norm_notes(runs)
-
-
-def _batch_norm_notes(runs: Sequence[Run]) -> list[Note]:
-    """Return a sentence if methods are compared with different `buffers`, whose default depends on the method."""
-
-    def method(run: Run) -> str:
-        return " + ".join(show(run.config["conf"][key]) for key in FUNCTIONS if run.config["conf"].get(key))
-
-    reestimated = [run for run in runs if run.is_reestimated]
-    models = [run.config["conf"]["model"] for run in reestimated]
-    same_model = [run for run in runs if run.config["conf"].get("model") in models]
-    aggregated = {method(run) for run in same_model if run.config["conf"].get("buffers") == "aggregate"}
-    if not (methods := sorted(aggregated - {"", *map(method, reestimated)})):
-        return []
-    text = (
-        f"BatchNorm statistics were aggregated with {', '.join(methods)} and re-estimated in other runs, which affects "
-        "the scores."
-    )
-    advice = "To compare only the methods, set buffers to aggregate for all runs."
-    return [Note("buffers", text, (run.folder for run in same_model), advice=advice)]
+    return notes
 
 
 def caveat_notes(runs: Sequence[Run]) -> list[Note]:

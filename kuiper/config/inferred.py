@@ -16,14 +16,12 @@ from kuiper.boundary.functions import STEPS
 from kuiper.compat.keys import with_defaults
 from kuiper.config import inline, sizes, targets
 from kuiper.config.bounds import attack_share, metrics
-from kuiper.config.bounds.own_server import READING_MODELS
 from kuiper.config.bounds.peer_rounds import round_key
 from kuiper.config.scoring import expected_plan
 from kuiper.registry import Conf
 from kuiper.results.scoring_plan import DECLARED, EVALUATED, FINE_TUNED, PRIVATE, SENT, ScoringPlan
 from kuiper.results.settings import Setting, Settings
 
-_POOLED = "the global model is scored with statistics from all nodes' pooled training samples"
 _OWN_MODEL_KEYS = {PRIVATE: "algorithm", FINE_TUNED: "fine_tune_steps", EVALUATED: "evaluate", SENT: "server_message"}
 _OWN_MODEL_KEYS[DECLARED] = "personal_model"
 
@@ -33,13 +31,12 @@ class Facts:
     """Properties of a job's code and data. None means that only building the job can tell.
 
     Attributes:
-        takes_global_model, takes_samples: True if the training function, or the aggregator, takes that argument.
-        reads_statistics: the key of a function that called a BatchNorm layer in eval mode in its trial, or "".
+        takes_samples: True if the aggregator takes that argument.
+        reads_statistics: the key of a function that called a BatchNorm layer in eval mode under `reestimate`, or "".
     """
 
     has_batch_norm: bool | None
     has_unequal_clients: bool | None
-    takes_global_model: bool
     takes_samples: bool
     scoring: ScoringPlan
     reads_statistics: str = ""
@@ -52,7 +49,6 @@ def read_facts(config: Conf) -> Facts:
     return Facts(
         has_batch_norm=sizes.has_batch_norm(conf["model"]),
         has_unequal_clients=_has_unequal_clients(conf),
-        takes_global_model=takes_global_model(conf, folder),
         takes_samples=any("samples" in targets.required_of_rule(each, folder) for each in rules),
         scoring=expected_plan(conf, folder),
     )
@@ -71,27 +67,6 @@ def settings(config: Conf, facts: Facts | None = None) -> Settings:
         _timing({**config, "conf": conf}),
     ]
     return {each.key: each for each in found if each}
-
-
-def takes_global_model(conf: Conf, folder: Path) -> bool:
-    """Return True if the user's file shows that the training function takes `global_model`."""
-    steps = [conf[key] for key in STEPS if inline.is_inline(conf.get(key)) and "global_model" not in conf[key]]
-    return any("global_model" in (targets.parameters(each["_target_"], folder) or ()) for each in steps)
-
-
-def default_buffers(conf: Conf, takes_global_model: bool) -> Setting:
-    """Return the default of `buffers`. `conf` only needs the keys that name the algorithm and the user's functions."""
-    if conf["algorithm"].get("_personal_") == "statistics":
-        return Setting("buffers", "aggregate", "each client keeps its own BatchNorm statistics", "algorithm")
-    reasons = {
-        "client_dataset": "the server has no training samples to re-estimate BatchNorm statistics on",
-        **dict.fromkeys(STEPS if takes_global_model else (), "`global_model` needs BatchNorm statistics"),
-        **{key: f"the models that {key} gets need BatchNorm statistics" for key in READING_MODELS},
-        "personal_model": "the models that clients keep need BatchNorm statistics",
-    }
-    if cause := next((key for key in reasons if conf.get(key)), None):
-        return Setting("buffers", "aggregate", reasons[cause], cause)
-    return Setting("buffers", "reestimate")
 
 
 def default_task(conf: Conf, of_dataset: str | None, otherwise: str) -> Setting:
@@ -118,16 +93,9 @@ def averages(conf: Conf) -> bool:
 
 
 def _buffers(conf: Conf, facts: Facts) -> Setting:
-    value, default = conf["buffers"], default_buffers(conf, facts.takes_global_model)
-    if value == "reestimate" and facts.reads_statistics:
+    if facts.reads_statistics:
         return Setting("buffers", "aggregate", "it runs a BatchNorm layer in eval mode", facts.reads_statistics)
-    if value == "reestimate":
-        reason = _POOLED + (", which plain FedAvg does not use" if conf["algorithm"].get("_cohort_") else "")
-        reason = "each client's statistics come from its own samples" if conf["algorithm"].get("_personal_") else reason
-        return Setting("buffers", value, reason, matters=facts.has_batch_norm)
-    if value == default.value:
-        return Setting("buffers", value, default.reason, default.cause, facts.has_batch_norm)
-    return Setting("buffers", value, "as written", matters=facts.has_batch_norm)
+    return Setting("buffers", conf["buffers"], matters=facts.has_batch_norm)
 
 
 def _order(conf: Conf) -> Setting | None:

@@ -48,7 +48,6 @@ KINDS = dict.fromkeys(LABELS, Kind(level=WARNING)) | {
     "one initial model": Kind({SCORE}),
     "unweighted": Kind({SCORE}),
     "scored model": Kind({SCORE}),
-    "buffers": Kind({SCORE}),
     "privacy": Kind({SCORE}),
     "fork": Kind(),
     "attack share": Kind({SCORE}),

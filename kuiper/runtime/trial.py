@@ -42,7 +42,6 @@ from kuiper.identity.gpus import MASK
 from kuiper.learner import FlatModel, Learner
 from kuiper.learner.evaluation.batch_pass import batch_size
 from kuiper.learner.evaluation.evaluate import evaluate
-from kuiper.learner.module.tensors import batch_norm_layers
 from kuiper.record import Recorder
 from kuiper.record.trackers.user_log import capturing_wandb
 from kuiper.runtime.build import inferred
@@ -282,7 +281,6 @@ class _Trial:
         else:
             return
         if module is not None:
-            self.built["has_batch_norm"] = bool(batch_norm_layers(module))
             tensors = [each for each in module.parameters() if not is_lazy(each)]
             self.built["sizes"] = {
                 "parameters": sum(each.numel() for each in tensors if each.requires_grad),

@@ -175,8 +175,8 @@ class JobConf:
         "metric that plots, status and targets use; empty: the task's", shape="a metric's name, or {NAME: min}"
     )
     buffers: Literal["reestimate", "aggregate", "local"] = declare(
-        "running statistics such as BatchNorm's: re-estimate at evaluation, aggregate with updates, or keep local",
-        default="reestimate",
+        "running statistics such as BatchNorm's: aggregate with updates, re-estimate at evaluation, or keep local",
+        default="aggregate",
     )
     running_buffers: list[str] = declare(
         "name patterns of buffers that the model updates only in some steps", default=[]

@@ -37,9 +37,9 @@ def _training(recipe: Recipe, chosen: Chosen) -> Iterator[str]:
     yield "the scripts in exp_path are not run, nor your changes to them; `job_conf.script` runs a program unchanged"
     yield "random draws are kuiper's own, and all rounds train; there the last round does not"
     yield "a client's last incomplete batch is filled from its next pass; there it is dropped"
-    if chosen("model") in ("torchvision", "resnet18", "resnet50") and "buffers" not in (*written, *recipe.replaced):
-        there = "are averaged, as with `buffers: aggregate`" if fedscale else "stay in each worker process"
-        yield f"BatchNorm statistics are re-estimated for each evaluation; there they {there}"
+    is_aggregated = "buffers" not in (*written, *recipe.replaced)
+    if not fedscale and is_aggregated and chosen("model") in ("torchvision", "resnet18", "resnet50"):
+        yield "BatchNorm statistics are aggregated; there they stay in each worker process"
     if written.get("model_zoo", "torchcv") != "torchcv":
         yield f"the model is torchvision's or kuiper's of that name; there it comes from {written['model_zoo']}"
     if recipe.names_albert and chosen("model") == "pretrained" and not os.path.isfile(recipe.albert_config):

@@ -39,7 +39,7 @@ _NEEDS = {
     "primary_metric=nodes_weighted_mean": {"client_holdout": 0.25},
     "patience": {"validation": 0.2, "eval_interval": 1}, "stop_at": {"eval_interval": 2}, "save_model=best": {"eval_interval": 2},
     "deadline": {"devices": {"trace": PARAMETERS["devices"]["trace"]}}, "compression_cost": {"compressor": "qsgd"}, "worker_momentum=mu2": {"optimizer": "anytime"},
-    "central_dp=gaussian": {"buffers": "aggregate"}, "train_step=lightning": {"unused_parameters": "zero"}, "algorithm=fedbn": {"buffers": "aggregate"},
+    "central_dp=gaussian": {"buffers": "aggregate"}, "local_dp=gaussian": {"buffers": "aggregate"}, "train_step=lightning": {"unused_parameters": "zero"},
     "algorithm=relay_sgd": {"topology": "tree"}, "topology=social": {"num_workers": 15}, "aggregator=bulyan": {"num_workers": 8},
 }
 """The settings without which a key or a choice is refused or has no effect. A job's own choices come first."""

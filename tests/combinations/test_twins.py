@@ -32,7 +32,8 @@ SERVER = {"algorithm": "parameter_server", "steps": 4}
 DILOCO = {"algorithm": {"diloco": {"local_steps": 2}}, "steps": 4}
 SERVERS = {"algorithm": {"byzsgd": {"asynchronous": False, "gather_period": 2}}, "steps": 4, "aggregator": "median", "num_servers": 4, "num_byzantine_servers": 1}
 ATTACKED = FEDAVG | {"num_byzantine": 1}
-BUFFERS, TASK, ORDER, WEIGHTING = "buffers: aggregate", "task: classification", "algorithm.order: adapt_then_combine", "algorithm.weighting: uniform"
+TASK, ORDER, WEIGHTING = "task: classification", "algorithm.order: adapt_then_combine", "algorithm.weighting: uniform"
+REESTIMATED = {"buffers": "reestimate"}  # Only `average` itself takes the mean of the running statistics.
 NO_OWN_CODE = {"central_dp"}  # `check` refuses a mechanism that the accountant does not know.
 
 
@@ -62,7 +63,7 @@ class Twin(NamedTuple):
 TWINS = {
     "model": Twin("model", COMMON["model"], mine(twins.model)),
     "dataset": Twin("dataset", twins.DATA, mine(twins.dataset)),
-    "client_dataset": Twin("client_dataset", None, mine(twins.client_dataset), (BUFFERS,), also={"partition": [COMMON["partition"], "natural"]}),
+    "client_dataset": Twin("client_dataset", None, mine(twins.client_dataset), also={"partition": [COMMON["partition"], "natural"]}),
     "partition": Twin("partition", COMMON["partition"], mine(twins.partition)),
     "loss": Twin("loss", "cross_entropy", {"_target_": "torch.nn.CrossEntropyLoss"}),
     "optimizer": Twin("optimizer", COMMON["optimizer"], {"_target_": "torch.optim.SGD", "lr": 0.1}),
@@ -70,28 +71,27 @@ TWINS = {
     "schedule": Twin("schedule", "cosine", mine(twins.cosine)),
     "train_step": Twin("train_step", None, mine(twins.train_step), (TASK,)),
     "train_step with a server": Twin("train_step", None, mine(twins.train_step), (TASK,), SERVER),
-    "train_step in eval mode": Twin("train_step", None, mine(twins.predicting_step), (TASK,), GOSSIP, late=(BUFFERS,)),
+    "train_step in eval mode": Twin("train_step", None, mine(twins.predicting_step), (TASK,), GOSSIP),
     "local_update": Twin("local_update", None, mine(twins.local_update)),
     "local_update in gossip": Twin("local_update", None, mine(twins.local_update), job=GOSSIP),
     "local_update in diloco": Twin("local_update", None, mine(twins.local_update), job=DILOCO),
-    "local_update with global_model": Twin("local_update", None, mine(twins.fedprox, mu=0.5), (BUFFERS,),
+    "local_update with global_model": Twin("local_update", None, mine(twins.fedprox, mu=0.5),
                                            also={"algorithm": [{"fedprox": COHORT | {"proximal_mu": 0.5}}, {"fedavg": COHORT}]}),
     "evaluate": Twin("evaluate", None, mine(own.evaluate, task="classification", name="classification cross_entropy")),
-    "personal_model": Twin("personal_model", None, mine(own.personal_model), job=FEDAVG | {"client_holdout": 0.25, "buffers": "aggregate"}),
-    "personal_model with BatchNorm": Twin("personal_model", None, mine(own.personal_model), (BUFFERS,), job=GOSSIP),
-    "personal_model in gossip": Twin("personal_model", None, mine(own.personal_model), job=GOSSIP | {"buffers": "aggregate"}),
+    "personal_model": Twin("personal_model", None, mine(own.personal_model), job=FEDAVG | {"client_holdout": 0.25}),
+    "personal_model in gossip": Twin("personal_model", None, mine(own.personal_model), job=GOSSIP),
     "metrics": Twin("metrics", None, {"top_1": mine(own.metric, task="classification")}),
-    "server_update": Twin("server_update", None, mine(own.weighted_mean), (BUFFERS,)),
-    "server_message": Twin("server_message", None, mine(twins.server_message), (BUFFERS,)),
-    "server_message with send": Twin("server_message", None, mine(twins.sending_message), (BUFFERS,)),
+    "server_update": Twin("server_update", None, mine(own.weighted_mean)),
+    "server_message": Twin("server_message", None, mine(twins.server_message)),
+    "server_message with send": Twin("server_message", None, mine(twins.sending_message)),
     "server_select": Twin("server_select", None, mine(twins.server_select), ("algorithm.overcommit: 1",),
                           FEDAVG | {"algorithm": {"fedavg": COHORT | {"clients_per_round": 2}}}),
-    "peer_update": Twin("peer_update", None, mine(twins.peer_update), (BUFFERS, ORDER), GOSSIP),
-    "aggregator": Twin("aggregator", "average", mine(twins.mean), (WEIGHTING,)),
-    "aggregator with samples": Twin("aggregator", "average", mine(twins.weighted_mean)),
-    "aggregator with a server": Twin("aggregator", "average", mine(twins.mean), job=SERVER),
+    "peer_update": Twin("peer_update", None, mine(twins.peer_update), (ORDER,), GOSSIP),
+    "aggregator": Twin("aggregator", "average", mine(twins.mean), (WEIGHTING,), FEDAVG | REESTIMATED),
+    "aggregator with samples": Twin("aggregator", "average", mine(twins.weighted_mean), job=FEDAVG | REESTIMATED),
+    "aggregator with a server": Twin("aggregator", "average", mine(twins.mean), job=SERVER | REESTIMATED),
     "robust aggregator": Twin("aggregator", "median", mine(own_parts.median)),
-    "pre_aggregator": Twin("pre_aggregator", None, mine(twins.unchanged), (WEIGHTING,)),
+    "pre_aggregator": Twin("pre_aggregator", None, mine(twins.unchanged), (WEIGHTING,), FEDAVG | REESTIMATED),
     "attack": Twin("attack", {"ipm": {"eps": 0.5}}, mine(own_parts.ipm, eps=0.5), job=ATTACKED),
     "attack on labels": Twin("attack", "label_flip", mine(own_parts.flip, _acts_on_="labels"), job=ATTACKED),
     "attack with model": Twin("attack", {"ipm": {"eps": 0.5}}, mine(twins.ipm_on_models), job=ATTACKED),
@@ -106,7 +106,7 @@ TWINS = {
     "topology": Twin("topology", "ring", twins.ring, job=GOSSIP),
     "devices": Twin("devices", "lognormal", twins.devices),
     "availability": Twin("availability", {"diurnal": {"share": 0.8}}, twins.availability),
-    "local_dp": Twin("local_dp", "gaussian", twins.LocalPrivacy),
+    "local_dp": Twin("local_dp", "gaussian", twins.LocalPrivacy, job=FEDAVG | REESTIMATED),
     "worker_momentum": Twin("worker_momentum", "damped", twins.Momentum, job=SERVER),
 }
 

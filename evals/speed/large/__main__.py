@@ -25,7 +25,7 @@ MODELS: dict[str, dict[str, Any]] = {
         "model": {"mlp": {"hidden": [4096, 4096]}},
         "dataset": {"synthetic": {"features": 2000, "test_samples": 100}},
     },
-    "resnet18": {"model": "resnet18", "dataset": "noise"},
+    "resnet18": {"model": "resnet18", "dataset": "noise", "buffers": "reestimate"},
     "transformer": {
         "model": {"transformer": {"width": 256, "layers": 4}},
         "dataset": {"synthetic_text": {"tokens": 2000, "test_samples": 100}},

@@ -39,7 +39,6 @@ COMPARISONS = {
             "algorithm": {"fedavg": ROUND | {"clients_per_round": cohort}},
             "model": network.__name__,
             "dataset": {"noise": {"shape": list(shape)}},
-            "buffers": "aggregate",
             key: {"_target_": f"user_steps.{function}"},
         },
         partial(fedavg, network=network, shape=shape, cohort=cohort),

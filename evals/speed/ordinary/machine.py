@@ -46,7 +46,7 @@ class Workload(NamedTuple):
 
 ALONE = "kuiper, `pool: null`"
 CNN = {"kuiper": {}, "kuiper, with a `train_step`": {"train_step": "step"}, ALONE: {"pool": None}}
-RESNET = {"kuiper": {"model": {"cifar_resnet": {"depth": 20}}}}
+RESNET = {"kuiper": {"model": {"cifar_resnet": {"depth": 20}}, "buffers": "reestimate"}}
 WORKLOADS = {
     "cnn": Workload(Job("Cnn", "mnist", 0), rounds=12, timed=8, turns=2, variants=CNN),
     "resnet": Workload(Job("resnet20", "cifar", 0), rounds=4, timed=3, turns=1, variants=RESNET),

@@ -18,7 +18,7 @@ MODELS = {"resnet18": {"depth": 18, "norm": "group"}, "resnet20": {"depth": 20, 
 
 def compare(name: str) -> str:
     loops.CLIENTS, loops.STEPS, loops.REESTIMATION = 2, 2, (0, 0)
-    changes = {"model": {"cifar_resnet": MODELS[name]}, "buffers": "aggregate", "self_check": False}
+    changes = {"model": {"cifar_resnet": MODELS[name]}, "self_check": False}
     low, median, high = ratios(measure(Job(name, "small_cifar", 12), ("plain",), **changes), "plain")
     return f"{MODELS[name]}: {median:.2f} x the plain loop (quartiles {low:.2f}-{high:.2f})"
 

@@ -61,7 +61,6 @@ class Project:
         conf = {
             "algorithm": {"fedavg": fedavg | {"weighting": "uniform"}},
             "dataset": {"_target_": "repository.get_data", "job": job} | data,
-            "partition": "natural",
             "model": {"_target_": "repository.get_model", "job": job},
             "task": "classification",
             "local_update": {"_target_": "port.client", "job": job} | client,

@@ -11,24 +11,19 @@ from kuiper.cluster.prepare.trial_build import SOON, build_once
 from kuiper.config import inferred
 from kuiper.config.bounds.peer_rounds import sets_parameter
 from kuiper.errors import SpecError
-from kuiper.results.settings import Setting, hidden_differences
+from kuiper.results.settings import hidden_differences
 
 if TYPE_CHECKING:
     from kuiper.spec.job import Spec
 
 _WEIGHTING = "algorithm.weighting"
-_TRIALS = {
-    "buffers": ("model", "has_batch_norm", ("model",)),
-    _WEIGHTING: ("shards", "has_unequal_clients", ("dataset", "client_dataset", "partition")),
-}
-"""For each setting: the part to build, the fact that tells if it matters, and the keys on which that fact depends."""
 _MAX_BUILDS = 3
 
 
 def difference_warnings(jobs: Sequence[tuple[Spec, dict[str, Any]]]) -> list[str]:
     """Return a warning for hidden differences, and a `weighting` without effect.
 
-    If the spec cannot show whether a difference matters, the model or the partition is built in another process.
+    If the spec cannot show whether a difference matters, the partition is built in another process.
     """
     compared = [(config, dict(inferred.settings(config))) for _, config in jobs]
     built: dict[str, bool | None] = {}
@@ -36,7 +31,7 @@ def difference_warnings(jobs: Sequence[tuple[Spec, dict[str, Any]]]) -> list[str
         for index in () if difference.is_inherent else difference.jobs:
             settings = compared[index][1]
             if (setting := settings[difference.key]).matters is None:
-                settings[setting.key] = replace(setting, matters=_matters(setting, *jobs[index], built))
+                settings[setting.key] = replace(setting, matters=_has_unequal_clients(*jobs[index], built))
     warnings = {each.key: each.text for each in hidden_differences(compared) if not each.is_inherent}
     for (spec, config), (_, settings) in zip(jobs, compared, strict=True):
         used = settings.get(_WEIGHTING)
@@ -50,13 +45,12 @@ def difference_warnings(jobs: Sequence[tuple[Spec, dict[str, Any]]]) -> list[str
     return [*warnings.values()]
 
 
-def _matters(setting: Setting, spec: Spec, config: dict[str, Any], built: dict[str, bool | None]) -> bool | None:
-    """Find out by a build whether a setting matters; None if that fails here. `built` caches the answers."""
-    part, fact, keys = _TRIALS[setting.key]
-    inputs = json.dumps([config["conf"][key] for key in keys], default=str)
+def _has_unequal_clients(spec: Spec, config: dict[str, Any], built: dict[str, bool | None]) -> bool | None:
+    """Find out by a build whether clients differ in size; None if that fails here. `built` caches the answers."""
+    inputs = json.dumps([config["conf"][key] for key in ("dataset", "client_dataset", "partition")], default=str)
     if inputs not in built and len(built) < _MAX_BUILDS:
         try:
-            built[inputs] = build_once(spec, config, SOON, [part]).get(fact)
+            built[inputs] = build_once(spec, config, SOON, ["shards"]).get("has_unequal_clients")
         except SpecError:  # The data or the packages may exist only on the hosts.
             built[inputs] = None
     return built.get(inputs)

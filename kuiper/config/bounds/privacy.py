@@ -46,6 +46,14 @@ def noise_source(conf: Conf) -> str | None:
     return None
 
 
+def ask_for_buffers(conf: Conf) -> tuple[str, str]:
+    """Return the message and the remedy for a job with privacy noise and BatchNorm, whose spec leaves `buffers` out."""
+    remedy = "use GroupNorm, as with `norm: group`; or write `buffers: aggregate` for noised statistics"
+    if not mechanism(conf):
+        remedy += ", or `buffers: reestimate` for statistics that epsilon does not cover"
+    return "is missing, and privacy noise makes the model's BatchNorm statistics nearly useless", remedy
+
+
 def check(conf: dict[str, Any], good: set[str], report: Callable[[str, str, str], None]) -> None:
     """Report all that conflicts with `central_dp`, among the keys that are `good`."""
     if {"algorithm", "central_dp"} <= good and (choice := mechanism(conf)):

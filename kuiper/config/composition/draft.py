@@ -20,7 +20,7 @@ class Draft:
     Attributes:
         known: the choices that exist, with the defaults that apply to this job.
         chosen: the choice of each group; None if it is wrong.
-        unset: the groups of which the spec says nothing.
+        unset: the groups of which the spec says nothing, and `buffers` if a model with BatchNorm would need it.
         good: the keys without a problem. Only these are checked against each other.
     """
 

@@ -17,7 +17,6 @@ from kuiper.results.settings import Settings
 from kuiper.spec.schema import FOLDERS
 
 _SETTINGS = {
-    "buffers": "buffers",
     "algorithm.order": "order",
     "algorithm.weighting": "weighting",
     "byzantine_timing": "timing",

@@ -46,7 +46,6 @@ def used_settings(config: Mapping[str, Any], job: JobParts) -> list[dict[str, An
     facts = Facts(
         has_batch_norm=has_batch_norm,
         has_unequal_clients=are_unequal(job.learner.samples(job.nodes), config["conf"]["partition"]),
-        takes_global_model="global_model" in step.takes,
         takes_samples="samples" in getattr(job.rule, "requires", ()),
         scoring=job.node_scoring.plan,
         reads_statistics=step.reads_statistics and ("server_message" if model.messages.read_statistics else step.key),

@@ -22,21 +22,18 @@ def mix(model, neighbours, state):
     return {"heard": state["heard"]}
 """
 CONF = {"algorithm": {"d_psgd": {"local_steps": 2}}, "topology": "ring", "num_workers": 4, "dataset": "iris", "batch_size": 8, "steps": 3}
-NOTE = "buffers: aggregate"
 
 
-@pytest.mark.parametrize(("norm", "settings", "differs"), [(True, {}, True), (True, {"buffers": "aggregate"}, False), (False, {}, False)])
-def test_a_copy_of_the_baseline_has_its_score_or_a_note(tmp_path, monkeypatch, norm, settings, differs):
+def test_a_copy_of_the_baseline_has_its_score(tmp_path, monkeypatch):
     monkeypatch.chdir(tmp_path)
     share_code(tmp_path / "logs")
     (tmp_path / "mine.py").write_text(METHOD)
-    conf = CONF | settings | {"model": {"_target_": "mine.net", "norm": norm}}
+    conf = CONF | {"model": {"_target_": "mine.net", "norm": True}}
     grid = {"peer_update": [None, {"_target_": "mine.mix"}]}
     runs = kuiper.simulate({"job_name": "copy", "allow": ["mine"], "study": {"grid": grid}, "job_conf": conf})
 
-    assert (runs[0].loss[-1] != pytest.approx(runs[1].loss[-1], rel=1e-5)) == differs
-    assert any(NOTE in note for note in kuiper.table(runs).notes) == differs
-    assert (NOTE in says("plot", "copy", "-o", "figure.svg").stderr) == differs
+    assert runs[0].loss[-1] == pytest.approx(runs[1].loss[-1], rel=1e-5)
+    assert not any("buffers" in note for note in kuiper.table(runs).notes)
     assert not kuiper.table(runs.where({"peer_update": "mine.mix"})).notes
 
     heard = kuiper.table(runs, value="train_peer_heard").cells

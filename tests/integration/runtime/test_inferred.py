@@ -63,14 +63,6 @@ def test_a_run_shows_and_logs_each_line_once(spec, capsys):
     assert len(shown) == 1 and shown == [line["msg"] for line in logged if line.get("inferred")]
 
 
-@pytest.mark.parametrize("conf, count", [({}, 1), ({"buffers": "aggregate"}, 0)])
-def test_a_run_says_that_it_reestimates_statistics(spec, capsys, conf, count):
-    layers = [{"_target_": "torch.nn.BatchNorm1d", "_args_": [1]}, {"_target_": "torch.nn.Linear", "_args_": [1, 2]}]
-    path = spec(model={"_target_": "torch.nn.Sequential", "_args_": layers}, **conf)
-    in_process.run(in_process.stage(load(path, simulate=True)), path.parent)
-    assert capsys.readouterr().err.count("`buffers: aggregate`") == count
-
-
 def test_check_prints_the_lines(spec, capsys):
     assert check(spec(("fraud", "legit")), simulate=True, build=True) == 0
     assert capsys.readouterr().out.count("  inferred   the positive class is 'legit'") == 1

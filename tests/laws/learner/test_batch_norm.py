@@ -9,10 +9,10 @@ from torch.nn import functional as F
 from torch.utils.data import default_collate
 
 from kuiper.errors import JobFailed
+from kuiper.spec.schema import InvalidSpec
 from kuiper.runtime.trial import trial
 from tests.laws import own_steps as mine
 from tests.laws.own_jobs import COMMON, ROUNDS, Plain, configure, own, run, spec, weights
-from tests.laws.own_steps import distilling as imported_step  # noqa: F401
 from tests.support import forked
 from tests.support.jobs import ROOT, events
 
@@ -75,15 +75,21 @@ def test_a_step_that_begins_to_read_statistics_stops_the_job(tmp_path):
         run(tmp_path, NORM | {"train_step": own("evaluating_too", start=5)})
 
 
-@pytest.mark.parametrize(("function", "expected"), [
-    (own("step"), "reestimate"),
-    (own("distilling"), "aggregate"),
-    (own("distilling", global_model=None), "reestimate"),
-    ({"_target_": "tests.laws.learner.test_batch_norm.imported_step"}, "aggregate"),
-])
-def test_buffers_are_aggregated_by_default_for_a_global_model(function, expected, tmp_path, monkeypatch):
+@pytest.mark.parametrize("function", [None, own("step"), own("distilling")])
+def test_buffers_are_aggregated_by_default_whatever_the_function_takes(function, tmp_path, monkeypatch):
     monkeypatch.delitem(COMMON, "buffers")
-    assert configure(tmp_path, {"train_step": function}, allow=["tests.laws"])["conf"]["buffers"] == expected
+    assert configure(tmp_path, {"model": NORM["model"], "train_step": function}, allow=["tests.laws"])["conf"]["buffers"] == "aggregate"
+
+
+def test_privacy_noise_with_batch_norm_needs_a_choice_of_buffers(tmp_path, monkeypatch):
+    monkeypatch.delitem(COMMON, "buffers")
+    private = FEDAVG | {"local_dp": "gaussian"}
+    with pytest.raises(InvalidSpec, match="(?s)buffers is missing.*buffers: aggregate.*buffers: reestimate"):
+        configure(tmp_path, private | {"model": {"mlp": {"norm": "batch"}}})
+    [problem] = trial(configure(tmp_path, private | {"model": NORM["model"]}))["problems"]
+    assert problem["key"] == "buffers" and "GroupNorm" in problem["remedy"]
+    for allowed in (NORM, {"model": own("net", norm=False)}):
+        assert not trial(configure(tmp_path, private | allowed))["problems"]
 
 
 def test_reestimating_beside_a_global_model_warns(tmp_path):

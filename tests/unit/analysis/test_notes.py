@@ -131,7 +131,6 @@ CASES: dict[str, Callable[[], object]] = {
     "different utilities": pair(measured(), **measured(start={"utility": "mean loss"}, train_step=OWN)),
     "one initial model": pair(measured(model=OWN), **measured(model=OWN, seed=2)),
     "unweighted": pair(weighting("samples"), **weighting("uniform", cause="aggregator", is_inherent=True)),
-    "buffers": pair({"start": {"reestimated": True}}, buffers="aggregate", server_update={"_name_": "mine.step"}),
     "privacy": pair(central_dp={"_name_": "gaussian", "noise": 1.0, "randomness": "seed"}, step={"epsilon": 1.0, "noise_multiplier": 1.0}),
     "fork": pair(job={"parent": {"job_name": "a", "run_id": "a-2", "step": 5, "configuration": ""}}),
     "attack share": pair(perf={"attack_shares": {"worker": {"accepted": 1000, "nominal": 0.2, "share": 0.5}}}),

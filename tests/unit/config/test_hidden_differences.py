@@ -28,7 +28,7 @@ class Weighted:
     def __call__(self, updates, f, samples): pass
 """
 JOB = {"algorithm": "fedavg", "num_workers": 20, "dataset": "digits", "partition": "dirichlet", "model": {"mlp": {"norm": "batch"}}, "rounds": 2}
-BUFFERS, WEIGHTING = "buffers: aggregate", "algorithm.weighting: uniform"
+WEIGHTING = "algorithm.weighting: uniform"
 
 
 def mine(name, **keys):
@@ -59,10 +59,9 @@ def lines(found):
 
 
 STUDIES = {
-    "BatchNorm": ({}, SERVERS, [BUFFERS]),
-    "fedbn": ({"client_holdout": 0.25}, {"algorithm": ["fedavg", "fedbn"]}, [BUFFERS]),
+    "BatchNorm": ({}, SERVERS, []),
+    "fedbn": ({"client_holdout": 0.25}, {"algorithm": ["fedavg", "fedbn"]}, []),
     "own test sets": ({"model": "mlp", "partition": "natural"}, {"algorithm": ["fedavg", "fedper"]}, ["primary_metric: nodes_mean"]),
-    "no BatchNorm": ({"model": "mlp"}, SERVERS, []),
     "buffers as an axis": ({}, SERVERS | {"buffers": ["reestimate", "aggregate"]}, []),
     "written for all": ({"buffers": "reestimate"}, SERVERS, []),
     "unequal clients": ({}, MEANS, [WEIGHTING]),
@@ -84,13 +83,10 @@ def test_check_prints_each_line_once_and_pasting_it_ends_the_warnings(changes, a
 
 
 @pytest.mark.parametrize(("changes", "axes", "expected", "is_conditional"), [
-    ({"model": mine("net", norm=True)}, SERVERS, [BUFFERS], False),
-    ({"model": mine("net", norm=False)}, SERVERS, [], False),
-    ({"model": mine("absent")}, SERVERS, [BUFFERS], True),
     ({"partition": mine("split", growth=1)}, MEANS, [WEIGHTING], False),
     ({"partition": mine("split", growth=0)}, MEANS, [], False),
 ])
-def test_a_build_tells_whether_the_users_model_or_partition_is_affected(changes, axes, expected, is_conditional, tmp_path, capsys):
+def test_a_build_tells_whether_the_users_partition_is_affected(changes, axes, expected, is_conditional, tmp_path, capsys):
     found = notes(write(tmp_path, changes, axes), capsys)
     assert (lines(found), " if " in "".join(found)) == (expected, is_conditional)
 
@@ -132,8 +128,7 @@ def test_the_summary_shows_the_values_that_are_used_if_they_matter(tmp_path, cap
 
     shown = rows({"aggregator": mine("mean")})
     assert "weighting=uniform" in shown["algorithm"] and "`samples`" in shown["weighting"]
-    assert shown["buffers"].startswith("reestimate") and "pooled" in shown["buffers"]
-    assert not rows({"aggregator": mine("mean"), "model": "mlp", "partition": "iid"}).keys() & {"buffers", "weighting"}
+    assert not rows({"aggregator": mine("mean"), "model": "mlp", "partition": "iid"}).keys() & {"weighting"}
 
 
 def test_no_template_or_example_has_a_hidden_difference():

@@ -105,7 +105,7 @@ def test_each_key_is_said_at_its_line(read: Read) -> None:
             "the scripts in exp_path are not run, nor your changes to them; `job_conf.script` runs a program unchanged",
             "random draws are kuiper's own, and all rounds train; there the last round does not",
             "a client's last incomplete batch is filled from its next pass; there it is dropped",
-            "BatchNorm statistics are re-estimated for each evaluation; there they stay in each worker process",
+            "BatchNorm statistics are aggregated; there they stay in each worker process",
             "without a device file all clients have kuiper's default speed, so simulated times are not comparable",
             "test images are not augmented; there they are cropped at random",
         )),
