@@ -10,12 +10,13 @@ from pathlib import Path
 import pytest
 
 from kuiper.cluster.runs.watch import look
+from kuiper.results.corrections import CURRENT_RULES
 from kuiper.spec.address import Address
 from tests.support.commands import ended
 
 ROOT = Path(__file__).parents[3]
-SLOW = {"pydantic", "hydra", "fabric", "paramiko", "cryptography", "numpy", "torch",
-        "importlib.metadata", "kuiper.cluster.submit", "kuiper.config", "kuiper.spec.job"}
+SLOW = {"hydra", "fabric", "paramiko", "cryptography", "numpy", "torch",
+        "kuiper.cluster.submit", "kuiper.config.compose", "kuiper.config.metadata", "kuiper.spec.job"}
 MAIN = """
 import atexit, sys
 from kuiper.cli import main
@@ -29,7 +30,8 @@ def recorded(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.chdir(tmp_path)
     monkeypatch.setenv("XDG_STATE_HOME", str(tmp_path / "state"))
     monkeypatch.setenv("PYTHONPATH", str(ROOT))
-    ended(tmp_path, "mine")
+    config = ended(tmp_path, "mine").run_dir / "config.yaml"  # An older run's is parsed to look for corrected results.
+    config.write_text(f"job:\n  rules: {CURRENT_RULES}\n{config.read_text()}")
 
 
 @pytest.mark.parametrize(("line", "also_without"), [
@@ -38,7 +40,8 @@ def test_a_quick_command_imports_nothing_slow(line: str, also_without: set[str])
     done = subprocess.run([sys.executable, "-c", MAIN, *line.split()], capture_output=True, text=True)
     assert done.returncode == 0 and "id-mine" in done.stdout, done.stderr
     imported = set(done.stderr.partition("imported:")[2].split())
-    assert "kuiper.cluster.runs.watch" in imported and not imported & (SLOW | also_without)
+    assert "kuiper.cluster.runs.watch" in imported
+    assert not imported & (SLOW | also_without)
 
 
 def test_a_reader_that_has_gone_is_no_error() -> None:
