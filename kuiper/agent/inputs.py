@@ -115,7 +115,7 @@ def which_command(words: list[str]) -> int:
     import shutil  # slow to import, and rarely needed
 
     folders = os.pathsep.join([os.path.dirname(words[1]), *os.get_exec_path()])
-    print(json.dumps({"path": shutil.which(words[0], path=folders)}))
+    print(json.dumps({"path": shutil.which(expanded(words[0]), path=folders)}))
     return 0
 
 

@@ -11,6 +11,7 @@ from contextlib import suppress
 from pathlib import Path, PurePosixPath
 from typing import Any
 
+from kuiper._base.secrets import is_secret
 from kuiper.artifact.aliases import Aliases
 from kuiper.artifact.records import Files, RunRecords
 from kuiper.cluster.files import read_json
@@ -42,7 +43,7 @@ def clues_of(runs: Sequence[RunRecords], aliases: Aliases) -> dict[str, str]:
     outside = [path.parent for path in aliases.paths if not path.is_relative_to(aliases.project)]
     found |= dict.fromkeys(map(str, (Path.home(), aliases.project, *outside, *_PERSONAL_FOLDERS)), "the path")
     found[os.environ.get("WANDB_ENTITY", "")] = _KINDS["entity"]
-    secrets = {"WANDB_API_KEY"}
+    secrets = set(filter(is_secret, os.environ))
     for run in runs:
         names = "job.json", "setup.json", "code.json", "environment.json", "*/environment.json", "*/endpoint.json"
         records = [read_json(path) or {} for name in names for path in run.job.run_dir.glob(name)]

@@ -9,6 +9,7 @@ from collections.abc import Collection, Iterator, Mapping
 from pathlib import Path, PurePosixPath
 from typing import Any
 
+from kuiper._base.secrets import masked
 from kuiper.agent.fetch import HISTORY
 from kuiper.artifact.aliases import LOGS, Aliases
 from kuiper.cluster.paths import ARTIFACT
@@ -77,7 +78,7 @@ class RunRecords:
     def __init__(self, job: Job, status: JobStatus, config: Mapping[str, Any], aliases: Aliases) -> None:
         self.job, self.config, self._status, self._aliases = job, config, status, aliases
         self.has_started = not is_held(status.early_end)
-        self.conf = aliases.conf(config)
+        self.conf = masked(aliases.conf(config))
         work = config["job"].get("work", {})
         self.data: list[str] = [*work.get("data", ()), *map(aliases.path, work.get("other_data", ()))]
         if not job.is_script:  # The others are named by job_conf, or were only copied to the hosts.
@@ -203,7 +204,8 @@ class RunRecords:
         ):
             name = path.relative_to(folder).as_posix()
             if path.name in ("model.json", "config.json", "adapter_config.json", "tokenizer_config.json"):
-                yield name, json.dumps(self._aliases.resolved(json.loads(path.read_bytes()))).encode()
+                about = self._aliases.resolved(json.loads(path.read_bytes()))
+                yield name, json.dumps(masked(about) if path.name == "model.json" else about).encode()
             elif path.is_file() and path.suffix != ".md":  # A model card names the path of its base model.
                 yield name, path
 

@@ -18,17 +18,14 @@ class ScriptFiles:
 
     Attributes:
         start: the spec's folder.
-        private: the files that git did not track. They may be secrets.
-        permitted: all others, apart from the specs, which name hosts and accounts.
+        names: its files, apart from the specs, which name hosts and accounts.
     """
 
     def __init__(self, job: Job, snapshot: Path) -> None:
         record, layout = record_of(job), read_json(snapshot / LAYOUT) or {}
         names = {name.removeprefix(f"{SPEC}/") for name in record["files"] if name.startswith(f"{SPEC}/")}
-        specs = set(layout.get("specs", ()))
         self.start: str = layout.get("start") or os.path.relpath(job.project.folder, record["beside"])
-        self.private = set(record.get("private", ())) - specs
-        self.permitted = names - self.private - specs
+        self.names = names - set(layout.get("specs", ()))
         self.executables = set(layout.get("executables", ()))
         self._job = job
         entries = [*names, *(f"{folder}/*" for folder in layout.get("folders", ()))]

@@ -5,7 +5,7 @@ from __future__ import annotations
 import os
 import re
 from collections import Counter
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from pathlib import Path, PurePosixPath
 from typing import Any
 
@@ -16,15 +16,18 @@ from kuiper.artifact.scripts import ScriptFiles
 from kuiper.cluster.files import read_json
 from kuiper.cluster.paths import ARTIFACT, code_folder
 from kuiper.cluster.prepare.code import SPEC
-from kuiper.cluster.prepare.own_modules import GROUPS, SUFFIXES
 from kuiper.cluster.prepare.used_code import UsedCode
 from kuiper.cluster.restart.earlier_run import record_of
+from kuiper.cluster.runs.relocation import recorded_spec
 from kuiper.config.bounds.topology import read_edges
 from kuiper.errors import SpecError
 from kuiper.identity.code_digest import file_digest
+from kuiper.kinds.private_files import Privacy, spelled_paths
+from kuiper.kinds.project import GROUPS
 from kuiper.results.preprocessing import PREPROCESSING
 from kuiper.spec import source
 from kuiper.spec.weights import staged_name
+from kuiper.work.folder import MODULE_SUFFIXES
 
 SMALL_BYTES = 1 << 20
 """The largest input file that is included."""
@@ -53,6 +56,7 @@ class Sources:
         self.warnings: set[str] = set()
         self.aliases, self._checkpoints, self._compared = aliases, checkpoints, set[tuple[Path, str]]()
         self._used = {run.job.run_id: UsedCode(run.job.run_dir) for run in runs}
+        self._privacy = Privacy(aliases.project / (recorded_spec(runs[0].job.paths) or Path("conf.yml")).name)
         self._of_kuiper = self._differing_in_kuiper()
         self.older: set[str] = set()
         self.with_older_code = 0
@@ -64,13 +68,13 @@ class Sources:
             return self._add_project(run, ScriptFiles(run.job, _snapshot(run)))
         self._add_inputs(run)
         own = self._used[run.job.run_id].own_files()
-        for name in own.keys() & set(record_of(run.job).get("private", ())):
-            self._withhold(name, "the code")
+        for name, reason in self._unpublished(run, own).items():
+            self._withhold(name, "the code", reason)
             del own[name]
         self.absent |= dict.fromkeys(run.data, "data")
         for name, (_, content, _) in list(own.items()):
             is_absent = any(map(PurePosixPath(name).is_relative_to, self.absent)) or len(content or b"") > SMALL_BYTES
-            if is_absent and not name.endswith(SUFFIXES):
+            if is_absent and not name.endswith(MODULE_SUFFIXES):
                 self.absent.setdefault(name, "the code")
                 del own[name]
         return self._add_code(run, own)
@@ -78,21 +82,38 @@ class Sources:
     def _add_project(self, run: RunRecords, project: ScriptFiles) -> Files:
         """Add the files of its project that a script has read, and note what else it needs."""
         read = self._used[run.job.run_id].own_files()
-        for name in map(project.from_spec, read.keys() & project.private):
-            self._withhold(name, "the script")
+        read = some(read, project.names)
+        for name, reason in self._unpublished(run, read).items():
+            self._withhold(project.from_spec(name), "the script", reason)
+            del read[name]
         self.start = max(self.start, project.start, key=lambda folder: len(PurePosixPath(folder).parts))
         self.executables.update(map(project.from_spec, project.executables))
         self.folders |= project.output_folders()
-        records = self._add_code(run, some(read, project.permitted), project.from_spec)
+        records = self._add_code(run, read, project.from_spec)
         for path, name in self.aliases.paths.items():
             if path.exists() and name != "." and name not in self.files and name in str(run.conf["script"]):
                 self.absent.setdefault(name, "the command")
         self.absent |= dict.fromkeys(run.data, "data")
         return records
 
-    def _withhold(self, name: str, reader: str) -> None:
+    def _unpublished(self, run: RunRecords, names: Iterable[str]) -> dict[str, str]:
+        """Return the reason for each used file that an artifact may not hold, judged now and at the submit."""
+        record, found = record_of(run.job), {}
+        originals = {name: path for name, _, path in self._used[run.job.run_id].originals()}
+        spelled = spelled_paths(str(run.config["conf"]), self.aliases.project)
+        for name in names:
+            path = Path(os.path.abspath(originals.get(name) or Path(record.get("beside") or "", name)))
+            if objection := path.exists() and self._privacy.objection(path):
+                found[name] = objection
+            elif not self._privacy.is_input(path, spelled):
+                found[name] = "git does not track it"
+            elif name in record.get("private", ()):
+                found[name] = "it was private when they were submitted"
+        return found
+
+    def _withhold(self, name: str, reader: str, reason: str) -> None:
         self.absent[name] = reader
-        self.warnings.add(f"{name} is left out, although the runs read it: git did not track it, so it may be secret")
+        self.warnings.add(f"{name} is left out, although the runs read it: {reason}")
 
     def from_top(self, name: str) -> str:
         """Return the path of a file from the top of the archive."""
@@ -104,6 +125,11 @@ class Sources:
         folders = self.aliases.project, _snapshot(run) / SPEC
         found = {path.relative_to(top): path for top in folders for path in sorted(top.glob(f"{GROUPS}/*/*.y*ml"))}
         left = {name: path for name, path in found.items() if name.parent.name not in ("launcher", "tracker")}
+        for name in [name for name in left if (self.aliases.project / name).exists()]:
+            if objection := self._privacy.objection(self.aliases.project / name):
+                del left[name]
+                if name.stem in named:
+                    self._withhold(name.as_posix(), "the spec", objection)
         while needed := [name for name in left if re.search(rf"(?<![\w-]){re.escape(name.stem)}(?![\w-])", named)]:
             for name in needed:
                 current = self.aliases.project / name
@@ -172,6 +198,8 @@ class Sources:
                 continue
             elif group in _DATASETS or not path.is_file() or path.stat().st_size > SMALL_BYTES:
                 self.absent[name] = key
+            elif objection := self._privacy.objection(path):
+                self._withhold(name, key, objection)
             else:
                 self.files[name] = path
                 self._compare(name, given, recorded.get(key, {}).get("digest", inputs.UNKNOWN))

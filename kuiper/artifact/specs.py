@@ -10,6 +10,7 @@ from pathlib import Path
 from typing import Any
 
 from kuiper._base.roles import WORKER
+from kuiper._base.secrets import SHOWN_KEYS, is_secret, masked
 from kuiper.artifact.experiment import ENVIRONMENT, axis_values, cell_of, experiment_of, without_variables
 from kuiper.artifact.records import Files, RunRecords, encoded, some
 from kuiper.artifact.sources import Sources
@@ -26,7 +27,6 @@ from kuiper.spec import source
 from kuiper.spec.schema import GROUPS, VALUES
 from kuiper.spec.study import folder_name, short_values
 
-_KEYS = "job_name", "mode", "allow", "data", "labels", "study", "job_conf"
 _GLOBAL = "# @package _global_\n"
 
 
@@ -77,7 +77,7 @@ class Specs:
         return files
 
     def _written(self, run: RunRecords, settings: Any, folder: str = ".") -> Any:
-        settings = Relocation.of(run.job.run_dir).values(settings)
+        settings = masked(Relocation.of(run.job.run_dir).values(settings))
         return self._aliases.of_script(settings) if run.job.is_script else self._aliases.written(settings, folder)
 
     def _add_spec(self, run: RunRecords) -> str:
@@ -113,7 +113,8 @@ class Specs:
         if self._sources.files.setdefault(name, text) != text:
             raise ConflictError(f"these studies used different versions of {name}", "write an archive for each")
         lost = [path for path, alias in self._aliases.paths.items() if str(path).count("${") > alias.count("${")]
-        if lost or ENVIRONMENT in str(settings):
+        variables = re.findall(rf"{re.escape(ENVIRONMENT)}(\w*)", str(settings))
+        if lost or not all(map(is_secret, variables)):
             what = lost[0] if lost else "oc.env"
             effect = "it does not repeat them" if self._newest.job.is_script else "only a replay repeats them"
             self._sources.warnings.add(f"{name} lacks the values of {what} in each run, so {effect}")
@@ -146,7 +147,8 @@ class Specs:
             data = source.parse(text, name).data
             if "\n# Submitted with\n" in text or "defaults" in data:
                 self._sources.warnings.add(f"{name} lacks its overrides, which runs before 0.7.0 did not record")
-        spec = some(data, _KEYS) | {"mode": run.job.mode, "data": run.data}
+        spec = some(data, SHOWN_KEYS) | {"mode": run.job.mode, "data": run.data}
+        spec.pop("ignore", None)  # The archive lacks those files anyway.
         if isinstance(spec["job_conf"], dict):  # In the format of Oort's scripts it is a list.
             spec["job_conf"] = _without_site(spec["job_conf"]) | _trackers(run)
         if study := spec.get("study"):
@@ -160,7 +162,7 @@ class Specs:
         for key, is_worker in (("ps_ip", False), ("worker_ips", True)) if run.job.mode == "cluster" else ():
             hosts = Counter(each["host"] for each in run.config["processes"] if (each["role"] == WORKER) == is_worker)
             spec[key] = [f"{self._aliases.host(host)}:{count}" for host, count in hosts.items()]
-        return {key: spec[key] for key in (*_KEYS[:3], "ps_ip", "worker_ips", *_KEYS[3:]) if spec.get(key)}
+        return {key: spec[key] for key in (*SHOWN_KEYS[:3], "ps_ip", "worker_ips", *SHOWN_KEYS[3:]) if spec.get(key)}
 
 
 def _without_site(settings: Mapping[str, Any]) -> dict[str, Any]:

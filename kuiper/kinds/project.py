@@ -1,35 +1,35 @@
-"""The files of the project that a job gets a copy of, in its work folder."""
+"""Select the files of the project that a job gets a copy of, and decide which of them stay on this machine."""
 
 from __future__ import annotations
 
 import os
 import re
-import subprocess
 from collections import Counter
-from collections.abc import Collection, Iterator, Mapping
+from collections.abc import Collection, Iterable, Iterator, Mapping
 from contextlib import suppress
 from dataclasses import dataclass, field
 from pathlib import Path, PurePosixPath
 
-from kuiper.config.artifact_manifest import artifact_of, listed_files
+from kuiper.errors import SpecError
 from kuiper.files.user_paths import expanded
+from kuiper.kinds.needed_files import NeededFiles, file_names_in
+from kuiper.kinds.private_files import PROGRAMS, Privacy, spelled_paths
+from kuiper.kinds.training.dataset_paths import dataset_paths
 from kuiper.results.notes import first_few
 from kuiper.spec.hostnames import LOCAL
 from kuiper.spec.job import Spec
 from kuiper.spec.provision import data_entries
 from kuiper.spec.schema import InvalidSpec, Problem
-from kuiper.work.folder import DOCUMENTS, MAX_BYTES, MAX_FILES, Layout, checkout_around
+from kuiper.work.folder import DOCUMENTS, MAX_BYTES, MAX_FILES, MODULE_SUFFIXES, Layout, is_environment
 
+GROUPS = "groups"
 _COUNTED = 20 * MAX_FILES
-"""No more files of one top-level folder are counted, since a dataset may have millions."""
-_CACHES = ("__pycache__", "node_modules")
-_MARKERS = ("pyvenv.cfg", "conda-meta", ".code")
-"""A folder with one of these is an environment, or holds the runs of other specs."""
-_ROOT_MARKERS = (".project-root", ".root", ".here")
-"""Hidden files by which code finds its project's folder. Without them, it would find the original above the copy."""
+"""No more files of one folder are listed, since a dataset may have millions."""
+_CACHES = ("__pycache__", "node_modules", ".git", ".code", ".cache", ".ipynb_checkpoints")
+_RECORDS = ("study.json", "*/job.json", "*/*/job.json")
+"""A folder of a log_path that has one of these is kuiper's own."""
 _IMPORTED = (".py", ".yaml", ".yml")
 """Files that other files name without their suffix, in imports and in Hydra's defaults."""
-_PROGRAMS = (".py", ".sh")
 _SOURCES = (*_IMPORTED, ".sh", ".json", ".toml", ".ini", ".cfg")
 
 
@@ -38,31 +38,34 @@ class ProjectFiles:
     """The files below one folder that a job gets, by their relative paths.
 
     Attributes:
-        root: the git checkout that holds the spec, or the spec's folder.
+        root: the spec's folder; for a script, the git checkout that holds it.
+        on_path: the originals of a training job's files from PYTHONPATH, by their names in a snapshot.
         folders: the empty ones.
-        private: the files that stay on this machine if the job runs elsewhere.
-        left_out: the files and folders that this job does not get.
-        partly_listed: the top-level folders with too many files to list.
+        code: the files that a training job may use unnoticed: modules, their packages, and the files that they name.
+        private: the files that may not leave this machine, also those of `on_path`.
+        shared: the paths of `data` and of the dataset. A job gets links to them.
+        environments: the virtual and conda environments. A job gets links to them too.
+        left_out: the files and folders that this job does not get, although the spec does not ignore them.
+        partly_listed: the folders with too many files to list.
         notes: lines for the user about what a job will not find.
     """
 
     root: Path
     sizes: dict[str, int] = field(default_factory=dict)
+    on_path: dict[str, Path] = field(default_factory=dict)
     folders: list[str] = field(default_factory=list)
+    code: set[str] = field(default_factory=set)
     private: list[str] = field(default_factory=list)
+    shared: list[str] = field(default_factory=list)
+    environments: list[str] = field(default_factory=list)
     left_out: list[str] = field(default_factory=list)
     partly_listed: list[str] = field(default_factory=list)
     notes: list[str] = field(default_factory=list)
 
-    @property
-    def is_too_large(self) -> bool:
-        return len(self.sizes) > MAX_FILES or sum(self.sizes.values()) > MAX_BYTES
-
-    def remove(self, entries: Collection[str]) -> None:
-        """Leave out some files and folders."""
-        prefixes = tuple(f"{entry}/" for entry in entries)
-        self.sizes = {name: size for name, size in self.sizes.items() if not f"{name}/".startswith(prefixes)}
-        self.folders = [name for name in self.folders if not f"{name}/".startswith(prefixes)]
+    def remove(self, names: Collection[str]) -> None:
+        """Leave out some files."""
+        for name in names:
+            del self.sizes[name]
 
     def layout(self, spec: Spec) -> Layout:
         """Return what a host needs to know beside the contents of the files."""
@@ -74,11 +77,15 @@ class ProjectFiles:
             "specs": [name for name, path in paths.items() if _is_spec(path)],
             "newest_first": _newest_first({name: path for name, path in paths.items() if not name.endswith(_SOURCES)}),
             "left_out": self.left_out[:MAX_FILES],
+            "on_path": dict(sorted(_within(self.on_path, self.root))),
+            "datasets": [name for name, is_path in dataset_paths(spec).items() if is_path],
+            "environments": self.environments,
         }
 
     def named_by(self, spec: Spec) -> list[str]:
-        """Return the source and configuration files that the commands of a spec name, or that such a file names."""
-        words = _words(" ".join(str(job.job_conf) for job in spec.without(()).each()))
+        """Return the source and configuration files that a spec names, or that such a file names."""
+        modules = (path.read_text(errors="replace") for path in self.on_path.values() if path.suffix == ".py")
+        words = _words(" ".join([_settings(spec), *spec.allow, *modules]))
         waiting = {name for name in self.sizes if name.endswith(_SOURCES) and not _is_spec(self.root / name)}
         found: list[str] = []
         while named := sorted(name for name in waiting if _is_named(PurePosixPath(name), words)):
@@ -89,80 +96,283 @@ class ProjectFiles:
         return found
 
 
-def project_of(spec: Spec) -> ProjectFiles:
-    """List the files that the jobs of a script get.
-
-    Raises:
-        InvalidSpec: even the spec's folder is too large.
-    """
-    folder = Path(os.path.normpath(spec.path.parent))
-    checkout, tracked = _checkout_of(folder)
-    project = _listed(checkout, spec, tracked)
-    if project.is_too_large and checkout != folder:
-        note = f"a job gets only the spec's folder, since its checkout {_excess(project)}; {_remedy(project, folder)}"
-        tracked = _below(folder, checkout, tracked)
-        project = _listed(folder, spec, tracked)
-        project.notes.append(note)
-    if project.is_too_large:
-        message = f"runs in a copy of {folder}, which {_excess(project)}"
-        raise InvalidSpec([Problem(spec.location("job_conf"), "job_conf.script", message, _remedy(project, folder))])
-    named = set(project.named_by(spec))
-    settings = [name for name in named - tracked if tracked and not name.endswith(_PROGRAMS)]
-    named -= {name for name in settings if _git(project.root, "check-ignore", "--", name)}  # It gives up at a link.
-    project.private = sorted((_untracked(project, tracked) - named) | _protected(project, spec.path))
-    if _may_run_elsewhere(spec):
-        for name in project.private:
-            del project.sizes[name]
-        project.folders += {os.path.dirname(name) for name in project.private} - {""}
-        project.left_out = [name for name in project.private if not _is_spec(project.root / name)]
-        project.private = []
-    if project.left_out:
-        project.notes.append(
-            f"the script will not find {first_few(project.left_out)}: other hosts get the files that git tracks, "
-            "the source files that the script names, and `data`"
-        )
-    return project
-
-
-def files_beside_code(
-    spec: Spec, code: Collection[str], shared: Collection[Path], known: Collection[str]
-) -> ProjectFiles:
-    """List the files of the spec's folder that a training job gets in addition to its code.
-
-    Nothing is refused, since such a job may need none of them.
+def project_of(spec: Spec, on_path: Mapping[str, Path] | None = None) -> ProjectFiles:
+    """Select the files that the jobs of a spec get.
 
     Args:
-        code: the files that it gets in any case.
-        shared: further paths that it gets links to.
-        known: the files and folders that the spec names. It reads their originals, so they draw no note.
+        on_path: the files of a training job's modules from PYTHONPATH, by their names in a snapshot.
+
+    Raises:
+        SpecError: git fails, the project is too large, or a job on another host would miss a private file.
     """
-    folder = Path(os.path.abspath(spec.path.parent))
-    if Path.home().is_relative_to(folder) or _is_kuiper(folder):  # Those hold no single project.
-        return ProjectFiles(folder)
-    checkout, tracked = _checkout_of(folder)
-    tracked = _below(folder, checkout, tracked)
-    project = _listed(folder, spec, tracked, shared)
-    project.remove([name for name in project.sizes if name in code or _is_spec(folder / name)])
-    named = tuple(f"{name}/" for name in known)
-    if too_large := [name for name in _leave_out_largest(project) if not f"{name}/".startswith(named)]:
-        project.notes.append(
-            f"a submitted job will not find {first_few(too_large)}: it gets a copy of at most {MAX_BYTES >> 20} MiB "
-            f"and {MAX_FILES:,} files, and what `data` lists"
-        )
-    project.private = sorted(_untracked(project, tracked) | _protected(project, spec.path))
-    withheld = []
-    if _may_run_elsewhere(spec):
-        withheld = [name for name in project.private if not (_is_document(name) or f"{name}/".startswith(named))]
-        for name in project.private:
-            del project.sizes[name]
-        project.private = []
-    if withheld:
-        project.notes.append(
-            f"a submitted job will not find {first_few(withheld)}: other hosts get your code, the files that git "
-            "tracks, and what `data` lists"
-        )
-    project.left_out = [*too_large, *withheld]
+    privacy = Privacy(spec.path)
+    is_whole_checkout = spec.is_script and not _is_kuiper(privacy.top)
+    project = _Listing(privacy.top if is_whole_checkout else _folder(spec), spec, on_path or {}, privacy).project()
+    if spec.is_script:
+        _refuse_too_large(project, spec)
+    else:
+        _limit_training_files(project, spec, privacy)
+    private = _private_files(project, spec, privacy)
+    if private and _may_run_elsewhere(spec):
+        _refuse_missing(project, spec, private)
+        _withhold(project, spec, private)
+    else:
+        project.private = sorted({name for name, path in _originals(project) if path in private})
     return project
+
+
+class _Listing:
+    """Walks a project and follows links. It skips what `ignore` lists, environments, caches and kuiper's records."""
+
+    def __init__(self, root: Path, spec: Spec, on_path: Mapping[str, Path], privacy: Privacy) -> None:
+        self._spec, self._folder, self._privacy = spec, _folder(spec), privacy
+        self._ignored = [Path(os.path.normpath(self._folder / expanded(entry))) for entry in spec.ignore]
+        if any(map(self._folder.is_relative_to, self._ignored)):
+            problem = Problem(spec.location("ignore"), "ignore", "lists the spec's own folder", "name folders in it")
+            raise InvalidSpec([problem])
+        on_path = {name: Path(os.path.abspath(path)) for name, path in on_path.items()}
+        on_path = {name: path for name, path in on_path.items() if not any(map(path.is_relative_to, self._ignored))}
+        self._project = ProjectFiles(root, on_path=on_path)
+        datasets = [self._folder / name for name, is_path in dataset_paths(spec).items() if is_path]
+        self._shared = set(map(os.path.realpath, [*map(expanded, data_entries(spec)[0].values()), *datasets]))
+        self._runs = os.path.realpath(os.path.expanduser(spec.log_path))
+        self._state = os.path.realpath(os.environ.get("XDG_STATE_HOME") or root)  # It has kuiper's trusted keys.
+
+    def project(self) -> ProjectFiles:
+        project, real_root = self._project, os.path.realpath(self._project.root)
+        self._add_folder("", (real_root,))
+        for name in project.shared:
+            self._add_shared_modules(name)
+        stand_in = os.path.relpath(self._runs, real_root)
+        if "/" not in stand_in and stand_in[0] != "." and not os.path.lexists(self._runs):  # The first submit makes it.
+            project.folders.append(stand_in)
+        return project
+
+    def _add(self, name: str, above: tuple[str, ...]) -> int:
+        """Add a file or folder, given the real paths of the folders above it. Return the number of its files."""
+        real = os.path.join(above[-1], os.path.basename(name))
+        real = os.path.realpath(real) if os.path.islink(real) else real
+        if real in self._shared:
+            self._project.shared.append(name)
+        elif os.path.isdir(real) and is_environment(real):
+            self._project.environments.append(name)
+        elif real == self._state or (self._ignored and self._project.root / name in self._ignored):
+            pass
+        elif os.path.isfile(real) and os.access(real, os.R_OK):
+            with suppress(FileNotFoundError):  # Another program has removed a temporary file.
+                self._project.sizes[name] = os.path.getsize(real)
+            return 0 if name.endswith(PROGRAMS) else 1
+        elif os.path.isdir(real) and os.access(real, os.R_OK | os.X_OK) and real not in above:
+            return self._add_folder(name, (*above, real))
+        return 0
+
+    def _add_folder(self, name: str, above: tuple[str, ...]) -> int:
+        project, before, count = self._project, len(self._project.sizes), 0
+        if name and os.path.exists(os.path.join(above[-1], "CACHEDIR.TAG")):
+            return 0
+        for entry in sorted(self._entries(Path(above[-1])), key=lambda entry: (not entry.endswith(PROGRAMS), entry)):
+            if count >= _COUNTED and not self._folder.is_relative_to(project.root / name):
+                project.partly_listed = [*(set(project.partly_listed) - _below([name], project.partly_listed)), name]
+                return MAX_FILES  # The folders beside this one may hold code, so they are still listed.
+            count += self._add(os.path.join(name, entry), above)
+        if name and len(project.sizes) == before:
+            project.folders.append(name)
+        return count
+
+    def _entries(self, folder: Path) -> set[str]:
+        entries = set(os.listdir(folder))
+        is_log_path = str(folder) == self._runs or ".code" in entries
+        if is_log_path:
+            entries = {each for each in entries if not any(any((folder / each).glob(one)) for one in _RECORDS)}
+        if _is_home(folder) or (is_log_path and folder != self._folder):
+            entries = {each for each in entries if each[0] != "." or self._privacy.is_tracked(folder / each)}
+        if "manager.py" in entries and _is_kuiper(folder):
+            entries -= {"kuiper", "tests"}
+        return entries.difference(_CACHES)
+
+    def _add_shared_modules(self, name: str) -> None:
+        """Add the modules of a shared folder if the job uses any. Otherwise it is one link, which os.walk enters."""
+        project = self._project
+        modules = {str(path.relative_to(project.root)): path.stat().st_size for path in _modules(project.root / name)}
+        project.sizes |= modules
+        if modules and not _is_any_used(modules, project, self._spec):
+            project.remove(modules)
+
+
+def _refuse_too_large(project: ProjectFiles, spec: Spec) -> None:
+    sizes = {name: size for name, size in project.sizes.items() if not name.endswith(PROGRAMS)}
+    if not (project.partly_listed or _is_too_large(sizes)):
+        return
+    largest = _largest(sizes, project, spec)
+    message = (
+        f"runs in a copy of {project.root}, which has {sum(sizes.values()) / 2**20:,.0f} MiB in {len(sizes):,} files "
+        f"beside its programs (the limit is {MAX_BYTES >> 20} MiB and {MAX_FILES:,})"
+    )
+    amounts = ", ".join(f"{_from_spec(project.root / name, spec)} has {amount}" for name, amount in largest.items())
+    remedy = f"{amounts}: {_data_or_ignore([project.root / name for name in largest], spec)}"
+    raise InvalidSpec([Problem(spec.location("job_conf"), "job_conf.script", message, remedy)])
+
+
+def _limit_training_files(project: ProjectFiles, spec: Spec, privacy: Privacy) -> None:
+    """Keep the code of a training job, and as many other files as the limits allow. It may need none of those."""
+    project.code = _code(project, spec, privacy)
+    refuse_large_code(f"beside the spec in {project.root}", {name: project.sizes[name] for name in project.code})
+    others = project.sizes.keys() - project.code
+    if _is_home(project.root) or _is_kuiper(project.root):  # Those hold no single project.
+        project.remove(others)
+        project.folders = []
+        return
+    project.remove([name for name in others if _is_spec(project.root / name)])
+    sizes = {name: project.sizes[name] for name in others & project.sizes.keys() if not name.endswith(PROGRAMS)}
+    entries = list(_largest(sizes, project, spec))
+    rest = _without(entries, sizes)
+    if _is_too_large(rest):
+        entries += sorted({name.partition("/")[0] for name in rest})
+    project.remove(_below(entries, sizes))
+    project.folders = sorted(set(project.folders) - _below(entries, project.folders))
+    project.left_out = sorted(set(entries) - _below(dataset_paths(spec), entries))  # It reads their originals.
+    if project.left_out:
+        project.notes.append(
+            f"a submitted job will not find {first_few(project.left_out)}, since it gets a copy of at most "
+            f"{MAX_BYTES >> 20} MiB and {MAX_FILES:,} files; "
+            + _data_or_ignore([project.root / name for name in project.left_out[:6]], spec)
+        )
+
+
+def _code(project: ProjectFiles, spec: Spec, privacy: Privacy) -> set[str]:
+    """Return the modules, the files of their packages and of `groups`, and the files that the modules name."""
+    allowed = {prefix.partition(".")[0] for prefix in spec.allow}
+
+    def counts(name: str) -> bool:
+        is_allowed = name.partition("/")[0].removesuffix(".py") in allowed and name.endswith(MODULE_SUFFIXES)
+        return is_allowed or not ("/." in f"/{name}" or privacy.objection(project.root / name))
+
+    modules = {name for name in project.sizes if name.endswith(MODULE_SUFFIXES) and counts(name)}
+    rest = project.sizes.keys() - modules - _below(dataset_paths(spec), project.sizes)
+    packages = [os.path.dirname(name) for name in modules if name.endswith("/__init__.py")]
+    named = {each for name in modules if rest and name.endswith(".py") for each in file_names_in(project.root / name)}
+    files = _below([GROUPS, *packages], rest) | {name for name in rest if os.path.basename(name) in named}
+    return modules | set(filter(counts, files))
+
+
+def refuse_large_code(where: str, sizes: Mapping[str, int]) -> None:
+    """Raise SpecError if files are too large to be code; names the largest."""
+    if sum(sizes.values()) <= MAX_BYTES:
+        return
+    largest = sorted(sizes, key=lambda name: -sizes[name])[:3]
+    said = ", ".join(f"{name} ({sizes[name] / (1 << 20):.0f} MiB)" for name in largest)
+    raise SpecError(
+        f"the code {where} has {sum(sizes.values()) >> 20} MiB, and at most {MAX_BYTES >> 20} "
+        f"can be kept with a run; the largest files are {said}",
+        "move data out of the packages, and list it under `data`; beside the spec, `ignore` leaves a folder out",
+    )
+
+
+def _private_files(project: ProjectFiles, spec: Spec, privacy: Privacy) -> dict[Path, str]:
+    """Return the reason for each file that other hosts do not get. They get all that `data` lists."""
+    spelled = spelled_paths(_settings(spec), _folder(spec))
+    named = {project.root / name for name in project.named_by(spec)}
+    data = [Path(expanded(path)) for path in spec.data]
+    private = {}
+    for path in {path for _, path in _originals(project) if not any(map(path.is_relative_to, data))}:
+        if objection := privacy.objection(path):
+            private[path] = objection
+        elif path.is_relative_to(project.root) and not (path in named or privacy.is_input(path, spelled)):
+            private[path] = "git does not track it"
+    return private
+
+
+def _refuse_missing(project: ProjectFiles, spec: Spec, private: Mapping[Path, str]) -> None:
+    """Raise InvalidSpec if the job's sources import a private file, or spell its whole path."""
+    search = NeededFiles({path for _, path in _originals(project)}, _folder(spec), private)
+    needed = search.of(_settings(spec) if spec.is_script else "", spec.allow)
+    missing = sorted(path for path in needed & private.keys() if not (path.name.endswith(DOCUMENTS) or _is_spec(path)))
+    if missing:
+        reasons = first_few([f"{_from_spec(path, spec)} ({private[path]})" for path in missing])
+        message = f"uses private files, which other hosts do not get: {reasons}"
+        raise InvalidSpec([Problem(spec.location("job_conf"), "job_conf", message, _data_or_ignore(missing, spec))])
+
+
+def _withhold(project: ProjectFiles, spec: Spec, private: Collection[Path]) -> None:
+    names = sorted(name for name in project.sizes if project.root / name in private)
+    project.remove(names)
+    project.on_path = {name: path for name, path in project.on_path.items() if path not in private}
+    project.folders += {os.path.dirname(name) for name in names if "/." not in f"/{name}"} - {""}
+    in_dataset = _below(dataset_paths(spec), names)
+    missed = [name for name in names if not (name in in_dataset or _is_document(name) or _is_spec(project.root / name))]
+    project.left_out += missed
+    if visible := [name for name in missed if "/." not in f"/{name}"]:
+        project.notes.append(
+            f"a job on another host will not find {first_few(visible)}: it gets private files only if `data` lists them"
+        )
+
+
+def _originals(project: ProjectFiles) -> list[tuple[str, Path]]:
+    return [*((name, project.root / name) for name in project.sizes), *project.on_path.items()]
+
+
+def _data_or_ignore(paths: Iterable[Path], spec: Spec) -> str:
+    entries = [_from_spec(path, spec) for path in paths]
+    line = ", ".join(entry if re.fullmatch(r"[\w./-]+", entry) else repr(entry) for entry in entries)
+    return f"add `data: [{line}]` to share what the job reads, or `ignore: [{line}]` for what it does not need"
+
+
+def _folder(spec: Spec) -> Path:
+    return Path(os.path.abspath(spec.path.parent))
+
+
+def _from_spec(path: Path, spec: Spec) -> str:
+    return os.path.relpath(path, _folder(spec))
+
+
+def _settings(spec: Spec) -> str:
+    return " ".join(str(job.job_conf) for job in spec.without(()).each())
+
+
+def _below(entries: Iterable[str], names: Iterable[str]) -> set[str]:
+    """Return the names that are one of some entries, or lie in one."""
+    prefixes = tuple(f"{entry}/" for entry in entries)
+    return {name for name in names if f"{name}/".startswith(prefixes)}
+
+
+def _without(entries: Iterable[str], sizes: Mapping[str, int]) -> dict[str, int]:
+    return {name: sizes[name] for name in sorted(sizes.keys() - _below(entries, sizes))}
+
+
+def _is_too_large(sizes: Mapping[str, int]) -> bool:
+    return len(sizes) > MAX_FILES or sum(sizes.values()) > MAX_BYTES
+
+
+def _largest(sizes: Mapping[str, int], project: ProjectFiles, spec: Spec) -> dict[str, str]:
+    """Return the size of each of up to six files and folders without which the rest is within the limits."""
+    entries = dict.fromkeys(sorted(project.partly_listed), "too many files to count")
+    while _is_too_large(sizes := _without(entries, sizes)) and len(entries) < 6:
+        by_files = sum(sizes.values()) <= MAX_BYTES
+        weights = Counter[str]()
+        for name, size in sizes.items():
+            weights.update(dict.fromkeys(_entries_of(name, project, _folder(spec)), 1 if by_files else size))
+        # The deepest folder with most of the weight, since a job may write to the folders beside it.
+        most = 0.9 * max(weights.values())
+        heavy = [entry for entry in weights if weights[entry] >= most]
+        largest = max(heavy, key=lambda entry: (entry.count("/"), weights[entry]))
+        entries[largest] = f"{weights[largest]:,} files" if by_files else f"{weights[largest] / 2**20:,.0f} MiB"
+    return entries
+
+
+def _within(on_path: Mapping[str, Path], folder: Path) -> Iterator[tuple[str, str]]:
+    """Yield the name and the path from a folder of each file whose entry of PYTHONPATH lies in or near it."""
+    top = folder.resolve()
+    for name, path in on_path.items():
+        entry = path.parents[name.count("/")].resolve()
+        way = Path(os.path.relpath(entry, top))
+        leads_back = os.pardir in way.parts and (entry / name).is_relative_to(top)  # The copy has another name.
+        if way.parts.count(os.pardir) <= 2 and not leads_back:  # as from configs/experiment/
+            yield name, str(way / name)
+
+
+def _is_home(folder: Path) -> bool:
+    """Return True for the home folder, and for those above it."""
+    return Path.home().resolve().is_relative_to(folder.resolve())
 
 
 def _newest_first(paths: Mapping[str, Path]) -> list[str]:
@@ -173,42 +383,8 @@ def _newest_first(paths: Mapping[str, Path]) -> list[str]:
     return sorted(times, key=times.__getitem__, reverse=True)
 
 
-def _protected(project: ProjectFiles, spec_file: Path) -> set[str]:
-    """Return the files, apart from programs, that only their owner may read although others may read the spec."""
-
-    def is_readable(path: Path) -> bool:
-        return path.exists() and bool(path.stat().st_mode & 0o044)
-
-    names = [name for name in project.sizes if not name.endswith(_PROGRAMS)] if is_readable(spec_file) else []
-    return {name for name in names if not is_readable(project.root / name)}
-
-
 def _is_document(name: str) -> bool:
     return name.endswith(DOCUMENTS) and name.count("/") < 2
-
-
-def _leave_out_largest(project: ProjectFiles) -> list[str]:
-    """Remove files and whole folders until the rest is within the limits, and return their names."""
-    entries = list(project.partly_listed)
-    project.remove(entries)
-    entries += [entry for entry, _ in _largest(project, project.root)]
-    project.remove(entries)
-    if project.is_too_large:
-        entries += sorted({name.partition("/")[0] for name in project.sizes})
-        project.remove(entries)
-    return entries
-
-
-def _below(folder: Path, checkout: Path, tracked: Collection[str]) -> set[str]:
-    """Return the tracked files below a folder of a checkout, by their paths from it."""
-    prefix = "".join(f"{part}/" for part in folder.relative_to(checkout).parts)
-    return {name.removeprefix(prefix) for name in tracked if name.startswith(prefix)}
-
-
-def _untracked(project: ProjectFiles, tracked: Collection[str]) -> set[str]:
-    others = project.sizes.keys() - set(tracked)
-    public = {os.path.realpath(project.root / name) for name in tracked} if others else ()  # A link may lead to them.
-    return {name for name in others if os.path.realpath(project.root / name) not in public}
 
 
 def _may_run_elsewhere(spec: Spec) -> bool:
@@ -216,72 +392,6 @@ def _may_run_elsewhere(spec: Spec) -> bool:
         [*spec.ps_ip, *spec.worker_ips] if spec.mode == "cluster" else [job.runs_on for job in spec.without(()).each()]
     )
     return bool(spec.spares) or any(entry and entry.host != LOCAL for entry in entries)
-
-
-def _checkout_of(folder: Path) -> tuple[Path, set[str]]:
-    """Return the git checkout that holds a folder, and its tracked files. Without one, return the folder itself."""
-    top = checkout_around(folder)
-    artifact = artifact_of(folder)
-    if artifact and folder.is_relative_to(artifact) and not (top and top.is_relative_to(artifact)):
-        return artifact, set(listed_files(artifact))  # It has the layout of the author's checkout.
-    if top is None or (top != folder and (top == Path.home() or _is_kuiper(top))):  # Those hold no project of a script.
-        return folder, set()
-    return top, _git(top, "ls-files", "-z", "--recurse-submodules")
-
-
-def _git(folder: Path, *words: str) -> set[str]:
-    """Return the names that a git command lists; none if it fails."""
-    command = ["git", "--no-optional-locks", "-C", str(folder), *words]
-    try:
-        listed = subprocess.run(command, capture_output=True, errors="surrogateescape", timeout=30).stdout
-    except (OSError, subprocess.TimeoutExpired):
-        listed = ""
-    return set(filter(None, listed.split("\0")))
-
-
-def _listed(root: Path, spec: Spec, tracked: Collection[str], datasets: Collection[Path] = ()) -> ProjectFiles:
-    """Walk a folder. Links are followed, and hidden entries count only if git tracks them."""
-    project, counts, modules = ProjectFiles(root), Counter[str](), dict[str, dict[str, int]]()
-    shared = {os.path.realpath(expanded(path)) for path in (*data_entries(spec)[0].values(), *map(str, datasets))}
-    runs = os.path.realpath(os.path.expanduser(spec.log_path))
-    state = os.path.realpath(os.environ.get("XDG_STATE_HOME") or root)  # It has kuiper's records and trusted keys.
-    visible = {*tracked, *(str(parent) for name in tracked if "/." in f"/{name}" for parent in Path(name).parents)}
-
-    def visit(name: str, above: tuple[str, ...]) -> None:
-        real = os.path.join(above[-1], os.path.basename(name)) if above else str(root)
-        if not above or os.path.islink(real):
-            real = os.path.realpath(real)
-        if (name in ("kuiper", "tests") and _is_kuiper(root)) or (name and real == state):
-            return
-        if real in shared:
-            modules[name] = {str(module.relative_to(root)): module.stat().st_size for module in _modules(root / name)}
-            project.sizes |= modules[name]
-        elif os.path.isfile(real) and os.access(real, os.R_OK):
-            with suppress(FileNotFoundError):  # Another program has removed a temporary file.
-                project.sizes[name] = os.path.getsize(real)
-            counts[name.partition("/")[0]] += 1
-        elif os.path.isdir(real) and os.access(real, os.R_OK | os.X_OK) and real not in above:
-            entries = [] if real == runs and name else sorted(os.listdir(real))
-            if name and not set(entries).isdisjoint(_MARKERS):
-                return
-            before = len(project.sizes)
-            for entry in entries:
-                below = os.path.join(name, entry)
-                is_wanted = entry not in _CACHES and (entry[0] != "." or below in visible or entry in _ROOT_MARKERS)
-                if is_wanted and counts[below.partition("/")[0]] < _COUNTED:
-                    visit(below, (*above, real))
-            if name and len(project.sizes) == before:
-                project.folders.append(name)
-
-    visit("", ())
-    for names in filter(None, modules.values()):
-        if not _is_any_used(names, project, spec):  # The folder is then one link, which os.walk enters as a whole.
-            project.remove(names)
-    stand_in = os.path.relpath(runs, os.path.realpath(root))
-    if "/" not in stand_in and stand_in[0] != "." and not os.path.lexists(runs):  # The first submit creates it.
-        project.folders.append(stand_in)
-    project.partly_listed = [name for name, count in counts.items() if count >= _COUNTED]
-    return project
 
 
 def _is_kuiper(folder: Path) -> bool:
@@ -305,37 +415,6 @@ def _is_any_used(modules: Collection[str], project: ProjectFiles, spec: Spec) ->
     stems = "|".join(re.escape(path.parent.name if path.stem == "__init__" else path.stem) for path in paths)
     dotted = "|".join(re.escape(f"{path.parent.name}.{path.stem}") for path in paths)
     return bool(re.search(rf"(?m)^\s*(from|import)\s[^#\n]*\b({stems})\b|\b(({stems})\.py|{dotted})\b", text))
-
-
-def _excess(project: ProjectFiles) -> str:
-    size = sum(project.sizes.values()) / 2**20
-    return f"has {size:,.0f} MiB in {len(project.sizes):,} files (the limit is {MAX_BYTES >> 20} MiB and {MAX_FILES:,})"
-
-
-def _remedy(project: ProjectFiles, spec_folder: Path) -> str:
-    """Name the largest folders, and the `data` line that brings the project within the limits."""
-    largest = _largest(project, spec_folder)
-    entries = [(os.path.relpath(project.root / entry, spec_folder), amount) for entry, amount in largest]
-    named = ", ".join(f"{entry} has {amount}" for entry, amount in entries)
-    line = ", ".join(entry if re.fullmatch(r"[\w./-]+", entry) else repr(entry) for entry, _ in entries)
-    return f"{named}: add `data: [{line}]` to share instead of copying, or move what the script does not need"
-
-
-def _largest(project: ProjectFiles, spec_folder: Path) -> list[tuple[str, str]]:
-    """Return up to six files and folders without which a project is within the limits, each with its size."""
-    rest, entries = ProjectFiles(project.root, dict(project.sizes)), list[tuple[str, str]]()
-    while rest.is_too_large and len(entries) < 6:
-        by_files = sum(rest.sizes.values()) <= MAX_BYTES
-        weights = Counter[str]()
-        for name, size in rest.sizes.items():
-            weights.update(dict.fromkeys(_entries_of(name, project, spec_folder), 1 if by_files else size))
-        # The deepest folder with most of the weight, since a job may write to the folders beside it.
-        most = 0.9 * max(weights.values())
-        heavy = [entry for entry in weights if weights[entry] >= most]
-        largest = max(heavy, key=lambda entry: (entry.count("/"), weights[entry]))
-        entries.append((largest, f"{weights[largest]:,} files" if by_files else f"{weights[largest] / 2**20:,.0f} MiB"))
-        rest.remove([largest])
-    return entries
 
 
 def _entries_of(name: str, project: ProjectFiles, spec_folder: Path) -> list[str]:

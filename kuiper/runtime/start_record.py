@@ -9,6 +9,7 @@ from pathlib import Path
 from typing import Any
 
 from kuiper import registry
+from kuiper._base.secrets import masked
 from kuiper.agent.protocol import UNRESUMABLE
 from kuiper.algorithms.base import Algorithm, JobParts
 from kuiper.algorithms.inheritance import Inheritance
@@ -61,7 +62,7 @@ def header(config: Mapping[str, Any]) -> dict[str, Any]:
         "job_name": job["job_name"],
         "run_id": job["run_id"],
         "seed": conf["seed"],
-        "config": conf,
+        "config": masked(conf),
         "seed_references": job.get("seed_references", {}),
     }
 

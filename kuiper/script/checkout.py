@@ -34,7 +34,7 @@ def add_repository(work: WorkFolder) -> None:
         for entry in filter(None, os.fsdecode(_git(top, "config", "--local", "--list", "-z")).split("\0")):
             key, _, value = entry.partition("\n")
             if key in _SETTINGS:
-                _git(work.root, "config", "--", key, value)
+                _git(work.root, "config", "--", key, re.sub(r"^(https?://)[^/]*@", r"\1", value))  # without a login
     shutil.rmtree(clone, ignore_errors=True)
     (work.root / ".git").mkdir(exist_ok=True)
 

@@ -11,7 +11,8 @@ from typing import TYPE_CHECKING, Any
 
 from kuiper.agent.protocol import GPU
 from kuiper.errors import JobFailed
-from kuiper.work.folder import WorkFolder
+from kuiper.work.folder import WorkFolder, is_environment
+from kuiper.work.startup import sitecustomize
 
 if TYPE_CHECKING:
     from kuiper.script.group import Meeting
@@ -26,7 +27,7 @@ RANK_VARIABLES = (*ALONE, "MASTER_PORT", MASK)
 def active_python() -> str | None:
     """Return the `python` of the user's shell if it belongs to a virtual or conda environment."""
     found = shutil.which("python")
-    is_active = found and any((Path(found).parent.parent / name).exists() for name in ("pyvenv.cfg", "conda-meta"))
+    is_active = found and is_environment(Path(found).parent.parent)
     return found if is_active else None
 
 
@@ -38,9 +39,6 @@ def environment(
     env["PATH"] = os.pathsep.join([os.path.dirname(python), env.get("PATH", os.defpath)])
     if threads := config["conf"]["threads"]:
         env |= dict.fromkeys(("OMP_NUM_THREADS", "MKL_NUM_THREADS", "OPENBLAS_NUM_THREADS"), str(threads))
-    if "PYTHONPATH" in env:
-        entries = env["PYTHONPATH"].split(os.pathsep)
-        env["PYTHONPATH"] = os.pathsep.join(_in_copy(entry, work) for entry in entries)
     cards = [env.get(GPU, "")]
     if meeting:
         beside = [each for each, machine in enumerate(meeting.machines) if machine == meeting.machines[rank]]
@@ -55,11 +53,22 @@ def environment(
     return env | _visible_cards(config["processes"][rank]["device"], cards)
 
 
-def _in_copy(path: str, work: WorkFolder) -> str:
-    """Translate a path within the project to the copy, so that a job does not import files that are being edited."""
-    given, project = Path(path), work.original_root.resolve()
-    top = next((each for each in (given, *given.parents) if given.is_absolute() and each.resolve() == project), None)
-    return str(copy) if top and (copy := work.root / given.relative_to(top)).exists() else path
+def with_project_copy(env: Mapping[str, str], work: WorkFolder) -> dict[str, str]:
+    """Add the variables with which every Python that a script starts imports the copy of the project."""
+    path = os.pathsep.join(filter(None, [os.path.dirname(sitecustomize.__file__), env.get("PYTHONPATH")]))
+    added = {"PYTHONPATH": path, sitecustomize.ORIGINAL: str(work.original_root), sitecustomize.COPY: str(work.root)}
+    if "UV_PROJECT_ENVIRONMENT" in env or any(link.endswith("/.venv") for link in work.links):
+        added["UV_NO_SYNC"] = "1"  # A sync would point the user's environment at this copy.
+    return {**env, **added}
+
+
+def project_python(program: str, folder: Path) -> str | None:
+    """Return the interpreter of the environment that a command chooses, as `uv run` and `.venv/bin/python` do."""
+    if os.path.basename(program) == "uv":
+        places = [each / ".venv" for each in (folder, *folder.parents)]
+    else:
+        places = [(folder / program).parent.parent] if Path(program).parent.name == "bin" else []
+    return next((os.path.normpath(place / "bin/python") for place in places if is_environment(place)), None)
 
 
 def _visible_cards(device: str, uuids: list[str]) -> dict[str, str]:

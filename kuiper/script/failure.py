@@ -47,7 +47,7 @@ def script_failure(
     """
     code, lines = script.code or 0, last_lines(script.tail, SHOWN_LINES)
     message = f"killed by {_signal_name(-code)}" if code < 0 else lines[-1] if lines else "it has printed nothing"
-    remedy = f"untracked files such as {first_few(list(left_out))} reach a host only if `data` lists them"
+    remedy = f"private files such as {first_few(list(left_out))} reach a host only if `data` lists them"
     error = ScriptFailed(message, remedy if left_out else "")
     error.code, error.output = 128 - code if code < 0 else code, lines
     if code < 0:

@@ -164,9 +164,10 @@ class ScriptProcess:
             self.group.wait_until_ready()
         env = command.environment(self._config, self._rank, self._python, self._work, meeting)
         words, env = command.resolved(self._config, env, self._python)
+        self._python = command.project_python(words[0], self._work.original) or self._python
         if self._rank == 0:
             self._scoring = _Scoring(self.folder, self._config, self._work.start)
-        self._script = RunningScript(words, env, self._work.start)
+        self._script = RunningScript(words, command.with_project_copy(env, self._work), self._work.start)
         return words
 
     def _supervise(self) -> None:

@@ -11,6 +11,7 @@ from pathlib import Path
 from typing import Any
 
 from kuiper._base.score.names import TRAINING_LOSS
+from kuiper._base.secrets import masked
 from kuiper.agent.protocol import SCRIPT_STATE
 from kuiper.record.atomic import write_json
 from kuiper.record.metrics import MetricsLog
@@ -141,7 +142,7 @@ class ScoreRecord:
             job_name=job["job_name"],
             run_id=job["run_id"],
             seed=conf["seed"],
-            config=conf,
+            config=masked(conf),
             diverged=self._diverged,
             score=score.as_dict(),
             early_end=self.curve.early_end,

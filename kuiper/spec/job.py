@@ -178,6 +178,13 @@ class Spec:
         shape="paths",
         identity=False,
     )
+    ignore: list[str] = declare(
+        "folders or files that are left out of a job's copy of the project",
+        default=[],
+        pattern=r"[^*?]+",
+        shape="paths from the spec's folder, without wildcards",
+        identity=False,
+    )
     secrets: list[str] = declare(
         "environment variables to pass from your shell to the processes",
         default=[],

@@ -11,6 +11,7 @@ from dataclasses import replace
 from pathlib import Path
 from typing import Any
 
+from kuiper._base.secrets import secret_variables
 from kuiper.files.user_paths import expanded
 from kuiper.spec import (
     entries,
@@ -236,8 +237,8 @@ class _Reader:
     def spec(self, path: Path, simulate: bool) -> Spec:
         """Build the Spec. Each declared key becomes an attribute; only those that need more than a check are named."""
         data, folder = self.document.data, path.absolute().parent
-        for name, single in (("ps_ip", (str, dict)), ("requirements", str), ("data", str), ("setup_commands", str)):
-            if isinstance(data.get(name), single):
+        for name in ("ps_ip", "requirements", "data", "ignore", "setup_commands"):
+            if isinstance(data.get(name), (str, dict) if name == "ps_ip" else str):
                 data[name] = [data[name]]
         if data.get("on_failure") == "stop_all":
             data = {**data, "on_failure": {"tolerate": 0}}
@@ -278,6 +279,7 @@ class _Reader:
                 self, blocks["environment"], top["environment"], top["requirements"], folder
             ),
             data=provision.data(self, top["data"], folder),
+            secrets=list(dict.fromkeys([*top["secrets"], *secret_variables(_with_own_choices(str(data), folder))])),
         )
         if script_jobs.names_script(spec.job_conf, study, folder):
             return self.script_spec(replace(spec, is_script=True), simulate)
@@ -380,3 +382,9 @@ class _Reader:
             self.notes += [note] if note not in self.notes else []
             return LOCAL
         return self.spelled.setdefault(host.lower(), host)
+
+
+def _with_own_choices(settings: str, folder: Path) -> str:
+    """Add to the text of some settings that of the files in `groups` which they name."""
+    files = (path for path in folder.glob("groups/*/*.yaml") if path.stem in settings)
+    return "\n".join([settings, *(path.read_text(errors="replace") for path in files if path.is_file())])

@@ -20,6 +20,7 @@ from kuiper.identity.code_digest import LAYOUT
 from kuiper.identity.used_files import add_used_files
 from kuiper.work.folder import WorkFolder, data_sources
 from kuiper.work.lookups import Lookups
+from kuiper.work.startup.sitecustomize import import_from_copy
 from kuiper.work.trial_writes import TrialWrites
 
 _USER, _CLEARING = ".works-in-copy", ".clears-copy"
@@ -65,13 +66,14 @@ class TrainingFolder:
         return {**self._config, "job": {**self._config["job"], "spec_folder": str(work.start)}}
 
     def _import_from_copy(self) -> None:
-        """Redirect the entries of `sys.path` that lie in the snapshot. Their order stays as it is."""
+        """Redirect the entries of `sys.path` that lie in the snapshot or the project. Their order stays as it is."""
         for index, entry in enumerate(sys.path):
             if os.path.realpath(entry) == os.path.realpath(self.work.snapshot):
                 sys.path[index] = entry = os.path.abspath(entry)
                 sys.path_importer_cache[entry] = _MovedModules(entry, self.work.module_folders)
             else:
                 sys.path[index] = self._in_copy(entry)
+        import_from_copy(str(self.work.original_root), str(self.work.root))
 
     def _in_copy(self, path: str) -> str:
         """Translate a path of the snapshot, where `setup_commands` run. Any other path is their own choice."""

@@ -63,7 +63,7 @@ def test_a_host_that_stays_in_a_move_keeps_what_the_job_wrote(lab, tmp_path):
 
 
 def test_a_job_that_has_read_an_untracked_file_stays_here(lab, tmp_path):
-    write_files(tmp_path / "project", {"private": "1"})
+    write_files(tmp_path / "project", {"private": "1", ".gitignore": "private"})
     submitted(prepared(tmp_path / "project", {"reads": ["private"]}, **few(lab, 2).spec("job")), "-o", "checkpoint_interval=1")
     (tmp_path / "workers").write_text(f"{lab.hosts[1].known_as}\n")
     assert "private" in output("resume", "job", "rounds=3", "--workers", tmp_path / "workers", code=3)

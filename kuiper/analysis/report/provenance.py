@@ -7,15 +7,19 @@ from collections import Counter
 from collections.abc import Mapping
 from typing import Any
 
+from kuiper._base.secrets import SHOWN_KEYS, masked
 from kuiper.analysis.groups import code_notes
 from kuiper.analysis.labels import show
 from kuiper.analysis.overview import settings
 from kuiper.analysis.report.document import Grid, Listing
 from kuiper.analysis.runs import Run, read_json
 from kuiper.analysis.study import Runs, Untuned
+from kuiper.errors import SpecError
 from kuiper.results.degraded import degraded_text
 from kuiper.results.early_end import early_end_text
 from kuiper.results.seeds import UNTUNED
+from kuiper.spec import source
+from kuiper.spec.schema import SPEC
 
 MOST_SPECS = 3
 FIRST_LINE = 240  # characters of an error
@@ -29,7 +33,7 @@ def gap_grid(runs: Runs) -> Grid | None:
         for gap in runs.gaps
     ]
     for run in runs:
-        state, reason = run.state.lower(), first_error(run)
+        state, reason = run.state.lower(), masked(first_error(run))
         if run.state in ("SUCCEEDED", ""):
             if run.diverged is None and not run.degraded:
                 continue
@@ -103,16 +107,13 @@ def _described(read: Mapping[str, Any], job: Mapping[str, Any], project_git: Map
 
 
 def spec_listings(runs: Runs) -> list[Listing]:
-    """Return the specs as they were written, without how to log in to hosts."""
+    """Return the experiments of the specs."""
     texts: dict[str, str] = {}
     for run in runs:
         path = run.folder / "spec.yml"
         if path.is_file():
-            texts.setdefault(without_login(path.read_text(errors="replace")), str(run.config["job"]["job_name"]))
-    listings = [
-        Listing(f"Spec of {name} as written" if len(texts) > 1 else "Spec as written", text)
-        for text, name in texts.items()
-    ]
+            texts.setdefault(_shown(path.read_text(errors="replace")), str(run.config["job"]["job_name"]))
+    listings = [Listing(f"Spec of {name}" if len(texts) > 1 else "Spec", text) for text, name in texts.items()]
     return listings[:MOST_SPECS]
 
 
@@ -126,9 +127,17 @@ def shared_settings(runs: Runs) -> Listing:
     return Listing("Settings of all runs", "\n".join(f"{key}: {show(value)}" for key, value in shared.items()))
 
 
-def without_login(spec: str) -> str:
-    """Return a spec whose `auth` block is left out: a report is there to be shown to others."""
-    return re.sub(r"(?m)^auth:.*(\n([ \t]+.*|[ \t]*))*", "auth: ...  # left out of the report\n", spec)
+def _shown(spec: str) -> str:
+    """Return the keys of a spec and the options below it that others may see, without comments and secrets."""
+    text, _, options = spec.partition("\n# Submitted with\n")
+    try:
+        data = source.parse(text, "spec.yml").data
+    except SpecError:  # The file has been damaged since.
+        return ""
+    hidden = re.compile(rf"\b({'|'.join(SPEC.keys() - SHOWN_KEYS)})\b")
+    lines = [masked(line) for line in options.splitlines() if not hidden.search(line.partition("=")[0])]
+    shown = source.dump(masked({key: value for key, value in data.items() if key in (*SHOWN_KEYS, "defaults")}))
+    return "\n".join([shown, "# Submitted with", *lines]) if lines else shown
 
 
 def runs_grid(runs: Runs) -> Grid:

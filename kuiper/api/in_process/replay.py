@@ -18,7 +18,7 @@ from kuiper.api.in_process.job import module_names, run_here, simulation
 from kuiper.api.in_process.post_mortem import causes
 from kuiper.cluster.files import read_json
 from kuiper.cluster.paths import RunPaths
-from kuiper.cluster.prepare.code import pack, pack_again
+from kuiper.cluster.prepare.code import pack_again
 from kuiper.cluster.prepare.used_code import UsedCode
 from kuiper.cluster.restart.earlier_run import record_of
 from kuiper.cluster.runs import ledger
@@ -108,7 +108,7 @@ def replay(
     found = [recorded, *(state.json("environment.json", name) for name in state.folders)]
     on_gpu = any(each.get("device", "cpu") != "cpu" for each in found)
     folder_of_code = beside if allowed else None
-    now = pack_again(record_of(job), folder_of_code, allowed, paths.log_path) if job else pack(folder_of_code, allowed)
+    now = pack_again(record_of(job) if job else read_json(paths.code) or {}, folder_of_code, allowed, paths.log_path)
     edited = sorted(UsedCode(paths.folder).changes(now))
     original = config
     caveats = [*_corrections(StoredRun(paths.folder, config)), *_caveats(config, state, found, on_gpu, edited)]

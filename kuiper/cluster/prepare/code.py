@@ -32,17 +32,11 @@ from kuiper.cluster.hosts.connect import connect
 from kuiper.cluster.hosts.host import Host
 from kuiper.cluster.hosts.parallel import in_parallel
 from kuiper.cluster.paths import absolute
-from kuiper.cluster.prepare.own_modules import (
-    dataset_files,
-    files_named_by,
-    own_files,
-    path_module_files,
-    possible_code,
-)
-from kuiper.cluster.prepare.work_files import dataset_places, work_files
-from kuiper.errors import HostError, KuiperError, SpecError
-from kuiper.files.user_paths import expanded
+from kuiper.cluster.prepare.own_modules import path_module_files
+from kuiper.errors import HostError, KuiperError
 from kuiper.identity.code_digest import LAYOUT, MANIFEST, contents_of, digest_of, file_digest
+from kuiper.kinds.private_files import readers
+from kuiper.kinds.project import ProjectFiles, project_of
 from kuiper.spec.address import Address
 from kuiper.spec.hostnames import LOCAL
 from kuiper.spec.weights import FOLDER as WEIGHTS
@@ -77,7 +71,8 @@ class Snapshot:
         paths: the originals of the user's files that are not beside the spec, by name.
         extra: the files beside the spec that are no code of a training job, and that only its work folder needs.
         private: the files of the project that may not reach another host.
-        datasets: the files beside the spec that were left out because they belong to its dataset.
+        shared: the files and folders of the project that a job gets links to.
+        modes: the permissions of the files whose originals not everyone may read, by name.
     """
 
     contents: dict[str, bytes] = field(repr=False)
@@ -85,9 +80,10 @@ class Snapshot:
     git: Mapping[str, Any] | None = None
     project_git: Mapping[str, Any] | None = None
     paths: Mapping[str, Path] = field(default_factory=dict, repr=False)
-    datasets: Sequence[str] = ()
+    shared: Sequence[str] = ()
     private: Sequence[str] = ()
     extra: Sequence[str] = ()
+    modes: Mapping[str, int] = field(default_factory=dict, repr=False)
     _archives: dict[tuple[str, ...], bytes] = field(default_factory=dict, init=False, repr=False, compare=False)
 
     @cached_property
@@ -121,7 +117,7 @@ class Snapshot:
         ):
             for name, data in entries.items():
                 entry = tarfile.TarInfo(name)
-                entry.size, entry.mode = len(data), READ_ONLY  # The host dates it by its own clock.
+                entry.size, entry.mode = len(data), self.modes.get(name, READ_ONLY)  # The host dates it itself.
                 tar.addfile(entry, io.BytesIO(data))
         return packed.getvalue()
 
@@ -135,7 +131,6 @@ class Snapshot:
             "git": self.git,
             "project_git": self.project_git,
             "paths": {name: str(path) for name, path in self.paths.items()},
-            **({"datasets": list(self.datasets)} if self.datasets else {}),
             **({"private": list(self.private)} if self.private else {}),
             **({"extra": list(self.extra)} if self.extra else {}),
             **({"layout": self.contents[LAYOUT].decode()} if LAYOUT in self.contents else {}),
@@ -186,6 +181,7 @@ class Snapshot:
         make_folder(folder.parent)
         try:
             if is_whole(folder, self.digest) and not copies.refresh(str(folder)):
+                self._restrict(folder)
                 return
             made = Path(tempfile.mkdtemp(prefix=f".{os.uname().nodename}-{os.getpid()}-", dir=folder.parent))
             try:
@@ -204,18 +200,23 @@ class Snapshot:
             ) from error
 
     def _write(self, folder: Path) -> None:
-        folder.chmod(0o755)
         for parent in {(folder / name).parent for name in self.contents}:
             parent.mkdir(parents=True, exist_ok=True)
-        originals = {f"{SPEC}/{name}": self.beside / name for name in self.private if self.beside}
-        secret = {name for name, path in originals.items() if path.exists() and not path.stat().st_mode & 0o044}
         for name in copies.link_unchanged(str(folder), self._digests):
             path, data = folder / name, self._files[name]
             path.write_bytes(data)
-            path.chmod(0o400 if name in secret else READ_ONLY)  # so that nobody edits it by mistake, from a traceback
+            path.chmod(READ_ONLY)  # so that nobody edits it by mistake, from a traceback
             if name.startswith("kuiper/"):
                 with suppress(OSError):
                     _copy_bytecode(PACKAGE.parent / name, path, data)
+        self._restrict(folder)
+        folder.chmod(0o755)
+
+    def _restrict(self, folder: Path) -> None:
+        """Make no file more readable than its original, even if it was copied before that was protected."""
+        for name, mode in self.modes.items():
+            with suppress(PermissionError):  # It belongs to another user.
+                (folder / name).chmod(mode)
 
 
 def _copy_bytecode(source: Path, path: Path, data: bytes) -> None:
@@ -260,95 +261,65 @@ def _package_files(folder: Path, prefix: str) -> Iterator[tuple[str, Path]]:
             yield from _package_files(folder / entry.name, name)
 
 
-def pack(
-    beside: Path | None = None,
-    allow: Sequence[str] = (),
-    excluded: Iterable[Path] = (),
-    weights: Mapping[str, Path] | None = None,
-) -> Snapshot:
-    """Pack the running package and the user's modules.
-
-    Args:
-        beside: the spec's folder, if the user's modules are there.
-        allow, excluded: see own_files.
-        weights: files that jobs start from, by their names in the snapshot.
-
-    Raises:
-        SpecError: the user's modules are too large to be code.
-    """
-    files = dict(_package_files(PACKAGE, "kuiper"))
-    files |= weights or {}
-    paths: dict[str, Path] = {}
-    if beside is not None:
-        paths = path_module_files(beside, allow)
-        own = own_files(beside, allow, [*excluded, PACKAGE])
-        paths = files_named_by(paths.values(), beside, own) | paths
-        files |= paths | {f"{SPEC}/{name}": path for name, path in own.items()}
+def pack(files: Mapping[str, Path] | None = None) -> Snapshot:
+    """Pack the running package, and further files by their names in the snapshot."""
+    contents = {}
+    for name, path in sorted({**dict(_package_files(PACKAGE, "kuiper")), **(files or {})}.items()):
+        with suppress(FileNotFoundError):  # Another program has removed a temporary file.
+            contents[name] = path.read_bytes()
     is_installed = not {"site-packages", "dist-packages"}.isdisjoint(PACKAGE.parts)  # perhaps in the user's checkout
-    git = None if is_installed else state(PACKAGE)
-    return Snapshot({name: files[name].read_bytes() for name in sorted(files)}, beside, git, paths=paths)
+    return Snapshot(contents, git=None if is_installed else state(PACKAGE))
 
 
 def pack_again(record: Mapping[str, Any], beside: Path | None, allow: Sequence[str], log_path: Path) -> Snapshot:
-    """Pack today's version of the code of a run, given its `Snapshot.record`."""
+    """Pack today's version of the files of a run, given its `Snapshot.record`."""
     if beside is None:
         return pack()
-    names = [name.removeprefix(f"{SPEC}/") for name in record.get("files", ()) if name.startswith(f"{SPEC}/")]
-    code = pack(beside, allow, [log_path, *(beside / name for name in record.get("datasets", ()))]) if allow else pack()
-    layout = record.get("layout", "").encode()
-    snapshot = _with_project(code, beside, [name for name in names if (beside / name).is_file()], layout)
-    return replace(snapshot, extra=record.get("extra", ()), private=record.get("private", ()))
+    names = record.get("files", {})
+    paths = {name: path for name, path in path_module_files(beside, allow).items() if name in names}
+    files = {name: beside / name.removeprefix(f"{SPEC}/") for name in names if name.startswith(f"{SPEC}/")}
+    files = {name: path for name, path in files.items() if path.is_file()} | paths
+    snapshot = _pack_project(files, record.get("layout", ""), log_path)
+    extra, private = record.get("extra", ()), record.get("private", ())
+    return replace(snapshot, beside=beside, paths=paths, extra=extra, private=private)
+
+
+def selected_files(spec: Spec) -> ProjectFiles:
+    """Return `project_of` a spec, with the modules that a training job imports from elsewhere."""
+    return project_of(spec, {} if spec.is_script else path_module_files(spec.path.absolute().parent, spec.allow))
 
 
 def snapshot_of(spec: Spec) -> Snapshot:
-    """Pack the code that jobs of a spec run, and the weights that they start from.
+    """Pack the code that jobs of a spec run, their project, and the weights that they start from.
 
     Raises:
-        SpecError: the user's modules are too large to be code.
+        SpecError: see `project_of`.
     """
-    if spec.is_script:
-        return _script_snapshot(spec)
-    beside = spec.path.absolute().parent if spec.allow else None
-    excluded, weights = [absolute(spec.log_path)], staged_weights(jobs := spec.each())
-    datasets: list[str] = []
-    if beside and (places := dataset_places(jobs, beside)):
-        code = possible_code(beside, spec.allow, [*excluded, PACKAGE])
-        datasets = sorted(dataset_files(beside, code, places, bool(spec.setup_commands)))
-        excluded += [beside / name for name in datasets]
-    try:
-        snapshot = pack(beside, spec.allow, excluded, weights)
-    except SpecError:  # a module may name large files that travel as `data`
-        if not spec.data:
-            raise
-        snapshot = pack(beside, spec.allow, [*excluded, *(Path(expanded(path)) for path in spec.data)], weights)
-    snapshot = replace(snapshot, project_git=_project_state(spec.path, snapshot), datasets=datasets)
-    return _with_work_files(spec, snapshot) if beside else snapshot
+    weights = {} if spec.is_script else staged_weights(spec.each())
+    if not (spec.is_script or spec.allow):
+        snapshot = _pack_project(weights, "", absolute(spec.log_path))
+        return replace(snapshot, project_git=_project_state(spec.path, snapshot))
+    project = selected_files(spec)
+    files = {f"{SPEC}/{name}": project.root / name for name in project.sizes} | project.on_path | weights
+    snapshot = _pack_project(files, json.dumps(project.layout(spec)), absolute(spec.log_path))
+    return replace(
+        snapshot,
+        beside=project.root,
+        project_git=state(project.root) if spec.is_script else _project_state(spec.path, snapshot),
+        paths=project.on_path,
+        shared=project.shared,
+        private=project.private,
+        extra=() if spec.is_script else sorted(project.sizes.keys() - project.code),
+    )
 
 
-def _with_work_files(spec: Spec, code: Snapshot) -> Snapshot:
-    """Add the other files of the spec's folder to the code of a training job."""
-    names = {name.removeprefix(f"{SPEC}/") for name in code.contents if name.startswith(f"{SPEC}/")}
-    project, layout = work_files(spec, names, code.paths)
-    snapshot = _with_project(code, code.beside or project.root, project.sizes, json.dumps(layout).encode())
-    return replace(snapshot, extra=sorted(project.sizes), private=project.private)
-
-
-def _script_snapshot(spec: Spec) -> Snapshot:
-    from kuiper.kinds.project import project_of
-
-    project = project_of(spec)
-    snapshot = _with_project(pack(), project.root, project.sizes, json.dumps(project.layout(spec)).encode())
-    return replace(snapshot, project_git=state(project.root), private=project.private)
-
-
-def _with_project(code: Snapshot, root: Path, names: Iterable[str], layout: bytes) -> Snapshot:
-    """Add files of a project, and its layout, to a snapshot."""
-    contents = dict(code.contents) | ({LAYOUT: layout} if layout else {})
-    for name in names:
-        if f"{SPEC}/{name}" not in contents:
-            with suppress(FileNotFoundError):  # Another program has removed a temporary file.
-                contents[f"{SPEC}/{name}"] = (root / name).read_bytes()
-    return replace(code, contents=dict(sorted(contents.items())), beside=root)
+def _pack_project(files: Mapping[str, Path], layout: str, log_path: Path) -> Snapshot:
+    """Pack the package with the user's files and their layout."""
+    snapshot = pack(files)
+    contents = snapshot.contents | ({LAYOUT: layout.encode()} if layout else {})
+    modes = {name: 0o400 | readers(path.resolve(), log_path.resolve()) for name, path in files.items()}
+    modes = {name: mode for name, mode in modes.items() if mode != READ_ONLY and name in contents}
+    return replace(snapshot, contents=dict(sorted(contents.items())), modes=modes)
 
 
 def _project_state(spec: Path, snapshot: Snapshot) -> dict[str, Any] | None:

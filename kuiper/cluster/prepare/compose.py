@@ -11,10 +11,10 @@ from typing import TYPE_CHECKING, Any
 import yaml
 
 from kuiper.cluster.launchers.choice import use
+from kuiper.cluster.prepare.code import selected_files
 from kuiper.cluster.prepare.data import follow_copies
 from kuiper.cluster.prepare.preflight import log_path_problems, preflight
 from kuiper.cluster.prepare.trial_build import weights_fit
-from kuiper.cluster.prepare.work_files import missing_file_notes
 from kuiper.cluster.progress import Progress, silent
 from kuiper.identity.configuration import hashed_sections
 from kuiper.kinds import kind_of
@@ -82,7 +82,9 @@ def composed(spec: Spec, simulate: bool = False, progress: Progress = silent) ->
     _refuse_equal(both)
     reused = [one for one in spec.without(()).each() if one.cell and one.cell.name in spec.skip] if spec.skip else []
     compared = [*both, *((one, compose(one, simulate)) for one in reused)]
-    remarks = [*kind.remarks(spec, compared), *(missing_file_notes(spec) if progress is not silent else ())]
+    remarks = kind.remarks(spec, compared)
+    if spec.allow and not spec.is_script and progress is not silent:
+        remarks = [*remarks, *(f"note: {line}" for line in selected_files(spec).notes)]
     differences = difference_warnings(compared) if kind.uses_engine and progress is not silent else []
     for line in [*remarks, *(f"warning: {line}" for line in differences)]:
         once(line)

@@ -123,6 +123,7 @@ def run_directories(
             refuse_duplicates([study.name] if study else [job.job_name for job in jobs], but, project)
             check_ports(config, len(jobs))
             ledger.register(make_folder(jobs[0].paths.log_path))
+            _hide_from_git(jobs[0].paths.log_path, project.folder if project else Path.cwd())
             for job in jobs:
                 _create(job)
                 created.append(job)
@@ -143,6 +144,13 @@ def run_directories(
         for old in ledger.of_names((job.job_name for job in jobs), project):
             if is_left_over(old) and not old.resumes:
                 _discard(old)
+
+
+def _hide_from_git(log_path: Path, spec_folder: Path) -> None:
+    """Make git ignore a log_path, unless it has rules of its own or holds the project."""
+    if not spec_folder.resolve().is_relative_to(log_path.resolve()):
+        with suppress(OSError), open(log_path / ".gitignore", "x") as file:
+            file.write("*\n")
 
 
 def record_study(study: StudyRecord, log_path: Path, progress: Progress = silent, smoke: bool = False) -> None:

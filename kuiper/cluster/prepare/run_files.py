@@ -87,6 +87,8 @@ def setup_keys(spec: Spec) -> dict[str, Any]:
     left_out = ("study", "defaults") if spec.launcher else ("study", "defaults", "launcher")
     data = {key: value for key, value in spec.document.data.items() if key not in left_out}
     data |= {"mode": spec.mode, "job_conf": {key: value for key, value in spec.job_conf.items() if key == "device"}}
+    if spec.secrets:  # also those that job_conf reads
+        data["secrets"] = spec.secrets
     if spec.is_script:
         data["job_conf"]["script"] = {}
     for name, entries in (("ps_ip", spec.ps_ip), ("worker_ips", spec.worker_ips)):

@@ -13,10 +13,12 @@ from typing import Any
 from kuiper.cluster.files import read_json
 from kuiper.cluster.paths import RunPaths, absolute, code_folder
 from kuiper.cluster.prepare.code import NO_CODE, SPEC, Snapshot
-from kuiper.cluster.prepare.own_modules import GROUPS, file_names_in, module_location
+from kuiper.cluster.prepare.own_modules import module_location
 from kuiper.cluster.runs.relocation import Relocation
 from kuiper.identity.code_digest import LAYOUT, NOT_THE_USERS, changes, file_digest, statements_digest
 from kuiper.identity.used_files import RECORD
+from kuiper.kinds.needed_files import file_names_in
+from kuiper.kinds.project import GROUPS
 from kuiper.results.notes import (
     Note,
     changed_since,
@@ -207,6 +209,8 @@ def _in_snapshot(name: str, snapshot: Snapshot) -> Version | None:
     """Return the file that a job would import under a name: one on the path comes before one beside the spec."""
     plain = name.removeprefix(f"{SPEC}/")
     data = snapshot.contents.get(plain, snapshot.contents.get(f"{SPEC}/{plain}"))
+    if data is None and snapshot.beside and any(map(PurePosixPath(plain).is_relative_to, snapshot.shared)):
+        return _read(snapshot.beside / plain)
     return None if data is None else Version.of(name, data)
 
 

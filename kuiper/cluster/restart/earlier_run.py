@@ -229,9 +229,9 @@ def _restore_here(job: Job) -> None:
         return
     with suppress(KuiperError, OSError, KeyError):  # An original is gone too.
         beside = Path(record["beside"]) if record.get("beside") else None
-        files = pack_again(record, beside, config_of(job)["job"]["allow"], job.paths.log_path).contents
-        files |= {name: (folder / name).read_bytes() for name in names if (folder / name).is_file()}
-        if (snapshot := Snapshot({name: files[name] for name in sorted(names)})).digest == folder.name:
+        today = pack_again(record, beside, config_of(job)["job"]["allow"], job.paths.log_path)
+        files = today.contents | {name: (folder / name).read_bytes() for name in names if (folder / name).is_file()}
+        if (snapshot := replace(today, contents={name: files[name] for name in sorted(names)})).digest == folder.name:
             snapshot.install_here(folder)
 
 

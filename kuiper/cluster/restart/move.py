@@ -80,11 +80,11 @@ def move_to(job: Job, spec: Spec, number: int) -> Move:
     servers, workers = slots_of(spec.ps_ip), slots_of(spec.worker_ips)
     private = record_of(job).get("private", ())
     if private and not job.is_script:  # It moves without the files that it has not read.
-        used = UsedCode(job.run_dir)
-        private = [name for name in private if used.uses(f"{SPEC}/{name}")]
+        used = UsedCode(job.run_dir).versions()
+        private = [name for name in private if name in used or f"{SPEC}/{name}" in used]
     if private and any(slot.host != LOCAL for slot in (*servers, *workers)):
         raise SpecError(
-            f"the copy of the project of {job.job_name} has untracked files, such as {private[0]}, which stay here",
+            f"the copy of the project of {job.job_name} has private files, such as {private[0]}, which stay here",
             "submit its spec with the new hosts",
         )
     if job.mode == "simulate":
@@ -231,7 +231,7 @@ def _keep_work_folders(old: Job, new: Job) -> None:
 
 
 def _without_private(snapshot: Snapshot, private: Collection[str]) -> Snapshot:
-    names = {f"{SPEC}/{name}" for name in private}
+    names = {*private, *(f"{SPEC}/{name}" for name in private)}
     return replace(snapshot, contents={name: data for name, data in snapshot.contents.items() if name not in names})
 
 

@@ -29,9 +29,9 @@ def resolve(draft: Draft, composed: Composed, values: dict[str, Any]) -> dict[st
     name = draft.spec.job_name.partition("/")[0]
     References(conf, composed.choices, composed.parameters, draft.known.folder, name).rewrite()
     without_seed = conf | {"seed": PLACEHOLDER} if _SEED_REFERENCE.search(repr(conf)) else {}
-    tree.resolve(without_seed)
+    tree.resolve(without_seed, draft.spec.secrets)
     without_seed.pop("tracker", None)  # Its options are not part of the configuration.
-    for key, message in (malformed | tree.resolve(conf)).items():
+    for key, message in (malformed | tree.resolve(conf, draft.spec.secrets)).items():
         draft.report(key, message, REFERENCE_REMEDY)
         draft.good.discard(key.partition(".")[0])
     return without_seed

@@ -35,7 +35,7 @@ _IN_DOUBLE_QUOTES = re.compile(
     rf'(?P<operator>`|\$\()|(?P<reference>{REFERENCE})|(?P<variable>{_VARIABLE})|(?:\\(?=[$"\\`]))?(?P<text>.)',
     re.DOTALL,
 )
-_RANK_VARIABLE = re.compile(r"\$(?:({0})\b|\{{({0})\}})|\$".format("|".join(RANK_VARIABLES)))
+_IN_VALUE = re.compile(r"\$(?:({0})\b|\{{({0})\}}|\{{oc\.env:(?P<secret>\w+)\}})?".format("|".join(RANK_VARIABLES)))
 _ASSIGNMENT = re.compile(r"([A-Za-z_]\w*)=(.*)", re.DOTALL)
 _SHELL_REMEDY = (
     "put the commands into a shell script, and write `command: bash run.sh`; quotes keep such a sign as text"
@@ -69,7 +69,7 @@ def command_line(command: str, flags: Mapping[str, Any], references: References)
         raise SpecError(f"begins with {words[0]}, which only a shell can run", _SHELL_REMEDY)
     for name, value in flags.items():
         if FLAGS + name not in references.used:
-            words += _flag_words(name, value)
+            words += _flag_words(name, value, references.secrets)
     shown = [*(f"{name}={_shown(value)}" for name, value in variables.items()), *map(_shown, words)]
     return {"variables": variables, "words": words, "shown": " ".join(shown)}
 
@@ -107,23 +107,29 @@ def _template(token: re.Match[str], references: References) -> str:
         inner = (_IN_SINGLE_QUOTES if kind == "single" else _IN_DOUBLE_QUOTES).finditer(text)
         return "".join(_template(each, references) for each in inner)
     if kind == "reference":
-        return _value_template(references.resolve(text))
+        return _value_template(references.resolve(text), references.secrets)
     if kind in ("variable", "home"):
         return "${HOME}" if kind == "home" else f"${{{text.strip('${}')}}}"
     return text.replace("$", "$$")
 
 
-def _value_template(value: Any) -> str:
-    """Return a value as it is, except for the variables that differ between the processes of a job."""
-    return _RANK_VARIABLE.sub(lambda found: f"${{{found[1] or found[2]}}}" if found.lastindex else "$$", as_text(value))
+def _value_template(value: Any, secrets: Collection[str]) -> str:
+    """Return a value as it is, except for secrets and the variables that differ between the processes of a job."""
+
+    def template(found: re.Match[str]) -> str:
+        if found["secret"] and found["secret"] not in secrets:
+            return f"${found[0]}"
+        return f"${{{found[found.lastindex]}}}" if found.lastindex else "$$"
+
+    return _IN_VALUE.sub(template, as_text(value))
 
 
-def _flag_words(name: str, value: Any) -> Iterator[str]:
+def _flag_words(name: str, value: Any, secrets: Collection[str]) -> Iterator[str]:
     if value is None or value is False:
         return
     yield (name if name.startswith("-") else f"--{name}").replace("$", "$$")
     if value is not True:
-        yield from map(_value_template, value if isinstance(value, list) else [value])
+        yield from (_value_template(each, secrets) for each in (value if isinstance(value, list) else [value]))
 
 
 def _shown(word: str) -> str:

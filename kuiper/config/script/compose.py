@@ -199,7 +199,8 @@ def _resolve(made: ScriptComposition, script: Mapping[str, Any]) -> None:
     def references(seed: Any) -> References:
         plain = {name: value for name, value in made.conf.items() if not isinstance(value, dict | list)}
         flags = {FLAGS + name: value for name, value in script["flags"].items()}
-        return References(plain | flags | {"seed": seed, "job_name": made.spec.job_name.partition("/")[0]})
+        own = {"seed": seed, "job_name": made.spec.job_name.partition("/")[0]}
+        return References(plain | flags | own, made.spec.secrets)
 
     def resolved(seed: Any) -> dict[str, Any]:
         flags, files = {}, []

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import json
 import re
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from typing import Any
 
 from kuiper.errors import SpecError
@@ -28,13 +28,14 @@ class References:
 
     Args:
         values: by dotted key.
+        secrets: the variables that stay references.
 
     Attributes:
         used: the keys that were asked for directly.
     """
 
-    def __init__(self, values: Mapping[str, Any]) -> None:
-        self._values = values
+    def __init__(self, values: Mapping[str, Any], secrets: Sequence[str]) -> None:
+        self._values, self.secrets = values, secrets
         self._open: list[str] = []
         self.used: set[str] = set()
 
@@ -62,18 +63,18 @@ class References:
             if key in self._values:
                 return self.resolve(self._values[key])
             if ":" in key:
-                return _by_resolver(self.resolve(key))
+                return _by_resolver(self.resolve(key), self.secrets)
         finally:
             self._open.pop()
         remedy = f"give it a value in script.flags or in study.grid; {schema.nearest(key, self._values)}"
         raise SpecError(f"refers to ${{{key}}}, which is not set", remedy)
 
 
-def _by_resolver(call: str) -> Any:
+def _by_resolver(call: str, secrets: Sequence[str]) -> Any:
     """Evaluate a reference such as `oc.env:HOME` with OmegaConf."""
     from kuiper.config import tree  # imports Hydra
 
     values: dict[str, Any] = {}
-    if reason := tree.assign(values, ["value"], f"${{{call}}}") or tree.resolve(values).get("value"):
+    if reason := tree.assign(values, ["value"], f"${{{call}}}") or tree.resolve(values, secrets).get("value"):
         raise SpecError(reason, "write the value itself")
     return values["value"]

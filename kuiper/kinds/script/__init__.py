@@ -87,7 +87,7 @@ class ScriptJob(JobKind):
 
     def rows(self, spec: Spec, built: Mapping[str, Any]) -> Rows:
         from kuiper.kinds.project import project_of
-        from kuiper.script.command import active_python
+        from kuiper.script.command import active_python, project_python
 
         job, project = self.config["job"], project_of(spec)
         rows = [("command", job["command_line"]["shown"]), *self._score_rows()]
@@ -101,7 +101,8 @@ class ScriptJob(JobKind):
         processes = self.config["processes"]
         if all(each["host"] == LOCAL for each in processes) and not (spec.setup_commands or spec.launcher):
             python = spec.python_of(LOCAL) or active_python() or sys.executable
-            rows.append(("python", f"{os.path.dirname(python)} comes first on PATH"))
+            chosen = project_python(job["command_line"]["words"][0], spec.path.parent)
+            rows.append(("python", chosen or f"{os.path.dirname(python)} comes first on PATH"))
         if recover := job.get("recover"):
             rows.append(("recovery", f"begins again, {recover['attempts']} attempts in a row"))
         for rank, process in enumerate(processes):

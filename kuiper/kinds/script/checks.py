@@ -7,13 +7,15 @@ import re
 import shutil
 import sys
 from collections.abc import Iterator, Mapping, Sequence
+from pathlib import Path
 from typing import Any
 
 from kuiper._base.score.names import BYTES_TO_TARGET, TIME_TO_TARGET, VALIDATION, deciding_target, named_metric
 from kuiper.config.script.compose import has_direction, location_of
 from kuiper.config.script.references import FLAGS
+from kuiper.files.user_paths import expanded
 from kuiper.kinds.project import ProjectFiles
-from kuiper.script.command import MASK
+from kuiper.script.command import MASK, project_python
 from kuiper.script.curve import primary_score
 from kuiper.script.patterns import score_names
 from kuiper.spec import schema
@@ -29,6 +31,9 @@ def program_of(config: Mapping[str, Any]) -> str:
     """Return the program that a host must have; "" if the job brings it along, or only the host can tell its name."""
     line = config["job"]["command_line"]
     program: str = line["words"][0]
+    folder = config["job"]["work"]["folder"]
+    if "/" in program and not program.startswith(("/", "$")) and project_python(program, Path(expanded(folder))):
+        return os.path.normpath(f"{folder}/{program}")  # An environment is linked, and never copied.
     is_own = program in ("python", "python3") or ("/" in program and not os.path.isabs(program))
     return "" if is_own or "$" in program or "PATH" in line["variables"] else program
 
@@ -43,7 +48,7 @@ def program_problems(spec: Spec, config: Mapping[str, Any]) -> Iterator[Problem]
     folder = spec.path.parent
     is_here = all(process["host"] == LOCAL for process in config["processes"]) and not spec.setup_commands
     search_path = os.pathsep.join([os.path.dirname(spec.python_of(LOCAL) or sys.executable), *os.get_exec_path()])
-    if is_here and (program := program_of(config)) and not shutil.which(program, path=search_path):
+    if is_here and (program := program_of(config)) and not shutil.which(expanded(program), path=search_path):
         remedy = "install it, write its full path, or activate its environment in setup_commands"
         if (folder / program).is_file():
             remedy = f"write `python {program}`" if program.endswith(".py") else f"write `./{program}`"

@@ -27,6 +27,7 @@ from typing import Any
 import wandb
 
 from kuiper._base.score import Score
+from kuiper._base.secrets import masked
 from kuiper.agent.files import read
 from kuiper.agent.folders import owner
 from kuiper.agent.processes import send
@@ -415,7 +416,7 @@ def _init(
         id=run_id,
         resume="allow",
         dir=str(folder),
-        config=readable_settings(config) | _own_keys(config),
+        config=masked(readable_settings(config) | _own_keys(config)),
         tags=list(dict.fromkeys(tag[:_TAG] for tag in tags)),
         notes=epsilon_note(config),
         settings=_settings(chosen, **more),

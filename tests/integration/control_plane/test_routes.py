@@ -6,7 +6,7 @@ from pathlib import Path
 import numpy as np
 import pytest
 
-from kuiper.cluster.prepare import code, own_modules
+from kuiper.cluster.prepare import code
 from kuiper.config.load import load
 from tests.support.jobs import events, manager, wait_over, write_spec
 from tests.support.routes import first_run, result, result_of_run, write_project
@@ -132,13 +132,12 @@ def test_a_module_finds_files_below_its_folder_if_that_is_on_pythonpath(tmp_path
     assert done.returncode == 0, done.stdout + done.stderr
 
 
-@pytest.mark.parametrize(("module", "limit", "is_copied"), [("", 1 << 20, False), ("__file__", 1 << 20, True), ("__file__", 1000, False)])
-def test_the_dataset_is_copied_only_for_code_that_could_read_the_copy(module, limit, is_copied, tmp_path, monkeypatch):
-    monkeypatch.setattr(own_modules, "MAX_BYTES", limit)
+@pytest.mark.parametrize("module", ["", "__file__"])
+def test_the_dataset_is_linked_and_not_copied(module, tmp_path):
     Path("data.npz").write_bytes(bytes(2000))
     Path("make_data.py").write_text("'data.npz'")
     Path("mine.py").write_text(module)
     spec = load(write_spec(tmp_path, "conf", CONF | {"dataset": {"npz": {"path": "data.npz"}}}, 0, allow=["mine"]), simulate=True)
     snapshot = code.snapshot_of(spec)
-    assert ("spec/data.npz" in snapshot.contents) == is_copied
+    assert "spec/data.npz" not in snapshot.contents and snapshot.shared == ["data.npz"]
     assert code.pack_again(snapshot.record, tmp_path, spec.allow, tmp_path / "logs").digest == snapshot.digest

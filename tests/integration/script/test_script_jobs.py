@@ -139,16 +139,17 @@ def test_an_old_log_in_the_project_is_not_read(tmp_path):
 
 @pytest.mark.parametrize(("keys", "threads"), [({}, None), ({"study": PAIR}, "1")])
 def test_a_script_gets_the_users_environment_and_none_of_trainings(tmp_path, monkeypatch, keys, threads):
-    names = ["OMP_NUM_THREADS", "PYTHONSAFEPATH", "ATEN_CPU_CAPABILITY", "MALLOC_TRIM_THRESHOLD_", "RANK", "PYTHONPATH", "A", "B"]
+    names = ["OMP_NUM_THREADS", "PYTHONSAFEPATH", "ATEN_CPU_CAPABILITY", "MALLOC_TRIM_THRESHOLD_", "RANK", "A", "B"]
     for name in names:
         monkeypatch.delenv(name, raising=False)
     monkeypatch.setenv("PYTHONPATH", f"{tmp_path}/lib:/elsewhere")
     write_files(tmp_path, {"lib/shared.py": ""})
-    source = f"import json, os, sys\nprint(json.dumps([sys.stdin.read(), os.getcwd(), *map(os.getenv, {names})]))"
+    source = f"import json, os, sys\nprint(json.dumps([sys.stdin.read(), os.getcwd(), sys.path[1:3], *map(os.getenv, {names})]))"
     script = {"command": "A=$B python main.py", "scores": []}
     job = submitted(project(tmp_path, source, script, setup_commands=["export B='set up'"], **keys))[0]
-    typed, folder, *values = json.loads(log_of(job))
-    assert [typed, *values] == ["", threads, None, None, None, None, f"{folder}/lib:/elsewhere", "set up", "set up"]
+    typed, folder, path, *values = json.loads(log_of(job))
+    assert [typed, *values] == ["", threads, None, None, None, None, "set up", "set up"]
+    assert path == [f"{folder}/lib", "/elsewhere"]
 
 
 @pytest.mark.parametrize("keys", [{}, {"setup_commands": ["source ENV/bin/activate"]}])
@@ -373,10 +374,10 @@ print("acc", (root / "score.txt").read_text())
 """
 
 
-@pytest.mark.parametrize("marker", [".git", ".project-root"])
+@pytest.mark.parametrize("marker", [pytest.param(".git", marks=needs_git), ".project-root"])
 def test_a_search_for_the_root_of_the_project_ends_in_the_copy(tmp_path, marker):
     spec = project(tmp_path, FINDS_ROOT, {"command": f"python main.py {marker}", "scores": ["acc {top_1}"]}, study={"grid": {"seed": [1]}})
-    write_files(tmp_path, {".git/HEAD" if marker == ".git" else marker: ""})
+    git(tmp_path, "main.py") if marker == ".git" else write_files(tmp_path, {marker: ""})
     for score in (50, 80):
         write_files(tmp_path, {"score.txt": str(score)})
         [job] = submitted(spec)

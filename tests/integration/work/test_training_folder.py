@@ -229,7 +229,7 @@ def test_an_artifact_holds_the_tracked_files_that_were_read_and_no_secret(tmp_pa
 
 
 def test_a_file_that_a_module_misses_at_its_import_gives_the_caveat(tmp_path):
-    spec = repository(tmp_path)
+    spec = repository(tmp_path, ignore=[".settings"])
     write_files(tmp_path, {".settings": "1", "mine.py": (tmp_path / "mine.py").read_text() + "\nimport os; os.path.exists('.sett' + 'ings')\n"})
     assert "data: [.settings]" in submitted(spec)[0]["caveats"][FILE_MISSED]
 

@@ -184,14 +184,15 @@ def test_a_clone_of_kuiper_is_not_part_of_the_project(tmp_path, folder, others):
     assert set(projects.project_of(load(project(tmp_path / folder))).sizes) == {"main.py", "conf.yml", *others}
 
 
-def test_a_project_that_is_too_large_is_refused_with_a_data_line_that_works(tmp_path):
+@pytest.mark.parametrize(("key", "index"), [("data", 1), ("ignore", 3)])
+def test_a_project_that_is_too_large_is_refused_with_lines_that_work(tmp_path, key, index):
     write_files(tmp_path, {f"data/images/{index % 2}/{index}.png": "" for index in range(projects.MAX_FILES)} | {"data/splits/a": ""})
     with open(tmp_path / "big file.npz", "wb") as file:
         file.truncate(projects.MAX_BYTES + 1)
     spec = project(tmp_path)
     [problem] = problems_of(spec)
-    line = problem.remedy.split("`")[1]
-    assert line == "data: ['big file.npz', data/images]"
+    line = problem.remedy.split("`")[index]
+    assert line == f"{key}: ['big file.npz', data/images]"
     spec.write_text(f"{line}\n{spec.read_text()}")
     assert set(projects.project_of(load(spec)).sizes) == {"main.py", "conf.yml", "data/splits/a"}
 
@@ -203,14 +204,14 @@ def test_other_hosts_get_only_tracked_and_named_files(tmp_path):
         "sizes.json": "", "token.json": "", "notes.py": "", "split.npy": "", "venv/pyvenv.cfg": "", "venv/lib/net.py": "",
         "data/loader.py": "", "data/train.npz": "", "lib/__pycache__/net.pyc": "",
     })
-    spec = project(tmp_path / "run", "from lib import net\nfrom data import loader\nopen('../split.npy')", data=["../data"])
+    spec = project(tmp_path / "run", "from lib import net\nfrom data import loader\nopen(f'../{name}.npy')", data=["../data"])
     git(tmp_path, "README.md", ".project-root", "data/loader.py")
-    shared = {"README.md", ".project-root", "data/loader.py", "lib/__init__.py", "lib/net.py", "sizes.json", "run/main.py"}
+    shared = {"README.md", ".project-root", "data/loader.py", "lib/__init__.py", "lib/net.py", "sizes.json", "run/main.py", "notes.py"}
 
     away = projects.project_of(load(spec, ["ps_ip=node1"]))
     assert set(away.sizes) == shared and "split.npy" in away.notes[0]
     here = projects.project_of(load(spec))
-    assert set(here.sizes) - shared == set(here.private) == {"token.json", "notes.py", "split.npy", "run/conf.yml"}
+    assert set(here.sizes) - shared == set(here.private) == {"token.json", ".env", "split.npy", "run/conf.yml"}
     assert not here.notes
 
 
@@ -252,7 +253,7 @@ def test_the_flags_of_a_method_or_an_override_join_the_shared_ones(tmp_path, ove
 
 @needs_git
 def test_other_hosts_get_no_file_that_git_ignores_or_that_only_its_owner_may_read(tmp_path):
-    spec = project(tmp_path, "open('ignored.json'), open('new.json')", ps_ip="node1")
+    spec = project(tmp_path, "open(f'{folder}/ignored.json'), open('new.json')", ps_ip="node1")
     write_files(tmp_path, {"ignored.json": "", "new.json": "", ".gitignore": "ignored.json", ".env": ""})
     git(tmp_path, ".env")
     for path in filter(Path.is_file, tmp_path.iterdir()):

@@ -8,8 +8,10 @@ import pytest
 
 from kuiper.cluster.prepare import own_modules
 from kuiper.cluster.prepare.code import pack
+from kuiper.cluster.prepare.own_modules import path_module_files
 from kuiper.config import modules
 from kuiper.errors import SpecError
+from kuiper.kinds import project
 
 LIBRARY = {
     "mine.py": "import numpy, json\nimport helper\nTABLE = __file__, 'table.json'\n\ndef mine(rows, f): return rows[0]\n",
@@ -46,30 +48,27 @@ def library(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
 ])
 def test_they_lie_beside_the_package(allow: list[str], elsewhere: set[str], library: Path, tmp_path: Path) -> None:
     folder = fill(tmp_path / "spec", BESIDE)
-    packed = {name for name in pack(folder, allow).contents if not name.startswith(("kuiper/", "spec/"))}
-    assert packed == elsewhere
-    assert {name for name in pack(folder, allow).contents if name.startswith("spec/")} == {
-        "spec/beside.py", "spec/script.py"}
+    assert path_module_files(folder, allow).keys() == elsewhere
     assert modules.is_own(library / "tools" / "deep.py", folder)
     assert not modules.is_own(library / "env/lib/python3/site-packages/installed.py", folder)
 
 
 def test_an_edit_there_changes_the_digest(library: Path, tmp_path: Path) -> None:
-    before = pack(tmp_path / "spec", ["mine."]) if (tmp_path / "spec").mkdir() is None else None
+    before = pack(path_module_files(tmp_path / "spec", ["mine."])) if (tmp_path / "spec").mkdir() is None else None
     assert before is not None
     (library / "unused.py").write_text("x = 1")
-    assert pack(tmp_path / "spec", ["mine."]).digest == before.digest
+    assert pack(path_module_files(tmp_path / "spec", ["mine."])).digest == before.digest
     (library / "tools" / "deep.py").write_text("x = 1")
-    assert pack(tmp_path / "spec", ["mine."]).digest != before.digest
+    assert pack(path_module_files(tmp_path / "spec", ["mine."])).digest != before.digest
 
 
 def test_too_much_for_code_is_named(library: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(own_modules, "MAX_BYTES", 1 << 20)
+    monkeypatch.setattr(project, "MAX_BYTES", 1 << 20)
     with open(library / "tools" / "table.npz", "wb") as file:
         file.truncate(3 << 20)
     (tmp_path / "spec").mkdir()
     with pytest.raises(SpecError, match=r"not beside the spec has 3 MiB.*tools/table\.npz"):
-        pack(tmp_path / "spec", ["mine."])
+        pack(path_module_files(tmp_path / "spec", ["mine."]))
 
 
 @pytest.mark.parametrize(("source", "names"), [

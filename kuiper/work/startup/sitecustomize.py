@@ -1,0 +1,40 @@
+"""Make a job import its copy of the project, also where the project is installed with `pip install -e`.
+
+Every Python that a script starts runs this file, so it suits any Python 3 and imports nothing of kuiper.
+"""
+
+import os
+import sys
+
+ORIGINAL, COPY = "KUIPER_ORIGINAL_PROJECT", "KUIPER_PROJECT_COPY"
+
+
+def import_from_copy(original: str, copy: str) -> None:
+    """Redirect the import paths that lie in the project, if the copy has them. Their order stays as it is."""
+    project, environment = (os.path.join(os.path.realpath(path), "") for path in (original, sys.prefix))
+
+    def in_copy(path: str) -> str:
+        real = os.path.join(os.path.realpath(path), "")
+        is_installed = real.startswith(environment) and not project.startswith(environment)
+        if is_installed or not real.startswith(project):
+            return path
+        moved = os.path.normpath(os.path.join(copy, real[len(project) :]))
+        return moved if os.path.exists(moved) or os.path.exists(moved + ".py") else path
+
+    sys.path[:] = map(in_copy, sys.path)
+    for name, finder in list(sys.modules.items()):
+        if name.startswith("__editable___"):  # setuptools maps the packages of a flat layout to their folders.
+            finder.MAPPING.update({package: in_copy(path) for package, path in finder.MAPPING.items()})
+            for paths in getattr(finder, "NAMESPACES", {}).values():
+                paths[:] = map(in_copy, paths)
+
+
+if __name__ == "sitecustomize":
+    sys.path[:] = [path for path in sys.path if path != os.path.dirname(__file__)]
+    if ORIGINAL in os.environ:
+        import_from_copy(os.environ[ORIGINAL], os.environ[COPY])
+    _this = sys.modules.pop(__name__)
+    try:
+        __import__(__name__)  # the file of that name which this one hides
+    except ImportError:
+        sys.modules[__name__] = _this

@@ -1,0 +1,81 @@
+"""Every kind of file and of secret reaches exactly the places that the manual names. tests/cluster covers hosts."""
+
+import os
+import shutil
+import subprocess
+from pathlib import Path
+
+import pytest
+
+from tests.support import artifacts
+from tests.support.jobs import share_code
+from tests.support.private_files import (
+    JOBS,
+    KINDS,
+    SETTINGS,
+    VARIABLES,
+    contents_below,
+    expected,
+    markers,
+    secrets,
+    write_project,
+)
+from tests.support.scripts import log_of, output, submitted
+
+pytestmark = pytest.mark.skipif(not shutil.which("git"), reason="needs git")
+
+
+@pytest.fixture(params=SETTINGS)
+def setting(request):
+    before = os.umask(0o077 if request.param == "umask 077" else 0o022)
+    yield request.param
+    os.umask(before)
+
+
+def others_can_read(path, top):
+    folders = [folder for folder in path.parents if top in folder.parents]
+    return bool(path.stat().st_mode & 0o004) and all(folder.stat().st_mode & 0o001 for folder in folders)
+
+
+@pytest.mark.parametrize("job", JOBS)
+def test_files_and_secrets_reach_only_their_destinations(tmp_path, monkeypatch, job, setting):
+    for name, value in (VARIABLES | {"WANDB_MODE": "offline"}).items():
+        monkeypatch.setenv(name, value)
+    folder = tmp_path / "project"
+    spec = write_project(folder, job, setting, KINDS, {"tracker": ["wandb", "tensorboard"]})
+    monkeypatch.chdir(folder)
+    [run] = submitted(spec, "-o", "setup_commands=[export OTHER=made-up-option]")
+    run_dir = Path(run["run_dir"])
+    assert markers(log_of(run).encode()) == expected("local copy", setting, KINDS)
+    assert secrets(*contents_below(folder / "logs")).isdisjoint(VARIABLES.values())
+
+    [copy] = (folder / "logs/.code").glob("*/spec")
+    for path in filter(Path.is_file, copy.rglob("*.*")):
+        if "__pycache__" not in path.parts:
+            assert others_can_read(path, folder) <= others_can_read(folder / path.relative_to(copy), folder), path
+
+    output("report", "job", "-o", tmp_path / "report.html")
+    output("collect", "job", "--artifact", tmp_path / "paper.zip", "--checkpoints")
+    shown = {
+        "wandb": [path.read_bytes() for path in run_dir.rglob("*.wandb")],
+        "tensorboard": contents_below(run_dir / "ps/tensorboard"),
+        "pickle": [(run_dir / "ps/training_perf").read_bytes()],
+        "report": [(tmp_path / "report.html").read_bytes()],
+        "artifact": list(artifacts.contents(tmp_path / "paper.zip").values()),
+    }
+    for destination, contents in shown.items():
+        assert any(b"${oc.env:HF_TOKEN}" in content for content in contents), destination
+        assert secrets(*contents) == set(), destination
+        assert markers(*contents) == expected(destination, setting, KINDS), destination
+    if setting != "no git":
+        assert "logs/" not in subprocess.check_output(["git", "add", "-An"], text=True)
+
+
+def test_a_file_that_was_protected_after_the_runs_stays_out_of_the_artifact(tmp_path, monkeypatch):
+    for name, value in VARIABLES.items():
+        monkeypatch.setenv(name, value)
+    share_code(tmp_path / "project/logs")
+    submitted(write_project(tmp_path / "project", "script", "git", KINDS))
+    (tmp_path / "project/files").chmod(0o700)
+    output("collect", "job", "--artifact", tmp_path / "paper.zip")
+    assert markers(*artifacts.contents(tmp_path / "paper.zip").values()) == set()
