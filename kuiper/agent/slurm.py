@@ -67,9 +67,11 @@ def main(folders: list[str]) -> int:
         signal.signal(number, lambda number, _: signals.add(number))
     if restarts and not recovers:  # as at its first start: only `renew` makes a run ready for another one
         subprocess.call(["scontrol", "update", "JobId=" + job, "Requeue=0"])
-    settled = not recovers
+    settled, silence = not recovers, Silence(folders)
     for ended in start_tasks(here, folders):
         while not select.select([ended], [], [], POLL)[0]:
+            if recovers and not signals and (silence.has_lost_process() or has_died(server)):
+                requeue_after_loss(folders, job, restarts, signals)
             attend(folders, signals)
             if not settled and signal.SIGTERM in signals:  # now, because Slurm may kill the script before its tasks end
                 settled = True
@@ -80,6 +82,8 @@ def main(folders: list[str]) -> int:
                     for folder in folders:
                         remove(folder, "secrets.json")
         os.close(ended)
+        if recovers and not signals and has_died(server):  # srun ends all tasks if it notices a lost node
+            requeue_after_loss(folders, job, restarts, signals)
         if signal.SIGTERM not in signals and not any(has(server, name) for name in STATE_FILES):
             write_end(server, "not started", CANNOT_START, "srun failed: see slurm.log")  # or workers would wait for it
     # In the grace time of a preemption only the tasks get SIGTERM. They have then cleaned up themselves.
@@ -102,6 +106,37 @@ def main(folders: list[str]) -> int:
     elif recovers and not end:
         note_interruption(server, job, restarts, cause or REQUEUE)
     return 1
+
+
+class Silence:
+    """Finds a process whose node has failed. Slurm does not notice if the node returns within SlurmdTimeout.
+
+    Time is counted in the server's heartbeats, which also cease while the job is suspended or the disk is full.
+    """
+
+    def __init__(self, folders: list[str]) -> None:
+        self._folders = folders
+        self._beats: dict[str, object] = {}
+        self._missed = dict.fromkeys(folders, 0)
+
+    def has_lost_process(self) -> bool:
+        """Return True if a process that was not asked to end has had no heartbeat for NODE_SILENCE."""
+        if read(self._folders[0], "heartbeat") == self._beats.get(self._folders[0]):
+            return False
+        for folder in self._folders:
+            beat = read(folder, "heartbeat")
+            is_silent = beat and beat == self._beats.get(folder) and not has(folder, "exit.json")
+            self._beats[folder] = beat
+            self._missed[folder] = self._missed[folder] + 1 if is_silent and not has(folder, "stop") else 0
+        return max(self._missed.values()) * timeouts.HEARTBEAT >= timeouts.NODE_SILENCE
+
+
+def requeue_after_loss(folders: list[str], job: str, restarts: int, signals: set[int]) -> None:
+    """End the processes that are left and requeue the job, as Slurm does for a node that stays down."""
+    say("a process of job %s is lost" % job)
+    note_interruption(folders[0], job, restarts, "node failure")
+    ask(folders, {"again": True})
+    requeue(job, signals)
 
 
 def time_limit_text(server: str, begun_at: int) -> str:
@@ -225,10 +260,15 @@ def attend(folders: list[str], signals: set[int]) -> None:
         ask(folders, {"again": True} if REQUEUES in os.environ else {})
     elif signal.SIGUSR1 in signals:  # first the server, for others end without it, and not the other way round
         ask(folders[:1] if owner(server) else folders, {"again": True})
-    agent = read(os.path.join(server, "agent.lock"))
-    dead = agent and agent["boot_id"] == boot_id() and not alive(agent)
-    if dead and not has(server, "exit.json") and not interrupted(server):  # its task may have been killed with it
+    if has_died(server):  # its task may have been killed with it
         end_unsupervised(server, signal.SIGTERM in signals)
+
+
+def has_died(server: str) -> bool:
+    """Return True if the server's agent ran on this node, and is gone without having been interrupted or ended."""
+    agent = read(os.path.join(server, "agent.lock"))
+    is_gone = agent and agent["boot_id"] == boot_id() and not alive(agent)
+    return bool(is_gone) and not has(server, "exit.json") and not interrupted(server)
 
 
 def ask(folders: list[str], request: dict[str, bool]) -> None:

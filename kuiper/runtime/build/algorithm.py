@@ -18,16 +18,13 @@ from kuiper.errors import SpecError
 from kuiper.learner import FlatModel, Learner
 from kuiper.learner.module.call_order import in_forward_order
 from kuiper.learner.personal import ALL, PersonalLearner
-from kuiper.optim.local_dp import _Forked
+from kuiper.optim.local_dp import Forked
 from kuiper.results.corrections import PRIVATE_HEAD, PRIVATE_STATISTICS
 from kuiper.runtime.build import own_parts, torch_objects
 from kuiper.runtime.build.adversary import reveal_graph, reveal_updates
 from kuiper.runtime.build.settings import Settings
 from kuiper.selection.forced import Forced
 from kuiper.selection.stratified import Stratified
-from kuiper.topology import Topology
-from kuiper.topology.needs import require
-from kuiper.topology.topology import METROPOLIS
 
 log = logging.getLogger(__name__)
 
@@ -70,7 +67,7 @@ def build_components(settings: Settings, adversary: Adversary) -> dict[str, Any]
     components = {group: build_component(settings, group) for group in groups}
     if "local_dp" in components and (parent := settings.config["job"].get("parent")):
         spent = parent["spent"]
-        components["local_dp"] = _Forked(components["local_dp"], spent.get("local_dp"), spent["later"])
+        components["local_dp"] = Forked(components["local_dp"], spent.get("local_dp"), spent["later"], parent["step"])
     if isinstance(selector := components.get("selector"), Stratified):
         selector.attackers = settings.byzantine
     attack = settings.conf["attack"]
@@ -85,25 +82,12 @@ def build_component(settings: Settings, group: str) -> Any:
     """Build the object of one group. A torch optimizer of the server is None here, because each role gets its own."""
     choice = settings.config["conf"][group]  # `settings.conf` hides some of the user's groups.
     if group == "topology":
-        return _topology(settings)
+        return settings.topology()
     if group == "selector":
         return own_parts.selector(choice, settings.allow, settings.seed)
     if group == "server_optimizer" and torch_objects.is_torch_optimizer(choice):
         return None
     return factory(choice, settings.allow)()
-
-
-def _topology(settings: Settings) -> Topology:
-    """Build the communication graph, and check that it has the properties that the algorithm needs."""
-    group, algorithm, graph = settings.conf["topology"], settings.conf["algorithm"], settings.factory("topology")
-    if group.get("_inline_"):
-        from kuiper.topology.own_graph import OwnTopology  # SciPy and NetworkX are slow to import.
-
-        topology: Topology = OwnTopology(graph, settings.n, settings.seed, group.get("weights"))
-    else:
-        topology = Topology(graph, settings.n, settings.seed, group.get("weights", METROPOLIS))
-    require(topology, algorithm.get("_graph_", ()), algorithm["_name_"])
-    return topology
 
 
 def build_algorithm(settings: Settings, job: JobParts, components: Mapping[str, Any], records: bool) -> Algorithm:

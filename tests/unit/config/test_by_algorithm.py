@@ -1,0 +1,58 @@
+"""Defaults that depend on the algorithm, and those for which `check` asks."""
+
+import pytest
+
+from kuiper.config.bounds.topology import neighbourhood_f
+from kuiper.config.compose import compose
+from kuiper.config.load import load
+from kuiper.runtime.build.settings import Settings
+from kuiper.spec.schema import InvalidSpec
+from tests.support.jobs import write_spec
+
+FEDAVG, RING = {"algorithm": "fedavg", "steps": None, "rounds": 2}, {"algorithm": "robust_gossip", "topology": "ring"}
+DILOCO = {"algorithm": {"diloco": {"local_steps": 2}}}
+
+
+@pytest.fixture
+def composed(tmp_path):
+    def conf(keys):
+        job = {"algorithm": "parameter_server", "dataset": "digits", "model": "mlp", "num_workers": 20, "steps": 72} | keys
+        return compose(load(write_spec(tmp_path, "job", job, 0), simulate=True), True, "run")["conf"]
+
+    return conf
+
+
+@pytest.mark.parametrize(("keys", "z"), [({}, -1.5), ({"algorithm": "learn"}, -1.5), (DILOCO, -1.5), (FEDAVG, 1.5), (RING, 1.5)], ids=str)
+def test_alie_takes_its_sign_from_what_nodes_send(keys, z, composed):
+    keys = keys | {"num_byzantine": 1, "aggregator": "median"}
+    assert composed(keys | {"attack": "alie"})["attack"]["z"] == composed(keys | {"attack": "little"})["attack"]["z"] == z
+    for written in (-1.5, None):
+        assert composed(keys | {"attack": {"alie": {"z": written}}})["attack"]["z"] == written
+
+
+@pytest.mark.parametrize(("attack", "z"), [("alie", 1.5), ({"alie": {"z": -1.5}}, -1.5)], ids=str)
+def test_servers_attack_models(attack, z, composed):
+    keys = {"algorithm": "byzsgd", "aggregator": "median", "num_servers": 5, "num_byzantine_servers": 1, "server_attack": attack}
+    assert composed(keys)["server_attack"]["z"] == z
+
+
+@pytest.mark.parametrize(("line", "z"), [("", 1.5), ("z: -1.5", -1.5)])
+def test_a_group_file_keeps_the_z_that_it_writes(line, z, composed, tmp_path):
+    (tmp_path / "groups/attack").mkdir(parents=True)
+    (tmp_path / "groups/attack/mine.yaml").write_text(f"defaults: [alie, _self_]\n{line}")
+    assert composed(FEDAVG | {"num_byzantine": 1, "attack": "mine"})["attack"]["z"] == z
+
+
+@pytest.mark.parametrize(("keys", "magnitude"), [({}, 1), (FEDAVG, None), (DILOCO, None)], ids=str)
+def test_a_vote_on_updates_follows_their_size(keys, magnitude, composed):
+    assert composed(keys | {"aggregator": "sign_majority"})["aggregator"]["magnitude"] == magnitude
+    assert composed(keys | {"aggregator": {"sign_majority": {"magnitude": 1}}})["aggregator"]["magnitude"] == 1
+
+
+@pytest.mark.parametrize(("keys", "stored", "used"), [
+    ({"byzantine": [0, 1, 5]}, None, 1), ({"byzantine": [0, 2, 5]}, None, 2), ({"topology": "matchings"}, None, 1),
+    ({"topology": "complete"}, 3, 3), ({"f": 2}, 2, 2), ({"num_byzantine": 0}, 0, 0),
+], ids=str)
+def test_f_in_gossip_is_the_most_attackers_beside_an_honest_node(keys, stored, used, composed):
+    conf = composed(RING | {"aggregator": "clipped_gossip", "num_byzantine": 3} | keys)
+    assert (conf["f"], neighbourhood_f(conf), Settings.of({"conf": conf, "job": {"allow": []}}).f) == (stored, used, used)
