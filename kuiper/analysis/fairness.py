@@ -79,7 +79,6 @@ def condition_notes(runs: Sequence[Measured]) -> list[Note]:
         *(_digest_note(columns, "split", "training") or _digest_note(columns, "scored", "scored")),
         *_note("different work", columns, batch, _work),
         *_note("different optimizers", columns, (), _optimizer),
-        *_unmeasured_optimizer_note(columns),
         *_note("different weighting", columns, aggregation, partial(_weights, runs=known)),
         *_note("different utilities", columns, ("selector",), _utility),
         *_initial_model_note(known),
@@ -232,16 +231,6 @@ def _optimizer(base: Measured, other: Measured) -> str:
         lines = " and ".join(f"{key}: {show(other.conditions[name])}" for key, name in zip(keys, names, strict=True))
         remedy += f", or write {lines} for {base.name}"
     return Note("different optimizers", fact, advice=f"For equal optimizers, {remedy}.")
-
-
-def _unmeasured_optimizer_note(columns: Sequence[Sequence[Measured]]) -> list[Note]:
-    """Return a note on the own loops that are compared with another method and stepped no `torch.optim.Optimizer`."""
-    compared = [run for column in columns for pair in _pairs(column, ()) for run in pair]
-    unmeasured = {run.folder: run.name for run in compared if run.has_own_loop and not run.conditions["optimizer"]}
-    names = first_few(sorted({*unmeasured.values()}))
-    fact = f"The optimizer of {names} could not be measured, so its learning rate may differ from the other rows'."
-    advice = "To have it measured, update the model with a torch.optim.Optimizer."
-    return [Note("unmeasured optimizer", fact, unmeasured, advice=advice)] if unmeasured else []
 
 
 def _option(name: str, value: Any) -> str:

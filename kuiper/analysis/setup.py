@@ -55,7 +55,7 @@ class SetupTable(Table):
     """The conditions of each configuration. It has no `cells`; `records` has its values."""
 
     def __init__(self, runs: Runs) -> None:
-        runs, has_scripts = _trainings(runs).without_chosen(), any(run.is_script for run in runs)
+        runs = _trainings(runs).without_chosen()
         axes = [axis for axis, values in runs.axes.items() if axis != SEED and len(values) > 1]
         rows = _rows(runs, axes)
         means = _means(rows)
@@ -65,8 +65,7 @@ class SetupTable(Table):
         keys = [*map(runs.display_names.key, axes)] or [""]
         names = [[*map(runs.display_names.value, axes, row.key)] or ["all runs"] for row in rows]
         super().__init__(",".join(keys), "", [*map(", ".join, names)], [*different], SETUP, runs[0].score)
-        self.notes = [*_notes(runs, shared), *(note for note in notes_on(runs) if note.level != ADVICE)]
-        self.notes += [Note("other", _NO_SCRIPTS)] if has_scripts else []
+        self.notes = [*_notes(shared), *(note for note in notes_on(runs) if note.level != ADVICE)]
         caption = " ".join(_caption(shared, different, unit))
         self._grid = replace(_grid(keys, names, shared, different), caption=caption, notes=[*self.notes])
         self._records = _records(axes, rows, means)
@@ -333,15 +332,7 @@ def _caption(shared: Mapping[str, str], different: Collection[str], unit: str) -
         yield "The work of reports counts in the time, but not as local work."
 
 
-def _notes(runs: Runs, shared: Mapping[str, str]) -> Iterator[Note]:
+def _notes(shared: Mapping[str, str]) -> Iterator[Note]:
     """Yield notes on what the table cannot show."""
     if missing := [name for name, text in shared.items() if text == _UNKNOWN]:
         yield Note("other", f"Unknown: {', '.join(missing)}.")
-    recorded = [run for run in runs if run.conditions["split"]]
-    measured = [Measured(run.folder, run.config, run.conditions, run.inferred) for run in recorded]
-    if own := dict.fromkeys(run.name for run in measured if run.has_own_loop or run.conf["train_step"]):
-        yield Note(
-            "other",
-            f"Anything else that the code of {first_few([*own])} does, such as clipping gradients or adding "
-            "samples to a batch, is not measured.",
-        )

@@ -63,7 +63,6 @@ def settings(config: Conf, facts: Facts | None = None) -> Settings:
         _weighting(conf, facts),
         _task(conf),
         _primary_metric(conf, facts.scoring),
-        _engine(conf),
         _timing({**config, "conf": conf}),
     ]
     return {each.key: each for each in found if each}
@@ -79,12 +78,10 @@ def default_task(conf: Conf, of_dataset: str | None, otherwise: str) -> Setting:
     return Setting("task", of_dataset or otherwise)
 
 
-def default_engine(conf: Conf) -> Setting:
-    """Return the engine that `engine: auto` stands for. Engines differ only in rounding, so it never matters."""
-    cause = next((key for key in STEPS if conf[key]), "grad_accumulation" if conf["grad_accumulation"] > 1 else "")
-    if cause:
-        return Setting("engine", "sequential", f"{cause} needs one node at a time", cause, matters=False)
-    return Setting("engine", conf["model"].get("_engine_", "sequential"), "the model's default", matters=False)
+def default_engine(conf: Conf) -> str:
+    """Return the engine that `engine: auto` stands for."""
+    needs_one_node = any(conf[key] for key in STEPS) or conf["grad_accumulation"] > 1
+    return "sequential" if needs_one_node else str(conf["model"].get("_engine_", "sequential"))
 
 
 def averages(conf: Conf) -> bool:
@@ -146,11 +143,6 @@ def _primary_metric(conf: Conf, plan: ScoringPlan) -> Setting | None:
         return Setting(key, "the score of the global model")
     cause = _OWN_MODEL_KEYS.get(plan.own_models, "")
     return Setting(key, plan.client_mean, "each client's own model is scored", cause)
-
-
-def _engine(conf: Conf) -> Setting:
-    default = default_engine(conf)
-    return default if default.value == conf["engine"] else Setting("engine", conf["engine"], matters=False)
 
 
 def _timing(config: Conf) -> Setting | None:

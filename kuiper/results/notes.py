@@ -42,7 +42,6 @@ KINDS = dict.fromkeys(LABELS, Kind(level=WARNING)) | {
     "different rounds": Kind(level=WARNING),
     "different work": Kind({SCORE, TIME}),
     "different optimizers": Kind({SCORE}),
-    "unmeasured optimizer": Kind({SCORE}),
     "different weighting": Kind({SCORE}),
     "different utilities": Kind({SCORE, TIME}),
     "one initial model": Kind({SCORE}),

@@ -208,7 +208,7 @@ def compared_settings(config: dict[str, Any]) -> dict[str, str]:
         found |= {f"{key}.{name}": _call(each) for name, each in choice.items() if not name.startswith("_")}
     settings = inferred.settings(config)
     found |= {key: each.value for key, each in settings.items()}
-    omitted = [key for key, each in settings.items() if each.matters is False]
+    omitted = ["engine", *(key for key, each in settings.items() if each.matters is False)]
     return {
         key: text
         for key, text in found.items()

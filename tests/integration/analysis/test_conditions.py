@@ -283,16 +283,14 @@ def test_a_difference_has_a_column_and_a_note_unless_it_is_meant(tmp_path, share
     notes = [note for note in table.notes if note.code != "other"]
     assert [note.code for note in notes] == ([code] if code else [])
     assert all(words in text(table, "md") and note in kuiper.table(runs).notes for note in notes)
-    assert ("is not measured" in text(table, "md")) == bool({"local_update", "peer_update"} & other.keys())
     assert len(table.caption.split()) <= 40
     typeset = [line for line in text(table, "latex").splitlines() if not line.startswith("%")]
     assert not re.search(r"\b([Ww]rite|[Uu]se|For equal) ", "".join(typeset))
 
 
-def test_an_unmeasured_optimizer_is_named_and_an_own_class_gets_no_remedy(tmp_path):
-    methods = {"plain": {}, "hand": own("by_hand"), "class": own("with_own_class")}
+def test_an_own_optimizer_class_gets_no_remedy(tmp_path):
+    methods = {"plain": {}, "class": own("with_own_class")}
     notes = {note.code: note for note in kuiper.table(compared(load_runs([run(tmp_path / name, EPOCH | each) for name, each in methods.items()]))).notes}
-    assert len(notes["unmeasured optimizer"].runs) == 1 and "by_hand" in notes["unmeasured optimizer"].fact
     assert "OwnSGD" in notes["different optimizers"] and not notes["different optimizers"].advice
 
 

@@ -126,7 +126,6 @@ CASES: dict[str, Callable[[], object]] = {
     "different samples": pair(measured(), **measured("fedprox", start={"split": "b"})),
     "different work": pair(measured(), **measured(work={"samples": 8, "steps": 1}, local_update=OWN)),
     "different optimizers": pair(measured(), **measured(work={"optimizer": "Adam"}, local_update=OWN)),
-    "unmeasured optimizer": pair(measured(), **measured(work={"optimizer": None}, local_update=OWN)),
     "different weighting": pair(measured(), **measured("scaffold", {"weighting": "uniform"})),
     "different utilities": pair(measured(), **measured(start={"utility": "mean loss"}, train_step=OWN)),
     "one initial model": pair(measured(model=OWN), **measured(model=OWN, seed=2)),
