@@ -10,7 +10,6 @@ from typing import Any, NamedTuple
 from kuiper import registry
 from kuiper.analysis.cells import SEED
 from kuiper.analysis.comparison.table import Table
-from kuiper.analysis.fairness import Measured
 from kuiper.analysis.formats import Grid, markdown, side_by_side
 from kuiper.analysis.labels import show
 from kuiper.analysis.loading import load_chosen
@@ -22,7 +21,7 @@ from kuiper.compat.keys import with_defaults
 from kuiper.errors import KuiperError, UsageError
 from kuiper.results.conditions import NAMES
 from kuiper.results.display_names import same_key, same_value
-from kuiper.results.notes import ADVICE, Note, first_few
+from kuiper.results.notes import ADVICE, Note
 
 SETUP, _UNKNOWN = "setup", "unknown"
 _DIGESTS = {"split": "split", "scored": "scored set", "initial_model": "initial model"}

@@ -96,7 +96,7 @@ def cross_entropy(logits: torch.Tensor, labels: torch.Tensor) -> torch.Tensor:
 
 def gathered_cross_entropy(logits: torch.Tensor, labels: torch.Tensor) -> torch.Tensor:
     """The same in operations that vmap knows; torch's own imports a decomposition first, for 2.5 s."""
-    return -_at(functional.log_softmax(logits, 1), labels).mean()
+    return _mean_nll(functional.log_softmax(logits, 1), labels)
 
 
 def nll(log_probabilities: torch.Tensor, labels: torch.Tensor) -> torch.Tensor:
@@ -114,7 +114,12 @@ def nll(log_probabilities: torch.Tensor, labels: torch.Tensor) -> torch.Tensor:
             "kuiper's own models output logits: use loss: cross_entropy, which is the same",
             key="loss",
         )
-    return -_at(log_probabilities, labels).mean()
+    return _mean_nll(log_probabilities, labels)
+
+
+def _mean_nll(log_probabilities: torch.Tensor, labels: torch.Tensor) -> torch.Tensor:
+    count = len(labels) if labels.is_floating_point() else (labels >= 0).sum()
+    return -(_at(log_probabilities, labels).sum() / count)
 
 
 def mse(logits: torch.Tensor, labels: torch.Tensor) -> torch.Tensor:
@@ -144,8 +149,10 @@ def _picked(log_probabilities: torch.Tensor, labels: torch.Tensor) -> torch.Tens
 
 
 def _at(values: torch.Tensor, labels: torch.Tensor) -> torch.Tensor:
-    """Return the value (B, 1) at each sample's class, or the expected value under its soft label."""
-    return (values * labels).sum(1, keepdim=True) if labels.is_floating_point() else values.gather(1, labels[:, None])
+    """Return the value (B, 1) at each sample's class, 0 if it has none, or the expected value under its soft label."""
+    if labels.is_floating_point():
+        return (values * labels).sum(1, keepdim=True)
+    return torch.where(labels[:, None] < 0, 0.0, values.gather(1, labels[:, None].clamp(min=0)))
 
 
 class Loss(NamedTuple):

@@ -79,6 +79,16 @@ def test_scores_of_the_built_in_loss(tmp_path):
     assert sum(map(sum, scores["confusion"])) == (y >= 0).sum()
 
 
+@pytest.mark.parametrize("engine", ["sequential", "batched"])
+def test_a_built_in_model_trains_without_the_ignored_labels(engine, tmp_path):
+    job = {"dataset": own(data, void=-100), "model": "mlp", "algorithm": "parameter_server", "num_workers": 2, "steps": 3, "engine": engine}
+    built_in, expected = (
+        load_file(simulate(tmp_path / name, job | more, allow=[__name__]) / "ps/model.safetensors")
+        for name, more in (("built-in", {}), ("torch", {"loss": {"_target_": "torch.nn.CrossEntropyLoss"}, "engine": "sequential"}))
+    )
+    torch.testing.assert_close(built_in, expected)
+
+
 @pytest.mark.parametrize(("source", "subject"), [
     ("y[::3] = -100", "labels"), ("F.cross_entropy(outputs, y, reduction='sum')", "test loss"), ("F.cross_entropy(outputs, y)", "")])
 def test_an_earlier_run_is_marked_if_its_code_may_ignore_labels_or_sum(source, subject, tmp_path):
