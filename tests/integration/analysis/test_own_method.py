@@ -3,7 +3,6 @@
 import pytest
 
 import kuiper
-from tests.support.artifacts import says
 from tests.support.jobs import share_code
 
 METHOD = """
