@@ -26,7 +26,7 @@ from kuiper.record.atomic import write_json
 from kuiper.record.labels import LABELS
 from kuiper.results.caveats import BYPASSED, OTHER_MODEL
 from kuiper.results.corrections.tensor_rule import SENDS_REWRITTEN
-from kuiper.runtime.build.inferred import announce_statistics, used_settings, warn_of_unowned_validation
+from kuiper.runtime.build.inferred import used_settings, warn_of_unowned_validation
 from kuiper.runtime.build.label_counts import label_counts
 from kuiper.runtime.build.settings import Settings
 from kuiper.runtime.build_steps import LocalParts
@@ -119,7 +119,6 @@ def write_start(
 ) -> None:
     """Write the `start` event, which is the first line of the record."""
     conf, used = settings.conf, used_settings(settings.config, job)
-    announce_statistics(used)
     optional: dict[str, Any] = {}
     if rank == 0:
         warn_of_unowned_validation(settings.config, job)
@@ -129,8 +128,6 @@ def write_start(
         optional["shortcuts"] = False
     if sends_rewritten:
         optional[SENDS_REWRITTEN] = True
-    if job.learner.model.reestimated:
-        optional["reestimated"] = True
     job.recorder.start(
         steps=job.steps,
         unit=registry.unit(conf),

@@ -48,7 +48,7 @@ def no_proximal_term(original):
 
 
 FAULTS = {
-    blank_statistics: (evaluate, "_estimate_batchnorm", {"model=batch_norm"}),
+    blank_statistics: (evaluate, "_estimate_batchnorm", {"model=batch_norm", "buffers=reestimate"}),
     forgotten_state: (Checkpointer, "_with_prefix", {"aggregator=foolsgold"}),
     no_terms: (UpdateEngine, "_terms", {"algorithm=fedprox"}),
     another_model_saved: (Evaluator, "save_model", {"model=tied"}),

@@ -53,13 +53,6 @@ def used_settings(config: Mapping[str, Any], job: JobParts) -> list[dict[str, An
     return as_record(settings(config, facts))
 
 
-def announce_statistics(used: list[dict[str, Any]]) -> None:
-    """Log that BatchNorm statistics are re-estimated, since scores then differ from those of the usual loop."""
-    for each in used:
-        if (each["key"], each["value"]) == ("buffers", "reestimate") and each["matters"]:
-            log.info("BatchNorm: %s; `buffers: aggregate` uses the nodes' running statistics", each["reason"])
-
-
 def warn_of_unowned_validation(config: Mapping[str, Any], job: JobParts) -> None:
     """Warn if the job selects by validation scores that may not describe the clients' own data."""
     keys = [key for name, key in job.ending.watched.items() if name.startswith(VALIDATION)]

@@ -9,7 +9,6 @@ import numpy as np
 import pandas as pd
 import pytest
 
-from kuiper.config.warnings import warnings
 from kuiper.data.digest import digests
 from kuiper.data.table.files import table
 from kuiper.data.tokens import split
@@ -120,10 +119,9 @@ def test_words_of_other_scripts(text, words) -> None:
     assert split(text) == words
 
 
-def test_a_client_column_needs_the_natural_partition(tmp_path) -> None:
+def test_a_client_column_decides_the_default_split(tmp_path) -> None:
     dataset = {"table": {"train": "a.csv", "test": "a.csv", "client": "site"}}
-    mixed, natural = (warnings(builder(tmp_path, model="softmax", dataset=dataset, partition=one).conf) for one in ("iid", "natural"))
-    assert "partition: natural" in mixed[0] and not natural
+    assert builder(tmp_path, model="softmax", dataset=dataset).conf["partition"]["_name_"] == "as_given"
 
 
 @pytest.mark.parametrize("bounds, clients", [({}, range(1, 9)), ({"min_samples": 3, "max_samples": 6}, range(3, 7))])
