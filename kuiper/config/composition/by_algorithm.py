@@ -12,6 +12,10 @@ from kuiper.files.yaml_text import parse
 
 _ALIE = "kuiper.attacks.alie.alie"
 _SIGN_MAJORITY = "kuiper.aggregation.clusters.sign_majority"
+_COMPRESSED = ("choco", "deep_squeeze")
+_ROBUST = ("byzsgd", "collectives", "learn", "robust_gossip")
+_COMPRESSION = {"bfloat16": 2, "float16": 2, "qsgd": 4, "random_k": 9.5, "sign_norm": 32, "top_k": 50, "power_sgd": 1}
+"""The ratio that each compressor is sure to reach with its defaults. That of PowerSGD depends on the layers."""
 
 
 def adapt_defaults(draft: Draft, conf: dict[str, Any], server_attack: Any) -> None:
@@ -35,6 +39,48 @@ def adapt_defaults(draft: Draft, conf: dict[str, Any], server_attack: Any) -> No
     applies_updates = algorithm.get("_cohort_") or "outer_lr" in algorithm
     if applies_updates and _has_default(draft, conf, "aggregator", _SIGN_MAJORITY, "magnitude"):
         conf["aggregator"]["magnitude"] = None
+
+
+def ask_for_values(draft: Draft, conf: dict[str, Any]) -> None:
+    """Report the defaults with which a method would not do what its name says. The spec may write the same values.
+
+    Such a setting is left empty, so that a stored run which had the default differs in it, and keeps its value.
+    """
+    if not draft.good >= {"algorithm", "num_workers", "num_byzantine", "steps"}:
+        return
+    algorithm, name = conf["algorithm"], conf["algorithm"]["_name_"]
+    if name in _COMPRESSED and "compressor" in draft.unset:
+        message = f"is missing, and without one {name} is plain gossip averaging"
+        draft.report("compressor", message, "add `compressor: top_k` or another, or `compressor: none` for a baseline")
+        conf["compressor"] = None
+    if name in _ROBUST and conf["num_byzantine"] and "aggregator" in draft.unset and not conf["pre_aggregator"]:
+        message = f"is missing, so {name} would average the messages of {conf['num_byzantine']} attackers"
+        draft.report("aggregator", message, "add `aggregator: median` or another, or `average` for a baseline")
+        conf["aggregator"] = None
+    is_open = name == "diloco" and "local_steps" not in draft.choice("algorithm").parameters
+    if is_open and conf["steps"] and conf["steps"] <= algorithm["local_steps"] and algorithm["fragments"] == 1:
+        message = (
+            f"is {algorithm['local_steps']} by default, so these {conf['steps']} steps synchronize only at the end"
+        )
+        draft.report("algorithm.local_steps", message, f"write a value, such as {max(conf['steps'] // 12, 1)}")
+        algorithm["local_steps"] = None
+    if algorithm.get("_reduces_") and "compressor" in draft.good and not draft.choice("compressor").parameters:
+        _ask_for_less_traffic(draft, conf)
+
+
+def _ask_for_less_traffic(draft: Draft, conf: dict[str, Any]) -> None:
+    """An all-reduce moves 2 (n - 1) gradients, but compressed ones cannot be added on their way: it moves n (n - 1)."""
+    name, n = conf["compressor"]["_name_"], conf["num_workers"]
+    if name not in _COMPRESSION or n <= 2 * _COMPRESSION[name]:
+        return
+    if name == "power_sgd":
+        fact = f"saves traffic only at a compression ratio above {n / 2:g}"
+        remedy = "choose power_sgd_all_reduce, or write its `rank` to keep it"
+    else:
+        fact = f"multiplies the traffic by {n / 2 / _COMPRESSION[name]:.3g}"
+        remedy = "write `row_dtype: bfloat16` instead, or choose power_sgd_all_reduce or an algorithm with a server"
+    draft.report("compressor", f"is {name}, with which each of {n} nodes sends to all others; that {fact}", remedy)
+    conf["compressor"] |= dict.fromkeys(registry.target_parameters(conf["compressor"]))
 
 
 def _has_default(draft: Draft, conf: dict[str, Any], group: str, target: str, parameter: str) -> bool:

@@ -56,3 +56,22 @@ def test_a_vote_on_updates_follows_their_size(keys, magnitude, composed):
 def test_f_in_gossip_is_the_most_attackers_beside_an_honest_node(keys, stored, used, composed):
     conf = composed(RING | {"aggregator": "clipped_gossip", "num_byzantine": 3} | keys)
     assert (conf["f"], neighbourhood_f(conf), Settings.of({"conf": conf, "job": {"allow": []}}).f) == (stored, used, used)
+
+
+@pytest.mark.parametrize(("keys", "key", "word", "answer"), [
+    ({"schedule": "multistep"}, "milestones", "missing", {"schedule": {"multistep": {"milestones": [30]}}}),
+    ({"algorithm": "diloco"}, "algorithm.local_steps", "500", {"algorithm": {"diloco": {"local_steps": 500}}}),
+    ({"algorithm": "diloco", "steps": 500}, "algorithm.local_steps", "500", {"steps": 501}),
+    *(({"algorithm": name}, "compressor", name, {"compressor": "none"}) for name in ("choco", "deep_squeeze")),
+    *(({"algorithm": name, "num_byzantine": 2}, "aggregator", "2 attackers", {"aggregator": "average"})
+      for name in ("byzsgd", "collectives", "learn", "robust_gossip")),
+    ({"algorithm": "all_reduce", "compressor": "bfloat16"}, "compressor", "row_dtype", {"num_workers": 4}),
+    ({"algorithm": "all_reduce", "compressor": "qsgd"}, "compressor", "by 2.5", {"compressor": {"qsgd": {"bits": 2}}}),
+    ({"algorithm": "all_reduce", "compressor": "power_sgd"}, "compressor", "above 10", {"compressor": "power_sgd_all_reduce"}),
+], ids=str)
+def test_check_asks_where_no_default_is_right(keys, key, word, answer, composed):
+    with pytest.raises(InvalidSpec) as raised:
+        composed(keys)
+    [problem] = raised.value.problems
+    assert problem.key.endswith(key) and word in problem.message + problem.remedy
+    composed(keys | answer)
