@@ -45,7 +45,11 @@ class JobConf:
     )
     num_workers: int = declare("number of workers, peers or clients", low=1, high=10_000_000, required=True)
     num_byzantine: int = declare("number of Byzantine workers", default=0, low=0)
-    f: int | None = declare("Byzantine workers that the aggregator must tolerate; empty: num_byzantine", low=0)
+    f: int | None = declare(
+        "Byzantine workers that the aggregator must tolerate; empty: num_byzantine, or in gossip the most attackers "
+        "beside an honest node",
+        low=0,
+    )
     byzantine: list[int] | None = declare("node ids of the Byzantine workers; empty: random", low=0)
     byzantine_timing: Literal["first", "device"] | None = declare(
         "simulated arrival of Byzantine messages: first (before all honest ones) or device (by device profile); "

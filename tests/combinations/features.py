@@ -74,7 +74,7 @@ PARAMETERS = {
                **{name: {"evaluations": 8} for name in ("optimal_alie", "optimal_ipm", "small_perturbation")}},
     "availability": {"diurnal": {"share": 0.9}, "trace": {"path": "ROOT/availability.csv"}},
     "central_dp": {"gaussian": {"clip": 0.1, "noise": 0.05, "randomness": "seed"}},
-    "compressor": {"top_k": {"ratio": 0.3}, "random_k": {"ratio": 0.5}},
+    "compressor": {"top_k": {"ratio": 0.3}, "random_k": {"ratio": 0.5}, "power_sgd": {"rank": 2}},
     "dataset": {
         "digits": {"test_samples": 32}, "synthetic": {**_SIZES, "features": 6, "classes": 3},
         "synthetic_regression": {**_SIZES, "features": 6, "outputs": 2}, "synthetic_tags": {**_SIZES, "features": 6, "tags": 3, "threshold": 0.0},

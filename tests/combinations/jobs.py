@@ -218,8 +218,10 @@ def _with_sizes(job: Job) -> Job:
         conf["topology"][job.declared("topology")["_name_"]]["weights"] = "lazy"
     if aggregator.get("_trusts_") and conf.get("num_byzantine"):
         conf.setdefault("byzantine", [3])
-    if job.has("attack=alie") and not registry.has_server(declared):
-        conf["attack"]["alie"]["z"] = 1.0  # a neighbourhood may be too small to derive it from
+    if name in ("choco", "deep_squeeze"):
+        conf.setdefault("compressor", {"none": {}})
+    if name in ("byzsgd", "collectives", "learn", "robust_gossip") and conf.get("num_byzantine"):
+        conf.setdefault("aggregator", {"average": {}})
     if job.has("attack=backdoor") and job.inputs == "tokens":
         conf["attack"]["backdoor"]["words"] = "w1"
     return job

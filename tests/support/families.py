@@ -60,8 +60,8 @@ FAMILIES = {
         "row_dtype": "bfloat16"},
     "gradient_tracking": {**STEPS, "algorithm": "gradient_tracking", "num_workers": 4, "topology": "matchings"},
     "quasi_global": {**STEPS, "algorithm": "quasi_global", "num_workers": 4, "topology": "ring", **NORMALISED},
-    "choco": {**STEPS, "algorithm": {"choco": {"gamma": 0.5}}, "num_workers": 4, "topology": "torus"},
-    "deep_squeeze": {**STEPS, "algorithm": "deep_squeeze", "num_workers": 4, "topology": "chain", "row_dtype": "float16"},
+    "choco": {**STEPS, "algorithm": {"choco": {"gamma": 0.5}}, "num_workers": 4, "topology": "torus", "compressor": "none"},
+    "deep_squeeze": {**STEPS, "algorithm": "deep_squeeze", "num_workers": 4, "topology": "chain", "row_dtype": "float16", "compressor": "none"},
     "d_psgd_qsgd": {
         **STEPS, "algorithm": {"d_psgd": {"momentum": "mixed"}}, "num_workers": 4, "topology": "ring", "compressor": "qsgd",
         "optimizer": {"sgd": {"lr": 0.1, "momentum": 0.9}}, **NORMALISED, "buffers": "aggregate"},

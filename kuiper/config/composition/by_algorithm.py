@@ -51,7 +51,8 @@ def ask_for_values(draft: Draft, conf: dict[str, Any]) -> None:
     algorithm, name = conf["algorithm"], conf["algorithm"]["_name_"]
     if name in _COMPRESSED and "compressor" in draft.unset:
         message = f"is missing, and without one {name} is plain gossip averaging"
-        draft.report("compressor", message, "add `compressor: top_k` or another, or `compressor: none` for a baseline")
+        remedy = "add `compressor: top_k` or another, or `compressor: none` for a baseline"
+        draft.report("compressor", message, remedy, "compressor=top_k")
         conf["compressor"] = None
     if name in _ROBUST and conf["num_byzantine"] and "aggregator" in draft.unset and not conf["pre_aggregator"]:
         message = f"is missing, so {name} would average the messages of {conf['num_byzantine']} attackers"
@@ -62,7 +63,10 @@ def ask_for_values(draft: Draft, conf: dict[str, Any]) -> None:
         message = (
             f"is {algorithm['local_steps']} by default, so these {conf['steps']} steps synchronize only at the end"
         )
-        draft.report("algorithm.local_steps", message, f"write a value, such as {max(conf['steps'] // 12, 1)}")
+        fewer = max(conf["steps"] // 12, 1)
+        draft.report(
+            "algorithm.local_steps", message, f"write a value, such as {fewer}", f"algorithm.local_steps={fewer}"
+        )
         algorithm["local_steps"] = None
     if algorithm.get("_reduces_") and "compressor" in draft.good and not draft.choice("compressor").parameters:
         _ask_for_less_traffic(draft, conf)

@@ -38,6 +38,7 @@ ACCEPTED = [
     ("attack", "label_flip label_permutation", "harmless", "weak attacks without a parameter"),
     ("attack", "cut echo spoof", "harmless", "made for graphs with a bottleneck, or for particular defences"),
     ("algorithm", "no_comm local_only fedper", "crippled", "nodes with few samples train all or some layers alone"),
+    ("algorithm", "fednova", "equal", "it is FedAvg where all clients take equally many steps"),
     ("algorithm", "ditto", "work", "trains two models"),
     ("algorithm", "relay_sgd", "crippled", "delayed models shorten its steps, so it needs a larger learning rate"),
     ("algorithm", "gradient_tracking", "crippled", "needs a smaller learning rate than d_psgd"),
@@ -50,7 +51,7 @@ ACCEPTED = [
 
 
 ASKS = {
-    "algorithm": "choco deep_squeeze diloco fedbn", "central_dp": "gaussian", "schedule": "multistep",
+    "algorithm": "choco deep_squeeze diloco", "central_dp": "gaussian", "schedule": "multistep",
     "compressor": "bfloat16 float16 power_sgd qsgd random_k",
 }
 """The choices for which `check` may ask for a parameter."""
@@ -207,6 +208,8 @@ def federated_algorithm(name):
         return {"algorithm": {name: written}, "rounds": 16, "eval_interval": 4}
 
     personal = {"client_holdout": 0.25} if name in ("ditto", "fedbn", "fedper", "local_only") else {}
+    if name == "fedbn":  # It differs from FedAvg only in BatchNorm layers.
+        personal["model"] = {"mlp": {"hidden": [32], "norm": "batch"}}
     result, plain = train(job(name), **personal), train(job("fedavg"), **personal)
     yield from against(result, plain, "fedavg")
     if result.samples and not 0.8 < result.samples / plain.samples < 1.25:

@@ -87,7 +87,7 @@ def test_a_rollback_to_just_before_a_worker_lost_its_state(tmp_path: Path) -> No
 def test_only_the_process_that_hangs_is_killed(tmp_path: Path) -> None:
     """The peers wait for ps, and then ps and worker_1 wait for worker_2, each for longer than `hang`."""
     faults = [("ps", 7, "stuck"), ("worker_2", 13, "SIGSTOP")]
-    spec = with_faults(tmp_path, {"algorithm": "choco", "steps": 20}, faults, retry=2, hang="2s")
+    spec = with_faults(tmp_path, {"algorithm": "choco", "compressor": "none", "steps": 20}, faults, retry=2, hang="2s")
     job = follow(spec)
     assert wait_over("job") == 0 and not marked(KUIPER_RUN=job["run_id"])
     ps, waiting, suspended = (process["reason"] for process in status(job)["processes"])

@@ -101,7 +101,7 @@ def test_two_peers_killed_at_once_join_again(tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize(
-    ("conf", "why"), [({"algorithm": "choco"}, "go back to a checkpoint"), ({"algorithm": "d_psgd"}, "at a checkpoint")]
+    ("conf", "why"), [({"algorithm": "choco", "compressor": "none"}, "go back to a checkpoint"), ({"algorithm": "d_psgd"}, "at a checkpoint")]
 )
 def test_peers_need_checkpoints_to_come_back(conf: dict[str, Any], why: str, tmp_path: Path) -> None:
     settings = {key: value for key, value in LONG.items() if key != "f"} | conf

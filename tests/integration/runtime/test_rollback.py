@@ -62,7 +62,7 @@ def test_a_loss_changes_no_bit(name: str, tmp_path: Path) -> None:
 
 @pytest.mark.parametrize(("faults", "begun"), [([(15, "worker_2"), (25, "worker_2")], 2), ([(15, "failure")], 1)])
 def test_a_loss_too_many_and_a_failure_end_the_job(faults: list[tuple[int, str]], begun: int, tmp_path: Path) -> None:
-    done = manager("submit", str(faulty(tmp_path, {"algorithm": "choco"}, faults, retry=1)), "--follow", "--json")
+    done = manager("submit", str(faulty(tmp_path, {"algorithm": "choco", "compressor": "none"}, faults, retry=1)), "--follow", "--json")
     assert done.returncode == 100 and "worker_2" in only(done)["reason"] and attempts(only(done)) == begun
 
 
@@ -75,7 +75,7 @@ def test_all_go_by_the_process_with_the_fewest_restarts(tmp_path: Path) -> None:
 
 
 def test_losses_after_the_last_step(tmp_path: Path) -> None:
-    spec = faulty(tmp_path, {"algorithm": "choco", "steps": 15}, [], retry=2)
+    spec = faulty(tmp_path, {"algorithm": "choco", "compressor": "none", "steps": 15}, [], retry=2)
     own_choice(tmp_path, "schedule", "faulty", AT_THE_END)
     job = follow(spec)
     assert [step["step"] for step in events(job["run_dir"], "step")] == list(range(1, 16)) and events(job["run_dir"], "end")

@@ -81,7 +81,8 @@ def run(folder, changes):
 def job_of(name):
     if "clients_per_round" in registry.table("algorithm")[name]:
         return {"algorithm": {name: EVERYONE}, "client_holdout": 0.25 if name in ("ditto", "fedbn", "fedper", "local_only") else 0}
-    special = {"fedbuff": {"algorithm": FEDBUFF}, "byzsgd": {"num_servers": 5}, "relay_sgd": {"topology": "chain"}}
+    special = {"fedbuff": {"algorithm": FEDBUFF}, "byzsgd": {"num_servers": 5}, "relay_sgd": {"topology": "chain"},
+               "choco": {"compressor": "none"}, "deep_squeeze": {"compressor": "none"}, "diloco": {"algorithm.local_steps": 10}}
     return {"algorithm": name} | special.get(name, {})
 
 

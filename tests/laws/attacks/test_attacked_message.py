@@ -68,6 +68,8 @@ FIRST_MESSAGES = {
 }
 ALGORITHMS = {name: conf for name, conf in registry.table("algorithm").items() if message(conf)}
 NEEDS = {"fedbn": {"buffers": "aggregate"}, "fedper": {"model": {"_target_": "watched.model_with_head"}},
+         **{name: {"compressor": "none"} for name in ("choco", "deep_squeeze")},
+         **{name: {"aggregator": "average"} for name in ("byzsgd", "collectives", "learn", "robust_gossip")},
          "osgp": {"steps": 2}}  # Its messages arrive one step later.
 
 

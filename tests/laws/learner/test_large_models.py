@@ -91,6 +91,8 @@ CASES = {
     **{name: federated(name, local_steps=2) | PLAIN for name in ("scaffold", "feddyn", "fedprox", "qfedavg")},
     **{name: federated(name, local_steps=2) | PERSONAL for name in ("fedper", "fedbn", "ditto", "local_only")},
     **{name: {"algorithm": name} | PLAIN for name in ("d2", "quasi_global")},
+    **{name: {"algorithm": name, "compressor": "none"} for name in ("choco", "deep_squeeze")},
+    "diloco": {"algorithm": {"diloco": {"local_steps": 2}}},
 }
 CASES |= {name: {"algorithm": name} for name in registry.table("algorithm").keys() - {*CASES, "parameter_server", "fedavg"}}
 

@@ -35,6 +35,7 @@ def assert_longer_equals_long(folder: Path, conf: dict[str, Any], *lengths: int)
 
 TORCH = "torch.optim.lr_scheduler."
 SCHEDULES = {name: name for name in registry.table("schedule")} | {
+    "multistep": {"multistep": {"milestones": [2]}},
     "fixed cosine": {"_target_": f"{TORCH}CosineAnnealingLR", "T_max": 20},
     "one cycle": {"_target_": f"{TORCH}OneCycleLR", "max_lr": 0.1, "total_steps": 4, "cycle_momentum": False},
 }
@@ -99,7 +100,7 @@ def test_a_fork_names_the_state_of_changed_settings(conf: Any, change: Any, fres
     assert sorted(fresh_state(simulate(tmp_path / "fork", conf | change | {"steps": 3}, parent=parent))) == fresh
 
 
-@pytest.mark.parametrize("change", [{"optimizer": "adam"}, {"algorithm": "all_reduce"}, {"algorithm": "choco"}])
+@pytest.mark.parametrize("change", [{"optimizer": "adam"}, {"algorithm": "all_reduce"}, {"algorithm": "choco", "compressor": "none"}])
 def test_fresh_state_derives_from_the_parents_model(change: dict[str, Any], tmp_path: Path) -> None:
     """With a learning rate of almost 0, the fork must keep the model that it has inherited."""
     parent = simulate(tmp_path / "parent", SMALL | {"steps": 4, "checkpoint_interval": 4, "optimizer.lr": 1.0})
