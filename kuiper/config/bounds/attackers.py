@@ -3,11 +3,12 @@
 from __future__ import annotations
 
 from collections.abc import Collection, Iterator
-from math import ceil, comb
+from math import ceil
 from typing import Any
 
 from kuiper import registry
 from kuiper.config import attacked, inline, signatures, targets
+from kuiper.config.bounds.attack_share import drawn_attackers
 from kuiper.config.bounds.rows import arrival, declared
 from kuiper.spec.job import Spec
 from kuiper.spec.problems import Kind, Report
@@ -182,9 +183,8 @@ def warnings(conf: dict[str, Any]) -> Iterator[str]:
 
 def _only_attackers(conf: dict[str, Any]) -> float:
     """Return the probability that all messages which a server accepts in a step are from attackers."""
-    algorithm, n, count = conf["algorithm"], conf["num_workers"], conf["num_byzantine"]
+    algorithm, n = conf["algorithm"], conf["num_workers"]
     asked = accepted = arrival(conf).rows
     if conf["byzantine_timing"] != "device" and "concurrency" not in algorithm:  # attackers arrive first
         asked = min(n, ceil(round(accepted * registry.overcommit(conf), 9))) if "overcommit" in algorithm else n
-    ways = sum(comb(count, bad) * comb(n - count, asked - bad) for bad in range(accepted, min(asked, count) + 1))
-    return ways / comb(n, asked)
+    return sum(chance for drawn, chance in drawn_attackers(conf, asked).items() if drawn >= accepted)
