@@ -177,13 +177,13 @@ class Recovering:
     CONF = {**CONF, "algorithm": "parameter_server", "worker_momentum": 0.5, "steps": 40, "eval_interval": 10,
             "model": "softmax", "engine": "sequential", "schedule": "held"}
 
-    def __init__(self, lab: SlurmLab, folder: Path, gpus: int = 0) -> None:
+    def __init__(self, lab: SlurmLab, folder: Path) -> None:
         self.lab, self.site, self.limit = lab, Slurm(lab), held(folder)
         self.limit.write_text("15")
         has_secret = 'test "$KUIPER_PROCESS" = survey || test "$TOKEN" = secret'
         self.spec = self.site.spec(folder, "job", self.CONF, 1, allow=["held"], on_failure={"retry": 1},
                                    secrets=["TOKEN"], setup_commands=[has_secret])
-        self.job = submit(self.spec, "-o", f"launcher.slurm.gpus={gpus}")
+        self.job = submit(self.spec)
         self.number, self.server = lab.job(self.job["run_id"], "%i"), self.site.folder(self.job, "ps")
         self.hold(15)
 
@@ -209,9 +209,9 @@ class Recovering:
 
 
 @pytest.fixture
-def recovering(slurm: SlurmLab, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, request: pytest.FixtureRequest) -> Recovering:
+def recovering(slurm: SlurmLab, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Recovering:
     monkeypatch.setenv("TOKEN", "secret")
-    return Recovering(slurm, tmp_path, getattr(request, "param", 0))
+    return Recovering(slurm, tmp_path)
 
 
 def test_a_job_with_retry_is_requeued_after_preemption_and_lost_nodes(recovering: Recovering) -> None:
@@ -231,11 +231,14 @@ def test_a_job_with_retry_is_requeued_after_preemption_and_lost_nodes(recovering
     assert "preemption, node failure (2 times)" in manager("status", "job").stdout
 
 
-@pytest.mark.parametrize("recovering", [0, 1], ids=["srun ends the server", "the server waits"], indirect=True)
-def test_a_job_is_requeued_if_a_node_returns_before_slurm_marks_it_down(recovering: Recovering) -> None:
-    [node] = (one["host"] for one in status("job")["processes"] if one["name"] == "worker_1")
-    recovering.lab.kill(node)
-    recovering.lab.heal(node)
+@pytest.mark.parametrize("is_step_killed", [False, True])
+def test_a_job_is_requeued_if_a_node_returns_before_slurm_marks_it_down(recovering: Recovering, is_step_killed: bool) -> None:
+    if is_step_killed:  # srun does this if it happens to notice the fault.
+        recovering.lab.run("scancel", "--signal=KILL", f"{recovering.number}.0")
+    else:
+        [node] = (one["host"] for one in status("job")["processes"] if one["name"] == "worker_1")
+        recovering.lab.kill(node)
+        recovering.lab.heal(node)
     wait_for(lambda: "is lost" in recovering.server.with_name("slurm.log").read_text(), 300)
     recovering.is_requeued()
     recovering.hold(40)
