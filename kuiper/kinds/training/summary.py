@@ -138,8 +138,9 @@ def _optimizer(conf: dict[str, Any], folder: Path) -> str:
 
 def _robustness_rows(conf: dict[str, Any]) -> Iterator[tuple[str, str]]:
     from kuiper.config.bounds.rows import arrival, expected
+    from kuiper.config.bounds.topology import neighbourhood_f
 
-    f = conf["f"]
+    f = neighbourhood_f(conf)
     if rule := conf.get("aggregator"):
         arriving, pres = arrival(conf), conf["pre_aggregator"]
         f = expected(conf, f, arriving.rows)
