@@ -124,7 +124,7 @@ def test_untracked_files_of_a_local_run_never_move_to_a_host(lab, tmp_path):
     spec = project(tmp_path, "raise SystemExit(1)", auth=hosts_of(lab)["auth"])
     git(tmp_path, "main.py")
     [job] = submitted(spec, code=100)
-    assert "untracked" in output("resume", job["run_id"], "-o", f"worker_ips={json.dumps(hosts_of(lab)['worker_ips'])}", code=3)
+    assert "private" in output("resume", job["run_id"], "-o", f"worker_ips={json.dumps(hosts_of(lab)['worker_ips'])}", code=3)
 
 
 @pytest.mark.in_ci

@@ -95,6 +95,7 @@ def test_private_files_and_data_are_named_and_left_out(author, tmp_path, monkeyp
         path.parent.mkdir(exist_ok=True)
         path.write_text("0000003")
     (author / "unread.txt").write_text("private-marker")
+    (author / ".gitignore").write_text("split.txt")
     read = ["data/n.txt", "split.txt", str(shared / "m.txt"), str(key)]
     theirs = curves("submit", write_script_spec("one", {"flags": {"read": read}}, data=["data", str(shared)]))
     said = written("one", tmp_path / "one.zip")

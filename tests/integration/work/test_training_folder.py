@@ -234,14 +234,6 @@ def test_a_file_that_a_module_misses_at_its_import_gives_the_caveat(tmp_path):
     assert "data: [.settings]" in submitted(spec)[0]["caveats"][FILE_MISSED]
 
 
-def test_a_path_below_spec_leads_into_the_copy_as_in_earlier_releases(tmp_path):
-    spec = repository(tmp_path, {"tries": ["spec/n.txt"]}, study={"grid": {"seed": [1]}})
-    for number in (2, 3):
-        write_files(tmp_path, {"n.txt": str(number)})
-        [job] = submitted(spec)
-        assert read_sum(job) == number and not written(job)
-
-
 @pytest.mark.parametrize("path", ["..:settings:n.txt", "settings:n.txt"])
 def test_a_spec_below_the_code_says_which_file_of_the_project_its_job_lacks(tmp_path, monkeypatch, path):
     monkeypatch.setenv("PYTHONPATH", str(tmp_path))

@@ -154,6 +154,7 @@ CHANGES = {
     "job_name": "other", "ps_ip": "node3", "worker_ips": "[node3:2]", "exp_path": "/x", "log_path": "/x", "auth.ssh_user": "me",
     "auth.ssh_private_key": "/key", "setup_commands": "[ls]", "environment.torch": "cpu", "environment.download": "host",
     "environment.torch_index": "file:///x", "requirements": "[einops]", "data": "[/x]", "secrets": "[TOKEN]",
+    "ignore": "[outputs]",
     "limits.duration": "1h", "limits.grace": "1", "on_failure.tolerate": "1", "on_failure.retry": "1", "allow": "[mine]",
     "mode": "simulate", "job_conf": json.dumps(SPEC["job_conf"] | {"seed": 2}),
 }
