@@ -297,13 +297,14 @@ def _withhold(project: ProjectFiles, spec: Spec, private: Collection[Path]) -> N
     names = sorted(name for name in project.sizes if project.root / name in private)
     project.remove(names)
     project.on_path = {name: path for name, path in project.on_path.items() if path not in private}
-    project.folders += {os.path.dirname(name) for name in names if "/." not in f"/{name}"} - {""}
-    in_dataset = _below(dataset_paths(spec), names)
-    missed = [name for name in names if not (name in in_dataset or _is_document(name) or _is_spec(project.root / name))]
+    visible = [name for name in names if "/." not in f"/{name}"]
+    project.folders += {os.path.dirname(name) for name in visible} - {""}
+    missed = sorted(set(visible) - _below(dataset_paths(spec), visible))
+    missed = [name for name in missed if not (_is_document(name) or _is_spec(project.root / name))]
     project.left_out += missed
-    if visible := [name for name in missed if "/." not in f"/{name}"]:
+    if missed:
         project.notes.append(
-            f"a job on another host will not find {first_few(visible)}: it gets private files only if `data` lists them"
+            f"a job on another host will not find {first_few(missed)}: it gets private files only if `data` lists them"
         )
 
 

@@ -1,5 +1,6 @@
 """The files and secrets that SSH hosts get. tests/laws/control_plane/test_private_files.py covers the other places."""
 
+import json
 import os
 import shutil
 from pathlib import Path
@@ -41,7 +42,8 @@ def test_a_host_gets_only_its_files_and_keeps_no_secret(lab, tmp_path, monkeypat
     home = Path(lab.hosts[1].home)
     [run_dir] = home.rglob(run["run_id"])
     assert markers((run_dir / "ps/log").read_bytes()) == expected("host", setting, kinds)
-    on_host = contents_below(run_dir, *home.glob("kuiper/code/*/spec"))
+    digest = json.loads(Path(run["run_dir"], "code.json").read_text())["digest"]
+    on_host = contents_below(run_dir, home / "kuiper/code" / digest)
     assert markers(*on_host) == expected("host", setting, kinds)
     assert secrets(*on_host).isdisjoint(VARIABLES.values())
 

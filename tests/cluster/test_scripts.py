@@ -49,7 +49,7 @@ def bare_python(tmp_path):
 @pytest.mark.in_ci
 def test_a_study_runs_on_hosts_without_torch_and_is_read_again_there(lab, tmp_path, bare_python):
     folder, hosts = tmp_path / "project", hosts_of(lab, bare_python)
-    source = "import importlib.util, os\nassert not importlib.util.find_spec('torch') and not os.path.exists('token.txt')\n"
+    source = "import importlib.util, os\nassert not importlib.util.find_spec('torch') and not os.path.exists('token' + '.txt')\n"
     source += "assert open('data/samples.txt').read() == '1'\nopen('model.txt', 'w').write('trained')\n" + TRAIN
     write_files(folder, {"token.txt": "secret", "data/samples.txt": "1"})
     keys = {**hosts, "ps_ip": [], "data": ["data"], "study": STUDY | {"on_workers": True}}

@@ -39,7 +39,7 @@ from kuiper.identity.environment import drift, environment_of
 from kuiper.results.caveats import DATA_REWRITTEN, FILE_MISSED
 from kuiper.results.corrections import MEASURED_WORK, StoredRun, faults_of
 from kuiper.results.corrections.work_rule import WORK_RULE
-from kuiper.script.command import active_python
+from kuiper.script.command import active_python, project_python
 from kuiper.work.folder import DOCUMENTS, data_sources
 
 if TYPE_CHECKING:
@@ -75,7 +75,7 @@ class _Judge:
     def __init__(self, wanted: Sequence[WantedJob], index: RunIndex, accept_code: bool) -> None:
         self._index, self._accept_code = index, accept_code
         self._code = CodeChanges(snapshot_of(wanted[0].spec), list(wanted[0].spec.secrets))
-        self._environment = environment_of(active_python() if wanted[0].spec.is_script else None)
+        self._environment = environment_of(_script_python(wanted[0]) if wanted[0].spec.is_script else None)
         self._readers = cache(readers)
         self._inputs = InputFiles(wanted[0].spec, index.hosts)
         results = {run.run_id: run for job in wanted for run in index.results(job) if not self._flaw(job, run)}
@@ -302,6 +302,11 @@ def _seconds(job: Job) -> float | None:
     """Return how long a run took; None where its first process ran on another host."""
     ended = read_json(job.paths.process(job.processes[0].name).folder / "exit.json") or {}
     return ended["ended"] - ended["started"] if ended.get("started") else None
+
+
+def _script_python(job: WantedJob) -> str | None:
+    program = job.config["job"]["command_line"]["words"][0]
+    return project_python(program, job.spec.path.parent) or active_python()
 
 
 def _drift(job: Job, here: Mapping[str, Any]) -> list[str]:

@@ -84,7 +84,7 @@ def test_each_copy_of_a_job_means_its_own_run(kuiper, monkeypatch):
     kuiper("clean base.yml again.yml --yes")
     assert [job.run_id for job in ledger.jobs()] == [run["run_id"] for run in shown(kuiper, "fast.yml")]
     kuiper("clean fast.yml --yes")
-    assert not [path for path in Path("logs").iterdir() if path.name != ".code"]
+    assert not [path for path in Path("logs").iterdir() if path.name not in (".code", ".gitignore")]
 
 
 def test_each_copy_of_a_study_means_its_own_runs_with_the_reused_ones(kuiper):
