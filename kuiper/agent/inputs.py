@@ -93,12 +93,13 @@ def source_files(source: Mapping[str, Any], default_root: str, deadline: float) 
 
 
 def fingerprint(source: Mapping[str, Any], default_root: str) -> Fingerprint:
-    """Return the fingerprint of one of `sources` on this host."""
+    """Return the fingerprint of one of `sources` on this host. If it has the time `until`, newer files are left out."""
     places = _places(source, default_root)
     named = places if len(places) <= 2 else [os.path.commonpath(places)]
     found: Fingerprint = {"name": " or ".join(map(os.path.basename, named)), "digest": UNKNOWN, "modified": 0.0}
     with suppress(Late):
         files = source_files(source, default_root, time.monotonic() + SECONDS)
+        files = [file for file in files if file.status.st_mtime <= source.get("until", float("inf"))]
         found["modified"] = max((file.status.st_mtime for file in files), default=0.0)
         found["digest"] = input_digest(files) if files else MISSING
     return found

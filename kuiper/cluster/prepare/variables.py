@@ -7,17 +7,18 @@ import os
 import re
 from pathlib import Path
 
+from kuiper._base.secrets import is_secret
 from kuiper.cluster.files import read_json
 from kuiper.identity.code_digest import file_digest
 
 RECORD = "variables.json"
 _NO_SETTING = re.compile(
-    r"(KUIPER|SLURM|SSH|XDG|LC|TERM|TMUX|CONDA|WANDB)(_.*)?|.*_PROXY|(.*_)?(TOKEN|KEY|SECRET|PASSWORD)"
+    r"(KUIPER|SLURM|SSH|XDG|LC|TERM|TMUX|CONDA|WANDB)(_.*)?|.*_PROXY"
     r"|HOME|USER|LOGNAME|HOSTNAME|SHELL|SHLVL|LANG|DISPLAY|PATH|(OLD)?PWD|TMPDIR|COLUMNS|LINES|_"
     r"|(LOCAL_)?(RANK|WORLD_SIZE)|MASTER_(ADDR|PORT)|CUDA_VISIBLE_DEVICES",
     re.IGNORECASE,
 )
-"""Secrets, proxies, and the variables that kuiper, a login or Slurm sets."""
+"""Proxies, and the variables that kuiper, a login or Slurm sets."""
 
 
 def variables_record(run_dir: Path, secrets: list[str], resumes: bool) -> bytes:
@@ -33,5 +34,5 @@ def changed_variables(run_dir: Path, secrets: list[str]) -> set[str]:
 
 
 def _digests(secrets: list[str]) -> dict[str, str]:
-    names = (name for name in os.environ if name not in secrets and not _NO_SETTING.fullmatch(name))
+    names = (name for name in os.environ if not (name in secrets or is_secret(name) or _NO_SETTING.fullmatch(name)))
     return {name: file_digest(os.fsencode(os.environ[name])) for name in names}

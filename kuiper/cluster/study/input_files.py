@@ -15,6 +15,7 @@ from kuiper.cluster.hosts.parallel import in_parallel
 from kuiper.cluster.prepare import data
 from kuiper.cluster.prepare.data import sources_of
 from kuiper.cluster.prepare.survey import SETUP_TIMEOUT, ask_after_setup
+from kuiper.cluster.runs import ledger
 from kuiper.cluster.runs.ledger import Job, PlacedProcess
 from kuiper.errors import HostError
 from kuiper.files.user_paths import DEFAULT_ROOT
@@ -45,6 +46,7 @@ class InputFiles:
         self._known: dict[tuple[str, str], Fingerprint] = {}
         self._failed: set[str] = set()
         self._sources = sources_of(spec, hosts)
+        self._of_submit: dict[str, list[dict[str, Any]]] = {}
         self._copies: dict[str, dict[str, str]] = {}
 
     def changes(self, job: Job, config: Mapping[str, Any]) -> dict[str, str]:
@@ -66,12 +68,22 @@ class InputFiles:
                 now = self._now(address, source) or Fingerprint(name=key, digest=UNKNOWN, modified=0.0)
                 # A script that ran without an entry of `data` may have done something else in its place.
                 is_unknown = recorded is None or (job.is_script and key not in recorded)
-                if how := UNCHECKED if is_unknown else _difference((recorded or {}).get(key), now, job.created):
+                before = (recorded or {}).get(key)
+                if before and key in shared and now["digest"] != before["digest"] and self._study_has(job, key, now):
+                    now = self._now(address, {**source, "until": before["modified"]}) or now
+                if how := UNCHECKED if is_unknown else _difference(before, now, job.created):
                     found[now["name"] + ("" if address.host == LOCAL else f" on {address.host}")] = how
 
         if named or shared or self._sources:
             in_parallel(compare, list({process.host: process for process in reversed(job.processes)}.values()))
         return dict(sorted(found.items()))
+
+    def _study_has(self, job: Job, key: str, now: Fingerprint) -> bool:
+        """Return True if a job that was submitted together with a run has left a path of `data` as it is now."""
+        if job.first not in self._of_submit:
+            together = [run for run in ledger.of_names([job.lock], job.project) if run.first == job.first]
+            self._of_submit[job.first] = [self._recorded(run, run.processes[0]) or {} for run in together]
+        return any(record[key]["digest"] == now["digest"] for record in self._of_submit[job.first] if key in record)
 
     def _reads_only_copies(self, named: Mapping[str, Mapping[str, Any]]) -> bool:
         """Return True if the inputs that job_conf names lie in `data`, and each path of `data` has one."""

@@ -135,3 +135,14 @@ def test_an_edit_while_jobs_are_queued_reruns_all_of_them(tmp_path):
     write_files(tmp_path, {"helper.py": "X = 2", ".go": ""})
     assert [curve(job, "value") for job in json.loads(output("wait", "job", "--json"))] == [{1: 1}] * 2
     assert [curve(job, "value") for job in submitted(spec)] == [{1: 2}] * 2
+
+
+@pytest.mark.parametrize(("edit", "reruns"), [({}, False), ({"data/new.txt": ""}, True), ({"data/samples.txt": "2"}, True)])
+def test_the_files_that_a_study_writes_into_data_are_no_edit(tmp_path, edit, reruns):
+    source = "import sys\nopen(f'data/split_{sys.argv[2]}', 'w').write('a')\nprint('value', open('data/samples.txt').read())"
+    write_files(tmp_path, {"data/samples.txt": "1"})
+    script = {"scores": ["value {value}"], "flags": {"seed": "${seed}"}}
+    spec = project(tmp_path, source, script, data=["data"], study={"grid": {"seed": [1, 2]}, "parallel": 1})
+    first = {job["run_id"] for job in submitted(spec)}
+    write_files(tmp_path, edit)
+    assert len(first | {job["run_id"] for job in submitted(spec)}) == (4 if reruns else 2)
