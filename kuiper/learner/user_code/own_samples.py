@@ -33,14 +33,17 @@ class OwnSamples(Subset[Any]):
     @cached_property
     def targets(self) -> Any:
         """The target of each sample, in the type of the Dataset's `targets`."""
+        if (targets := self._true_targets()) is None:
+            raise AttributeError("`targets` needs one label per sample; read the targets from the samples instead")
+        local_data.MAYBE_EDITED.add(self)
+        self._given_targets = targets
+        return local_data.like_targets(self.dataset, targets.copy())
+
+    def _true_targets(self) -> Any:
         every = self._labels
         if every is None:
             every = per_sample(self.dataset, lambda each: getattr(each, "targets", None))
-        if every is None:
-            raise AttributeError("`targets` needs one label per sample; read the targets from the samples instead")
-        self._given_targets = every[self.indices]
-        local_data.MAYBE_EDITED.add(self)
-        return local_data.like_targets(self.dataset, self._given_targets.copy())
+        return None if every is None else every[self.indices]
 
     def __setattr__(self, name: str, value: Any) -> None:
         if name in ("targets", *local_data.TRANSFORMS):
@@ -50,8 +53,10 @@ class OwnSamples(Subset[Any]):
     def edited(self) -> list[str]:
         """Return the attributes that a call has changed, although the samples ignore them."""
         names = [name for name in local_data.TRANSFORMS if vars(self).get(name) is not None]
-        if "targets" in vars(self) and not np.array_equal(self.targets, self._given_targets):
-            names.append("targets")
+        if "targets" in vars(self):
+            expected = self._true_targets() if self._given_targets is None else self._given_targets
+            if not np.array_equal(self.targets, expected):
+                names.append("targets")
         return names
 
     def __getitem__(self, index: Any) -> Any:

@@ -198,7 +198,7 @@ def test_a_model_that_a_client_keeps_has_the_statistics_of_all_its_rounds_or_dra
     assert list(load(default).clients()["loss"]) == list(load(aggregated).clients()["loss"])
     for name, conf in {"blank": {"evaluate": fn("loads", name="top_1")}, "unscored": {}}.items():
         caplog.clear()
-        finished(name, **conf)
+        finished(name, buffers="reestimate", **conf)
         assert ("nearly blank" in caplog.text) == bool(conf)
 
 

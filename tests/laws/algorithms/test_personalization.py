@@ -153,7 +153,7 @@ def test_validation_scores_are_of_each_clients_model_on_its_own_classes(name: st
 
 def test_peers_that_train_alone_are_scored_on_the_same_samples(tmp_path: Path) -> None:
     """With BatchNorm statistics from each peer's own training samples, also at a budget between two evaluations."""
-    conf = {**CONF, "algorithm": "no_comm", "rounds": None, "steps": 5, "eval_interval": 5, "model": NORMALISED["model"]}
+    conf = {**CONF, "algorithm": "no_comm", "rounds": None, "steps": 5, "eval_interval": 5, "model": NORMALISED["model"], "buffers": "reestimate"}
     path = write_spec(tmp_path, "job", conf | {"devices": {"uniform": {"ms_per_sample": 1}}, "eval_at_time": [0.06]}, 0)
     run, plain = simulate(spec=path), Plain(path)
     assert [step for [step] in scores(run, "step")] == [0, 3, 5]

@@ -67,7 +67,7 @@ REESTIMATED = {"local_update": own("receiving"), "model": own("normalized"), "bu
 
 @pytest.mark.parametrize(("conf", "says"), [
     ({"local_update": own("sized")}, "local_update: kuiper passes its own `step`, so step=0.01 has no effect"),
-    ({"local_update": own("teacher"), "model": own("normalized")}, "so this job aggregates them"),
+    (REESTIMATED | {"local_update": own("teacher")}, "so this job aggregates them"),
     (REESTIMATED | {"server_message": own("logits")}, "so this job aggregates them"),
     (REESTIMATED | {"server_message": own("late_logits")}, "server_message gets have blank BatchNorm statistics"),
     ({"local_update": own("counting"), "evaluate": own("writes_state"), "client_holdout": 0.25}, "its changes to `state` are dropped"),

@@ -229,7 +229,7 @@ def test_evaluate_sees_no_batch_counts_of_other_nodes(tmp_path):
 
 
 def local_data(folder, kind, device="cpu", **conf):
-    builder = PartBuilder(configure(folder, {"dataset": own("noisy", kind=kind), "local_update": own("width"), **conf}))
+    builder = PartBuilder(configure(folder, {"dataset": own("noisy", kind=kind), "local_update": own("width"), "own_samples": False, **conf}))
     return of_node(builder.batches(device), 1, 3)
 
 
@@ -283,7 +283,7 @@ def test_on_a_gpu_the_error_of_a_worker_names_the_remedy(tmp_path):
 
 
 def test_on_a_gpu_the_error_of_pin_memory_names_the_remedy(tmp_path):
-    builder = PartBuilder(configure(tmp_path, {"local_update": own("pinning"), "model": own("net", "ways")}))
+    builder = PartBuilder(configure(tmp_path, {"local_update": own("pinning"), "model": own("net", "ways"), "own_samples": False}))
     with emulated_gpu(), pytest.raises(JobFailed, match="pin_memory=False"):
         builder.learner("cuda")
 

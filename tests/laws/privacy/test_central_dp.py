@@ -293,7 +293,7 @@ def test_an_algorithm_gets_an_epsilon_only_by_its_own_declaration(tmp_path: Path
 
 
 def test_batch_norm_of_an_own_model_is_refused_when_it_is_built(tmp_path: Path) -> None:
-    with pytest.raises(SpecError, match="BatchNorm statistics would come from clients' data"):
+    with pytest.raises(SpecError, match="buffers.*BatchNorm"):
         run_own(tmp_path, "PrivateBias", declared=True, model={"_target_": "own_private.normalised"})
 
 

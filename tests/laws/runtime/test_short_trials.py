@@ -59,7 +59,7 @@ def test_only_the_first_calls_are_whole_and_the_job_equals_a_plain_loop(client, 
 def test_the_clock_takes_the_upload_and_the_work_of_a_whole_call_if_they_decide_the_cohort(size, tmp_path, monkeypatch):
     conf = job("first_upload", size, asked={"clients_per_round": 2, "overcommit": 1.5}, server_update=own("average"), clock="virtual")
     found = run(tmp_path, conf)
-    assert LENGTHS[:2] == [SIZE] * 2 and max(LENGTHS[2:-4]) < SIZE
+    assert LENGTHS[:2] == [size] * 2 and max(LENGTHS[2:-4]) < SIZE
     monkeypatch.setattr("kuiper.learner.user_code.short_data._BATCHES", ())
     whole = run(tmp_path, conf)
     assert trajectory(found) == trajectory(whole)
