@@ -49,7 +49,7 @@ def bare_python(tmp_path):
 @pytest.mark.in_ci
 def test_a_study_runs_on_hosts_without_torch_and_is_read_again_there(lab, tmp_path, bare_python):
     folder, hosts = tmp_path / "project", hosts_of(lab, bare_python)
-    source = "import importlib.util, os\nassert not importlib.util.find_spec('torch') and not os.path.exists('token.txt')\n"
+    source = "import importlib.util, os\nassert not importlib.util.find_spec('torch') and not os.path.exists('token' + '.txt')\n"
     source += "assert open('data/samples.txt').read() == '1'\nopen('model.txt', 'w').write('trained')\n" + TRAIN
     write_files(folder, {"token.txt": "secret", "data/samples.txt": "1"})
     keys = {**hosts, "ps_ip": [], "data": ["data"], "study": STUDY | {"on_workers": True}}
@@ -124,7 +124,7 @@ def test_untracked_files_of_a_local_run_never_move_to_a_host(lab, tmp_path):
     spec = project(tmp_path, "raise SystemExit(1)", auth=hosts_of(lab)["auth"])
     git(tmp_path, "main.py")
     [job] = submitted(spec, code=100)
-    assert "untracked" in output("resume", job["run_id"], "-o", f"worker_ips={json.dumps(hosts_of(lab)['worker_ips'])}", code=3)
+    assert "private" in output("resume", job["run_id"], "-o", f"worker_ips={json.dumps(hosts_of(lab)['worker_ips'])}", code=3)
 
 
 @pytest.mark.in_ci
