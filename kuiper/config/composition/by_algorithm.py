@@ -56,7 +56,8 @@ def ask_for_values(draft: Draft, conf: dict[str, Any]) -> None:
         conf["compressor"] = None
     if name in _ROBUST and conf["num_byzantine"] and "aggregator" in draft.unset and not conf["pre_aggregator"]:
         message = f"is missing, so {name} would average the messages of {conf['num_byzantine']} attackers"
-        draft.report("aggregator", message, "add `aggregator: median` or another, or `average` for a baseline")
+        remedy = "add `aggregator: median` or another, or `aggregator: average` for a baseline"
+        draft.report("aggregator", message, remedy, "aggregator=median")
         conf["aggregator"] = None
     is_open = name == "diloco" and "local_steps" not in draft.choice("algorithm").parameters
     if is_open and conf["steps"] and conf["steps"] <= algorithm["local_steps"] and algorithm["fragments"] == 1:

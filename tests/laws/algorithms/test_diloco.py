@@ -173,15 +173,15 @@ def test_power_sgd_keeps_the_matrices_of_a_fragment(start, stop, floats):
 
 
 def test_the_inner_optimizer_is_adamw_unless_the_spec_names_another():
-    assert composed(algorithm="diloco")["optimizer"]["_name_"] == "adamw"
-    chosen = composed(**{"optimizer.lr": 0.002}, algorithm="diloco")["optimizer"]
+    assert composed(**diloco(local_steps=2))["optimizer"]["_name_"] == "adamw"
+    chosen = composed(**{"optimizer.lr": 0.002}, **diloco(local_steps=2))["optimizer"]
     assert (chosen["_name_"], chosen["lr"]) == ("adamw", 0.002)
-    assert composed(algorithm="diloco", optimizer="sgd")["optimizer"]["_name_"] == "sgd"
+    assert composed(**diloco(local_steps=2), optimizer="sgd")["optimizer"]["_name_"] == "sgd"
     assert composed(algorithm="all_reduce")["optimizer"]["_name_"] == "sgd"
 
 
 def test_a_restarted_worker_sends_the_job_back_to_a_checkpoint():
-    assert registry.rolls_back(composed(algorithm="diloco"))
+    assert registry.rolls_back(composed(**diloco(local_steps=2)))
 
 
 @pytest.mark.parametrize(

@@ -66,9 +66,9 @@ def test_an_omniscient_attack_misses_the_rounds_without_an_honest_client(conf: d
     ({"algorithm": "all_reduce", "attack": "label_flip", "compressor": "power_sgd_all_reduce", "f": None}, 2),
     ({"algorithm": "d_psgd", "topology": "ring", "f": None}, 2),  # the edges 1 -> 0 and 2 -> 3
     ({"algorithm": "d_psgd", "topology": "ring", "attack": "sign_flip", "f": None}, 2),
-    ({"algorithm": {"collectives": {"asynchronous": False}}}, 2 * 4),
-    ({"algorithm": {"learn": {"asynchronous": False}}}, 2 * 2 * 4),  # gradients and models
-    ({"algorithm": {"byzsgd": {"asynchronous": False}}, "num_servers": 3}, 2 * 3),
+    ({"algorithm": {"collectives": {"asynchronous": False}}, "aggregator": "average"}, 2 * 4),
+    ({"algorithm": {"learn": {"asynchronous": False}}, "aggregator": "average"}, 2 * 2 * 4),  # gradients and models
+    ({"algorithm": {"byzsgd": {"asynchronous": False}}, "num_servers": 3, "aggregator": "average"}, 2 * 3),
     ({"algorithm": "parameter_server", "attack": "crash", "f": 2}, 0),
 ])
 def test_each_message_to_an_honest_node_counts_once(more: dict[str, Any], per_step: int, tmp_path: Path) -> None:

@@ -46,7 +46,7 @@ def first_ten_of(asked, attackers=20):
     (FEDAVG | {"dataset": "digits", "algorithm.overcommit": 1, "attack": {"backdoor": {"forced": 3}}}, 0.3),
     (SERVER, None),
     (SERVER | {"quorum": 5}, 2 / 5),
-    (SERVER | {"algorithm": "byzsgd"}, 2 / 8),
+    (SERVER | {"algorithm": "byzsgd", "aggregator": "average"}, 2 / 8),
 ])
 def test_check_shows_the_expected_share(conf, share, tmp_path):
     text = checked(tmp_path, conf)
@@ -81,11 +81,11 @@ def test_the_record_has_the_share_of_the_listed_clients_and_only_a_real_shift_is
     ({"quorum": 5}, "worker", 2 / 5, 0),
     ({"quorum": 5, "f": 1}, "worker", 2 / 5, 3),
     ({"algorithm": "all_reduce"}, "worker", 2 / 10, None),
-    ({"algorithm": "collectives", "f": 1, "attack": "ipm"}, "worker", 2 / 10, 3),
-    ({"algorithm": "byzsgd", "num_servers": 3}, "worker", 2 / 8, 0),
-    ({"algorithm": "robust_gossip", "topology": "ring", "byzantine": [0, 2], "f": 1}, "worker", 4 / 16, 3),  # node 1 is between them
-    ({"algorithm": "robust_gossip", "topology": "ring", "byzantine": [0, 5], "f": 1, "attack": "ipm"}, "worker", 4 / 16, 0),
-    ({"algorithm": "byzsgd", "num_servers": 5, "num_byzantine_servers": 1, "server_attack": "sign_flip"}, "server", 1 / 4, 0),
+    ({"algorithm": "collectives", "aggregator": "average", "f": 1, "attack": "ipm"}, "worker", 2 / 10, 3),
+    ({"algorithm": "byzsgd", "aggregator": "average", "num_servers": 3}, "worker", 2 / 8, 0),
+    ({"algorithm": "robust_gossip", "aggregator": "average", "topology": "ring", "byzantine": [0, 2], "f": 1}, "worker", 4 / 16, 3),  # node 1 is between them
+    ({"algorithm": "robust_gossip", "aggregator": "average", "topology": "ring", "byzantine": [0, 5], "f": 1, "attack": "ipm"}, "worker", 4 / 16, 0),
+    ({"algorithm": "byzsgd", "aggregator": "average", "num_servers": 5, "num_byzantine_servers": 1, "server_attack": "sign_flip"}, "server", 1 / 4, 0),
 ])
 def test_each_family_measures_its_share(more, role, share, over_f, tmp_path):
     measured = shares(simulate(tmp_path, SERVER | more))[role]

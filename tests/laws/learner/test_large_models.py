@@ -68,7 +68,8 @@ CASES = {
     "all_reduce, dropping": {"algorithm": "all_reduce", "on_nan": "drop"},
     "all_reduce, compressed": {"algorithm": "all_reduce", "compressor": "top_k"},
     **{f"all_reduce, {name}": {"algorithm": "all_reduce", "compressor": name, "buffers": "aggregate"}
-       for name in ("qsgd", "random_k", "sign_norm", "bfloat16")},
+       for name in ("qsgd", "random_k", "sign_norm")},
+    "all_reduce, bfloat16": {"algorithm": "all_reduce", "compressor": "bfloat16", "buffers": "aggregate", "num_workers": 4},
     **{f"all_reduce, {name}": {"algorithm": "all_reduce", "compressor": {name: {"rank": 1}}, "buffers": "aggregate"}
        for name in ("power_sgd", "power_sgd_all_reduce")},
     "all_reduce, compressed, under attack": {

@@ -328,7 +328,7 @@ def test_every_choice_is_sound(group, name):
     conf = source.load(choices.PACKAGE / group / f"{name}.yaml").data
     assert not list(metadata.faults(group, conf)) and conf["_doc_"]
     keys = metadata.keys(conf)
-    assert not [wrong for key, one in keys.items() if (wrong := schema.check(one, conf[key])[1])]
+    assert not [wrong for key, one in keys.items() if conf[key] != metadata.MISSING and (wrong := schema.check(one, conf[key])[1])]
     if "_target_" in conf:
         keys = registry.target_parameters(conf)
         assert targets.refusal(conf["_target_"], (), choices.PACKAGE, call_of(group, conf)) == ("", "")
