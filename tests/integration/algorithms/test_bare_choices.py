@@ -31,6 +31,7 @@ ACCEPTED = [
     ("aggregator", "flame", "crippled", "drops nearly half of the honest clients by design"),
     ("aggregator", "rlr", "crippled", "honest signs disagree on skewed data; its authors' thresholds are higher still"),
     ("aggregator", "cs_plus clipped_gossip", "ruined", "made for gossip, where it is tested too"),
+    ("aggregator", "gts", "crippled in gossip", "on a ring it drops one of a node's two neighbours, by definition"),
     ("aggregator", "auto_gm sign_majority", "units", "robust at every scale; a vote has no length by definition"),
     ("aggregator", "flame foolsgold", "backdoor", "attackers with different data and small updates do not look alike"),
     ("pre_aggregator", "bucketing", "ruined", "buckets of 2, as in its paper, double the attackers' share"),
