@@ -17,7 +17,6 @@ from kuiper.identity.environment import environment_of
 from kuiper.script.checkout import remove_repository
 from kuiper.work.folder import DOCUMENTS, IN_SNAPSHOT, LARGE_BYTES, MAX_FILES, WorkFolder, data_sources
 
-_DAY = 86_400
 _SOURCES = (".py", ".sh", ".yaml", ".yml", ".json", ".toml")
 _QUOTED_PATH = re.compile(r"""["'](/(?!proc/|sys/|dev/|etc/)[^"'\n]+)["']""")
 _ON_SYS_PATH = re.compile(r"""(?m)^[^#\n]*sys\.path\.\w+\([^"'\n]*["'](/[^"'\n]+)["']""")
@@ -39,8 +38,6 @@ def record(
             read = {
                 path: name for path, name in work.copies.items() if name not in specs and not name.endswith(DOCUMENTS)
             }
-        else:
-            read = {path: name for path, name in read.items() if not _is_only_overwritten(path, began)}
         # It may have looked for those that its host did not get.
         absent = [f"{IN_SNAPSHOT}/{name}" for name in work.layout["left_out"] if not name.endswith(DOCUMENTS)]
         outside = _named_outside(words, read, began)
@@ -54,11 +51,6 @@ def record(
         files.write_bytes(str(folder / inputs.RECORD), json.dumps(found, indent=2).encode(), sync=False)
     if rank == 0:
         files.write(str(folder.parent / "environment.json"), environment_of(python), sync=False)
-
-
-def _is_only_overwritten(path: str, began: float) -> bool:
-    """Return True if a copy still has its access time of days ago, as the output of an earlier run by hand does."""
-    return os.path.exists(path) and os.path.getatime(path) < began - _DAY
 
 
 def _named_outside(words: Sequence[str], read: Iterable[str], began: float) -> list[dict[str, Any]]:

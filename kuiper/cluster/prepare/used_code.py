@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 import os
 import re
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
@@ -24,6 +25,7 @@ from kuiper.results.notes import (
     Note,
     changed_since,
 )
+from kuiper.work.folder import WRITTEN
 
 _SCRIPT = re.compile(rf"{SPEC}/([^/]+)\.py")
 _names_in_snapshot = lru_cache(maxsize=4096)(file_names_in)
@@ -83,6 +85,16 @@ class UsedCode:
         """True if the run had an unedited release of kuiper."""
         return is_release(self.files)
 
+    @cached_property
+    def outputs(self) -> frozenset[str]:
+        """The files that the run has created or only overwritten, by the names that they would have in a snapshot."""
+        start, names = f"{SPEC}/{json.loads(self._record.get('layout', '{}')).get('start', '')}", set[str]()
+        for record in filter(None, map(read_json, self._run.folder.glob(f"*/{WRITTEN}"))):
+            paths = (os.path.relpath(name, record["start"]) for name, *_ in record["files"])
+            names |= {os.path.normpath(f"{start}/{path}") for path in paths} - self.files.keys()
+            names.update(record.get("overwritten", ()))
+        return frozenset(names)
+
     def uses(self, name: str) -> bool:
         """Return True if the run may have used a file of a snapshot. An unfinished run may still use any."""
         if self._is_exact:
@@ -98,7 +110,7 @@ class UsedCode:
             return name in self.read
         # Compiled libraries open files without Python's knowledge, so any file that the run could name counts.
         path, modules = PurePosixPath(name), [self._snapshot / each for each in self.read if each.endswith(".py")]
-        return bool(modules and not self._is_apart(path, modules)) and (
+        return bool(modules and name not in self.outputs and not self._is_apart(path, modules)) and (
             path.suffix == ".so"
             or any(f"{package}/__init__.py" in self.read for package in path.parents)
             or any(not module.is_file() or path.name in _names_in_snapshot(module) for module in modules)

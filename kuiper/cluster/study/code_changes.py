@@ -12,7 +12,6 @@ from collections.abc import Iterator, Mapping
 from pathlib import PurePosixPath
 from typing import Any
 
-from kuiper.cluster.files import read_json
 from kuiper.cluster.prepare.code import SPEC, Snapshot
 from kuiper.cluster.prepare.releases import VERSION_FILE, is_release
 from kuiper.cluster.prepare.used_code import UsedCode
@@ -20,7 +19,7 @@ from kuiper.cluster.prepare.variables import changed_variables
 from kuiper.cluster.runs.ledger import Job
 from kuiper.cluster.study.mentions import Mentions, mentions_in, mentions_in_text, named_files
 from kuiper.identity.code_digest import LAYOUT, NOT_THE_USERS, changes
-from kuiper.work.folder import DOCUMENTS, MODULE_SUFFIXES, WRITTEN
+from kuiper.work.folder import DOCUMENTS, MODULE_SUFFIXES
 
 
 class CodeChanges:
@@ -47,7 +46,7 @@ class CodeChanges:
         found |= dict.fromkeys(self._importable([name for name in others if others[name] == "added"], sources), "added")
         if run.is_script:  # A training job records its own lookups.
             command = mentions_in_text(" ".join(config["job"]["command_line"]["words"]))
-            found |= self._named(run, others, sources | {str(self._start / "command"): command})
+            found |= self._named(used, others, sources | {str(self._start / "command"): command})
         for variable in changed_variables(run.run_dir, self._secrets):
             if any(variable in source.words for source in sources.values()):
                 found[f"${variable}"] = "changed"
@@ -64,7 +63,7 @@ class CodeChanges:
             if is_imported or f"{module}.py" in sources:
                 yield str(path)
 
-    def _named(self, run: Job, others: Mapping[str, str], sources: Mapping[str, Mentions]) -> dict[str, str]:
+    def _named(self, used: UsedCode, others: Mapping[str, str], sources: Mapping[str, Mentions]) -> dict[str, str]:
         """Select the unread files that a script's sources name, unless the run itself wrote under that name.
 
         A change of content matters only for documents, whose reads are not recorded on every file system.
@@ -72,17 +71,11 @@ class CodeChanges:
         names = frozenset(name for name, how in others.items() if how != "changed" or name.endswith(DOCUMENTS))
         if not names:
             return {}
-        written = frozenset(self._written(run))
         found = {name for name in names if name.endswith(".py") and f"{os.path.dirname(name)}/__init__.py" in sources}
         for source, (words, _) in sources.items():
             for folder in map(str, {self._start, *PurePosixPath(source).parents[:-1]}):
-                outputs = named_files(words, folder, written)
+                outputs = named_files(words, folder, used.outputs)
                 for word, files in named_files(words, folder, names).items():
                     if word not in outputs and not self._start.is_relative_to(os.path.normpath(f"{folder}/{word}")):
                         found.update(files)
         return {name: others[name] for name in found}
-
-    def _written(self, run: Job) -> Iterator[str]:
-        for record in filter(None, map(read_json, run.run_dir.glob(f"*/{WRITTEN}"))):
-            for name, *_ in record["files"]:
-                yield os.path.normpath(self._start / os.path.relpath(name, record["start"]))
