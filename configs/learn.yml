@@ -1,6 +1,6 @@
 # Get the data first: python manager.py download mnist
 # LEARN: ten nodes without a server, two of which attack; each node has a different share of the classes.
-# Simulated with -o partition.rounding=up and seeds 1, 2 and 3: 91.0, 91.4 and 91.1 % after 300 steps.
+# Simulated with seed 1: 87.3 % after 300 steps.
 job_name: learn
 ps_ip: localhost                    # observes and records
 worker_ips: [localhost:2]
