@@ -190,3 +190,17 @@ def test_a_requeued_script_begins_again(slurm, tmp_path):
     slurm.run("scontrol", "update", f"jobid={job_id}", "starttime=now")
     output("wait", "job")
     assert len(curve(status("job"))) == 3 and output("logs", "job").count("| up") == 2
+
+
+def test_a_new_file_that_a_script_looks_for_reruns_it_on_its_host(lab, tmp_path, monkeypatch):
+    source = "import os; print('files', int(os.path.exists('local.txt')) + int(os.environ.get('MU', 0)))"
+    spec = project(tmp_path / "project", source, {"scores": ["files {files}"]}, **hosts_of(lab, count=2), study={"grid": {"seed": [1]}, "on_workers": True})
+    git(spec.parent, "main.py")
+    [first] = submitted(spec)
+    write_files(spec.parent, {"notes.md": "", "plot.py": ""})
+    git(spec.parent, "notes.md", "plot.py")
+    monkeypatch.setenv("MU", "4")  # Another host does not get it.
+    assert submitted(spec)[0]["run_id"] == first["run_id"]
+    write_files(spec.parent, {"local.txt": ""})
+    git(spec.parent, "local.txt")
+    assert [curve(job, "files") for job in (first, *submitted(spec))] == [{1: 0}, {1: 1}]
