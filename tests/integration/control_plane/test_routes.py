@@ -77,7 +77,7 @@ def test_a_stop_keeps_slow_rounds_and_a_large_model(command, tmp_path):
 def test_a_forked_job_sees_what_a_new_interpreter_sees(tmp_path, cold):
     Path("remote.py").write_text("def answer():\n    return 42\n")
     Path("mine.py").write_text(PROBE + LOADER.format(line=f"observe({str(tmp_path)!r} + f'/.{{seed}}.json')"))
-    write_spec(tmp_path, "conf", CONF, 0, allow=["mine"])
+    write_spec(tmp_path, "conf", CONF, 0, allow=["mine"], ignore=[".1.json"])
     for name, seeds in (("alone", "1"), ("study", "[2,3]")):
         run_dir = first_run(f"{SIMULATE} -o job_name={name} -o seed={seeds}")
         assert wait_over(name) == 0 and "no newline" in (run_dir / "ps" / "log").read_text()

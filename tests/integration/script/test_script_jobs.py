@@ -458,3 +458,12 @@ def test_the_git_commands_of_a_script_see_the_commit_and_leave_the_repository_al
     [job] = submitted(spec)
     assert curve(job, "commits") == {1: 1} and os.listdir(Path(job["run_dir"], "work", "project")) == ["main.py"]
     assert before == {path: path.read_bytes() for path in [*(tmp_path / ".git").rglob("*"), tmp_path / "main.py"] if path.is_file()}
+
+
+@needs_git
+def test_the_repository_of_a_script_has_no_credentials(tmp_path):
+    spec = project(tmp_path, script={"command": "git remote get-url origin", "scores": []})
+    git(tmp_path, "main.py")
+    commands = "git -c user.name=a -c user.email=a@example.org commit -qm first && git remote add origin https://me:made-up@example.org/a"
+    subprocess.run(commands, shell=True, cwd=tmp_path, check=True)
+    assert log_of(*submitted(spec)) == "https://example.org/a\n"
