@@ -22,7 +22,7 @@ FAMILIES = {
         **STEPS, "algorithm": "parameter_server", "num_workers": 4, "num_byzantine": 1,
         "aggregator": "median", "attack": "crash", "worker_momentum": "mu2", "optimizer": "anytime"},
     "all_reduce": {**STEPS, "algorithm": "all_reduce", "num_workers": 3, "num_byzantine": 1,
-        "attack": "label_permutation", "row_dtype": "float16", **NORMALISED, "validation": 0.1},
+        "attack": "label_permutation", "row_dtype": "float16", **NORMALISED, "buffers": "reestimate", "validation": 0.1},
     "diloco": {
         "steps": 10, "algorithm": {"diloco": {"local_steps": 3, "fragments": 3, "mixing": 0.5}}, "num_workers": 4,
         "num_byzantine": 1, "aggregator": "trimmed_mean", "attack": "ipm", "compressor": "top_k"},
@@ -59,7 +59,7 @@ FAMILIES = {
         **STEPS, "algorithm": {"exact_diffusion": {"period": 2}}, "num_workers": 4, "topology": "star",
         "row_dtype": "bfloat16"},
     "gradient_tracking": {**STEPS, "algorithm": "gradient_tracking", "num_workers": 4, "topology": "matchings"},
-    "quasi_global": {**STEPS, "algorithm": "quasi_global", "num_workers": 4, "topology": "ring", **NORMALISED},
+    "quasi_global": {**STEPS, "algorithm": "quasi_global", "num_workers": 4, "topology": "ring", **NORMALISED, "buffers": "reestimate"},
     "choco": {**STEPS, "algorithm": {"choco": {"gamma": 0.5}}, "num_workers": 4, "topology": "torus", "compressor": "none"},
     "deep_squeeze": {**STEPS, "algorithm": "deep_squeeze", "num_workers": 4, "topology": "chain", "row_dtype": "float16", "compressor": "none"},
     "d_psgd_qsgd": {

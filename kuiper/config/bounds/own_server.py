@@ -30,8 +30,6 @@ from kuiper.spec.job import Spec
 from kuiper.spec.problems import Report
 
 KEYS = tuple(ON_SERVER)
-READING_MODELS = EXCHANGING
-"""The functions that get a model outside training and evaluation, where re-estimated statistics are blank."""
 _LOCAL_ONLY = "kuiper.algorithms.federated.private_layers.LocalOnly"
 
 

@@ -76,7 +76,7 @@ class OwnSamples(Subset[Any]):
         if self._known is not self.dataset or not isinstance(index, int | np.integer):
             return None
         images = local_data.read_at_once(self, len(self), lambda: TransformedImages(self.dataset, self.indices))
-        return images and images.get(self.indices[index])
+        return images and images.get(self.indices[int(index)])
 
     def _count(self, samples: int) -> None:
         vars(self)["was_read"] = True

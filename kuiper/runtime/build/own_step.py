@@ -137,11 +137,6 @@ def report_findings(model: FlatModel, values: JobConf) -> None:
             "aggregates them instead of re-estimating them; write `buffers: aggregate` to confirm that",
             *("server_message" if model.messages.read_statistics else own.key, own.reads_statistics),
         )
-    if model.reestimated and "global_model" in own.takes:
-        log.warning(
-            "buffers: is reestimate, and re-estimated statistics do not reach the clients, so the BatchNorm layers of "
-            "`global_model` keep their initial statistics; write `buffers: aggregate`"
-        )
     has_own_loader = own.work and own.work.samples and NUMBERS + TRAINED_SAMPLES not in own.numbers
     if values.fine_tune_steps > 1 and has_own_loader and own.can_fine_tune:
         log.warning(

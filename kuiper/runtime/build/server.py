@@ -74,13 +74,10 @@ def build_own_server(
     recording.saved.server_attributes = server.code.attributes
     if site.loads_test_set:
         _warn_of_unused_messages(conf, takes)
-        _warn_of_blank_statistics(conf, learner)
     return server
 
 
-def build_peer_code(
-    settings: Settings, site: Site, code: UserCode, learner: Learner, plan: ScoringPlan
-) -> PeerCode | None:
+def build_peer_code(settings: Settings, code: UserCode, learner: Learner, plan: ScoringPlan) -> PeerCode | None:
     """Build the user's code that needs the model of a peer. Return None for a job without any.
 
     Raises:
@@ -96,8 +93,6 @@ def build_peer_code(
     code.calls.among_peers = True
     if function:
         code.calls.functions[function.key] = function
-    if site.loads_test_set:
-        _warn_of_blank_statistics(conf, learner)
     return PeerCode(learner, function, scores_at_peers, conf["self_check"])
 
 
@@ -157,17 +152,6 @@ def _warn_of_unused_messages(conf: registry.Conf, takes: Takes) -> None:
         log.warning("server_message: it only adds bytes, because no function takes `received` or `send`")
     if readers and not conf["server_message"]:
         log.warning("%s: `received` is always empty, because the job has no server_message", readers[0])
-
-
-def _warn_of_blank_statistics(conf: registry.Conf, learner: Learner) -> None:
-    """Warn if the spec has replaced the default that gives the user's functions the statistics from training."""
-    keys = [key for key in bounds.READING_MODELS if conf[key]]
-    if keys and learner.model.reestimated:
-        log.warning(
-            "buffers: is reestimate, so the models that %s gets have blank BatchNorm statistics; "
-            "write `buffers: aggregate`",
-            keys[0],
-        )
 
 
 def _server_optimizer_has_state(settings: Settings, training: Training) -> bool:

@@ -199,7 +199,7 @@ def test_a_model_that_a_client_keeps_has_the_statistics_of_all_its_rounds_or_dra
     for name, conf in {"blank": {"evaluate": fn("loads", name="top_1")}, "unscored": {}}.items():
         caplog.clear()
         finished(name, buffers="reestimate", **conf)
-        assert ("nearly blank" in caplog.text) == bool(conf)
+        assert ("blank BatchNorm" in caplog.text) == bool(conf)
 
 
 def test_the_servers_model_is_scored_with_the_servers_batch_norm_statistics(tmp_path):

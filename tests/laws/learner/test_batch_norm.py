@@ -94,7 +94,7 @@ def test_privacy_noise_with_batch_norm_needs_a_choice_of_buffers(tmp_path, monke
 
 def test_reestimating_beside_a_global_model_warns(tmp_path):
     report = trial(configure(tmp_path, NORM | {"train_step": own("distilling")}))
-    assert not report["problems"] and any("do not reach the clients" in line for line in report["warnings"])
+    assert not report["problems"] and any("blank BatchNorm" in line for line in report["warnings"])
 
 
 @pytest.mark.parametrize("simulate", [True, False], ids=["simulated", "processes"])
