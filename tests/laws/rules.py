@@ -156,7 +156,8 @@ RULES = [
     # Noise is drawn by coordinate: it follows no change of the rows but their order.
     _row("flame", inside=False, translation=False, scale=False, odd=False, identical=False, hull=False),
     _row("flame-no-noise", {"flame": {"noise": 0.0}}, inside=False, translation=False, orthogonal=True, hull=False),
-    _row("clip_noise", inside=False, translation=False, scale=False, odd=False, identical=False, hull=False, zero=False),
+    # Only a written radius bounds the result where most rows attack.
+    _row("clip_noise", {"clip_noise": {"c": 3.0}}, inside=False, translation=False, scale=False, odd=False, identical=False, hull=False, zero=False),
     # The logit magnifies the rounding of cosines that are near 1.
     _row("foolsgold", robust=False, translation=False, orthogonal=True, identical=False, hull=False, tolerance=1e-9),
     _row("rlr", robust=False, translation=False, hull=False),

@@ -276,7 +276,7 @@ def test_nnm_and_bucketing() -> None:
     for n, f, least in ((20, 3, 9), (12, 2, 7), (7, 2, 7)):  # the largest buckets that Krum can stand
         s = registry.max_bucket_size(n, least)
         assert math.ceil(n / s) >= least > math.ceil(n / (s + 1)) and s >= 1
-        assert make("krum", f=f, pre="bucketing")(normal(0, n, 3)).isfinite().all()
+        assert make("krum", f=f, pre={"bucketing": {"s": None}})(normal(0, n, 3)).isfinite().all()
 
 
 def test_influence_and_selected() -> None:

@@ -16,8 +16,8 @@ from kuiper.errors import SpecError, TooManyByzantine
 from tests.laws.rules import normal
 
 PRES: dict[str, Any] = {
-    "alone": (), "nnm": "nnm", "arc": "arc", "clip": {"clip": {"c": 1e6}}, "bucketing": "bucketing",
-    "two a bucket": {"bucketing": {"s": 2}}, "bucketing, nnm": ["bucketing", "nnm"],
+    "alone": (), "nnm": "nnm", "arc": "arc", "clip": {"clip": {"c": 1e6}}, "bucketing": {"bucketing": {"s": None}},
+    "two a bucket": {"bucketing": {"s": 2}}, "bucketing, nnm": [{"bucketing": {"s": None}}, "nnm"],
 }  # fmt: skip
 NO_MEAN = {"centered_clipping", "sign_majority", "foolsgold"}
 """Of identical rows they give something else."""
