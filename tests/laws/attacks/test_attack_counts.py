@@ -25,11 +25,11 @@ NAMES = ("attack_messages", "attack_altered")
 
 
 def fedbuff(buffer: int, **more: Any) -> dict[str, Any]:
-    return BASE | {"algorithm": {"fedbuff": {"buffer": buffer, "concurrency": 6, "local_steps": 1}}, "rounds": 12, **more}
+    return BASE | {"algorithm": {"fedbuff": {"buffer": buffer, "concurrency": 6, "local_steps": 1}}, "selector": "random", "rounds": 12, **more}
 
 
 def fedavg(clients: int, **more: Any) -> dict[str, Any]:
-    return BASE | {"algorithm": {"fedavg": {"clients_per_round": clients, "overcommit": 1.0, "local_steps": 1}}, "rounds": 12, **more}
+    return BASE | {"algorithm": {"fedavg": {"clients_per_round": clients, "overcommit": 1.0, "local_steps": 1}}, "selector": "random", "rounds": 12, **more}
 
 
 def counts(run_dir: Path, prefix: str = "") -> list[tuple[int, ...]]:

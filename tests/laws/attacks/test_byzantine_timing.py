@@ -9,7 +9,7 @@ from kuiper.errors import JobFailed, SpecError
 from kuiper.selection import Oort
 from tests.reference.simulation import BATCH, UNEQUAL_DEVICES, Simulation
 
-FEDERATED = {"algorithm": {"fedavg": {"clients_per_round": 3, "local_steps": 2}}, "selector": "oort", "rounds": 6}
+FEDERATED = {"algorithm": {"fedavg": {"clients_per_round": 3, "overcommit": 1.3, "local_steps": 2}}, "selector": "oort", "rounds": 6}
 JOBS = {
     "fedavg": FEDERATED,
     "fedbuff": FEDERATED | {"algorithm": {"fedbuff": {"buffer": 2, "concurrency": 4, "local_steps": 2}}},
