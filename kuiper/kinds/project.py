@@ -252,6 +252,10 @@ def _code(project: ProjectFiles, spec: Spec, privacy: Privacy) -> set[str]:
     packages = [os.path.dirname(name) for name in modules if name.endswith("/__init__.py")]
     named = {each for name in modules if rest and name.endswith(".py") for each in file_names_in(project.root / name)}
     files = _below([GROUPS, *packages], rest) | {name for name in rest if os.path.basename(name) in named}
+    if sum(project.sizes[name] for name in files) > MAX_BYTES:  # The data of an unrelated clone must not stop the job.
+        needed = NeededFiles({project.root / name for name in modules | files}, project.root, ()).of("", spec.allow)
+        tops = {GROUPS, *(path.relative_to(project.root).parts[0] for path in needed)}
+        files = _below(tops, files)
     return modules | set(filter(counts, files))
 
 

@@ -204,3 +204,17 @@ def test_a_new_file_that_a_script_looks_for_reruns_it_on_its_host(lab, tmp_path,
     write_files(spec.parent, {"local.txt": ""})
     git(spec.parent, "local.txt")
     assert [curve(job, "files") for job in (first, *submitted(spec))] == [{1: 0}, {1: 1}]
+
+
+@pytest.mark.slurm
+def test_seeds_are_added_to_queued_jobs_only_while_their_code_is_current(slurm, tmp_path):
+    def spec(source, count):
+        study = {"grid": {"seed": list(range(count))}}
+        return project(tmp_path, source, SEEDED, launcher={"slurm": {"extra": ["--hold"]}}, study=study)
+
+    output("submit", spec(TRAIN, 1))
+    write_files(tmp_path, {"notes.md": "", "plot.py": ""})
+    output("submit", spec(TRAIN, 2))
+    assert "main.py" in output("submit", spec(TRAIN + "x = 1", 3), code=5)
+    assert len(json.loads(output("status", "job", "--json"))) == 2
+    output("stop", "job")

@@ -28,14 +28,17 @@ class CodeChanges:
     def __init__(self, now: Snapshot, secrets: list[str]) -> None:
         self._now, self._secrets = now, secrets
         self._is_release = is_release(now.record["files"])
-        self._start = PurePosixPath(SPEC, json.loads(now.contents.get(LAYOUT, "{}")).get("start", ""))
+        layout = json.loads(now.contents.get(LAYOUT, "{}"))
+        self._start = PurePosixPath(SPEC, layout.get("start", ""))
+        self._no_code = {LAYOUT, *(f"{SPEC}/{name}" for name in layout.get("specs", ()))}
 
     def of(self, run: Job, config: Mapping[str, Any], is_finished: bool = True) -> dict[str, str]:
         """Return "added", "removed" or "changed" for each file and `$VARIABLE` on which a run depends."""
         used = UsedCode(run.run_dir)
         found = used.changes(self._now)
         if not is_finished:
-            found = {name: found[name] for name in used.reachable_changes(self._now)}
+            reachable = (name for name in used.reachable_changes(self._now) if name not in self._no_code)
+            found = {name: found[name] for name in reachable if name in used.read or not name.endswith(DOCUMENTS)}
         ignored = "kuiper/" if self._is_release and used.is_of_release else VERSION_FILE
         found = {name: how for name, how in found.items() if not name.startswith(ignored)}
 

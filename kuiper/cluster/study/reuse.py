@@ -33,14 +33,14 @@ from kuiper.cluster.study.new_scores import apply_scores, can_read_again, has_ot
 from kuiper.cluster.study.run_index import RunIndex, WantedJob, hashes_today
 from kuiper.compat.changed_defaults import changed_default
 from kuiper.errors import HostError
-from kuiper.identity.code_digest import LAYOUT, NOT_THE_USERS
+from kuiper.identity.code_digest import NOT_THE_USERS
 from kuiper.identity.configuration import differing, placement
 from kuiper.identity.environment import drift, environment_of
 from kuiper.results.caveats import DATA_REWRITTEN, FILE_MISSED
 from kuiper.results.corrections import MEASURED_WORK, StoredRun, faults_of
 from kuiper.results.corrections.work_rule import WORK_RULE
 from kuiper.script.command import active_python, project_python
-from kuiper.work.folder import DOCUMENTS, data_sources
+from kuiper.work.folder import data_sources
 
 if TYPE_CHECKING:
     from kuiper.spec.job import Spec
@@ -160,8 +160,7 @@ def _find_result(job: WantedJob, index: RunIndex, judge: _Judge) -> Finding:
     if reusable := [each for each in earlier if each.need is not Need.AGAIN]:
         return judge.best(reusable)
     if running := index.running(job):
-        edits = judge.edits_since(job, running) if job.spec.launcher else {}  # Elsewhere, a submit is refused anyway.
-        files = {name: how for name, how in edits.items() if not name.endswith((LAYOUT, *DOCUMENTS))}
+        files = judge.edits_since(job, running) if job.spec.launcher else {}  # Elsewhere, a submit is refused anyway.
         return Finding(job.spec, Need.RUNNING, running, files=files, superseded=not index.is_newest(running))
     if earlier:
         return earlier[0]

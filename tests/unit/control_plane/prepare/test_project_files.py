@@ -97,6 +97,15 @@ def test_too_much_for_code_is_named(tmp_path: Path, monkeypatch: pytest.MonkeyPa
         code_of(folder, ["mine."])
 
 
+def test_the_data_of_a_package_that_is_not_imported_is_no_reason_to_refuse(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(projects, "MAX_BYTES", 1 << 20)
+    folder = fill(tmp_path, {"mine.py": "", "other/pkg/__init__.py": "", "other/pkg/images": "x" * (2 << 20)})
+    assert code_of(folder, ["mine."]) == {"mine.py", "other/pkg/__init__.py"}
+    fill(tmp_path, {"mine.py": "import other.pkg"})
+    with pytest.raises(SpecError, match="other/pkg/images"):
+        code_of(folder, ["mine."])
+
+
 def test_names_that_are_not_utf_8(tmp_path: Path) -> None:
     (tmp_path / os.fsdecode(b"m\xe9in.py")).write_text("")
     snapshot = snapshot_of(training(tmp_path, ["mine."]))
