@@ -76,6 +76,8 @@ def _accepts(algorithm: str, keys: Mapping[str, Any]) -> bool:
     job["rounds" if declared.get("_unit_") == "round" else "steps"] = 1000
     if registry.uses(declared, "topology"):
         job["topology"] = "chain"  # It is static, undirected and a tree, so it suits every algorithm.
+    if algorithm in ("choco", "deep_squeeze"):  # They need a compressor.
+        job["compressor"] = "top_k"
     spec = load({"job_name": "features", "allow": ["mine"], "job_conf": {**job, **keys}}, simulate=True)
     return not problems(spec, simulate=True)
 
