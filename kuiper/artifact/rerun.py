@@ -30,10 +30,10 @@ def retry(jobs: Sequence[Job], allow: Sequence[str], progress: Progress) -> list
     paths = dict.fromkeys(setup_of(job)["path"] for job in jobs)
     sweep = setup_of(jobs[0]).get("sweep", [])
     specs = [load(path, simulate=True, arguments=sweep, multirun=bool(sweep), allow=allow) for path in paths]
-    return [job for spec in specs for job in _submitted(_as_they_ran(spec, jobs), jobs, progress)]
+    return [job for spec in specs for job in _submitted(as_they_ran(spec, jobs), jobs, progress)]
 
 
-def _as_they_ran(spec: Spec, jobs: Sequence[Job]) -> Spec:
+def as_they_ran(spec: Spec, jobs: Sequence[Job]) -> Spec:
     """Give the jobs of a spec the defaults and the spellings that their runs had."""
     configs = [config for config in map(config_of, jobs) if has_old_defaults(config)]
     if spec.is_script or not configs:

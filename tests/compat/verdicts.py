@@ -14,6 +14,7 @@ import tempfile
 from pathlib import Path
 from typing import Any
 
+from kuiper.artifact.rerun import as_they_ran
 from kuiper.cluster.prepare.compose import composed, spec_hash
 from kuiper.cluster.runs import ledger
 from kuiper.cluster.runs.watch import observe
@@ -21,6 +22,7 @@ from kuiper.cluster.study.finding import Finding
 from kuiper.cluster.study.reuse import search
 from kuiper.config.load import load
 from kuiper.identity.configuration import configuration_key, hashed_sections
+from kuiper.spec.job import Spec
 from tests.compat.stored import RELEASES, RUN_ID, VERSIONS, unpack
 
 
@@ -33,13 +35,22 @@ def verdicts(home: Path) -> dict[str, dict[str, Any]]:
     for path in sorted(home.glob("specs/*.yml")):
         if path.stem == "moved":  # Its spec names a host that does not exist.
             continue
-        spec = load(path)
+        spec = _upgraded_spec(path)
         wanted = composed(spec, spec.mode == "simulate")
         _give_local_hashes(jobs, wanted)
         for key, accept_code in (("reuse", False), ("reuse with --accept-code", True)):
             for finding in search(wanted, accept_code, partial=bool(spec.study and spec.study.search)):
                 found.setdefault(finding.spec.job_name, {})[key] = _verdict(finding)
     return dict(sorted(found.items()))
+
+
+def _upgraded_spec(path: Path) -> Spec:
+    """Return a stored spec after the upgrade steps: it writes the old defaults, and has today's spellings."""
+    jobs = ledger.find(path.stem)
+    if "task" in ledger.config_of(jobs[0])["conf"]:
+        return as_they_ran(load(path), jobs)
+    # The runs of 0.1.0 are never reused, whatever their defaults were.
+    return load(path, ["algorithm=parameter_server", "worker_momentum=0.9"] if path.stem == "byzantine" else [])
 
 
 def _identity(job: ledger.Job, home: Path) -> str:
