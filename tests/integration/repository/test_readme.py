@@ -28,7 +28,7 @@ PRINTED: list[str] = []
 SHOWN = ("quickstart-average: diverged", "quickstart-average: step")
 """The beginnings of the warnings that a page exists to show: plain averaging diverges under attack."""
 OF_SMALL_SEARCH = re.compile(r"edge of the values tried|has a wide gap|no candidate learns")
-"""The warnings that SMALL_DEFENCE causes, with its two candidates of four steps."""
+"""The warnings that two tests cause by cutting a page's search down to two candidates and a few steps."""
 SMALL_DEFENCE = "-o steps=4 -o study.search.trials=2 --set seed=1 --set num_byzantine=0,6 --set attack=optimal_ipm,label_flip"
 
 
@@ -59,7 +59,7 @@ def no_warning(request: pytest.FixtureRequest) -> Iterator[None]:
     PRINTED.clear()
     yield
     printed = re.findall(r"(?m)^ *(?:warning(?! of )\b|.*CaveatWarning).*", "\n".join(PRINTED))  # The logs have those of processes.
-    if "robustness" in request.node.name:
+    if re.search("robustness|tutorial", request.node.name):
         printed = [line for line in printed if not OF_SMALL_SEARCH.search(line)]
     logged = [f"{run.parent.name}: {text}" for run, text in set(warnings_of_runs(folder)) - earlier]
     assert not (unexpected := [line for line in (*printed, *logged) if not line.startswith(SHOWN)]), "\n".join(unexpected)
