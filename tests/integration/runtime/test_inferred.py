@@ -6,7 +6,6 @@ import shutil
 import sys
 
 import pytest
-import torch
 
 from kuiper.api.in_process import job as in_process
 from kuiper.cli.check import check
