@@ -47,7 +47,7 @@ FEATURES: dict[str, tuple[str, dict[str, Any]]] = {
     "attacks on updates": ("robustness.md#attacks", {"attack": "sign_flip", "num_byzantine": 1}),
     "omniscient attacks": ("robustness.md#attacks", {"attack": "ipm", "num_byzantine": 1}),
     "`worker_momentum`": ("robustness.md#worker-momentum", {"worker_momentum": "damped"}),
-    "quantisation": ("communication.md#compression", {"compressor": "qsgd"}),
+    "quantisation": ("communication.md#compression", {"compressor": {"qsgd": {"bits": 2}}}),
     "sparsification": ("communication.md#compression", {"compressor": _SPARSE}),
     "`selector`": ("federated.md#client-selection", {"selector": "round_robin"}),
     "`server_optimizer`": ("choices.md#server_optimizer", {"server_optimizer": "fedadam"}),
@@ -76,6 +76,9 @@ def _accepts(algorithm: str, keys: Mapping[str, Any]) -> bool:
     job["rounds" if declared.get("_unit_") == "round" else "steps"] = 1000
     if registry.uses(declared, "topology"):
         job["topology"] = "chain"  # It is static, undirected and a tree, so it suits every algorithm.
+    for group, plain in ("aggregator", "average"), ("compressor", "none"):  # Some algorithms ask for a choice.
+        if registry.uses(declared, group):
+            job[group] = plain
     spec = load({"job_name": "features", "allow": ["mine"], "job_conf": {**job, **keys}}, simulate=True)
     return not problems(spec, simulate=True)
 
