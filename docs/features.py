@@ -47,7 +47,7 @@ FEATURES: dict[str, tuple[str, dict[str, Any]]] = {
     "attacks on updates": ("robustness.md#attacks", {"attack": "sign_flip", "num_byzantine": 1}),
     "omniscient attacks": ("robustness.md#attacks", {"attack": "ipm", "num_byzantine": 1}),
     "`worker_momentum`": ("robustness.md#worker-momentum", {"worker_momentum": "damped"}),
-    "quantisation": ("communication.md#compression", {"compressor": {"qsgd": {"bits": 2}}}),
+    "quantisation": ("communication.md#compression", {"compressor": "qsgd"}),
     "sparsification": ("communication.md#compression", {"compressor": _SPARSE}),
     "`selector`": ("federated.md#client-selection", {"selector": "round_robin"}),
     "`server_optimizer`": ("choices.md#server_optimizer", {"server_optimizer": "fedadam"}),
