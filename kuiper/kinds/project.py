@@ -133,8 +133,8 @@ class _Listing:
         on_path = {name: Path(os.path.abspath(path)) for name, path in on_path.items()}
         on_path = {name: path for name, path in on_path.items() if not any(map(path.is_relative_to, self._ignored))}
         self._project = ProjectFiles(root, on_path=on_path)
-        datasets = [self._folder / name for name, is_path in dataset_paths(spec).items() if is_path]
-        self._shared = set(map(os.path.realpath, [*map(expanded, data_entries(spec)[0].values()), *datasets]))
+        datasets = [str(self._folder / name) for name, is_path in dataset_paths(spec).items() if is_path]
+        self._shared = {os.path.realpath(expanded(path)) for path in (*data_entries(spec)[0].values(), *datasets)}
         self._runs = os.path.realpath(os.path.expanduser(spec.log_path))
         self._state = os.path.realpath(os.environ.get("XDG_STATE_HOME") or root)  # It has kuiper's trusted keys.
 

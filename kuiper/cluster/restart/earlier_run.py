@@ -23,9 +23,10 @@ from kuiper.cluster.hosts.connect import connect
 from kuiper.cluster.hosts.host import Host
 from kuiper.cluster.hosts.parallel import Session, in_parallel, on_host
 from kuiper.cluster.paths import code_folder
-from kuiper.cluster.prepare.code import Lease, Snapshot, is_whole, pack, pack_again, refresh
+from kuiper.cluster.prepare.code import Lease, Snapshot, is_whole, pack_again, refresh
 from kuiper.cluster.prepare.data import copy, sources_of
 from kuiper.cluster.prepare.hosts import PreparedHost
+from kuiper.cluster.prepare.own_modules import path_module_files
 from kuiper.cluster.prepare.used_code import UsedCode
 from kuiper.cluster.progress import Progress
 from kuiper.cluster.restart.stored_spec import setup_of, submitter_spec
@@ -152,8 +153,9 @@ def _snapshot_in_place(job: Job, config: Mapping[str, Any], checkout: Path, prog
     allow, beside = config["job"]["allow"], Path(config["job"]["spec_folder"])
     if allow and not beside.is_dir():
         raise SpecError(f"the modules of {job.run_id} were in {beside}, which is gone", "restore that folder")
-    today = pack(beside if allow else None, allow, [job.paths.log_path])
     recorded = record_of(job).get("files", {})
+    names = {"files": [*recorded, *path_module_files(beside, allow)]}
+    today = pack_again(names, beside if allow else None, allow, job.paths.log_path)
     own = {name: data for name, data in today.contents.items() if not name.startswith("kuiper/")}
     if edited := [name for name in own if name in recorded and recorded[name] != today.record["files"][name]]:
         progress(f"{job.job_name} has no copy of its modules, and uses the edited {', '.join(edited)}")
