@@ -5,13 +5,13 @@ The state folder has a mark for the content of each file that they wrote. An edi
 
 from __future__ import annotations
 
+import hashlib
 from collections.abc import Iterable
 from contextlib import suppress
 from pathlib import Path
 
 from kuiper.cluster.paths import state_folder
 from kuiper.errors import ConflictError
-from kuiper.identity.code_digest import file_digest
 
 
 def default_output(path: Path, beside: Iterable[Path] = ()) -> Path:
@@ -32,4 +32,4 @@ def remember_outputs(files: Iterable[Path]) -> None:
 
 
 def _mark(file: Path) -> Path:
-    return state_folder() / "outputs" / file_digest(file.read_bytes())
+    return state_folder() / "outputs" / hashlib.sha256(file.read_bytes()).hexdigest()

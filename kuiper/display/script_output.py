@@ -6,17 +6,17 @@ import os
 import time
 from collections import Counter
 from collections.abc import Iterator, Sequence
-from pathlib import Path, PurePosixPath
+from pathlib import PurePosixPath
 
 from kuiper.cluster.files import read_json
+from kuiper.cluster.runs.fetch import is_remote
 from kuiper.cluster.runs.ledger import Job, config_of
 from kuiper.cluster.runs.states import JobStatus, State
+from kuiper.cluster.runs.written import WORK, WRITTEN
 from kuiper.display.called import program
 from kuiper.display.output import short
 from kuiper.errors import Cause
 from kuiper.results.notes import first_few
-from kuiper.spec.hostnames import LOCAL
-from kuiper.work.folder import WORK, WRITTEN
 
 OUTPUT_INTERVAL = 10.0
 """Seconds between two last lines of output in `--follow`."""
@@ -59,19 +59,18 @@ class OutputNotices:
 
 def written_lines(jobs: Sequence[Job], word: str) -> Iterator[str]:
     """Yield a line that says where the files are that some jobs have written. `word` selects the jobs in a command."""
-    sizes, places = [], []
+    sizes, writers = [], {}
     for job in jobs:
         for process in job.processes:
             if files := (read_json(job.paths.process(process.name).folder / WRITTEN) or {}).get("files"):
                 sizes += [size for _, size, _ in files]
-                places.append((process.host, Path(job.host_run(process).run_dir, WORK)))
-    if not places:
-        return
+                writers[job.run_dir, process.host] = job
     line = f"your code wrote {len(sizes)} file{'s' * (len(sizes) > 1)} ({sum(sizes) / 1e6:.1f} MB)"
-    if hosts := list(dict.fromkeys(host for host, _ in places if host != LOCAL)):
-        yield f"{line} on {first_few(hosts)}: `{program()} collect {word}` fetches everything"
-    else:
-        yield f"{line}: {short(places[0][1])}" + (f" and {len(places) - 1} more folders" if places[1:] else "")
+    if any(map(is_remote, writers.values())):
+        hosts = first_few(list(dict.fromkeys(host for _, host in writers)))
+        yield f"{line} on {hosts}: `{program()} collect {word}` fetches everything"
+    elif folders := [short(run_dir / WORK) for run_dir, _ in writers]:
+        yield f"{line}: {folders[0]}" + (f" and {len(folders) - 1} more folders" if folders[1:] else "")
 
 
 def sharing_lines(jobs: Sequence[Job]) -> Iterator[str]:

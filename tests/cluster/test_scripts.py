@@ -92,7 +92,7 @@ def test_collect_replaces_a_copy_of_the_same_size_from_an_earlier_attempt(lab, t
     weights = tmp_path / ".weights"
     source = f"import sys\ntext = open({str(weights)!r}).read()\nopen('model.txt', 'w').write(text)\nsys.exit(text != 'round 9')"
     weights.write_text("round 1")
-    [job] = submitted(project(tmp_path, source, {"scores": []}, **hosts_of(lab) | {"worker_ips": []}), code=100)
+    [job] = submitted(project(tmp_path / "project", source, {"scores": []}, **hosts_of(lab) | {"worker_ips": []}), code=100)
     model = Path(job["run_dir"], "work/project/model.txt")
     output("collect", "job")
     assert model.read_text() == "round 1"
