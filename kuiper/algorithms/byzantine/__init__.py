@@ -2,8 +2,6 @@
 
 from kuiper.algorithms.byzantine.byzsgd import ByzSGD
 from kuiper.algorithms.byzantine.collectives import Collectives
-from kuiper.algorithms.byzantine.learn import Learn, rounds_before
-from kuiper.algorithms.byzantine.peers import RobustPeers
-from kuiper.algorithms.byzantine.servers import ReplicatedServers
+from kuiper.algorithms.byzantine.learn import Learn
 
-__all__ = ["ByzSGD", "Collectives", "Learn", "ReplicatedServers", "RobustPeers", "rounds_before"]
+__all__ = ["ByzSGD", "Collectives", "Learn"]

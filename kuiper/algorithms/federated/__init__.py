@@ -1,8 +1,7 @@
 """Federated learning: selected clients train locally, and a server aggregates their updates."""
 
-from kuiper.algorithms.federated.base import COHORTS, FederatedMethod, nobody
-from kuiper.algorithms.federated.clients import Updates, plain_sgd, summable
-from kuiper.algorithms.federated.control_variates import ControlVariates
+from kuiper.algorithms.federated.base import FederatedMethod
+from kuiper.algorithms.federated.clients import summable
 from kuiper.algorithms.federated.fedavg import FedAvg
 from kuiper.algorithms.federated.fedbuff import FedBuff
 from kuiper.algorithms.federated.feddyn import FedDyn
@@ -12,8 +11,6 @@ from kuiper.algorithms.federated.qfedavg import QFedAvg
 from kuiper.algorithms.federated.scaffold import Scaffold
 
 __all__ = [
-    "COHORTS",
-    "ControlVariates",
     "FedAvg",
     "FedBuff",
     "FedDyn",
@@ -22,8 +19,5 @@ __all__ = [
     "FederatedMethod",
     "QFedAvg",
     "Scaffold",
-    "Updates",
-    "nobody",
-    "plain_sgd",
     "summable",
 ]
