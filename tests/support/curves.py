@@ -2,10 +2,15 @@
 
 from dataclasses import replace
 
-from kuiper.analysis.curves import average, shared_score
+from kuiper.analysis.clocks import time_axis
+from kuiper.analysis.curves import average, runs_of, shared_score
+from kuiper.analysis.grid import Panel, grid
+from kuiper.analysis.layouts import for_screen
 from kuiper.analysis.outcomes import Target
-from kuiper.analysis.plot import check_clocks, check_output, draw, save
+from kuiper.analysis.panels import WHOLE
+from kuiper.analysis.plot import check_clocks, check_output, default_axes, save
 from kuiper.analysis.runs import X, load_runs
+from kuiper.analysis.style import SIZES, styled
 
 
 def load_curves(folders, states=None, measure=None, include_degraded=False):
@@ -23,3 +28,13 @@ def time_to_accuracy(run, target):
     """Return the seconds until a run reaches a target, or None."""
     cost = Target(run.score, target).cost(replace(run, _included=True), X.TIME)
     return None if isinstance(cost, str) else cost
+
+
+def draw(curves, x=None, width=None, opaque=False, view=WHOLE):
+    """Draw curves as a figure of one metric, without transparency if `opaque`."""
+    curves = [curve.continued() for curve in curves]
+    shown = [x] if x else default_axes(time_axis(runs_of(curves)), width)
+    with styled(SIZES[width]):
+        if width is None:
+            return for_screen(curves, shown, opaque, view)
+        return grid([Panel(curves, one) for one in shown], width, opaque, view=view)

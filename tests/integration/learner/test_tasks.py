@@ -11,12 +11,11 @@ from typing import Any
 import pytest
 
 from kuiper import registry
-from kuiper.analysis.plot import draw
 from kuiper.analysis.summary import compare
 from kuiper.display.output import evaluation_text
 from tests.laws import plain_pytorch
 from tests.support import forked
-from tests.support.curves import load_curves
+from tests.support.curves import draw, load_curves
 from tests.support.jobs import events, write_spec
 from tests.support.tasks import JOBS
 

@@ -12,12 +12,11 @@ import yaml
 from kuiper.analysis.headline import headline
 from kuiper.analysis.labels import labels
 from kuiper.analysis.layouts import spread
-from kuiper.analysis.plot import draw
 from kuiper.analysis.runs import load_runs
 from kuiper.analysis.summary import compare
 from kuiper.display.curve_table import print_table
 from kuiper.errors import RecordError, UsageError
-from tests.support.curves import load_curves, plot_curves, time_to_accuracy
+from tests.support.curves import draw, load_curves, plot_curves, time_to_accuracy
 from tests.support.run_dirs import config, run_dir
 
 

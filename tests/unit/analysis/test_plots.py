@@ -16,7 +16,6 @@ from kuiper.analysis.headline import headline
 from kuiper.analysis.mismatches import mismatch_notes
 from kuiper.analysis.outcomes import parse_target
 from kuiper.analysis.panels import limits
-from kuiper.analysis.plot import draw
 from kuiper.analysis.runs import X
 from kuiper.analysis.style import Width, line_style
 from kuiper.analysis.summary import compare
@@ -25,7 +24,7 @@ from kuiper.cluster.runs.ledger import Job
 from kuiper.errors import KuiperError, UsageError
 from kuiper.record.metrics import MetricsLog
 from kuiper.spec.placement import PlacedProcess
-from tests.support.curves import load_curves, plot_curves
+from tests.support.curves import draw, load_curves, plot_curves
 from tests.support.folder_hosts import folders_as_hosts  # noqa: F401
 from tests.support.run_dirs import config, run_dir
 
