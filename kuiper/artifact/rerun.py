@@ -38,6 +38,7 @@ def as_they_ran(spec: Spec, jobs: Sequence[Job]) -> Spec:
     configs = [config for config in map(config_of, jobs) if has_old_defaults(config)]
     if spec.is_script or not configs:
         return spec
+    spec = replace(spec, is_of_stored_run=True)
     if not spec.study:
         return replace(spec, job_conf=as_it_ran(spec, configs[0]))
     record = studies.load(jobs[0].paths.log_path / spec.job_name)

@@ -59,7 +59,8 @@ class NeededFiles:
     def _in_module(self, path: Path) -> Iterator[Path]:
         for node in nodes_of(path):
             if isinstance(node, ast.Constant) and isinstance(node.value, str):
-                yield from (Path(os.path.normpath(start / node.value)) for start in (self._folder, path.parent))
+                starts = () if os.path.isabs(node.value) else (self._folder, path.parent)  # No copy could serve it.
+                yield from (Path(os.path.normpath(start / node.value)) for start in starts)
             elif isinstance(node, ast.Import):
                 for alias in node.names:
                     yield from self._imported(tuple(alias.name.split(".")), path.parent)

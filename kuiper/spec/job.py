@@ -239,6 +239,7 @@ class Spec:
     host_files: dict[str, bytes] = field(default_factory=dict, repr=False, compare=False)
     smoke_test: bool = False
     parent: dict[str, Any] | None = None
+    is_of_stored_run: bool = field(default=False, repr=False)
     stored_job_confs: dict[str, dict[str, Any]] = field(default_factory=dict, repr=False)  # by the name of a cell
     variants: dict[tuple[tuple[str, str], ...], Spec] = field(default_factory=dict, repr=False)
     translation: list[str] = field(default_factory=list, repr=False)

@@ -126,7 +126,8 @@ def whole_spec(
             document.locations["job_conf", key] = f"-o {key}"
         _list_selected_files(document, setup, [*overrides, *arguments])
         path = Path(setup["path"])
-        return load(path, overrides, simulate, arguments=arguments, multirun=True, document=document, allow=allow)
+        spec = load(path, overrides, simulate, arguments=arguments, multirun=True, document=document, allow=allow)
+        return replace(spec, is_of_stored_run=True)
 
     written = source.parse(setup["job_conf"], name).data | lengths
     return loaded(as_it_ran(loaded(written), config) if has_old_defaults(config) else written, overrides, arguments)

@@ -69,7 +69,8 @@ def ask_for_values(draft: Draft, conf: dict[str, Any]) -> None:
             "algorithm.local_steps", message, f"write a value, such as {fewer}", f"algorithm.local_steps={fewer}"
         )
         algorithm["local_steps"] = None
-    if algorithm.get("_reduces_") and "compressor" in draft.good and not draft.choice("compressor").parameters:
+    is_bare = "compressor" in draft.good and not draft.choice("compressor").parameters
+    if algorithm.get("_reduces_") and is_bare and not draft.spec.is_of_stored_run:
         _ask_for_less_traffic(draft, conf)
 
 
@@ -85,7 +86,6 @@ def _ask_for_less_traffic(draft: Draft, conf: dict[str, Any]) -> None:
         fact = f"multiplies the traffic by {n / 2 / _COMPRESSION[name]:.3g}"
         remedy = "write `row_dtype: bfloat16` instead, or choose power_sgd_all_reduce or an algorithm with a server"
     draft.report("compressor", f"is {name}, with which each of {n} nodes sends to all others; that {fact}", remedy)
-    conf["compressor"] |= dict.fromkeys(registry.target_parameters(conf["compressor"]))
 
 
 def _has_default(draft: Draft, conf: dict[str, Any], group: str, target: str, parameter: str) -> bool:

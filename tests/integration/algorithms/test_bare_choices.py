@@ -270,16 +270,16 @@ GROUPS = {
     "pre_aggregator": (pre_aggregator, aggregation.pre_names()),
     "attack": (attack, [name for name in attacks.names() if name != "none"]),
     "algorithm": (algorithm, " ".join(ALGORITHMS.values()).split()),
-    "compressor": (compressor, "bfloat16 float16 power_sgd power_sgd_all_reduce qsgd random_k sign_norm top_k".split()),
-    "selector": (selector, "fedscale kuiper oort power_of_choice round_robin".split()),
+    "compressor": (compressor, ["bfloat16", "float16", "power_sgd", "power_sgd_all_reduce", "qsgd", "random_k", "sign_norm", "top_k"]),
+    "selector": (selector, ["fedscale", "kuiper", "oort", "power_of_choice", "round_robin"]),
     "server_optimizer": (
         setting("server_optimizer", federated(), "average"),
-        "fedadagrad fedadam fedavgm fedyogi fedyogi_fedscale fedyogi_oort".split(),
+        ["fedadagrad", "fedadam", "fedavgm", "fedyogi", "fedyogi_fedscale", "fedyogi_oort"],
     ),
     "local_dp": (setting("local_dp", federated(), "none"), ["gaussian"]),
     "central_dp": (setting("central_dp", federated(), "none"), ["gaussian"]),
-    "worker_momentum": (setting("worker_momentum", synchronous(), "none"), "damped mu2 storm undamped".split()),
-    "schedule": (setting("schedule", synchronous(), "constant"), "cosine exponential multistep polynomial step".split()),
+    "worker_momentum": (setting("worker_momentum", synchronous(), "none"), ["damped", "mu2", "storm", "undamped"]),
+    "schedule": (setting("schedule", synchronous(), "constant"), ["cosine", "exponential", "multistep", "polynomial", "step"]),
 }
 
 

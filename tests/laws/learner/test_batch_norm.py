@@ -9,8 +9,8 @@ from torch.nn import functional as F
 from torch.utils.data import default_collate
 
 from kuiper.errors import JobFailed
-from kuiper.spec.schema import InvalidSpec
 from kuiper.runtime.trial import trial
+from kuiper.spec.schema import InvalidSpec
 from tests.laws import own_steps as mine
 from tests.laws.own_jobs import COMMON, ROUNDS, Plain, configure, own, run, spec, weights
 from tests.support import forked

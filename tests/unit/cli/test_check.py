@@ -11,9 +11,7 @@ from typing import Any
 
 import numpy as np
 import pytest
-import yaml
 
-from kuiper import registry
 from kuiper.cli.check import check
 from kuiper.cluster.commands import plan
 from kuiper.cluster.prepare import trial_build

@@ -1,5 +1,7 @@
 """Defaults that depend on the algorithm, and those for which `check` asks."""
 
+from dataclasses import replace
+
 import pytest
 
 from kuiper.config.bounds.topology import neighbourhood_f
@@ -75,3 +77,11 @@ def test_check_asks_where_no_default_is_right(keys, key, word, answer, composed)
     [problem] = raised.value.problems
     assert problem.key.endswith(key) and word in problem.message + problem.remedy
     composed(keys | answer)
+
+
+def test_a_stored_run_whose_compressor_increases_traffic_can_be_forked(tmp_path):
+    job = {"algorithm": "all_reduce", "dataset": "digits", "model": "mlp", "num_workers": 20, "steps": 8, "compressor": "float16"}
+    spec = load(write_spec(tmp_path, "job", job, 0), simulate=True)
+    with pytest.raises(InvalidSpec, match="row_dtype"):
+        compose(spec, True)
+    assert compose(replace(spec, is_of_stored_run=True), True)["conf"]["compressor"]["_name_"] == "float16"
