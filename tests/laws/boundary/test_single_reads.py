@@ -119,7 +119,7 @@ def test_own_images_are_transformed_at_once_with_the_datasets_values_types_and_d
     finally:
         sys.setprofile(None)
     torch.testing.assert_close(found, expected, rtol=0, atol=0)
-    samples = found if read is list else sum(found, [])
+    samples = found if read is list else [sample for batch in found for sample in batch]
     assert {tuple(map(type, each)) for each in samples} == {(torch.Tensor, int)}
     assert len(calls) == (0 if read is not list else 70 if kind == "random images" else 1)
 

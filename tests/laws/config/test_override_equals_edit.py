@@ -36,7 +36,8 @@ def resolved(content, *options, **more):
     """Resolve a job without the checks across groups, which would refuse most generated jobs."""
     [job] = load(content, options, **more).each()
     draft = Draft(job, True)
-    values = defaults.fill_in_defaults(draft, keys.sort_keys(draft))
+    defaults.fill_in_defaults(draft, written := keys.sort_keys(draft))
+    values = written.values
     if composed := groups.compose_groups(draft, values):
         resolve.resolve(draft, composed, values)
         checks.check_values(draft, composed.conf)

@@ -14,6 +14,7 @@ from kuiper.config.load import load
 from kuiper.config.warnings import warnings
 from kuiper.errors import SpecError
 from kuiper.identity.configuration import configuration_key
+from kuiper.results.caveats import caveats_in
 from kuiper.runtime.trial import trial
 from tests.reference.federated import train
 from tests.reference.simulation import BASE, LR, N, Simulation

@@ -256,7 +256,7 @@ def test_an_invalid_manifest_is_not_followed(files: Any) -> None:
     assert codes("a") == artifact_manifest.edited_files(Path.cwd(), Path.cwd() / "logs" / "a" / "a-1") == []
 
 
-def test_json_keeps_the_released_text_of_a_caution(monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture) -> None:
+def test_json_has_the_sentence_of_a_caution(monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture) -> None:
     CASES["different clocks"]()
     assert called(monkeypatch, "plot", "a", "b", "--x", "step", "--json") == 0
-    assert json.loads(capsys.readouterr().out)["cautions"] == ["some clocks are virtual and others wall clocks: their times do not compare"]
+    assert json.loads(capsys.readouterr().out)["cautions"] == ["Some clocks are virtual and others wall clocks: their times do not compare."]

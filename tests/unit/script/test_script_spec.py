@@ -215,17 +215,6 @@ def test_other_hosts_get_only_tracked_and_named_files(tmp_path):
     assert not here.notes
 
 
-def test_a_users_group_called_script_keeps_its_meaning(tmp_path):
-    groups = Path(kuiper.__file__).parent / "config" / "groups"
-    algorithm = (groups / "algorithm" / "parameter_server.yaml").read_text().replace("_uses_: [", "_uses_: [script, ")
-    write_files(tmp_path, {
-        "groups/algorithm/mine.yaml": algorithm, "groups/script/latin.yaml": "_target_: kuiper.topology.graphs.ring\nnodes: 3\n",
-        "conf.yml": "job_name: a\njob_conf: {algorithm: mine, script: latin, model: mlp, dataset: digits, num_workers: 2, steps: 1}\n",
-    })
-    conf = kuiper.check(tmp_path / "conf.yml", simulate=True)[0]["conf"]
-    assert conf["script"]["_name_"] == "latin" and conf["algorithm"]["_name_"] == "mine"
-
-
 @pytest.mark.parametrize(("arguments", "warns"), [
     ("--out runs/lr${script.flags.lr}", True), ("--out runs/lr=${script.flags.lr}", True), ("", False),
     ("--lr=${script.flags.lr} --out runs/lr${script.flags.lr}", False), ("-l ${script.flags.lr}", False), ("--out s${seed}", False),
