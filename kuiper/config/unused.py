@@ -53,7 +53,8 @@ class _Job:
 
     def choice_with(self, leaf: _Leaf) -> dict[str, Any]:
         """Return the resolved choice that has this parameter, or {}. local_only is not meant to inherit a cohort."""
-        if leaf.key == f"algorithm.{COHORT}" and self.conf["algorithm"]["_name_"] == "local_only":
+        algorithm = registry.table("algorithm").get(self.conf["algorithm"]["_name_"], {})
+        if leaf.key == f"algorithm.{COHORT}" and algorithm.get("_all_clients_"):
             return {}
         choices = registry.as_list(self.conf.get(leaf.group))
         return next((one for one in choices if isinstance(one, dict) and leaf.name.partition(".")[0] in one), {})

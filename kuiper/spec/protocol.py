@@ -34,7 +34,9 @@ def with_protocol(old: Mapping[str, Any], new: Mapping[str, Any], groups: Path |
 
 def passes_on(conf: Mapping[str, Any], groups: Path | None) -> bool:
     """Return True if a job_conf writes a setting that another federated algorithm would keep."""
-    return with_protocol(conf, {"algorithm": "fedavg"}, groups)["algorithm"] != "fedavg"
+    takes_all = {key for setting in _SETTINGS for key in setting}
+    heir = next(name for name in registry.table("algorithm") if takes_all <= _open_parameters(name, None))
+    return bool(with_protocol(conf, {"algorithm": heir}, groups)["algorithm"] != heir)
 
 
 def _choice(conf: Mapping[str, Any]) -> tuple[str, dict[str, Any]]:
@@ -65,4 +67,4 @@ def _open_parameters(name: str, groups: Path | None, heirs: tuple[str, ...] = ()
     built_in = registry.table("algorithm").get(name, {})
     if "_cohort_" not in built_in:
         return set()
-    return built_in.keys() - {COHORT} if name == "local_only" else set(built_in)
+    return built_in.keys() - {COHORT} if built_in.get("_all_clients_") else set(built_in)

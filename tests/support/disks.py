@@ -37,7 +37,7 @@ class Disk:
 
 @pytest.fixture
 def disk(tmp_path: Path) -> Iterator[Disk]:
-    disk = Disk(tmp_path / ".disk")  # A job's copy of its project leaves out hidden folders.
+    disk = Disk(tmp_path / ".disk")
     mounted = disk.mount("size=32m")  # it also holds the copy of the code, with its bytecode
     if mounted.returncode:
         pytest.skip(f"needs root, who may mount a tmpfs: {mounted.stderr.strip()}")

@@ -3,8 +3,6 @@
 import torch
 from torch import nn
 
-CALLS = []
-
 
 def net(width=3):
     return nn.Sequential(nn.Unflatten(1, (2, 2, 2)), nn.Conv2d(2, width, 2), nn.BatchNorm2d(width), nn.Flatten(), nn.Linear(width, 3))
@@ -16,7 +14,7 @@ def sized(labels, nodes, rng):
 
 
 def mean(updates, f, samples, layers):
-    CALLS.append(samples.tolist())
+    print("samples", *map(int, samples))  # A list would lose the calls of a search, which are undone.
     return torch.cat([samples @ updates[:, layer.slice] / samples.sum() for layer in layers])
 
 

@@ -12,8 +12,6 @@ from kuiper.files.yaml_text import parse
 
 _ALIE = "kuiper.attacks.alie.alie"
 _SIGN_MAJORITY = "kuiper.aggregation.clusters.sign_majority"
-_COMPRESSED = ("choco", "deep_squeeze")
-_ROBUST = ("byzsgd", "collectives", "learn", "robust_gossip")
 _COMPRESSION = {"bfloat16": 2, "float16": 2, "qsgd": 4, "random_k": 9.5, "sign_norm": 32, "top_k": 50, "power_sgd": 1}
 """The ratio that each compressor is sure to reach with its defaults. That of PowerSGD depends on the layers."""
 
@@ -49,17 +47,21 @@ def ask_for_values(draft: Draft, conf: dict[str, Any]) -> None:
     if not draft.good >= {"algorithm", "num_workers", "num_byzantine", "steps"}:
         return
     algorithm, name = conf["algorithm"], conf["algorithm"]["_name_"]
-    if name in _COMPRESSED and "compressor" in draft.unset:
+    needed = registry.table("algorithm").get(name, {}).get("_asks_for_")
+    if needed == "compressor" and "compressor" in draft.unset:
         message = f"is missing, and without one {name} is plain gossip averaging"
         remedy = "add `compressor: top_k` or another, or `compressor: none` for a baseline"
         draft.report("compressor", message, remedy, "compressor=top_k")
         conf["compressor"] = None
-    if name in _ROBUST and conf["num_byzantine"] and "aggregator" in draft.unset and not conf["pre_aggregator"]:
+    if needed == "aggregator" and conf["num_byzantine"] and "aggregator" in draft.unset and not conf["pre_aggregator"]:
         message = f"is missing, so {name} would average the messages of {conf['num_byzantine']} attackers"
         remedy = "add `aggregator: median` or another, or `aggregator: average` for a baseline"
         draft.report("aggregator", message, remedy, "aggregator=median")
         conf["aggregator"] = None
-    is_open = name == "diloco" and "local_steps" not in draft.choice("algorithm").parameters
+    is_open = (
+        "fragments" in registry.table("algorithm").get(name, {})
+        and "local_steps" not in draft.choice("algorithm").parameters
+    )
     if is_open and conf["steps"] and conf["steps"] <= algorithm["local_steps"] and algorithm["fragments"] == 1:
         message = (
             f"is {algorithm['local_steps']} by default, so these {conf['steps']} steps synchronize only at the end"

@@ -36,7 +36,7 @@ def gated(step, steps):
 
 def spec_on(disk: Disk, tmp_path: Path, processes: int) -> Path:
     own_choice(tmp_path, "schedule", "gated", GATED.format(gate=str(tmp_path / "gate")))
-    return write_spec(tmp_path, "full", CONF, processes, log_path=str(disk.folder / "logs"), allow=["gated"])
+    return write_spec(tmp_path, "full", CONF, processes, log_path=str(disk.folder / "logs"), allow=["gated"], ignore=[".disk"])
 
 
 @pytest.mark.parametrize(("prepare", "says"), [
@@ -105,7 +105,7 @@ def test_a_disk_that_is_too_small_for_the_model_draws_a_warning_at_the_start(
     (tmp_path / "mine.py").write_text("from torch import nn\ndef net(): return nn.Sequential(nn.Linear(4, 1000), nn.Linear(1000, 1000), nn.Linear(1000, 3))")
     chosen = {"_target_": "mine.net"} if model == "own" else {"mlp": {"hidden": [1000, 1000]}}
     conf = {"dataset": "iris", "model": chosen, "algorithm": "parameter_server", "num_workers": 1, "steps": 1, "save_model": save}
-    spec = write_spec(tmp_path, "full", conf, 0, mode="simulate", log_path=str(disk.folder / "logs"), allow=["mine"])
+    spec = write_spec(tmp_path, "full", conf, 0, mode="simulate", log_path=str(disk.folder / "logs"), allow=["mine"], ignore=[".disk"])
     snapshot = snapshot_of(load_spec(spec))
     snapshot.install_here(code_folder(disk.folder / "logs") / snapshot.digest)
     disk.fill(leaving=3 << 20)

@@ -57,10 +57,10 @@ def test_layers_locate_each_value_of_the_model(tmp_path):
     torch.testing.assert_close(own, expected)
 
 
-def test_a_searching_attack_sees_all_layers_and_its_own_samples_last(tmp_path):
-    layerwise.CALLS.clear()
+def test_a_searching_attack_sees_all_layers_and_its_own_samples_last(tmp_path, capsys):
     trained(tmp_path, rounds=1, aggregator=mine("mean"), model=mine("net", width=400), attack="optimal_ipm", num_byzantine=1, byzantine=[1])
-    assert {tuple(each) for each in layerwise.CALLS} - {(1, 1, 1, 1)} == {(8, 16, 24, 32), (8, 24, 32, 16)}  # The warm-up passes ones.
+    calls = [line.split()[1:] for line in capsys.readouterr().out.splitlines() if line.startswith("samples ")]
+    assert {tuple(map(int, each)) for each in calls} - {(1, 1, 1, 1)} == {(8, 16, 24, 32), (8, 24, 32, 16)}  # The warm-up passes ones.
 
 
 @pytest.mark.parametrize("aggregator", [mine("inputs_named_samples"), mine("settings_of_those_names", samples=3, layers=3), mine("fixed_sizes")])

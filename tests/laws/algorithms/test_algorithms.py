@@ -357,7 +357,7 @@ def test_a_rule_judges_statistics_by_themselves(normalised: Staged) -> None:
     here = normalised(3, changes={"rule": plain(rule), "averages": False})
     for step, (before, after) in enumerate(pairwise(here.play(ParameterServer)), 1):
         close(after[-12:], here.each(before, step).median(0).values)
-    assert asked == [here.learner.parameters, 12] * STEPS
+    assert asked == [here.learner.parameters] * STEPS
 
 
 @pytest.mark.parametrize("local", [False, True], ids=["aggregate", "local"])

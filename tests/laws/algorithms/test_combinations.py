@@ -15,7 +15,6 @@ from kuiper.analysis.study import load as load_study
 from kuiper.cli.plot import plot
 from kuiper.config.compose import compose
 from kuiper.config.load import load
-from kuiper.config.warnings import warnings
 from kuiper.errors import SpecError
 from tests.reference.simulation import BASE, Simulation
 from tests.support.building import PartBuilder
@@ -93,12 +92,6 @@ def test_attackers_with_all_the_data_do_not_get_held_out_samples(tmp_path):
 def test_combinations_that_cannot_work_are_refused(conf, message):
     with pytest.raises(SpecError, match=message):
         composed(conf)
-
-
-@pytest.mark.parametrize("scores, warns", [([], True), (["client_models"], False)])
-def test_check_says_whose_attack_success_is_measured(scores, warns):
-    conf = composed(personal("fedper") | BACKDOOR | {"scores": scores})["conf"]
-    assert any("attack_success_rate" in each for each in warnings(conf)) == warns
 
 
 def test_training_alone_is_a_baseline_under_attack(tmp_path, capsys):

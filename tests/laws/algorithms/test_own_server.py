@@ -245,7 +245,7 @@ def test_evaluate_gets_the_clients_id_and_state_and_a_fresh_message(run, name, e
     (METHOD | {"aggregator": "centered_clipping", "f": 1}, "keeps state"),
     (METHOD | {"aggregator": "rlr", "f": 1}, "only to changes"),
     ({"local_update": fn("constant_upload"), "local_dp": "gaussian"}, "not the `upload`"),
-    ({"local_update": fn("constant_upload"), "algorithm": "diloco", "rounds": None, "steps": 2}, "takes `upload`, and algorithm diloco"),
+    ({"local_update": fn("constant_upload"), "algorithm": {"diloco": {"local_steps": 2}}, "rounds": None, "steps": 2}, "takes `upload`, and algorithm diloco"),
 ])
 def test_a_fault_stops_the_job_and_is_named(run, conf, text):
     with pytest.raises((KuiperError, ExceptionGroup)) as raised:
@@ -261,7 +261,7 @@ def test_a_fault_stops_the_job_and_is_named(run, conf, text):
     ({"local_dp": "gaussian"}, "not the `upload`"),
     ({"attack": {"ipm": {"knowledge": "own"}}, "num_byzantine": 1}, "cannot be computed for the `upload`"),
     ({"aggregator": "fltrust_root"}, "gets no `received`"),
-    ({"evaluate": fn("telling")}, "no client is scored on its own data"),
+    ({"evaluate": fn("telling"), "partition": "iid"}, "no client is scored on its own data"),
     (ALONE | FLIPPED | {"local_update": fn("plain_update")}, "does not use it"),
     ({"server_update": fn("misspelt_server")}, "did you mean 'state'"),
     ({"server_update": {"function": "mine.server"}}, "names no _target_"),

@@ -270,7 +270,7 @@ def test_a_server_message_reads_the_statistics_from_training(tmp_path):
 
 
 @pytest.mark.parametrize(("changes", "key"), [
-    ({"epochs": 1, "steps": None}, "epochs"), ({"peer_update": own("average"), "algorithm": "choco"}, "peer_update"),
+    ({"epochs": 1, "steps": None}, "epochs"), ({"peer_update": own("average"), "algorithm": "choco", "compressor": "top_k"}, "peer_update"),
     ({"peer_update": own("average"), "algorithm": "parameter_server", "topology": None}, "peer_update"),
     ({"peer_update": own("average"), "server_update": own("average")}, "server_update"),
 ])

@@ -160,7 +160,7 @@ def test_the_success_rate_of_a_constant_model(tmp_path, answer, rate):
 
 
 def test_forced_attackers_take_turns_in_the_window_and_are_sampled_outside_it(tmp_path):
-    conf = ROUNDS | {"num_workers": 12, "num_byzantine": 3, "byzantine": [1, 2, 7], "rounds": 7}
+    conf = ROUNDS | {"num_workers": 12, "num_byzantine": 3, "byzantine": [1, 2, 7], "rounds": 7, "selector": "random"}
     forced, sampled = ([step["clients"] for step in events(simulate(spec=jobs.write_spec(tmp_path, **conf, attack=each)), "step")]
                        for each in (attack(forced=2, start=2, end=6, every=2), attack()))
     assert [sorted({1, 2, 7} & set(clients)) for clients in forced[1::2]] == [[1, 2], [1, 7], [2, 7]]

@@ -22,7 +22,7 @@ JOBS = {
 
 @pytest.mark.parametrize("name", JOBS)
 def test_without_an_attack_marking_nodes_changes_neither_clock_nor_selection(name: str, tmp_path: Path) -> None:
-    conf = JOBS[name] | {"devices": "lognormal", "f": 2, "attack": "none"}
+    conf = JOBS[name] | {"devices": "lognormal", "f": 2, "attack": "none", "aggregator": "average"}
     marks = {"num_byzantine": 2} | ({"num_byzantine_servers": 1} if name == "byzsgd" else {})
     plain, marked = (
         [[line.get(key) for key in ("clock", "clients", "client_seconds", "stragglers", "bytes_in")] for line in run.events("step")]

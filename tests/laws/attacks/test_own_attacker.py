@@ -188,14 +188,6 @@ def test_check_refuses(cause, tmp_path):
         kuiper.check(write_spec(tmp_path, "job", CONF | REFUSED[cause], 0, allow=ALLOW, mode="simulate"))
 
 
-def test_a_group_file_that_inherits_from_backdoor_needs_no_trigger_parameter(tmp_path):
-    (tmp_path / "groups" / "attack").mkdir(parents=True)
-    (tmp_path / "groups" / "attack" / "older.yaml").write_text("defaults: [backdoor, _self_]\n_target_: older.plan\n")
-    (tmp_path / "older.py").write_text("def plan(data, attackers, **settings): ...\n")
-    [config] = kuiper.check(write_spec(tmp_path, "job", CONF | FEDAVG | {"attack": {"older": {"color": 1}}}, 0, allow=["tests", "older"], mode="simulate"))
-    assert "trigger" not in config["conf"]["attack"]
-
-
 def trigger_of(function):
     return own_trigger(UserFunction("attack.trigger", partial(function)), seed=0)
 

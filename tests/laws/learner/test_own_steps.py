@@ -232,8 +232,8 @@ def test_an_aggregator_sees_a_model_in_the_order_of_parameters_to_vector(conf, t
     own("first_row"), own("nearest_to_own", distance={"_target_": "torch.dist", "_partial_": True}),
 ], ids=["by position", "by distance"])
 def test_a_gossip_aggregator_gets_the_nodes_own_model_first(aggregator, tmp_path):
-    conf = job("robust_gossip") | {"aggregator": aggregator, "topology": "ring"}
-    close(weights(run(tmp_path, conf, allow=["tests.laws.own_steps", "torch"])), weights(run(tmp_path, job("no_comm"))))
+    conf = job("robust_gossip") | {"aggregator": aggregator, "topology": "ring", "buffers": "reestimate"}  # Statistics get their median.
+    close(weights(run(tmp_path, conf, allow=["tests.laws.own_steps", "torch"])), weights(run(tmp_path, job("no_comm") | {"buffers": "reestimate"})))
 
 
 def test_layers_that_a_step_freezes_are_skipped_and_restored(tmp_path):

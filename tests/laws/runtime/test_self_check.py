@@ -147,7 +147,7 @@ def test_the_check_holds_one_model_at_a_time_and_takes_ten_steps(tmp_path, monke
         builder.checked()
     finally:
         gc.enable()
-    assert most == [0, 0, 0] and len(steps) == 10 + 2 + 1  # two scores, and the trial step of the job's own model
+    assert most == [0, 0, 0] and len(steps) == 10 + 2 * 3 + 1  # two scores, which first try whether the loss is a sum, and the trial step of the job's own model
 
 
 def test_a_study_checks_each_set_of_objects_once(tmp_path, monkeypatch):

@@ -46,7 +46,7 @@ class Client:
         self.model = model.train()
         model.temperature *= self.args.decay
         labels = torch.cat([y for _, y in DataLoader(batches.dataset, batches.batch_size)])
-        prior = (labels.bincount(minlength=10) + 1) / len(batches.dataset)
+        prior = (labels.bincount(minlength=10) + 1).to(next(model.parameters()).device) / len(batches.dataset)
         for _ in range(self.args.epochs):
             for x, y in tqdm(batches, leave=False):
                 x, y = x.to(device), y.to(device)

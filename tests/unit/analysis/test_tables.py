@@ -226,7 +226,7 @@ def test_notes_on_privacy_count_the_compared_runs_and_exclude_the_tuning(tmp_pat
              "plain": load(write_run(tmp_path / "plain", {"seed": 1}, top_1=90.0))}
     monkeypatch.setattr(loading, "load_reusing", lambda names, *_: known[names[0]])
     notes = loading.load_chosen([*known]).notes
-    assert [note.partition(" runs")[0] for note in notes if "took noise" in note] == ["1 of 2"]
+    assert [note.partition(" runs")[0] for note in notes if "noise from the seed" in note] == ["1 of 2"]
     assert any(note.startswith("Epsilon is that of one run.") for note in notes)
 
 

@@ -31,7 +31,7 @@ from tests.support.run_dirs import HEADER, config
 from tests.support.simulating import simulate
 
 SEEDS, BASELINE = (1, 2, 3), {"selector": "random"}
-JOB = {"algorithm": {"fedavg": {"clients_per_round": 4, "local_steps": 2}}, "num_workers": 30, "dataset": "digits", "devices": "phones",
+JOB = {"algorithm": {"fedavg": {"clients_per_round": 4, "local_steps": 2, "overcommit": 1.3}}, "num_workers": 30, "dataset": "digits", "devices": "phones",
        "model": "softmax", "optimizer": {"sgd": {"lr": 0.1}}, "batch_size": 8, "rounds": 1000, "eval_interval": 2, "stop_at": {"clock": 100}}
 
 

@@ -52,7 +52,7 @@ def test_resolved(job, tmp_path):
                  deadline="2m", optimizer={"lr": 1}, seed="${num_workers}")
     assert config["job"] == {"job_name": "j", "run_id": "", "mode": "cluster", "task": "cv",
                              "spec_folder": str(tmp_path), "allow": [], "tolerate": None, "retry": 0, "series": "", "cell": {},
-                             "default_checkpoints": 30.0, "rules": "0.11.0", "keeps_frozen": True}
+                             "default_checkpoints": 30.0, "rules": "0.12.0", "keeps_frozen": True}
     assert config["processes"][2] == {"name": "worker_2", "host": "localhost", "device": "auto",
                                       "role": "worker", "nodes": [5, 6, 7, 8, 9]}
     conf = config["conf"]
@@ -307,7 +307,7 @@ class TestGroupsBesideTheSpec:
             ("aggregator/mine.yaml", "", "is empty"),
             ("aggregator/mine.yaml", "# @package _global_\nseeed: 1\n", "not a key that kuiper knows"),
             ("aggregator/mine.yml", "defaults: [average]\n", "cannot be chosen"),
-            ("aggregator/median.yaml", "defaults: [average]\n", "kuiper's own"),
+            ("aggregator/average.yaml", "defaults: [median]\n", "would replace 'average'"),
             ("agregator/mine.yaml", "x: 1\n", "did you mean 'aggregator'?"),
         ],
     )

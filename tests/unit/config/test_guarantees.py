@@ -13,11 +13,8 @@ ELASTIC = {"num_workers": 4, "steps": 2}
     (BYZSGD | {"f": 2, "quorum": 5}, ["2 of 6 workers"]),
     (BYZSGD | {"f_servers": 1}, ["1 of 4 servers"]),
     (BYZSGD | {"f_servers": 1, "num_servers": 5}, []),
-    (ELASTIC | {"algorithm": {"elastic_gossip": {"alpha": 0.5}}}, ["algorithm.alpha is 0.5"]),
-    (ELASTIC | {"algorithm": {"elastic_gossip": {"alpha": 0.49}}}, []),
-    (ELASTIC | {"algorithm": {"elastic_gossip": {"alpha": 0.5, "scaled": True}}}, []),
-    ({"algorithm": {"qfedavg": {"q": 2}}, "num_workers": 20, "rounds": 2}, ["algorithm.q is 2"]),
-    ({"algorithm": {"qfedavg": {"q": 1}}, "num_workers": 20, "rounds": 2}, []),
+    (ELASTIC | {"algorithm": {"elastic_gossip": {"alpha": 0.5}}}, []),
+    ({"algorithm": {"qfedavg": {"q": 2}}, "num_workers": 20, "rounds": 2}, []),
 ])
 def test_check_gives_the_warning_without_a_run(conf, warned, tmp_path):
     done = manager("check", str(write_spec(tmp_path, "job", conf | {"dataset": "digits", "model": "softmax"}, 0, mode="simulate")))

@@ -250,6 +250,8 @@ def test_yaml_and_function_agree_on_parameters_and_defaults(path: Path) -> None:
     if defaults.pop("columns", None):  # **columns are the fields of Options
         defaults |= {key: value for key, value in vars(Options()).items() if key in in_yaml}
         del defaults["targets"]  # given by the job's task
+    if path.stem == "multistep":  # `check` asks for them
+        defaults["milestones"] = "???"
     assert in_yaml == {key: list(v) if isinstance(v, tuple) else v for key, v in defaults.items()}
     assert content["_doc_"] and set(content.get("_bounds_", {})) <= {*in_yaml, *beside}
 

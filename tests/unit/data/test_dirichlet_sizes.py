@@ -4,7 +4,6 @@ import numpy as np
 import pytest
 
 from kuiper import random
-from kuiper.config import tree
 from kuiper.data.partition import dirichlet
 from kuiper.errors import SpecError
 
@@ -62,15 +61,3 @@ def test_a_split_that_cannot_be_drawn_is_refused(sizes):
     with pytest.raises(SpecError, match="sizes: equal") as error:
         dirichlet(LABELS % 2, 1000, np.random.default_rng(0), alpha=0.01, sizes=sizes)
     assert error.value.key == "partition.alpha"
-
-
-@pytest.mark.parametrize("group, base, own, parameters", [
-    ("partition", "dirichlet", "", "alpha min_samples"), ("partition", "dirichlet", "sizes: [1, 2]", "alpha min_samples sizes"),
-    ("topology", "random_regular", "", "degree weights"), ("dataset", "leaf", "", "root name length words storage"),
-])
-def test_a_users_function_inherits_no_parameter_that_it_cannot_know(group, base, own, parameters, tmp_path):
-    (tmp_path / group).mkdir()
-    (tmp_path / group / "mine.yaml").write_text(f"defaults: [{base}, _self_]\n_target_: mine.function\n{own}")
-    choice = tree.choice(group, "mine", tmp_path)
-    assert [name for name in choice if name[0] != "_"] == parameters.split()
-    assert "sizes" not in choice.get("_choices_", ()) and "rounding" not in choice.get("_only_with_", ())

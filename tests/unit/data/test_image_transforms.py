@@ -146,4 +146,4 @@ def test_normalize_replaces_the_normalization_of_both_sets(white, storage, tmp_p
     del config["job"]["rules"], config["job"]["keeps_frozen"]  # as in a run of 0.8.0
     (tmp_path / "config.yaml").write_text(dump(config))
     assert "Normalize" in str(release_faults(tmp_path))
-    assert_close(PartBuilder(config).dataset().test.take(np.arange(16))[0], list(NORMALIZE(PIXELS.float())))
+    assert_close(PartBuilder(config).dataset().test.take(np.arange(16))[0], list(PLAIN_END[1](PIXELS / 255)))  # The fault is not repeated.

@@ -17,7 +17,7 @@ def spec(**conf):
 @pytest.mark.parametrize("name", FEDERATED)
 def test_the_default_cohort_is_at_most_all_clients(name):
     declared = registry.table("algorithm")[name]
-    for clients, cohort in ((4, 4), (30, 10)):
+    for clients, cohort in ((4, 4), (30, 30 if name == "local_only" else 10)):
         algorithm = compose(load(spec(algorithm=name, rounds=2, num_workers=clients)))["conf"]["algorithm"]
         assert algorithm[declared["_cohort_"]] == cohort and algorithm.get("concurrency", 0) <= clients
     with pytest.raises(InvalidSpec, match="is 10, and num_workers is 4"):

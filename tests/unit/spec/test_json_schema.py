@@ -85,7 +85,7 @@ FEDERATED = "steps: null, rounds: 2, algorithm"
     spec("{aggregator: {middle: {convention: lower}}}"),
     spec("{model: {_target_: mine.net, lstm: 3}, loss: {_target_: torch.nn.CrossEntropyLoss}}", "{allow: [mine]}"),
     spec(f"{{{FEDERATED}: method, num_workers: 20, bonus: flat, bonus.size: 2}}", "{allow: [mine]}"),
-    spec(f"{{{FEDERATED}: fedper, num_workers: 20, bonus: {{flat: {{size: 2}}}}}}", "{allow: [mine]}"),
+    spec(f"{{{FEDERATED}: method, num_workers: 20, bonus: {{flat: {{size: 2}}}}}}", "{allow: [mine]}"),
     spec(top="{defaults: [base, {aggregator: median}, _self_]}"),
     spec(top="{study: {grid: {optimizer.lr: [0.1, 1]}, tune: {over: optimizer.lr, by: top_1}}}"),
     spec(top="{ps_ip: a, worker_ips: ['b:2', {c: [1, 1]}, {host: d, port: 22}], on_failure: stop_all, limits: null}"),

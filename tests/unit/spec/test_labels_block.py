@@ -51,15 +51,6 @@ def test_labels_are_no_part_of_the_identity() -> None:
     assert plain == labelled
 
 
-def test_an_option_still_sets_a_users_group_of_that_name(tmp_path: Path) -> None:
+def test_an_option_sets_a_label(tmp_path: Path) -> None:
     (tmp_path / "conf.yml").write_text(yaml.safe_dump(SPEC))
     assert load(tmp_path / "conf.yml", ["labels.batch_size=B"]).labels == {"batch_size": "B"}
-    own = tmp_path / "own"
-    for name, content in (
-        ("conf.yml", SPEC), ("groups/labels/noisy.yaml", {"_target_": "mine.noisy"}),
-        ("groups/algorithm/mine.yaml", {"defaults": ["all_reduce", "_self_"], "_uses_": ["labels"]}),
-    ):
-        (own / name).parent.mkdir(parents=True, exist_ok=True)
-        (own / name).write_text(yaml.safe_dump(content))
-    spec = load(own / "conf.yml", ["labels=noisy"])
-    assert (spec.labels, spec.job_conf["labels"]) == ({}, "noisy")

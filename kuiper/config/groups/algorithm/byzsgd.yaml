@@ -3,6 +3,7 @@ _doc_: replicated servers that robustly aggregate both gradients and each other'
 _copies_: {server: 5, worker: 3, input: 2}
 _message_: gradient
 _source_: El Mhamdi et al. 2020
+_asks_for_: aggregator
 _uses_: [aggregator, pre_aggregator, quorum, deadline, servers, compressor]
 _refuses_: {local_update: "needs gradients, and not changes of the weights"}
 _server_: true

@@ -3,6 +3,7 @@ _doc_: serverless robust training; each node aggregates all gradients at its own
 _copies_: {worker: 2, node: 6, edge: 1, sent: 2}
 _message_: gradient and whole model
 _source_: Garfield (Guerraoui et al. 2021)
+_asks_for_: aggregator
 _uses_: [aggregator, pre_aggregator, compressor]
 _refuses_: {local_update: "needs gradients, and not changes of the weights"}
 _no_context_: {nodes: &both one aggregator is applied to both gradients and models, model: *both, scale: *both, root: *both}

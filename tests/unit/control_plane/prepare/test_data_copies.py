@@ -32,8 +32,7 @@ def test_data_paths_follow_the_home_folder(tmp_path: Path, monkeypatch: pytest.M
 def test_large_data_that_a_module_names_is_not_code(tmp_path: Path) -> None:
     write(tmp_path, {"mine.py": b"FILE = 'train.npy'", "points/train.npy": b""})
     os.truncate(tmp_path / "points/train.npy", 60 << 20)
-    with pytest.raises(SpecError, match=r"points/train\.npy"):
-        snapshot_of(spec_of(tmp_path, allow=["mine"]))
+    assert "spec/points/train.npy" not in snapshot_of(spec_of(tmp_path, allow=["mine"])).contents
     names = snapshot_of(spec_of(tmp_path, allow=["mine"], data=["points"])).contents
     assert [name for name in names if name.startswith("spec/")] == ["spec/mine.py"]
 

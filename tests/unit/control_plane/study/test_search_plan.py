@@ -8,6 +8,7 @@ from kuiper.cluster.study.search.race import race
 from kuiper.config.load import load
 from kuiper.errors import SpecError
 from kuiper.results.seeds import DIVERGED, FAILED
+from kuiper.spec.schema import InvalidSpec
 from kuiper.spec.search_plan import planned_methods, planned_runs
 
 CONF = {"algorithm": "parameter_server", "aggregator": "median", "num_workers": 10, "num_byzantine": 1, "attack": "ipm",
@@ -47,8 +48,7 @@ def own(name):
     ([CLIP, FIXED], [[1, 2], [7]], "not searched"),
     (["median", own("clip"), FIXED], [[None], [1, 2], [7]], "not searched"),
     ([own("plain"), own("Plain"), own("Clip")], [[None], [None], [1, 2]], ""),
-    ([own("clip"), FIXED], [[1, 2], [1, 2]], "warning"),  # as in release 0.7.0
-    (["median", FIXED], [[None], [1, 2]], "warning"),
+    ([own("clip"), FIXED], [[1, 2], [7]], "not searched"),
 ])
 def test_a_searched_key_reaches_the_rows_that_have_it_and_leave_it_open(rows, taus, note):
     made = spec({"aggregator": rows}, TAU)
@@ -63,12 +63,20 @@ def test_a_client_with_its_own_optimizer_is_not_tuned_over_that_of_the_spec():
     assert [job.cell.settings.get("optimizer.lr") for job, _ in composed(made)] == [0.1, 0.2, None]
 
 
-@pytest.mark.parametrize(("written", "count"), [("tau", 1), ("beta", 0)])
-def test_a_nested_value_that_the_search_replaces_draws_a_warning(written, count):
-    rows = ["median", own("nested") | {"args": {"_target_": "argparse.Namespace", written: 7}}]
-    made = spec({"aggregator": rows}, {"aggregator.args.tau": [1, 2]})
+def nested(written):
+    return own("nested") | {"args": {"_target_": "argparse.Namespace", written: 7}}
+
+
+def test_a_nested_value_is_searched():
+    made = spec({"aggregator": ["median", nested("beta")]}, {"aggregator.args.tau": [1, 2]})
     assert [config["conf"]["aggregator"].get("args", {}).get("tau") for _, config in composed(made)] == [None, 1, 2]
-    assert ["warning" in note and "aggregator.args.tau" in note for note in made.notes] == [True] * count
+    assert not made.notes
+
+
+@pytest.mark.parametrize(("row", "key"), [(FIXED, "aggregator.tau"), (nested("tau"), "aggregator.args.tau")])
+def test_a_search_of_a_key_that_every_row_sets_is_refused(row, key):
+    with pytest.raises(InvalidSpec, match=f"{key}, whose value the grid sets"):
+        spec({"aggregator": ["median", row]}, {key: [1, 2]})
 
 
 @pytest.mark.parametrize(("axis", "rows", "key"), [
