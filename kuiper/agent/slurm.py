@@ -120,7 +120,7 @@ class Silence:
         self._missed = dict.fromkeys(folders, 0)
 
     def has_lost_process(self) -> bool:
-        """Return True if a process that was not asked to end has had no heartbeat for NODE_SILENCE."""
+        """Return True if a process that was not asked to end has had no heartbeat for too long."""
         if read(self._folders[0], "heartbeat") == self._beats.get(self._folders[0]):
             return False
         for folder in self._folders:
@@ -128,7 +128,7 @@ class Silence:
             is_silent = beat and beat == self._beats.get(folder) and not has(folder, "exit.json")
             self._beats[folder] = beat
             self._missed[folder] = self._missed[folder] + 1 if is_silent and not has(folder, "stop") else 0
-        return max(self._missed.values()) * timeouts.HEARTBEAT >= timeouts.NODE_SILENCE
+        return max(self._missed.values()) * timeouts.HEARTBEAT >= timeouts.requeue_silence()
 
 
 def requeue_after_loss(folders: list[str], job: str, restarts: int, signals: set[int]) -> None:

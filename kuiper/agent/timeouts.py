@@ -83,6 +83,11 @@ def given_up_pause() -> float:
     return _scaled(10.0)
 
 
+def requeue_silence() -> float:
+    """Return how long a process may be silent while its server's heartbeats go on, until Slurm's job is requeued."""
+    return _scaled(NODE_SILENCE)
+
+
 def probe_interval() -> int:
     """Return the time between two probes of an idle SSH connection. It is lost when three go unanswered."""
     return max(1, round(_scaled(5.0)))

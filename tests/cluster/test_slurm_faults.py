@@ -239,7 +239,7 @@ def test_a_job_is_requeued_if_a_node_returns_before_slurm_marks_it_down(recoveri
         [node] = (one["host"] for one in status("job")["processes"] if one["name"] == "worker_1")
         recovering.lab.kill(node)
         recovering.lab.heal(node)
-    wait_for(lambda: "is lost" in recovering.server.with_name("slurm.log").read_text(), 300)
+    wait_for(lambda: "is lost" in recovering.server.with_name("slurm.log").read_text(), SECONDS)
     recovering.is_requeued()
     recovering.hold(40)
     assert manager("wait", "job").returncode == 0
