@@ -123,13 +123,14 @@ def test_a_run_that_awaits_recovery_is_neither_replaced_nor_cleaned_and_can_be_s
         again = manager("submit", str(scene.path))
         assert again.returncode == 5 and "awaits recovery" in again.stderr
         assert manager("clean", "--older-than", "0s", "--yes").returncode == 0
+        assert manager("clean", "job", "--yes").returncode == 5
         assert (there(network.hosts[0], scene.job, "ps") / "checkpoint" / "4.checkpoint").exists()
         assert manager("stop", "job").returncode == 0
     assert manager("wait", "job").returncode == 100 and not status("job")["awaits_recovery"]
     assert ledger.find("job")[0].resumes == 0
 
     ledger.update(ledger.find("job"), created=scene.job["created"] - 8 * 86400)
-    assert manager("clean", "--yes").returncode == 0 and scene.run_dir.exists()
+    assert manager("clean", "job", "--older-than", "7d", "--yes").returncode == 0 and scene.run_dir.exists()
 
     newer = submit(scene.path)
     (scene.run_dir / "stopped").unlink()  # Release 0.5.0 accepted that submit while the first run awaited recovery.
