@@ -47,7 +47,8 @@ def ask_for_values(draft: Draft, conf: dict[str, Any]) -> None:
     if not draft.good >= {"algorithm", "num_workers", "num_byzantine", "steps"}:
         return
     algorithm, name = conf["algorithm"], conf["algorithm"]["_name_"]
-    needed = registry.table("algorithm").get(name, {}).get("_asks_for_")
+    built_in = registry.table("algorithm").get(name, {})
+    needed = built_in.get("_asks_for_")
     if needed == "compressor" and "compressor" in draft.unset:
         message = f"is missing, and without one {name} is plain gossip averaging"
         remedy = "add `compressor: top_k` or another, or `compressor: none` for a baseline"
@@ -59,7 +60,7 @@ def ask_for_values(draft: Draft, conf: dict[str, Any]) -> None:
         draft.report("aggregator", message, remedy, "aggregator=median")
         conf["aggregator"] = None
     is_open = (
-        "fragments" in registry.table("algorithm").get(name, {})
+        "fragments" in built_in
         and "local_steps" not in draft.choice("algorithm").parameters
     )
     if is_open and conf["steps"] and conf["steps"] <= algorithm["local_steps"] and algorithm["fragments"] == 1:
