@@ -182,7 +182,7 @@ def test_a_run_of_0_8_is_averaged_only_if_unaffected(tmp_path, function, groups)
     del config["job"]["rules"], config["job"]["keeps_frozen"]
     old = simulate(tmp_path / "old", config=config)
     if groups == 2:  # That release estimated this work, and said so.
-        (old / "ps" / "caveats.json").write_text('{"work estimated": "it drew no batch"}')
+        (old / "ps" / "caveats.json").write_text('{"caveats": {"work estimated": "it drew no batch"}}')
     assert len(by_configuration(load_runs([old, new]))) == groups
 
 
