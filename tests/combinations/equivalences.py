@@ -89,11 +89,16 @@ def _own_dataset(job: Job) -> Job | None:
 
 def _inline_parts(job: Job) -> Job | None:
     """Write the contents of the group files of the job's components into its spec."""
-    written = {}
+    written, algorithm = {}, job.declared("algorithm")
     for group in ("aggregator", "pre_aggregator", "attack", "compressor", "selector", "partition"):
         conf = job.declared(group) if group in job.conf else {}
         if "_target_" in conf and not conf.get("_default_") and not (group == "compressor" and job.has("compression_cost")):
             written[group] = {key: value for key, value in conf.items() if key in CARRIED or not key.startswith("_")}
+    # A function has the defaults for gradients, and only a named choice gets those for updates and models.
+    if job.has("attack=alie", "attack=little") and (algorithm.get("_cohort_") or registry.uses(algorithm, "topology")):
+        written["attack"]["z"] = 1.5
+    if job.has("aggregator=sign_majority") and (algorithm.get("_cohort_") or job.has("algorithm=diloco")):
+        written["aggregator"]["magnitude"] = None
     return job.changed(**written) if written else None
 
 

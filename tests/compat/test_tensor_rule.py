@@ -14,12 +14,15 @@ from kuiper.cluster.study.reuse import search
 from kuiper.config.compose import dump
 from kuiper.config.load import load
 
+OLD_VALUES = {"frozen_to_device": ["buffers=reestimate"], "train_step": [], "batchnorm_train_step": ["buffers=reestimate", "algorithm.overcommit=1.3"]}
+"""The defaults that each stored run had, so that only the rule sets it apart."""
+
 
 @pytest.mark.parametrize("version", ["0.8.0"])
 @pytest.mark.parametrize("name, is_affected", [("frozen_to_device", True), ("train_step", False), ("batchnorm_train_step", False)])
 def test_an_affected_run_is_neither_reused_nor_averaged(name: str, is_affected: bool, home: Path) -> None:
     ledger.register(home / "logs")
-    [job], [(spec, config)] = ledger.find(name), composed(load(home / "specs" / f"{name}.yml"), simulate=True)
+    [job], [(spec, config)] = ledger.find(name), composed(load(home / "specs" / f"{name}.yml", OLD_VALUES[name]), simulate=True)
     job.spec_hash = spec_hash(spec, config)  # The stored one is that of another home folder.
     job.final = {"state": "SUCCEEDED", "reason": ""}
     job.save()

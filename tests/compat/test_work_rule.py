@@ -11,12 +11,15 @@ from kuiper.cluster.study.reuse import search
 from kuiper.config.load import load
 from kuiper.identity.configuration import configuration_key
 
+OLD_VALUES = {"local_update": ["algorithm.overcommit=1.3"], "train_step": []}
+"""The defaults that each stored run had, so that only the rule sets it apart."""
+
 
 @pytest.mark.parametrize("version", ["0.6.0"])
 @pytest.mark.parametrize("name, is_affected", [("local_update", True), ("train_step", False)])
 def test_only_an_affected_run_is_neither_reused_nor_averaged(name: str, is_affected: bool, home: Path) -> None:
     ledger.register(home / "logs")
-    [job], [(spec, config)] = ledger.find(name), composed(load(home / "specs" / f"{name}.yml"), simulate=True)
+    [job], [(spec, config)] = ledger.find(name), composed(load(home / "specs" / f"{name}.yml", OLD_VALUES[name]), simulate=True)
     stored = ledger.config_of(job)
     as_released = {key: value for key, value in config["job"].items() if key in stored["job"]}
     job.spec_hash = spec_hash(spec, config | {"job": as_released})  # The stored one is that of another home folder.
@@ -32,7 +35,7 @@ def test_only_an_affected_run_is_neither_reused_nor_averaged(name: str, is_affec
 @pytest.mark.parametrize("caveats", [{}, {"work estimated": "it drew no batch"}])
 def test_a_run_of_0_8_is_reused_unless_it_estimated_its_work(caveats: dict, home: Path) -> None:
     ledger.register(home / "logs")
-    [job], [(spec, config)] = ledger.find("local_update"), composed(load(home / "specs/local_update.yml"), simulate=True)
+    [job], [(spec, config)] = ledger.find("local_update"), composed(load(home / "specs/local_update.yml", OLD_VALUES["local_update"]), simulate=True)
     job.spec_hash, job.final = spec_hash(spec, config), {"state": "SUCCEEDED", "reason": "", "caveats": caveats}
     job.save()
     [found] = search([(spec, config)], accept_code=True)
