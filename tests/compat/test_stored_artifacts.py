@@ -21,4 +21,7 @@ def test_an_artifact_opens_and_replays(version, tmp_path, monkeypatch):
     for job in jobs_of("published"):
         result = replay(job, 0, ["plain", "own_rounds"])
         assert not result.edited and (result.difference or result.equal == [0, 2, 4, 6, 8])
-        assert all(each["difference"] < 1e-5 for each in result.largest.values())  # Another processor may round differently.
+        differing = {name for name, each in result.largest.items() if not each["difference"] < 1e-5}  # Another processor may round differently.
+        is_corrected = version == "0.7.0"  # Its clock charged `two_passes` for one pass.
+        assert differing == ({"clock"} if is_corrected else set())
+        assert any("0.8.0" in caveat and "virtual clock" in caveat for caveat in result.caveats) == is_corrected
