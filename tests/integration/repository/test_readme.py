@@ -25,7 +25,7 @@ from tests.support.warned import warnings_of_runs
 
 CLONE = re.compile(r"^git clone .*\n", re.MULTILINE)
 PRINTED: list[str] = []
-SHOWN = ("quickstart-average: diverged", "quickstart-average: step")
+SHOWN = ("quickstart-average: diverged", "quickstart-average: step", *(f"aggregator=average,seed={seed}: diverged" for seed in (1, 2, 3)))
 """The beginnings of the warnings that a page exists to show: plain averaging diverges under attack."""
 OF_SMALL_SEARCH = re.compile(r"edge of the values tried|has a wide gap|no candidate learns")
 """The warnings that two tests cause by cutting a page's search down to two candidates and a few steps."""
