@@ -39,7 +39,7 @@ def test_nor_does_it_with_the_batched_engine(tmp_path: Path) -> None:
 def test_nor_where_nodes_are_clients_of_texts_with_hidden_tokens(tmp_path: Path) -> None:
     """Samples, their clients and the draws of hidden tokens are the same in every process."""
     spec = make("user_texts", tmp_path / "data")
-    common = (f"log_path={tmp_path / 'logs'}", "dataset.predict=masked", "rounds=3", "eval_interval=1")
+    common = (f"log_path={tmp_path / 'logs'}", "dataset.predict=masked", "rounds=3", "eval_interval=1", "algorithm.overcommit=1.3")
     alone, pooled = (forked.follow(spec, *common, f"pool={count}", simulate=True) for count in ("null", 2))
     assert trajectory(pooled) == trajectory(alone)
     first, *_, last = events(alone, "evaluation")
