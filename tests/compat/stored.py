@@ -111,4 +111,5 @@ def lost_keys(version: str, name: str, answer: Any) -> set[str]:
     lost = {path for path in lost if path.replace(".tensors.running.", ".tensors.frozen.") not in key_paths(answer)}
     # A job that was just started may have no evaluation yet, and one variable is set on x86 only.
     optional = (".evaluation.",) if name in ("submit", "resume", "retry", "fork") else (".env.ATEN_CPU_CAPABILITY",)
+    lost.discard(".config.job.default_partition")  # It has an upgrade step.
     return {path for path in lost if not any(part in path for part in optional)}

@@ -52,6 +52,7 @@ def test_a_workload_has_oorts_settings(name: str, tmp_path: Path) -> None:
 @pytest.mark.parametrize("name", OORT)
 def test_a_workload_trains(name: str, tmp_path: Path) -> None:
     options = ["seed=1", "rounds=2", "algorithm.local_steps=1", "batch_size=2"]
+    options += ["buffers=reestimate"] * (name == "speech")  # Two tiny batches leave running statistics almost blank.
     options += ["model={transformer: {width: 16, layers: 1, heads: 2}}"] * (name == "stackoverflow")  # ALBERT needs an extra.
     done = manager("submit", str(project(name, tmp_path)), *(word for each in options for word in ("-o", each)), "--follow", timeout=300)
     assert done.returncode == 0, done.stdout + done.stderr

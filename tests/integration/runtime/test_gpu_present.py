@@ -73,7 +73,8 @@ def test_a_run_on_the_cpu_and_a_reviewers_replay(expected, tmp_path, monkeypatch
     assert result(first_run("run conf.yml -o device=cpu")) == expected
     written("research", tmp_path / "paper.zip")
     project = unpacked(tmp_path / "paper.zip", tmp_path / "reviewer", monkeypatch)
-    (tmp_path / "samples.npz").rename("samples.npz")
+    for name in ("samples.npz", "settings.json"):  # An artifact has no data, and no untracked file that only the code names.
+        (tmp_path / name).rename(name)
     [command] = [line.split()[1:] for line in (project / "README.md").read_text().splitlines() if "--from-step" in line]
     assert "all 2 digests equal" in says(*command).stdout and "bitwise" in (project / "README.md").read_text()
 
