@@ -16,7 +16,7 @@ CODE = {
 }
 ATTACKED = {"num_byzantine": 1, "f": 0}
 SETTINGS = {
-    "statistics": {"model": own("convolutions"), "evaluate": own("score", habit="workers")},
+    "statistics": {"model": own("convolutions"), "buffers": "reestimate", "evaluate": own("score", habit="workers")},
     "augmentation": {"dataset": {"npz": {"augment": ["random_crop", "cutout"]}}},
     "label noise": {"label_noise": {"clients": 0.5, "rate": 0.5}},
     "label attack": ATTACKED | {"attack": "label_flip"},
@@ -27,6 +27,8 @@ SETTINGS = {
     "own dataset": {"dataset": own("data", "laws.ways"), "model": own("net", "laws.ways"), "loader_workers": 1, "num_workers": 1,
                     "algorithm": {"fedavg": COHORT | {"clients_per_round": 1}}},
 }
+SETTINGS["aggregated statistics"] = SETTINGS["statistics"] | {"buffers": "aggregate"}
+SETTINGS["copies of own samples"] = SETTINGS["own dataset"] | {"own_samples": False}
 
 
 @pytest.mark.parametrize("name", CODE)
@@ -51,6 +53,8 @@ def test_code_that_leaves_its_own_samples_on_the_cpu_is_told_to_move_them(code, 
     data = {"dataset": own("data", "laws.own_datasets"), "model": own("net", "laws.own_datasets"), "partition": "iid"}
     remedy = report_of(tmp_path, SHORT | data | code)["remedy"]
     assert "`own_samples: false`" in remedy and ".to(device)" in remedy
+    if "local_update" in code:  # `evaluate_raw` reads attributes that only the user's Dataset has.
+        assert_like_on_cpu(tmp_path / "copies", SHORT | data | code | {"own_samples": False}, allow=ALLOW)
 
 
 def test_code_that_reads_only_its_batches_gets_them_on_the_gpu_from_its_own_dataset(tmp_path):
