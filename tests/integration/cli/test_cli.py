@@ -62,7 +62,7 @@ def test_quick_verbs_import_neither_torch_nor_hydra(arguments: list[str]) -> Non
 
 def test_the_control_plane_never_imports_torch(conf: Path) -> None:
     code = (
-        "import sys; from kuiper.cluster import launch\nfrom kuiper.config.load import load\nfrom kuiper.config.compose import compose\n"
+        "import sys; from kuiper.cluster import submit\nfrom kuiper.config.load import load\nfrom kuiper.config.compose import compose\n"
         "compose(load(sys.argv[1]), False, 'x'); assert 'torch' not in sys.modules"
     )
     done = subprocess.run([sys.executable, "-c", code, str(conf)], capture_output=True, text=True)

@@ -66,7 +66,7 @@ def test_a_worker_that_every_step_needs_is_waited_for(tmp_path: Path) -> None:
 
 def test_a_killed_peer_joins_again_at_a_checkpoint(tmp_path: Path) -> None:
     """The one in the middle: it connects to those before it and after it, and has its own last model."""
-    conf = {key: value for key, value in LONG.items() if key != "f"}
+    conf = {key: value for key, value in LONG.items() if key not in ("f", "worker_momentum")}
     conf |= {"algorithm": "d_psgd", "topology": "ring", "checkpoint_interval": 50}
     job = start(write_spec(tmp_path, "peers", conf, 3, on_failure={"retry": 1}))
     run_dir = job["run_dir"]
@@ -85,7 +85,7 @@ def test_a_killed_peer_joins_again_at_a_checkpoint(tmp_path: Path) -> None:
 
 def test_two_peers_killed_at_once_join_again(tmp_path: Path) -> None:
     """Neighbours of each other: each begins again while the other is away, too."""
-    conf = {key: value for key, value in LONG.items() if key != "f"}
+    conf = {key: value for key, value in LONG.items() if key not in ("f", "worker_momentum")}
     conf |= {"algorithm": "d_psgd", "topology": "ring", "num_workers": 4, "checkpoint_interval": 20}
     job = start(write_spec(tmp_path, "two", conf, 4, on_failure={"retry": 1}))
     run_dir = job["run_dir"]
@@ -104,7 +104,7 @@ def test_two_peers_killed_at_once_join_again(tmp_path: Path) -> None:
     ("conf", "why"), [({"algorithm": "choco", "compressor": "none"}, "go back to a checkpoint"), ({"algorithm": "d_psgd"}, "at a checkpoint")]
 )
 def test_peers_need_checkpoints_to_come_back(conf: dict[str, Any], why: str, tmp_path: Path) -> None:
-    settings = {key: value for key, value in LONG.items() if key != "f"} | conf
+    settings = {key: value for key, value in LONG.items() if key not in ("f", "worker_momentum")} | conf
     spec = write_spec(tmp_path, "peers", settings, 2, on_failure={"retry": 1})
     refused = manager("check", str(spec))
     assert refused.returncode == 3 and why in refused.stdout + refused.stderr
