@@ -59,10 +59,7 @@ def ask_for_values(draft: Draft, conf: dict[str, Any]) -> None:
         remedy = "add `aggregator: median` or another, or `aggregator: average` for a baseline"
         draft.report("aggregator", message, remedy, "aggregator=median")
         conf["aggregator"] = None
-    is_open = (
-        "fragments" in built_in
-        and "local_steps" not in draft.choice("algorithm").parameters
-    )
+    is_open = "fragments" in built_in and "local_steps" not in draft.choice("algorithm").parameters
     if is_open and conf["steps"] and conf["steps"] <= algorithm["local_steps"] and algorithm["fragments"] == 1:
         message = (
             f"is {algorithm['local_steps']} by default, so these {conf['steps']} steps synchronize only at the end"
