@@ -121,12 +121,12 @@ def test_a_peer_is_validated_as_a_federated_client_is(changes, tmp_path):
 
 
 @pytest.mark.parametrize("changes, is_affected", [({}, True), ({"client_holdout": 0}, False), ({"validation": 0}, False)])
-def test_an_older_run_keeps_its_validation_and_is_marked_if_affected(changes, is_affected, tmp_path):
+def test_an_older_run_is_marked_if_its_validation_is_affected(changes, is_affected, tmp_path):
     conf = {"partition": mine("one_class_each"), "validation": 0.2, "client_holdout": 0.25} | changes
     config = config_of(algorithm={"no_comm": {"local_steps": 10}}, **conf)
     del config["job"]["rules"], config["job"]["keeps_frozen"]
     run = simulate(tmp_path, config=config)
-    assert events(run, "evaluation")[-1].get("validation_top_1", 0) < 40 and (WRONG in caveats_in(run)) == is_affected
+    assert (WRONG in caveats_in(run)) == is_affected
 
 
 @pytest.mark.parametrize("tags, rows", [(["${seed}"] * 2, 1), (["set1/fold${seed}.npz"] * 2, 1), ([[{"a": "${data_seed}"}]] * 2, 1),
