@@ -23,7 +23,7 @@ from kuiper.config.metadata import CARRIED
 from kuiper.results.settings import hidden_differences
 from tests.combinations import plain
 from tests.combinations.features import DESTRUCTIVE, LARGE
-from tests.combinations.jobs import Job, loaded, mine, refusal, with_own
+from tests.combinations.jobs import Job, goes_by_client, loaded, mine, refusal, with_own
 from tests.combinations.running import STOPS, Outcome, as_processes, outcome_of
 
 TOLERANCE = 2e-4
@@ -94,6 +94,8 @@ def _inline_parts(job: Job) -> Job | None:
         conf = job.declared(group) if group in job.conf else {}
         if "_target_" in conf and not conf.get("_default_") and not (group == "compressor" and job.has("compression_cost")):
             written[group] = {key: value for key, value in conf.items() if key in CARRIED or not key.startswith("_")}
+    if job.has("partition=as_given"):  # It has no function of its own, and stands for one of two partitions.
+        written["partition"] = "natural" if goes_by_client(job) or job.has("client_dataset=own") else "iid"
     # A function has the defaults for gradients, and only a named choice gets those for updates and models.
     if job.has("attack=alie", "attack=little") and (algorithm.get("_cohort_") or registry.uses(algorithm, "topology")):
         written["attack"]["z"] = 1.5

@@ -309,7 +309,7 @@ def _torch_optimizer(job: Job) -> dict[str, Any]:
     return {"_target_": f"torch.optim.{conf['_target_'].rpartition('.')[2]}", **options}
 
 
-def _goes_by_client(job: Job) -> bool:
+def goes_by_client(job: Job) -> bool:
     return job.has("partition=natural") or (job.has("partition=as_given") and job.dataset in _WITH_CLIENTS)
 
 
@@ -325,7 +325,7 @@ AT_BUILD = {
     "a table has no masks": lambda job: job.task == "segmentation" and job.dataset == "table",
     "binary needs two classes": lambda job: job.task == "binary" and job.dataset not in ("synthetic", "table"),
     "the samples have no clients": lambda job: job.has("partition=natural") and job.dataset not in _WITH_CLIENTS and not job.has("client_dataset=own"),
-    "the samples have another number of clients": lambda job: _goes_by_client(job) and not job.has("client_dataset=own")
+    "the samples have another number of clients": lambda job: goes_by_client(job) and not job.has("client_dataset=own")
     and (job.conf["num_workers"] != WORKERS or job.has("partition_among=honest")),
     "a trigger needs images or texts": lambda job: job.has("attack=backdoor") and job.inputs == "numbers",
     "a trigger of words needs a tokenizer": lambda job: job.has("attack=backdoor") and job.inputs == "tokens"
@@ -335,9 +335,11 @@ AT_BUILD = {
     "the graph changes": lambda job: job.has("topology=own") and "fixed" in job.declared("algorithm").get("_graph_", ()),
     "matched test sets need classes": lambda job: job.has("client_test=matched") and job.task not in ("classification", "binary"),
     "masked test samples cannot be pooled": lambda job: job.has("client_test=pooled") and job.dataset == "user_texts",
-    "the test samples have no clients": lambda job: job.has("client_test=pooled") and _goes_by_client(job)
+    "the test samples have no clients": lambda job: job.has("client_test=pooled") and goes_by_client(job)
     and job.dataset in ("shakespeare", "stackoverflow_tags"),
     "the client map lacks the test samples": lambda job: job.has("client_test=pooled") and job.has("partition=client_map"),
+    "personal models have no test samples": lambda job: job.has("partition=as_given") and job.has("personal_model=own")
+    and not (goes_by_client(job) or {"client_holdout", "client_test", "client_dataset"} & job.conf.keys()),
     "tokens cannot be scaled": lambda job: job.has("attack=corrupt_inputs") and job.inputs == "tokens",
     "the batched engine cannot draw, or run a recurrent layer": lambda job: job.conf.get("engine") == "batched" and (job.draws or job.has("model=recurrent")),
     "the batched engine has no BatchNorm in bfloat16": lambda job: job.conf.get("engine") == "batched" and job.batch_norm and job.has("precision=bfloat16"),

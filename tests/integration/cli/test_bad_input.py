@@ -67,7 +67,7 @@ TABLE: dict[str, tuple[str | bytes | None, tuple[str, ...]]] = {
     "empty": ("", ("conf.yml: is empty", "writes a first one")),
     "only comments": ("# soon\n---\n", ("is empty",)),
     "a list": ("- job_name: hello\n", ("conf.yml:1: does not hold a mapping", "write keys and values")),
-    "binary": (bytes(range(256)), ("is not UTF-8 text", "save the file as UTF-8")),
+    "binary": (bytes(range(256)), ("is not UTF-8 text", "save it as UTF-8")),
     "tabs": ("job_name: x\njob_conf:\n\tseed: 1\n", ("conf.yml:3: has a tab", "indent with spaces")),
     "a key twice": (SPEC + "job_name: two\n", (
         "conf.yml:11: job_name is set twice; first at", "keep one of the two")),
@@ -219,7 +219,7 @@ HOST_FILES = {
     "an option": (b"-oProxyCommand=x\n", ("hosts:1: worker_ips.0.host is '-oProxyCommand=x'",)),
     "no such port": (b"[node1]:99999\n", ("hosts:1: worker_ips.0.port is 99999",)),
     "only comments": (b"# node1\n", ("hosts: names no host",)),
-    "binary": (bytes(range(256)), ("hosts:2: is not UTF-8 text",)),
+    "binary": (bytes(range(256)), ("hosts:1: is not UTF-8 text",)),
     "nothing": (None, ("hosts: cannot be read: No such file",)),
 }
 

@@ -31,8 +31,9 @@ def install(folder, how):
     if how == "path":
         write_files(packages, {"fedlib.pth": str(folder / "src")})
     else:
-        template = pytest.importorskip("setuptools.command.editable_wheel")._finder_template
-        finder = template("fedlib", {"fedlib": str(folder / "src/fedlib")}, {})
+        # In this process, another test may have imported distutils, after which setuptools refuses to load.
+        code = "import sys; from setuptools.command.editable_wheel import _finder_template as t; print(t('fedlib', {'fedlib': sys.argv[1]}, {}))"
+        finder = subprocess.check_output([sys.executable, "-c", code, folder / "src/fedlib"], text=True)
         write_files(packages, {"__editable___fedlib_finder.py": finder, "fedlib.pth": "import __editable___fedlib_finder as f; f.install()"})
     write_files(folder, {".venv/bin/train": f"#!{folder}/.venv/bin/python\n{MAIN}", "run.sh": "python main.py"})
     (folder / ".venv/bin/train").chmod(0o755)
