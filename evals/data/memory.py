@@ -9,6 +9,7 @@ from pathlib import Path
 from evals.data.inputs import CLIENTS, FOLDER_SIZES, NORMALIZE, ROWS, prepare
 from evals.data.job import peak_megabytes
 from evals.machine import measured_with
+from evals.pages import publish
 
 IMAGES = {"algorithm": "parameter_server", "model": "softmax", "num_workers": 2, "batch_size": 32, "steps": 5}
 FEDERATED = {
@@ -34,7 +35,7 @@ def main() -> None:
         peak = peak_megabytes(FEDERATED | {"dataset": {"openimage": {"root": str(folder / "listed")}}}, cache)
     lines.append(f"| `openimage`, {CLIENTS:,} clients | {ROWS:,} | {peak:.0f} |")
     text = "\n".join([*lines, "", measured_with(), ""])
-    Path(__file__).with_suffix(".md").write_text(text)
+    publish(Path(__file__).with_name("README.md"), "memory", text.rstrip())
     print(text, end="")
 
 

@@ -2,7 +2,7 @@
 
     python -m evals.mnist.run
 
-Simulates each job once, and writes results.md beside this file.
+Simulates each job once, and writes the tables in README.md.
 """
 
 from __future__ import annotations
@@ -16,6 +16,7 @@ import yaml
 
 import kuiper
 from evals.machine import measured_with
+from evals.pages import publish
 from kuiper.record import load_perf
 
 CONFIGS = Path(__file__).parents[2] / "configs"
@@ -56,5 +57,5 @@ def buffers() -> Iterator[str]:
 
 if __name__ == "__main__":
     text = "\n".join([*specs(), "", *buffers(), "", measured_with(), ""])
-    Path(__file__).with_name("results.md").write_text(text)
+    publish(Path(__file__).with_name("README.md"), "mnist", text.rstrip())
     print(text, end="")

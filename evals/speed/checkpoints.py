@@ -4,7 +4,7 @@
 
 The jobs run at the same time and are then stopped. Their steps mostly sleep, as a processor does while a GPU trains, so
 they seldom compete for a core. The cost is the `checkpoint` phase in the records: that of the server, plus that of the
-slowest worker. Writes checkpoints.md beside this file.
+slowest worker. Writes the table in scaling.md.
 """
 
 from __future__ import annotations
@@ -23,6 +23,7 @@ from typing import Any
 import yaml
 
 from evals.machine import measured_with
+from evals.pages import SCALING, publish
 from kuiper.agent.look import newest_checkpoint
 from kuiper.record.metrics import read_metrics
 
@@ -100,7 +101,7 @@ def main() -> None:
         lines += pool.map(partial(measure, minutes), range(len(JOBS)))
     about = f"`parameter_server` with an MLP and steps that mostly sleep, stopped after {minutes:g} minutes."
     lines += ["", f"{about} Checkpoints may take 1% of the time, or 5% with long steps. {measured_with()}"]
-    Path(__file__).with_suffix(".md").write_text("\n".join([*lines, ""]))
+    publish(SCALING, "checkpoints", *lines)
     print("\n".join(lines))
 
 

@@ -3,7 +3,7 @@
     python -m evals.speed.graphs [--nodes 1000 3000 10000]
 
 Softmax on tables of 64 features (d = 650), batch 10. Each simulation has a process of its own. CPU time counts, so that
-other work on the machine matters little. Prints the table and writes it to graphs.md beside this file.
+other work on the machine matters little. Prints the table and writes it to scaling.md.
 """
 
 from __future__ import annotations
@@ -20,6 +20,7 @@ from pathlib import Path
 from typing import Any
 
 from evals.machine import measured_with
+from evals.pages import SCALING, publish
 
 CASES = (("d_psgd", "ring", 2), ("d_psgd", "torus", 4), ("d_psgd", "random_regular", 4), ("robust_gossip", "ring", 2))
 """Algorithm, graph, and neighbours of a node."""
@@ -79,7 +80,7 @@ def main() -> None:
                 f"{1e6 * found['step'] / nodes / degree:.1f} | {found['start']:.1f} | {found['memory'] / 1e6:.0f} |"
             )
             print(lines[-1], flush=True)
-    Path(__file__).with_suffix(".md").write_text("\n".join([*lines, "", measured_with(), ""]))
+    publish(SCALING, "graphs", *lines, "", measured_with())
 
 
 if __name__ == "__main__":

@@ -2,7 +2,7 @@
 
     python -m evals.speed.memory [--only TEXT ...]
 
-Jobs run one at a time, and need at most 6 GB. A full run writes memory.md beside this file.
+Jobs run one at a time, and need at most 6 GB. A full run writes the table in scaling.md.
 """
 
 from __future__ import annotations
@@ -22,6 +22,7 @@ import psutil
 import yaml
 
 from evals.machine import measured_with
+from evals.pages import SCALING, publish
 
 HERE = Path(__file__).parent
 MANAGER = (sys.executable, str(HERE.parents[1] / "manager.py"))
@@ -143,8 +144,6 @@ def main() -> None:
     parser.add_argument("--only", nargs="+", default=[], help="run the cases whose name or model has one of the texts")
     only = parser.parse_args().only
     lines = [
-        "Written by `python -m evals.speed.memory`: three steps on the CPU, with evaluations and the saved model.",
-        "",
         "| Job | Model | Nodes | Process | Estimate (GB) | Measured (GB) | Ratio |",
         "|---|---|---|---|---|---|---|",
     ]
@@ -154,7 +153,7 @@ def main() -> None:
             print(*found, sep="\n", flush=True)
             lines += found
     if not only:
-        (HERE / "memory.md").write_text("\n".join([*lines, "", measured_with(), ""]))
+        publish(SCALING, "memory", *lines, "", measured_with())
 
 
 if __name__ == "__main__":

@@ -1,12 +1,12 @@
 """Bytes a second of a synchronous step with empty compute: one server, local workers, one node each.
 
-    python evals/speed/mesh.py [--workers 4 8] [--floats 1000000 25000000] [--seconds 8]
+    python -m evals.speed.mesh [--workers 4 8] [--floats 1000000 25000000] [--seconds 8]
 
 The model goes to every worker and a row comes back from each, over the mesh without and with TLS and
 over `transport: collective` (gloo); a memcpy of the same bytes stands beside them. All are open at once,
 in the same processes, and take turns step by step, so that what else the machine does falls on all alike.
 A second table has rows only, for a model of one float: bytes into the server. Then workers are killed.
-Prints tables, writes them to mesh.md beside this file, with the machine, and draws mesh.png.
+Prints tables, writes them to README.md, and draws mesh.png.
 """
 
 from __future__ import annotations
@@ -26,8 +26,9 @@ from pathlib import Path
 
 import numpy as np
 import torch
-from mesh_report import TRANSPORTS, Load, Measured, draw, report, table
 
+from evals.pages import SPEED, publish
+from evals.speed.mesh_report import TRANSPORTS, Load, Measured, draw, report, table
 from kuiper._base.roles import SERVER, WORKER
 from kuiper.attacks.adversary import Adversary
 from kuiper.identity.certificates import issue
@@ -240,7 +241,7 @@ def main() -> None:
         }
     text = report(both, rows, killed, kill)
     print("", text, sep="\n")
-    (HERE / "mesh.md").write_text(text)
+    publish(SPEED, "mesh", text.rstrip())
     draw({"Model out and row in": both, "Rows only, into the server": rows}, HERE / "mesh.png")
 
 

@@ -6,8 +6,8 @@
 
 They live side by side and take turns, a round each, as in simulation.py. A peer that does not start in three attempts
 is left out, and the last line that it wrote is shown: Ray gives up after 30 s, which a busy machine may need. Prints a
-table, and writes it after each workload to peers.md beside this file. Workloads that are not run now keep their rows,
-under the versions that they were measured with. CPU time is that of all processes of a contender.
+table. A run of the default workloads beside the peers writes it to README.md.
+CPU time is that of all processes of a contender.
 """
 
 from __future__ import annotations
@@ -23,9 +23,9 @@ from contextlib import ExitStack
 from pathlib import Path
 
 from evals.machine import measured_with
+from evals.pages import SPEED, publish
 from evals.speed.simulation import CORES, ROOT, WARM_UP, WORKLOADS, Contender, by_hand, ours
 
-RESULT = Path(__file__).with_suffix(".md")
 ATTEMPTS = 3
 TICKS = os.sysconf("SC_CLK_TCK")
 BY_HAND = "by hand, 1 process"
@@ -111,33 +111,14 @@ def main() -> None:
     arguments = parser.parse_args()
     setup = measured_with() + (f" The peers ran with {versions(arguments.python)}." if arguments.python else "")
     print(setup, "", HEAD, sep="\n", flush=True)
+    rows = []
     for name in arguments.only:
         found = play(name, arguments.python, arguments.rounds)
         cells = ["{:.3f} ({:.3f})".format(*found[label]) if label in found else "" for label in LABELS]
-        row = f"| {' | '.join([titles()[name], *cells])} |"
-        print(row, flush=True)
-        RESULT.write_text(with_row(RESULT.read_text() if RESULT.exists() else "", setup, row))
-
-
-def with_row(page: str, setup: str, row: str) -> str:
-    """Return the results with a workload's row replaced. Each setup has a table of its own, and this one is first."""
-    tables, current = {setup: list[str]()}, setup
-    for line in page.splitlines():
-        if line.startswith("Measured with"):
-            current = line
-        elif title_of(line) in titles().values() and title_of(line) != title_of(row):
-            tables.setdefault(current, []).append(line)
-    tables[setup].append(row)
-    order = list(titles().values())
-    parts = ["Median wall time of a round in seconds, with the mean CPU time per round in parentheses."]
-    for current, rows in tables.items():
-        parts += [current, "\n".join([HEAD, *sorted(rows, key=lambda line: order.index(title_of(line)))])]
-    return "\n\n".join(parts) + "\n"
-
-
-def title_of(row: str) -> str:
-    """Return the first cell of a row."""
-    return row.removeprefix("| ").partition(" | ")[0]
+        rows.append(f"| {' | '.join([titles()[name], *cells])} |")
+        print(rows[-1], flush=True)
+    if arguments.python and arguments.only == DEFAULT:
+        publish(SPEED, "peers", setup, "", HEAD, *rows)
 
 
 def titles() -> dict[str, str]:

@@ -3,7 +3,7 @@
     python -m evals.speed.registered [--clients 10000 100000 1000000]
 
 Each simulation runs in a process of its own: a softmax on a million samples, which the clients share. Prints a table
-and writes it to registered.md beside this file.
+and writes it to scaling.md.
 """
 
 from __future__ import annotations
@@ -20,10 +20,10 @@ from pathlib import Path
 from typing import Any
 
 from evals.machine import measured_with
+from evals.pages import SCALING, publish
 from kuiper.config.compose import compose
 from kuiper.config.load import load
 
-RESULT = Path(__file__).with_suffix(".md")
 ROUNDS = 6
 
 
@@ -68,8 +68,8 @@ def main() -> None:
         done = subprocess.run(words, capture_output=True, text=True, check=True)
         memory, milliseconds = json.loads(done.stdout.splitlines()[-1])
         lines.append(f"| {clients:,} | {memory:,} | {milliseconds:.0f} |")
-    RESULT.write_text("\n".join([*lines, "", measured_with(), ""]))
-    print(RESULT.read_text(), end="")
+    print(*lines, sep="\n")
+    publish(SCALING, "registered", *lines, "", measured_with())
 
 
 if __name__ == "__main__":

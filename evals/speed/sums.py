@@ -2,7 +2,7 @@
 
     python -m evals.speed.sums [--clients 200 600 1300]
 
-Each simulation runs in a process of its own. Prints a table and writes it to sums.md beside this file. Ends with 1 if
+Each simulation runs in a process of its own. Prints a table and writes it to scaling.md. Ends with 1 if
 sums of most clients take more than 100 MiB above those of fewest.
 """
 
@@ -18,11 +18,11 @@ import tempfile
 from pathlib import Path
 
 from evals.machine import measured_with
+from evals.pages import SCALING, publish
 from kuiper.config.compose import compose
 from kuiper.config.load import load
 from kuiper.kinds.training import KEEP_MEMORY
 
-RESULT = Path(__file__).with_suffix(".md")
 HIDDEN = 5700
 """Width of the network: 427,510 parameters."""
 LIMIT = 100
@@ -73,8 +73,8 @@ def main() -> None:
         "|---|---|---|",
         *(f"| {clients:,} | {' | '.join(f'{each:,}' for each in peaks)} |" for clients, peaks in found.items()),
     ]
-    RESULT.write_text("\n".join([*lines, "", measured_with(), ""]))
-    print(RESULT.read_text(), end="")
+    print(*lines, sep="\n")
+    publish(SCALING, "sums", *lines, "", measured_with())
     (fewest, _), *_, (most, _) = found.values()
     sys.exit(f"sums of more clients take {most - fewest} MiB more" if most - fewest > LIMIT else 0)
 

@@ -2,29 +2,24 @@
 
     python -m evals.speed.ordinary [--only TEXT]
 
-A full run writes results.json and the table in docs/speed.md.
+A full run writes the table in docs/speed.md.
 """
 
 from __future__ import annotations
 
 import argparse
-import json
 import os
-import re
 import statistics
 import tempfile
 from collections.abc import Mapping
 from concurrent.futures import ProcessPoolExecutor
 from multiprocessing import get_context
-from pathlib import Path
-from typing import Any
 
 from evals.machine import measured_with
+from evals.pages import MANUAL, publish
 from evals.speed.large.contenders import ENVIRONMENT
 from evals.speed.ordinary.jobs import JOBS, measure
 
-ROOT, RESULTS = Path(__file__).parents[3], Path(__file__).with_name("results.json")
-TABLE = re.compile(r"(?<=<!-- table ordinary -->\n).*?(?=<!-- end -->)", re.DOTALL)
 HEADINGS = "Job", "Rounds", "Plain loop", "Tuned loop", "kuiper", "Ratio to plain loop", "To tuned loop (quartiles)"
 Seconds = Mapping[str, list[float]]
 
@@ -42,14 +37,6 @@ def line(name: str, seconds: Seconds) -> str:
     return f"| {' | '.join([name, str(len(seconds['kuiper'])), *times, *compared])} |"
 
 
-def publish(results: Mapping[str, Any]) -> None:
-    """Write the table in docs/speed.md."""
-    lines = [line(name, seconds) for name, seconds in results["jobs"].items()]
-    table = [results["measured_with"], "", f"| {' | '.join(HEADINGS)} |", "|---" * len(HEADINGS) + "|", *lines, ""]
-    page = ROOT / "docs" / "speed.md"
-    page.write_text(TABLE.sub(lambda _: "\n".join(table), page.read_text(), count=1))
-
-
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("--only", default="", help="measure the jobs whose name has this text, and write nothing")
@@ -61,9 +48,8 @@ def main() -> None:
                 jobs[name] = process.submit(measure, JOBS[name]).result()
                 print(line(name, jobs[name]), flush=True)
     if not only:
-        results = {"measured_with": measured_with("torchvision"), "jobs": jobs}
-        RESULTS.write_text(json.dumps(results, indent=1) + "\n")
-        publish(results)
+        head = f"| {' | '.join(HEADINGS)} |", "|---" * len(HEADINGS) + "|"
+        publish(MANUAL, "ordinary", measured_with("torchvision"), "", *head, *(line(*each) for each in jobs.items()))
 
 
 if __name__ == "__main__":

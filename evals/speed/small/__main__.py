@@ -2,16 +2,14 @@
 
     python -m evals.speed.small [--turns 3] [--only TEXT]
 
-The contenders take turns. A full run writes results.json, and from that the table in docs/speed.md.
+The contenders take turns. A full run writes the table in docs/speed.md.
 """
 
 from __future__ import annotations
 
 import argparse
 import compileall
-import json
 import os
-import re
 import statistics
 import tempfile
 from collections.abc import Callable, Iterator, Mapping
@@ -19,16 +17,13 @@ from concurrent.futures import ProcessPoolExecutor
 from contextlib import ExitStack
 from functools import partial
 from multiprocessing import get_context
-from pathlib import Path
 from typing import Any
 
 from evals.machine import measured_with
+from evals.pages import MANUAL, ROOT, publish
 from evals.speed.large.contenders import ENVIRONMENT
 from evals.speed.small import commands, simulations
 
-ROOT = Path(__file__).parents[3]
-RESULTS, PAGE = Path(__file__).with_name("results.json"), ROOT / "docs" / "speed.md"
-REGION = re.compile(r"(?<=<!-- table small -->\n).*?(?=<!-- end -->)", re.DOTALL)
 COLUMNS = {"plain": "Plain loop", "by_hand": "By hand", "kuiper": "kuiper"}
 Contenders = Mapping[str, Callable[[], float]]
 
@@ -58,12 +53,6 @@ def line(name: str, seconds: Mapping[str, list[float]]) -> str:
     return f"| {' | '.join([name, *times, *ratios])} |"
 
 
-def table(results: Mapping[str, Any]) -> str:
-    headings = ["Job", *COLUMNS.values(), "Ratio to plain loop", "To by hand"]
-    lines = [f"| {' | '.join(headings)} |", "|---" * len(headings) + "|", *(line(**each) for each in results["lines"])]
-    return "\n".join([results["measured_with"], "", *lines, ""])
-
-
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("--turns", type=int, default=3)
@@ -78,12 +67,13 @@ def main() -> None:
             if arguments.only in name:
                 each_turn = [{kind: measure() for kind, measure in contenders.items()} for _ in range(arguments.turns)]
                 seconds = {kind: [turn[kind] for turn in each_turn] for kind in contenders}
-                lines.append({"name": name, "seconds": seconds})
-                print(line(name, seconds), flush=True)
+                lines.append(line(name, seconds))
+                print(lines[-1], flush=True)
     if not arguments.only:
-        results = {"measured_with": measured_with(), "lines": lines}
-        RESULTS.write_text(json.dumps(results, indent=1) + "\n")
-        PAGE.write_text(REGION.sub(lambda _: table(results), PAGE.read_text()))
+        headings = ["Job", *COLUMNS.values(), "Ratio to plain loop", "To by hand"]
+        publish(
+            MANUAL, "small", measured_with(), "", f"| {' | '.join(headings)} |", "|---" * len(headings) + "|", *lines
+        )
 
 
 if __name__ == "__main__":
