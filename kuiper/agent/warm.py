@@ -1,4 +1,4 @@
-"""Warm starts: a parent process imports torch and kuiper once, and the queue's processes start as its forks.
+"""Warm starts: a parent process does the imports once, and the queue's processes start as its forks.
 
 For each process, the queue sends the parent a folder, a `Handover` and a socket. The parent forks the agent, which
 replies on the socket and forks the process. So the agent is the parent of its process, as after a cold start.
@@ -15,6 +15,7 @@ import gc
 import importlib
 import json
 import os
+import runpy
 import signal
 import socket
 import subprocess
@@ -22,6 +23,7 @@ import sys
 import traceback
 from collections.abc import Callable, Sequence
 from contextlib import suppress
+from functools import partial
 from typing import NoReturn
 
 from .folders import markers_of, read_order
@@ -35,13 +37,15 @@ PADDING_VARIABLE, PADDING = "KUIPER_ROOM", " " * 500
 ARG_START, ENV_START = 45, 47
 """Indices of two addresses in /proc/PID/stat, counted after the name. The end address follows each of them."""
 _PARENT = """
-import runpy, sys, types
+import sys, types
+if sys.version_info < (3, 11):
+    sys.exit()
 sys.modules["remote"] = types.ModuleType("remote")
 sys.modules["remote"].__path__ = [sys.argv[1]]
 from remote.warm import serve
-runpy.run_module(serve(sys.argv[2]), run_name="__main__", alter_sys=True)
+serve(sys.argv[2])(run_name="__main__")
 """
-"""The program of a parent. Its arguments are the zipped agent and the module to import."""
+"""The program of a parent. Its arguments are the zipped agent and `warm` of the order. A script's Python may be old."""
 
 
 class _Forked(BaseException):
@@ -85,10 +89,17 @@ class Parent:
             return ours.detach()
 
 
-def serve(module: str) -> str:
-    """Run a parent. This returns only in a forked process, with the name of the module that it has to run."""
+def serve(warm: str) -> Callable[..., object]:
+    """Run a parent. This returns only in a forked process, with a function that runs its module or file."""
+    control = socket.socket(fileno=os.dup(0))
+    os.dup2(os.open(os.devnull, os.O_RDONLY), 0)
+    del os.environ[PADDING_VARIABLE]
+    gc.disable()  # collections take a fifth of the time of the import
+    hooks = runpy.run_path(warm) if warm.endswith(".py") else vars(importlib.import_module(warm))
+    gc.freeze()
+    gc.enable()
     try:
-        sys.exit(_fork_agents(module))
+        sys.exit(_fork_agents(control, hooks.get("prepare", lambda words: None)))
     except _Forked as forked:
         argv = list(forked.args)
     gc.collect()  # The agent's objects must not close a descriptor after the process has reused its number.
@@ -100,20 +111,14 @@ def serve(module: str) -> str:
         if name == argv[2] or name.partition(".")[0] == "remote":  # The user may have a module of that name.
             del sys.modules[name]
     sys.path_importer_cache.pop(sys.argv[1], None)
-    vars(sys).update(argv=argv[2:], orig_argv=argv)
-    getattr(sys.modules[module], "after_fork", lambda: None)()  # The code of earlier releases has none.
-    return str(argv[2])
+    is_module = argv[1] == "-m"
+    vars(sys).update(argv=argv[2:] if is_module else argv[1:], orig_argv=argv)
+    hooks.get("after_fork", lambda: None)()
+    return partial(runpy.run_module, argv[2], alter_sys=True) if is_module else partial(runpy.run_path, argv[1])
 
 
-def _fork_agents(module: str) -> int:
-    """Import a module, then fork an agent for each message on standard input."""
-    control = socket.socket(fileno=os.dup(0))
-    os.dup2(os.open(os.devnull, os.O_RDONLY), 0)
-    del os.environ[PADDING_VARIABLE]
-    gc.disable()  # collections take a fifth of the time of the import
-    prepare = importlib.import_module(module).prepare
-    gc.freeze()
-    gc.enable()
+def _fork_agents(control: socket.socket, prepare: Callable[[list[str]], None]) -> int:
+    """Fork an agent for each message of the queue."""
     while True:
         message, rights, _, _ = control.recvmsg(MESSAGE_BYTES, socket.CMSG_SPACE(4))
         if not message:
@@ -121,7 +126,7 @@ def _fork_agents(module: str) -> int:
         request = json.loads(message)
         prepare(read_order(request["folder"])["argv"][3:])
         if len(os.listdir("/proc/self/task")) > 1:
-            sys.stderr.write("a fork would lack the threads that %s has begun: each process starts cold\n" % module)
+            sys.stderr.write("a fork would lack the threads that its parent has begun: each process starts cold\n")
             return FAILED
         [output] = array.array("i", rights[0][2])
         gc.freeze()  # a collection in a fork would copy the shared memory

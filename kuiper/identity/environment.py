@@ -41,15 +41,22 @@ def environment(code: str | None = None, git: Mapping[str, Any] | None = None) -
     return {
         "python": platform.python_version(),
         "executable": sys.executable,
-        "platform": platform.platform(),
-        "hostname": platform.node(),
-        "cpu": _cpuinfo().get("model name") or platform.processor() or platform.machine(),
-        "cpu_kind": cpu_kind(_cpuinfo()),
+        **machine(),
         "cores": len(os.sched_getaffinity(0)) if hasattr(os, "sched_getaffinity") else os.cpu_count(),
         "packages": {name: _version(name) for name in PACKAGES},
         "code": code,
         "git": git,
         "variables": {name: os.environ.get(name) for name in VARIABLES},
+    }
+
+
+def machine() -> dict[str, Any]:
+    """Describe the system and its CPU. Only the first call of a process asks the system, and its forks need not."""
+    return {
+        "platform": platform.platform(),
+        "hostname": platform.node(),
+        "cpu": _cpuinfo().get("model name") or platform.processor() or platform.machine(),
+        "cpu_kind": cpu_kind(_cpuinfo()),
     }
 
 

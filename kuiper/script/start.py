@@ -2,6 +2,8 @@
 
 It is run by its path, so that the script inherits the user's own PYTHONPATH. Any Python 3 can parse this file: if the
 job's interpreter is too old for kuiper, a newer one takes over, and the script still gets the old one.
+
+The parent that the processes of a study are forked from runs this file too, under the name "<run_path>".
 """
 
 import os
@@ -24,12 +26,16 @@ def _continue_in_newer_python() -> None:
     sys.exit("kuiper needs a Python 3.11 or newer on this host, beside the script's own: put one on PATH")
 
 
-if __name__ == "__main__":
+if __name__ in ("__main__", "<run_path>"):
     if sys.version_info < OLDEST:
         _continue_in_newer_python()
     here = os.path.dirname(os.path.realpath(__file__))
     sys.path[:] = [os.path.dirname(os.path.dirname(here)), *[path for path in sys.path if path != here]]
     sys.dont_write_bytecode = False  # or every job would compile the snapshot again
+    from kuiper.identity.environment import machine
     from kuiper.script.process import main
 
+    machine()
+
+if __name__ == "__main__":
     sys.exit(main(sys.argv[1:], os.environ.pop(JOB_PYTHON, sys.executable)))

@@ -21,6 +21,8 @@ if TYPE_CHECKING:
     from kuiper.spec.placement import PlacedProcess
     from kuiper.spec.problems import Problem
 
+_START = "kuiper/script/start.py"
+
 
 class ScriptJob(JobKind):
     """A job with `job_conf.script`. Its processes run `kuiper.script`, which starts the command."""
@@ -46,7 +48,7 @@ class ScriptJob(JobKind):
         return process.rank == 0
 
     def command(self, process: PlacedProcess, code: str, run_dir: Path) -> list[str]:
-        return [process.python, f"{code}/kuiper/script/start.py", str(run_dir), str(process.rank)]
+        return [process.python, f"{code}/{_START}", str(run_dir), str(process.rank)]
 
     def variables(self, process: PlacedProcess, code: str) -> dict[str, str]:
         from kuiper.script.start import AGENT_PYTHON
@@ -54,7 +56,8 @@ class ScriptJob(JobKind):
         return {AGENT_PYTHON: sys.executable}
 
     def order(self, common: Order) -> Order:
-        order = common | {"config": dict(self.config), "warm": None, "final_codes": [JobFailed.exit_code]}
+        order = common | {"config": dict(self.config), "final_codes": [JobFailed.exit_code]}
+        order["warm"] = _START if order.get("series") else None
         if order.pop("hang_factor", None):  # A script may be silent for long, so only `on_failure.hang` limits that.
             order["hang"] = None
         return order
