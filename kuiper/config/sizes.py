@@ -22,10 +22,6 @@ def declared(group: str, choice: Conf, key: str) -> Any:
     return known.get(key) if known.get("_target_") == choice.get("_target_") else None
 
 
-AS_GIVEN = "as_given"
-"""The partition that stands for `natural` or `iid`. Only the loaded data tells which."""
-
-
 def samples(dataset: Conf) -> int | None:
     """Training samples of a resolved dataset; None where only loading it tells."""
     terms = dataset.get("_samples_")
@@ -45,7 +41,7 @@ def has_client_datasets(conf: Mapping[str, Any]) -> bool:
 
 def may_go_by_client(conf: Mapping[str, Any]) -> bool:
     """Return True if a resolved job's partition gives each node one client of the data, or may do so."""
-    return bool(conf["partition"].get("_by_client_")) or conf["partition"]["_name_"] == AS_GIVEN
+    return bool(conf["partition"].get("_by_client_") or conf["partition"].get("_as_given_"))
 
 
 def has_batch_norm(model: Conf) -> bool | None:

@@ -27,7 +27,6 @@ from kuiper._base.score.names import (
 from kuiper.config.bounds.metrics import unknown_metric
 from kuiper.config.bounds.privacy import mechanism
 from kuiper.config.scoring import NO_TEST_SET, expected_plan
-from kuiper.config.sizes import AS_GIVEN
 from kuiper.results.phases import PHASES
 from kuiper.spec.job import Spec
 from kuiper.spec.problems import Report
@@ -137,7 +136,7 @@ def _unrecorded(conf: Mapping[str, Any], name: str, spec: Spec) -> str:
     if plain in _OF_ATTACKS and not conf["num_byzantine"] and plain != ATTACK_SUCCESS.name:
         return "it needs Byzantine workers"
     is_of_nodes = name in _OF_NODES or name.startswith(NODES_MEAN)
-    is_open = conf["partition"]["_name_"] == AS_GIVEN
+    is_open = conf["partition"].get("_as_given_")
     if is_of_nodes and not (is_open or expected_plan(conf, spec.path.parent).scores_clients):
         return "write `scores: [nodes]` in job_conf"
     if name.startswith(NODES_MEAN):

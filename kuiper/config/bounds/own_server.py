@@ -23,7 +23,6 @@ from kuiper.config.arguments import ARGUMENTS, Takes, named_arguments, scoring_r
 from kuiper.config.bounds import privacy
 from kuiper.config.bounds.own_step import offered_parameters
 from kuiper.config.scoring import expected_facts, needing_one_model, scoring_plan
-from kuiper.config.sizes import AS_GIVEN
 from kuiper.registry import Conf
 from kuiper.results.scoring_plan import ScoringPlan
 from kuiper.spec.job import Spec
@@ -100,7 +99,7 @@ def _against_algorithm(conf: Conf, used: list[tuple[str, str]]) -> Iterator[tupl
 def _against_scoring(conf: Conf, takes: Takes, plan: ScoringPlan) -> Iterator[tuple[str, str, str]]:
     reads, among_peers = scoring_reads(conf, takes), has_peers(conf["algorithm"])
     is_scored = plan.scores_clients or "client_models" in conf["scores"] or conf["client_dataset"]
-    is_open = conf["partition"]["_name_"] == AS_GIVEN  # The build checks again, when it has the data.
+    is_open = conf["partition"].get("_as_given_")  # The build checks again, when it has the data.
     if (names := sorted(reads - {"received"})) and not (is_scored or among_peers or is_open):
         message = f"takes `{names[0]}`, and no client is scored on its own data"
         remedy = "write `client_holdout: 0.25`"

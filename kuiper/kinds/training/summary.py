@@ -113,7 +113,7 @@ def _expected_score(conf: dict[str, Any], folder: Path) -> str:
 
     plan, name = expected_plan(conf, folder), primary_name(conf)
     text = plan.describe(ACCURACY if name == ACCURACY.name else Score(name, label_of(name)))
-    may_have_test_sets = plan.own_models and conf["partition"]["_name_"] == "as_given"
+    may_have_test_sets = plan.own_models and conf["partition"].get("_as_given_")
     expects_test_sets = (plan.client_mean or may_have_test_sets) and not plan.is_required
     is_open = expects_test_sets or not conf["algorithm"]["_target_"].startswith("kuiper.")
     return f"{text} (expected; --build confirms it)" if is_open else text

@@ -17,7 +17,6 @@ from kuiper.boundary.seeding import undoing_reseeds
 from kuiper.compat.keys import as_stored, data_seed, with_defaults
 from kuiper.config.bounds.topology import f_follows_graph
 from kuiper.config.instantiate import factory
-from kuiper.config.sizes import AS_GIVEN
 from kuiper.config.targets import mentioned
 from kuiper.data import Dataset
 from kuiper.data.silos import Report
@@ -66,7 +65,7 @@ class Settings:
 
     def for_data(self, data: Dataset) -> Settings:
         """Return the settings with the partition that `as_given` stands for. A single node gets all samples."""
-        if self.conf["partition"]["_name_"] != AS_GIVEN:
+        if not self.conf["partition"].get("_as_given_"):
             return self
         by_client = data.train_clients is not None and (self.n > 1 or data.train_clients.max() == 0)
         return self.changed(partition=registry.table("partition")["natural" if by_client else "iid"])

@@ -1,5 +1,6 @@
 """A job trains and scores on the samples that the user means, or says that it does not."""
 
+import json
 import shutil
 
 import numpy as np
@@ -42,6 +43,15 @@ def test_the_default_split_keeps_the_clients_that_the_data_names(dataset, worker
     assert not caveats_in(default) and "partition" not in caplog.text
     shards = np.split(np.asarray(PartBuilder(config_of(**conf)).batches().samples), workers)
     assert all(np.array_equal(np.sort(shard), np.arange(40) + 40 * node) for node, shard in enumerate(shards)) == (meant == "natural")
+
+
+def test_a_group_file_that_inherits_the_default_split_keeps_the_clients_too(tmp_path):
+    (tmp_path / "groups" / "partition").mkdir(parents=True)
+    (tmp_path / "groups" / "partition" / "ours.yaml").write_text("defaults: [as_given, _self_]\n")
+    spec = {"job_name": "job", "allow": ["tests"], "job_conf": JOB | {"dataset": mine("clients"), "partition": "ours"}}
+    (tmp_path / "conf.yml").write_text(json.dumps(spec))
+    samples = PartBuilder(compose(load(tmp_path / "conf.yml", simulate=True), True, "run")).batches().samples
+    assert np.array_equal(np.sort(np.reshape(samples, (4, 40))), np.arange(160).reshape(4, 40))
 
 
 def test_another_number_of_workers_than_clients_is_refused_unless_the_spec_pools_them():
