@@ -35,8 +35,6 @@ KEPT_FREE = 2
 """Lines of a terminal that are left for the prompt and a link."""
 NARROW, REASON_WIDTH = 120, 70
 REFRESH, LONGEST_PAUSE = 1.0, 15.0
-FAST_REFRESH, FAST_SECONDS = 0.1, 2.0
-"""For `FAST_SECONDS` after the queue has emptied, `FAST_REFRESH` applies: short jobs are about to end."""
 FAILED = 100
 """The exit code of a job that has failed or is lost."""
 URGENT = ("FAILED", "LOST", "STOPPING", "STARTING", "RUNNING", "STOPPED", "QUEUED", "STAGED", "PLANNED", "SUCCEEDED")
@@ -229,7 +227,7 @@ def watch(
 
 def looks(watcher: Watcher) -> Iterator[list[JobStatus]]:
     """Yield the states of the watched jobs until all have ended; refreshes take about a tenth of the time at most."""
-    last_queued, before = -math.inf, math.inf
+    before = math.inf
     while True:
         begun = time.monotonic()
         statuses = watcher.refresh()
@@ -237,9 +235,6 @@ def looks(watcher: Watcher) -> Iterator[list[JobStatus]]:
         if all(status.state.final for status in statuses) and not watcher.busy:
             return
         now = time.monotonic()
-        if any(status.state.value == "QUEUED" for status in statuses):
-            last_queued = now
-        shortest = FAST_REFRESH if 0 < now - last_queued < REFRESH + FAST_SECONDS else REFRESH
         # One slow refresh, such as the one that continues the runs of a search, does not lengthen the pause.
-        time.sleep(min(max(shortest, 9 * min(before, now - begun)), LONGEST_PAUSE))
+        watcher.pause(min(max(REFRESH, 9 * min(before, now - begun)), LONGEST_PAUSE))
         before = now - begun

@@ -241,6 +241,7 @@ def follow(
                 ended_at = ended_at or time.monotonic()
                 if not status.alive or time.monotonic() - ended_at > timeouts.LAST_PROCESSES:
                     return status
-            time.sleep(READ_INTERVAL)
+            if watcher.pause(READ_INTERVAL):
+                observed_at = 0.0
     finally:
         shown.close()

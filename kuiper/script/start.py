@@ -38,4 +38,5 @@ if __name__ in ("__main__", "<run_path>"):
     machine()
 
 if __name__ == "__main__":
-    sys.exit(main(sys.argv[1:], os.environ.pop(JOB_PYTHON, sys.executable)))
+    code = main(sys.argv[1:], os.environ.pop(JOB_PYTHON, sys.executable))
+    os._exit(code)  # Python's own shutdown would copy all the memory that a fork shares.

@@ -2,7 +2,10 @@
 
 from __future__ import annotations
 
+import os
+import time
 from collections.abc import Callable, Sequence
+from pathlib import Path
 from typing import Protocol
 
 from kuiper.cluster.hosts.connect import login_refusal
@@ -20,6 +23,7 @@ from kuiper.errors import HostError, PartlyDone
 
 COPY_TIMEOUT = 2.0
 """Seconds for which a recovery waits for a checkpoint that is being fetched."""
+END_POLL = 0.02
 
 
 class Step(Protocol):
@@ -67,6 +71,7 @@ class Watcher:
         self._balancer = Balancer()
         self._forwarder = Forwarder(self.warn)
         self._warned: set[str] = set()
+        self._ended: set[Path] = set()
 
     @property
     def busy(self) -> bool:
@@ -97,6 +102,18 @@ class Watcher:
             self.warn(str(error))  # A host that fails during another step does not end a recovery.
             self._was_interrupted = True
         return self.statuses
+
+    def pause(self, seconds: float) -> bool:
+        """Sleep between two refreshes. Return True early, and only once, when the last jobs end on this machine."""
+        active = [job for job, status in zip(self.jobs, self.statuses, strict=True) if not status.state.final]
+        ends = {job.paths.process(job.processes[0].name).folder / "exit.json" for job in active} - self._ended
+        deadline = time.monotonic() + seconds
+        while (left := deadline - time.monotonic()) > 0:
+            if ends and all(map(os.path.exists, ends)):
+                self._ended |= ends
+                return True
+            time.sleep(min(left, END_POLL))
+        return False
 
     def warn(self, line: str) -> None:
         """Show a line, unless it has been shown before."""

@@ -57,7 +57,7 @@ class ScriptJob(JobKind):
 
     def order(self, common: Order) -> Order:
         order = common | {"config": dict(self.config), "final_codes": [JobFailed.exit_code]}
-        order["warm"] = _START if order.get("series") else None
+        order["warm"] = _START if order.get("series") and len(self.config["processes"]) == 1 else None
         if order.pop("hang_factor", None):  # A script may be silent for long, so only `on_failure.hang` limits that.
             order["hang"] = None
         return order
