@@ -100,12 +100,12 @@ def study_summary(jobs: Sequence[Job], statuses: Sequence[JobStatus]) -> Iterato
 
 def _breakdown(name: str, word: str, jobs: Sequence[Job]) -> Iterator[str]:
     """Yield the table of a study that goes from zero to more attackers, and the command for its figure."""
-    from kuiper.analysis.study import load_reusing
-    from kuiper.analysis.tables import table
-    from kuiper.display.fitted_table import scores_text
-
     with suppress(KuiperError):  # A search has not ended, or results are not on this machine.
         if studies.read(jobs[0].paths.log_path / name).get("merged"):
+            from kuiper.analysis.study import load_reusing  # SciPy is slow to import.
+            from kuiper.analysis.tables import table
+            from kuiper.display.fitted_table import scores_text
+
             runs = load_reusing([name], False, ())
             if {run.folder for run in runs} <= {job.run_dir for job in jobs} and (made := table(runs)).worst_over:
                 yield f"\n{scores_text(made)}\n"
