@@ -54,7 +54,7 @@ class Budget:
         notes: list[str] = []
         if any(map(self._is_inherited, runs)):
             notes.append("A fork has no score at a budget that its parent had already spent.")
-        if sparse := sum(self._is_sparse(run) for run in runs if not run.is_script):
+        if sparse := sum(self._is_sparse(run) for run in runs if run.has_settings):
             amount = f"{self.amount:.12g}"
             setting = f"{KEYS[self.x]}: [{amount}]" if self.x in KEYS else f"eval_interval: {amount}"
             is_refused = self.x in KEYS and any(map(_refuses_budgets, runs))

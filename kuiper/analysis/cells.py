@@ -5,10 +5,17 @@ from __future__ import annotations
 from collections.abc import Collection, Mapping, Sequence
 from typing import Any
 
-from kuiper.analysis.labels import COMMAND, ENGINE, OWN_TRAINING, differing_keys, is_mixed, settings_of, show
+from kuiper.analysis.labels import (
+    COMMAND,
+    ENGINE,
+    differing_keys,
+    is_mixed,
+    setting_of,
+    settings_of,
+    show,
+    without_others_axes,
+)
 from kuiper.identity.configuration import effective
-from kuiper.registry import is_script
-from kuiper.results.display_names import ABSENT
 
 SEED, ATTACK, ATTACKERS = "seed", "attack", "num_byzantine"
 CONDITIONS = ("attack", "num_byzantine", "f", "dataset", "partition", "devices")
@@ -24,22 +31,13 @@ def cells(configs: Sequence[dict[str, Any]], tuned: Collection[str] = ()) -> lis
     configs = [{**config, "conf": effective(config["conf"])} for config in configs]
     different = differing_keys(configs)
     for key in (*tuned, ENGINE):
-        if len({show(_get(config, key)) for config in configs} - {show(None)}) > 1:
+        if len({show(setting_of(config, key)) for config in configs} - {show(None)}) > 1:
             different.add(key)
     keys = sorted((key for key in _keys(configs) if key in different), key=SEED.__eq__)
     apart = {key: [each.partition(".")[2] for each in tuned if each.startswith(f"{key}.")] for key in keys}
-    columns = {key: value_texts([_get(config, key) for config in configs], apart[key]) for key in keys}
+    columns = {key: value_texts([setting_of(config, key) for config in configs], apart[key]) for key in keys}
     found = [{key: columns[key][index] for key in keys} for index in range(len(configs))]
-    return [*map(_without_foreign, found, configs)] if is_mixed(configs) else found
-
-
-def _without_foreign(cell: Mapping[str, str], config: Mapping[str, Any]) -> dict[str, str]:
-    """Blank the axes that only the other kind of job has."""
-    if is_script(config["conf"]):
-        own = {key for key in cell if key.partition(".")[0] in config["conf"]}
-        return {key: value if key in own else ABSENT for key, value in cell.items()}
-    blank = {key: ABSENT for key in cell if key.startswith("script.") and not config["conf"].get("script")}
-    return {**cell, **blank, COMMAND: OWN_TRAINING}
+    return [*map(without_others_axes, found, configs)] if is_mixed(configs) else found
 
 
 def without_seed(cell: Mapping[str, str]) -> tuple[str, ...]:
@@ -69,14 +67,6 @@ def _keys(configs: Sequence[Mapping[str, Any]]) -> list[str]:
     )
     dotted = (key for config in configs for key in settings_of(config) if "." in key)
     return list(dict.fromkeys([COMMAND, *dotted, "mode", "task", *above, *below]))
-
-
-def _get(config: Mapping[str, Any], key: str) -> Any:
-    group, _, parameter = key.partition(".")
-    if is_script(config["conf"]):
-        return settings_of(config).get(key)
-    value = settings_of(config).get(group, config["job"].get(group))
-    return value.get(parameter) if parameter and isinstance(value, Mapping) else value
 
 
 def value_texts(values: Sequence[Any], ignored: Collection[str]) -> list[str]:

@@ -41,18 +41,18 @@ def tuned_lines(study: Runs) -> list[str]:
         row = ", ".join(choice.method[axis] for axis in axes)
         method = ", ".join(names.setting(axis, choice.method[axis]) for axis in axes)
         value = f"{choice.over} {choice.chosen}" if choice.decided else f"no {choice.over} chosen"
-        result = "; ".join(filter(None, [costs.get(row), _score_text(scores, row, runs[0].is_script)]))
+        result = "; ".join(filter(None, [costs.get(row), _score_text(scores, row, runs[0].prints_scores)]))
         lines.append(": ".join(filter(None, [method, value, result])))
     doubts = merged(note for note in selection_notes(runs) if isinstance(note, MethodsNote))
     return [*lines, *(f"warning: {note}" for note in doubts)]
 
 
-def _score_text(scores: Table, row: str, is_script: bool) -> str:
+def _score_text(scores: Table, row: str, is_printed: bool) -> str:
     entry = scores.cells[row, ""]
     if entry.mean is None:
         return entry.remark
     worst = f" (worst {scores.worst_over})" if scores.worst_over else ""
-    label = with_samples(scores.score.name, scores.score.label, is_script)
+    label = with_samples(scores.score.name, scores.score.label, is_printed)
     return f"{label} {scores.score.text(entry.mean)}{_mark(entry)}{worst}"
 
 

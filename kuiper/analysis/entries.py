@@ -215,7 +215,7 @@ def entries(
     for run in runs:
         by_seed.setdefault((key_of(runs.cell(run)), seed_of(run)), []).append(run)
     for (key, seed), own in by_seed.items():
-        made[key].program = FOREIGN if own[0].is_foreign else "script" if own[0].is_script else "kuiper"
+        made[key].program = own[0].program
         _count_early_ends(made[key], seed, own, target)
         if seed in made[key].values:
             _add_labels(made[key], seed, own, score, target, x)

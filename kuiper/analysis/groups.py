@@ -129,7 +129,7 @@ def fork_notes(runs: Iterable[Run]) -> list[Note]:
 
 def length_notes(runs: Iterable[Run]) -> list[Note]:
     """Return a sentence that names the scripts which have succeeded after fewer rounds than another of their seeds."""
-    whole = [run for run in runs if run.is_script and run.state == "SUCCEEDED" and run.rounds and not run.early_end]
+    whole = [run for run in runs if run.prints_scores and run.state == "SUCCEEDED" and run.rounds and not run.early_end]
     short = {
         run.folder: f"{run.config['job']['job_name']} at round {run.rounds[-1]} of {last}"
         for seeds in by_configuration(whole)

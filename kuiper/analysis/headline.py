@@ -8,10 +8,9 @@ from typing import Any
 from kuiper.analysis.bands import BANDS, default_band
 from kuiper.analysis.clocks import time_text
 from kuiper.analysis.curves import Curve
-from kuiper.analysis.labels import COMMAND, differing_keys, is_other_data, show
+from kuiper.analysis.labels import COMMAND, differing_keys, is_other_data, settings_of, show
 from kuiper.analysis.mismatches import differing_data
 from kuiper.analysis.panels import WHOLE, View, marks_note, start_note
-from kuiper.registry import is_script
 from kuiper.results.display_names import DisplayNames
 
 SEPARATOR = "  ·  "
@@ -25,8 +24,9 @@ def headline(curves: Sequence[Curve], measured: str = "", view: View = WHOLE) ->
     """
     different = differing_keys([curve.config for curve in curves])
     # A script or another program shares no model, data or nodes with other runs.
-    outside = (curve for curve in curves if curve.runs[0].is_script or curve.runs[0].is_foreign)
-    conf = next(outside, curves[0]).config["conf"]
+    outside = (curve for curve in curves if not curve.runs[0].has_settings)
+    config = next(outside, curves[0]).config
+    conf = config["conf"]
     names = curves[0].runs[0].display_names
 
     def shared(group: str) -> str | None:
@@ -39,8 +39,8 @@ def headline(curves: Sequence[Curve], measured: str = "", view: View = WHOLE) ->
         title += f" on {shared('dataset')}"
     nodes, byzantine = (conf.get(key) for key in ("num_workers", "num_byzantine"))
     facts = [shared("algorithm"), shared("model")]
-    if is_script(conf) and COMMAND not in different:
-        facts.append(names.value(COMMAND, conf["script"]["command"]))
+    if COMMAND not in different and (command := settings_of(config).get(COMMAND)):
+        facts.append(names.value(COMMAND, command))
     facts += [
         shared(key)
         for key in ("train_step", "local_update", "server_update", "peer_update")

@@ -46,7 +46,7 @@ class Source:
     @property
     def is_training(self) -> bool:
         """True if kuiper knows all settings of the runs."""
-        return not any(run.is_foreign or run.is_script for run in self.runs)
+        return all(run.has_settings for run in self.runs)
 
     def updated(self, changes: Iterable[Cell], without: Sequence[str] = ()) -> Source:
         """Return the source with new values for each cell, and without some axes. Cells keep their types."""

@@ -8,9 +8,11 @@ from contextlib import suppress
 from typing import Any, NamedTuple
 
 from kuiper._base.score.names import read_target
+from kuiper.compat.keys import comparable
 from kuiper.config.bounds.attack_share import default_selector
 from kuiper.identity.configuration import effective
 from kuiper.registry import is_script
+from kuiper.results.display_names import ABSENT
 from kuiper.results.seed_references import conf_of_all_seeds
 
 OLDER_TASKS = {None: "classification", "cv": "classification"}
@@ -59,6 +61,15 @@ def labels(configs: Sequence[dict[str, Any]]) -> list[str]:
 def is_mixed(configs: Sequence[Mapping[str, Any]]) -> bool:
     """Return True if some of the configurations are scripts, and others are kuiper's own training."""
     return len({is_script(config["conf"]) for config in configs if FOREIGN not in config["job"]}) > 1
+
+
+def without_others_axes(cell: Mapping[str, str], config: Mapping[str, Any]) -> dict[str, str]:
+    """Blank the axes that only the other kind of job has."""
+    if is_script(config["conf"]):
+        own = {key for key in cell if key.partition(".")[0] in config["conf"]}
+        return {key: value if key in own else ABSENT for key, value in cell.items()}
+    blank = {key: ABSENT for key in cell if key.startswith("script.") and not config["conf"].get("script")}
+    return {**cell, **blank, COMMAND: OWN_TRAINING}
 
 
 def is_other_data(key: str) -> bool:
@@ -136,6 +147,33 @@ def settings_of(config: Mapping[str, Any]) -> dict[str, Any]:
     if isinstance(graph := conf.get("topology"), dict) and graph.get("path") and graph.get("edges"):
         conf["topology"] = graph | {"edges": hashlib.sha256(str(graph["edges"]).encode()).hexdigest()[:8]}
     return conf
+
+
+def setting_of(config: Mapping[str, Any], key: str) -> Any:
+    """Return the value of a dotted key in a run, or None."""
+    group, _, parameter = key.partition(".")
+    if is_script(config["conf"]):
+        return settings_of(config).get(key)
+    value = settings_of(config).get(group, config["job"].get(group))
+    return value.get(parameter) if parameter and isinstance(value, Mapping) else value
+
+
+def settings(config: Mapping[str, Any]) -> dict[str, Any]:
+    """A resolved configuration with dotted keys; a group's choice under the group's name, no metadata."""
+    conf, job = {}, {f"job.{key}": value for key, value in config["job"].items() if key != "first_paths"}
+    if is_script(config["conf"]):
+        job.pop("job.mode", None)  # It only tells one process from several.
+    else:
+        job.pop("job.work", None)  # Earlier releases lack it, and job_conf has the paths that matter.
+    for key, value in (dotted_keys if is_script(config["conf"]) else comparable)(config["conf"]).items():
+        if isinstance(value, Mapping):
+            if choice := value.get("_name_", value.get("_target_")):  # `metrics` and `stop_at` have none
+                conf[key] = choice
+            conf |= {f"{key}.{name}": each for name, each in value.items() if not name.startswith("_")}
+        else:
+            conf[key] = value
+    processes = {f"processes.{one['name']}": f"{one['host']} {one['device']}" for one in config["processes"]}
+    return {**conf, **job, **processes}
 
 
 def _target_text(entry: Any) -> str:

@@ -38,7 +38,7 @@ def load_chosen(
         return load_reusing(names, include_degraded, loaded)
     studies = [load_reusing([name], include_degraded, loaded) for name in others]
     parts = [choose(study)[0] for study in studies]
-    programs = {(run.is_script, is_foreign_pickle(run)) for part in parts for run in part}
+    programs = {(run.program, is_foreign_pickle(run)) for part in parts for run in part}
     if tables or any(METHOD in part.axes for part in parts) or len(programs) > 1:
         return as_methods(dict(zip(others, parts, strict=True)), tables, axes)
     tuned = {

@@ -33,8 +33,8 @@ Finder = Callable[[Sequence[Run]], list[Note]]
 
 
 def _of_training(find: Finder) -> Finder:
-    """Return a finder that skips scripts."""
-    return lambda runs: find([run for run in runs if not run.is_script])
+    """Return a finder that skips the runs whose settings are unknown."""
+    return lambda runs: find([run for run in runs if run.has_settings])
 
 
 FINDERS: tuple[Finder, ...] = (

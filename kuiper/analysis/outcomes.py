@@ -35,7 +35,7 @@ TOLERANCE = 0.1
 
 def outcome(run: Run, value: Any) -> Outcome:
     """Return a value of a run if it is complete, or else the reason why it is not."""
-    value = UNMEASURED if value is None and run.is_script else value  # It need not print every score.
+    value = UNMEASURED if value is None and run.prints_scores else value  # It need not print every score.
     found = outcome_of(
         0.0 if value == UNMEASURED else value,
         run.state,
@@ -127,7 +127,7 @@ class Target:
             return []
         apart = f"{gap} {runs[0].unit}s apart"
         fact = f"Evaluations were {apart}, so up to {share:.0%} of a run's cost may lie after it reached the target."
-        has_interval = not all(run.is_script or run.is_foreign for run in runs)
+        has_interval = any(run.has_settings for run in runs)
         return [Note("other", fact, advice="Lower eval_interval for exact costs." if has_interval else "")]
 
     def _unobserved(self, run: Run) -> tuple[float, int]:

@@ -8,16 +8,14 @@ from pathlib import Path
 from typing import Any
 
 from kuiper._base.score import Score
-from kuiper.analysis.labels import dotted_keys
+from kuiper.analysis.labels import dotted_keys, settings
 from kuiper.cluster.prepare.used_code import UsedCode
 from kuiper.cluster.runs.states import JobStatus
 from kuiper.cluster.runs.watch import incomplete_copy
 from kuiper.compat.formats import read_json
-from kuiper.compat.keys import comparable
 from kuiper.identity.code_digest import LAYOUT, changes
 from kuiper.identity.configuration import forked_at
 from kuiper.record.perf import load_perf, scores_by_name
-from kuiper.registry import is_script
 
 OF_ITS_OWN = ("job.run_id", "job.spec_folder", "job.code", "job.git", "code", "hostname", "executable")
 """What may differ between runs of the same experiment."""
@@ -80,24 +78,6 @@ def differences(first: Mapping[str, Any], second: Mapping[str, Any]) -> dict[str
 def _differing(first: Mapping[str, Any], second: Mapping[str, Any]) -> dict[str, list[Any]]:
     keys = [key for key in {**first, **second} if key not in OF_ITS_OWN]
     return {key: [first.get(key), second.get(key)] for key in keys if first.get(key) != second.get(key)}
-
-
-def settings(config: Mapping[str, Any]) -> dict[str, Any]:
-    """A resolved configuration with dotted keys; a group's choice under the group's name, no metadata."""
-    conf, job = {}, {f"job.{key}": value for key, value in config["job"].items() if key != "first_paths"}
-    if is_script(config["conf"]):
-        job.pop("job.mode", None)  # It only tells one process from several.
-    else:
-        job.pop("job.work", None)  # Earlier releases lack it, and job_conf has the paths that matter.
-    for key, value in (dotted_keys if is_script(config["conf"]) else comparable)(config["conf"]).items():
-        if isinstance(value, Mapping):
-            if choice := value.get("_name_", value.get("_target_")):  # `metrics` and `stop_at` have none
-                conf[key] = choice
-            conf |= {f"{key}.{name}": each for name, each in value.items() if not name.startswith("_")}
-        else:
-            conf[key] = value
-    processes = {f"processes.{one['name']}": f"{one['host']} {one['device']}" for one in config["processes"]}
-    return {**conf, **job, **processes}
 
 
 def _result(perf: Path, status: JobStatus, inherited: int) -> dict[str, Any]:

@@ -130,7 +130,7 @@ def _last(run: Run, count: int) -> list[int]:
         raise UsageError(
             f"at is {LAST}:{count}, and {run.config['job']['job_name']} has only {len(trained)} evaluations "
             "after its start",
-            "average fewer evaluations" + ("" if run.is_script else ", or run it again with a lower eval_interval"),
+            "average fewer evaluations" + ", or run it again with a lower eval_interval" * run.has_settings,
         )
     return trained[-count:]
 
@@ -155,7 +155,7 @@ def _validation_score(run: Run) -> Score:
         return replace(primary, name=name, label=f"validation {label}")
     if f"{VALIDATION}loss" in last:  # The task is the user's, and only the job knew its metric.
         return Score(f"{VALIDATION}loss", "validation loss", lower_is_better=True)
-    remedy = f"add a pattern with {{{name}}} to script.scores" if run.is_script else "run it with `validation: 0.1`"
+    remedy = f"add a pattern with {{{name}}} to script.scores" if run.prints_scores else "run it with `validation: 0.1`"
     raise UsageError(
         f"at is {BEST_VALIDATION}, and {run.config['job']['job_name']} has no {name}",
         f"{remedy}, or choose {LAST}:K",

@@ -82,12 +82,12 @@ class SetupTable(Table):
 
 def _trainings(runs: Runs) -> Runs:
     """Return the runs without scripts. Raise UsageError if there are no others."""
-    if all(run.is_script or run.is_foreign for run in runs):
+    if not any(run.has_settings for run in runs):
         raise UsageError(
             "these runs are scripts or other programs', whose set-up kuiper does not measure",
             "tabulate a score instead",
         )
-    return runs.having([run for run in runs if not (run.is_script or run.is_foreign)], runs.gaps)
+    return runs.having([run for run in runs if run.has_settings], runs.gaps)
 
 
 class _Row(NamedTuple):
@@ -196,7 +196,7 @@ def anonymous_setup(name: str, clean: Callable[[str], str]) -> str:
     """Return the table of a job or study as Markdown for an artifact, without the notes, which may name hosts."""
     try:
         runs = choose(load_chosen([name]))[0]
-        if all(run.is_script for run in runs):
+        if not any(run.has_settings for run in runs):
             return f"{_NO_SCRIPTS}\n"
         grid = SetupTable(runs).grid()
     except KuiperError:  # An artifact may hold failed runs.

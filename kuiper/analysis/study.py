@@ -370,7 +370,7 @@ def _has_named_method(run: Run) -> bool:
 
 def is_foreign_pickle(run: Run) -> bool:
     """Return True for a run that was loaded from a pickle of Oort or FedScale."""
-    return run.folder.is_file() and "num_workers" not in run.config["conf"] and not run.is_script
+    return run.folder.is_file() and "num_workers" not in run.config["conf"] and not run.prints_scores
 
 
 def as_methods(parts: Mapping[str | Path, Runs], tables: Sequence[Path], axes: Collection[str] = ()) -> Runs:

@@ -89,7 +89,7 @@ def write_artifact(
         parts.append(specs := Specs(records[key], study, sources))
         files |= {f"{run.folder}/{name}": each for run in specs.runs for name, each in specs.of_run(run).items()}
         files |= _study_files(specs.name, study, specs.runs, aliases)
-        if setup and not ordered[key][0].is_script:
+        if setup and any(job.kind.has_settings for job in ordered[key]):
             files[f"setup/{specs.name}.md"] = setup(key, aliases.labels).encode()
         sources.older.update(specs.unsubmitted_files())
     files = {sources.from_top(name): content for name, content in (files | sources.files).items()}

@@ -48,7 +48,7 @@ def experiment_of(runs: Sequence[RunRecords], record: StudyRecord | None) -> dic
         conf = laid(conf, methods[label] if key == METHOD and methods else {key: known[key, label]}, groups)
     if any(run.config["job"].get("extended") for run in runs):
         conf |= {key: _shared(runs, key, value) for key, value in some(conf, LENGTHS).items()}
-    for key in ("script.scores", "primary_metric") if newest.is_script else ():  # A later submit may have edited them.
+    for key in ("script.scores", "primary_metric") if newest.kind.prints_scores else ():  # A submit may edit them.
         if current := _shared(runs, key, None):
             conf = laid(conf, {key: current}, groups)
     study = _study(written["study"] or {}, record or StudyRecord("", axes, cells={"": newest.cell}), known)

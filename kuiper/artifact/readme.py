@@ -60,7 +60,7 @@ def readme(parts: Sequence[Specs], runs: Sequence[RunRecords], sources: Sources)
     """Return the README of some jobs or studies, given all their runs."""
     modules = [name for part in parts for spec in part.specs.values() for name in spec.get("allow", ())]
     modules += [prefix for run in runs for prefix in run.config["job"]["allow"]]
-    trained = [run for run in runs if not run.job.is_script]
+    trained = [run for run in runs if run.job.kind.has_checkpoints]
     has_scripts = len(trained) < len(runs)
     modules += [REMOTE_CODE] * any(run.conf["model"].get("trust_remote_code", False) for run in trained)
     commands = [f"kuiper {command}" for part in parts for command in _commands(part, allow_options(modules))]
@@ -99,7 +99,7 @@ def _reports(part: Specs) -> list[str]:
     return [
         f"report {part.name}",
         f"report {part.name} --table{worst}",
-        *([] if part.runs[0].job.is_script else [f"report {part.name} --setup"]),
+        *[f"report {part.name} --setup"] * any(run.job.kind.has_settings for run in part.runs),
         f"plot {part.name}{figure}",
     ]
 
@@ -108,10 +108,10 @@ def _commands(part: Specs, allow: str) -> list[str]:
     specs = [] if part.runs[0].config["job"].get("parent") else sorted(part.specs)  # A spec does not describe a fork.
     sweep = ["-m", *part.sweep] if part.sweep else []
     submits = [f"submit {shlex.join([spec, *sweep])} --simulate -f" for spec in specs]
-    if part.runs[0].job.is_script:
-        return [submit + allow_options([SCRIPT]) for submit in submits]
-    replay = f"run {part.name} --from-step 0 --until-step {max(map(_first_step, part.runs))}"
-    return [command + allow for command in (replay, *submits)]
+    steps = [_first_step(run) for run in part.runs if run.job.kind.has_checkpoints]
+    replays = [f"run {part.name} --from-step 0 --until-step {max(steps)}{allow}"] if steps else []
+    consent = allow * bool(steps) + allow_options([SCRIPT] * (len(steps) < len(part.runs)))
+    return [*replays, *(submit + consent for submit in submits)]
 
 
 def _first_step(run: RunRecords) -> int:

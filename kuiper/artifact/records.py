@@ -81,7 +81,7 @@ class RunRecords:
         self.conf = masked(aliases.conf(config))
         work = config["job"].get("work", {})
         self.data: list[str] = [*work.get("data", ()), *map(aliases.path, work.get("other_data", ()))]
-        if not job.is_script:  # The others are named by job_conf, or were only copied to the hosts.
+        if job.kind.records_lookups:  # The others are named by job_conf, or were only copied to the hosts.
             read = formats.read_json(job.run_dir / "ps" / "inputs.json") or {}
             self.data = [name for name in self.data if f"data.{name}" in read]
         latest = formats.read_json(job.paths.log_path / job.job_name.partition("/")[0] / display_names.FILE)

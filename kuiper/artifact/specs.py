@@ -57,7 +57,7 @@ class Specs:
         """Return the spec files whose settings were edited after the last submit, which may have reused all runs."""
         job = self._newest.job
         times = [path.stat().st_mtime for path in (job.paths.log_path / self.name).glob(display_names.FILE)]
-        times += [job.paths.config.stat().st_mtime] * job.is_script  # A submit with edited scores rewrites it.
+        times += [job.paths.config.stat().st_mtime] * job.kind.prints_scores  # An edit of `scores` rewrites it.
         submitted = max(job.created, self.study.submitted if self.study else 0, *times)
         return [name for name in edited_files(job) if (job.project.folder / name).stat().st_mtime > submitted]
 
@@ -116,7 +116,9 @@ class Specs:
         variables = re.findall(rf"{re.escape(ENVIRONMENT)}(\w*)", str(settings))
         if lost or not all(map(is_secret, variables)):
             what = lost[0] if lost else "oc.env"
-            effect = "it does not repeat them" if self._newest.job.is_script else "only a replay repeats them"
+            effect = (
+                "only a replay repeats them" if self._newest.job.kind.has_checkpoints else "it does not repeat them"
+            )
             self._sources.warnings.add(f"{name} lacks the values of {what} in each run, so {effect}")
 
     def _with_file_names(self, spec: Mapping[str, Any]) -> dict[str, Any]:

@@ -76,9 +76,9 @@ def check(
         configs = [config for _, config in jobs]
         kind = kind_of(configs[0])
         notes += dict.fromkeys(line for each in configs for line in oversubscription(each))
-        notes += dict.fromkeys(line for one, each in jobs if kind.uses_engine for line in nccl_hint(one, each))
+        notes += dict.fromkeys(line for one, each in jobs for line in nccl_hint(one, each))
         if build:
-            kind.require_engine("build its model", "leave out --build; `kuiper run` starts the script")
+            kind.require(kind.has_settings, "build its model", "leave out --build; `kuiper run` starts the script")
         check_ports(configs[0], len(configs))
         capacities = known_capacities(spec, configs)
         memory = check_memory(spec, configs, capacities)
@@ -103,7 +103,7 @@ def check(
         return error.exit_code
     seeds = [config["conf"]["seed"] for config in configs]
     if as_json:
-        settings = recorded(built) or (inferred.settings(configs[0]) if kind.uses_engine else {})
+        settings = recorded(built) or (inferred.settings(configs[0]) if kind.has_settings else {})
         built.pop("settings", None)
         told = {"ok": True, "problems": [], "config": configs[0], "seeds": seeds, "notes": notes}
         told["settings"] = as_record(settings)

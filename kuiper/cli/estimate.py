@@ -59,7 +59,7 @@ def _earlier(found: Finding, config: Mapping[str, Any]) -> Estimate | None:
         with suppress(RecordError, KeyError):  # not collected, or of a version that did not count bytes
             perf = load_perf(found.job.paths.process(found.job.processes[0].name).training_perf)["perf"]
             last = perf[max(perf, default=0)]
-            if found.job.is_script:  # Its traffic is not known.
+            if not found.job.kind.has_settings:  # Its traffic is not known.
                 return Estimate(found.seconds, 0, EARLIER)
             received = last["bytes_in"] if registry.has_server(config["conf"]["algorithm"]) else 0
             seconds = max(found.seconds, last["wall"])  # the last process of a resumed run has seen only a part

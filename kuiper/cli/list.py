@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING, Annotated
 import typer
 
 from kuiper.cli.options import AsJson, Quiet, Verbose
-from kuiper.display.output import COLOURS, age, console, job_json, marks_text, mode, note, print_json, score_text, short
+from kuiper.display.output import COLOURS, age, console, job_json, marks_text, note, print_json, score_text, short
 from kuiper.errors import KuiperError
 
 if TYPE_CHECKING:
@@ -69,7 +69,7 @@ def list_jobs(
             score = ", ".join(filter(None, [score, marks_text(status, unit_of(job))]))
         project = [Text(short(job.project.folder))] if has_others and job.run_dir in elsewhere else []
         submitted = age(job.created) + job.from_submitter
-        table.add_row(job.job_name, job.run_id, state, submitted, *[mode(job)] * has_modes, score, *project)
+        table.add_row(job.job_name, job.run_id, state, submitted, *[job.shown_mode] * has_modes, score, *project)
     details = _differences(seen)
     for job in seen:
         if job.run_dir in elsewhere and not is_wide:  # There is no room for its column.

@@ -150,7 +150,7 @@ def _why_empty(job: Job, status: JobStatus, old: Mapping[Path, str]) -> KuiperEr
         return JobStopped(
             f"{name} was stopped before its first evaluation", f"run it again: `kuiper retry {job.run_id}`"
         )
-    if job.is_script and state is State.SUCCEEDED:
+    if job.kind.prints_scores and state is State.SUCCEEDED:
         remedy = f"compare script.scores with `kuiper logs {job.run_id}`, and submit again, which reruns nothing"
         return JobFailed(f"{name} has no evaluation: no line of its script gave the primary metric", remedy)
     return JobFailed(f"{name} is {state} and has no evaluation{why}", f"see why: `kuiper logs {job.run_id} --errors`")

@@ -46,7 +46,7 @@ def show(
     from kuiper.analysis.overview import differences, overview
     from kuiper.cluster.commands.locate import as_name
     from kuiper.cluster.runs.fetch import update_copies
-    from kuiper.cluster.runs.ledger import config_of, find
+    from kuiper.cluster.runs.ledger import config_of, find, unit_of
     from kuiper.cluster.runs.watch import observe
     from kuiper.spec.hostnames import LOCAL
 
@@ -65,7 +65,7 @@ def show(
     for each, one in zip(found, overviews, strict=True):
         if one["environment"] is None:
             away = each.host_run(each.processes[0]).address.host != LOCAL
-            event = "the script ends" if each.is_script else "training begins"
+            event = "training begins" if each.kind.announces_start else "the script ends"
             note(
                 f"{each.job_name} {each.run_id}: its environment is not "
                 + (
@@ -78,7 +78,7 @@ def show(
         between = differences(*overviews) if other is not None else None
         print_json({"runs": overviews, "differences": between})
     elif other is None:
-        print_lines(_one(overviews[0] if verbose else _essentials(overviews[0]), quiet, found[0].is_script))
+        print_lines(_one(overviews[0] if verbose else _essentials(overviews[0]), quiet, unit_of(found[0])))
     else:
         print("\n".join(_two(overviews, differences(*overviews))))
 
@@ -111,7 +111,7 @@ def _essentials(run: Mapping[str, Any]) -> dict[str, Any]:
     return {**run, "config": config, "environment": environment}
 
 
-def _one(run: Mapping[str, Any], quiet: bool, is_script: bool) -> Iterator[str]:
+def _one(run: Mapping[str, Any], quiet: bool, unit: str) -> Iterator[str]:
     yield (
         f"{run['job_name']}  {run['run_id']}"
         + ("  (smoke test)" if run["smoke"] else "")
@@ -127,7 +127,6 @@ def _one(run: Mapping[str, Any], quiet: bool, is_script: bool) -> Iterator[str]:
         if part == "result":
             values["degraded"] = degraded_text(values["degraded"]).removeprefix("degraded: ")
             values["caveats"] = "; ".join(caveat_lines(values["caveats"]))
-            unit = "round" if run["config"].get("rounds") or is_script else "step"
             values["early_end"] = early_end_text(values["early_end"], unit)
             values["disturbances"] = disturbances_text(values["disturbances"], unit)
         known = {key: value for key, value in values.items() if value is not None and value != ""}

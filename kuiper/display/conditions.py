@@ -39,7 +39,8 @@ class ConditionNotices:
         return [f"{'warning' if note.level == WARNING else 'note'}: {note}" for note in notes]
 
     def _read(self, job: Job, is_final: bool) -> None:
-        if job.is_script or job.cell.get("seed") != self._seed or self._was_final.get(job.run_id) == is_final:
+        is_compared = job.kind.has_settings and job.cell.get("seed") == self._seed
+        if not is_compared or self._was_final.get(job.run_id) == is_final:
             return
         self._was_final[job.run_id], first = is_final, job.processes[0]
         with suppress(KuiperError):  # It has failed early, or its host cannot be reached.

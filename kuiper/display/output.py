@@ -101,13 +101,6 @@ def job_json(job: Job, status: JobStatus) -> dict[str, Any]:
     }
 
 
-def mode(job: Job) -> str:
-    """Return the mode of a job, with a mark for a smoke test. Nothing about a script is simulated."""
-    if job.is_script:
-        return "script"
-    return f"{job.mode}, smoke test" if job.smoke else job.mode
-
-
 def exit_code_of(statuses: Sequence[JobStatus]) -> int:
     """The exit code for several jobs: of one that failed, else has not ended, else was stopped, else 0."""
     return min((status.state.exit_code for status in statuses if status.state.exit_code), default=0)

@@ -28,7 +28,7 @@ _SHOWN = 3
 def resume_lines(jobs: Sequence[Job], statuses: Sequence[JobStatus]) -> Iterator[str]:
     """Yield how much of the work of each running or interrupted job its checkpoints hold."""
     seen = list(zip(jobs, statuses, strict=True))
-    running = [(job, status) for job, status in seen if _trains(status) and not job.is_script]
+    running = [(job, status) for job, status in seen if _trains(status) and job.kind.has_checkpoints]
     running.sort(key=lambda pair: not _obstacle(pair[1]))
     for job, status in running[:_SHOWN]:
         yield as_called(f"{job.job_name} has {_checkpoint_text(job, status)}")
@@ -72,7 +72,7 @@ def _checkpoint_text(job: Job, status: JobStatus) -> str:
 def _resume_text(job: Job, status: JobStatus, name: str) -> str:
     unit, first = unit_of(job), status.processes[0]
     reached, saved = first.step or 0, saved_step(status)
-    if job.is_script:
+    if not job.kind.has_checkpoints:
         return f"{job.job_name} reached {unit} {reached}; `kuiper resume {name}` starts its script again"
     deaths = [f"{one.name} died of {one.saving.died_of}" for one in status.processes if one.saving.died_of]
     why = _obstacle(status) or next(iter(deaths), "") or first.saving.plan.get("unsaved") or _setting(job)

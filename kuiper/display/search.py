@@ -112,7 +112,7 @@ def _test_score(state: SearchState, method: str) -> str:
     result = over_seeds({seed: map(outcome, runs) for seed, runs in seeds.items()}, score.lower_is_better)
     skipped = ", without its skipped jobs" if method in map(state.search.method_of, state.record.skipped) else ""
     worst = f" (worst {state.search.worst_over}{skipped})" if state.search.worst_over else ""
-    label = with_samples(score.name, score.label, any(job.is_script for job, _ in state.runs.values()))
+    label = with_samples(score.name, score.label, any(job.kind.prints_scores for job, _ in state.runs.values()))
     return f"{label} {result_text(result, score)}{worst}"
 
 

@@ -151,7 +151,8 @@ def _metric_range(statuses: Sequence[JobStatus]) -> Iterator[str]:
 def _next_command(job: Job, status: JobStatus) -> str:
     if status.state.exit_code == FAILED:
         return f"logs {job.run_id} --errors"
-    if job.is_script and status.state is State.SUCCEEDED and (status.diverged is not None or not status.evaluation):
+    lacks_score = status.diverged is not None or not status.evaluation
+    if job.kind.prints_scores and status.state is State.SUCCEEDED and lacks_score:
         return f"logs {job.run_id}"
     if status.diverged is not None:
         return f"logs {job.run_id} --grep diverged"

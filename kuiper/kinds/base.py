@@ -27,19 +27,26 @@ class JobKind(ABC):
     patience, primary_metric, ports and join_timeout.
 
     Attributes:
-        uses_engine: True if kuiper's engine trains the job. Only then does it have a model that kuiper can build,
-            checkpoints, and a need for torch on its hosts.
+        has_settings: kuiper knows its algorithm, model and data, so it can build the job and count its traffic.
+        has_checkpoints: it can have kuiper's checkpoints, from which forks and replays start.
+        prints_scores: its scores are read from its output, and a round may have any of them.
+        records_lookups: it records each file that it opens or looks for, while it runs.
+        announces_start: its processes report that they have started, so an end before that is a failed start.
     """
 
-    uses_engine: ClassVar[bool]
+    has_settings: ClassVar[bool]
+    has_checkpoints: ClassVar[bool]
+    prints_scores: ClassVar[bool]
+    records_lookups: ClassVar[bool]
+    announces_start: ClassVar[bool]
 
     def __init__(self, config: Mapping[str, Any]) -> None:
         self.config = config
         self.conf: Mapping[str, Any] = config["conf"]
 
-    def require_engine(self, action: str, remedy: str) -> None:
-        """Raise UsageError unless kuiper's engine trains the job. `action` completes "... cannot"."""
-        if not self.uses_engine:
+    def require(self, has_it: bool, action: str, remedy: str) -> None:
+        """Raise UsageError if the job lacks what an action needs. `action` completes "... cannot"."""
+        if not has_it:
             raise UsageError(f"{self.config['job']['job_name']} runs a script, so kuiper cannot {action}", remedy)
 
     # What the job needs.

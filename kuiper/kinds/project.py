@@ -96,6 +96,20 @@ class ProjectFiles:
         return found
 
 
+def has_work_folder(spec: Spec) -> bool:
+    """Return True if the jobs of a spec run code of the user's, and so get a copy of the project."""
+    return spec.is_script or bool(spec.allow)
+
+
+def missing_data(spec: Spec) -> Iterator[Problem]:
+    """Yield a problem for each path of `data` that this machine does not have. A script may download into a folder."""
+    created = [path for path in data_entries(spec)[0].values() if not Path(path).suffix] if spec.is_script else []
+    for path in spec.data:
+        if path not in created and not os.path.exists(expanded(path)):
+            message = f"names {path}, and there is no {expanded(path)} on this machine"
+            yield Problem(spec.location("data"), "data", message, "correct it; a relative path begins beside the spec")
+
+
 def project_of(spec: Spec, on_path: Mapping[str, Path] | None = None) -> ProjectFiles:
     """Select the files that the jobs of a spec get.
 

@@ -91,9 +91,9 @@ class DisplayNames:
         return ""
 
 
-def with_samples(name: str, label: str, is_script: bool) -> str:
+def with_samples(name: str, label: str, is_printed: bool) -> str:
     """Return the label of an evaluation's metric as `test accuracy`. A script's own names may be of any samples."""
-    return label if is_script and name not in BUILT_IN else f"test {label}"
+    return label if is_printed and name not in BUILT_IN else f"test {label}"
 
 
 def same_key(first: str, second: str) -> bool:

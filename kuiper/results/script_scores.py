@@ -12,11 +12,6 @@ Scores = dict[str, float]
 _NO_SCORES = ("event", "time", "step", "round", "clock", "wall", "digest", "score", "diverged", "non_finite")
 
 
-def runs_script(config: Mapping[str, Any]) -> bool:
-    """Return True if the run with this resolved configuration has such a record."""
-    return "command_line" in config.get("job", {})
-
-
 def scores_of(event: Mapping[str, Any]) -> Scores:
     """Return the scores of an event by name, with NaN for those that were not finite."""
     if event.get("event") in ("step", "late"):

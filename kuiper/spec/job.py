@@ -264,6 +264,11 @@ class Spec:
             return f"job_conf.{word}", f"write `{word}: ...`"
         return f"job_conf.{group}.{parameter}", f"write `{group}: {{{choice}: {{{parameter}: ...}}}}`"
 
+    @property
+    def needs_torch(self) -> bool:
+        """True if its hosts need torch and kuiper's other libraries for any of its jobs."""
+        return not self.is_script
+
     def each(self) -> list[Spec]:
         """Return a spec for each cell of the study, `NAME/seed=1`, `NAME/seed=2`, ...; this one where there is none."""
         return self._each

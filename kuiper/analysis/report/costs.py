@@ -76,7 +76,7 @@ def _clock_name(runs: Runs) -> str:
 
 def _caption(runs: Runs, target: Target, time: X) -> str:
     better = "less" if target.score.lower_is_better else "more"
-    primary = with_samples(runs.score.name, runs.score.label, runs[0].is_script)
+    primary = with_samples(runs.score.name, runs.score.label, runs[0].prints_scores)
     metric = primary if target.score == runs.score else target.score.label
     reached = f"with a {metric} of {target.score.text(target.value)} or {better}"
     return (

@@ -174,7 +174,7 @@ def _facets(runs: Runs, layout: Layout) -> list[_Facet]:
         curves: dict[str, Curve] = {}
         for row, parts in combinations(runs, layout.rows).items():
             if curve := _line([run for run in part if layout.row_of(runs, run) == row]):
-                text = names.setting if names.labels or curve.runs[0].is_script else names.value
+                text = names.setting if names.labels or not curve.runs[0].has_settings else names.value
                 name = ", ".join(
                     text(*pair) for pair in zip(axis_names(layout.rows), parts, strict=True) if pair[1] != ABSENT
                 )

@@ -9,8 +9,7 @@ from typing import Any
 
 from kuiper._base.secrets import SHOWN_KEYS, masked
 from kuiper.analysis.groups import code_notes
-from kuiper.analysis.labels import show
-from kuiper.analysis.overview import settings
+from kuiper.analysis.labels import settings, show
 from kuiper.analysis.report.document import Grid, Listing
 from kuiper.analysis.runs import Run, read_json
 from kuiper.analysis.study import Runs, Untuned
@@ -76,10 +75,9 @@ def environment_grid(runs: Runs) -> tuple[Grid | None, list[str]]:
         return None, []
     header = ["runs", "code", "commit", "project commit", "machine", "device", "Python", "torch", "NumPy", "Kuiper"]
     rows = [[str(count), *key] for key, count in found.items()]
-    unknown = {"–"} if any(run.is_script for run in runs) else set()  # A script chooses its device itself.
     differing = [
         name for index, name in enumerate(header[1:])
-        if name not in ("commit", "project commit", "machine") and len({key[index] for key in found} - unknown) > 1
+        if name not in ("commit", "project commit", "machine") and len({key[index] for key in found} - {"–"}) > 1
         and (name != "code" or _used_other_code(runs))
     ]  # fmt: skip
     warnings = [f"The runs had different environments ({', '.join(differing)}): see the end."] if differing else []

@@ -84,7 +84,8 @@ def replay(
     run = run.job_name if isinstance(run, Job) else run
     paths = RunPaths(job.run_dir if job else Path(run).absolute())
     config, state = relocated_config(paths.folder, read_config(paths.folder)), RunState(paths.folder, job)
-    kind_of(config).require_engine("replay it", f"`kuiper retry {config['job']['run_id']}` runs it again")
+    kind = kind_of(config)
+    kind.require(kind.has_checkpoints, "replay it", f"`kuiper retry {config['job']['run_id']}` runs it again")
     config = config if "task" in config["conf"] else upgraded_config(config)
     for key in ("central_dp", "local_dp"):
         if config["conf"].get(key, {}).get("randomness") == "system":

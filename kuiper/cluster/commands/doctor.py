@@ -74,7 +74,7 @@ def _look(spec: Spec, snapshot: Snapshot, name: str, provisioner: Provisioner) -
             base = facts["base"] if name != LOCAL else tempfile.gettempdir()  # log_path need not be there yet
             trial = PurePosixPath(base, f".doctor-{secrets.token_hex(4)}")
             found, code = _installed(spec, snapshot, facts, name, trial)
-        facts = provisioner.survey(name, thorough=not spec.is_script, code=str(code or ""))
+        facts = provisioner.survey(name, thorough=spec.needs_torch, code=str(code or ""))
         if not code:
             facts.pop("kuiper", None)
         found += [] if spec.launcher else [_card(name, card, facts["user"]) for card in facts["cards"]]

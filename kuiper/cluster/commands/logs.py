@@ -208,7 +208,7 @@ class Reader:
             record = json.loads(text) if text.startswith("{") else None
         except ValueError:
             record = None
-        if self.job.is_script and isinstance(record, dict) and record.get("v") != 0:  # the script's own JSON
+        if self.job.kind.prints_scores and isinstance(record, dict) and record.get("v") != 0:  # its own JSON
             record = None
         if isinstance(record, dict) and isinstance(record.get("time"), str):
             with suppress(ValueError):

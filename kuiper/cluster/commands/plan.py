@@ -103,9 +103,9 @@ def plan(
         })  # fmt: skip
         if spent := budget(config["conf"]):
             made[-1]["privacy"] = spent
-        if measure:
-            kind_of(config).require_engine("measure its steps", "leave out --measure")
-        if (sizes := kind_of(config).sizes) is None:
+        kind = kind_of(config)
+        kind.require(kind.has_settings or not measure, "measure its steps", "leave out --measure")
+        if (sizes := kind.sizes) is None:
             continue
         if measure:
             key = _speed_key(config["conf"])

@@ -79,7 +79,7 @@ def attempt_files(
         new = (written or {}).get(job.paths.setup)
         description = describe(job, json.loads(new) if new else read_json(job.paths.setup) or {})
         shared += [File(run.address, Path(run.run_dir, DESCRIPTION), description) for run in away]
-    if (job.is_script or config["job"].get("allow")) and any(process.host == LOCAL for process in job.processes):
+    if ("work" in config["job"] or config["job"].get("allow")) and any(one.host == LOCAL for one in job.processes):
         inherited = variables.variables_record(job.run_dir, list(secrets), resumes)
         shared.append(File(Address(LOCAL), job.run_dir / variables.RECORD, inherited, 0o600))
     return [*shared, *process_files(job, config, placed, secrets)]

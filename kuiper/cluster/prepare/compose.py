@@ -83,9 +83,9 @@ def composed(spec: Spec, simulate: bool = False, progress: Progress = silent) ->
     reused = [one for one in spec.without(()).each() if one.cell and one.cell.name in spec.skip] if spec.skip else []
     compared = [*both, *((one, compose(one, simulate)) for one in reused)]
     remarks = kind.remarks(spec, compared)
-    if spec.allow and not spec.is_script and progress is not silent:
+    if spec.allow and kind.has_settings and progress is not silent:
         remarks = [*remarks, *(f"note: {line}" for line in selected_files(spec).notes)]
-    differences = difference_warnings(compared) if kind.uses_engine and progress is not silent else []
+    differences = difference_warnings(compared) if kind.has_settings and progress is not silent else []
     for line in [*remarks, *(f"warning: {line}" for line in differences)]:
         once(line)
     return both
@@ -129,7 +129,7 @@ def _refuse_equal(jobs: Sequence[tuple[Spec, dict[str, Any]]]) -> None:
 def spec_hash(spec: Spec, config: Mapping[str, Any]) -> str:
     """Return the digest of a job's identity: what it computes, and on which hosts."""
     job, conf = hashed_sections(config)
-    beside = str(spec.path.parent) if spec.allow or spec.is_script else ""
+    beside = str(spec.path.parent) if spec.allow or "work" in config["job"] else ""
     processes = config["processes"] if config["job"]["mode"] == "cluster" else []  # wherever it is simulated
     whole = [job, processes, conf, spec.setup_commands, beside, *spec.environment.requirements]
     return hashlib.sha256(json.dumps(whole, sort_keys=True).encode()).hexdigest()[:20]

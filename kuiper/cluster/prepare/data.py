@@ -22,7 +22,6 @@ from kuiper.cluster.hosts.connect import connect
 from kuiper.cluster.hosts.host import Host
 from kuiper.cluster.hosts.parallel import Session, in_batches, in_parallel
 from kuiper.cluster.prepare.findings import Finding
-from kuiper.cluster.prepare.preflight import missing_data
 from kuiper.cluster.prepare.survey import ask, ask_after_setup
 from kuiper.config.named_files import path_parameters
 from kuiper.config.public_data import download_command
@@ -30,6 +29,7 @@ from kuiper.config.sizes import has_client_datasets
 from kuiper.errors import HostError, SpecError, Unreachable
 from kuiper.files.user_paths import DEFAULT_ROOT, expanded
 from kuiper.kinds import kind_of
+from kuiper.kinds.project import has_work_folder, missing_data
 from kuiper.spec.hostnames import LOCAL
 from kuiper.spec.provision import portable
 from kuiper.spec.schema import InvalidSpec, Problem
@@ -262,7 +262,7 @@ def sources_of(spec: Spec, hosts: Set[str]) -> list[Source]:
             message = "" if found else "has no files"
         except OSError as error:
             message = f"cannot be read: {error}"
-        if message == "has no files" and (spec.is_script or spec.allow):  # It downloads them on each host.
+        if message == "has no files" and has_work_folder(spec):  # It downloads them on each host.
             continue
         if message:  # an empty folder, such as a disk that is not mounted, would empty the copies
             problems.append(Problem(spec.location("data"), "data", f"names {path}, which {message}", "correct that"))
@@ -275,7 +275,7 @@ def sources_of(spec: Spec, hosts: Set[str]) -> list[Source]:
 
 def follow_copies(spec: Spec, config: Mapping[str, Any]) -> None:
     """Point the files that were found beside the spec at their copies, which are below each host's own home."""
-    if not kind_of(config).uses_engine:
+    if "dataset" not in config["conf"]:
         return
     dataset, beside = config["conf"]["dataset"], portable(spec.path.parent)
     is_copied = any(f"{path}/".startswith(f"{beside}/") or beside.startswith(f"{path}/") for path in spec.data)
@@ -319,7 +319,7 @@ def dataset_findings(spec: Spec, config: Mapping[str, Any], pythons: Mapping[str
     conf, kind = config["conf"], kind_of(config)
     if kind.program:
         yield from in_parallel(partial(_program_finding, spec, kind.program), pythons.items())
-    if not kind.uses_engine:
+    if "dataset" not in conf:
         return
     if has_client_datasets(conf):  # only the server reads `dataset`
         pythons = {name: python for name, python in pythons.items() if name == config["processes"][0]["host"]}

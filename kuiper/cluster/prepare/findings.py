@@ -90,7 +90,7 @@ def host_findings(spec: Spec, name: str, facts: Facts) -> Iterator[Finding]:
     """Check one host against the spec."""
     finding, python = partial(Finding, name), facts["executable"]
     yield finding("login", "ok", f"{facts['user']}, {facts['cores']} cores, {facts['machine']}")
-    if spec.is_script:  # It may need any Python, and no torch.
+    if not spec.needs_torch:  # A script may need any Python.
         yield finding("python", "ok", f"{python} is {facts['python']}")
     else:
         yield from _engine_findings(name, facts)
@@ -140,7 +140,7 @@ def _engine_findings(name: str, facts: Facts) -> Iterator[Finding]:
 def device_findings(spec: Spec, name: str, facts: Facts) -> Iterator[Finding]:
     """Warn if `device: auto` would use the CPU although the host has an NVIDIA driver, or the job requests GPUs."""
     has_gpus = request_of(spec.launcher).may_have_gpus if spec.launcher else facts.get("nvidia")
-    if not has_gpus or not facts["torch"] or spec.is_script:
+    if not has_gpus or not facts["torch"] or not spec.needs_torch:
         return
     imported = "architectures" in facts
     torch, cuda, mask = f"torch {facts['torch']}", facts.get("cuda"), facts.get("gpu_mask")
@@ -204,7 +204,7 @@ def _oldest_driver(cuda: str) -> int:
 
 def node_findings(spec: Spec, name: str, login: Facts, node: Facts) -> Iterator[Finding]:
     """Check a node of a batch scheduler against its login node, `name`, and against the spec."""
-    if spec.is_script:
+    if not spec.needs_torch:
         return
     if not node["torch"] or node.get("slow"):
         yield replace(_torch(name, node), subject="node versions")
@@ -250,7 +250,7 @@ def _gpus(spec: Spec, name: str, facts: Facts) -> Iterator[Finding]:
     missing = [gpu for gpu in wanted if gpu >= there]
     if missing:
         yield Finding(name, "gpus", "wrong", f"there is no GPU {', '.join(map(str, missing))}: {has}", remedy)
-    elif (facts["torch"] or "").endswith("+cpu") and not spec.is_script:
+    elif (facts["torch"] or "").endswith("+cpu") and spec.needs_torch:
         yield Finding(
             name,
             "gpus",

@@ -38,7 +38,6 @@ from kuiper.cluster.prepare.survey import Facts, chooses_python, code_folder_nam
 from kuiper.cluster.progress import Progress, silent
 from kuiper.cluster.runs.ledger import HostRun
 from kuiper.errors import HostError, KuiperError
-from kuiper.kinds import kind_of
 from kuiper.spec.address import Address
 from kuiper.spec.hostnames import LOCAL
 
@@ -203,7 +202,7 @@ def compare_hosts(
     """Extend findings by comparing torch between hosts, and the data set where the copies of `data` are current."""
     outdated = {each.host for each in earlier if each.subject == "data" and each.verdict != "ok"}
     pythons = {name: facts["path"] for name, facts in surveys.items() if name not in outdated}
-    common = common_findings(surveys) if kind_of(config).uses_engine else ()
+    common = common_findings(surveys) if spec.needs_torch else ()
     return [*earlier, *common, *dataset_findings(spec, config, pythons)]
 
 

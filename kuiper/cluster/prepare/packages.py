@@ -65,7 +65,7 @@ class Imports:
 
 def imports_of(spec: Spec, configs: Sequence[Mapping[str, Any]], beside: Path | None = None) -> Imports:
     """Collect the imports of kuiper, of the jobs' choices, and of the user's modules `beside` the spec, or its copy."""
-    found, named = Imports(required={}) if spec.is_script else Imports(), set()
+    found, named = Imports() if spec.needs_torch else Imports(required={}), set()
     for config in configs:
         conf = config.get("conf", {})
         named |= set(targets.mentioned(conf))

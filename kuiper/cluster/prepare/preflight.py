@@ -19,11 +19,10 @@ from kuiper.cluster.prepare.torch_builds import pip_arguments
 from kuiper.compat.keys import fixed_pool
 from kuiper.config.locality import runs_here
 from kuiper.errors import ConflictError
-from kuiper.files.user_paths import expanded
 from kuiper.kinds import kind_of
+from kuiper.kinds.project import missing_data
 from kuiper.spec.hostnames import LOCAL
 from kuiper.spec.launcher_block import advice
-from kuiper.spec.provision import data_entries
 from kuiper.spec.schema import InvalidSpec, Problem
 
 if TYPE_CHECKING:
@@ -51,15 +50,6 @@ def preflight(spec: Spec, config: Mapping[str, Any]) -> None:
     ]
     if problems:
         raise InvalidSpec(problems)
-
-
-def missing_data(spec: Spec) -> Iterator[Problem]:
-    """Yield a problem for each path of `data` that this machine does not have. A script may download into a folder."""
-    created = [path for path in data_entries(spec)[0].values() if not Path(path).suffix] if spec.is_script else []
-    for path in spec.data:
-        if path not in created and not os.path.exists(expanded(path)):
-            message = f"names {path}, and there is no {expanded(path)} on this machine"
-            yield Problem(spec.location("data"), "data", message, "correct it; a relative path begins beside the spec")
 
 
 def oversubscription(config: Mapping[str, Any]) -> list[str]:

@@ -226,8 +226,8 @@ def agent_order(
     kind, code = kind_of(config), str(prepared.code)
     env = kind.variables(process, code)
     on_own_machine = config["job"]["mode"] == "simulate" and process.host == LOCAL
-    setup = guarded(spec.setup_commands, env) if on_own_machine and kind.uses_engine else spec.setup_commands
-    recovers = registry.recovers(config) or not kind.uses_engine  # A script begins again without a checkpoint.
+    setup = guarded(spec.setup_commands, env) if on_own_machine and not spec.is_script else spec.setup_commands
+    recovers = registry.recovers(config) or not kind.has_checkpoints  # A script begins again without a checkpoint.
     if prepared.environment:
         process = replace(process, python=f"{prepared.environment}/bin/python")
     elif process.host != LOCAL:

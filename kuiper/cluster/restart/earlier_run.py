@@ -268,7 +268,9 @@ def report_changes(job: Job, allow: list[str], progress: Progress) -> None:
         if count:
             files = "file" if count == 1 else "files"
             verb = (
-                "`kuiper submit` runs" if job.is_script else f"`kuiper fork {job.run_id}` continues from a checkpoint"
+                f"`kuiper fork {job.run_id}` continues from a checkpoint"
+                if job.kind.has_checkpoints
+                else "`kuiper submit` runs"
             )
             progress(
                 f"{count} {files} of the code here changed since {job.run_id}: this run uses the code of that time; "

@@ -28,7 +28,8 @@ def extended(jobs: Sequence[Job], lengths: Mapping[str, Any]) -> dict[str, str]:
         ConflictError: a job has not finished, has no checkpoint of its last step, or is shared by several submits.
     """
     configs = [(job, config_of(job)) for job in jobs]
-    kind_of(configs[0][1]).require_engine("train it longer", "submit its spec with another value of the script's flag")
+    for kind in (kind_of(config) for _, config in configs):
+        kind.require(kind.has_checkpoints, "train it longer", "submit its spec with another value of the script's flag")
     shorter = [(job, config) for job, config in configs if {**config["conf"], **lengths} != config["conf"]]
     for name, job in {job.series: job for job, _ in shorter}.items():
         study = studies.load(job.paths.log_path / name) if name else None

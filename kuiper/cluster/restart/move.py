@@ -79,7 +79,7 @@ def move_to(job: Job, spec: Spec, number: int) -> Move:
     """
     servers, workers = slots_of(spec.ps_ip), slots_of(spec.worker_ips)
     private = record_of(job).get("private", ())
-    if private and not job.is_script:  # It moves without the files that it has not read.
+    if private and job.kind.records_lookups:  # It moves without the files that it has not read.
         used = UsedCode(job.run_dir).versions()
         private = [name for name in private if name in used or f"{SPEC}/{name}" in used]
     if private and any(slot.host != LOCAL for slot in (*servers, *workers)):
@@ -204,7 +204,7 @@ def _move(
     carrier = Carrier(job, new, config_of(job), dead)
     step, without = choose(job, carrier)
     carrier.carry(step, without)
-    if "work" in config["job"] and config["job"]["allow"] and not job.is_script:
+    if "work" in config["job"] and config["job"]["allow"] and job.kind.has_checkpoints:
         _keep_work_folders(job, new)
     if without:
         config["job"]["lost_state"] = {"step": step, "ranks": without}

@@ -364,7 +364,7 @@ def _dead_hosts(job: Job, status: JobStatus) -> list[str]:
 
 def _begins_again(status: JobStatus, of_study: bool, config: Mapping[str, Any]) -> bool:
     """Return True if a job has no checkpoint, and runs again from the beginning instead of being refused."""
-    if not kind_of(config).uses_engine:
+    if not kind_of(config).has_checkpoints:
         return True
     server, every = status.processes[0], config["job"].get("default_checkpoints")
     if every and any(one.skipped_checkpoint and one.checkpoint is None for one in status.processes):

@@ -37,7 +37,7 @@ class Relocation:
         """Compare where a run is with where its records say that it is."""
         run = RunPaths(absolute(run_dir))
         try:
-            origin = origin_of(run.folder, record := read_json(run.job) or {})
+            origin = origin_of(run.folder, read_json(run.job) or {})
         except (KeyError, TypeError):  # The results of a run with a damaged job.json can still be read.
             origin = None
         if origin is None:
@@ -50,9 +50,8 @@ class Relocation:
             new_root = new.parents[len(below) - 1]
             spec = new_root / spec.relative_to(root)
             if spec.parent.is_dir():
-                checkout = _moved_checkout(run, root, new_root) if record.get("is_script") else ()
                 text = spec.read_text(errors="replace") if spec.is_file() else ""
-                return cls(((old, new), (root, new_root), *checkout), text)
+                return cls(((old, new), (root, new_root), *_moved_checkout(run, root, new_root)), text)
         return cls(((old, new),))  # Only the log_path has moved.
 
     def path(self, path: str) -> str:
@@ -99,7 +98,7 @@ class Relocation:
 
 
 def _moved_checkout(run: RunPaths, old: Path, new: Path) -> list[tuple[Path, Path]]:
-    """Return the old and the new place of a script's checkout, if it has moved together with a folder in it."""
+    """Return the old and the new place of a job's checkout, if it has moved together with a folder in it."""
     top = Path((read_json(run.code) or {}).get("beside") or old)
     below = old.relative_to(top).parts if top in old.parents else ()
     return [(top, new.parents[len(below) - 1])] if below and new.parts[-len(below) :] == below else []

@@ -250,7 +250,7 @@ def _await_heartbeats(jobs: Sequence[Job], timeout: float = timeouts.START, of_s
     while True:
         for job, status in zip(left, watch.observe(left, detailed=True), strict=True):
             statuses[job.run_id] = status
-            if len(jobs) == 1 and not (of_search or job.is_script):  # A script's quick end is no failed start.
+            if len(jobs) == 1 and job.kind.announces_start and not of_search:
                 _check_none_ended(job, status.processes)
         silent = {job.run_id: _silent(statuses[job.run_id]) for job in left}
         left = [job for job in left if silent[job.run_id]]

@@ -47,7 +47,7 @@ class CodeChanges:
         others = changes({"files": used.files}, self._now.record)
         others = {name: how for name, how in others.items() if not (name in read or name.startswith(NOT_THE_USERS))}
         found |= dict.fromkeys(self._importable([name for name in others if others[name] == "added"], sources), "added")
-        if run.is_script:  # A training job records its own lookups.
+        if not run.kind.records_lookups:
             command = mentions_in_text(" ".join(config["job"]["command_line"]["words"]))
             found |= self._named(used, others, sources | {str(self._start / "command"): command})
         for variable in changed_variables(run.run_dir, self._secrets):

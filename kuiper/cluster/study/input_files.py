@@ -67,7 +67,7 @@ class InputFiles:
             for key, source in (read | named).items():
                 now = self._now(address, source) or Fingerprint(name=key, digest=UNKNOWN, modified=0.0)
                 # A script that ran without an entry of `data` may have done something else in its place.
-                is_unknown = recorded is None or (job.is_script and key not in recorded)
+                is_unknown = recorded is None or not (job.kind.records_lookups or key in recorded)
                 before = (recorded or {}).get(key)
                 if before and key in shared and now["digest"] != before["digest"] and self._study_has(job, key, now):
                     now = self._now(address, {**source, "until": before["modified"]}) or now

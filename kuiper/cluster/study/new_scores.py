@@ -24,7 +24,7 @@ from kuiper.spec.hostnames import LOCAL
 
 def has_other_scores(run: Job, config: Mapping[str, Any]) -> bool:
     """Return True if a finished run's scores were read in another way than a job's configuration asks for."""
-    if not run.is_script:
+    if not run.kind.prints_scores:
         return False
     state, wanted = _state(run), reading_of(config["conf"])
     return any(state.get(key) != value for key, value in wanted.items())

@@ -25,7 +25,8 @@ if TYPE_CHECKING:
 class ScriptJob(JobKind):
     """A job with `job_conf.script`. Its processes run `kuiper.script`, which starts the command."""
 
-    uses_engine = False
+    has_settings = has_checkpoints = records_lookups = announces_start = False
+    prints_scores = True
     sizes = None
     is_collective = True
     needs_certificates = False

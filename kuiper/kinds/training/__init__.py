@@ -36,7 +36,8 @@ def process_argv(process: PlacedProcess, run_dir: Path) -> list[str]:
 class TrainingJob(JobKind):
     """A job with an algorithm, a model and a dataset. Its processes run `kuiper.run`."""
 
-    uses_engine = True
+    has_settings = has_checkpoints = records_lookups = announces_start = True
+    prints_scores = False
 
     @property
     def sizes(self) -> Sizes:

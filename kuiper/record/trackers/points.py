@@ -12,7 +12,7 @@ from typing import Any, NamedTuple
 from kuiper._base.score.names import TRAINING
 from kuiper.compat import formats
 from kuiper.results.phases import PHASES
-from kuiper.results.script_scores import runs_script, scores_of
+from kuiper.results.script_scores import scores_of
 
 _TRAFFIC = ("bytes_in", "bytes_out", "rows", "late")
 _COMPUTE = "seconds/compute"
@@ -85,6 +85,8 @@ class PointReader:
             out where their records are on other hosts.
     """
 
+    has_nan = False
+
     def __init__(self, path: Path, eval_interval: int | None, others: Sequence[Path] = ()) -> None:
         self._events = _Events(path)
         self._workers = [_Worker(folder) for folder in others]
@@ -97,7 +99,7 @@ class PointReader:
     @classmethod
     def of(cls, folder: Path, config: Mapping[str, Any]) -> PointReader:
         """Return a reader for rank 0's folder of a run with this configuration."""
-        if runs_script(config):
+        if "command_line" in config.get("job", {}):
             return _ScriptReader(folder / "metrics.jsonl", None)
         others = [folder.parent / process["name"] for process in config.get("processes", ())[1:]]
         return cls(folder / "metrics.jsonl", config["conf"].get("eval_interval"), others)
@@ -135,6 +137,8 @@ class _ScriptReader(PointReader):
 
     A round may have several evaluations, and its step event comes last. Scores that are not finite are NaN.
     """
+
+    has_nan = True
 
     def new(self, limit: int | None = None) -> Iterator[Point]:
         for event in self._events.new(limit):

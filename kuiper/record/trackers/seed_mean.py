@@ -9,7 +9,6 @@ from typing import Any
 from kuiper._base.score import Score
 from kuiper.record.trackers.points import PointReader
 from kuiper.record.trackers.summary import Summary
-from kuiper.results.script_scores import runs_script
 
 
 class SeedMean:
@@ -39,7 +38,7 @@ class SeedMean:
 
     def summary(self, score: Score, have_ended: bool) -> dict[str, Any]:
         """Return the mean of the jobs' summaries: at their own ends, or else at the last step that all have reached."""
-        summaries = [Summary(score, runs_script(config)) for _, config in self._jobs]
+        summaries = [Summary(score, PointReader.of(*job).has_nan) for job in self._jobs]
         for job, summary in zip(self._jobs, summaries, strict=True):
             for step, values, _ in PointReader.of(*job).new():
                 if have_ended or step <= self._step:

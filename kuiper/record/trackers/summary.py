@@ -13,10 +13,10 @@ from kuiper.record.trackers.points import score_name
 class Summary:
     """The last value of each metric, and for the primary metric on the test set {max or min, last}."""
 
-    def __init__(self, score: Score, is_script: bool = False) -> None:
+    def __init__(self, score: Score, has_nan: bool = False) -> None:
         self.values: dict[str, Any] = {}
         self.primary = score_name(score.name)
-        self._is_script = is_script  # Its points have NaN, and lack only what it has not printed.
+        self._has_nan = has_nan  # Such points lack only what was not measured.
         self._score, self._step = score, -1
 
     def add(self, step: int, values: Mapping[str, float]) -> None:
@@ -25,7 +25,7 @@ class Summary:
             self.values = {}
         self._step, earlier = step, self.values.get(self.primary, {})
         # Points lack values that are not finite. An older value must not pass for the last.
-        if "test/clock" in values and not self._is_script:
+        if "test/clock" in values and not self._has_nan:
             names = {f"{split}/{name}" for split in ("test", "validation") for name in (self._score.name, "loss")}
             values = {**dict.fromkeys(names & self.values.keys(), math.nan), **values}
         self.values.update(values)

@@ -44,7 +44,6 @@ from kuiper.record.trackers.wandb_sent import SentValues, run_ids
 from kuiper.results import degraded
 from kuiper.results.caveats import LABELS, caveat_lines, caveats_in
 from kuiper.results.early_end import early_end_in, early_end_text, is_paused
-from kuiper.results.script_scores import runs_script
 from kuiper.results.wandb_run import (
     OFFLINE_RUNS,
     STATE,
@@ -106,7 +105,7 @@ class Wandb:
             # wandb refuses to change a value, so `wandb.config.update({"seed": 1})` would fail in the user's code.
             for name in readable_settings(self._config).keys() - _own_keys(self._config).keys():
                 run.config._items.pop(name, None)
-        self._log_row, self._summary = run.log, Summary(self._score, runs_script(self._config))
+        self._log_row, self._summary = run.log, Summary(self._score, PointReader.of(self._folder, self._config).has_nan)
         _share(run)
         self._sent, self._previous = SentValues(self._folder, run_id), (-1, False)
         if self._chosen.uploads:
@@ -396,7 +395,7 @@ def _init(
     cell: Mapping[str, str] = job.get("cell") or {}
     values = [f"{axis}={value}" for axis, value in cell.items()]
     tags = [
-        "script" if runs_script(config) else job["mode"],
+        "script" if "command_line" in job else job["mode"],
         *(conf[group]["_name_"] for group in _TAGGED if group in conf),
         *values,
     ]

@@ -77,7 +77,7 @@ class SearchState:
         if self._cost:  # The primary metric decides if no candidate reaches the target.
             name, lower = VALIDATION + primary._per_model().name, None
             name = name if name in self._evaluation else primary.name
-        self.score = self._metric = _score(name, lower, primary, any(job.is_script for job in jobs))
+        self.score = self._metric = _score(name, lower, primary, any(job.kind.prints_scores for job in jobs))
         self._final_scores: dict[str, dict[str, float]] = {}
         self.scores: dict[str, Score] = {}
         self._targets: dict[str, tuple[Score, float]] = {}
@@ -360,7 +360,7 @@ class SearchState:
             return DIVERGED
         if not (reached or complete):  # A run that ended on a result keeps its last score at later rungs.
             return FAILED if watch.has_failed(job, status) else PENDING
-        if job.is_script:  # Its last evaluation need not be of its last round.
+        if job.kind.prints_scores:  # Its last evaluation need not be of its last round.
             evaluation = self._final_scores[cell] = self._final_scores.get(cell) or final_scores(job)
         if self._metric.name not in evaluation:
             message = f"{job.job_name} has no {self._metric.name} at {'its end' if rung is None else f'step {rung}'}"
@@ -404,12 +404,12 @@ def _last_step(status: JobStatus) -> int:
     return int((status.evaluation or {}).get("step", 0))
 
 
-def _score(name: str, lower: bool | None, primary: Score, is_script: bool) -> Score:
+def _score(name: str, lower: bool | None, primary: Score, is_printed: bool) -> Score:
     """Return the metric that `by` names, with the direction that the spec or else the run gives it."""
     plain = name.removeprefix(VALIDATION)
     primary = primary if name == primary.name else primary._per_model()
     label, unit = (primary.label, primary.unit) if plain == primary.name else (label_of(plain), "")
-    label = with_samples(name, label, is_script) if plain == name else f"validation {label}"
+    label = with_samples(name, label, is_printed) if plain == name else f"validation {label}"
     return Score(name, label, unit, lower_is_better(name, primary) if lower is None else lower)
 
 
