@@ -19,7 +19,7 @@ import sys
 import tempfile
 from collections.abc import Sequence
 from contextlib import chdir, suppress
-from itertools import product
+from itertools import islice, product
 from pathlib import Path
 from statistics import median
 from typing import Any
@@ -95,7 +95,8 @@ def submit(name: str, spec: dict[str, Any]) -> float:
 
 
 def script_study(runs: int) -> dict[str, Any]:
-    grid = {RATE: list(range(1, runs // SEEDS + 1)), "seed": list(range(1, SEEDS + 1))}
+    """Return a spec. Each size has its own seeds, so that no study reuses the runs of another."""
+    grid = {RATE: list(range(1, runs // SEEDS + 1)), "seed": list(range(runs, runs + SEEDS))}
     scores = ["Round {step} acc {top_1*100} loss {loss}"]
     script = {"command": "python main.py", "flags": {"seed": "${seed}", "rate": 1}, "scores": scores}
     return {"study": {"grid": grid}, "job_conf": {"script": script}}
@@ -103,12 +104,14 @@ def script_study(runs: int) -> dict[str, Any]:
 
 def training_study(runs: int, model: dict[str, Any]) -> dict[str, Any]:
     conf = {"algorithm": "parameter_server", "aggregator": "median", "num_workers": 10, "dataset": "digits", "steps": 5}
-    study = {"grid": {"seed": list(range(runs))}}
+    study = {"grid": {"seed": list(range(runs, 2 * runs))}}
     return {"mode": "simulate", "allow": ["net"], "study": study, "job_conf": conf | {"model": model}}
 
 
 def stored_bytes(name: str) -> int:
-    return sum(path.stat().st_size for path in Path("logs", name).rglob("*") if path.is_file())
+    """Return the size of a study's files. Hard links to one file count once, as in `du`."""
+    files = [path.stat() for path in Path("logs", name).rglob("*") if path.is_file()]
+    return sum({file.st_ino: file.st_size for file in files}.values())
 
 
 def show(work: str, against: str, ours: float, theirs: float) -> None:
@@ -136,20 +139,22 @@ def jobs() -> None:
     show("Each further job with an own model class", "A built-in model", own, built_in)
 
 
-def multiply(name: str, copy: str, times: int) -> None:
-    """Make a study of copies of another's runs, with further values of the rate."""
+def copy_study(name: str, copy: str, size: int) -> None:
+    """Make a study of some size from copies of another's runs. Repeated ones get further values of the rate."""
     study = json.loads(Path("logs", name, "study.json").read_text())
     rates, cells, runs = len(study["axes"][RATE]), {}, {}
-    for turn, (old_name, old_cell) in product(range(times), study["cells"].items()):
+    for turn, (old_name, old_cell) in islice(product(range(size), study["cells"].items()), size):
         rate, run_id = int(old_cell[RATE]) + turn * rates, study["runs"][old_name]
         cell_name = f"rate={rate},seed={old_cell['seed']}"
         cells[cell_name], runs[cell_name] = old_cell | {RATE: str(rate)}, run_id
-        folder = shutil.copytree(Path("logs", name, old_name, run_id), Path("logs", copy, cell_name, run_id))
+        folder = Path("logs", copy, cell_name, run_id)
+        shutil.copytree(Path("logs", name, old_name, run_id), folder, copy_function=os.link)
         for path in (folder / "config.yaml", folder / "job.json"):
             text = path.read_text().replace(f"{name}/{old_name}", f"{copy}/{cell_name}")
             text = re.sub(r"(rate\W+)\d+", rf"\g<1>{rate}", text)
+            path.unlink()
             path.write_text(re.sub(rf"(series\W+){name}", rf"\g<1>{copy}", text))
-    axes = study["axes"] | {RATE: [str(rate + 1) for rate in range(times * rates)]}
+    axes = study["axes"] | {RATE: [str(rate + 1) for rate in range(size // SEEDS)]}
     study |= {"name": copy, "axes": axes, "cells": cells, "runs": runs}
     Path("logs", copy, "study.json").write_text(json.dumps(study))
 
@@ -164,19 +169,19 @@ def analysis(runs: int, turns: int) -> None:
         return [*KUIPER, "report", name, "--table", "-o", "logs/table.md"]
 
     drawn = runs * 2 // 5 // SEEDS * SEEDS
-    submit("drawn", script_study(drawn))
     submit("wide", script_study(runs))
-    multiply("wide", "tenfold", 10)
+    plan, status = [*KUIPER, "plan", "wide.yml"], [*KUIPER, "status", "wide"]
+    compare(f"`plan`, {runs} finished jobs", "`status`", plan, status, turns)
     load = [sys.executable, "-c", "import kuiper; kuiper.load('wide').evaluations()"]
     against = "pickle and pandas"
     compare(f"`load`, {runs} runs", against, load, by_hand("load", "wide"), turns)
     compare(f"`report --table`, {runs} runs", against, table("wide"), by_hand("table", "wide"), turns)
-    compare(f"`report --table`, {10 * runs:,} runs", against, table("tenfold"), by_hand("table", "tenfold"), turns)
+    copy_study("wide", "drawn", drawn)
     for work, file in (("plot", "logs/curves.png"), ("report", "logs/report.html")):
         ours = [*KUIPER, work, "drawn", "-o", file]
         compare(f"`{work}`, {drawn} runs", "pandas and Matplotlib", ours, by_hand(work, "drawn"), turns)
-    plan, status = [*KUIPER, "plan", "wide.yml"], [*KUIPER, "status", "wide"]
-    compare(f"`plan`, {runs} finished jobs", "`status`", plan, status, turns)
+    copy_study("wide", "tenfold", 10 * runs)
+    compare(f"`report --table`, {10 * runs:,} runs", against, table("tenfold"), by_hand("table", "tenfold"), turns)
 
 
 def main() -> None:
