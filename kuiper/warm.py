@@ -5,19 +5,22 @@ from __future__ import annotations
 import copy
 import io
 import os
+import sys
 import tempfile
 from collections import Counter
 from collections.abc import Iterator, Mapping, Sequence
-from contextlib import redirect_stderr, suppress
+from contextlib import contextmanager, redirect_stderr, suppress
 from pathlib import Path
 from typing import Any
 
 import numpy as np
 import torch
 
+from kuiper import registry
 from kuiper.agent.survey import has_driver
 from kuiper.compat.keys import data_seed
 from kuiper.data import kept
+from kuiper.identity.code_digest import names_in
 from kuiper.run import read_config
 from kuiper.runtime.build.data import load_data
 from kuiper.runtime.build.settings import Settings, Site
@@ -43,20 +46,21 @@ def prepare(words: Sequence[str]) -> None:
     """Try the first steps of a job that chooses what none before it did: all that it imports and compiles stays here.
 
     A validation split is made here when a second job needs it, so that later jobs do not each copy the training set.
-    Nothing is tried that may use a GPU, for no fork could use it then, or that has modules of the user's own.
+    Nothing is tried that may use a GPU, for no fork could use it then. The user's code never runs here.
 
     Args:
         words: that follow `python -m kuiper.run`: run directory and rank.
     """
     config = read_config(Path(words[0]))
-    conf = config["conf"]
-    on_cpu = os.environ.get("CUDA_VISIBLE_DEVICES") == "" or not has_driver()
-    if not on_cpu or config["job"]["allow"]:
+    if os.environ.get("CUDA_VISIBLE_DEVICES") != "" and has_driver():
         return
+    if config["job"]["allow"]:
+        config |= {"job": config["job"] | {"allow": []}, "conf": _stand_in(config["conf"])}
+    conf = config["conf"]
     chosen, dataset, room = set(_choices(conf)), repr(conf.get("dataset")), kept.room()
     split = dataset, conf.get("validation"), data_seed(conf)
     _splits[split] += 1
-    with suppress(Exception):  # the job itself will say what is wrong with it
+    with suppress(Exception), _without_own_modules():  # the job itself will say what is wrong with it
         if not chosen <= _seen:
             _seen.update(chosen)
             _try(config)
@@ -70,6 +74,35 @@ def after_fork() -> None:
     np.random.seed()
     torch.default_generator.seed()
     torch.autograd.set_multithreading_enabled(True)
+
+
+def _stand_in(conf: Mapping[str, Any]) -> dict[str, Any]:
+    """Return the job_conf of a similar job that needs nothing of the user's.
+
+    It also needs no library for pretrained models or their datasets, which the user's modules may configure first.
+    """
+    built_in = dict(conf)
+    for key, value in conf.items():
+        if any("._target_=" in each and "._target_=kuiper." not in each for each in _choices(value)):
+            name = registry.default(registry.table(key))
+            built_in[key] = registry.chosen(key, name) if name else [] if isinstance(value, list) else None
+    dataset = built_in["dataset"] or {}
+    if "_shape_" not in dataset or dataset.get("download"):
+        built_in["dataset"] = registry.chosen("dataset", "digits")
+    return built_in | {"model": registry.chosen("model", "mlp")}
+
+
+@contextmanager
+def _without_own_modules() -> Iterator[None]:
+    """Keep libraries from importing the user's modules at the top of the snapshot. A job imports its own copies."""
+    names = {name.partition("/")[0].partition(".")[0] for name in names_in(Path.cwd())}
+    hidden: dict[str, Any] = dict.fromkeys(names - sys.modules.keys())
+    sys.modules.update(hidden)
+    try:
+        yield
+    finally:
+        for name in hidden:
+            del sys.modules[name]
 
 
 def _choices(value: Any, path: str = "") -> Iterator[str]:
