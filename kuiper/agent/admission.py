@@ -91,7 +91,7 @@ class Ticket:
         self._mask = (order.get("env") or {}).get(MASK, self.gpu["mask"])
         self._mask = env.get(MASK) if self._mask is None else self._mask
         self._needs_card = bool(self.gpu["memory"] and "SLURM_JOB_ID" not in env and smi())
-        self._held: socket.socket | None = None
+        self._held: list[socket.socket] = []
         self._links: list[Link] = []
         self._round, self._round_end, self._go, self._shown = 0, 0.0, False, ""
         self._complete_at: float | None = None
@@ -177,7 +177,7 @@ class Ticket:
 
     def _choose(self, run: Sequence[Ticket], claim: bool) -> str:
         """Choose the cards of a run, and claim them if asked to. Return "", or why the run has to wait."""
-        needy = [ticket for ticket in run if ticket._needs_card]
+        needy = [ticket for ticket in run if ticket._needs_card for _ in range(ticket.gpu.get("cards", 1))]
         if not needy:
             return ""
         needy.sort(key=lambda ticket: os.path.basename(ticket._folder).startswith("ps"))  # workers choose first
@@ -198,7 +198,8 @@ class Ticket:
             for one, (card, memory) in zip(needy, placed)
         ]
         for ticket, one in zip(needy, own) if claim else ():
-            ticket._held, ticket._handover["claim"] = one.hold(), list(one)
+            ticket._held.append(one.hold())
+            ticket._handover.setdefault("claims", []).append(list(one))
         # Of two queues that claim a card at the same time, at least one sees the other's claim here and gives way.
         if claim and {other.uuid for other in claims() - before - set(own)} & {one.uuid for one in own}:
             self._release(run)
@@ -207,10 +208,9 @@ class Ticket:
 
     def _release(self, run: Sequence[Ticket]) -> None:
         for ticket in run:
-            if ticket._held:
-                ticket._held.close()
-                ticket._held = None
-                del ticket._handover["claim"]
+            while ticket._held:
+                ticket._held.pop().close()
+            ticket._handover.pop("claims", None)
 
     def _show(self, reason: str) -> None:
         """Record a new reason for `status`. The last one stays while the hosts agree on the start."""

@@ -236,6 +236,9 @@ def _place(cards: Sequence[Card], orders: Sequence[GpuOrder], needs: list[int]) 
         order, need = orders[number], needs[number]
         candidates = for_computing(cards) if order["index"] is None else [cards[order["index"]]]
         candidates = [card for card in candidates if len(beside(card)) != card["contexts"]]
+        if "cards" in order:  # It waits for another card rather than doubling up.
+            fewest = min((len(beside(card)) for card in candidates), default=0)
+            candidates = [card for card in candidates if len(beside(card)) == fewest]
         obstacles = {card["uuid"]: _obstacle(card, order, need + sum(beside(card))) for card in candidates}
         best = min(candidates, key=rank) if candidates else None
         if best and obstacles[best["uuid"]] and order["waits"]:

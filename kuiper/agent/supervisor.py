@@ -101,11 +101,11 @@ class Supervisor:
     def __init__(self, folder: str, order: Order, resources: Handover) -> None:
         self.folder, self.order = folder, order
         self.secrets, self.listener = resources["secrets"], resources["listener"]
-        self.claim = resources.get("claim")
-        if self.claim:
+        self.cards = [each[0] for each in resources.get("claims", ())]
+        if self.cards:
             from .cards import Claim  # socket is slow to import
 
-            self.holder = Claim(*self.claim).hold()
+            self.holders = [Claim(*each).hold() for each in resources["claims"]]
         self.log = os.path.join(folder, "log")
         self.began = time.monotonic()
         self.last_beat: float | None = None
@@ -167,14 +167,15 @@ class Supervisor:
 
     def _report_missing_card(self) -> str:
         """If the GPU of the process has disappeared, write error.json and return its message; else return ""."""
-        if not self.claim:
+        if not self.cards:
             return ""
         from .cards import NO_CARD, Reading
         from .survey import ask_smi
 
-        if self.claim[0] in (NO_CARD, *(card["uuid"] for card in Reading(ask_smi).cards(set()))):
+        missing = set(self.cards) - {NO_CARD, *(card["uuid"] for card in Reading(ask_smi).cards(set()))}
+        if not missing:
             return ""
-        message = "nvidia-smi no longer lists its GPU, %s" % self.claim[0]
+        message = "nvidia-smi no longer lists its GPU, %s" % min(missing)
         say(message)
         with suppress(OSError):  # a full disk
             write(os.path.join(self.folder, "error.json"), {"type": "HostError", "message": message, "cause": "device"})
@@ -300,8 +301,8 @@ class Supervisor:
         env[ATTEMPT] = str(self.attempts - 1)
         env[RESTARTS_USED] = str(self.attempts - 1 - self._followed)
         env[PULSE] = self._pulse if self.order.get("hang") else ""
-        if self.claim:
-            env[GPU] = self.claim[0]
+        if self.cards:
+            env[GPU] = ",".join(self.cards)
         place = self.order.get("series")
         if place and place["position"]:
             env[QUEUED] = "1"

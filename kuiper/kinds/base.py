@@ -76,6 +76,10 @@ class JobKind(ABC):
         """A program that its hosts must have beside Python, or ""."""
         return ""
 
+    def cards(self, there: int) -> int | None:
+        """Return the GPUs that each process takes on a host that has so many; None if it needs only part of one."""
+        return None
+
     # How its processes start.
 
     @abstractmethod
@@ -95,6 +99,11 @@ class JobKind(ABC):
         return common
 
     # Checks before it starts.
+
+    @classmethod
+    def complete(cls, spec: Spec, jobs: Sequence[tuple[Spec, dict[str, Any]]]) -> Iterable[Problem]:
+        """Add to the configurations what only the project's files tell, and return the problems that they show."""
+        return ()
 
     @abstractmethod
     def problems(self, spec: Spec) -> Iterable[Problem]:

@@ -20,6 +20,8 @@ OFFLINE_RUNS = "wandb/offline-run-*"
 STOP_REQUEST = "wandb.stop"
 """File in rank 0's folder by which the forwarding process passes wandb's Stop button on to the watcher."""
 NO_UPLOAD = ("offline", "dryrun", "disabled")
+TRIAL_VARIABLES = ("WANDB_SWEEP_ID", "WANDB_RUN_ID", "WANDB_SWEEP_PARAM_PATH")
+"""With these, every `wandb.init` opens the trial's run, whatever id it is given."""
 
 
 def without_service(environ: Mapping[str, str]) -> dict[str, str]:
@@ -56,6 +58,20 @@ def with_variables(options: Mapping[str, Any], environ: Mapping[str, str]) -> di
 def group_of(job: Mapping[str, Any], options: Mapping[str, Any]) -> str:
     """Return the group of a job's run, given the `job` section of its configuration and `with_variables`."""
     return str(options.get("group") or job.get("series") or job["job_name"])
+
+
+def name_of(job: Mapping[str, Any], options: Mapping[str, Any]) -> str:
+    """Return the name of a job's run, given the arguments of `group_of`."""
+    values = ",".join(f"{axis}={value}" for axis, value in (job.get("cell") or {}).items())
+    return " ".join(filter(None, [options.get("name"), values])) or f"{job['job_name']} {job['run_id']}"
+
+
+def script_variables(config: Mapping[str, Any], environ: Mapping[str, str]) -> dict[str, str]:
+    """Return the variables that give a script's own `wandb.init` the job's group and name, and the spec's mode."""
+    job, options = config["job"], with_variables(config["job"].get("wandb", {}), environ)
+    found = {"WANDB_RUN_GROUP": group_of(job, options), "WANDB_NAME": name_of(job, options)}
+    is_chosen = options.get("mode") not in (None, FORWARD)
+    return found | ({"WANDB_MODE": WandbRun.of(config, environ).mode} if is_chosen else {})
 
 
 def readable_settings(config: Mapping[str, Any]) -> dict[str, Any]:

@@ -9,9 +9,8 @@ from pathlib import Path
 from typing import Any, NamedTuple
 
 from kuiper.files.yaml_text import parse
+from kuiper.results.wandb_run import TRIAL_VARIABLES
 
-VARIABLES = ("WANDB_SWEEP_ID", "WANDB_RUN_ID", "WANDB_SWEEP_PARAM_PATH")
-"""With these, every `wandb.init` opens the trial's run, whatever id it is given."""
 _CLAIM = "# kuiper: "
 
 
@@ -25,7 +24,7 @@ class Trial(NamedTuple):
     @classmethod
     def current(cls) -> Trial | None:
         """Return the trial of this process; None outside an agent."""
-        sweep, run_id, file = (os.environ.get(name) for name in VARIABLES)
+        sweep, run_id, file = (os.environ.get(name) for name in TRIAL_VARIABLES)
         return cls(sweep, run_id, Path(file)) if sweep and run_id and file and os.path.isfile(file) else None
 
     def parameters(self) -> dict[str, Any]:
@@ -66,5 +65,5 @@ def trial_of(config: Mapping[str, Any]) -> Mapping[str, Any]:
 
 def leave_trial() -> None:
     """Let this process choose the ids of its runs."""
-    for name in VARIABLES if VARIABLES[1] in os.environ else ():
+    for name in TRIAL_VARIABLES if TRIAL_VARIABLES[1] in os.environ else ():
         os.environ.pop(name, None)

@@ -11,6 +11,7 @@ from typing import TYPE_CHECKING, Any
 
 from kuiper.agent.protocol import GPU
 from kuiper.errors import JobFailed
+from kuiper.results.wandb_run import TRIAL_VARIABLES, script_variables
 from kuiper.work.folder import WorkFolder, is_environment
 from kuiper.work.startup import sitecustomize
 
@@ -39,7 +40,12 @@ def environment(
     env["PATH"] = os.pathsep.join([os.path.dirname(python), env.get("PATH", os.defpath)])
     if threads := config["conf"]["threads"]:
         env |= dict.fromkeys(("OMP_NUM_THREADS", "MKL_NUM_THREADS", "OPENBLAS_NUM_THREADS"), str(threads))
-    cards = [env.get(GPU, "")]
+    env |= script_variables(config, env)
+    if config["job"]["series"] or "wandb" in config["conf"]["tracker"]:  # A sweep's trial has only one run.
+        env = {name: value for name, value in env.items() if name not in TRIAL_VARIABLES}
+    cards = env.get(GPU, "").split(",")
+    if (config["conf"]["script"].get("gpus") or 1) > 1:
+        env.pop("SLURM_NTASKS", None)  # Lightning would wait for Slurm to start a process for each card.
     if meeting:
         beside = [each for each, machine in enumerate(meeting.machines) if machine == meeting.machines[rank]]
         env |= {"RANK": str(rank), "WORLD_SIZE": str(len(meeting.machines))}
@@ -50,7 +56,13 @@ def environment(
         shared = [meeting.cards[each] for each in beside]
         if all(shared) and len(set(shared)) == len(shared):  # As under torchrun, LOCAL_RANK selects the card.
             cards = shared
-    return env | _visible_cards(config["processes"][rank]["device"], cards)
+    return env if takes_all_cards(config) else env | _visible_cards(config["processes"][rank]["device"], cards)
+
+
+def takes_all_cards(config: Mapping[str, Any]) -> bool:
+    """Return True if a job sees the GPUs that its shell sees, as by hand: it is alone, and asks for no others."""
+    is_alone = not config["job"]["series"] and len(config["processes"]) == 1
+    return is_alone and config["processes"][0]["device"] in ("auto", "cuda") and "gpus" not in config["conf"]["script"]
 
 
 def with_project_copy(env: Mapping[str, str], work: WorkFolder) -> dict[str, str]:

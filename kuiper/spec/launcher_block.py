@@ -76,15 +76,28 @@ def check_pack(reader: Reader, block: Mapping[str, Mapping[str, Any]], study: St
     path, pack = (BLOCK, "slurm", "pack"), block.get("slurm", {}).get("pack")
     if not pack or (study is None and reader.document.data.get("study")):  # its own problems have been reported
         return
+    methods = study.methods if study else ()
+    keys = [
+        *(study.conf_keys if study else ()),
+        *(f"script.{key}" for one in methods for key in one.settings.get("script") or ()),
+    ]
     if not (study and study.on_workers):
         message = f"is {pack}, and only the simulations of a study can be packed"
         reader.problem(path, message, "write `on_workers: true` in `study` to simulate each job, or leave out `pack`")
     elif study.parallel:
         remedy = "leave it out: each of the `pack` allocations runs as many simulations as fit in its `cpus`"
         reader.problem(("study", "parallel"), f"is {study.parallel}, and launcher.slurm.pack is set", remedy)
-    elif varied := [key for key in ("threads", "loader_workers", "pool") if key in study.conf_keys]:
-        message = f"is {pack}, and the jobs of the study need different numbers of cores"
+    elif varied := [key for key in ("threads", "loader_workers", "pool", "script.gpus") if key in keys]:
+        message = f"is {pack}, and the jobs of the study need different numbers of cores or GPUs"
         reader.problem(path, message, f"write one study for each value of {varied[0]}, or leave out `pack`")
+
+
+def with_gpus(block: Mapping[str, Mapping[str, Any]], count: int | None) -> Mapping[str, Mapping[str, Any]]:
+    """Return a launcher block that requests a number of GPUs for each process, of the type that it names."""
+    if not count or "slurm" not in block:
+        return block
+    kind = str(block["slurm"]["gpus"]).rpartition(":")[0]
+    return {"slurm": {**block["slurm"], "gpus": f"{kind}:{count}" if kind else count}}
 
 
 def gpu_key(block: Mapping[str, Mapping[str, Any]]) -> str:

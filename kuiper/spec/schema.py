@@ -122,7 +122,7 @@ SLURM: dict[str, Key] = {
     "gpus": Key(
         "int",
         "GPUs per worker process or simulation, with an optional type as in a100:1; "
-        "servers get one only with transport collective",
+        "servers get one only with transport collective; script.gpus asks for more",
         low=0,
         high=1,
         default=0,

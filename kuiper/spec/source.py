@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import difflib
 import hashlib
+import math
 import os
 import re
 import reprlib
@@ -26,6 +27,7 @@ from kuiper.spec import slips, validation
 from kuiper.spec.problems import ARGUMENT as ARGUMENT
 from kuiper.spec.problems import OVERRIDES as OVERRIDES
 from kuiper.spec.problems import InvalidSpec, Problem
+from kuiper.spec.spelling import SpelledFloat, as_typed
 
 MAX_BYTES = 1 << 20
 MAX_NODES = 50_000  # after aliases are expanded
@@ -160,6 +162,16 @@ class _Dumper(yaml.SafeDumper):
         """Write a value that is there twice out twice."""
         return True
 
+    def represent_as_typed(self, number: float) -> yaml.ScalarNode:
+        """Write `1e-05`, where PyYAML writes `1.0e-05`."""
+        if not math.isfinite(number):
+            return self.represent_float(number)
+        return self.represent_scalar("tag:yaml.org,2002:float", str(number))
+
+
+_Dumper.add_representer(float, _Dumper.represent_as_typed)
+_Dumper.add_representer(SpelledFloat, _Dumper.represent_as_typed)
+
 
 def dump(data: Mapping[str, Any]) -> str:
     """Return YAML that `parse` reads as this mapping."""
@@ -186,7 +198,7 @@ def _builtin(value: Any, name: str, path: KeyPath) -> Any:
     if isinstance(value, list | tuple | range):
         items = [_builtin(item, name, (*path, index)) for index, item in enumerate(value[: MAX_NODES + 1])]
         return tuple(items) if isinstance(value, tuple) else items
-    if type(value) in (str, int, float, bool, type(None)):
+    if type(value) in (str, int, float, SpelledFloat, bool, type(None)):
         return value
     remedy = "give text, numbers, lists and dicts"
     if callable(value):
@@ -237,7 +249,7 @@ def load(path: str | Path) -> Document:
         text = decode(raw, name)
     except FileError as error:
         raise _invalid(error.location, error.problem, error.remedy) from None
-    document = parse(text, name)
+    document = parse(text, name, key=Path(path).parent.name)  # A folder of a defaults list is named after its key.
     if document.data is None:
         raise _invalid(name, "is empty", "`kuiper init --local 2 other.yml` writes a first one")
     document.digests[os.path.abspath(path)] = hashlib.sha256(repr(document.data).encode()).hexdigest()[:16]
@@ -258,8 +270,8 @@ def _beside(path: Path) -> str:
     )
 
 
-def parse(text: str, name: str, lines: bool = True) -> Document:
-    """Read YAML from text; `lines` says whether locations get line numbers (an option has none).
+def parse(text: str, name: str, lines: bool = True, key: str = "") -> Document:
+    """Read YAML from text, which is the value of `key`. `lines` gives locations line numbers (an option has none).
 
     Raises:
         InvalidSpec: not YAML, or it expands beyond `MAX_NODES`.
@@ -275,7 +287,7 @@ def parse(text: str, name: str, lines: bool = True) -> Document:
         raise _invalid(name, f"nests deeper than {MAX_DEPTH} levels", "write it flatter") from None
     document = Document(name, None, text=text)
     if node is not None:
-        document.data = _Builder(document, lines).build(node, ())
+        document.data = _Builder(document, lines, key).build(node, ())
     return document
 
 
@@ -341,8 +353,9 @@ def _syntax(error: yaml.MarkedYAMLError, text: str, name: str, lines: bool) -> I
 class _Builder:
     """Turns PyYAML's node graph into plain data, counting what aliases expand to."""
 
-    def __init__(self, document: Document, lines: bool) -> None:
+    def __init__(self, document: Document, lines: bool, key: str) -> None:
         self.document = document
+        self.key = key
         self.lines = lines
         self.count = 0
 
@@ -460,9 +473,11 @@ class _Builder:
                     case "bool":
                         return {"true": True, "false": False}[text.lower()]
                     case "int":
-                        return int(text, 8 if text[:2] == "0o" else 16 if text[:2] == "0x" else 10)
+                        base = 8 if text[:2] == "0o" else 16 if text[:2] == "0x" else 10
+                        return as_typed(int(text, base), text, (self.key, *path))
                     case "float":
-                        return float(text.lower().replace(".inf", "inf").replace(".nan", "nan"))
+                        number = float(text.lower().replace(".inf", "inf").replace(".nan", "nan"))
+                        return as_typed(number, text, (self.key, *path))
         except (ValueError, KeyError):
             message = f"is {text!r}, which is not what its tag says"
         else:

@@ -52,8 +52,8 @@ NOT_PROBED = Check(
     "folder, versions and GPUs were not checked",
     "--probe checks them, in two jobs of a minute at most",
 )
-SHARE_GPUS = f"unset SLURM_GPUS_PER_TASK SLURM_TRES_PER_TASK SLURM_TRES_BIND; export {ONE_GPU}=1"
-"""Has `srun` give each task all the job's GPUs on its node, of which the task takes one. With a GPU per task, Slurm
+SHARE_GPUS = "unset SLURM_GPUS_PER_TASK SLURM_TRES_PER_TASK SLURM_TRES_BIND"
+"""Has `srun` give each task all the job's GPUs on its node. With a GPU per task, Slurm
 may put each in a cgroup of its own, where NCCL cannot reach the others. (`--gpu-bind=none` would leave
 CUDA_VISIBLE_DEVICES unset in Slurm 22.05.) That release also binds no GPU at all to a task if the GPU has a type."""
 OPTIONS = {"partition": "partition", "account": "account", "qos": "qos", "constraint": "constraint", "memory": "mem"}
@@ -225,8 +225,10 @@ def script(config: Mapping[str, Any], python: str, agent: str, folders: Sequence
     on_lost_node = [] if _recovers(config) else ["--no-kill"]  # the server decides if the job can go on
     lines = header(config, slurm_name(job["job_name"], job["run_id"]), tasks, *on_lost_node, "--chdir=/")
     per_task = value_of(chosen["extra"], "--gpus-per-task") or str(chosen.get("gpus"))
-    if (has_gpus and is_collective) or per_task.endswith(":1"):
+    if kind_of(config).cards(1):  # It chooses among them itself.
         lines.append(SHARE_GPUS)
+    elif (has_gpus and is_collective) or per_task.endswith(":1"):
+        lines.append(f"{SHARE_GPUS}; export {ONE_GPU}=1")
     if chosen["cpus"] and job["mode"] == "cluster":
         lines.append(f"export {SERVER_CPUS}={chosen['cpus']}")
     return "\n".join([*lines, f"exec {command} >> {shlex.quote(str(log))} 2>&1", ""])

@@ -68,7 +68,8 @@ def attempt_files(
         order.pop("keep_warm", None)
         if keep_warm and order.get("warm"):
             order["keep_warm"] = keep_warm
-    if "wandb" in (config["conf"].get("tracker") or ()):  # Each attempt follows this machine's current setting.
+    # Each attempt follows this machine's current setting. The user's code may call wandb itself.
+    if "wandb" in (config["conf"].get("tracker") or ()) or "work" in config["job"]:
         spec = recorded_spec(job.paths)
         mode = forbidding_mode(spec.parent if spec else config["job"]["spec_folder"])
         for order in placed.values():

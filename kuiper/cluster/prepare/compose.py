@@ -78,6 +78,8 @@ def composed(spec: Spec, simulate: bool = False, progress: Progress = silent) ->
         raise InvalidSpec([_of_cells(problem, having, cells) for problem, having in wrong.items()])
     both = list(zip(cells, configs, strict=True))
     kind = kind_of(configs[0])
+    if problems := list(dict.fromkeys(kind.complete(spec, both))):
+        raise InvalidSpec(problems)
     kind.check_criterion(spec, configs)
     _refuse_equal(both)
     reused = [one for one in spec.without(()).each() if one.cell and one.cell.name in spec.skip] if spec.skip else []

@@ -11,6 +11,7 @@ from kuiper.cluster.prepare.hosts import PreparedHost
 from kuiper.cluster.prepare.memory import Capacity
 from kuiper.config.memory.peaks import Peak, peaks, together
 from kuiper.config.memory.sizes import sizes_of
+from kuiper.errors import SpecError
 from kuiper.kinds import kind_of
 
 if TYPE_CHECKING:
@@ -43,6 +44,8 @@ def gpu_orders(spec: Spec, config: Mapping[str, Any], hosts: Mapping[str, Prepar
             "waits": spec.wait_for_gpus,
             "processes": len(config["processes"]),
         }
+        if process["name"] in claims and (count := _count(config, hosts[process["host"]], process["host"])):
+            orders[process["name"]]["cards"] = count
     return orders
 
 
@@ -51,7 +54,8 @@ def jobs_that_fit(spec: Spec, config: Mapping[str, Any], hosts: Mapping[str, Pre
     if not _claims(spec, config, hosts):
         return 0
     if kind_of(config).sizes is None:
-        return len(for_computing(_cards(hosts[config["processes"][0]["host"]])))
+        name = config["processes"][0]["host"]
+        return len(for_computing(_cards(hosts[name]))) // (_count(config, hosts[name], name) or 1)
     for peak in _on_gpus(spec, config, hosts).values():
         host, is_known = hosts[peak.host], sizes_of(config["conf"]).parameters is not None
         fit = sum(
@@ -61,6 +65,20 @@ def jobs_that_fit(spec: Spec, config: Mapping[str, Any], hosts: Mapping[str, Pre
         ram = host.facts.get("ram")
         return max(1, min(fit, int(ram / (MARGIN * together([peak], False) + CUDA_LIBRARIES))) if ram else fit)
     return 0
+
+
+def _count(config: Mapping[str, Any], host: PreparedHost, name: str) -> int | None:
+    """Return `JobKind.cards` for a host.
+
+    Raises:
+        SpecError: the host has fewer.
+    """
+    there = len(for_computing(_cards(host)))
+    if (count := kind_of(config).cards(there)) and count > max(there, 1):
+        raise SpecError(
+            f"is {count}, and {name} has {there}", "ask for fewer, or write `device: cpu`", key="script.gpus"
+        )
+    return count
 
 
 def _cards(host: PreparedHost) -> list[Card]:

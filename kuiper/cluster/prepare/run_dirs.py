@@ -51,10 +51,12 @@ def draft_jobs(spec: Spec, configs: Sequence[Mapping[str, Any]], hosts: Mapping[
     """Return the ledger records of a spec's jobs, without writing anything."""
     jobs: list[Job] = []
     first_on_hosts: dict[tuple[str, ...], str] = {}
+    has_fixed_port = any("fixed_port" in config["job"] for config in configs)
     for position, (one, config) in enumerate(zip(spec.each(), configs, strict=True)):
         run_id = config["job"]["run_id"]
         folder = RunPaths.of(spec.log_path, one.job_name, run_id).folder
         names = tuple(dict.fromkeys(process["host"] for process in config["processes"]))
+        at_once = runs_at_once(spec, config, hosts) if len(configs) > 1 or spec.launcher else 0
         job = Job(
             run_dir=folder,
             job_name=one.job_name,
@@ -67,7 +69,7 @@ def draft_jobs(spec: Spec, configs: Sequence[Mapping[str, Any]], hosts: Mapping[
             series=spec.job_name if one.cell else "",
             position=position,
             first=first_on_hosts.setdefault(names, str(folder)),
-            at_once=runs_at_once(spec, config, hosts) if len(configs) > 1 or spec.launcher else 0,
+            at_once=1 if has_fixed_port else at_once,
             submitter=myself(),
             spec_hash=spec_hash(one, config),
             smoke=spec.smoke_test,

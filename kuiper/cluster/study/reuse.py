@@ -234,6 +234,7 @@ def _reasons(job: Job, spec: Spec, config: Mapping[str, Any]) -> list[str]:
         return [changed_default(key, stored, config["conf"], written) or key for key in keys]
     labels = {"mode": "mode", "tolerate": "on_failure.tolerate", "retry": "on_failure.retry", "parent": "its parent"}
     labels |= {WORK_RULE: MEASURED_WORK.subject, "variables": "a variable of script.command"}
+    labels |= {"command_line": "the command line"}
     if keys := [label for key, label in labels.items() if stored["job"].get(key) != config["job"].get(key)]:
         return keys
     if placement(stored) != placement(config):

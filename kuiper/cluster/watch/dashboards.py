@@ -21,6 +21,7 @@ from kuiper.results.wandb_run import FORWARD, KEY, OFFLINE_RUNS, STATE, WandbRun
 from kuiper.results.wandb_sync import OFFLINE_COPY, UPLOADED, is_partly_synced, offline_logs, record_stamp
 from kuiper.results.wandb_trial import trial_of
 from kuiper.spec.hostnames import LOCAL
+from kuiper.work.folder import WORK
 
 _DEFAULT_SERVER = "https://api.wandb.ai"
 _ASK_SECONDS = 3.0
@@ -132,6 +133,8 @@ def unsynced(job: Job) -> list[Path]:
     """List the offline runs of a job on this machine that `wandb sync` has yet to upload."""
     folder = job.paths.process(job.processes[0].name).folder
     runs = [] if _is_beyond_sync(folder) else sorted(folder.glob(OFFLINE_RUNS))
+    for work in (job.run_dir / WORK, *job.run_dir.glob(f"*/{WORK}")):  # Those of a script's own `wandb.init`.
+        runs += sorted(work.glob(f"**/{OFFLINE_RUNS}"))
     return [run for run in runs if not any(run.glob("*.wandb.synced"))]
 
 

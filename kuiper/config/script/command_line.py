@@ -15,6 +15,7 @@ from typing import Any, TypedDict
 
 from kuiper.config.script.references import FLAGS, REFERENCE, References, as_text
 from kuiper.errors import SpecError
+from kuiper.results.script_options import option_of
 from kuiper.script.command import RANK_VARIABLES
 
 _VARIABLE = r"\$(?:[A-Za-z_]\w*|\{[A-Z_][A-Z0-9_]*\})"
@@ -70,6 +71,11 @@ def command_line(command: str, flags: Mapping[str, Any], references: References)
     for name, value in flags.items():
         if FLAGS + name not in references.used:
             words += _flag_words(name, value, references.secrets)
+    return line_of(variables, words)
+
+
+def line_of(variables: dict[str, str], words: list[str]) -> CommandLine:
+    """Return the command line with these assignments and words."""
     shown = [*(f"{name}={_shown(value)}" for name, value in variables.items()), *map(_shown, words)]
     return {"variables": variables, "words": words, "shown": " ".join(shown)}
 
@@ -125,9 +131,9 @@ def _value_template(value: Any, secrets: Collection[str]) -> str:
 
 
 def _flag_words(name: str, value: Any, secrets: Collection[str]) -> Iterator[str]:
-    if value is None or value is False:
+    if value is None or value is False:  # `kuiper.kinds.script.flags` finds the words for False.
         return
-    yield (name if name.startswith("-") else f"--{name}").replace("$", "$$")
+    yield option_of(name).replace("$", "$$")
     if value is not True:
         yield from (_value_template(each, secrets) for each in (value if isinstance(value, list) else [value]))
 

@@ -105,7 +105,7 @@ def _read_values(made: ScriptComposition) -> None:
         made.conf["tracker"] = [
             name for name in dict.fromkeys([names] if isinstance(names, str) else names) if name != "none"
         ]
-        if "wandb" in made.conf["tracker"] and (wandb := with_variables(options.get("wandb", {}), os.environ)):
+        if wandb := with_variables(options.get("wandb", {}), os.environ):  # also for the script's own `wandb.init`
             made.job["wandb"] = wandb
 
 
@@ -144,6 +144,8 @@ def _read_script(made: ScriptComposition) -> dict[str, Any]:
         remedy = f"{schema.nearest(name, SCRIPT)}; a flag is script.flags.{name}"
         made.report(f"script.{name}", "is not a key of a script", remedy)
     script = {name: _checked(made, name, written.get(name)) for name in SCRIPT}
+    if script["gpus"] is None:
+        del script["gpus"]  # The identity of stored runs lacks it.
     script["flags"] = {str(name): value for name, value in script["flags"].items()} | flags
     for name, value in script["flags"].items():
         if any(isinstance(item, dict | list) for item in (value if isinstance(value, list) else [value])):

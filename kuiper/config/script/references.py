@@ -5,6 +5,7 @@ from __future__ import annotations
 import json
 import re
 from collections.abc import Mapping, Sequence
+from decimal import Decimal
 from typing import Any
 
 from kuiper.errors import SpecError
@@ -18,6 +19,10 @@ _ESCAPED_OR_REFERENCE = re.compile(rf"\\(\$\{{)|{REFERENCE}")
 
 def as_text(value: Any) -> str:
     """Return a value as one word. Lists, true, false and null are written as Hydra reads them."""
+    if isinstance(value, list):
+        return f"[{','.join(as_text(each) if isinstance(each, float) else json.dumps(each) for each in value)}]"
+    if type(value) is float and -1e-4 < value < 0:  # argparse would take -1e-05 for an option.
+        return f"{Decimal(str(value)):f}"
     if isinstance(value, str | float):
         return str(value)
     return json.dumps(value, separators=(",", ":"))

@@ -45,6 +45,11 @@ class ScriptJob(JobKind):
 
         return program_of(self.config)
 
+    def cards(self, there: int) -> int | None:
+        from kuiper.script.command import takes_all_cards
+
+        return there if takes_all_cards(self.config) else int(self.conf["script"].get("gpus", 1))
+
     def listens(self, process: PlacedProcess) -> bool:
         return process.rank == 0
 
@@ -63,6 +68,12 @@ class ScriptJob(JobKind):
             order["hang"] = None
         return order
 
+    @classmethod
+    def complete(cls, spec: Spec, jobs: Sequence[tuple[Spec, dict[str, Any]]]) -> Iterable[Problem]:
+        from kuiper.kinds.script.checks import complete
+
+        return complete(spec, jobs)
+
     def problems(self, spec: Spec) -> Iterable[Problem]:
         from kuiper.kinds.script.checks import program_problems
 
@@ -74,12 +85,14 @@ class ScriptJob(JobKind):
     @classmethod
     def remarks(cls, spec: Spec, jobs: Sequence[tuple[Spec, dict[str, Any]]]) -> list[str]:
         from kuiper.kinds.project import project_of
-        from kuiper.kinds.script.checks import card_warnings, unpassed_flag_warnings
+        from kuiper.kinds.script.checks import card_warnings
 
         project = project_of(spec)
         configs = [config for _, config in jobs]
-        warnings = [*card_warnings(spec, configs, project), *unpassed_flag_warnings(spec, configs, project)]
-        return [*(f"note: {line}" for line in project.notes), *(f"warning: {line}" for line in warnings)]
+        ports = [config["job"]["fixed_port"] for config in configs if "fixed_port" in config["job"]]
+        notes = [f"jobs run one at a time, since {port}; `study.parallel: N` overrides that" for port in ports[:1]]
+        warnings = card_warnings(spec, configs, project)
+        return [*(f"note: {line}" for line in (*project.notes, *notes)), *(f"warning: {line}" for line in warnings)]
 
     @classmethod
     def check_criterion(cls, spec: Spec, configs: Sequence[Mapping[str, Any]]) -> None:
@@ -91,7 +104,7 @@ class ScriptJob(JobKind):
 
     def rows(self, spec: Spec, built: Mapping[str, Any]) -> Rows:
         from kuiper.kinds.project import project_of
-        from kuiper.script.command import active_python, project_python
+        from kuiper.script.command import active_python, project_python, takes_all_cards
 
         job, project = self.config["job"], project_of(spec)
         rows = [("command", job["command_line"]["shown"]), *self._score_rows()]
@@ -102,6 +115,9 @@ class ScriptJob(JobKind):
         is_seeded = "seed_references" in job or "${seed}" in self.conf["script"]["command"]
         rows.append(("seed", f"{self.conf['seed']}{'' if is_seeded else ', which the command does not use'}"))
         rows.append(("threads", str(self.conf["threads"] or "as in your shell")))
+        if self.conf["device"] != "cpu" and not spec.launcher:
+            count = f"{self.conf['script'].get('gpus', 1)} per process"
+            rows.append(("gpus", "all that your shell sees" if takes_all_cards(self.config) else count))
         processes = self.config["processes"]
         if all(each["host"] == LOCAL for each in processes) and not (spec.setup_commands or spec.launcher):
             python = spec.python_of(LOCAL) or active_python() or sys.executable

@@ -12,10 +12,12 @@ from typing import Any
 
 from kuiper._base.score.names import BYTES_TO_TARGET, TIME_TO_TARGET, VALIDATION, deciding_target, named_metric
 from kuiper.config.script.compose import has_direction, location_of
-from kuiper.config.script.references import FLAGS
 from kuiper.files.user_paths import expanded
-from kuiper.kinds.project import ProjectFiles
-from kuiper.script.command import MASK, project_python
+from kuiper.kinds.project import ProjectFiles, project_of
+from kuiper.kinds.script.flags import complete_flags, equal_command_problems
+from kuiper.kinds.script.sharing import card_problems, fixed_port
+from kuiper.kinds.script.sources import Sources
+from kuiper.script.command import MASK, project_python, takes_all_cards
 from kuiper.script.curve import primary_score
 from kuiper.script.patterns import score_names
 from kuiper.spec import schema
@@ -75,32 +77,27 @@ def card_warnings(spec: Spec, configs: Sequence[Mapping[str, Any]], project: Pro
         if name.endswith((".py", ".sh")) and MASK in text and (found := _CONSTANT_CARDS.search(text)):
             line = text.count("\n", 0, found.end()) + 1
             places.append(f"{os.path.relpath(project.root / name, spec.path.parent)}:{line}")
-    if places and any(config["conf"]["device"] != "cpu" for config in configs):
+    if places and any(config["conf"]["device"] != "cpu" and not takes_all_cards(config) for config in configs):
         yield (
             f"{places[0]} sets {MASK} to a constant, so a job may not use the GPU that kuiper has chosen for it; "
             "remove that, or write `device: cpu`"
         )
 
 
-def unpassed_flag_warnings(spec: Spec, configs: Sequence[Mapping[str, Any]], project: ProjectFiles) -> Iterator[str]:
-    """Yield a warning for each option of the script whose flag the command uses only within a name, such as a path."""
-    flags = {
-        name: conf["script"]["command"]
-        for conf in (each["conf"] for each in configs)
-        for name in conf["script"]["flags"]
-    }
-    for name, command in flags.items():
-        reference = f"${{{FLAGS}{name}}}"
-        is_a_value = re.search(rf"""\s([^\s/]*=)?["']?{re.escape(reference)}["']?(\s|$)""", command)
-        if reference not in command or is_a_value or re.search(rf"\s--{re.escape(name)}[\s=]", command):
-            continue
-        for file in project.named_by(spec):
-            if re.search(rf"""["']--{re.escape(name)}["']""", (project.root / file).read_text(errors="replace")):
-                yield (
-                    f"{file} has the option --{name}, and does not get it, since a flag that script.command refers to "
-                    f"is not appended; add `--{name} {reference}` to the command"
-                )
-                break
+def complete(spec: Spec, jobs: Sequence[tuple[Spec, dict[str, Any]]]) -> Iterator[Problem]:
+    """Add to each configuration what the script's sources tell, and yield the problems that they show."""
+    project, known = project_of(spec), dict[frozenset[str], tuple[Sources, str]]()
+    for one, config in jobs:
+        names = frozenset(re.findall(r"[A-Za-z_]\w*", str(one.job_conf)))  # Most jobs differ only in numbers.
+        if names not in known:
+            sources = Sources(project, one, config["job"]["command_line"])
+            known[names] = sources, fixed_port(sources)
+        sources, port = known[names]
+        yield from complete_flags(one, config, sources)
+        yield from card_problems(one, config, sources)
+        if port and spec.study and not spec.study.parallel:
+            config["job"]["fixed_port"] = port
+    yield from equal_command_problems(jobs)
 
 
 def criterion_problems(spec: Spec, configs: Sequence[Mapping[str, Any]]) -> Iterator[Problem]:

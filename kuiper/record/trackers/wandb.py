@@ -50,6 +50,7 @@ from kuiper.results.wandb_run import (
     STOP_REQUEST,
     WandbRun,
     group_of,
+    name_of,
     readable_settings,
     with_variables,
 )
@@ -400,7 +401,6 @@ def _init(
         *values,
     ]
     options = with_variables(job.get("wandb", {}), os.environ)
-    name = " ".join(filter(None, [options.get("name"), ",".join(values)])) or f"{job['job_name']} {job['run_id']}"
     tags += options.get("tags", [])
     tags += ["fork"] if job.get("parent") else []
     tags += ["superseded"] if superseded else []
@@ -411,7 +411,7 @@ def _init(
         project=chosen.project,
         entity=chosen.entity,
         group="superseded" if superseded else group_of(job, options),
-        name=name + suffix,
+        name=name_of(job, options) + suffix,
         id=run_id,
         resume="allow",
         dir=str(folder),

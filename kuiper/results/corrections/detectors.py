@@ -11,6 +11,7 @@ from enum import IntEnum
 
 from kuiper.results.corrections.stored_run import StoredRun
 from kuiper.results.corrections.work_rule import charges_one_pass
+from kuiper.results.script_options import Options, option_of
 
 
 class Affected(IntEnum):
@@ -33,6 +34,14 @@ def yes_if(condition: object) -> Affected:
 def unrecognised(run: StoredRun) -> Affected:
     """Stand for a correction that leaves no trace in a run's files. Only docs/corrections.md describes its runs."""
     return NO
+
+
+def dropped_false_flag(run: StoredRun) -> Affected:
+    script = run.conf.get("script") if run.mentions("command_line") else None
+    flags = [name for name, value in script["flags"].items() if value is False] if script else []
+    dropped = [name for name in flags if f"${{script.flags.{name}}}" not in run.conf["script"]["command"]]
+    options = Options(run.own_sources() if dropped else ())
+    return POSSIBLY if any(options.words_for_false(option_of(name)) != [] for name in dropped) else NO
 
 
 def own_step(run: StoredRun) -> str:

@@ -30,7 +30,7 @@ from kuiper.agent import supervisor, timeouts
 folder, order, claim = json.loads(sys.argv[1])
 if order.get("hang"):  # No signal reaches the process.
     timeouts.KILL, supervisor.signal_group, supervisor.sweep = 0, print, print
-supervisor.Supervisor(folder, order, {"secrets": {}, "listener": None, "claim": claim}).run()
+supervisor.Supervisor(folder, order, {"secrets": {}, "listener": None, "claims": [claim] if claim else []}).run()
 """
 
 

@@ -47,7 +47,7 @@ def test_a_command_is_split_as_the_shell_splits_it(tmp_path, arguments):
 
 
 def test_flags_are_appended_by_their_type(tmp_path):
-    flags = {"lr": 1e-5, "on": True, "off": False, "none": None, "sizes": [1, 2], "-n": 3, "text": "False",
+    flags = {"lr": 1e-5, "on": True, "none": None, "sizes": [1, 2], "-n": 3, "text": "False",
              "opt.name": "sgd", "out": "run_${seed}_${script.flags.-n}", "rank": "$RANK"}
     assert words_of(tmp_path, flags=flags, overrides=["script.flags.new=7", "seed=4"])[0] == shlex.split(
         "python main.py --lr 1e-05 --on --sizes 1 2 -n 3 --text False --opt.name sgd --out run_4_3 --rank 3 --new 7")
@@ -156,7 +156,7 @@ def test_seeds_are_one_configuration_and_only_a_stop_ties_a_run_to_its_patterns(
 ])
 def test_check_prints_the_command_and_warns_of_a_constant_gpu(tmp_path, capsys, source, warns):
     write_files(tmp_path, {"helper.py": "import os\nos.environ['CUDA_VISIBLE_DEVICES']='1,2'\n"})
-    assert check(project(tmp_path, source, {"flags": {"name": "a b"}})) == 0
+    assert check(project(tmp_path, source, {"flags": {"name": "a b"}, "gpus": 1})) == 0
     printed = capsys.readouterr()
     assert "python main.py --name 'a b'" in printed.out and "simulat" not in printed.out
     assert (".py:2 sets CUDA_VISIBLE_DEVICES" in printed.err) == warns
@@ -213,15 +213,6 @@ def test_other_hosts_get_only_tracked_and_named_files(tmp_path):
     here = projects.project_of(load(spec))
     assert set(here.sizes) - shared == set(here.private) == {"token.json", ".env", "split.npy", "run/conf.yml"}
     assert not here.notes
-
-
-@pytest.mark.parametrize(("arguments", "warns"), [
-    ("--out runs/lr${script.flags.lr}", True), ("--out runs/lr=${script.flags.lr}", True), ("", False),
-    ("--lr=${script.flags.lr} --out runs/lr${script.flags.lr}", False), ("-l ${script.flags.lr}", False), ("--out s${seed}", False),
-])
-def test_check_warns_if_an_option_is_only_part_of_a_name(tmp_path, capsys, arguments, warns):
-    check(project(tmp_path, script={"command": f"python main.py {arguments}", "flags": {"lr": 0.3}}))
-    assert ("add `--lr ${script.flags.lr}`" in " ".join("".join(capsys.readouterr()).split())) == warns
 
 
 def test_a_file_that_only_its_owner_may_read_stays_private_although_the_script_names_it(tmp_path):

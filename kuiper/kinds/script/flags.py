@@ -1,0 +1,74 @@
+"""Make sure that every value of `script.flags` reaches the script."""
+
+from __future__ import annotations
+
+import os
+import re
+from collections.abc import Iterator, Sequence
+from typing import Any
+
+from kuiper.config.script.command_line import line_of
+from kuiper.config.script.compose import location_of
+from kuiper.config.script.references import FLAGS
+from kuiper.kinds.script.sources import Sources
+from kuiper.results.script_options import option_of
+from kuiper.spec.job import Spec
+from kuiper.spec.schema import Problem
+
+_READS_ARGUMENTS = re.compile(r"\$\{?[1-9@*#]|getopts|\bfor \w+\s*(;|do)")
+
+
+def complete_flags(spec: Spec, config: dict[str, Any], sources: Sources) -> list[Problem]:
+    """Append the words of the flags that are false. Return a problem for each flag that the script would not get."""
+    script, line = config["conf"]["script"], config["job"]["command_line"]
+    problems, words = [], list(line["words"])
+    for name, value in script["flags"].items():
+        option, reference, fault = option_of(name), f"${{{FLAGS}{name}}}", None
+        if reference in script["command"]:
+            if option in sources.options.declared and not _is_passed(option, reference, script["command"]):
+                message = f"is only part of a name in script.command, so the script's own {option} does not get it"
+                fault = message, f"add `{option} {reference}` to the command"
+        elif value is None:
+            if spec.cell and FLAGS + name in spec.cell.labels and (default := sources.options.default(option)):
+                message = f"is null, so the row `none` would show the script's default, {default}"
+                fault = message, "write that default, or the script's own word for none"
+        elif shell_script := _script_without_arguments(words, sources):
+            fault = f"is appended to {shell_script}, which reads no arguments", 'pass them on there with "$@"'
+        elif value is False and (negation := sources.options.words_for_false(option)) is not None:
+            words += negation
+        elif value is False:
+            is_bool = sources.options.declared.get(option, {}).get("type") == "bool"
+            text = '"", since `type=bool` reads any other text as true' if is_bool else '"False" or "0"'
+            message = f"is false, and the script's sources show no way to turn {option} off"
+            fault = message, f"write null to leave the flag out, or pass a value in quotes: {text}"
+        if fault:
+            problems.append(Problem(location_of(spec, FLAGS + name), f"job_conf.{FLAGS}{name}", *fault))
+    config["job"]["command_line"] = line_of(line["variables"], words)
+    return problems
+
+
+def _is_passed(option: str, reference: str, command: str) -> bool:
+    """Return True if a command has the option, or the reference as a value of its own."""
+    as_value = rf"""\s([^\s/]*=)?["']?{re.escape(reference)}["']?(\s|$)"""
+    return bool(re.search(rf"{as_value}|\s{re.escape(option)}[\s=]", command))
+
+
+def _script_without_arguments(words: Sequence[str], sources: Sources) -> str:
+    """Return the shell script that a command runs if it never reads its arguments, and otherwise ""."""
+    path = os.path.normpath(words[1] if words[0] in ("bash", "sh") and words[1:] else words[0])
+    return path if path.endswith(".sh") and not _READS_ARGUMENTS.search(sources.texts.get(path, "$@")) else ""
+
+
+def equal_command_problems(jobs: Sequence[tuple[Spec, dict[str, Any]]]) -> Iterator[Problem]:
+    """Yield a problem if two jobs differ only in flags that give the same command line."""
+    first: dict[str, tuple[Spec, dict[str, Any]]] = {}
+    for spec, config in jobs:
+        conf, shown = config["conf"], config["job"]["command_line"]["shown"]
+        flags = conf["script"]["flags"]
+        other, other_flags = first.setdefault(
+            repr([shown, conf | {"script": conf["script"] | {"flags": {}}}]), (spec, flags)
+        )
+        if spec.cell and other.cell and flags != other_flags:
+            message = f"has two jobs, {other.cell.name} and {spec.cell.name}, that both run `{shown}`"
+            yield Problem(spec.location("study"), "study", message, "take one of the values out")
+            return

@@ -1,0 +1,71 @@
+"""Find what would make the scripts on one host collide: a fixed port, or their own choice of a GPU."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Iterator, Mapping
+from typing import Any
+
+from kuiper.agent.survey import smi
+from kuiper.config.script.compose import location_of
+from kuiper.kinds.script.sources import COMMAND, Sources
+from kuiper.script.command import MASK, takes_all_cards
+from kuiper.spec.hostnames import LOCAL
+from kuiper.spec.job import Spec
+from kuiper.spec.schema import Problem
+
+_HOST = r"localhost|\d+\.\d+\.\d+\.\d+|\[?::1?\]?"
+_PORT = re.compile(
+    rf"""(?: (?:{_HOST}|tcp://[^\s:]+):                       # localhost:8080
+          | \(\s*(?:["'](?:{_HOST})?["']|(?i:\w*(?:host|addr|ip)\w*)),\s*  # ("", 8080)
+          | (?:(?<![A-Za-z])port|(?<![A-Z])PORT|Port)s?(?![a-z])   # MASTER_PORT = "8080", "--port", default=8080
+            (?:[^\d\n]|(?<=,)\n){{1,80}}?(?<![\w.])
+        )[1-9]\d{{3,4}}\b(?!\.\d)""",
+    re.VERBOSE,
+)
+_FLOWER = re.compile(r"(?m)^\s*(?:import|from) flwr\b|\bflwr run\b")
+_LAUNCHER = re.compile(r"torchrun|torch\.distributed\.(?:launch|run)|accelerate launch")
+_FREE_PORT = re.compile(r"--standalone|--rdzv[-_]endpoint[ =]\S+:0\b|port[ =]0\b")
+_SETS_MASK = re.compile(rf"""\b{MASK}(?:["']\s*\]\s*=(?!=)|=)[ \t]*(.*)""")
+
+
+def fixed_port(sources: Sources) -> str:
+    """Return the evidence that a script uses a fixed port, such as "server.py:2 names a port", or ""."""
+    for place, found in sources.find(_LAUNCHER, ".sh", COMMAND):
+        if not _FREE_PORT.search(found.string):
+            return f"{place} runs {found[0]} without a free port"
+    for pattern, what in ((_PORT, "names a port"), (_FLOWER, "uses Flower")):
+        for place, _ in sources.find(pattern):
+            return f"{place} {what}"
+    return ""
+
+
+def card_problems(spec: Spec, config: Mapping[str, Any], sources: Sources) -> Iterator[Problem]:
+    """Yield a problem if a job would not use the GPUs that kuiper chooses for it."""
+    count, processes = config["conf"]["script"].get("gpus", 1), config["processes"]
+    if count > 1 and (processes[1:] or ":" in processes[0]["device"] or spec.launcher_class):
+        message = f"is {count}, which needs a job of one process whose GPUs kuiper or Slurm chooses"
+        remedy = "remove it, or else the job's workers, the GPU indices of its hosts, or your own launcher"
+        yield Problem(location_of(spec, "script.gpus"), "job_conf.script.gpus", message, remedy)
+    if not _gets_chosen_cards(spec, config) or f"${{{MASK}}}" in " ".join(config["job"]["command_line"]["words"]):
+        return
+    flags = config["conf"]["script"]["flags"]
+    for place, found in sources.find(_SETS_MASK, ".py", ".sh"):
+        names = [spelled for word in re.findall(r"\w+", found[1]) for spelled in (word, word.replace("_", "-"))]
+        name = next((name for name in names if f"--{name}" in sources.options.declared), "")
+        is_off = flags.get(name) is None and sources.options.declared.get(f"--{name}", {}).get("default") == "None"
+        if (name and not is_off) or re.match(r'"?\$\{?[1-9]', found[1]):
+            message = f"runs {place}, which sets {MASK} from an argument, so all jobs would take the same GPU"
+            line = f"write `flags: {{{name}: ${MASK}}}`" if name else f"pass ${MASK} as that argument"
+            remedy = f"{line}; on hosts without GPUs, write `device: cpu`"
+            yield Problem(location_of(spec, "script.command"), "job_conf.script.command", message, remedy)
+            return
+
+
+def _gets_chosen_cards(spec: Spec, config: Mapping[str, Any]) -> bool:
+    """Return True if kuiper or a scheduler may choose GPUs for a job."""
+    if config["conf"]["device"] == "cpu" or takes_all_cards(config):
+        return False
+    if spec.launcher:
+        return bool(config["job"]["launcher"].get("slurm", {}).get("gpus"))
+    return any(process["host"] != LOCAL for process in config["processes"]) or bool(smi())
