@@ -11,12 +11,11 @@ from typing import Any, TypeVar
 from kuiper._base.score import REJECTED, Score
 from kuiper.analysis.cells import ATTACK, ATTACKERS, SEED
 from kuiper.analysis.clocks import TIMES, time_axis, time_marks
-from kuiper.analysis.curves import mean_and_half_width, seed_of
-from kuiper.analysis.labels import FOREIGN
+from kuiper.analysis.curves import mean_and_half_width
 from kuiper.analysis.measures import describe
 from kuiper.analysis.notes import quantities
 from kuiper.analysis.outcomes import COSTS, SETBACKS, Target, outcome
-from kuiper.analysis.runs import Run, X
+from kuiper.analysis.runs import FOREIGN, Run, X
 from kuiper.analysis.statistics import LEVEL, holm, paired_p, welch_p
 from kuiper.analysis.study import Cell, Runs, Untuned
 from kuiper.errors import UsageError
@@ -213,7 +212,7 @@ def entries(
     made = {key: _entry(seeds, score, is_cost=bool(target)) for key, seeds in grouped.items()}
     by_seed: dict[tuple[Key, int | None], list[Run]] = {}
     for run in runs:
-        by_seed.setdefault((key_of(runs.cell(run)), seed_of(run)), []).append(run)
+        by_seed.setdefault((key_of(runs.cell(run)), run.seed), []).append(run)
     for (key, seed), own in by_seed.items():
         made[key].program = own[0].program
         _count_early_ends(made[key], seed, own, target)
@@ -289,7 +288,7 @@ def cost_entry(runs: Iterable[Run], target: Target, x: X) -> Entry:
 def _outcomes(runs: Runs, score: Score, target: Target | None, x: X) -> Iterable[tuple[Cell, Any, Outcome]]:
     """Yield cell, seed and score of each run, or the reason why it has none."""
     for gap in runs.gaps:
-        seed = int(gap[SEED]) if gap.get(SEED, "").isdecimal() else next(map(seed_of, runs), None)
+        seed = int(gap[SEED]) if gap.get(SEED, "").isdecimal() else next((run.seed for run in runs), None)
         yield gap, seed, UNTUNED if isinstance(gap, Untuned) else MISSING
     absent = UNMEASURED if score.name in REJECTED else None  # an aggregator without weights, or no attackers
     for run, row in zip(runs, runs.rows(), strict=True):
@@ -297,7 +296,7 @@ def _outcomes(runs: Runs, score: Score, target: Target | None, x: X) -> Iterable
         found = (
             target.cost(run, x) if target else outcome(run, UNMEASURED if value is None and run.is_foreign else value)
         )
-        yield runs.cell(run), seed_of(run), found
+        yield runs.cell(run), run.seed, found
 
 
 def _entry(seeds: Mapping[Any, Mapping[str | None, Outcome]], score: Score, is_cost: bool) -> Entry:

@@ -6,7 +6,7 @@ import math
 import os
 import sys
 from collections import Counter
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Hashable, Iterable, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import replace
 from itertools import accumulate
@@ -28,7 +28,7 @@ from kuiper.analysis.notes import merged, quantities
 from kuiper.analysis.outcomes import COSTS, parse_target
 from kuiper.analysis.panels import Limits, View, named
 from kuiper.analysis.plot import check_clocks, check_output, default_axes, for_notebook, save
-from kuiper.analysis.runs import Run, X, load_runs, read_json
+from kuiper.analysis.runs import Run, X, read_json
 from kuiper.analysis.scored_models import model_notes
 from kuiper.analysis.study import Cell, Runs, notes_on, selection_notes
 from kuiper.analysis.style import SIZES, Width, styled
@@ -108,7 +108,9 @@ def plot(
     view = View(as_limits("xlim", xlim), as_limits("ylim", ylim), band=band)
     if is_setting(x, worst_over, best_so_far):
         return for_notebook(plot_setting(runs, str(x), metrics, worst_over, panels, view, target, width, output)[0])
-    numbers = [average(_measured(runs, name)) for name in metrics] or [average(runs)]
+    numbers = [average([run.measuring(name, run._primary) for run in runs if run.rounds]) for name in metrics] or [
+        average(runs)
+    ]
     goal = None if target is None else parse_target(target, shared_score(numbers[0]), "target=")
     drawing = draw_comparison(
         runs, numbers, x=X_AXES[x] if x else None, panels=panels, view=replace(view, target=goal),
@@ -401,20 +403,17 @@ def _panels(
     return panels, [f"{label} ({'; '.join(said)})".lstrip() if said else label for label, said in remarks.items()]
 
 
-def _key(curve: Curve) -> Path:
+def _key(curve: Curve) -> Hashable:
     """Return the key of a curve in `_cells`."""
-    return curve.runs[0].folder.resolve()
+    return _resolved(curve.runs[0])
 
 
-def _cells(runs: Runs) -> dict[Path, Cell]:
-    return {run.folder.resolve(): runs.cell(run) for run in runs}
+def _cells(runs: Runs) -> dict[Hashable, Cell]:
+    return {_resolved(run): runs.cell(run) for run in runs}
 
 
-def _measured(runs: Runs, metric: str) -> list[Run]:
-    """Load the runs again, with another metric as their values."""
-    begun = [run for run in runs if run.rounds]
-    loaded = load_runs([run.folder for run in begun], {run.folder: run.state for run in begun}, metric)
-    return [replace(new, _included=old._included) for new, old in zip(loaded, begun, strict=True)]
+def _resolved(run: Run) -> Hashable:
+    return run.key.resolve() if isinstance(run.key, Path) else run.key
 
 
 def _best_so_far(curve: Curve) -> Curve:

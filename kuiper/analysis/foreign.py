@@ -1,22 +1,25 @@
-"""Results that another program wrote to a table or a pickle, as the configurations and evaluations of runs.
-
-A table can hold several runs. Each has a path below the file, such as `theirs.csv/method=FedAvgM&seed=1`.
-"""
+"""Results that another program wrote to a table or a pickle, as runs whose settings are unknown."""
 
 from __future__ import annotations
 
+import math
+import os
 import re
-from collections.abc import Collection, Iterable, Mapping, Sequence
-from functools import lru_cache
-from itertools import pairwise
+from collections.abc import Collection, Hashable, Iterable, Mapping, Sequence
+from dataclasses import dataclass
+from itertools import pairwise, takewhile
 from pathlib import Path
 from typing import Any
-from urllib.parse import parse_qsl, urlencode
 
-from kuiper.analysis.labels import FOREIGN, NEUTRAL, show
+from kuiper._base.score import ACCURACY, Score
+from kuiper._base.score.names import TRAINING, TRAINING_LOSS
+from kuiper.analysis.cells import SEED
+from kuiper.analysis.labels import NEUTRAL, show
+from kuiper.analysis.measures import NO_SCORES, describe, series
+from kuiper.analysis.runs import Run
 from kuiper.errors import RecordError
 from kuiper.files.messages import FileError
-from kuiper.files.score_tables import ScoreTable, name_and_seed, read_scores
+from kuiper.files.score_tables import name_and_seed, read_scores
 from kuiper.files.table import SUFFIXES
 from kuiper.files.text import suffix
 from kuiper.results.display_names import METHOD
@@ -24,96 +27,189 @@ from kuiper.results.display_names import METHOD
 _NOT_SCORES = ("round", "clock", "train_clock", "wall", "wall_time", "worst", "bytes", "bytes_in", "bytes_out")
 
 
+@dataclass(frozen=True)
+class ForeignResult:
+    """One run in another program's file.
+
+    Attributes:
+        cell: its method, and its seed and its values on other axes as far as they are known.
+        rows: the round and the numbers of each row, in order.
+        readings: how the file was read, such as `test_acc as top_1`.
+    """
+
+    file: Path
+    cell: Mapping[str, str]
+    rows: Sequence[dict[str, Any]]
+    readings: Sequence[str]
+
+    def run(self, primary: Score, metric: str | None = None) -> ForeignRun:
+        """Return the run with this primary metric. Its values are those of `metric`, if that is given."""
+        evaluations = tuple(row for row in self.rows if primary.name in row)
+        if not evaluations:
+            known = dict.fromkeys(name for row in self.rows for name in row if name not in NO_SCORES)
+            raise RecordError(
+                f"{self.file} has no {primary.label} of {self.cell[METHOD]}, only {', '.join(known) or 'rounds'}",
+                f"name its column {'test_acc' if primary == ACCURACY else primary.name}",
+            )
+        found = series(metric or primary.name, primary, self.rows, ())
+        shown = [row for row in self.rows if found.score.name in row]
+        clock, moved = (tuple(row[key] for row in shown if key in row) for key in ("clock", "bytes_out"))
+        watched = (primary.name, "loss", TRAINING_LOSS)
+        broken = (row["round"] for row in self.rows if not all(math.isfinite(row.get(name, 0)) for name in watched))
+        return ForeignRun(
+            label=", ".join(value for axis, value in self.cell.items() if axis != SEED),
+            folder=self.file,
+            config={"job": {}, "conf": {}},
+            rounds=found.rounds,
+            clock=clock,
+            train_clock=clock,
+            score=found.score,
+            measured=found.label,
+            values=found.values,
+            worst=(),
+            loss=tuple(row.get("loss", math.nan) for row in evaluations),
+            moved=moved if len(moved) == len(shown) else (),
+            bytes=int(max(moved, default=0)),
+            virtual=True,
+            unit="round",
+            diverged=next(broken, None),
+            evaluations=evaluations,
+            is_primary=found.score == primary,
+            _primary=primary,
+            result=self,
+        )
+
+
+@dataclass(frozen=True, kw_only=True)
+class ForeignRun(Run):
+    """A run of another program. Its `folder` is the file, which may hold other runs too, and its `config` is empty."""
+
+    result: ForeignResult
+
+    @property
+    def is_foreign(self) -> bool:
+        return True
+
+    @property
+    def key(self) -> Hashable:
+        return self.folder, frozenset(self.result.cell.items())
+
+    @property
+    def name(self) -> str:
+        return self.result.cell[METHOD]
+
+    @property
+    def seed(self) -> int | None:
+        return int(self.result.cell[SEED]) if SEED in self.result.cell else None
+
+    def measuring(self, metric: str | None, primary: Score) -> Run:
+        return self.result.run(primary, metric)
+
+
 def is_table(path: Path) -> bool:
     """Return True for a file that is read as a table of scores."""
     return suffix(path) in SUFFIXES and path.is_file()
 
 
-def run_paths(table: Path, settings: Collection[str] = ()) -> list[Path]:
-    """Return the path of each run of a table, in which the columns with these names are settings."""
-    return [table / urlencode(run.values) for run in _read(table, settings).runs]
+def table_runs(files: Sequence[Path], settings: Collection[str] = ()) -> list[list[ForeignRun]]:
+    """Return the runs of each table, in which the columns with these names are settings."""
+    named = _named_by_path({file: os.path.relpath(file.with_suffix("")) for file in files})
+    found = []
+    for file in files:
+        try:
+            table = read_scores(file, settings)
+        except FileError as error:
+            raise RecordError(error.message, error.remedy) from error
+        results = [
+            ForeignResult(file, named[file] | run.values, _rows(file, run.scores), table.readings) for run in table.runs
+        ]
+        primary = _primary(name for run in table.runs for name in run.scores)
+        found.append([result.run(primary) for result in results])
+    return found
 
 
-def table_run(path: Path) -> tuple[dict[str, Any], list[dict[str, Any]]]:
-    """Return the configuration and the evaluations of one of the `run_paths`."""
-    values = dict(parse_qsl(path.name))
-    table = _read(path.parent, [key for key in values if key not in (METHOD, "seed")])
-    scores = next(run.scores for run in table.runs if run.values == values)
-    evaluations: list[dict[str, Any]] = []
-    for step, each in sorted(scores.items()):
-        traffic = {"bytes_in": 0, "bytes_out": each["bytes"]} if "bytes" in each else {}
-        evaluations.append({"round": step, **traffic, **{key: each[key] for key in each if key not in _NOT_SCORES}})
-    moved = [each["bytes_out"] for each in evaluations if "bytes_out" in each]
-    if any(later <= earlier for earlier, later in pairwise(moved)):
-        raise RecordError(f"{path.parent}: bytes does not grow in each round", "give the bytes moved up to each round")
-    return foreign_config(path.parent, values, max(scores), table.readings), evaluations
+def _primary(metrics: Iterable[str]) -> Score:
+    """Return the primary metric of a table: accuracy, or else its first held-out score."""
+    known = [name for name in metrics if name not in (*NO_SCORES, *_NOT_SCORES)]
+    known.sort(key=lambda name: (name.startswith(TRAINING), not name.endswith("top_1"), not name.endswith("loss")))
+    return describe(known[0], ACCURACY)[0] if known and ACCURACY.name not in known else ACCURACY
 
 
-def is_cut_short(path: Path) -> bool:
-    """Return True if a run of a table ends over a tenth before another seed, as one does that crashed or diverged."""
-    values = dict(parse_qsl(path.name))
-    runs = _read(path.parent, [key for key in values if key not in (METHOD, "seed")]).runs
-    ends = {
-        run.values.get("seed"): max(run.scores) for run in runs if run.values | {"seed": ""} == values | {"seed": ""}
-    }
-    return ends[values.get("seed")] < 0.9 * max(ends.values())
+def _rows(file: Path, scores: Mapping[str, Mapping[int, float]]) -> list[dict[str, Any]]:
+    """Return the numbers of each round. NaN is kept only at the end, if it lasts longer than any gap before."""
+    rows: dict[int, dict[str, Any]] = {}
+    for name in (name for name in scores if name not in _NOT_SCORES):
+        values = sorted(scores[name].items())
+        finite = [index for index, (_, value) in enumerate(values) if not math.isnan(value)]
+        *gaps, last = (after - before - 1 for before, after in pairwise([-1, *finite, len(values)]))
+        kept = [values[index] for index in finite] + (values[-last:] if last > max(gaps, default=0) else [])
+        for step, value in kept:
+            rows.setdefault(step, {"round": step})[name] = value
+    moved = sorted(item for item in scores.get("bytes", {}).items() if not math.isnan(item[1]))
+    if any(later <= earlier for (_, earlier), (_, later) in pairwise(moved)):
+        raise RecordError(f"{file}: bytes does not grow in each round", "give the bytes moved up to each round")
+    for step, count in moved:
+        rows.setdefault(step, {"round": step})["bytes_out"] = count
+    return [rows[step] for step in sorted(rows)]
 
 
-def foreign_config(file: Path, values: Mapping[str, str], rounds: int, readings: Sequence[str] = ()) -> dict[str, Any]:
-    """Return the configuration of a run of which only its values on some axes are known."""
-    about = {"file": str(file), "values": {key: values[key] for key in values if key != "seed"}, "readings": readings}
-    seed = {"seed": int(values["seed"])} if "seed" in values else {}
-    return {"job": {"job_name": values[METHOD], "run_id": "", FOREIGN: about}, "conf": {"rounds": rounds, **seed}}
-
-
-def pickle_configs(headers: Mapping[Path, Mapping[str, Any]]) -> dict[Path, dict[str, Any]]:
-    """Return a `foreign_config` for each pickle of Oort or FedScale, given the job_conf that its header makes.
+def pickle_runs(pickles: Sequence[Run]) -> list[ForeignRun]:
+    """Return the runs in pickles of Oort or FedScale as methods.
 
     Files with equal headers are seeds of a method if their paths differ only in a final count, or after `seed`.
-    The method is named after its algorithm and selector, or after its file if another method has the same.
+    The method is named after its algorithm and selector, or after its path if another method has the same.
     """
-    methods: dict[tuple[str, str], str] = {}
-    found, counted = {}, _counted(headers)
-    for path, conf in headers.items():
-        values = name_and_seed(str(path)) | counted.get(path, {})
-        choices = {key: show(conf[key]) for key in ("algorithm", "selector")}
-        name = ", ".join(text for key, text in choices.items() if text not in ("none", NEUTRAL.get(key)))
-        methods[values[METHOD], show(conf["model"]) + name] = name
-        found[path] = values, show(conf["model"]) + name
-    configs = {}
-    for path, (values, header) in found.items():
-        name, stem = methods[values[METHOD], header], Path(values[METHOD])
-        if not name or [*methods.values()].count(name) > 1:
-            name = (stem if stem.name.endswith("_perf") else Path(stem.name)).as_posix()
-        dataset = show(headers[path]["dataset"]).replace("openImg", "openimage")
-        values = values | {METHOD: name} | ({} if dataset == "none" else {"dataset": dataset})
-        readings = ["the number in its name as the seed"] * (path in counted)
-        configs[path] = foreign_config(path, values, headers[path]["rounds"], readings)
-    return configs
+    paths = {run.folder: os.path.relpath(run.folder) for run in pickles}
+    counted = _counted(paths)
+    named = _named_by_path(paths | counted)
+    choices = {run.folder: _choices(run.config["conf"]) for run in pickles}
+    methods = {(named[run.folder][METHOD], show(run.config["conf"]["model"]), choices[run.folder]) for run in pickles}
+    found = []
+    for run in pickles:
+        cell, name = named[run.folder], choices[run.folder]
+        if name and sum(name == other for _, _, other in methods) == 1:
+            cell[METHOD] = name
+        if (dataset := show(run.config["conf"]["dataset"])) != "none":
+            cell["dataset"] = dataset.replace("openImg", "openimage")
+        readings = ["the number in its name as the seed"] * (run.folder in counted)
+        found.append(ForeignResult(run.folder, cell, run.evaluations, readings).run(run.score))
+    return found
 
 
-def _counted(paths: Iterable[Path]) -> dict[Path, dict[str, str]]:
-    """Return the stem and the seed of the paths that end in 1, 2, 3 or 0, 1, 2. Other numbers may be settings."""
+def _choices(conf: Mapping[str, Any]) -> str:
+    texts = {key: show(conf[key]) for key in ("algorithm", "selector")}
+    return ", ".join(text for key, text in texts.items() if text not in ("none", NEUTRAL.get(key)))
+
+
+def _counted(paths: Mapping[Path, str]) -> dict[Path, str]:
+    """Rewrite the paths that end in 1, 2, 3 or 0, 1, 2 with that number as their seed. Others may be settings."""
     by_stem: dict[str, dict[int, Path]] = {}
-    for path in paths:
-        if numbered := re.fullmatch(r"(.*?[^\d.])(\d+)", str(path)):
-            by_stem.setdefault(numbered[1], {})[int(numbered[2])] = path
+    for file, path in paths.items():
+        if (numbered := re.fullmatch(r"(.*?[^\d.])(\d+)", path)) and SEED not in name_and_seed(file.name):
+            by_stem.setdefault(numbered[1], {})[int(numbered[2])] = file
     return {
-        path: {METHOD: stem, "seed": str(number)}
+        file: f"{stem}_seed{number}"
         for stem, files in by_stem.items()
         if len(files) > 1 and min(files) <= 1 and max(files) - min(files) == len(files) - 1
-        for number, path in files.items()
+        for number, file in files.items()
     }
 
 
-def _read(table: Path, settings: Collection[str]) -> ScoreTable:
-    status = table.stat()
-    try:
-        return _read_version(table, tuple(settings), (status.st_mtime_ns, status.st_size))
-    except FileError as error:
-        raise RecordError(error.message, error.remedy) from error
+def _named_by_path(paths: Mapping[Path, str]) -> dict[Path, dict[str, str]]:
+    """Return the method and the seed of each file. Its whole path without the seed identifies the method.
+
+    The name is the last part of that path. If methods share it, the name is the parts in which they differ.
+    """
+    found = {file: name_and_seed(path) for file, path in paths.items()}
+    methods = {Path(values[METHOD]).parts for values in found.values()}
+    tail = _shared(parts[::-1] for parts in methods)
+    for values in found.values():
+        parts = Path(values[METHOD]).parts
+        head = _shared(other for other in methods if other[-1:] == parts[-1:])
+        values[METHOD] = "/".join(parts[head : len(parts) - tail] or parts[-1:]).strip(" _-")
+    return found
 
 
-@lru_cache(8)
-def _read_version(table: Path, settings: tuple[str, ...], version: tuple[int, int]) -> ScoreTable:
-    return read_scores(table, settings)
+def _shared(paths: Iterable[Sequence[str]]) -> int:
+    """Return the number of leading parts that are equal in all paths."""
+    return len([*takewhile(lambda parts: len(set(parts)) == 1, zip(*paths, strict=False))])

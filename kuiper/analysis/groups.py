@@ -10,7 +10,6 @@ from typing import Any
 
 from kuiper import registry
 from kuiper.analysis.inputs import changed_inputs, input_axes, input_versions
-from kuiper.analysis.labels import FOREIGN
 from kuiper.analysis.runs import Run, read_json
 from kuiper.cluster.prepare.used_code import UsedCode, Version
 from kuiper.compat.keys import with_defaults
@@ -26,9 +25,7 @@ class _Identity:
 
     def __init__(self, run: Run) -> None:
         job = read_json(run.folder / "job.json")
-        self.key, self.seed = configuration_key(run.config), run.config["conf"].get("seed")
-        if run.is_foreign:
-            self.key = repr(run.config["job"][FOREIGN]["values"])
+        self.key, self.seed = run.label if run.is_foreign else configuration_key(run.config), run.seed
         self.run, self.study = run, job.get("series")
         cell = {axis: value for axis, value in (job.get("cell") or {}).items() if axis != "seed"}
         self.submitted_as = (job["first"], cell) if self.study and job.get("first") else None

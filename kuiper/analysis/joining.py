@@ -2,15 +2,16 @@
 
 from __future__ import annotations
 
-from collections.abc import Collection, Iterable, Mapping, Sequence
+import os
+from collections.abc import Collection, Hashable, Iterable, Mapping, Sequence
 from dataclasses import dataclass, replace
 from itertools import combinations
 from pathlib import Path
 
 from kuiper.analysis.cells import CONDITIONS, SEED, value_texts
-from kuiper.analysis.curves import seed_of
+from kuiper.analysis.foreign import ForeignRun
 from kuiper.analysis.groups import by_configuration
-from kuiper.analysis.labels import FOREIGN, FUNCTIONS, differing_keys, settings_of, show
+from kuiper.analysis.labels import FUNCTIONS, differing_keys, settings_of, show
 from kuiper.analysis.runs import Run
 from kuiper.files.columns import fold
 from kuiper.results.display_names import ABSENT, METHOD, DisplayNames, same_key, same_value
@@ -63,9 +64,9 @@ def column_names(sources: Sequence[Source], asked: Collection[str]) -> list[str]
     return list({fold(name): name for name in [*others, *spellings, *_CONDITIONS]}.values())
 
 
-def foreign_source(name: str, runs: Sequence[Run]) -> Source:
-    """Return the source of runs from another program."""
-    return Source(name, runs, [run.config["job"][FOREIGN]["values"] for run in runs], DisplayNames())
+def foreign_source(runs: Sequence[ForeignRun]) -> Source:
+    """Return the source of the runs in another program's file."""
+    return Source(os.path.relpath(runs[0].folder), runs, [run.result.cell for run in runs], DisplayNames())
 
 
 def join(sources: Sequence[Source]) -> tuple[list[Source], list[Note]]:
@@ -184,7 +185,7 @@ def _implied(cell: Cell, own: Sequence[Cell]) -> Cell:
 
 
 def _with_seeds(source: Source) -> Source:
-    seeds = [*map(seed_of, source.runs), *(cell.get(SEED) for cell in source.cells[len(source.runs) :])]
+    seeds = [*(run.seed for run in source.runs), *(cell.get(SEED) for cell in source.cells[len(source.runs) :])]
     return source.updated({} if seed is None else {SEED: str(seed)} for seed in seeds)
 
 
@@ -194,10 +195,10 @@ def _place(cell: Cell) -> frozenset[tuple[str, str]]:
 
 def _with_distinct_names(sources: Sequence[Source]) -> list[Source]:
     """Add its source to the name of a method whose runs would be averaged with other runs of an earlier source."""
-    taken: dict[tuple[str, frozenset[tuple[str, str]]], dict[Path, Run]] = {}
+    taken: dict[tuple[str, frozenset[tuple[str, str]]], dict[Hashable, Run]] = {}
 
     def fits(run: Run, cell: Cell, suffix: str) -> bool:
-        runs = taken.get((suffix, _place(cell)), {}) | {run.folder: run}
+        runs = taken.get((suffix, _place(cell)), {}) | {run.key: run}
         return len(by_configuration([*runs.values()])) == 1
 
     found = []
@@ -209,7 +210,7 @@ def _with_distinct_names(sources: Sequence[Source]) -> list[Source]:
             fitting = (suffix for suffix in known if all(fits(*pair, suffix) for pair in placed))
             suffixes[method] = next(fitting, f" ({source.name})")
         for run, cell in source.placed:
-            taken.setdefault((suffixes[cell[METHOD]], _place(cell)), {})[run.folder] = run
+            taken.setdefault((suffixes[cell[METHOD]], _place(cell)), {})[run.key] = run
         found.append(source.updated({METHOD: cell[METHOD] + suffixes[cell[METHOD]]} for cell in source.cells))
     return found
 

@@ -19,8 +19,6 @@ OLDER_TASKS = {None: "classification", "cv": "classification"}
 ENGINE = "engine"
 COMMAND, OWN_TRAINING = "script.command", "kuiper"
 """The key that tells scripts from kuiper's own training, and its value for the latter."""
-FOREIGN = "foreign"
-"""The entry of a configuration's `job` that marks results from another program. It holds their values on the axes."""
 FUNCTIONS = ("train_step", "local_update", "server_update", "server_message", "server_select", "peer_update")
 """These keys are named only if they are set."""
 _SETS_ENGINE = ("model", "train_step", "local_update", "grad_accumulation")  # `engine: auto` follows from these
@@ -40,10 +38,6 @@ def labels(configs: Sequence[dict[str, Any]]) -> list[str]:
     A group that differs gives its choice (`multi_krum`), a value that differs `key=value`, groups
     first. Equal configurations fall back to the job's name, then to the run's id.
     """
-    if any(FOREIGN in config["job"] for config in configs):
-        own = iter(labels([config for config in configs if FOREIGN not in config["job"]]))
-        foreign = [config["job"].get(FOREIGN) for config in configs]
-        return [", ".join(each["values"].values()) if each else next(own) for each in foreign]
     settings = [_flatten(config) for config in configs]
     keys = _differing(configs)
     if keys:
@@ -60,7 +54,7 @@ def labels(configs: Sequence[dict[str, Any]]) -> list[str]:
 
 def is_mixed(configs: Sequence[Mapping[str, Any]]) -> bool:
     """Return True if some of the configurations are scripts, and others are kuiper's own training."""
-    return len({is_script(config["conf"]) for config in configs if FOREIGN not in config["job"]}) > 1
+    return len({is_script(config["conf"]) for config in configs if config["conf"]}) > 1
 
 
 def without_others_axes(cell: Mapping[str, str], config: Mapping[str, Any]) -> dict[str, str]:
@@ -204,7 +198,7 @@ def _flatten(config: dict[str, Any]) -> dict[str, _Setting]:
 
 def _differing(configs: Sequence[dict[str, Any]]) -> list[str]:
     """Return the keys that differ among the training runs or among the scripts, and those that tell the two apart."""
-    configs = [config for config in configs if FOREIGN not in config["job"]]  # An unknown setting is no difference.
+    configs = [config for config in configs if config["conf"]]  # An unknown setting is no difference.
     scripts = [_flatten(config) for config in configs if is_script(config["conf"])]
     trainings = [_flatten(config) for config in configs if not is_script(config["conf"])]
     keys = _differing_in_training(trainings)

@@ -3,9 +3,8 @@
 from __future__ import annotations
 
 import math
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Hashable, Iterable, Mapping, Sequence
 from dataclasses import dataclass, field, replace
-from pathlib import Path
 from typing import Any
 
 from kuiper._base.score import Score
@@ -166,16 +165,16 @@ class Target:
 
 @dataclass(frozen=True)
 class OwnTargets(Target):
-    """Targets that differ between runs, by run directory. `score` and `value` hold for any other run."""
+    """Targets that differ between runs, by `Run.key`. `score` and `value` hold for any other run."""
 
-    by_run: Mapping[Path, Target] = field(hash=False)
+    by_run: Mapping[Hashable, Target] = field(hash=False)
 
     def __str__(self) -> str:
         is_one_metric = all(each.score == self.score for each in self.by_run.values())
         return f"the target {self.score.label}" if is_one_metric else "the target"
 
     def of(self, run: Run) -> Target:
-        return self.by_run.get(run.folder) or Target(self.score, self.value)
+        return self.by_run.get(run.key) or Target(self.score, self.value)
 
     def text(self, runs: Iterable[Run]) -> str:
         """Return the targets of some runs, such as `85%`. It names their metric unless all runs share it."""

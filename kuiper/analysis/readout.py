@@ -4,9 +4,8 @@ from __future__ import annotations
 
 import math
 import re
-from collections.abc import Mapping, Sequence
+from collections.abc import Hashable, Mapping, Sequence
 from dataclasses import dataclass, field, replace
-from pathlib import Path
 
 from kuiper._base.score import CLIENT_MEANS, Score
 from kuiper._base.score.names import TRAINING_LOSS, VALIDATION
@@ -33,14 +32,14 @@ class Readout:
 
     Attributes:
         text: a sentence for the caption.
-        unspent: how far before the budget each score was measured, by run directory.
+        unspent: how far before the budget each score was measured, by `Run.key`.
     """
 
     runs: Runs
     text: str
     notes: Sequence[str] = ()
     budget: Budget | None = None
-    unspent: Mapping[Path, float] = field(default_factory=dict)
+    unspent: Mapping[Hashable, float] = field(default_factory=dict)
 
 
 def read_at(runs: Runs, metric: str, at: str | Budget) -> Readout:
@@ -80,8 +79,8 @@ def read_at(runs: Runs, metric: str, at: str | Budget) -> Readout:
         chosen = [_last(run, count) for run in complete]
         windows = {(run.rounds[own[0]], run.rounds[own[-1]]) for run, own in zip(complete, chosen, strict=True)}
         text, notes = _describe_windows(sorted(windows), count, runs[0].unit)
-    read = {run.folder: _with_mean(run, metric, indices) for run, indices in zip(complete, chosen, strict=True)}
-    return Readout(runs.having([read.get(run.folder, run) for run in runs], runs.gaps), text, notes)
+    read = {run.key: _with_mean(run, metric, indices) for run, indices in zip(complete, chosen, strict=True)}
+    return Readout(runs.having([read.get(run.key, run) for run in runs], runs.gaps), text, notes)
 
 
 def _parse(at: str, runs: Runs) -> str | Budget:
@@ -101,7 +100,7 @@ def _parse(at: str, runs: Runs) -> str | Budget:
 
 def _within(runs: Runs, metric: str, budget: Budget) -> Readout:
     complete = [run for run in runs if is_counted(run)]
-    unspent = {run.folder: budget.unspent(run) for run in complete if budget.select(run)}
+    unspent = {run.key: budget.unspent(run) for run in complete if budget.select(run)}
     read = []
     for run in runs:
         if run.has_ended_early and max(run.along(budget.x), default=0) >= budget.amount:
@@ -128,8 +127,7 @@ def _last(run: Run, count: int) -> list[int]:
     trained = [index for index in run._own if run.rounds[index] > 0]
     if len(trained) < count:
         raise UsageError(
-            f"at is {LAST}:{count}, and {run.config['job']['job_name']} has only {len(trained)} evaluations "
-            "after its start",
+            f"at is {LAST}:{count}, and {run.name} has only {len(trained)} evaluations after its start",
             "average fewer evaluations" + ", or run it again with a lower eval_interval" * run.has_settings,
         )
     return trained[-count:]
@@ -157,7 +155,7 @@ def _validation_score(run: Run) -> Score:
         return Score(f"{VALIDATION}loss", "validation loss", lower_is_better=True)
     remedy = f"add a pattern with {{{name}}} to script.scores" if run.prints_scores else "run it with `validation: 0.1`"
     raise UsageError(
-        f"at is {BEST_VALIDATION}, and {run.config['job']['job_name']} has no {name}",
+        f"at is {BEST_VALIDATION}, and {run.name} has no {name}",
         f"{remedy}, or choose {LAST}:K",
     )
 

@@ -2,10 +2,9 @@
 
 from __future__ import annotations
 
-import os
 import warnings
 from collections import Counter
-from collections.abc import Collection, Iterator, Mapping, Sequence, Set
+from collections.abc import Collection, Hashable, Iterator, Mapping, Sequence, Set
 from dataclasses import replace
 from functools import partial
 from pathlib import Path
@@ -18,7 +17,7 @@ from kuiper.analysis.cells import CONDITIONS, SEED, cells, without_seed
 from kuiper.analysis.choice_names import with_choices
 from kuiper.analysis.clocks import time_marks
 from kuiper.analysis.curves import one_score_remedy
-from kuiper.analysis.foreign import is_table, pickle_configs, run_paths
+from kuiper.analysis.foreign import is_table, pickle_runs, table_runs
 from kuiper.analysis.groups import by_configuration, distinctions, length_axes
 from kuiper.analysis.history import earlier_runs
 from kuiper.analysis.inputs import input_axes
@@ -85,7 +84,7 @@ class Runs(Sequence[Run]):
         notes: Sequence[str] = (),
         axes: Mapping[str, Sequence[str]] | None = None,
     ) -> None:
-        self._runs, self._cells = tuple(runs), {run.folder: cell for run, cell in zip(runs, cells, strict=True)}
+        self._runs, self._cells = tuple(runs), {run.key: cell for run, cell in zip(runs, cells, strict=True)}
         self.tune, self.gaps = tune, tuple(gaps)
         self._given_notes = _not_derived(notes)
         self.search: SearchState | None = None
@@ -156,7 +155,7 @@ class Runs(Sequence[Run]):
 
     def cell(self, run: Run) -> Cell:
         """Return the run's value on every axis."""
-        return self._cells[run.folder]
+        return self._cells[run.key]
 
     def axis(self, run: Run, name: str) -> str:
         """Return the run's value on an axis.
@@ -381,15 +380,13 @@ def as_methods(parts: Mapping[str | Path, Runs], tables: Sequence[Path], axes: C
         for name, part in parts.items()
         if part[0].folder not in pickles
     ]
-    columns = column_names(sources, axes)
-    sources += [foreign_source(os.path.relpath(table), load_runs(run_paths(table, columns))) for table in tables]
-    for path, config in pickle_configs({path: run.config["conf"] for path, run in pickles.items()}).items():
-        sources.append(foreign_source(os.path.relpath(path), [replace(pickles[path], config=config)]))
+    sources += map(foreign_source, table_runs(tables, column_names(sources, axes)))
+    sources += [foreign_source([run]) for run in pickle_runs([*pickles.values()])]
     sources, notes = join(sources)
-    placed: dict[Path, tuple[Run, Cell]] = {}
+    placed: dict[Hashable, tuple[Run, Cell]] = {}
     for source in sources:
         for run, cell in source.placed:
-            placed.setdefault(run.folder, (run, cell))
+            placed.setdefault(run.key, (run, cell))
     runs = with_shared_primary([run for run, _ in placed.values()])
     found = [cell for _, cell in placed.values()]
     gaps = [gap for source in sources for gap in source.cells[len(source.runs) :] if gap not in found]
@@ -724,7 +721,7 @@ def _scores(evaluation: Mapping[str, Any]) -> dict[str, Any]:
 def _summary(run: Run) -> dict[str, Any]:
     job, last = run.config["job"], run.evaluations[-1] if run.evaluations else {}
     return {
-        "job_name": job["job_name"], "run_id": job.get("run_id", ""), "run_dir": str(run.folder), "state": run.state,
+        "job_name": run.name, "run_id": job.get("run_id", ""), "run_dir": str(run.folder), "state": run.state,
         "diverged": run.diverged, "degraded": bool(run.degraded), "early_end": (run.early_end or {}).get("cause"),
         "caveats": ", ".join(run.caveats), "steps": last.get("round"), **run._rejections, **_scores(last),
         **run._last_values, f"best_{run.score.name}": run._best,

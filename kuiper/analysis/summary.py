@@ -9,7 +9,7 @@ from typing import Any
 
 from kuiper._base.score import Score
 from kuiper._base.score.names import stop_target
-from kuiper.analysis.curves import Curve, mean_and_half_width, runs_of, seed_of, shared_score
+from kuiper.analysis.curves import Curve, mean_and_half_width, runs_of, shared_score
 from kuiper.analysis.entries import cost_entry
 from kuiper.analysis.outcomes import Target, final, is_counted
 from kuiper.analysis.runs import X
@@ -78,7 +78,7 @@ def _row(curve: Curve, target: Target, has_train_clock: bool) -> dict[str, Any]:
     listed = [*curve.runs, *(run for run in curve.left_out if final(run) in LOST)]
     row = {
         "label": curve.label,
-        "seeds": [seed_of(run) for run in curve.runs],
+        "seeds": [run.seed for run in curve.runs],
         "left_out": [str(run.folder) for run in curve.left_out],
         "run_dirs": [str(run.folder) for run in curve.runs],
         "mark": curve.mark,

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from pathlib import Path
+from collections.abc import Hashable
 
 from kuiper._base.score import Score
 from kuiper._base.score.names import VALIDATION, deciding_target, stop_target
@@ -25,7 +25,7 @@ def target_of(runs: Runs, value: float | None = None) -> Target:
         return Target(runs.score, value)
     if stated := stated_target(runs):
         return stated
-    by_run: dict[Path, Target] = {}
+    by_run: dict[Hashable, Target] = {}
     for part in _by_dataset(runs):
         by_run |= _targets_on_dataset(part, runs.score)
     first, *others = dict.fromkeys(by_run.values()) or [Target(runs.score, 0.0)]
@@ -39,17 +39,17 @@ def _by_dataset(runs: Runs) -> list[Runs]:
     return [*map(runs.having, groups.values())]
 
 
-def _targets_on_dataset(runs: Runs, primary: Score) -> dict[Path, Target]:
-    stated = {run.folder: target for run in runs if (target := _stop_at(run, primary))}
+def _targets_on_dataset(runs: Runs, primary: Score) -> dict[Hashable, Target]:
+    stated = {run.key: target for run in runs if (target := _stop_at(run, primary))}
     if not stated:
         curves = average(runs)
-        return dict.fromkeys((run.folder for run in runs), Target(primary, default_target(curves))) if curves else {}
+        return dict.fromkeys((run.key for run in runs), Target(primary, default_target(curves))) if curves else {}
 
     def of_most_similar(run: Run) -> Target:
-        others = (other for other in runs if other.folder in stated)
-        return stated[max(others, key=lambda other: len(runs.cell(run).items() & runs.cell(other).items())).folder]
+        others = (other for other in runs if other.key in stated)
+        return stated[max(others, key=lambda other: len(runs.cell(run).items() & runs.cell(other).items())).key]
 
-    return {run.folder: stated.get(run.folder) or of_most_similar(run) for run in runs}
+    return {run.key: stated.get(run.key) or of_most_similar(run) for run in runs}
 
 
 def stated_target(runs: Runs) -> Target | None:

@@ -4,7 +4,8 @@ from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
 from contextlib import suppress
-from dataclasses import dataclass, replace
+from dataclasses import dataclass
+from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING
 
@@ -61,19 +62,13 @@ def load_input(keys: Sequence[str], metrics: Sequence[str], include_degraded: bo
         raise _all_empty(missing)
 
     states = {folder: seen[folder].state.value for folder in run_dirs}
-    # The axes of all that is compared decide which runs a table holds.
-    joined = load_chosen(keys, include_degraded) if any(map(is_table, files)) else None
-    in_tables = [run.folder for run in joined or () if is_table(run.folder.parent)]
-    files = [*in_tables, *(file for file in files if not is_table(file))]
     lacking: dict[Path, UsageError] = {}
     names: Sequence[str | None] = metrics or [None]
-    loaded = [
-        load_runs([*run_dirs, *files], states, name, lacking=lacking, include_degraded=include_degraded, old_copies=old)
-        for name in names
-    ]
-    joined = joined or _with_axes(keys, loaded[0], include_degraded)
-    foreign = {run.folder.resolve(): run for run in joined if run.is_foreign}  # A pickle now has a method and a seed.
-    loaded = [[replace(run, config=foreign.get(run.folder.resolve(), run).config) for run in runs] for runs in loaded]
+    load = partial(load_runs, lacking=lacking, include_degraded=include_degraded, old_copies=old)
+    loaded = [] if any(map(is_table, files)) else [load([*run_dirs, *files], states, name) for name in names]
+    joined = _with_axes(keys, loaded[0], include_degraded) if loaded else load_chosen(keys, include_degraded)
+    if any(run.is_foreign for run in joined):  # The axes of all that is compared decide which runs a file holds.
+        loaded = [_measuring([run for run in joined if run.rounds], name) for name in names]
     other_seeds = _unevaluated_runs({folder: seen[folder] for folder in seen if folder not in states}, old)
     numbers = [average([run for run in (*runs, *other_seeds) if run.folder not in lacking]) for runs in loaded]
     if not numbers[0]:
@@ -82,6 +77,21 @@ def load_input(keys: Sequence[str], metrics: Sequence[str], include_degraded: bo
         note(f"{folder}: {error.message}: left out")
     score = shared_score(numbers[0])
     return PlotInput(joined, numbers, score, missing)
+
+
+def _measuring(runs: Sequence[Run], metric: str | None) -> list[Run]:
+    """Return the runs that have a metric, with its values. The others get a note."""
+    found, errors = [], {}
+    for run in runs:
+        try:
+            found.append(run.measuring(metric, run._primary) if metric else run)
+        except UsageError as error:
+            errors[run.name] = error
+    if not found:
+        raise next(iter(errors.values()))
+    for name, missing in errors.items():
+        note(f"{name}: {missing.message}: left out")
+    return found
 
 
 def _observe(jobs: Sequence[Job]) -> tuple[dict[Path, JobStatus], Mapping[Path, str]]:

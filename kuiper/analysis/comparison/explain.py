@@ -110,7 +110,7 @@ def _on_unspent(arrangement: Arrangement, readout: Readout, budget: Budget) -> I
     ends: dict[str, float] = {}
     gaps: dict[str, float] = {}
     for run in readout.runs:
-        if not (gap := readout.unspent.get(run.folder)):
+        if not (gap := readout.unspent.get(run.key)):
             continue
         name = arrangement.entry_name(*arrangement.position(readout.runs.cell(run)))
         end = run.along(budget.x)[-1]

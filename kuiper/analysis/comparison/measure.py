@@ -93,7 +93,7 @@ def _count_untried(found: Mapping[Position, Entry]) -> None:
 def _most_unspent(readout: Readout, arrangement: Arrangement) -> dict[Position, float]:
     most: dict[Position, float] = {}
     for run in readout.runs:
-        if run.folder in readout.unspent:
+        if run.key in readout.unspent:
             position = arrangement.position(readout.runs.cell(run))
-            most[position] = max(most.get(position, 0.0), readout.unspent[run.folder])
+            most[position] = max(most.get(position, 0.0), readout.unspent[run.key])
     return most

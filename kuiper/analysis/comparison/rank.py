@@ -9,7 +9,7 @@ from kuiper.analysis.cells import CONDITIONS, axis_names, joined
 from kuiper.analysis.comparison.arrange import Arrangement, Position
 from kuiper.analysis.comparison.measure import Measurement
 from kuiper.analysis.entries import Entry, mark_best
-from kuiper.analysis.labels import FOREIGN
+from kuiper.analysis.runs import FOREIGN
 from kuiper.analysis.study import Runs
 from kuiper.results.display_names import ABSENT
 

@@ -144,7 +144,7 @@ def runs_grid(runs: Runs) -> Grid:
     rows = []
     for run in runs:
         score = run.score.text(run.values[-1]) if run.values else "–"
-        name = str(run.config["job"].get("run_id") or run.config["job"]["job_name"])
+        name = str(run.config["job"].get("run_id") or run.name)
         marks = (run.state or "–").lower(), "degraded" * bool(run.degraded), early_end_text(run.early_end, run.unit)
         state = ", ".join(filter(None, [*marks, *run.caveats]))
         rows.append([name, *(runs.axis(run, axis) for axis in axes), state, score])

@@ -58,7 +58,9 @@ def test_the_forms_of_a_table_give_the_same_runs(tmp_path, text):
     ("round,acc\n1,170\n", "between 0 and 100"),
     ("round,acc\n1,high\n", "theirs.csv:2: acc"),
     ("round,acc,bytes\n1,70,100\n2,80,100\n", "bytes does not grow"),
-    ("round,FedAvg,FedProx\n1,70,80\n", "has no accuracy"),
+    ("round,FedAvg,FedProx\n1,70,80\n", "'FedAvg', 'FedProx'.*methods"),
+    ("round,FedAvg_acc,FedProx_acc\n1,70,80\n", "'FedAvg_acc', 'FedProx_acc'.*methods"),
+    ("round,f1\n1,0.7\n", "has no accuracy"),
 ])
 def test_an_ambiguous_table_is_refused_with_its_cause(tmp_path, text, words):
     with pytest.raises(RecordError, match=words):
@@ -107,10 +109,73 @@ def test_the_speedup_of_another_program_uses_all_seeds_unpaired(tmp_path, seeds)
     assert [other[f"steps_speedup{end}"] for end in ("", "_low", "_high")] == pytest.approx(expected) and base["steps_speedup"] == 1
 
 
-def test_a_seed_whose_scores_end_early_is_not_averaged(tmp_path):
-    runs = kuiper.load(write(tmp_path, "trial,round,acc\n1,1,50\n1,9,80\n2,1,50\n2,9,83\n3,1,40\n3,9,nan\n"))
-    [entry] = kuiper.table(runs).cells.values()
-    assert entry.mean == 81.5 and "1 of 3" in entry.remark
+def test_seeds_that_stopped_early_count_in_tables_and_curves(tmp_path):
+    path = write(tmp_path, "trial,round,acc\n1,1,50\n1,12,91\n2,1,50\n2,15,90\n3,1,40\n3,20,86\n")
+    [entry] = kuiper.table(kuiper.load(path)).cells.values()
+    [[curve]] = load_input([str(path)], [], False).numbers
+    assert (entry.mean, entry.remark, curve.last[0], curve.left_out) == (89, "", 89, ())
+
+
+@pytest.mark.parametrize(("scores", "losses", "diverged"), [
+    ("70,74,nan,nan", "1,1,1,1", 3), ("70,74,10,10", "1,1,inf,NaN", 3), ("nan,nan,nan,nan", ",,,", 1),
+    ("70,nan,nan,74", "1,nan,1,1", None), ("70,74,,", "1,1,,", None), ("nan,70,nan,74,nan", "1,1,1,1,1", None),
+])
+def test_nan_at_the_end_is_divergence_unless_it_marks_rounds_without_an_evaluation(tmp_path, scores, losses, diverged):
+    rows = [f"A,{step},{score},{loss}" for step, (score, loss) in enumerate(zip(scores.split(","), losses.split(",")), 1)]
+    runs = kuiper.load(write(tmp_path, "\n".join(["method,round,test_acc,test_loss", *rows, "B,4,60,1"])))
+    entry = kuiper.table(runs).cells["A", ""]
+    assert runs[0].diverged == diverged
+    assert (entry.mean, entry.remark, entry.best) == ((None, "diverged", False) if diverged else (74, "", True))
+
+
+@pytest.mark.parametrize(("row", "expected"), [("88.5,0.8", (88.5, 0.8)), ("0.885,0.008", (88.5, 0.8)), ("0.9%,0.8", (0.9, 0.8))])
+def test_the_unit_of_accuracies_is_decided_once_per_file(tmp_path, row, expected):
+    [run] = kuiper.load(write(tmp_path, f"round,test_acc,backdoor_acc\n1,{row}\n"))
+    assert (run.values[-1], run.evaluations[-1]["backdoor_top_1"]) == expected
+
+
+@pytest.mark.parametrize("form", [
+    "{method}/results_seed{seed}.csv", "{method}/seed{seed}/log.csv",
+    "out/{method}/seed_{seed}.csv", "seed={seed}/{method}.csv",
+    "{method}/logs/run-seed{seed}.csv",
+])
+def test_the_whole_path_without_the_seed_names_a_method(tmp_path, form):
+    paths = []
+    for method, seed, score in [("avg", 1, 70), ("avg", 2, 72), ("prox", 1, 80), ("prox", 2, 82), ("prox", 3, 84)]:
+        paths.append(tmp_path / form.format(method=method, seed=seed))
+        paths[-1].parent.mkdir(parents=True, exist_ok=True)
+        paths[-1].write_text(f"round,acc\n1,{score}\n")
+    assert means(kuiper.load(*paths)) == {("avg", ""): 71, ("prox", ""): 82}
+
+
+def test_files_with_the_same_names_in_two_folders_stay_apart(tmp_path):
+    names = ["a/avg", "a/prox", "b/avg", "b/prox"]
+    for folder in "ab":
+        (tmp_path / folder).mkdir()
+    files = [write(tmp_path, f"round,acc\n1,{70 + at}\n", f"{name}.csv") for at, name in enumerate(names)]
+    assert means(kuiper.load(*files)) == {(name, ""): 70 + at for at, name in enumerate(names)}
+
+
+def test_the_values_of_an_axis_are_read_like_the_other_numbers(tmp_path):
+    table = write(tmp_path, "alpha;round;accuracy\n0,50;1;52,5\n5,0;1;60\niid;1;70\n")
+    assert means(load_chosen([str(table)], axes=["alpha"]), rows="alpha", columns="") == {("0.5", ""): 52.5, ("5", ""): 60, ("iid", ""): 70}
+
+
+@pytest.mark.parametrize("header", [
+    "Epochs,Test accuracy,Top-5 accuracy", "trainer/global_step,acc1,acc5", "epoch,metrics/accuracy_top1,metrics/accuracy_top5",
+    "steps,Acc@1,Acc@5",
+])
+def test_common_headers_give_rounds_and_both_accuracies(tmp_path, header):
+    [run] = kuiper.load(write(tmp_path, f"{header}\n7,0.6,0.9\n"))
+    assert run.evaluations == ({"round": 7, "top_1": 60, "top_5": 90},)
+
+
+def test_the_runs_of_a_file_have_its_path_and_no_configuration(tmp_path):
+    path = write(tmp_path, "method,seed,round,acc,loss\nA,1,1,60,2\nA,2,1,70,1\nB,1,1,80,3\n")
+    runs = kuiper.load(path)
+    assert [(run.folder, run.config["conf"]) for run in runs] == [(path, {})] * 3
+    assert means(runs, at="best") == {("A", ""): 65, ("B", ""): 80}
+    assert {1.5, 3} <= {line.get_ydata()[0] for line in kuiper.plot(runs, y="loss").axes[0].lines}
 
 
 def test_traffic_in_megabytes_is_read(tmp_path):
