@@ -38,11 +38,6 @@ from kuiper.results.seeds import (
 
 Key = TypeVar("Key", bound=Hashable)
 LIKE_BEST = "†"
-LIKE_BEST_LEGEND = (
-    f"{LIKE_BEST}: no significant difference from the best (paired t-test over the seeds, or sign test if all"
-    " differences are equal; Holm-corrected, 5%)."
-)
-WELCH_LEGEND = f"{LIKE_BEST}: no significant difference from the best (Welch's t-test; Holm-corrected, 5%)."
 UNITS = {"clock": "s", "train_clock": "s", "wall": "s", "bytes": "B"}
 """Of what a run spends."""
 _COUNTS = {
@@ -372,7 +367,8 @@ def _test(first: Entry, second: Entry) -> float | None:
 def like_best_legend(entries: Iterable[Entry]) -> str:
     """Return the meaning of `LIKE_BEST`, with the test that these entries have had."""
     is_welch = {entry.has_welch_test for entry in entries if entry.p_value is not None} == {True}
-    return WELCH_LEGEND if is_welch else LIKE_BEST_LEGEND
+    test = "Welch's" if is_welch else "paired"
+    return f"{LIKE_BEST}: not significantly worse ({test} t-test, Holm, 5%)."
 
 
 def ranking_legend(columns: Iterable[Sequence[Entry]]) -> list[str]:

@@ -7,7 +7,7 @@ from collections.abc import Sequence
 
 from kuiper.analysis.runs import Run, read_json
 from kuiper.identity.environment import drift
-from kuiper.results.notes import Note
+from kuiper.results.notes import CPU_FALLBACK, Note
 
 
 def environment_notes(runs: Sequence[Run]) -> list[Note]:
@@ -29,6 +29,6 @@ def fallback_notes(runs: Sequence[Run]) -> list[Note]:
         for warning in filter(None, {read_json(path).get("warning") for path in run.folder.glob("*/device.json")}):
             folders[str(warning)].append(run.folder)
     return [
-        Note("CPU fallback", f"CPU fallback in {len(some)} of {len(runs)} runs:", some, advice=f"{warning}.")
-        for warning, some in sorted(folders.items())
+        Note(CPU_FALLBACK, f"CPU fallback in {len(some)} of {len(runs)} runs:", some, advice=f"{text}.", about=text)
+        for text, some in sorted(folders.items())
     ]

@@ -16,7 +16,7 @@ from kuiper.cluster.prepare.used_code import UsedCode, Version
 from kuiper.compat.keys import with_defaults
 from kuiper.identity.configuration import configuration_key, placement
 from kuiper.results.corrections import StoredRun, faults_of
-from kuiper.results.notes import Note, first_few
+from kuiper.results.notes import HIDDEN_DIFFERENCE, Note, first_few
 from kuiper.results.settings import hidden_differences
 from kuiper.spec.job_conf import LENGTHS
 
@@ -161,10 +161,11 @@ def difference_notes(runs: Sequence[Run]) -> list[Note]:
     found = hidden_differences([(run.config, run.inferred) for run in runs])
     notes = []
     for each in found:
-        code = "unweighted" if each.is_inherent else "hidden difference"
+        code = "unweighted" if each.is_inherent else HIDDEN_DIFFERENCE
         folders = [runs[index].folder for index in each.jobs]
         # Tables and figures show notes as plain text.
-        notes.append(Note(code, each.fact.replace("`", ""), folders, advice=each.advice.replace("`", "")))
+        fact, advice = each.fact.replace("`", ""), each.advice.replace("`", "")
+        notes.append(Note(code, fact, folders, advice=advice, about=each.key))
     return notes
 
 

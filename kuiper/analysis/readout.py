@@ -52,7 +52,7 @@ def read_at(runs: Runs, metric: str, at: str | Budget) -> Readout:
     at = at if isinstance(at, Budget) else _parse(at, runs)
     known = names([run.evaluations[-1] for run in runs if run.evaluations], ())
     if at in (LAST, f"{LAST}:1") or not known:
-        return Readout(runs, "Scores are from the last evaluation." if metric in known else "")
+        return Readout(runs, "")
     known += sorted(
         {TRAINING_LOSS, *(name for run in runs for name in (*run.step_numbers, *run._last_values))} - {*known}
     )

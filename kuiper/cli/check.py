@@ -8,11 +8,10 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
 from kuiper.display.output import error_json, note, print_json
-from kuiper.display.wrapping import print_lines
+from kuiper.display.wrapping import say
 from kuiper.errors import KuiperError, UsageError
 from kuiper.files.messages import warnings_to
 from kuiper.kinds import kind_of
-from kuiper.kinds.base import Rows
 from kuiper.results.display_names import same_key
 from kuiper.results.notes import first_few
 from kuiper.results.settings import as_record, recorded
@@ -120,7 +119,8 @@ def check(
             )
             more += [_tensor_line(kind, sizes) for kind, sizes in built["tensors"].items() if sizes]
         more += [f"  inferred   {line}" for line in built.get("inferred", ())]
-        print_lines(_lines(configs[0], kind.rows(specs[0], built)) + more)
+        rows = (f"  {name:<10} {text}" for name, text in kind.rows(specs[0], built))
+        say(f"ok: {configs[0]['job']['job_name']}", *rows, *more)
     return 0
 
 
@@ -135,10 +135,6 @@ def _draw_labels(counts: dict[str, Any] | None, output: Path) -> Path:
         raise UsageError("--labels needs a `dataset` whose targets are classes", "use --build without --labels")
     with matplotlib.rc_context(settings(SIZES[Width.PAGE])):
         return save(draw(counts, Width.PAGE), output, Width.PAGE)
-
-
-def _lines(config: dict[str, Any], rows: Rows) -> list[str]:
-    return [f"ok: {config['job']['job_name']}", *(f"  {name:<10} {text}" for name, text in rows)]
 
 
 def _study(spec: Spec) -> str:

@@ -2,16 +2,14 @@
 
 from __future__ import annotations
 
-import shutil
-import textwrap
 from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import asdict, dataclass
 from typing import Any
 
 from kuiper import registry
 from kuiper.config import metadata
-from kuiper.display.called import as_called
 from kuiper.display.output import print_json
+from kuiper.display.wrapping import say
 from kuiper.errors import UsageError
 from kuiper.spec import schema
 
@@ -29,11 +27,11 @@ def print_choices(group: str, markdown: bool, as_json: bool, verbose: bool) -> N
     elif markdown:
         print("\n\n".join(map(_choices_markdown, found.values())) or groups_markdown())
     elif group in groups():
-        print(_group_text(group, verbose))
+        say(_group_text(group, verbose))
     elif group:
-        print("\n".join(_choice_text(one, f"{name}: {one.name}") for name, some in found.items() for one in some))
+        say(*(_choice_text(one, f"{name}: {one.name}") for name, some in found.items() for one in some))
     else:
-        print(_groups_text())
+        say(_groups_text())
 
 
 def _named(name: str) -> dict[str, list[Listed]]:
@@ -160,35 +158,22 @@ def _groups_text() -> str:
     for group in groups():
         table = registry.table(group)
         names = ", ".join(f"{name} (default)" if name == registry.default(table) else name for name in table)
-        blocks.append(_hanging(f"{group:<{NAME_WIDTH}}  ", names, NAME_WIDTH + 2))
-    return "\n".join([*blocks, "", as_called("`kuiper choices NAME` describes a group or a choice.")])
+        blocks.append(f"{group:<{NAME_WIDTH}}  {names}")
+    return "\n".join([*blocks, "", "`kuiper choices NAME` describes a group or a choice."])
 
 
 def _group_text(group: str, detailed: bool) -> str:
     if detailed:
         return "\n".join(_choice_text(one, one.name) for one in listed(group))
-    lines = [_hanging(f"{one.name:<{NAME_WIDTH}}  ", one.summary, NAME_WIDTH + 2) for one in listed(group)]
-    return "\n".join([*lines, as_called("`kuiper choices NAME` shows a choice's parameters and source.")])
+    lines = [f"{one.name:<{NAME_WIDTH}}  {one.summary}" for one in listed(group)]
+    return "\n".join([*lines, "`kuiper choices NAME` shows a choice's parameters and source."])
 
 
 def _choice_text(choice: Listed, heading: str) -> str:
     facts = [f"{name} {text}" for name, text in choice.facts.items()]
     lines = [choice.summary, "; ".join([*facts, *filter(None, [choice.source])])]
     lines += [f"{one}: {one.values}" for one in choice.parameters]
-    return "\n".join([heading, *(_hanging("  ", line, 4) for line in lines if line)])
-
-
-def _hanging(first: str, text: str, indent: int) -> str:
-    """Return the text after `first`, in lines that fit the terminal."""
-    width = shutil.get_terminal_size((100, 24)).columns
-    return textwrap.fill(
-        text,
-        width,
-        initial_indent=first,
-        subsequent_indent=" " * indent,
-        break_on_hyphens=False,
-        break_long_words=False,
-    )
+    return "\n".join([heading, *(f"  {line}" for line in lines if line)])
 
 
 def groups_markdown() -> str:

@@ -11,6 +11,7 @@ import typer
 
 from kuiper.cli.options import AsJson, OptionalJobs, Quiet, Verbose
 from kuiper.display.output import fail, note, print_json, span
+from kuiper.display.wrapping import say
 from kuiper.errors import PartlyDone, UsageError
 from kuiper.results.notes import first_few
 
@@ -75,7 +76,7 @@ def clean(
         nothing = "nothing can be removed yet" if found.failures else f"nothing unused is older than {older_than}"
         if checkpoints and not found.failures:
             nothing = "no run that has succeeded" + (f" {older_than} ago" if age else "") + " has checkpoints to remove"
-        print("\n".join(_text(found)) or nothing, flush=True)
+        say("\n".join(_text(found)) or nothing)
     elif not dry_run:  # Results are never removed without being named first.
         for old in found.runs:
             note(f"to be removed: {old.job.job_name} {old.job.run_id}  {old.state}")

@@ -11,6 +11,7 @@ import typer
 
 from kuiper.cli.options import AsJson, Checkpoints, JobKey, Quiet, Verbose
 from kuiper.display.output import fail, note, print_json, short
+from kuiper.display.wrapping import say
 from kuiper.errors import KuiperError, PartlyDone, UsageError
 from kuiper.results.early_end import is_held
 
@@ -153,15 +154,15 @@ def _show_copies(name: str, jobs: Sequence[Job], copies: Copies, count: int) -> 
     if is_study(jobs):
         files, size = sum(len(each.files) for _, each in copies), sum(each.bytes for _, each in copies)
         hosts = {each.host for _, each in copies}
-        print(f"{name}: {count} jobs, {files} files, {size} bytes from {len(hosts)} hosts")
-        print(f"  {short(jobs[0].paths.log_path / name)}")
+        say(f"{name}: {count} jobs, {files} files, {size} bytes from {len(hosts)} hosts")
+        say(f"  {short(jobs[0].paths.log_path / name)}")
     else:
         for one, each in copies:
-            print(f"{one.job_name} {one.run_id}  {each.host}: {len(each.files)} files, {each.bytes} bytes")
+            say(f"{one.job_name} {one.run_id}  {each.host}: {len(each.files)} files, {each.bytes} bytes")
         for one in jobs:
-            print(f"  {short(one.run_dir)}")
+            say(f"  {short(one.run_dir)}")
     for line in sync_lines(jobs):
-        print(line)
+        (print if line.startswith(" ") else say)(line)  # A command is indented, and stays whole.
 
 
 def _show_artifact(written: Artifact, path: Path, as_json: bool, quiet: bool) -> None:
@@ -176,7 +177,7 @@ def _show_artifact(written: Artifact, path: Path, as_json: bool, quiet: bool) ->
         print(path)
     else:
         runs = "1 run" if written.runs == 1 else f"{written.runs} runs"
-        print(f"{path}: {runs}, {written.files} files, {written.bytes / 1e6:.2f} MB")
-        print(f"  your files: {', '.join(written.included)}")
+        say(f"{path}: {runs}, {written.files} files, {written.bytes / 1e6:.2f} MB")
+        say(f"  your files: {', '.join(written.included)}")
         if written.left_out:
-            print(f"  not included, and needed to repeat the runs: {', '.join(written.left_out)}")
+            say(f"  not included, and needed to repeat the runs: {', '.join(written.left_out)}")

@@ -44,10 +44,11 @@ def doctor(
     if as_json:
         print_json([asdict(finding) for finding in findings])
         raise typer.Exit(HostError.exit_code if wrong else 0)
-    from rich.table import Table
     from rich.text import Text
 
-    table = Table("host", "what", "", "found", box=None, pad_edge=False)
+    from kuiper.display.fitted_table import FittedTable
+
+    table = FittedTable("host", "what", "", "found", box=None, pad_edge=False)
     for finding in findings:
         if quiet and finding.verdict == "ok":
             continue

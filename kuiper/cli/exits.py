@@ -10,10 +10,8 @@ from contextlib import suppress
 from io import TextIOWrapper
 from typing import NoReturn
 
-from kuiper.display.called import as_called
 from kuiper.display.notices import INTERRUPTED
 from kuiper.display.output import error_json, note, print_json
-from kuiper.display.wrapping import wrapped
 from kuiper.errors import KuiperError
 from kuiper.files.messages import warnings_to
 
@@ -62,7 +60,7 @@ def _show_error(error: KuiperError) -> int:
     """Print it; its exit code."""
     if {"-v", "--verbose"} & set(sys.argv):
         traceback.print_exc()
-    print(wrapped(f"error: {as_called(str(error))}", sys.stderr), file=sys.stderr)
+    note(f"error: {error}")
     if "--json" in sys.argv:
         with suppress(OSError):  # standard output may be what failed
             print_json(error_json(error))

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence, Set
 from pathlib import Path
 from typing import TYPE_CHECKING, Annotated
 
@@ -13,22 +13,26 @@ from kuiper.display.output import COLOURS, age, console, job_json, marks_text, n
 from kuiper.errors import KuiperError
 
 if TYPE_CHECKING:
+    from rich.text import Text
+
     from kuiper.cluster.runs.ledger import Job
+    from kuiper.cluster.runs.states import JobStatus
 
 LIMIT = 20
 NARROW = 100
 
 
 def list_jobs(
-    limit: Annotated[int, typer.Option("--limit", "-n", min=1, metavar="N", help="Show N runs.")] = LIMIT,
-    every: Annotated[bool, typer.Option("--all", "-a", help="Show all runs.")] = False,
+    limit: Annotated[int, typer.Option("--limit", "-n", min=1, metavar="N", help="Show N jobs or studies.")] = LIMIT,
+    every: Annotated[bool, typer.Option("--all", "-a", help="Show all runs, also those of studies.")] = False,
     as_json: AsJson = False,
     quiet: Quiet = False,
     verbose: Verbose = False,
 ) -> None:
     """List jobs, newest first, and this project's before others.
 
-    -q prints only run ids.
+    A study is one line, which counts the newest run of each of its jobs. --all, --json and -q list single runs, and
+    -q prints only their ids.
     """
     from kuiper.cluster.runs.ledger import damage_of, damaged, jobs
     from kuiper.cluster.runs.project import is_here
@@ -36,46 +40,65 @@ def list_jobs(
 
     known = jobs()
     elsewhere = {job.run_dir for job in known if not is_here(job.paths)}
-    seen = sorted(known, key=lambda job: job.run_dir not in elsewhere)[::-1][: None if every else limit]
+    ordered = sorted(known, key=lambda job: job.run_dir not in elsewhere)[::-1]
+    entries = [[job] for job in ordered] if every or as_json or quiet else _with_studies(ordered)
+    shown = entries[: None if every else limit]
     for path in damaged(known):
         note(f"{damage_of(path)}: that run is not listed")
-    if len(seen) < len(known) and not quiet:
-        note(f"the newest {len(seen)} of {len(known)} runs: `kuiper list --all` shows all, -n N another number")
+    if len(shown) < len(entries) and not quiet:
+        note(f"the newest {len(shown)} of {len(entries)}: -n N shows more, and `kuiper list --all` every run")
+    seen = [job for entry in shown for job in entry]
     statuses = observe(seen)
     if as_json:
-        print_json([job_json(job, status) for job, status in zip(seen, statuses, strict=True)])
-        return
-    if quiet:
+        print_json([*map(job_json, seen, statuses)])
+    elif quiet:
         print("\n".join(job.run_id for job in seen))
-        return
-    if not seen:
+    elif seen:
+        _print_table(shown, {job.run_dir: status for job, status in zip(seen, statuses, strict=True)}, elsewhere)
+    else:
         note("nothing has been submitted yet: `kuiper submit conf.yml`")
-        return
-    from rich.text import Text
 
+
+def _with_studies(jobs: Sequence[Job]) -> list[list[Job]]:
+    """Return the runs of each line: a single run, or the newest run of each job of a study. `jobs` are newest first."""
+    entries: dict[tuple[Path, bool], dict[str, Job]] = {}
+    for job in jobs:
+        folder = job.paths.log_path / job.series if job.series else job.run_dir
+        entries.setdefault((folder, job.smoke), {}).setdefault(job.job_name, job)
+    return [[*runs.values()] for runs in entries.values()]
+
+
+def _print_table(entries: Sequence[Sequence[Job]], status_of: Mapping[Path, JobStatus], elsewhere: Set[Path]) -> None:
     from kuiper.display.fitted_table import FittedTable
 
-    is_wide = console().width >= NARROW
-    has_others = is_wide and seen[-1].run_dir in elsewhere
-    has_modes = is_wide or any(job.smoke for job in seen)
-    columns = "job", "run id", "state", "submitted", *["mode"] * has_modes, "score", *["project"] * has_others
-    table = FittedTable(*columns, box=None, pad_edge=False)
-    for job, status in zip(seen, statuses, strict=True):
-        state = Text(status.state.value, COLOURS.get(status.state.value, ""))
-        score = score_text(status.evaluation or {})
-        if marks_text(status):
-            from kuiper.cluster.runs.ledger import unit_of
-
-            score = ", ".join(filter(None, [score, marks_text(status, unit_of(job))]))
-        project = [Text(short(job.project.folder))] if has_others and job.run_dir in elsewhere else []
-        submitted = age(job.created) + job.from_submitter
-        table.add_row(job.job_name, job.run_id, state, submitted, *[job.shown_mode] * has_modes, score, *project)
-    details = _differences(seen)
-    for job in seen:
-        if job.run_dir in elsewhere and not is_wide:  # There is no room for its column.
-            details[job.run_dir] = f"in {short(job.project.folder)}  {details.get(job.run_dir, '')}".rstrip()
-    table.below = {row: Text(text, "dim") for row, job in enumerate(seen) if (text := details.get(job.run_dir))}
+    newest = [entry[0] for entry in entries]
+    has_modes = console().width >= NARROW or any(job.smoke for job in newest)
+    columns = "job", "run id", "state", "submitted", *["mode"] * has_modes, "score"
+    table, below = FittedTable(*columns, box=None, pad_edge=False), {}
+    details = _differences([entry[0] for entry in entries if len(entry) == 1])
+    for row, (job, entry) in enumerate(zip(newest, entries, strict=True)):
+        name, run, state, score = _texts(entry, [status_of[one.run_dir] for one in entry])
+        table.add_row(name, run, state, age(job.created) + job.from_submitter, *[job.shown_mode] * has_modes, score)
+        project = f"in {short(job.project.folder)}" if job.run_dir in elsewhere else ""
+        below[row] = f"{project}  {details.get(job.run_dir, '')}".strip()
+    table.below = {row: text for row, text in below.items() if text}
     console().print(table)
+
+
+def _texts(jobs: Sequence[Job], statuses: Sequence[JobStatus]) -> tuple[str, str, Text, str]:
+    """Return the name, run id, state and score of a run, or their counterparts for a study."""
+    from rich.text import Text
+
+    from kuiper.cluster.runs.ledger import unit_of
+    from kuiper.display.cells import counted_marks, states_text, without_held
+
+    job, status = jobs[0], statuses[0]
+    if jobs[1:]:
+        count = f"{len(without_held(jobs, statuses))} jobs"
+        return job.series, count, Text(states_text(jobs, statuses)), ", ".join(counted_marks(statuses))
+    marks = marks_text(status) and marks_text(status, unit_of(job))  # The unit takes a YAML parser.
+    score = ", ".join(filter(None, [score_text(status.evaluation or {}), marks]))
+    return job.job_name, job.run_id, Text(status.state.value, COLOURS.get(status.state.value, "")), score
 
 
 def _differences(jobs: Sequence[Job]) -> dict[Path, str]:

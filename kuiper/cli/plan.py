@@ -25,6 +25,7 @@ from kuiper.cli.options import (
     Workers,
 )
 from kuiper.display.output import console, note, print_json, short
+from kuiper.display.wrapping import say
 from kuiper.spec.hostnames import LOCAL
 
 if TYPE_CHECKING:
@@ -84,20 +85,20 @@ def plan(
         _print_cells(spec, jobs, reused)
     search = spec.study and spec.study.search
     if spec.study and search:
-        print(f"search: {cost_text(spec.study)}")
+        say(f"search: {cost_text(spec.study)}")
         if search.tune_on:
-            print("Until a method has a winner, the jobs outside tune_on are listed for one of its candidates.")
+            say("Until a method has a winner, the jobs outside tune_on are listed for one of its candidates.")
     if spec.study or measure:
-        print(f"to run{', at most' if search and search.race else ''}: {_total(jobs)}\n")
-    print("\n".join(_text(jobs[0], verbose)))
+        say(f"to run{', at most' if search and search.race else ''}: {_total(jobs)}\n")
+    say(*_text(jobs[0], verbose))
     if jobs[1:]:
-        print(f"\nthe same for {len(jobs) - 1} more jobs, {jobs[0]['at_once']} at a time on a host")
+        say(f"\nthe same for {len(jobs) - 1} more jobs, {jobs[0]['at_once']} at a time on a host")
     if jobs[1:] and "memory" in jobs[0]:
         largest = max(jobs, key=lambda job: sum(host["bytes"] for host in job["memory"]["hosts"]))
         if largest["memory"]["processes"] != jobs[0]["memory"]["processes"]:
-            print(f"\n{largest['job_name']} needs the most memory:", *memory_lines(largest["memory"]), sep="\n")
+            say(f"\n{largest['job_name']} needs the most memory:", *memory_lines(largest["memory"]))
     if measure:
-        print("\nmilliseconds of a forward pass per sample on this machine's CPU, for `job_conf` on a virtual clock:")
+        say("\nmilliseconds of a forward pass per sample on this machine's CPU, for `job_conf` on a virtual clock:")
         for job in jobs:
             print(f"  devices.ms_per_sample: {job['ms_per_sample']:.3g}  # {job['job_name']}")
         _print_compression_cost(jobs)
@@ -146,13 +147,13 @@ def _print_cells(spec: Spec, jobs: Sequence[Mapping[str, Any]], reused: Mapping[
     from kuiper.display.fitted_table import FittedTable
 
     counts = Counter(job["need"] for job in jobs)
-    print(f"{spec.job_name}: {len(jobs)} jobs: " + ", ".join(f"{counts[need]} {need}" for need in Need if counts[need]))
+    say(f"{spec.job_name}: {len(jobs)} jobs: " + ", ".join(f"{counts[need]} {need}" for need in Need if counts[need]))
     table = FittedTable("job", "", "because of", box=None, pad_edge=False)
     for job in jobs:
         table.add_row(job["job_name"].partition("/")[2], job["need"], job["because"])
     console().print(table)
     if (study := of_spec(spec, reused)) and (left := left_grid(absolute(spec.log_path) / study.name, study)):
-        print(left)
+        say(left)
 
 
 def _total(jobs: Sequence[Mapping[str, Any]]) -> str:

@@ -11,23 +11,23 @@ import typer
 from kuiper.cluster.paths import absolute
 from kuiper.cluster.prepare.compose import composed
 from kuiper.cluster.prepare.run_dirs import record_study
-from kuiper.cluster.runs.ledger import Job, unit_of
+from kuiper.cluster.runs.ledger import Job
 from kuiper.cluster.runs.states import JobStatus
 from kuiper.cluster.runs.studies import of_spec
 from kuiper.cluster.runs.submits import record_submit
 from kuiper.cluster.runs.watch import observe
-from kuiper.cluster.study.finding import Finding, Need, own_files_first
+from kuiper.cluster.study.finding import Finding, Need
 from kuiper.cluster.study.input_files import CHANGED
 from kuiper.cluster.study.reuse import apply_new_scores, remaining, search
 from kuiper.cluster.study.wandb_group import record_missing_runs
 from kuiper.display.dashboards import missing_run_lines
-from kuiper.display.output import divergence_text, job_json, note, print_json, short
+from kuiper.display.output import job_json, note, print_json, short
 from kuiper.results.caveats import counted_labels
 from kuiper.results.wandb_trial import Trial
 from kuiper.spec.job import Spec
 
 SHOWN = 5
-"""Jobs that are named one by one."""
+"""Reasons to run again that are named."""
 
 
 class Remaining(NamedTuple):
@@ -52,7 +52,7 @@ def remaining_work(spec: Spec, accept_code: bool, as_json: bool, quiet: bool, tr
         note(f"script.scores has changed: the lines of {runs} were read again")
     jobs = [one.job for one in found if one.need is Need.DONE and one.job]
     statuses = observe(jobs)
-    for line in (*_success_lines(jobs, statuses, len(found), quiet), *_flaw_lines(found), *_change_lines(found)):
+    for line in (*_success_lines(jobs, statuses, len(found), quiet), *_rerun_lines(found)):
         note(line)
     left, reused = remaining(spec, found)
     if left is None:
@@ -65,42 +65,20 @@ def remaining_work(spec: Spec, accept_code: bool, as_json: bool, quiet: bool, tr
 
 
 def _success_lines(jobs: Sequence[Job], statuses: Sequence[JobStatus], total: int, quiet: bool) -> Iterator[str]:
-    """Yield a line for each reused run, or one for all of many. `quiet` keeps only those with a mark."""
-    if len(jobs) > SHOWN:
-        labels = counted_labels((status.caveats for status in statuses), len(jobs))
-        yield "; ".join([f"{len(jobs)} of {total} jobs have already succeeded", *labels])
-        return
-    for job, status in zip(jobs, statuses, strict=True):
-        diverged = "" if status.diverged is None else f"; it {divergence_text(status.diverged, unit_of(job))}"
-        if not quiet or diverged or status.caveats:
-            marks = "".join(f"; {label}" for label in status.caveats)
-            yield f"{job.job_name} has already succeeded as {job.run_id} in {short(job.run_dir)}{diverged}{marks}"
+    """Yield one line on the reused runs. `quiet` keeps it only if a result has a mark."""
+    marks = counted_labels((["diverged"] * (one.diverged is not None) + [*one.caveats] for one in statuses), len(jobs))
+    if jobs and (marks or not quiet):
+        single = f"{jobs[0].job_name} has already succeeded as {jobs[0].run_id} in {short(jobs[0].run_dir)}"
+        yield "; ".join([f"{len(jobs)} of {total} jobs have already succeeded" if jobs[1:] else single, *marks])
 
 
-def _flaw_lines(found: Sequence[Finding]) -> Iterator[str]:
-    """Yield the reasons why earlier runs cannot be reused, although nothing has changed."""
-    if degraded := sum(one.degraded for one in found):
-        yield f"degraded runs are not reused: {_run_again(degraded)}"
-    for fault, count in Counter(one.fault for one in found if one.wrong).items():
-        yield f"{_run_again(count)}, since an earlier result may be wrong: {fault}"
-    if lost := [one for one in found if one.missing]:
-        which = lost[0].spec.job_name + (f" and of {len(lost) - 1} more jobs" if len(lost) > 1 else "")
-        yield f"the results of {which} are not here ({lost[0].missing}): {'they run' if lost[1:] else 'it runs'} again"
-
-
-def _change_lines(found: Sequence[Finding]) -> Iterator[str]:
-    """Yield the code and the input files that have changed since the earlier runs."""
-    if changed := own_files_first({name for one in found for name in one.files}):
-        files = f"{changed[0]} has" if len(changed) == 1 else f"{changed[0]} and {len(changed) - 1} other files have"
-        count = sum(bool(one.files) for one in found)
-        yield f"{files} changed: {_run_again(count)}; --accept-code keeps earlier results"
-    for (name, how), count in Counter(each for one in found for each in one.inputs.items()).most_common(SHOWN):
-        keep = "" if how == CHANGED else "; --accept-code keeps earlier results"
-        yield f"{name} {how}: {_run_again(count)}{keep}"
-
-
-def _run_again(count: int) -> str:
-    return "one job runs again" if count == 1 else f"{count} jobs run again"
+def _rerun_lines(found: Sequence[Finding]) -> Iterator[str]:
+    """Yield each reason why jobs whose spec is unchanged run again, as `plan` gives it."""
+    again = [one for one in found if one.degraded or one.wrong or one.missing or one.files or one.inputs]
+    for because, count in Counter(one.because for one in again).most_common(SHOWN):
+        yield f"{'one job runs' if count == 1 else f'{count} jobs run'} again: {because}"
+    if any((one.files or one.inputs) and CHANGED not in one.inputs.values() for one in again):
+        yield "--accept-code keeps earlier results"
 
 
 def _record_reuse(spec: Spec, reused: dict[str, str], jobs: Sequence[Job], trial: Trial | None) -> None:

@@ -17,6 +17,7 @@ import typer
 
 from kuiper.cli.options import Allow, Arguments, AsJson, Override, QuietRun, Verbose
 from kuiper.display.output import exit_code_of, job_json, note, print_json
+from kuiper.display.wrapping import say
 from kuiper.errors import JobFailed, JobStopped, KuiperError, UsageError
 from kuiper.results.early_end import is_held
 
@@ -79,7 +80,7 @@ def run(
     if as_json:
         print_json([job_json(job, status)])
     else:
-        print("\n".join(job_summary(job, status, quiet)))
+        say(*job_summary(job, status, quiet))
     raise typer.Exit(exit_code_of([status]))
 
 
@@ -153,7 +154,7 @@ def _replay(
     if as_json:
         print_json(asdict(result))
     else:
-        print(result, *result.details(), sep="\n  ")
+        say(result, *result.details(), sep="\n  ")
     return JobFailed.exit_code if result.difference or result.edited else 0
 
 
@@ -185,11 +186,11 @@ def _replay_study(jobs: Sequence[Job], step: int, until: int | None, allow: Sequ
             results.append({"job_name": job.job_name, **asdict(result)})
         verdicts[verdict] += 1
         if not as_json:
-            print(f"{job.job_name}: {verdict}", *lines, sep="\n  ", flush=True)
+            say(f"{job.job_name}: {verdict}", *lines, sep="\n  ")
     if as_json:
         print_json(results)
     else:
-        print(f"{len(jobs)} runs: {', '.join(f'{count} {verdict}' for verdict, count in verdicts.items())}")
+        say(f"{len(jobs)} runs: {', '.join(f'{count} {verdict}' for verdict, count in verdicts.items())}")
     return JobFailed.exit_code if any(each["difference"] or each["edited"] for each in results) else 0
 
 

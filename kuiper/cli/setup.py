@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from kuiper.cli.options import Arguments, AsJson, Multirun, Override, Quiet, Servers, SpecFile, Verbose, Workers
 from kuiper.display.output import note, print_json
+from kuiper.display.wrapping import say
 
 
 def setup(
@@ -34,6 +35,6 @@ def setup(
         return
     width = max(len(host["host"]) for host in hosts)
     for host in hosts:
-        print(f"{host['host']:<{width}}  Python {host['python']}  torch {host['torch']}  {host['executable']}")
+        say(f"{host['host']:<{width}}  Python {host['python']}  torch {host['torch']}  {host['executable']}")
     if not quiet:
         note(f"every host is set up: `kuiper submit {path}`")

@@ -8,10 +8,9 @@ from typing import TYPE_CHECKING, Annotated, Any
 import typer
 
 from kuiper.cli.options import AsJson, Detailed, JobKey, Quiet, job_names
-from kuiper.display.called import as_called
 from kuiper.display.notices import tell_old_copies
 from kuiper.display.output import note, print_json
-from kuiper.display.wrapping import print_lines
+from kuiper.display.wrapping import say
 from kuiper.results.caveats import caveat_lines
 from kuiper.results.degraded import degraded_text
 from kuiper.results.disturbances import disturbances_text
@@ -78,9 +77,9 @@ def show(
         between = differences(*overviews) if other is not None else None
         print_json({"runs": overviews, "differences": between})
     elif other is None:
-        print_lines(_one(overviews[0] if verbose else _essentials(overviews[0]), quiet, unit_of(found[0])))
+        say(*_one(overviews[0] if verbose else _essentials(overviews[0]), quiet, unit_of(found[0])))
     else:
-        print("\n".join(_two(overviews, differences(*overviews))))
+        say(*_two(overviews, differences(*overviews)))
 
 
 def _about(job: Job, config: Mapping[str, Any]) -> dict[str, Any]:
@@ -163,4 +162,4 @@ def _origin(parent: Mapping[str, Any]) -> str:
 
 
 def _text(value: Any) -> str:
-    return "-" if value is None else f"{value:.6g}" if isinstance(value, float) else as_called(str(value))
+    return "-" if value is None else f"{value:.6g}" if isinstance(value, float) else str(value)

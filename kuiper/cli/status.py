@@ -9,8 +9,8 @@ from typing import TYPE_CHECKING, Annotated, Any
 import typer
 
 from kuiper.cli.options import AsJson, Checkpoints, OptionalJobs, Quiet, Verbose
-from kuiper.display.called import as_called
 from kuiper.display.notices import leave, tell_copies, tell_old_copies, unreached
+from kuiper.display.once import Told, once_each
 from kuiper.display.output import (
     COLOURS,
     age,
@@ -24,6 +24,7 @@ from kuiper.display.output import (
     short,
     status_json,
 )
+from kuiper.display.wrapping import say
 from kuiper.errors import PartlyDone, UsageError
 
 if TYPE_CHECKING:
@@ -54,54 +55,61 @@ def status(
     the table is the server's recent time per step, split by phase. `logs JOB --phases` shows that split for every
     process over the whole run.
 
-    For a study, the output counts the jobs in each state and lists those that are running or have failed.
+    For a study, the output counts the jobs in each state, and lists those that are not queued.
     """
-    from concurrent.futures import ThreadPoolExecutor
-
-    from kuiper.cluster.commands.locate import active_here, select
-    from kuiper.cluster.runs.fetch import update_copies
-    from kuiper.display.dashboards import tracker_lines
-
     if checkpoints and not watch:
         raise UsageError(
             "--checkpoints needs --watch", f"add it, or run `kuiper collect {job[0] if job else 'JOB'} --checkpoints`"
         )
-    named = [group for word in dict.fromkeys(job or ()) for group in select(word).groups()] or active_here()
-    found = list({one.run_dir: one for same in named for one in same}.values())
+    named, found = _selected(job or ())
     if not found:
         note("no job of this project is active; `kuiper list` shows the others")
         return print_json([]) if as_json else None
-    is_one_study = len({one.series for one in found}) == 1 and len({one.job_name for one in found}) == len(found)
-    if len(found) == 1 or (found[0].series and is_one_study):  # A pattern may name several of its jobs.
-        named = [found]
     watcher = _watcher(found, checkpoints) if watch else None
     seen: Sequence[JobStatus] = []
     has_table = not (as_json or quiet)
-    live = watch and has_table and console().is_terminal
     refreshes = _refreshes(found, watcher)
     try:
-        for seen in _shown_live(named, found, refreshes) if live else refreshes:
+        for seen in _shown_live(named, found, refreshes) if watch and has_table else refreshes:
             if as_json:
-                pairs = zip(found, seen, strict=True)
-                states = [status_json(one, status) | _watcher_json(one) for one, status in pairs]
-                print_json(states, None if watch else 2)
+                print_json([*map(_json, found, seen)], None if watch else 2)
             elif quiet:
-                print("\n".join(status.state.value for status in seen), flush=True)
+                say(*(status.state.value for status in seen))
     except KeyboardInterrupt:
         leave(sum(not status.over for status in seen))
-    with ThreadPoolExecutor(1) as pool:  # The hosts answer while the table is drawn.
-        old = pool.submit(update_copies, list(zip(found, seen, strict=True)))
-        if has_table and not live:
-            console().print(_each_view(named, found, seen))
-            tell_old_copies(old.result())
-    if has_table:
-        tell_copies(process.host for status in seen for process in status.processes if process.is_copy)
-        for line in tracker_lines(found, seen):
-            print(line)
+    _finish(named, found, seen, has_table)
     if failures := unreached(seen):
         fail(PartlyDone("\n".join(failures.values()), "its last known state is shown"), as_json)
     if watcher and (failure := watcher.failure()):
         fail(failure, as_json)
+
+
+def _selected(words: Sequence[str]) -> tuple[Sequence[Sequence[Job]], list[Job]]:
+    """Return the jobs of each view, and all these jobs."""
+    from kuiper.cluster.commands.locate import active_here, select
+
+    named = [group for word in dict.fromkeys(words) for group in select(word).groups()] or active_here()
+    found = list({one.run_dir: one for same in named for one in same}.values())
+    is_one_study = len({one.series for one in found}) == 1 and len({one.job_name for one in found}) == len(found)
+    if len(found) == 1 or (is_one_study and found[0].series):  # A pattern may name several of its jobs.
+        named = [found]
+    return named, found
+
+
+def _finish(named: Sequence[Sequence[Job]], jobs: Sequence[Job], seen: Sequence[JobStatus], has_table: bool) -> None:
+    """Fetch the new records of the jobs, and print their last view meanwhile."""
+    from concurrent.futures import ThreadPoolExecutor
+
+    from kuiper.cluster.runs.fetch import update_copies
+    from kuiper.display.dashboards import tracker_lines
+
+    with ThreadPoolExecutor(1) as pool:
+        old = pool.submit(update_copies, list(zip(jobs, seen, strict=True)))
+        if has_table:
+            console().print(_each_view(named, jobs, seen))
+            tell_old_copies(old.result())
+            tell_copies(process.host for status in seen for process in status.processes if process.is_copy)
+            say(*tracker_lines(jobs, seen))
 
 
 def _watcher(jobs: Sequence[Job], checkpoints: bool) -> Watcher:
@@ -126,15 +134,14 @@ def _refreshes(jobs: Sequence[Job], watcher: Watcher | None) -> Iterator[Sequenc
 def _shown_live(
     named: Sequence[Sequence[Job]], jobs: Sequence[Job], refreshes: Iterator[Sequence[JobStatus]]
 ) -> Iterator[Sequence[JobStatus]]:
-    """Show each refresh in a live table. Yield the first before the table opens, and the last after it has closed."""
+    """Pass on each refresh, and on a terminal show it in a live table, which is cleared at the end."""
     from rich.live import Live
 
-    seen = next(refreshes)
-    yield seen
-    with Live(_each_view(named, jobs, seen), console=console(), auto_refresh=False) as live:
+    with Live(console=(display := console()), auto_refresh=False, transient=True) as live:
         for seen in refreshes:
-            live.update(_each_view(named, jobs, seen), refresh=True)
-    yield seen
+            yield seen
+            if display.is_terminal:
+                live.update(_each_view(named, jobs, seen), refresh=True)
 
 
 def _each_view(named: Sequence[Sequence[Job]], jobs: Sequence[Job], seen: Sequence[JobStatus]) -> Group:
@@ -148,25 +155,25 @@ def _each_view(named: Sequence[Sequence[Job]], jobs: Sequence[Job], seen: Sequen
 
 def _views(jobs: Sequence[Job], seen: Sequence[JobStatus]) -> Group:
     from rich.console import Group
-    from rich.text import Text
 
     from kuiper.display import cells
-    from kuiper.display.devices import DeviceWarnings
+    from kuiper.display.devices import device_warnings
+    from kuiper.display.fitted_table import Wrapped
     from kuiper.display.resuming import resume_lines
 
-    below = [Text(line, "yellow") for line in DeviceWarnings().new(jobs, seen)]
-    below += [Text(line) for line in (*resume_lines(jobs, seen), *_watcher_lines(jobs))]
+    below = [Wrapped(line, "yellow") for line in device_warnings(jobs, seen, Told())]
+    below += map(Wrapped, (*resume_lines(jobs, seen), *_watcher_lines(jobs)))
     return cells.view(jobs, seen, console(), below) if cells.is_study(jobs) else Group(*map(_view, jobs, seen), *below)
 
 
-def _watcher_json(job: Job) -> dict[str, Any]:
+def _json(job: Job, seen: JobStatus) -> dict[str, Any]:
     from kuiper.cluster.runs.recovery_record import note_on
     from kuiper.cluster.watch.background import watcher_of
 
     if (watcher := watcher_of(job)) is None:
-        return {}
+        return status_json(job, seen)
     about = {"state": watcher.state, "pid": watcher.process["pid"], "log": str(watcher.log)}
-    return {"watcher": about | {"note": watcher.obstacle(job.lock) or note_on(job)}}
+    return status_json(job, seen) | {"watcher": about | {"note": watcher.obstacle(job.lock) or note_on(job)}}
 
 
 def _watcher_lines(jobs: Sequence[Job]) -> Iterator[str]:
@@ -186,41 +193,25 @@ def _watcher_lines(jobs: Sequence[Job]) -> Iterator[str]:
         obstacle = watcher.obstacle(jobs[0].lock)
         heading = f"watcher: {watcher.state}{about}{obstacle and ', but ' + obstacle}"
         if heading != previous:  # Each submit of a study has its own watcher.
-            yield as_called(heading)
+            yield heading
         previous = heading
         lines = watcher.lines()
         if len(lines) > WATCHER_LINES:
             yield f"  {len(lines) - WATCHER_LINES} earlier lines are in {short(watcher.log)}"
-        yield from (f"  {as_called(line)}" for line in lines[-WATCHER_LINES:])
+        yield from (f"  {line}" for line in lines[-WATCHER_LINES:])
     for text in list(dict.fromkeys(filter(None, map(note_on, unfinished))))[:WATCHER_LINES]:
-        yield as_called(f"recovery: {text}")
+        yield f"recovery: {text}"
 
 
 def _view(job: Job, seen: JobStatus) -> Group:
     from rich.console import Group
     from rich.text import Text
 
-    from kuiper.cli.phases import times_text
     from kuiper.cluster.runs.ledger import unit_of
-    from kuiper.cluster.runs.states import State
-    from kuiper.display.devices import device_lines
-    from kuiper.display.fitted_table import FittedTable
-    from kuiper.display.script_output import failure_lines, output_lines
-    from kuiper.results.caveats import caveat_lines
+    from kuiper.display.fitted_table import FittedTable, Wrapped
+    from kuiper.display.script_output import failure_lines
 
-    evaluation, queued, unit = seen.evaluation, seen.state is State.QUEUED, unit_of(job)
-    first = next(iter(seen.processes), None)
-    head = Text.assemble(
-        (job.job_name, "bold"), f"  {job.run_id}  ", (seen.state.value, COLOURS.get(seen.state.value, "")),
-        f" {seen.reason}" if queued else "", (f"  {marks_text(seen, unit)}".rstrip(), "yellow"),
-        f"  submitted {age(job.created)}", f" from {job.found['submitter']}" if job.found else "",
-        f", {job.shown_mode}\n{short(job.run_dir)}",
-        f"\n{unit} {evaluation.get('step')}: {evaluation_text(evaluation, unit)}" if evaluation else "",
-        *((f"\n{line}", "yellow") for line in caveat_lines(seen.caveats)),
-        f"\n{first.name}: {times_text(first.step_time, unit)}" if first and first.step_time else "",
-        f"\n{unit} {first.step}: {_clients(first.clients)}" if first and first.clients else "",
-        *(f"\n{line}" for line in (*device_lines(seen), *output_lines(seen))),
-    )  # fmt: skip
+    unit = unit_of(job)
     columns = "process", "host", "state", "pid", unit, "rate", "training loss", "heartbeat"
     table = FittedTable(*columns, box=None, pad_edge=False)
     for process in seen.processes:
@@ -231,13 +222,40 @@ def _view(job: Job, seen: JobStatus) -> Group:
             number(process.pid, "{}"), number(process.step, "{}"), rate,
             process.non_finite.get("loss") or number(process.loss), number(process.heartbeat_age, "{:.0f}", " s ago"),
         )  # fmt: skip
-    reasons = [f"{process.name}: {process.reason}" for process in seen.processes if process.reason]
-    if seen.stalled or (first and first.starting and seen.reason):
-        reasons = [seen.reason, *(reason for reason in reasons if reason not in seen.reason)]
-    elif not any(process.reason and process.reason in seen.reason for process in seen.processes):
-        reasons += [seen.reason] if seen.reason else []  # of the job alone: its submit gave up
-    lines = [*(as_called(reason) for reason in reasons if not queued), *failure_lines(seen)]
-    return Group(head, table, *map(Text, lines))
+    return Group(*map(Wrapped, _head(job, seen, unit)), table, *map(Wrapped, [*_reasons(seen), *failure_lines(seen)]))
+
+
+def _head(job: Job, seen: JobStatus, unit: str) -> Iterator[str]:
+    """Yield the lines above the table of a job's processes."""
+    from kuiper.cli.phases import times_text
+    from kuiper.display.devices import device_lines
+    from kuiper.display.script_output import output_lines
+    from kuiper.results.caveats import caveat_lines
+
+    state = f"{seen.state} {seen.reason}" if seen.state.value == "QUEUED" else seen.state.value
+    submitted = f"submitted {age(job.created)}{job.from_submitter}, {job.shown_mode}"
+    yield "  ".join(filter(None, [job.job_name, job.run_id, state, marks_text(seen, unit), submitted]))
+    yield short(job.run_dir)
+    if seen.evaluation:
+        yield f"{unit} {seen.evaluation.get('step')}: {evaluation_text(seen.evaluation, unit)}"
+    yield from caveat_lines(seen.caveats)
+    for first in seen.processes[:1]:
+        if first.step_time:
+            yield f"{first.name}: {times_text(first.step_time, unit)}"
+        if first.clients:
+            yield f"{unit} {first.step}: {_clients(first.clients)}"
+    yield from (*device_lines(seen), *output_lines(seen))
+
+
+def _reasons(seen: JobStatus) -> list[str]:
+    """Return the reasons of a job's processes, and the job's own if it is not one of them."""
+    own = [(process.name, process.reason) for process in seen.processes if process.reason]
+    if seen.state.value == "QUEUED":  # The first line has it.
+        return []
+    if seen.stalled or (seen.reason and any(first.starting for first in seen.processes[:1])):
+        return [seen.reason, *once_each(pair for pair in own if ": ".join(pair) not in seen.reason)]
+    is_of_job = seen.reason and not any(reason in seen.reason for _, reason in own)  # Its submit gave up.
+    return [*once_each(own), *([seen.reason] if is_of_job else [])]
 
 
 def _clients(of: Mapping[str, float]) -> str:

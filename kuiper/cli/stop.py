@@ -10,7 +10,7 @@ import typer
 from kuiper.cli.options import AsJson, JobKeys, Quiet, Verbose, time_given
 from kuiper.display.notices import tell_old_copies
 from kuiper.display.output import job_json, print_json
-from kuiper.display.wrapping import print_lines
+from kuiper.display.wrapping import say
 from kuiper.errors import UsageError
 
 if TYPE_CHECKING:
@@ -55,7 +55,7 @@ def stop(
         exceptions = _exceptions([one for one, _ in stopped])
         for same in named:
             own = [one for one in same if one.run_dir in status_of]
-            print_lines(_outcome(own, [status_of[one.run_dir] for one in own], exceptions))
+            say(*_outcome(own, [status_of[one.run_dir] for one in own], exceptions))
 
 
 def _stop_all(jobs: list[Job], grace: float | None, give_up: str | None, is_silent: bool) -> list[Seen]:

@@ -28,18 +28,16 @@ from kuiper.cli.options import (
 )
 from kuiper.display.called import program
 from kuiper.display.notices import leave
+from kuiper.display.once import Told
 from kuiper.display.output import console, exit_code_after, job_json, note, print_json, short
-from kuiper.display.wrapping import print_lines
+from kuiper.display.wrapping import say
 from kuiper.errors import UsageError
-
-SHOWN = 5
-"""Jobs that are named one by one."""
+from kuiper.results.early_end import is_held
 
 if TYPE_CHECKING:
     from kuiper.cli.reused import Remaining
     from kuiper.cluster.runs.ledger import Job
     from kuiper.cluster.watch.watcher import Watcher
-    from kuiper.display.devices import DeviceWarnings
     from kuiper.display.log_warnings import LogWarnings
     from kuiper.results.wandb_trial import Trial
     from kuiper.spec.job import Spec
@@ -81,7 +79,6 @@ def submit(
     from kuiper.cluster.study.reuse import has_edited_scores
     from kuiper.config.artifact_manifest import refuse_unneeded
     from kuiper.config.load import load
-    from kuiper.display.devices import DeviceWarnings
 
     if follow and detach:
         raise UsageError("--follow and --detach exclude each other", "give one; --detach is the default")
@@ -95,13 +92,13 @@ def submit(
     work = Remaining(spec, {})
     if (needed or accept_code or spec.study or has_edited_scores(spec)) and not _is_search(spec):
         work = remaining_work(spec, accept_code, as_json, quiet, trial)
-    devices = DeviceWarnings()
-    jobs = _start(work, trial, accept_code, devices, as_json=as_json, quiet=quiet, follow=follow)
+    told = Told()
+    jobs = _start(work, trial, accept_code, told, as_json=as_json, quiet=quiet, follow=follow)
     tell_missing_runs(spec)
     if _is_search(spec) and not (quiet or as_json):
         _describe_search(spec, jobs, follow)
     with _reporting_to(trial, work.spec, jobs):
-        show(jobs, follow, as_json, quiet, checkpoints=checkpoints, devices=devices)
+        show(jobs, follow, as_json, quiet, checkpoints=checkpoints, told=told)
 
 
 def _adjusted(spec: Spec, skip_unreachable: bool, smoke: bool) -> Spec:
@@ -138,7 +135,7 @@ def _start(
     work: Remaining,
     trial: Trial | None,
     accept_code: bool,
-    devices: DeviceWarnings,
+    told: Told,
     *,
     as_json: bool,
     quiet: bool,
@@ -156,9 +153,8 @@ def _start(
     with guarded(spec, trial), cancelled_by_signals(), progress(hidden=quiet or as_json, brief=follow) as display:
 
         def shown(line: str, host: str = "") -> None:
-            if not as_json:  # with --json the line is not shown
-                devices.heard(line)
-            display(line, host)
+            if host or quiet or as_json or told.new([line]):  # What is hidden does not count as told.
+                display(line, host)
 
         try:
             if _is_search(spec):
@@ -207,7 +203,7 @@ def _show_reused_search(name: str, jobs: Sequence[Job]) -> None:
     from kuiper.display.search import overall_state, search_summary
 
     if (state := state_of(name, jobs, observe(jobs))) and not state.waiting:
-        print("\n".join(search_summary(state)))
+        say(*search_summary(state))
         raise typer.Exit(overall_state(state).exit_code or 0)
 
 
@@ -224,14 +220,14 @@ def show(
     quiet: bool,
     warnings: Mapping[str, LogWarnings] = MappingProxyType({}),
     checkpoints: bool = False,
-    devices: DeviceWarnings | None = None,
+    told: Told | None = None,
 ) -> None:
     """Print the jobs that were started. With `follow`, follow them one after the other, then exit with their code.
 
     Args:
         warnings: by run id, of jobs that already have logs.
         checkpoints: fetch them while following.
-        devices: knows the warnings of the submit.
+        told: the topics that the command has shown already.
     """
     from kuiper.cluster.runs.watch import observe
     from kuiper.cluster.watch.background import start_watcher
@@ -240,6 +236,7 @@ def show(
     from kuiper.display.cells import is_study
     from kuiper.display.search import deciding
 
+    told = Told() if told is None else told
     start_watcher(jobs)
     wandb = forecast(jobs[0])
     url = wandb.url(jobs[0]) if len(jobs) == 1 else wandb.project_url
@@ -250,10 +247,10 @@ def show(
     detached, watchers = False, []
     if follow and is_study(jobs):
         watchers = [Watcher(jobs, tell=note, checkpoints=checkpoints)]
-        detached = not _follow_study(watchers[0], as_json, quiet, devices)
+        detached = not _follow_study(watchers[0], as_json, quiet, told)
     elif follow:
         watchers = [Watcher([job], detailed=True, checkpoints=checkpoints) for job in jobs]
-        detached = not _follow(watchers, as_json, quiet, warnings, devices)
+        detached = not _follow(watchers, as_json, quiet, warnings, told)
     statuses = observe(jobs, detailed=True) if follow or as_json else []
     if as_json:
         urls = [{"wandb_url": wandb.url(job)} if url else {} for job in jobs]
@@ -272,7 +269,7 @@ def _follow(
     as_json: bool,
     quiet: bool,
     warnings: Mapping[str, LogWarnings],
-    devices: DeviceWarnings | None,
+    told: Told,
 ) -> bool:
     """Follow the jobs in turn; return False if the user detached with Ctrl-C."""
     from kuiper.display.follow import follow, view
@@ -283,15 +280,15 @@ def _follow(
             job = watcher.jobs[0]
             if len(watchers) > 1 and not quiet:
                 note(f"{job.job_name}:")
-            status = follow(job, view(quiet), warnings.get(job.run_id), watcher, devices)
+            status = follow(job, view(quiet), warnings.get(job.run_id), watcher, told)
             if not as_json:
-                print_lines(job_summary(job, status, quiet))
+                say(*job_summary(job, status, quiet, None if quiet else told))
     except KeyboardInterrupt:
         return False
     return True
 
 
-def _follow_study(watcher: Watcher, as_json: bool, quiet: bool, devices: DeviceWarnings | None) -> bool:
+def _follow_study(watcher: Watcher, as_json: bool, quiet: bool, told: Told) -> bool:
     """Follow the cells of a study; return False if the user detached with Ctrl-C."""
     from kuiper.cluster.runs.ledger import find, project_of
     from kuiper.cluster.runs.submits import selecting
@@ -301,32 +298,30 @@ def _follow_study(watcher: Watcher, as_json: bool, quiet: bool, devices: DeviceW
 
     jobs = watcher.jobs
     try:
-        watch(watcher, console(stderr=True, quiet=quiet), transient=True, devices=devices)
+        watch(watcher, console(stderr=True, quiet=quiet), transient=True, told=told)
     except KeyboardInterrupt:
         return False
     if not as_json:
         key = "" if jobs[0].smoke else selecting(jobs)[0]
         whole = find(key, project_of(jobs)) if key else jobs  # with those that had succeeded
-        print_lines([job.run_id for job in jobs] if quiet else study_summary(whole, observe(whole)))
+        say(*([job.run_id for job in jobs] if quiet else study_summary(whole, observe(whole), told)))
     return True
 
 
 def _say_submitted(jobs: Sequence[Job], quiet: bool, wandb_url: str) -> None:
     from kuiper.cluster.commands.locate import word_for
     from kuiper.cluster.runs.ledger import study_of
-    from kuiper.results.early_end import is_held
 
     if quiet:
         print("\n".join(job.run_id for job in jobs))
         return
-    name, word = study_of(jobs), word_for(jobs)
-    jobs = [job for job in jobs if not is_held((job.final or {}).get("early_end"))] or jobs
-    for job in jobs[:SHOWN]:
-        print(f"{job.job_name}  {job.run_id}\n{short(job.run_dir)}")
-    if len(jobs) > SHOWN:
-        print(f"and {len(jobs) - SHOWN} more in {short(jobs[0].paths.log_path / name)}")
+    if name := study_of(jobs) if jobs[1:] else "":
+        started = [job for job in jobs if not is_held((job.final or {}).get("early_end"))] or jobs
+        say(f"{name}: {len(started)} jobs submitted", short(jobs[0].paths.log_path / name))
+    else:
+        say(*(f"{job.job_name}  {job.run_id}\n{short(job.run_dir)}" for job in jobs))
     if wandb_url:
         print(f"wandb: {wandb_url}")
-    verbs = {f"status {word} -w": "watch it", f"logs {word} -f": "read its log", f"stop {word}": "stop it"}
-    for verb, does in verbs.items():
-        print(f"  {program()} {verb:<{len(word) + 12}}{does}")
+    word = word_for(jobs)
+    for command in f"status {word} -w", f"logs {word} -f", f"stop {word}":
+        print(f"  {program()} {command}")

@@ -10,6 +10,7 @@ import typer
 
 from kuiper.cli.options import AsJson, Quiet, Verbose
 from kuiper.display.output import print_json
+from kuiper.display.wrapping import say
 from kuiper.errors import SpecError, UsageError
 
 Counts = dict[str, Counter[str]]
@@ -71,7 +72,7 @@ def testers(
         sizes = [sum(of.values()) for of in counts.values()]
         spread = max(max(sizes) - min(sizes), 1)
         count = testing.by_deviation(deviation * spread, spread, len(counts), confidence)
-        print_json({"clients": count, "of": len(counts)}) if as_json else print(f"{count} of {len(counts)} clients")
+        print_json({"clients": count, "of": len(counts)}) if as_json else say(f"{count} of {len(counts)} clients")
         return
     profiles = None if devices is None else _devices(devices, counts)
     found = testing.by_category(wanted, max_clients, counts, profiles, model_kbit)
@@ -79,9 +80,9 @@ def testers(
         print_json({"clients": found.samples, "seconds": round(found.seconds, 6)})
         return
     for client, samples in found.samples.items():
-        print(f"{client}: {', '.join(f'{number} {one}' for one, number in samples.items())}")
+        say(f"{client}: {', '.join(f'{number} {one}' for one, number in samples.items())}")
     if not quiet:
-        print(f"{len(found.samples)} clients; the slowest takes {found.seconds:.3g} s")
+        say(f"{len(found.samples)} clients; the slowest takes {found.seconds:.3g} s")
 
 
 def _wanted(text: str) -> tuple[str, int]:

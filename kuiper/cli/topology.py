@@ -11,6 +11,7 @@ import typer
 
 from kuiper.cli.options import AsJson, Quiet, Verbose
 from kuiper.display.output import print_json
+from kuiper.display.wrapping import say
 from kuiper.errors import SpecError, UsageError
 
 if TYPE_CHECKING:
@@ -73,11 +74,11 @@ def topology(
     elif quiet:
         print(_number(found["spectral_gap"]))
     else:
-        print("\n".join(_lines(graph, conf["weights"], made, found)))
-        print(f"algorithms      {', '.join(runs)}")
+        say(*_lines(graph, conf["weights"], made, found))
+        say(f"algorithms      {', '.join(runs)}")
         for names, reason in _by_reason(lacks):
-            print(f"  not {names}: {reason}")
-        print(f"picture         {drawn or f'none of more than {DRAWN_NODES} nodes'}")
+            say(f"  not {names}: {reason}")
+        say(f"picture         {drawn or f'none of more than {DRAWN_NODES} nodes'}")
 
 
 def _split(parameters: Sequence[str]) -> Iterator[tuple[str, Any]]:

@@ -9,6 +9,7 @@ import typer
 
 from kuiper.cli.options import Arguments, AsJson, Multirun, Override, Quiet, Servers, SpecFile, Verbose, Workers
 from kuiper.display.output import fail, print_json
+from kuiper.display.wrapping import say
 from kuiper.errors import HostError
 
 
@@ -40,7 +41,7 @@ def trust(
         found = [one for one in found if (one.entry, one.key) not in {(old.entry, old.key) for old in told}]
         if not as_json and not quiet:
             for one in found:
-                print(f"{one.entry:<28} {one.fingerprint}  {TEXT[one.known]}")
+                say(f"{one.entry:<28} {one.fingerprint}  {TEXT[one.known]}")
         new = [one for one in found if one.known == "no"]
         accepted = yes or (bool(new) and sys.stdin.isatty() and typer.confirm(f"accept {len(new)} new keys?"))
         for one in new if accepted else ():

@@ -10,7 +10,7 @@ import typer
 from kuiper.cli.options import AsJson, Checkpoints, JobKeys, Quiet, Verbose, time_given
 from kuiper.display.notices import HostNotices, leave, tell_old_copies, unreached
 from kuiper.display.output import exit_code_after, job_json, note, print_json
-from kuiper.display.wrapping import print_lines
+from kuiper.display.wrapping import say
 from kuiper.errors import NotEnded, UsageError
 
 REFRESH = 1.0
@@ -56,7 +56,7 @@ def wait(
     from kuiper.cluster.commands.locate import select
     from kuiper.cluster.runs.fetch import update_copies
     from kuiper.cluster.watch.watcher import Watcher
-    from kuiper.display.cells import told
+    from kuiper.display.cells import outcome_lines
     from kuiper.display.search import deciding
 
     if not recover and (spare or attempts is not None or give_up_after is not None):
@@ -89,6 +89,6 @@ def wait(
     elif not quiet:
         state_of = {job.run_id: status for job, status in zip(found, statuses, strict=True)}
         for same in named:
-            print_lines(told(same, [state_of[job.run_id] for job in same]))
+            say(*outcome_lines(same, [state_of[job.run_id] for job in same]))
     code = exit_code_after(deciding(found, statuses), watcher.failure())
     raise typer.Exit(NotEnded.exit_code if code and timed_out and watcher.is_recovering else code)

@@ -8,15 +8,14 @@ from bisect import bisect_right
 from collections import Counter
 from collections.abc import Iterator, Sequence
 from contextlib import suppress
-from textwrap import shorten
 from typing import TYPE_CHECKING
 
 from kuiper.cluster.paths import is_submit_folder
 from kuiper.cluster.runs.active import is_server_left_alone
 from kuiper.cluster.runs.ledger import Job, study_of, unit_of
 from kuiper.cluster.runs.submits import as_word, selecting, word_for
-from kuiper.display.called import as_called
-from kuiper.display.devices import DeviceWarnings
+from kuiper.display.devices import device_warnings
+from kuiper.display.once import Told, once_each
 from kuiper.display.output import COLOURS, LINE_INTERVAL, dated_score_text, marks_text, number, score_text, span
 from kuiper.errors import KuiperError
 from kuiper.results.early_end import is_held, is_paused
@@ -24,16 +23,17 @@ from kuiper.results.early_end import is_held, is_paused
 if TYPE_CHECKING:
     from rich.console import Console, Group
     from rich.table import Table
-    from rich.text import Text
 
     from kuiper.cluster.runs.states import JobStatus
     from kuiper.cluster.watch.watcher import Watcher
+    from kuiper.display.fitted_table import Wrapped
 
 ROWS = 30
 """Cells that are shown of a larger study in a file or pipe."""
 KEPT_FREE = 2
 """Lines of a terminal that are left for the prompt and a link."""
-NARROW, REASON_WIDTH = 120, 70
+NARROW = 120
+"""A terminal with fewer columns gets no run ids."""
 REFRESH, LONGEST_PAUSE = 1.0, 15.0
 FAILED = 100
 """The exit code of a job that has failed or is lost."""
@@ -54,25 +54,39 @@ def without_held(jobs: Sequence[Job], statuses: Sequence[JobStatus]) -> list[tup
 
 def headline(jobs: Sequence[Job], statuses: Sequence[JobStatus]) -> str:
     """Return one line: `robust-mnist: 200 jobs: 12 SUCCEEDED, 4 RUNNING, 184 QUEUED; about 12 min left`."""
-    counts = Counter(_counted_as(status) for _, status in without_held(jobs, statuses))
-    said = ", ".join(f"{counts[state]} {state}" for state in (*reversed(URGENT), PAUSED, NOT_STARTED) if counts[state])
-    if diverged := sum(status.diverged is not None for status in statuses):
-        said += f" ({diverged} diverged)"
-    if degraded := sum(bool(status.degraded) for status in statuses):
-        said += f" ({degraded} degraded)"
-    if early := sum(bool(status.early_end) and not status.state.exit_code for status in statuses):
-        said += f" ({early} ended early)"
-    for label, count in Counter(label for status in statuses for label in status.caveats).items():
-        said += f" ({label} in {count})"
     name, left = study_of(jobs) + jobs[0].from_submitter, _seconds_left(statuses)
-    return f"{name}: {counts.total()} jobs: {said}" + (f"; about {span(left)} left" if left else "")
+    said = " ".join([states_text(jobs, statuses), *(f"({mark})" for mark in counted_marks(statuses))])
+    return f"{name}: {len(without_held(jobs, statuses))} jobs: {said}" + (f"; about {span(left)} left" if left else "")
+
+
+def states_text(jobs: Sequence[Job], statuses: Sequence[JobStatus]) -> str:
+    """Return the number of jobs in each state: `12 SUCCEEDED, 4 RUNNING`."""
+    counts = Counter(_counted_as(status) for _, status in without_held(jobs, statuses))
+    return ", ".join(f"{counts[state]} {state}" for state in (*reversed(URGENT), PAUSED, NOT_STARTED) if counts[state])
+
+
+def counted_marks(statuses: Sequence[JobStatus]) -> list[str]:
+    """Return the number of jobs with each mark, such as `2 diverged`."""
+    counts = {
+        "diverged": sum(status.diverged is not None for status in statuses),
+        "degraded": sum(bool(status.degraded) for status in statuses),
+        "ended early": sum(bool(status.early_end) and not status.state.exit_code for status in statuses),
+    }
+    caveats = Counter(label for status in statuses for label in status.caveats)
+    marks = [f"{count} {mark}" for mark, count in counts.items() if count]
+    return marks + [f"{label} in {count}" for label, count in caveats.items()]
+
+
+def cell_name(job: Job) -> str:
+    """Return the name of a job without that of its study."""
+    return job.job_name.partition("/")[2] or job.job_name
 
 
 def _counted_as(status: JobStatus) -> str:
     return NOT_STARTED if is_held(status.early_end) else PAUSED if is_paused(status.early_end) else status.state.value
 
 
-def told(jobs: Sequence[Job], statuses: Sequence[JobStatus]) -> Iterator[str]:
+def outcome_lines(jobs: Sequence[Job], statuses: Sequence[JobStatus]) -> Iterator[str]:
     """Yield the headline of a study and a line for each job that failed or is marked; of other jobs, one for each."""
     from kuiper.display.identical import identical_lines
     from kuiper.display.search import search_lines
@@ -88,14 +102,14 @@ def told(jobs: Sequence[Job], statuses: Sequence[JobStatus]) -> Iterator[str]:
         return
     tuned = tuned_summary(jobs) if study and all(status.state.final for status in statuses) else []
     yield from tuned
+    facts = []
     for job, status in zip(jobs, statuses, strict=True):
         if not study or status.state.exit_code == FAILED or (marks_text(status) and not tuned):
             score = score_text(status.evaluation or {}) if is_server_left_alone(job, status) else ""
-            details = "; ".join(
-                filter(None, [score and f"last known {score}", marks_text(status, unit_of(job)), status.reason])
-            )
-            run = job.run_id + job.from_submitter
-            yield as_called(" ".join(filter(None, [job.job_name, run, status.state, details])))
+            details = filter(None, [score and f"last known {score}", marks_text(status, unit_of(job)), status.reason])
+            name = f"{cell_name(job) if study else job.job_name} {job.run_id}{job.from_submitter}"
+            facts.append((name, f"{status.state} {'; '.join(details)}".rstrip()))
+    yield from once_each(facts, " ") if study else map(" ".join, facts)
 
 
 def _seconds_left(statuses: Sequence[JobStatus]) -> float | None:
@@ -116,23 +130,27 @@ def _seconds_left(statuses: Sequence[JobStatus]) -> float | None:
     return sum(spans) / len(spans) * left / at_once
 
 
-def view(jobs: Sequence[Job], statuses: Sequence[JobStatus], console: Console, below: Sequence[Text] = ()) -> Group:
-    """Return the headline and a table of the cells: where there is no room for all, those that failed or run.
+def view(jobs: Sequence[Job], statuses: Sequence[JobStatus], console: Console, below: Sequence[Wrapped] = ()) -> Group:
+    """Return the headline and a table of the jobs that are not queued; without room for all, of the most urgent.
 
     On a terminal it fits on the screen, together with the lines `below`.
     """
     from rich.console import Group
-    from rich.text import Text
 
-    each, unit = without_held(jobs, statuses), unit_of(jobs[0])
+    from kuiper.display.fitted_table import Wrapped
+
+    each = [pair for pair in without_held(jobs, statuses) if pair[1].state.value != "QUEUED"]
     by_urgency = sorted(each, key=lambda pair: _urgency(pair[1]))
-    head, remedy = Text(headline(jobs, statuses), "bold"), _remedy(jobs, statuses)
+    head, unit = Wrapped(headline(jobs, statuses), "bold"), unit_of(jobs[0])
+    ending = [_queue_text(statuses), _remedy(jobs, statuses)]
     narrow = console.is_terminal and console.width < NARROW
 
     def with_rows(rows: int) -> Group:
-        table = _table(by_urgency[:rows] if len(each) > rows else each, unit, narrow)
+        shown = by_urgency[:rows] if len(each) > rows else each
         more = f"and {len(each) - rows} more: --json lists all" if len(each) > rows else ""
-        return Group(head, table, *filter(None, [more, remedy]), *below)
+        reasons = once_each((cell_name(job), status.reason.partition("\n")[0]) for job, status in shown)
+        table = [_table(shown, unit, narrow)] if shown else []
+        return Group(head, *table, *map(Wrapped, filter(None, [more, *reasons, *ending])), *below)
 
     if not console.is_terminal:
         return with_rows(ROWS)
@@ -145,11 +163,16 @@ def _urgency(status: JobStatus) -> tuple[int, bool]:
     return URGENT.index(status.state.value), not (status.degraded or status.caveats)
 
 
+def _queue_text(statuses: Sequence[JobStatus]) -> str:
+    """Return the reason why the first queued job waits, unless all wait only for other jobs of their study."""
+    queued = [status for status in statuses if status.state.value == "QUEUED" and status.reason]
+    first = next((status for status in queued if not any(one.is_behind_job for one in status.processes)), None)
+    return f"queued: {first.reason}" if first else ""
+
+
 def _table(shown: Sequence[tuple[Job, JobStatus]], unit: str, narrow: bool) -> Table:
-    """Return a row per cell. A narrow table has no run ids, and only the start of each reason."""
     from rich.text import Text
 
-    from kuiper.agent.protocol import NO_GPU
     from kuiper.display.fitted_table import FittedTable
 
     table = FittedTable("job", *([] if narrow else ["run id"]), "state", unit, "score", "", box=None, pad_edge=False)
@@ -157,13 +180,9 @@ def _table(shown: Sequence[tuple[Job, JobStatus]], unit: str, narrow: bool) -> T
         step = next((process.step for process in status.processes), None)
         if step is None and status.evaluation:
             step = status.evaluation.get("step")
-        told = "; ".join(filter(None, [marks_text(status, unit), as_called(status.reason)]))
-        told = "" if status.state.value == "QUEUED" and NO_GPU not in told else told
-        table.add_row(
-            job.job_name.partition("/")[2] or job.job_name, *([] if narrow else [job.run_id]),
-            Text(status.state.value, COLOURS.get(status.state.value, "")), number(step, "{}"),
-            dated_score_text(status, unit), shorten(told, REASON_WIDTH, placeholder=" ...") if narrow else told,
-        )  # fmt: skip
+        state = Text(status.state.value, COLOURS.get(status.state.value, ""))
+        result = number(step, "{}"), dated_score_text(status, unit), marks_text(status, unit)
+        table.add_row(cell_name(job), *([] if narrow else [job.run_id]), state, *result)
     return table
 
 
@@ -178,21 +197,19 @@ def _remedy(jobs: Sequence[Job], statuses: Sequence[JobStatus]) -> str:
             if state and not state.waiting:
                 paused = [*map(_counted_as, statuses)].count(PAUSED)
                 pruned = f", with {paused} pruned" if paused else ""
-                return as_called(f"the search has ended{pruned}: see `kuiper report {word}`")
+                return f"the search has ended{pruned}: see `kuiper report {word}`"
         if is_submit_folder(key):
-            return as_called(f"another file has replaced this search: `kuiper submit {as_word(key)}` continues it")
-        return as_called(f"`kuiper wait {word}` drives the search and shows its result")
+            return f"another file has replaced this search: `kuiper submit {as_word(key)}` continues it"
+        return f"`kuiper wait {word}` drives the search and shows its result"
     gaps = [job for job, status in zip(jobs, statuses, strict=True) if status.state.value != "SUCCEEDED"]
     if jobs[0].found or not gaps or not all(status.state.final for status in statuses):
         return ""
     if (word := word_for(jobs)) == jobs[0].run_id:
-        return as_called(f"`kuiper resume {gaps[0].run_id}` runs the first of the {len(gaps)} that have not succeeded")
-    return as_called(f"`kuiper resume {word}` runs the {len(gaps)} that have not succeeded")
+        return f"`kuiper resume {gaps[0].run_id}` runs the first of the {len(gaps)} that have not succeeded"
+    return f"`kuiper resume {word}` runs the {len(gaps)} that have not succeeded"
 
 
-def watch(
-    watcher: Watcher, console: Console, transient: bool = False, devices: DeviceWarnings | None = None
-) -> list[JobStatus]:
+def watch(watcher: Watcher, console: Console, transient: bool = False, told: Told | None = None) -> list[JobStatus]:
     """Show the cells until all have ended: in place on a terminal, else the headline every `LINE_INTERVAL`.
 
     `transient` clears the display at the end, for a caller that prints a summary.
@@ -200,13 +217,14 @@ def watch(
     from rich.live import Live
 
     from kuiper.display.conditions import ConditionNotices
+    from kuiper.display.fitted_table import Wrapped
 
     conditions = ConditionNotices(watcher.jobs)
-    jobs, new_warnings = watcher.jobs, (devices or DeviceWarnings()).new
+    jobs, told = watcher.jobs, Told() if told is None else told
 
     def warn(statuses: Sequence[JobStatus]) -> None:
-        for line in (*new_warnings(jobs, statuses), *conditions.new(jobs, statuses)):
-            console.print(line, markup=False, highlight=False)
+        for line in (*device_warnings(jobs, statuses, told), *conditions.new(jobs, statuses, told)):
+            console.print(Wrapped(line))
 
     if console.is_terminal:
         with Live(console=console, auto_refresh=False, transient=transient) as live:
@@ -214,14 +232,14 @@ def watch(
                 warn(statuses)
                 live.update(view(jobs, statuses, console), refresh=True)
         return statuses
-    told, due = "", 0.0
+    last, due = "", 0.0
     for statuses in looks(watcher):
         warn(statuses)
-        line = headline(jobs, statuses)
+        counts = states_text(jobs, statuses)
         ended = all(status.state.final for status in statuses)
-        if line.partition(";")[0] != told and (not transient if ended else time.monotonic() >= due):
-            told, due = line.partition(";")[0], time.monotonic() + LINE_INTERVAL
-            console.print(line, markup=False, highlight=False)
+        if counts != last and (not transient if ended else time.monotonic() >= due):
+            last, due = counts, time.monotonic() + LINE_INTERVAL
+            console.print(headline(jobs, statuses))
     return statuses
 
 

@@ -9,6 +9,7 @@ from kuiper.analysis.fairness import Measured, condition_notes
 from kuiper.cluster.runs.ledger import Job, config_of, find, project_of, study_of
 from kuiper.cluster.runs.states import JobStatus, parse_events
 from kuiper.cluster.runs.submits import selecting
+from kuiper.display.once import Told
 from kuiper.errors import KuiperError
 from kuiper.results.notes import WARNING
 
@@ -18,7 +19,6 @@ class ConditionNotices:
 
     def __init__(self, jobs: Sequence[Job]) -> None:
         self._seed = jobs[0].cell.get("seed")
-        self._given: set[str] = set()
         self._runs: dict[str, Measured] = {}
         self._was_final: dict[str, bool] = {}
         followed = {job.run_id for job in jobs}
@@ -27,15 +27,15 @@ class ConditionNotices:
                 if job.run_id not in followed:
                     self._read(job, is_final=True)
 
-    def new(self, jobs: Sequence[Job], statuses: Sequence[JobStatus]) -> list[str]:
+    def new(self, jobs: Sequence[Job], statuses: Sequence[JobStatus], told: Told) -> list[str]:
         """Return the lines that were not given yet."""
         before = dict(self._was_final)
         for job, status in zip(jobs, statuses, strict=True):
             if (status.evaluation or {}).get("step") or any(process.step for process in status.processes[:1]):
                 self._read(job, status.state.final)
         found = condition_notes(list(self._runs.values())) if self._was_final != before else []
-        notes = [note for note in found if note.code not in self._given]
-        self._given.update(note.code for note in notes)
+        notes = [note for note in found if note.code not in told]
+        told.update(key for note in notes for key in (note.code, note.topic))
         return [f"{'warning' if note.level == WARNING else 'note'}: {note}" for note in notes]
 
     def _read(self, job: Job, is_final: bool) -> None:

@@ -34,9 +34,7 @@ def print_table(rows: Sequence[Mapping[str, Any]], final_only: bool = False, is_
     if not final_only:
         columns["best"] = [_score(row, f"best_{score.name}", score) for row in rows]
         columns |= _time_column(rows, score)
-    table = FittedTable(box=None, pad_edge=False)
-    for heading in columns:
-        table.add_column(heading, overflow="fold")
+    table = FittedTable(*columns, box=None, pad_edge=False)
     for texts in zip(*columns.values(), strict=True):
         table.add_row(*texts)
     console().print(table)

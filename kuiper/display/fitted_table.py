@@ -1,4 +1,4 @@
-"""A terminal table that never crops a cell, or splits a name or a number."""
+"""A table and a text for Rich that never crop a cell, or split a name, a number or a command."""
 
 from __future__ import annotations
 
@@ -9,9 +9,12 @@ from typing import TYPE_CHECKING
 
 from rich.cells import cell_len
 from rich.console import Console, ConsoleOptions, RenderResult
-from rich.padding import Padding
 from rich.table import Column, Table
 from rich.text import Text
+
+from kuiper.display.called import as_called
+from kuiper.display.output import COLOURS, console
+from kuiper.display.wrapping import wrap
 
 if TYPE_CHECKING:
     from kuiper.analysis import tables
@@ -21,6 +24,19 @@ SHORT = 20
 NAME_WIDTH = 16
 """The width of the first column if its longer names get lines of their own."""
 _QUANTITY = re.compile(r"\S+(?: ± \S+)?(?: %)?")
+
+
+class Wrapped:
+    """A text that is wrapped between words, with the states of jobs in their colours."""
+
+    def __init__(self, text: str, style: str = "") -> None:
+        self._text, self._style = as_called(text), style
+
+    def __rich_console__(self, console: Console, options: ConsoleOptions) -> RenderResult:
+        text = Text(wrap(self._text, options.max_width), self._style, no_wrap=True, overflow="ignore")
+        for state, colour in COLOURS.items():
+            text.highlight_words([state], colour)
+        yield text
 
 
 class FittedTable(Table):
@@ -33,7 +49,7 @@ class FittedTable(Table):
         below: an indented text under a row, by the row's index.
     """
 
-    below: Mapping[int, Text] = MappingProxyType({})
+    below: Mapping[int, str] = MappingProxyType({})
 
     def __rich_console__(self, console: Console, options: ConsoleOptions) -> RenderResult:
         columns = [
@@ -44,16 +60,15 @@ class FittedTable(Table):
         widths = _widths(columns, room)
         if widths is None:
             for row in range(1, self.row_count + 1):
-                yield from (
-                    Text(": ").join(filter(None, (cells[0], cells[row]))) for cells in columns if cells[row].plain
-                )
+                pairs = ((cells[0].plain, cells[row].plain) for cells in columns)
+                yield from (Wrapped(f"{heading}: {cell}" if heading else cell) for heading, cell in pairs if cell)
                 yield from self._below(row - 1)
                 yield Text()
             return
         for index, (name, *cells) in enumerate(zip(*columns, strict=True)):
             is_long = _longest_word(name) > widths[0]
             if is_long:
-                yield name
+                yield Wrapped(name.plain)
             laid_out = [
                 Column(width=width, justify=one.justify) for one, width in zip(self.columns, widths, strict=True)
             ]
@@ -64,7 +79,7 @@ class FittedTable(Table):
 
     def _below(self, row: int) -> RenderResult:
         if row in self.below:
-            yield Padding(self.below[row], (0, 0, 0, 2), expand=False)
+            yield Wrapped(f"  {self.below[row]}", "dim")
 
 
 def _widths(columns: Sequence[Sequence[Text]], room: int) -> list[int] | None:
@@ -90,18 +105,16 @@ def _widths(columns: Sequence[Sequence[Text]], room: int) -> list[int] | None:
     return widths
 
 
-def scores_text(scores: tables.Table) -> str:
+def scores_text(scores: tables.Table, with_notes: bool = False) -> str:
     """Return a table of scores and its caption, fitted to the terminal."""
-    from kuiper.analysis.tables import as_grid
-    from kuiper.display.output import console
-
-    grid, terminal = as_grid(scores), console()
-    table = FittedTable(*grid.flat_header, box=None, pad_edge=False)
-    for row in grid.rows:
-        table.add_row(*(Text("\n".join(text.splitlines()), "bold" if best else "") for text, best in row))
+    terminal = console()
     with terminal.capture() as captured:
-        terminal.print(table)
-    return captured.get() + grid.caption
+        for grid in scores.grid().stacked:
+            table = FittedTable(*grid.flat_header, box=None, pad_edge=False)
+            for row in grid.rows:
+                table.add_row(*(Text("\n".join(text.splitlines()), "bold" if best else "") for text, best in row))
+            terminal.print(table, Wrapped(grid.caption), *(Wrapped(f"- {each}") for each in grid.notes if with_notes))
+    return captured.get().rstrip()
 
 
 def _width(cell: Text) -> int:

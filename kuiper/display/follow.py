@@ -6,17 +6,18 @@ import math
 import time
 from collections import deque
 from collections.abc import Iterator
-from typing import TYPE_CHECKING, Any, Protocol
+from typing import TYPE_CHECKING, Any
 
 from kuiper.agent import timeouts
 from kuiper.cluster.runs.ledger import Job
 from kuiper.cluster.runs.states import JobStatus, parse_events
 from kuiper.cluster.watch.watcher import Watcher
-from kuiper.display.called import as_called
 from kuiper.display.conditions import ConditionNotices
-from kuiper.display.devices import DeviceWarnings
+from kuiper.display.devices import device_warnings
+from kuiper.display.fitted_table import Wrapped
 from kuiper.display.log_warnings import LogWarnings
 from kuiper.display.notices import HostNotices, unreached
+from kuiper.display.once import Told
 from kuiper.display.output import (
     LINE_INTERVAL,
     console,
@@ -38,30 +39,27 @@ if TYPE_CHECKING:
 READ_INTERVAL, STATUS_INTERVAL, FINAL_STATUS_INTERVAL = 0.1, 1.0, 0.25
 
 
-class View(Protocol):
+class View:
     """Shows events of metrics.jsonl, a stall as one more event, and warnings of the logs."""
-
-    def show(self, event: dict[str, Any]) -> None: ...
-
-    def warn(self, line: str) -> None: ...
-
-    def close(self) -> None: ...
-
-
-class Silent:
-    """Shows nothing."""
 
     def show(self, event: dict[str, Any]) -> None:
         pass
 
     def warn(self, line: str) -> None:
-        pass
+        note(line)
 
     def close(self) -> None:
         pass
 
 
-class Lines:
+class Silent(View):
+    """Shows nothing."""
+
+    def warn(self, line: str) -> None:
+        pass
+
+
+class Lines(View):
     """Progress for files and pipes: the first and last evaluation, and one per `LINE_INTERVAL` in between."""
 
     def __init__(self) -> None:
@@ -86,14 +84,8 @@ class Lines:
         elif event.get("event") == "diverged":
             note(f"{divergence_text(event.get('step'), self.unit)}: {event.get('reason')}")
 
-    def warn(self, line: str) -> None:
-        note(line)
 
-    def close(self) -> None:
-        pass
-
-
-class Bar:
+class Bar(View):
     """A live progress bar with step or round, test score, training loss and rate; for terminals."""
 
     WINDOW = 3.0
@@ -130,7 +122,7 @@ class Bar:
             self.progress.update(self.task, completed=step if "early_end" in event else self.total or step)
 
     def warn(self, line: str) -> None:
-        self.progress.console.print(as_called(line), markup=False, highlight=False)
+        self.progress.console.print(Wrapped(line))
 
     def close(self) -> None:
         self.progress.stop()
@@ -167,13 +159,12 @@ def _two_lines(display: Console) -> Progress:
     """Return a bar that shrinks to keep the step count and the time left, with the metrics on a line below it."""
     from rich.progress import BarColumn, MofNCompleteColumn, Progress, TextColumn, TimeRemainingColumn
     from rich.table import Column
-    from rich.text import Text
 
     class TwoLines(Progress):
         def get_renderables(self) -> Iterator[RenderableType]:
             yield self.make_tasks_table(self.tasks)
             for task in self.tasks:
-                yield Text("  ".join(filter(None, (task.fields[name] for name in ("score", "loss", "rate")))))
+                yield Wrapped("  ".join(filter(None, (task.fields[name] for name in ("score", "loss", "rate")))))
 
     return TwoLines(
         TextColumn("{task.description}", markup=False), BarColumn(),
@@ -187,16 +178,17 @@ def follow(
     shown: View,
     warnings: LogWarnings | None = None,
     watcher: Watcher | None = None,
-    devices: DeviceWarnings | None = None,
+    told: Told | None = None,
 ) -> JobStatus:
     """Show a job until it has ended; return its last status. KeyboardInterrupt passes through.
 
     Args:
         warnings: where its warnings come from; None shows all that are in its logs.
         watcher: a detailed one of this job alone.
+        told: the topics that the command has shown already.
     """
     watcher = watcher or Watcher([job], detailed=True)
-    watcher.tell, devices = shown.warn, devices or DeviceWarnings()
+    watcher.tell, told = shown.warn, Told() if told is None else told
     warnings = warnings or LogWarnings(job)
     offset, rest, observed_at, notices = 0, b"", 0.0, HostNotices([job])
     ended_at: float | None = None
@@ -213,11 +205,10 @@ def follow(
                 notices.tell(unreached([status]))
                 if status.stalled:
                     shown.show({"event": "stalled", "step": status.processes[0].step, "reason": status.reason})
-                for line in trials.new(status) + output.new(status):
-                    shown.warn(line)
-                for line in devices.new([job], [status]) + (conditions.new([job], [status]) if conditions else []):
-                    shown.warn(line)
-                for line in () if isinstance(shown, Silent) else warnings.new(whole=status.over):
+                lines = [*trials.new(status), *output.new(status), *device_warnings([job], [status], told)]
+                lines += conditions.new([job], [status], told) if conditions else []
+                lines += [] if isinstance(shown, Silent) else warnings.new(whole=status.over)
+                for line in lines:
                     shown.warn(line)
             if is_stale:
                 time.sleep(READ_INTERVAL)

@@ -9,6 +9,8 @@ from typing import Any
 from kuiper.cluster.commands.logs import Line, read_new, readers
 from kuiper.cluster.runs.ledger import Job
 from kuiper.cluster.runs.states import parse_events
+from kuiper.display.cells import cell_name
+from kuiper.display.once import Told
 
 MAX_SHOWN = 20
 """Different warnings of a job that are shown; `logs` has the others."""
@@ -27,8 +29,8 @@ class LogWarnings:
         self._job = job
         self._sources = readers(job)
         self._shown: set[str] = set()
-        self._inferred: set[str] = set()
-        self._errors: set[str] = set()
+        self._inferred = Told()
+        self._errors = Told()
 
     def skip(self) -> LogWarnings:
         """Pass over what an earlier attempt has logged; returns itself."""
@@ -49,9 +51,8 @@ class LogWarnings:
             if (message := str((line.record or {}).get("msg"))).startswith(PREPARING):
                 progress = [f"{line.process}: {message}"]
             text = _text(line.record or {})
-            if not text and (line.record or {}).get("inferred") and message not in self._inferred:
-                self._inferred.add(message)
-                lines.append(f"inferred: {message}")
+            if not text and (line.record or {}).get("inferred"):
+                lines += self._inferred.new([f"inferred: {message}"])
             if not text or text in self._shown or len(self._shown) > MAX_SHOWN:
                 continue
             self._shown.add(text)
@@ -67,8 +68,7 @@ class LogWarnings:
         lines = []
         for line in logged if self._job.paths.watcher.exists() else ():
             record = line.record or {}
-            if record.get("level") == BUNYAN_FATAL and "err" in record and str(record.get("msg")) not in self._errors:
-                self._errors.add(str(record.get("msg")))
+            if record.get("level") == BUNYAN_FATAL and "err" in record and self._errors.new([str(record.get("msg"))]):
                 lines.append(f"error of {line.process}: {record.get('msg')}")
         return lines
 
@@ -84,7 +84,7 @@ def study_lines(jobs: Sequence[Job], study: str) -> Iterator[str]:
             for record in parse_events(log.read_text(errors="replace") if log.exists() else ""):
                 if _text(record) or record.get("inferred"):
                     kind, message = "warning" if _text(record) else "inferred", str(record.get("msg"))
-                    found.setdefault((kind, re.sub(r"\d+", "", message)), {}).setdefault(job.job_name, message)
+                    found.setdefault((kind, re.sub(r"\d+", "", message)), {}).setdefault(cell_name(job), message)
     for kind, pattern in ("inferred", "inferred"), ("warning", "WARN"):
         groups = [by_job for key, by_job in found.items() if key[0] == kind]
         for by_job in groups[:MAX_SHOWN_OF_STUDY]:

@@ -5,7 +5,8 @@ from __future__ import annotations
 from typing import TYPE_CHECKING, Any
 
 from kuiper.display.cells import headline, looks
-from kuiper.display.output import divergence_text, note, score_text
+from kuiper.display.follow import View
+from kuiper.display.output import divergence_text, score_text
 
 if TYPE_CHECKING:
     from rich.console import Console
@@ -16,7 +17,7 @@ WIDTH = 20
 """Characters of the bar."""
 
 
-class Line:
+class Line(View):
     """A view for `follow` that shows a bar, the step and the last score of a job.
 
     Args:
@@ -46,13 +47,6 @@ class Line:
         full = WIDTH * min(self.step, self.steps) // self.steps if self.steps else 0
         told = [f"{self.unit} {self.step}/{self.steps}", self.score, self.fault]
         return f"{self.name}  {'█' * full}{'░' * (WIDTH - full)}  {'  '.join(filter(None, told))}"
-
-    def warn(self, line: str) -> None:
-        """Print a warning below."""
-        note(line)
-
-    def close(self) -> None:
-        """Leave the last line."""
 
 
 def watch(watcher: Watcher, console: Console) -> None:

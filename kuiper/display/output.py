@@ -14,7 +14,7 @@ from typing import TYPE_CHECKING, Any, NoReturn
 from kuiper._base.score import ATTACK_SUCCESS, CLIENT_MEANS, CLIENTS, PEERS, SERVER, Score
 from kuiper._base.score.holders import other_holder
 from kuiper._base.score.names import NODES_MEAN, label_of, name_fault
-from kuiper.display.called import all_as_called, as_called
+from kuiper.display.called import all_as_called
 from kuiper.display.wrapping import wrapped
 from kuiper.results.degraded import degraded_text
 from kuiper.results.early_end import early_end_text
@@ -62,11 +62,11 @@ def fail(error: KuiperError, as_json: bool) -> NoReturn:
 def console(stderr: bool = False, quiet: bool = False) -> Console:
     """Return a console that prints strings literally: `[red]` and `:smile:` may be part of a user's name for something.
 
-    Outside a terminal it is wide enough for any table.
+    It crops nothing, and wraps only tables and `Wrapped` texts. Outside a terminal it is wide enough for any table.
     """
     from rich.console import Console
 
-    made = Console(stderr=stderr, quiet=quiet, markup=False, emoji=False, highlight=False)
+    made = Console(stderr=stderr, quiet=quiet, markup=False, emoji=False, highlight=False, soft_wrap=True)
     if not (made.is_terminal or made.is_jupyter):
         made.width = 250
     return made
@@ -75,7 +75,7 @@ def console(stderr: bool = False, quiet: bool = False) -> Console:
 def note(line: str) -> None:
     """Tell the user something beside the result."""
     try:
-        sys.stderr.write(wrapped(as_called(line), sys.stderr) + "\n")  # at once: several threads may write
+        sys.stderr.write(wrapped(line, sys.stderr) + "\n")  # at once: several threads may write
         sys.stderr.flush()
     except BrokenPipeError:  # A reader that has left, as in `submit 2>&1 | head`, must not cancel the command.
         os.dup2(os.open(os.devnull, os.O_WRONLY), sys.stderr.fileno())
@@ -127,6 +127,7 @@ def status_json(job: Job, status: JobStatus) -> dict[str, Any]:
         "saving",
         "disk_full",
         "is_copy",
+        "is_behind_job",
         "script",
     )
     processes = [{key: value for key, value in asdict(one).items() if key not in internal} for one in status.processes]

@@ -66,40 +66,35 @@ def _occasional(show: Progress) -> Iterator[Progress]:
         ended.set()
 
 
-class Clock:
-    """Seconds since it was made."""
+class Lines:
+    """A line for everything that is said; for files and pipes."""
 
     def __init__(self) -> None:
         self._start = time.monotonic()
 
-    @property
-    def elapsed(self) -> float:
-        return time.monotonic() - self._start
-
-
-class Lines(Clock):
-    """A line for everything that is said; for files and pipes."""
-
     def __call__(self, line: str, host: str = "") -> None:
-        note(f"{self.elapsed:6.1f} s  {host}{': ' if host else ''}{line}")
+        note(f"{time.monotonic() - self._start:6.1f} s  {host}{': ' if host else ''}{line}")
 
 
-class Hosts(Clock):
+class Hosts:
     """A line per host with its latest step and time; lines about no host stand above them.
 
     Where they do not fit on the terminal, the hosts with the latest steps are shown.
     """
 
     def __init__(self) -> None:
-        super().__init__()
+        self._start = time.monotonic()
         self.live: Live | None = None
         self._steps: dict[str, tuple[float, str]] = {}
 
     def __call__(self, line: str, host: str = "") -> None:
+        from kuiper.display.fitted_table import Wrapped
+
+        elapsed = time.monotonic() - self._start
         if host:
-            self._steps[host] = self.elapsed, line
+            self._steps[host] = elapsed, line
         elif self.live is not None:
-            self.live.console.print(f"{self.elapsed:6.1f} s  {line}", highlight=False, markup=False)
+            self.live.console.print(Wrapped(f"{elapsed:6.1f} s  {line}"))
 
     def __rich_console__(self, console: Console, options: ConsoleOptions) -> RenderResult:
         from rich.text import Text

@@ -12,7 +12,6 @@ from kuiper.cluster.runs.ledger import Job, config_of, unit_of
 from kuiper.cluster.runs.saved_step import saved_step
 from kuiper.cluster.runs.states import State
 from kuiper.cluster.runs.submits import word_for
-from kuiper.display.called import as_called
 from kuiper.display.cells import is_study
 from kuiper.display.output import span
 from kuiper.errors import KuiperError
@@ -31,17 +30,17 @@ def resume_lines(jobs: Sequence[Job], statuses: Sequence[JobStatus]) -> Iterator
     running = [(job, status) for job, status in seen if _trains(status) and job.kind.has_checkpoints]
     running.sort(key=lambda pair: not _obstacle(pair[1]))
     for job, status in running[:_SHOWN]:
-        yield as_called(f"{job.job_name} has {_checkpoint_text(job, status)}")
+        yield f"{job.job_name} has {_checkpoint_text(job, status)}"
     pairs = [(job, status) for job, status in seen if _was_interrupted(status)]
     pairs.sort(key=lambda pair: not _loss_warning(pair[1]))
     is_queued = any(job.scheduled and not status.over for job, status in seen)
     word = word_for(jobs) if pairs and is_study(jobs) and not is_queued else ""
     for job, status in pairs[:_SHOWN]:
-        yield as_called(_resume_text(job, status, job.run_id if word in ("", jobs[0].run_id) else word))
+        yield _resume_text(job, status, job.run_id if word in ("", jobs[0].run_id) else word)
     if len(pairs) > _SHOWN:
         yield f"and {len(pairs) - _SHOWN} more jobs were interrupted"
     if found := incomplete(seen):
-        yield as_called(_incomplete_text(found, word_for(jobs)))
+        yield _incomplete_text(found, word_for(jobs))
 
 
 def _incomplete_text(found: Sequence[tuple[Job, JobStatus]], name: str) -> str:

@@ -13,11 +13,12 @@ from kuiper.cluster.runs.ledger import Job, study_of, unit_of
 from kuiper.cluster.runs.states import JobStatus, State
 from kuiper.cluster.runs.submits import selecting, word_for
 from kuiper.cluster.runs.watch import incomplete_copy
-from kuiper.display.called import as_called, program
-from kuiper.display.cells import FAILED, headline
+from kuiper.display.called import program
+from kuiper.display.cells import FAILED, cell_name, headline
 from kuiper.display.dashboards import tracker_lines
 from kuiper.display.identical import identical_lines
 from kuiper.display.log_warnings import study_lines
+from kuiper.display.once import Told, once_each
 from kuiper.display.output import dated_score_text, evaluation_text, marks_text, short
 from kuiper.display.script_output import failure_lines, sharing_lines, written_lines
 from kuiper.display.search import search_lines
@@ -32,14 +33,14 @@ REASON_LINES = 4
 JOBS_LISTED = 5
 
 
-def job_summary(job: Job, status: JobStatus, quiet: bool = False) -> Iterator[str]:
-    """Yield the summary of one job; `quiet` omits the next command."""
+def job_summary(job: Job, status: JobStatus, quiet: bool = False, told: Told | None = None) -> Iterator[str]:
+    """Yield the summary of one job; `quiet` omits the next command. `told` has what was shown already."""
     unit, first = unit_of(job), job.paths.process(job.processes[0].name)
     took = ""
     if status.processes and status.processes[0].ended and status.processes[0].started:
         took = f" in {status.processes[0].ended - status.processes[0].started:.1f} s"
     yield f"{job.job_name}  {job.run_id}  {status.state}{took}  {marks_text(status, unit)}".rstrip()
-    reason = as_called(status.reason).splitlines()
+    reason = status.reason.splitlines()
     if len(reason) > REASON_LINES:
         reason = [*reason[: REASON_LINES - 2], "...", reason[-1]]
     yield from (f"  {line}" for line in reason)
@@ -49,7 +50,7 @@ def job_summary(job: Job, status: JobStatus, quiet: bool = False) -> Iterator[st
         yield f"  {unit} {status.evaluation.get('step')}: {evaluation_text(status.evaluation, unit)}"
     yield from (f"  {line}" for line in share_lines(first.training_perf, unit))
     yield from (f"  {line}" for line in caveat_lines(status.caveats))
-    yield from _warnings([job])
+    yield from _warnings([job], told or Told())
     yield from (f"  {line}" for line in disturbance_lines(first.training_perf, unit))
     yield from (f"  {line}" for line in tracker_lines([job], [status]))
     yield from (f"  {line}" for line in written_lines([job], job.run_id))
@@ -61,14 +62,14 @@ def job_summary(job: Job, status: JobStatus, quiet: bool = False) -> Iterator[st
         yield f"  next: {program()} {_next_command(job, status)}"
 
 
-def study_summary(jobs: Sequence[Job], statuses: Sequence[JobStatus]) -> Iterator[str]:
+def study_summary(jobs: Sequence[Job], statuses: Sequence[JobStatus], told: Told) -> Iterator[str]:
     """Yield the summary of a study. A large one lists only the jobs that need attention."""
     name, listed = study_of(jobs), list(zip(jobs, statuses, strict=True))
     word = word_for(jobs)
     yield headline(jobs, statuses)
     yield from identical_lines(jobs, statuses)
-    yield from (f"  {as_called(line)}" for line in study_lines(jobs, word))
-    yield from _warnings(jobs)
+    yield from (f"  {line}" for line in told.new(study_lines(jobs, word)))
+    yield from _warnings(jobs, told)
     yield from (f"  {line}" for line in tracker_lines(jobs, statuses))
     yield from (f"  {line}" for line in (*written_lines(jobs, word), *sharing_lines(jobs)))
     yield from _breakdown(selecting(jobs)[0] or name, word, jobs)
@@ -81,12 +82,10 @@ def study_summary(jobs: Sequence[Job], statuses: Sequence[JobStatus]) -> Iterato
     elif len(jobs) > JOBS_LISTED:
         yield from _metric_range(statuses)
         listed = [(job, status) for job, status in listed if status.state.exit_code or marks_text(status)]
-    for job, status in listed[:JOBS_LISTED]:
-        result = [dated_score_text(status, unit_of(job)), marks_text(status, unit_of(job))]
-        reason = as_called(status.reason.partition("\n")[0])
-        yield "  " + "  ".join(filter(None, [job.job_name, status.state, *result, reason]))
-    if len(listed) > JOBS_LISTED:
-        yield f"  and {len(listed) - JOBS_LISTED} more: {program()} status {word}"
+    lines = once_each(((cell_name(job), _outcome(job, status)) for job, status in listed), "  ")
+    yield from (f"  {line}" for line in lines[:JOBS_LISTED])
+    if len(lines) > JOBS_LISTED:
+        yield f"  and more: `kuiper status {word}`"
     yield from islice((line for job, status in listed for line in _remedy(job, status)), 1)
     yield f"  files: {short(max(jobs, key=lambda job: job.created).paths.log_path / name)}"
     if failed := [job for job, status in listed if status.state is State.FAILED]:
@@ -96,6 +95,13 @@ def study_summary(jobs: Sequence[Job], statuses: Sequence[JobStatus]) -> Iterato
     else:
         command = f"{'report' if all(map(_has_results, jobs)) else 'collect'} {word}"
     yield f"  next: {program()} {command}"
+
+
+def _outcome(job: Job, status: JobStatus) -> str:
+    """Return the state of a job with its marks, and with the first line of its reason or else its score."""
+    detail = status.reason.partition("\n")[0] if status.state.exit_code == FAILED else ""
+    parts = status.state, detail or dated_score_text(status, unit_of(job)), marks_text(status, unit_of(job))
+    return "  ".join(filter(None, parts))
 
 
 def _breakdown(name: str, word: str, jobs: Sequence[Job]) -> Iterator[str]:
@@ -115,10 +121,10 @@ def _breakdown(name: str, word: str, jobs: Sequence[Job]) -> Iterator[str]:
 def _remedy(job: Job, status: JobStatus) -> Iterator[str]:
     error = job.paths.process(job.processes[0].name).folder / "error.json"
     if status.state.exit_code == FAILED and (remedy := (read_json(error) or {}).get("remedy")):
-        yield f"  -> {as_called(' '.join(remedy.splitlines()))}"
+        yield f"  -> {' '.join(remedy.splitlines())}"
 
 
-def _warnings(jobs: Sequence[Job]) -> list[str]:
+def _warnings(jobs: Sequence[Job], told: Told) -> list[str]:
     """Return the warnings on the results that are on this machine. Caveats are shown with the states instead."""
     from kuiper.analysis.notes import collect
     from kuiper.analysis.runs import load_runs
@@ -129,9 +135,8 @@ def _warnings(jobs: Sequence[Job]) -> list[str]:
     except KuiperError:  # There are none, or one is damaged, which must not hide the summary.
         return []
     caveats = {label for run in runs for label in run.caveats}
-    return [
-        f"  warning: {note}" for note in collect(runs, NUMBERS) if note.level == WARNING and note.code not in caveats
-    ]
+    notes = (note for note in collect(runs, NUMBERS) if note.level == WARNING and note.code not in caveats)
+    return [f"  warning: {note}" for note in told.new(notes)]
 
 
 def _metric_range(statuses: Sequence[JobStatus]) -> Iterator[str]:

@@ -5,26 +5,33 @@ from __future__ import annotations
 import re
 import shutil
 import sys
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterator
 from typing import TextIO
 
-_WORD = re.compile(r"( *)(-o .*|next: .*|(?<=  )[^\s`]+ [^\s`]+(?=  |$)|(?:`[^`]*`|\S)+)")
-"""A command or a list of options counts as one word, so that it can be copied. So does a column such as "loss 0.5"."""
+from kuiper.display.called import as_called
+
+_COPIED = r"-o .*|(?:next|figure|files|training_perf): .*"
+_WORD = re.compile(rf"( *)({_COPIED}|(?<=  )[^\s`]{{1,30}} [^\s`]{{1,30}}(?=  |$)|(?:`[^`]*`|\S)+)")
+"""Options, a command or a path count as one word, so that they can be copied. So does a column such as "loss 0.5"."""
 _LABEL = re.compile(r" *(\S.{0,23}? {2,}|-> )?")
 """The first column of a line. Continuation lines begin below the text after it."""
 
 
-def wrapped(text: str, stream: TextIO | None, indent: int | None = None) -> str:
-    """Return text wrapped to the terminal's width, or unchanged if the stream is no terminal."""
-    if stream is None or not stream.isatty():
-        return text
-    width = shutil.get_terminal_size().columns
+def wrap(text: str, width: int, indent: int | None = None) -> str:
+    """Return text in lines of at most `width` characters. A longer word gets a line of its own."""
     return "\n".join(part for line in text.split("\n") for part in _parts(line, width, indent))
 
 
-def print_lines(lines: Iterable[str]) -> None:
-    """Print lines on standard output, wrapped if that is a terminal."""
-    print(wrapped("\n".join(lines), sys.stdout))
+def wrapped(text: str, stream: TextIO | None, indent: int | None = None) -> str:
+    """Return text with its commands as the user calls them, and wrapped if the stream is a terminal."""
+    text = as_called(text)
+    return wrap(text, shutil.get_terminal_size().columns, indent) if stream and stream.isatty() else text
+
+
+def say(*lines: object, sep: str = "\n") -> None:
+    """Print lines for the user on standard output, wrapped if that is a terminal."""
+    if lines:
+        print(wrapped(sep.join(map(str, lines)), sys.stdout), flush=True)
 
 
 def _parts(line: str, width: int, indent: int | None) -> Iterator[str]:
@@ -33,9 +40,9 @@ def _parts(line: str, width: int, indent: int | None) -> Iterator[str]:
         indent = max(2, label.end() if label else 0)
     part = ""
     for spaces, word in _WORD.findall(line):
-        if len(part) > indent and len(part + spaces + word) > width:
-            yield part
-            part = " " * indent + word
-        else:
+        if not part or len(part + spaces + word) <= width:
             part += spaces + word
+        else:
+            yield part
+            part = " " * min(indent, width - len(word)) + word
     yield part

@@ -14,6 +14,9 @@ NUMBERS = frozenset({SCORE, TIME, BYTES})
 CURVES = "curves"
 """Affected by notes that apply only where runs are drawn against the same axes."""
 
+CPU_FALLBACK, HIDDEN_DIFFERENCE = "CPU fallback", "hidden difference"
+"""Codes of notes that `submit` foresees."""
+
 REMARK = "remark"
 """The level of a note that accompanies the tables and plots that it affects."""
 WARNING = "warning"
@@ -37,7 +40,7 @@ KINDS = dict.fromkeys(LABELS, Kind(level=WARNING)) | {
     "different environments": Kind(),
     "different code": Kind(),
     "different inputs": Kind(),
-    "hidden difference": Kind(level=WARNING),
+    HIDDEN_DIFFERENCE: Kind(level=WARNING),
     "different samples": Kind(level=WARNING),
     "different rounds": Kind(level=WARNING),
     "different work": Kind({SCORE, TIME}),
@@ -56,7 +59,7 @@ KINDS = dict.fromkeys(LABELS, Kind(level=WARNING)) | {
     "unequal times": Kind({SCORE}),
     "sparse evaluations": Kind({SCORE}, ADVICE),
     "disturbed": Kind({TIME}),
-    "CPU fallback": Kind({TIME}, WARNING),
+    CPU_FALLBACK: Kind({TIME}, WARNING),
     "code changed": Kind(level=WARNING),
     "data changed": Kind(level=WARNING),
     "artifact edited": Kind(level=WARNING),
@@ -85,6 +88,7 @@ class Note(str):
         runs: the directories of the runs that it was derived from; empty if it explains a selection or a table.
         fact: the first part of the string, for the reader of a paper.
         advice: the rest, for its author. It may continue a fact that ends with a colon or a semicolon.
+        topic: equal for notes that say the same in other words. It is the code, and `about` or else the fact.
     """
 
     code: str
@@ -93,11 +97,13 @@ class Note(str):
     level: str
     fact: str
     advice: str
+    topic: tuple[str, str]
 
-    def __new__(cls, code: str, fact: str, runs: Iterable[Path] = (), *, advice: str = "") -> Self:
+    def __new__(cls, code: str, fact: str, runs: Iterable[Path] = (), *, advice: str = "", about: str = "") -> Self:
         note = super().__new__(cls, f"{fact} {advice}" if advice else fact)
         note.fact, note.advice = fact, advice
         note.code, note.runs = code, tuple(runs)
+        note.topic = code, about or fact
         note.affects, note.level = kind_of(code)
         return note
 

@@ -78,8 +78,7 @@ class SpeedupTable(Table):
         counted = f"{seeds} seeds" if seeds > 1 else "one seed"
         yield f"Speed-up over {arrangement.baseline_name} in reaching {target}, {counted}."
         if seeds > 1:
-            yield "Speed-ups are geometric means over paired seeds, with 95% confidence intervals in parentheses."
-            yield f"Other columns: mean ± {self.spread_name}."
+            yield f"Costs: mean ± {self.spread_name}. Speed-ups: geometric mean (95% CI)."
         if self.scores:
             yield self.scores.readout_sentence
         if arrangement.worst_over:
@@ -121,7 +120,7 @@ def _ranked(column: Iterable[Entry], score: Score) -> list[Entry]:
 def _legend(rows: Sequence[Row], ranked: Sequence[Sequence[Entry]]) -> Iterator[str]:
     texts = [text for row in rows for text in row]
     if any(is_best for _, is_best in texts):
-        yield f"Bold: the best of its column{' among rows with the same baseline' if ranked[1:] else ''}."
+        yield f"Bold: best{' of the rows with the same baseline' if ranked[1:] else ''}."
     if any(LIKE_BEST in text for text, _ in texts):
         yield like_best_legend(entry for column in ranked for entry in column)
     yield from ranking_legend(ranked)

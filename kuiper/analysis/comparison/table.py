@@ -68,7 +68,7 @@ class Table:
     @property
     def spread_name(self) -> str:
         """The meaning of the number after `±`."""
-        return "standard deviation" if self.std else "95% confidence interval"
+        return "standard deviation" if self.std else "95% CI"
 
     @property
     def caption(self) -> str:
@@ -207,20 +207,18 @@ class Table:
         return [*texts, *(self.cell_text(row, column) for column in self.column_values)]
 
 
-def caption_of(tables: Sequence[Table]) -> str:
+def caption_of(tables: Sequence[Table], with_marks: bool = True) -> str:
     """Return the caption of one table, or of several with the same axes that are shown as one."""
     entries = [entry for table in tables for entry in table.cells.values() if entry.count]
     if not entries:
         return "No seed is complete."
-    arrangement = tables[0].arrangement
     sentences = [f"{_subject(tables)}{_seeds(entries, tables[0].spread_name)}."]
     sentences += [table.readout_sentence for table in tables]
-    if worst_over := arrangement.worst_over:
-        sentences.append(f"Entries name the {arrangement.names.words(worst_over)} that diverged or has the worst mean.")
     sentences += [table.time_sentence for table in tables]
     for name in filter(None, (table.arrangement.baseline_name for table in tables)):
         sentences.append(f"In parentheses: the speed-up over {name}.")
-    return " ".join(filter(None, dict.fromkeys([*sentences, *_legend(tables)])))
+    sentences += _legend(tables) if with_marks else []
+    return " ".join(filter(None, dict.fromkeys(sentences)))
 
 
 def _subject(tables: Sequence[Table]) -> str:
@@ -231,7 +229,7 @@ def _subject(tables: Sequence[Table]) -> str:
         parts.append(f"{' and '.join(table.heading for table in costs)} to {target}")
     subject = capitalised("; ".join(parts))
     if worst_over := tables[0].worst_over:
-        subject += f", the worst over {tables[0].arrangement.names.words(worst_over)}"
+        subject += f", worst {tables[0].arrangement.names.words(worst_over)}"
     return subject
 
 
@@ -257,7 +255,7 @@ def _legend(tables: Sequence[Table]) -> list[str]:
             if column in ranked and entry.mean is not None and not entry.best:
                 others.append((table.arrangement.entry_name(row, column), entry))
     on_test = _test_legend(others, any(entry.count > 1 for entry in entries))
-    return ["Bold: the best of its column.", *on_test, *ranking_legend(columns)]
+    return ["Bold: best.", *on_test, *ranking_legend(columns)]
 
 
 def _test_legend(others: Sequence[tuple[str, Entry]], has_seeds: bool) -> list[str]:

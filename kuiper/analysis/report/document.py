@@ -6,7 +6,6 @@ from collections.abc import Callable, Collection, Iterator, Sequence
 from dataclasses import dataclass, field, replace
 from typing import TYPE_CHECKING
 
-from kuiper.analysis.entries import LIKE_BEST, LIKE_BEST_LEGEND
 from kuiper.analysis.formats import Grid, Row
 from kuiper.analysis.style import Width
 from kuiper.results.display_names import DisplayNames
@@ -15,7 +14,6 @@ if TYPE_CHECKING:
     from matplotlib.figure import Figure
 
 __all__ = ["Grid", "Listing", "Picture", "Report", "Row", "Section", "renamed", "without_repeats"]
-_SHORT_LEGEND = f"{LIKE_BEST}: no significant difference from the best."
 
 
 def renamed(grid: Grid, names: DisplayNames, axes: Collection[str]) -> Grid:
@@ -81,10 +79,6 @@ def without_repeats(sections: Sequence[Section], shown: Sequence[str] = ()) -> I
             if isinstance(part, Grid | Picture):
                 part = replace(part, notes=[note for note in dict.fromkeys(part.notes) if note not in seen])
                 seen.update(part.notes)
-                if LIKE_BEST_LEGEND in seen:
-                    part = replace(part, caption=part.caption.replace(LIKE_BEST_LEGEND, _SHORT_LEGEND))
-                elif LIKE_BEST_LEGEND in part.caption:
-                    seen.add(LIKE_BEST_LEGEND)
             parts.append(part)
         yield Section(section.title, parts)
 

@@ -12,6 +12,7 @@ from kuiper.analysis.comparison.arrange import worst_case_axis
 from kuiper.analysis.comparison.layout import Layout
 from kuiper.analysis.comparison.request import Request
 from kuiper.analysis.comparison.steps import with_worst
+from kuiper.analysis.comparison.table import caption_of
 from kuiper.analysis.outcomes import COSTS
 from kuiper.analysis.readout import LAST
 from kuiper.analysis.report.document import Grid, Picture, renamed
@@ -60,17 +61,9 @@ def score_parts(
     for index, (shared, made, worst) in enumerate(tables(runs, layout, value, **options), start=1):
         parts.append(grid_of(with_worst(made, worst) if worst else made, shared))
         if made.value not in COSTS and not options.get("more_values") and _wants_map(made):
-            caption = f"{sentence(shared, made.arrangement.names)}{made.caption.partition(' Bold:')[0]}"
+            caption = sentence(shared, made.arrangement.names) + caption_of([made], with_marks=False)
             if any(entry.count and entry.remark for entry in made.cells.values()):
-                caption += " An asterisk marks a mean that lacks some seeds."
-            if any(entry.degraded_included for entry in made.cells.values()):
-                caption += " It also marks scores of degraded runs."
-            if any(entry.ended_early for entry in made.cells.values()):
-                caption += " It also marks scores of runs that ended early."
-            if any(entry.caveats for entry in made.cells.values()):
-                caption += " It also marks scores of runs with a caveat."
-            if any(entry.marks for entry in made.cells.values()):
-                caption += " It also marks disturbed times."
+                caption += " An asterisk marks a mean that has a remark in the table."
             parts.append(Picture(f"{name}-{index}", caption, partial(heat_map, made)))
     return parts
 

@@ -86,7 +86,7 @@ def composed(spec: Spec, simulate: bool = False, progress: Progress = silent) ->
     if spec.allow and kind.has_settings and progress is not silent:
         remarks = [*remarks, *(f"note: {line}" for line in selected_files(spec).notes)]
     differences = difference_warnings(compared) if kind.has_settings and progress is not silent else []
-    for line in [*remarks, *(f"warning: {line}" for line in differences)]:
+    for line in [*remarks, *differences]:
         once(line)
     return both
 

@@ -11,6 +11,7 @@ from kuiper.cluster.prepare.trial_build import SOON, build_once
 from kuiper.config import inferred
 from kuiper.config.bounds.peer_rounds import sets_parameter
 from kuiper.errors import SpecError
+from kuiper.results.notes import HIDDEN_DIFFERENCE, Note
 from kuiper.results.settings import hidden_differences
 
 if TYPE_CHECKING:
@@ -42,7 +43,7 @@ def difference_warnings(jobs: Sequence[tuple[Spec, dict[str, Any]]]) -> list[str
                 f"{_WEIGHTING} is samples, which has no effect: {used.reason}; "
                 f"use an aggregator `(updates, f, samples)`, or write `{_WEIGHTING}: uniform`",
             )
-    return [*warnings.values()]
+    return [Note(HIDDEN_DIFFERENCE, f"warning: {text}", about=key) for key, text in warnings.items()]
 
 
 def _has_unequal_clients(spec: Spec, config: dict[str, Any], built: dict[str, bool | None]) -> bool | None:

@@ -33,6 +33,7 @@ from kuiper.cluster.runs import ledger
 from kuiper.cluster.runs.description import submitter_of
 from kuiper.errors import ConflictError, HostError, KuiperError
 from kuiper.identity.gpus import MASK
+from kuiper.results.notes import CPU_FALLBACK, Note
 from kuiper.spec.hostnames import is_loopback, not_reached
 
 if TYPE_CHECKING:
@@ -75,6 +76,14 @@ class Finding:
     def warning(self) -> str:
         """The finding as a line of progress."""
         return f"warning: {self.host}: {self.detail}; {self.remedy}"
+
+
+class CpuFallback(Finding):
+    """A host whose processes will warn that they use the CPU."""
+
+    @property
+    def warning(self) -> str:
+        return Note(CPU_FALLBACK, super().warning, about=self.host)
 
 
 def refuse_wrong(findings: Iterable[Finding]) -> None:
@@ -173,7 +182,7 @@ def device_findings(spec: Spec, name: str, facts: Facts) -> Iterator[Finding]:
     else:
         return
     remedy += "; `device: cpu` turns this warning off"
-    yield Finding(name, "device", "warning", f"`device: auto` will use the CPU, because {cause}", remedy)
+    yield CpuFallback(name, "device", "warning", f"`device: auto` will use the CPU, because {cause}", remedy)
 
 
 def queue_findings(spec: Spec, name: str, facts: Facts) -> Iterator[Finding]:

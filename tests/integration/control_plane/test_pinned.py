@@ -173,4 +173,4 @@ def test_what_lies_beside_the_spec_changes_no_digest(tmp_path: Path) -> None:
     assert says("submit", str(spec), "--simulate", "--needed")[0]["run_id"] == second["run_id"]
     edit(tmp_path, 2)
     note = manager("submit", str(spec), "--simulate", "--needed", "-q").stderr
-    assert "spec/helper.py has changed: one job runs again" in note
+    assert "one job runs again: spec/helper.py (changed)" in note

@@ -64,7 +64,7 @@ def test_a_run_without_one_process_is_marked_and_not_reused(tmp_path: Path) -> N
     [absence] = seen["degraded"]
     assert (seen["state"], absence["nodes"], absence["back_at"]) == ("SUCCEEDED", [2, 3], None)
     assert absence["missing_from"] in (4, 5)
-    for command in (["list"], ["status", "study"], ["status", first["run_id"]], ["wait", "study"]):
+    for command in (["list", "--all"], ["status", "study"], ["status", first["run_id"]], ["wait", "study"]):
         done = manager(*command)
         assert (done.stdout + done.stderr).count("degraded: nodes 2-3 missing from step") == 1, command
     assert "nodes 2-3 missing" in manager("show", first["run_id"]).stdout
@@ -84,7 +84,7 @@ def test_a_run_without_one_process_is_marked_and_not_reused(tmp_path: Path) -> N
 
     shutil.rmtree(run_dir / "ps")  # as if it were on another host
     (run_dir / "job.json").write_text(json.dumps(record))
-    assert "degraded: process 2 failed" in manager("list").stdout
+    assert "degraded: process 2 failed" in manager("list", "--all").stdout and "1 degraded" in manager("list").stdout
 
 
 @pytest.mark.parametrize("momentum, degraded", [("none", False), ("damped", True)])

@@ -69,4 +69,4 @@ def test_a_study_ends_with_at_most_ten_lines(
 def test_tables_print_markup_as_it_was_typed(tmp_path: Path, text: str) -> None:
     for seed in (1, 2):
         ended(tmp_path, f"grid/seed={seed}", "FAILED", f"cannot read {text}.npz", series="grid")
-    assert CliRunner().invoke(app, ["status", "grid"]).stdout.count(f"cannot read {text}.npz") == 2
+    assert CliRunner().invoke(app, ["status", "grid"]).stdout.count(f"seed=1, seed=2: cannot read {text}.npz") == 1

@@ -8,13 +8,14 @@ from pathlib import Path
 
 import pytest
 from rich.console import Console, RenderableType
-from rich.text import Text
 
 from kuiper.cluster.commands.logs import Line
+from kuiper.cluster.prepare.findings import CpuFallback
 from kuiper.cluster.runs.states import JobStatus, ProcessStatus, State
 from kuiper.display import cells, follow
-from kuiper.display.devices import DeviceWarnings
-from kuiper.display.fitted_table import FittedTable
+from kuiper.display.devices import device_warnings
+from kuiper.display.fitted_table import FittedTable, Wrapped
+from kuiper.display.once import Told
 from kuiper.display.wrapping import wrapped
 from tests.support.commands import ended
 
@@ -47,27 +48,36 @@ def test_a_study_of_100_jobs_fits(cell: str, failed: int, tmp_path: Path) -> Non
     reason = "ps: exit code 1: RuntimeError: " + "mat1 and mat2 shapes cannot be multiplied\n" * 30
     states = ([State.FAILED] * failed + [State.SUCCEEDED] * 30 + [State.RUNNING] * 4 + [State.QUEUED] * 100)[:100]
     statuses = [JobStatus(state, reason * (state is State.FAILED), evaluation={"step": 3000, "top_1": 90.0}) for state in states]
-    lines = drawn(cells.view(jobs, statuses, SCREEN, [Text("a warning " * 10)]))
-    assert 18 <= len(lines) < 24 and lines[0].startswith("grid: 100 jobs: 30 SUCCEEDED") and "a warning" in lines[-1]
+    lines = drawn(cells.view(jobs, statuses, SCREEN, [Wrapped("a warning " * 10)]))
+    assert 17 <= len(lines) < 24 and lines[0].startswith("grid: 100 jobs: 30 SUCCEEDED") and "a warning" in lines[-1]
     rows = [line for line in lines[1:] if any(f" {state} " in line for state in State)]
-    assert f"and {100 - len(rows)} more: --json lists all" in lines and ("FAILED" if failed else "RUNNING") in rows[0]
+    assert f"and {100 - states.count(State.QUEUED) - len(rows)} more: --json lists all" in lines and ("FAILED" if failed else "RUNNING") in rows[0]
 
 
 def test_the_fallback_to_the_cpu_is_told_once(tmp_path: Path) -> None:
     here = ended(tmp_path, "job")
     jobs = [replace(here, processes=[replace(here.processes[0], host=host)]) for host in "ab"]
     seen = [JobStatus(State.RUNNING, "", (ProcessStatus("ps", host, State.RUNNING, device_warning="no GPU"),)) for host in "ab"]
-    warnings = DeviceWarnings()
-    assert [warnings.new(jobs[:count], seen[:count]) for count in (1, 2)] == [["warning on a: no GPU"], []]
-    warnings = DeviceWarnings()
-    warnings.heard("warning: a: `device: auto` will use the CPU, because torch is built without CUDA; reinstall it")
-    assert warnings.new(jobs, seen) == ["warning on b: no GPU"]
+    told = Told()
+    assert [device_warnings(jobs[:count], seen[:count], told) for count in (1, 2)] == [["warning on a: no GPU"], []]
+    told = Told()
+    assert told.new([CpuFallback("a", "device", "warning", "torch is built without CUDA").warning])
+    assert device_warnings(jobs, seen, told) == ["warning on b: no GPU"]
+
+
+def test_queued_jobs_are_summed_up(tmp_path: Path) -> None:
+    jobs = [ended(tmp_path, f"grid/seed={number}", series="grid") for number in range(12)]
+    reasons = ["after seed=0"] * 10 + ["waiting for a GPU on b"]
+    queued = [ProcessStatus("ps", "a", State.QUEUED, reason, is_behind_job="GPU" not in reason) for reason in reasons]
+    statuses = [JobStatus(State.RUNNING, ""), *(JobStatus(State.QUEUED, one.reason, (one,)) for one in queued)]
+    head, _, row, why = drawn(cells.view(jobs, statuses, SCREEN))
+    assert "11 QUEUED" in head and row.split() == ["seed=0", "RUNNING"] and "waiting for a GPU on b" in why
 
 
 def test_a_study_is_shown_with_jobs_in_every_state(tmp_path: Path) -> None:
     jobs = [ended(tmp_path, f"grid/seed={number}", series="grid") for number in range(len(State))]
     text = " ".join(drawn(cells.view(jobs, [JobStatus(state, "") for state in State], SCREEN, [])))
-    assert all(text.count(state) >= 2 for state in State), "in the headline and in its row"
+    assert all(text.count(state) == 1 + (state is not State.QUEUED) for state in State), "in the headline and in its row"
 
 
 @pytest.mark.parametrize("length", [5, 17, 40, 60, 80])
