@@ -7,7 +7,6 @@ that rank has failed for good (see agent/supervisor.py).
 
 from __future__ import annotations
 
-import gc
 import json
 import os
 import signal
@@ -35,7 +34,7 @@ from kuiper.runtime.cores import Cores
 from kuiper.runtime.hardware_errors import hardware_cause, is_disk_full
 from kuiper.runtime.missing_files import missing_file_remedy
 from kuiper.runtime.out_of_memory import gpu_memory_remedy
-from kuiper.runtime.shutdown import exit_at_once, exit_process, last_steps
+from kuiper.runtime.shutdown import exit_at_once, exit_process, last_steps, long_lived
 
 if TYPE_CHECKING:
     from kuiper.record.recorder import Recorder
@@ -91,17 +90,6 @@ def report_error(error: BaseException, folder: Path, name: str, in_copy: bool = 
         with suppress(RecordError):  # the exit code still shows the failure
             write_reserved_json(folder / "error.json", report)
     return known.exit_code if known else 1
-
-
-@contextmanager
-def long_lived() -> Iterator[None]:
-    """Keep the garbage collector off the objects that a block creates. It takes an eighth of torch's import time."""
-    gc.disable()
-    try:
-        yield
-    finally:
-        gc.freeze()
-        gc.enable()
 
 
 def leave() -> None:

@@ -7,6 +7,7 @@ import io
 import os
 import sys
 import tempfile
+import weakref
 from collections import Counter
 from collections.abc import Iterator, Mapping, Sequence
 from contextlib import contextmanager, redirect_stderr, suppress
@@ -26,6 +27,7 @@ from kuiper.runtime.build.data import load_data
 from kuiper.runtime.build.settings import Settings, Site
 from kuiper.runtime.process import Process
 from kuiper.runtime.trial_run import compute_limit
+from kuiper.work import training  # noqa: F401 - for jobs with their own code
 
 STEPS = 2
 SECONDS = 3.0
@@ -34,6 +36,8 @@ SECONDS = 3.0
 torch.set_num_threads(1)
 torch.autograd.set_multithreading_enabled(False)  # a fork has none of the other threads
 kept.keep()
+for _finalizer in vars(weakref.finalize)["_registry"]:  # Each job would unregister torch's operators as it exits.
+    _finalizer.atexit = False
 _seen: set[str] = set()
 """Choices of the jobs that were tried."""
 _split_bytes: dict[str, int] = {}

@@ -8,15 +8,38 @@ import io
 import os
 import sys
 import threading
-from collections.abc import Callable
-from contextlib import suppress
-from typing import NoReturn
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager, suppress
+from typing import Any, NoReturn
 
 SECONDS = 10.0
 """Time limit of the exit handlers. The one of `multiprocessing` waits for child processes, which may never end."""
 _BUFFERED = frozenset({io.TextIOWrapper, io.BufferedWriter, io.BufferedRandom})
 last_steps: list[Callable[[], None]] = []
 """Functions that this process calls after all of the user's code, however it ends."""
+_after_imports: list[list[None]] = []
+"""An object that is younger than the frozen imports. The garbage collector lists it until something freezes again."""
+
+
+@contextmanager
+def long_lived() -> Iterator[None]:
+    """Keep the garbage collector off the objects of kuiper's imports. It takes an eighth of torch's import time."""
+    gc.disable()
+    try:
+        yield
+    finally:
+        gc.freeze()
+        gc.enable()
+        _after_imports[:] = [[]]
+
+
+def _open_files() -> list[Any]:
+    """Return the files that the user's code may have opened. Searching the imports too would take 0.1 s."""
+    objects = gc.get_objects()
+    if set(map(id, _after_imports)).isdisjoint(map(id, objects)):
+        gc.unfreeze()
+        objects = gc.get_objects()
+    return [each for each in objects if type(each) in _BUFFERED]
 
 
 def exit_at_once(code: int) -> NoReturn:
@@ -34,8 +57,7 @@ def exit_process(code: int, has_user_code: bool) -> NoReturn:
         if has_user_code:
             (timer := threading.Timer(SECONDS, _give_up, [code])).start()
             atexit._run_exitfuncs()
-            gc.unfreeze()
-            for file in [each for each in gc.get_objects() if type(each) in _BUFFERED]:
+            for file in _open_files():
                 with suppress(OSError, ValueError):  # It is closed, or its reader has left.
                     file.flush()
             timer.cancel()
