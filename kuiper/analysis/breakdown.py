@@ -13,7 +13,9 @@ import numpy as np
 
 from kuiper.analysis.bands import edges
 from kuiper.analysis.cells import ATTACK, ATTACKERS, SEED, joined
+from kuiper.analysis.clocks import require_one_clock
 from kuiper.analysis.comparison.arrange import combinations
+from kuiper.analysis.entries import axis_of
 from kuiper.analysis.grid import LABEL, SCREEN_WIDTH, TALL, empty_grid
 from kuiper.analysis.headline import axis_title, capitalised
 from kuiper.analysis.method_styles import method_styles
@@ -72,6 +74,8 @@ class Breakdown:
             table(runs, ",".join(rows), x, metric, target=target if metric in COSTS else None, **options)
             for metric in metrics or [None]
         ]
+        for made in self.tables:
+            require_one_clock(runs, axis_of(made.value, runs))
         for entry in (entry for made in self.tables for entry in made.cells.values()) if self.panels else ():
             entry.best, entry.p_value = False, None  # A column holds the rows of all panels.
         self._line_cells: dict[str, dict[str, str]] = {}

@@ -25,7 +25,7 @@ def cost_texts(runs: Runs, axes: Sequence[str], worst_over: str | None) -> dict[
         if entry.mean is None:
             texts[row] = f"{target_of(runs)}: {entry.remark}"
         else:
-            texts[row] = f"{made.unit.text(entry.mean)}{unit} to {target_of(runs)}{_mark(entry)}"
+            texts[row] = f"{entry.bound}{made.unit.text(entry.mean)}{unit} to {target_of(runs)}{_mark(entry)}"
     return texts
 
 

@@ -6,15 +6,18 @@ import math
 from collections.abc import Iterable, Sequence
 
 from kuiper.analysis.labels import differing_keys
-from kuiper.analysis.runs import Run, X
+from kuiper.analysis.runs import FOREIGN, Run, X
+from kuiper.errors import UsageError
+from kuiper.registry import has_server
 from kuiper.results.corrections import MEASURED_WORK, StoredRun
 from kuiper.results.disturbances import MOVE, STALL, affecting, disturbances_text
 from kuiper.results.notes import Note
+from kuiper.results.phases import PHASE_TIMES
 
 TIMES = (X.TIME, X.TRAIN, X.WALL)
 MARKS = {STALL: "stalled", MOVE: "moved"}
 MOST_RUNS = 3  # that a note names
-SCRIPT_TIME = "a script's time is real, and includes its start-up and evaluation"
+_SCRIPT_TIME = "script's time"
 _AGGREGATION = {"aggregator", "pre_aggregator", "server_update", "peer_update"}
 
 
@@ -24,25 +27,55 @@ def time_axis(runs: Iterable[Run]) -> X:
     return X.TRAIN if real and all(run.train_clock for run in real) else X.TIME
 
 
+def clock_of(run: Run, x: X) -> str:
+    """Return the name of a run's clock on an axis, or "" if it has none. Only times of one name are ever compared."""
+    if x not in TIMES or not run.along(x):
+        return ""
+    own = "wall time" if x is X.WALL else "simulated time" if run.virtual else "real time"
+    return {"script": _SCRIPT_TIME, FOREIGN: "file's time"}.get(run.program, own)
+
+
+def clocks_of(runs: Iterable[Run], x: X) -> list[str]:
+    """Return the different clocks that some runs have on an axis."""
+    return [*filter(None, dict.fromkeys(clock_of(run, x) for run in runs))]
+
+
+def shares_axis(runs: Sequence[Run], x: X) -> bool:
+    """Return True if all evaluated runs have a record of an axis, and for times the same clock."""
+    return all(run.along(x) for run in runs if run.rounds) and len(clocks_of(runs, x)) < 2
+
+
+def require_one_clock(runs: Iterable[Run], x: X) -> None:
+    """Raise UsageError if runs have different clocks on an axis."""
+    if len(clocks := clocks_of(runs, x)) > 1:
+        remedy = "compare the runs by rounds, with --x round or rounds_to_target"
+        raise UsageError(f"the runs have different clocks, which do not compare: {', '.join(clocks)}", remedy)
+
+
 def time_text(runs: Sequence[Run], x: X) -> str:
     """Return the sentence of a caption that says what the times on an axis count, without capital or period."""
-    trainings = [run for run in runs if not run.is_script]
-    if len(trainings) == len(runs):
-        return _training_time_text(runs, x)
-    return f"{_training_time_text(trainings, x)}; {SCRIPT_TIME}" if trainings else SCRIPT_TIME
-
-
-def _training_time_text(runs: Sequence[Run], x: X) -> str:
+    clocks = clocks_of(runs, x)
+    if clocks[1:]:
+        return "times on different clocks are not compared"
+    if clocks == [_SCRIPT_TIME]:
+        return "a script's time is real, and includes its start-up and evaluation"
     if x is X.WALL:
         return "time is wall time, with evaluations and checkpoints"
-    real = f"{'train_clock, without' if x is X.TRAIN else 'clock, with'} pauses for evaluations and checkpoints"
-    simulated = [run.config for run in runs if run.virtual]
+    simulated = [run.config for run in runs if run.virtual and run.clock]
     if not simulated:
-        return f"time is {real}"
+        return f"time {'excludes' if x is X.TRAIN else 'includes'} evaluations and checkpoints"
     distinct = {repr([config["conf"].get(key) for key in _AGGREGATION]): config for config in simulated}
     differ = any(key.partition(".")[0] in _AGGREGATION for key in differing_keys(list(distinct.values())))
-    text = "time is simulated" + (", and aggregation takes no time" if differ else "")
-    return text if len(simulated) == len(runs) else f"{text}; that of real runs is {real}"
+    return "time is simulated" + (", and aggregation takes no time" if differ else "")
+
+
+def phase_times(run: Run) -> dict[str, float]:
+    """Return the mean seconds per step of each phase. Real peers work in other processes than the one on record."""
+    last, algorithm = run.evaluations[-1] if run.evaluations else {}, run.config["conf"].get("algorithm")
+    if not (algorithm and last.get("round") and (has_server(algorithm) or run.config["job"].get("mode") == "simulate")):
+        return {}
+    totals = last.get("phases", {})
+    return {name: totals[phase] / last["round"] for name, phase in PHASE_TIMES.items() if phase in totals}
 
 
 def time_marks(run: Run, step: float = math.inf) -> list[str]:

@@ -10,7 +10,7 @@ from typing import Any, TypeVar
 
 from kuiper._base.score import REJECTED, Score
 from kuiper.analysis.cells import ATTACK, ATTACKERS, SEED
-from kuiper.analysis.clocks import TIMES, time_axis, time_marks
+from kuiper.analysis.clocks import TIMES, clock_of, require_one_clock, time_axis, time_marks
 from kuiper.analysis.curves import mean_and_half_width
 from kuiper.analysis.measures import describe
 from kuiper.analysis.notes import quantities
@@ -21,6 +21,7 @@ from kuiper.analysis.study import Cell, Runs, Untuned
 from kuiper.errors import UsageError
 from kuiper.results.caveats import counted_labels
 from kuiper.results.notes import kind_of
+from kuiper.results.phases import PHASE_TIMES
 from kuiper.results.seeds import (
     DEGRADED,
     DIVERGED,
@@ -37,7 +38,7 @@ from kuiper.results.seeds import (
 
 Key = TypeVar("Key", bound=Hashable)
 LIKE_BEST = "†"
-UNITS = {"clock": "s", "train_clock": "s", "wall": "s", "bytes": "B"}
+UNITS = {"clock": "s", "train_clock": "s", "wall": "s", "bytes": "B"} | dict.fromkeys(PHASE_TIMES, "s")
 """Of what a run spends."""
 _COUNTS = {
     DIVERGED: "diverged", FAILED: "failed", STOPPED: "stopped", DEGRADED: "degraded", MISSING: "missing",
@@ -76,6 +77,9 @@ class Entry:
         most_seeds: the largest `total` in its table, without those of other programs' results.
         program: "kuiper", "script" or "foreign". Equal seeds give equal random draws only within the first two.
         has_welch_test: True if `p_value` is that of Welch's test.
+        clock: the clock that the values were measured on; "" if they do not depend on time.
+        bound: "≤" if the mean is an upper bound, because a run reached the target at its first evaluation.
+        speedup_bound: "≤" or "≥" if `speedup` is a bound.
     """
 
     mean: float | None
@@ -104,6 +108,9 @@ class Entry:
     most_seeds: int = field(default=0, repr=False, compare=False)
     program: str = field(default="kuiper", repr=False, compare=False)
     has_welch_test: bool = field(default=False, repr=False, compare=False)
+    clock: str = ""
+    bound: str = ""
+    speedup_bound: str = ""
 
     @property
     def met(self) -> tuple[str, ...]:
@@ -185,24 +192,26 @@ def cost_named(name: str, target: Target, unit: str) -> Score:
 def axis_of(name: str, runs: Runs) -> X:
     """Return the axis on which a value of a table is measured. Scores are measured at a step."""
     times = {"time_to_target": time_axis(runs), "clock": X.TIME, "train_clock": X.TRAIN, "wall": X.WALL}
-    return (COSTS | times).get(name, X.ROUND)
+    return (COSTS | times | dict.fromkeys(PHASE_TIMES, X.WALL)).get(name, X.ROUND)
 
 
 def entries(
-    runs: Runs, key_of: Callable[[Cell], Key], score: Score, worst_over: str | None = None, target: Target | None = None
-) -> dict[Key, Entry]:
+    runs: Runs, key_of: Callable[[Cell], Key], score: Score, worst_over: str | None = None,
+    target: Target | None = None, x: X | None = None,
+) -> dict[Key, Entry]:  # fmt: skip
     """Group runs by the key of their cell, and summarise each group over its seeds.
 
     Args:
         worst_over: an axis; of each seed only the worst run along it counts.
         target: to be reached, if the score is one of `COSTS`.
+        x: the axis of a budget, if the score is read at one.
 
     Raises:
         UsageError: no run has that score, or a group has several runs of one seed that differ in another axis.
     """
     if not target:
         _require_score(runs, score.name)
-    x = axis_of(score.name, runs)
+    x = x or axis_of(score.name, runs)
     grouped = _grouped(runs, _outcomes(runs, score, target, x), key_of, worst_over)
     made = {key: _entry(seeds, score, is_cost=bool(target)) for key, seeds in grouped.items()}
     by_seed: dict[tuple[Key, int | None], list[Run]] = {}
@@ -256,13 +265,16 @@ def _count_early_ends(entry: Entry, seed: int | None, runs: Sequence[Run], targe
 
 def _add_labels(entry: Entry, seed: int | None, runs: Sequence[Run], score: Score, target: Target | None, x: X) -> None:
     """Add the reasons to doubt the value of a seed that counts."""
+    require_one_clock(runs, x)
+    entry.clock = clock_of(runs[0], x)
     entry.degraded_included += any(run.degraded for run in runs)
     caveats, marks = set[str](), set[str]()
     for run in runs:
         caveats.update(label for label in run.caveats if kind_of(label).affects & quantities(score.name))
         if target:
             marks.update(target.marks(run, x))
-        elif x in TIMES:
+            entry.bound = entry.bound or "≤" * target.is_reached_at_once(run)
+        elif x in TIMES and score.name in UNITS:
             marks.update(time_marks(run))
     if caveats:
         entry.caveats[seed] = sorted(caveats)
@@ -277,6 +289,7 @@ def cost_entry(runs: Iterable[Run], target: Target, x: X) -> Entry:
     entry = _entry(outcomes, cost_named("steps_to_target", target, ""), is_cost=True)
     marks = {index: target.marks(run, x) for index, run in enumerate(runs) if index in entry.values}
     entry.marks = {index: labels for index, labels in marks.items() if labels}
+    entry.bound = "≤" * any(target.is_reached_at_once(runs[index]) for index in entry.values)
     return entry
 
 
@@ -285,7 +298,7 @@ def _outcomes(runs: Runs, score: Score, target: Target | None, x: X) -> Iterable
     for gap in runs.gaps:
         seed = int(gap[SEED]) if gap.get(SEED, "").isdecimal() else next((run.seed for run in runs), None)
         yield gap, seed, UNTUNED if isinstance(gap, Untuned) else MISSING
-    absent = UNMEASURED if score.name in REJECTED else None  # an aggregator without weights, or no attackers
+    absent = UNMEASURED if score.name in (*REJECTED, *PHASE_TIMES) else None  # Not every kind of run records these.
     for run, row in zip(runs, runs.rows(), strict=True):
         value = row.get(score.name, absent)
         found = (
@@ -320,8 +333,10 @@ def mark_best(column: Sequence[Entry], score: Score) -> None:
     Two entries are compared on the seeds that they share, by their means and by `paired_p`. If their seeds are not
     paired, all count, and the test is `welch_p`. The tests of a column get Holm's correction. A worst case that lacks
     a value of another is never best. Nothing is marked if an entry was not evaluated or was ended by `stop_at`,
-    because that entry might be the best.
+    because that entry might be the best, or if the entries have different clocks.
     """
+    if has_different_clocks(column):
+        return
     most = len({value for entry in column for value in entry.met})
     able = [entry for entry in column if entry.may_win and len(entry.met) == most]
     own = [entry for entry in column if entry.program != FOREIGN]  # Another program's file need not have every score.
@@ -337,6 +352,20 @@ def mark_best(column: Sequence[Entry], score: Score) -> None:
     tested = [(entry, p_value) for entry in able if entry is not top and (p_value := _test(top, entry)) is not None]
     for (entry, _), p_value in zip(tested, holm([p_value for _, p_value in tested]), strict=True):
         entry.p_value, entry.has_welch_test = p_value, not is_paired(top, entry)
+
+
+def has_different_clocks(entries: Iterable[Entry]) -> bool:
+    """Return True if entries were measured on more than one clock."""
+    return len({entry.clock for entry in entries} - {""}) > 1
+
+
+def speedup_bound(cost: Entry, base: Entry) -> str | None:
+    """Return "≥" or "≤" if the speed-up over a baseline is a bound, "" if it is exact, and None if there is none."""
+    if cost is base:
+        return ""
+    if cost.clock != base.clock or (cost.bound and base.bound):
+        return None
+    return "≥" if cost.bound else base.bound
 
 
 def is_paired(first: Entry, second: Entry) -> bool:

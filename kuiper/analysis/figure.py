@@ -16,7 +16,7 @@ from typing import TYPE_CHECKING, Any, NamedTuple
 from kuiper.analysis.bands import BANDS
 from kuiper.analysis.breakdown import Breakdown
 from kuiper.analysis.cells import ATTACK, SEED
-from kuiper.analysis.clocks import time_axis, time_marks
+from kuiper.analysis.clocks import require_one_clock, shares_axis, time_axis, time_marks
 from kuiper.analysis.curves import Curve, average, mean_curve, repeats, runs_of, shared_score
 from kuiper.analysis.entries import score_named
 from kuiper.analysis.grid import Panel, grid
@@ -27,7 +27,7 @@ from kuiper.analysis.method_styles import method_styles
 from kuiper.analysis.notes import merged, quantities
 from kuiper.analysis.outcomes import COSTS, parse_target
 from kuiper.analysis.panels import Limits, View, named
-from kuiper.analysis.plot import check_clocks, check_output, default_axes, for_notebook, save
+from kuiper.analysis.plot import check_output, default_axes, for_notebook, save
 from kuiper.analysis.runs import Run, X, read_json
 from kuiper.analysis.scored_models import model_notes
 from kuiper.analysis.study import Cell, Runs, notes_on, selection_notes
@@ -291,19 +291,12 @@ def _explain(
 
 def _default_xs(shown: _Selection, panels: str | None, time: X, width: Width | None) -> list[X]:
     """Return the default horizontal axes, without time if it would show the same comparison as steps."""
-    if panels or len(shown.numbers) > 1 or not _shares_time(shown.numbers[0]):
+    if panels or len(shown.numbers) > 1 or not shares_axis(runs_of(shown.numbers[0]), time):
         return [X.ROUND]
     curves, xs = shown.numbers[0], default_axes(time, width)
     if len(xs) == 1 or len(curves) == 1 or any(map(time_marks, runs_of(curves))):
         return xs
     return [X.ROUND] if repeats(curves, *xs) else xs
-
-
-def _shares_time(curves: Sequence[Curve]) -> bool:
-    """Return False if a run has no clock, or a script's wall time would stand beside simulated time."""
-    runs = runs_of(curves)
-    is_mixed = any(run.is_script for run in runs) and any(run.virtual for run in runs)
-    return not is_mixed and all(run.clock for run in runs if run.rounds)
 
 
 def with_names(
@@ -343,10 +336,9 @@ def _check_options(runs: Runs, numbers: Sequence[Sequence[Curve]], x: X | None, 
     shared_score(numbers[0])
     if panels == SEED:
         raise UsageError("the seeds of a configuration share one curve", "choose another axis for the panels")
-    if panels:  # which are against steps by default
+    if panels:
         runs.check_axis(panels)
-    elif _shares_time(numbers[0]):
-        check_clocks(numbers[0], x)
+    require_one_clock(runs_of(numbers[0]), x or X.ROUND)
     if view.xlim != (None, None) and x is None:
         raise UsageError("xlim needs to know its x axis", "choose one, as in --x step")
     xs = [at for curve in numbers[0] for at in curve.along(x or X.ROUND)]
@@ -396,7 +388,7 @@ def _panels(
             for curve in own if curves is numbers[0] else ():
                 # The caption counts the early ends, which are the rule with stop_at and would fill the legend.
                 plain = replace(curve.without_early_ends(), label="")
-                if remark := named(plain, curves, view).strip(" ,").replace("(", "").replace(")", ""):
+                if remark := named(plain, view).strip(" ,").replace("(", "").replace(")", ""):
                     remarks[curve.label].append(f"{title}: {remark}" if title else remark)
     if axis:
         panels.sort(key=lambda panel: xs.index(panel.x))

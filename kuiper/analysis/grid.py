@@ -68,7 +68,7 @@ def grid(
     size, first = SIZES[width], panels[0].curves
     metrics = ", ".join(dict.fromkeys(panel.curves[0].measured for panel in panels))
     heading = ("", "") if width else headline(_curves(panels, first[0].measured), metrics, view)
-    lines = names or [named(curve, first, view) for curve in first]
+    lines = names or [named(curve, view) for curve in first]
     figure, rows, columns = empty_grid(len(panels), width, lines, heading, styles=styles)
     for index, panel in enumerate(panels):
         measured = panel.curves[0].measured

@@ -93,7 +93,7 @@ class _Labels:
         """Add the texts to a figure, and measure them."""
         if len(curves) > 1 and all(run.has_ended_early for curve in curves for run in curve.runs):
             curves = [curve.without_early_ends() for curve in curves]  # The subtitle says so for all.
-        names = [figure.text(0, 0, _wrapped(named(curve, curves, view))) for curve in curves]
+        names = [figure.text(0, 0, _wrapped(named(curve, view))) for curve in curves]
         scores = [figure.text(0, 0, _end(curve, view.band), fontweight="bold") for curve in curves]
         name_width, score_width = max(map(_inches, names)), max(map(_inches, scores))
         height = LINE * max(1 + text.get_text().count("\n") for text in names)

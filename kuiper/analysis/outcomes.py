@@ -26,6 +26,7 @@ from kuiper.results.seeds import (
 COSTS = {"steps_to_target": X.ROUND, "rounds_to_target": X.ROUND, "time_to_target": X.TIME, "bytes_to_target": X.BYTES}
 """The values of a table that need a target, each with what it counts."""
 DIVERGED_LATER, TARGET_LOST = SETBACKS = "diverged later", "target lost"
+DEFAULT_TARGET = "The default target is about 5% short of the best final score."
 COARSE = 0.25
 """The share of a cost above which the distance between evaluations gets a note."""
 TOLERANCE = 0.1
@@ -62,10 +63,11 @@ def result_of(outcomes: Iterable[Outcome]) -> Result:
 
 @dataclass(frozen=True)
 class Target:
-    """A value that a metric of the evaluations is to reach."""
+    """A value that a metric of the evaluations is to reach. `is_default` if neither an option nor a spec has set it."""
 
     score: Score
     value: float
+    is_default: bool = field(default=False, compare=False, kw_only=True)
 
     def __str__(self) -> str:
         return f"{self.value:g}% {self.score.label}" if self.score.unit == "%" else f"{self.score.label} {self.value:g}"
@@ -100,6 +102,11 @@ class Target:
         shortfall = (own.value - own._values(run)[-1]) * (-1 if own.score.lower_is_better else 1)
         return [TARGET_LOST, *disturbed] if shortfall > TOLERANCE * abs(own.value) else disturbed
 
+    def is_reached_at_once(self, run: Run) -> bool:
+        """Return True if the first evaluation of a run's training reached the target, and came after several steps."""
+        index = self._first(run)
+        return index is not None and run.rounds[index] > 1 and not any(run.rounds[:index])
+
     def is_cut_short(self, run: Run) -> bool:
         """Return True if `stop_at` or `patience` ended a run before it reached the target."""
         return run.has_ended_early and self.cost(run, X.ROUND) == UNREACHED
@@ -107,6 +114,10 @@ class Target:
     def notes(self, runs: Sequence[Run]) -> list[str]:
         """Return the notes for a table of these runs' costs."""
         notes: list[str] = []
+        if any(self.of(run).is_default for run in runs):
+            notes.append(Note("other", DEFAULT_TARGET, advice="Set another with --target."))
+        if any(map(self.is_reached_at_once, runs)):
+            notes.append("≤: reached at the first evaluation.")
         if causes := [run.early_end["cause"] for run in runs if run.early_end and self.is_cut_short(run)]:
             keys = " or ".join(sorted(set(causes)))
             some = f"{len(causes)} of {len(runs)} runs"

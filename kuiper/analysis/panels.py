@@ -322,19 +322,15 @@ def _time_unit(curves: Sequence[Curve], x: X, longest: float) -> tuple[float, st
     divisor, unit = next((each for each in units if longest > 3 * each[0]), (1.0, "seconds"))
     if x is X.WALL:
         return divisor, f"Wall time ({unit})"
-    kinds = {curve.virtual for curve in curves}
-    real = "Training time" if x is X.TRAIN else "Time"
-    name = "Time, wall or simulated" if len(kinds) > 1 else "Simulated time" if True in kinds else real
+    name = "Simulated time" if curves[0].virtual else "Training time" if x is X.TRAIN else "Time"
     return divisor, f"{name} ({unit})"
 
 
-def named(curve: Curve, curves: Sequence[Curve], view: View = WHOLE) -> str:
-    """Return a curve's title, with the marks of its times if these are drawn, and its clock if the clocks differ."""
+def named(curve: Curve, view: View = WHOLE) -> str:
+    """Return a curve's title, with the marks of its times if these are drawn."""
     parts = [curve.title]
     if view.time:
         parts += counted_labels((time_marks(run, curve.rounds[-1]) for run in curve.runs), len(curve.runs))
-    if view.time and len({each.virtual for each in curves}) > 1:
-        parts.append(f"{'simulated' if curve.virtual else 'wall'} time")
     return ", ".join(parts)
 
 

@@ -15,7 +15,7 @@ from kuiper._base.score import Score
 from kuiper._base.score.names import NODES_EACH
 from kuiper.analysis.cells import CONDITIONS, SEED, cells, without_seed
 from kuiper.analysis.choice_names import with_choices
-from kuiper.analysis.clocks import time_marks
+from kuiper.analysis.clocks import phase_times, time_marks
 from kuiper.analysis.curves import one_score_remedy
 from kuiper.analysis.foreign import is_table, pickle_runs, table_runs
 from kuiper.analysis.groups import by_configuration, distinctions, length_axes
@@ -727,6 +727,7 @@ def _summary(run: Run) -> dict[str, Any]:
         **run._last_values, f"best_{run.score.name}": run._best,
         "clock": last.get("clock"), "wall": last.get("wall"), "bytes": run.bytes if run.has_traffic else None,
         "train_clock": run.train_clock[-1] if run.train_clock else None, "disturbed": ", ".join(time_marks(run)),
+        **phase_times(run),
     }  # fmt: skip
 
 

@@ -43,7 +43,7 @@ def _targets_on_dataset(runs: Runs, primary: Score) -> dict[Hashable, Target]:
     stated = {run.key: target for run in runs if (target := _stop_at(run, primary))}
     if not stated:
         curves = average(runs)
-        return dict.fromkeys((run.key for run in runs), Target(primary, default_target(curves))) if curves else {}
+        return dict.fromkeys((run.key for run in runs), default_target(curves)) if curves else {}
 
     def of_most_similar(run: Run) -> Target:
         others = (other for other in runs if other.key in stated)

@@ -8,6 +8,7 @@ from typing import Any
 
 from kuiper._base.score import Score
 from kuiper._base.score.names import VALIDATION
+from kuiper.analysis.outcomes import DEFAULT_TARGET
 from kuiper.analysis.units import Unit
 from kuiper.display.fitted_table import FittedTable
 from kuiper.display.output import console
@@ -38,6 +39,8 @@ def print_table(rows: Sequence[Mapping[str, Any]], final_only: bool = False, is_
     for texts in zip(*columns.values(), strict=True):
         table.add_row(*texts)
     console().print(table)
+    if not final_only and any(row["default_target"] for row in rows):
+        console().print(DEFAULT_TARGET)
     if marked:
         console().print("*: drawn; tuning has left out the others")
     if any(row[f"{score.name}_ci"] is not None for row in rows):
@@ -60,13 +63,16 @@ def _score(row: Mapping[str, Any], key: str, score: Score, mark: str = "") -> st
 
 
 def _time_column(rows: Sequence[Mapping[str, Any]], score: Score) -> dict[str, list[str]]:
-    """Return the heading and the texts of the times to the target, all in one unit."""
+    """Return the heading and the texts of the times to the target, or without a common clock the rounds."""
     is_training = any(row["train_clock"] is not None and not row["virtual"] for row in rows)
     key, word = ("train_time_to_target", "training time") if is_training else ("time_to_target", "time")
     unit, texts = Unit.of((row[key] for row in rows), "s"), []
+    name = f"{unit.name} simulated" if rows[0]["virtual"] else unit.name
+    if not rows[0]["common_clock"]:
+        key, word, unit, name = "rounds_to_target", f"{rows[0]['unit']}s", Unit(""), ""
     for row in rows:
-        name = f"{unit.name} simulated" if row["virtual"] else unit.name
-        texts.append(_with_interval(row, key, unit.number, name, row["target_mark"]) or _reached(row))
+        text = _with_interval(row, key, unit.number, name, row["target_mark"])
+        texts.append("≤" * row["upper_bound"] + text if text else _reached(row))
     targets = [f"{row['target']:g} {score.unit}".rstrip() for row in rows]
     if len(set(targets)) > 1:
         return {"target": targets, f"{word} to target": texts}

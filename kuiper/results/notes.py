@@ -35,7 +35,6 @@ class Kind(NamedTuple):
 KINDS = dict.fromkeys(LABELS, Kind(level=WARNING)) | {
     "different data": Kind({CURVES}),
     "different units": Kind({CURVES}),
-    "different clocks": Kind({TIME}),
     "different modes": Kind({BYTES}),
     "different environments": Kind(),
     "different code": Kind(),

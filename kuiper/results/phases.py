@@ -8,6 +8,8 @@ from typing import Any
 
 PHASES = ("compute", "wait", "aggregate", "communicate", "evaluate", "checkpoint", "read")
 """Phases whose seconds a process writes into each line of a step."""
+PHASE_TIMES = {f"seconds/{name}": name for name in PHASES}
+"""The names under which tables show the mean time of each phase."""
 _ADDED = {"checkpoint", "read"}  # in 0.6
 OTHER = "other"
 """The rest of a step; of a worker it includes the time until a server asks for the next row."""

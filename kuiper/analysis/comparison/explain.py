@@ -15,7 +15,6 @@ from kuiper.analysis.comparison.request import Request
 from kuiper.analysis.notes import merged, quantities
 from kuiper.analysis.outcomes import TARGET_LOST, TOLERANCE
 from kuiper.analysis.readout import LAST, Readout
-from kuiper.analysis.runs import X
 from kuiper.analysis.scored_models import model_notes
 from kuiper.analysis.study import Runs, notes_on
 from kuiper.results.notes import Note, first_few
@@ -55,7 +54,6 @@ def _on_runs(runs: Runs, measurement: Measurement) -> list[Note]:
     budget = measurement.readout.budget
     applies = {
         "disturbed": budget or any(entry.marks for entry in measurement.entries.values()),
-        "different clocks": measurement.x is not X.WALL,
         UNEQUAL_TIMES: not (budget or measurement.target),
     }
     notes = notes_on(runs, quantities(measurement.score.name, measurement.x))
@@ -127,7 +125,7 @@ def _on_unspent(arrangement: Arrangement, readout: Readout, budget: Budget) -> I
 def _on_ranking(arrangement: Arrangement, ranking: Ranking) -> Iterator[str]:
     lacks_speedup = any(entry.mean is not None and entry.speedup is None for entry in ranking.entries.values())
     if arrangement.baseline and lacks_speedup:
-        yield "An entry has no speed-up if its baseline has no value, or if either is zero."
+        yield "A speed-up needs two costs above zero on one clock, of which at most one is an upper bound."
     for column in arrangement.column_parts:
         yield from _on_partial_worst_cases(arrangement, ranking, column)
 

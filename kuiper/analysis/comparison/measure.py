@@ -18,6 +18,7 @@ from kuiper.analysis.scored_models import mixes_models
 from kuiper.analysis.study import Runs
 from kuiper.analysis.targets import target_of
 from kuiper.results.display_names import ABSENT
+from kuiper.results.phases import PHASE_TIMES
 
 
 @dataclass(frozen=True)
@@ -58,12 +59,13 @@ def measure(runs: Runs, arrangement: Arrangement, request: Request) -> Measureme
     target = (request.target or target_of(runs)) if value in COSTS else None
     score = cost_named(value, target, runs[0].unit) if target else _metric(runs, value)
     readout = read_at(runs, value, request.at)
-    found = entries(readout.runs, arrangement.position, score, arrangement.worst_over, target)
+    x = readout.budget.x if readout.budget else axis_of(value, runs)
+    found = entries(readout.runs, arrangement.position, score, arrangement.worst_over, target, x)
     _count_untried(found)
     if readout.budget:
         unspent = dict.fromkeys(found) | _most_unspent(readout, arrangement)
-        return Measurement(found, score, target, readout, readout.budget.x, unspent)
-    return Measurement(found, score, target, readout, axis_of(value, runs), {}, _targets(runs, arrangement, target))
+        return Measurement(found, score, target, readout, x, unspent)
+    return Measurement(found, score, target, readout, x, {}, _targets(runs, arrangement, target))
 
 
 def _targets(runs: Runs, arrangement: Arrangement, target: Target | None) -> dict[Position, str]:
@@ -76,6 +78,8 @@ def _targets(runs: Runs, arrangement: Arrangement, target: Target | None) -> dic
 
 
 def _metric(runs: Runs, name: str) -> Score:
+    if name in PHASE_TIMES:
+        return Score(name, f"{PHASE_TIMES[name]} time per {runs[0].unit}", "s", lower_is_better=True)
     has_central_dp = any("noise_multiplier" in run.evaluations[-1] for run in runs if run.evaluations)
     is_mixed = (
         mixes_models(runs, name) and name != runs.score.name and not name.startswith(NODES)

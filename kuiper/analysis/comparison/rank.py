@@ -8,7 +8,7 @@ from dataclasses import dataclass, replace
 from kuiper.analysis.cells import CONDITIONS, axis_names, joined
 from kuiper.analysis.comparison.arrange import Arrangement, Position
 from kuiper.analysis.comparison.measure import Measurement
-from kuiper.analysis.entries import Entry, mark_best
+from kuiper.analysis.entries import Entry, mark_best, speedup_bound
 from kuiper.analysis.runs import FOREIGN
 from kuiper.analysis.study import Runs
 from kuiper.results.display_names import ABSENT
@@ -30,8 +30,8 @@ def rank(runs: Runs, arrangement: Arrangement, measurement: Measurement) -> Rank
     bases = _bases(runs, arrangement) if arrangement.baseline else {}
     for position, base in bases.items():
         own, theirs = entries[position].mean, entries[base].mean
-        if own and theirs:
-            entries[position].speedup = theirs / own
+        if own and theirs and (bound := speedup_bound(entries[position], entries[base])) is not None:
+            entries[position].speedup, entries[position].speedup_bound = theirs / own, bound
     for column in arrangement.column_parts:
         mark_best([*column_entries(entries, arrangement, column).values()], measurement.score)
     return Ranking(entries, bases)

@@ -35,6 +35,7 @@ class SpeedupTable(Table):
         record = super().record(position)
         for name, speedup in zip(FIELDS, self._speedups(position), strict=True):
             record |= {"paired_seeds": speedup.logs.count, **speedup.record(name)}
+            record |= {f"{name}_bound": speedup.bound} if "bound" in record else {}
         for name, beside in (("time", self.times), ("at", self.scores)):
             if beside:
                 entry = beside.cells[position]

@@ -7,7 +7,7 @@ from dataclasses import dataclass, replace
 from statistics import fmean
 
 from kuiper.analysis.curves import mean_and_half_width
-from kuiper.analysis.entries import Entry, is_paired
+from kuiper.analysis.entries import Entry, is_paired, speedup_bound
 from kuiper.analysis.statistics import ROUNDING, welch_half_width
 
 FIELDS = "steps_speedup", "step_time_speedup", "time_speedup"
@@ -20,20 +20,22 @@ class Speedup:
     Attributes:
         logs: the logarithm of each seed's ratio. The interval and the ranking are computed from these.
         remark: the seeds that count if some do not, or the reason why there is no speed-up.
+        bound: see `speedup_bound`.
     """
 
     logs: Entry
     remark: str = ""
+    bound: str = ""
 
     @classmethod
     def of(cls, cost: Entry, base: Entry | None) -> Speedup:
         """Compare two costs. There is no speed-up if either has no mean, as when a seed never reached the target."""
-        empty = Entry(None, None, worst_of=cost.worst_of)
-        if cost.mean is None or base is None or base.mean is None:
+        empty = Entry(None, None, worst_of=cost.worst_of, clock=cost.clock)
+        if cost.mean is None or base is None or base.mean is None or (bound := speedup_bound(cost, base)) is None:
             return cls(empty, "–")
         if not is_paired(cost, base) and cost.values != base.values:
             has_zero = not all([*cost.values.values(), *base.values.values()])
-            return cls(empty, "zero cost") if has_zero else cls._unpaired(cost, base)
+            return cls(empty, "zero cost") if has_zero else cls(cls._unpaired(cost, base), "unpaired", bound)
         pairs = {seed: (base.values[seed], own) for seed, own in cost.values.items() if seed in base.values}
         if not pairs or not all(map(all, pairs.values())):
             return cls(empty, "zero cost" if pairs else "no common seed")
@@ -44,15 +46,15 @@ class Speedup:
         mean, half_width = mean_and_half_width([*logs.values()])
         total = max(cost.total, base.total, len(cost.values | base.values))
         remark = f"{len(logs)} of {total} seeds" if len(logs) < total else ""
-        return cls(replace(cost, mean=mean, half_width=half_width, values=logs), remark)
+        return cls(replace(cost, mean=mean, half_width=half_width, values=logs), remark, bound)
 
-    @classmethod
-    def _unpaired(cls, cost: Entry, base: Entry) -> Speedup:
+    @staticmethod
+    def _unpaired(cost: Entry, base: Entry) -> Entry:
         """Return the ratio of the geometric means over all seeds of two programs, with Welch's interval."""
         theirs = [*map(math.log, base.values.values())]
         logs = {seed: fmean(theirs) - math.log(own) for seed, own in cost.values.items()}
         half_width = welch_half_width(theirs, [*logs.values()])
-        return cls(replace(cost, mean=fmean(logs.values()), half_width=half_width, values=logs), "unpaired")
+        return replace(cost, mean=fmean(logs.values()), half_width=half_width, values=logs)
 
     @property
     def numbers(self) -> list[float | None]:
@@ -72,7 +74,7 @@ class Speedup:
         if not texts:
             return self.remark
         details = "; ".join(filter(None, ["–".join(texts[1:]) if with_interval else "", self.remark]))
-        return f"{texts[0]}×" + (f" ({details})" if details else "")
+        return f"{self.bound}{texts[0]}×" + (f" ({details})" if details else "")
 
 
 def speedups(steps: Entry, time: Entry, base_steps: Entry | None, base_time: Entry | None) -> list[Speedup]:
@@ -83,4 +85,4 @@ def speedups(steps: Entry, time: Entry, base_steps: Entry | None, base_time: Ent
 
 def _per_step(time: Entry, steps: Entry) -> Entry:
     values = {seed: spent / steps.values[seed] if steps.values[seed] else 0.0 for seed, spent in time.values.items()}
-    return replace(time, values=values)
+    return replace(time, values=values, bound="")

@@ -9,13 +9,14 @@ from typing import TYPE_CHECKING, Any
 from kuiper._base.score import Score
 from kuiper.analysis.cells import axis_names
 from kuiper.analysis.comparison.arrange import Arrangement, Position
-from kuiper.analysis.entries import LIKE_BEST, UNITS, Entry, like_best_legend, ranking_legend
+from kuiper.analysis.entries import LIKE_BEST, UNITS, Entry, has_different_clocks, like_best_legend, ranking_legend
 from kuiper.analysis.formats import SECOND_LINE, Grid, Row, markdown
 from kuiper.analysis.headline import capitalised
-from kuiper.analysis.outcomes import COSTS
+from kuiper.analysis.outcomes import COSTS, Target
 from kuiper.analysis.readout import LAST
 from kuiper.analysis.units import Unit
 from kuiper.results.caveats import counted_labels
+from kuiper.results.phases import PHASE_TIMES
 
 if TYPE_CHECKING:
     import pandas
@@ -49,6 +50,7 @@ class Table:
     bases: Mapping[Position, Position] = field(default_factory=dict)
     unspent: Mapping[Position, float | None] = field(default_factory=dict)
     targets: Mapping[Position, str] = field(default_factory=dict)
+    target: Target | None = None
     std: bool = False
     at: str = LAST
     readout_sentence: str = ""
@@ -63,6 +65,8 @@ class Table:
         """The unit in which all entries are shown."""
         if not self._is_cost:
             return Unit(self.score.unit)
+        if self.value in PHASE_TIMES:
+            return Unit("ms", 1e-3)
         return Unit.of((entry.mean for entry in self.cells.values()), self.score.unit)
 
     @property
@@ -117,6 +121,12 @@ class Table:
             record["before_budget"] = self.unspent.get(position)
         if self.targets:
             record["target"] = self.targets.get(position)
+        elif self.target:
+            record["target"] = f"{self.target.value:g}{self.target.score.unit}"
+        if has_different_clocks(self.cells.values()):
+            record["clock"] = entry.clock
+        if any(each.bound for each in self.cells.values()):
+            record |= {"bound": entry.bound} | ({"speedup_bound": entry.speedup_bound} if self.bases else {})
         return record
 
     def frame(self) -> pandas.DataFrame:
@@ -131,11 +141,11 @@ class Table:
             return "–"
         if entry.mean is None:
             return entry.remark
-        text = self._numbers(entry.mean, entry.std if self.std else entry.half_width)
-        remarks = [entry.remark] if entry.remark else []
+        text = entry.bound + self._numbers(entry.mean, entry.std if self.std else entry.half_width)
+        remarks = [*filter(None, [entry.clock * has_different_clocks(self.cells.values()), entry.remark])]
         if entry.speedup is not None:
             form = ".1f" if entry.speedup >= 0.1 else ".1g"
-            remarks.insert(0, f"{entry.speedup:{form}}×")
+            remarks.insert(0, f"{entry.speedup_bound}{entry.speedup:{form}}×")
         return f"{text} ({'; '.join(remarks)})" if remarks else text
 
     def marked_text(self, entry: Entry) -> str:
@@ -225,8 +235,8 @@ def _subject(tables: Sequence[Table]) -> str:
     costs = [table for table in tables if table.value in COSTS and tables[1:]]
     parts = [table.score.label + table.in_unit for table in tables if not (costs and table.value in COSTS)]
     if costs:
-        target = costs[0].score.label.partition(" to ")[2]
-        parts.append(f"{' and '.join(table.heading for table in costs)} to {target}")
+        targets = " and ".join(dict.fromkeys(str(table.target) for table in costs))
+        parts.append(f"{' and '.join(dict.fromkeys(table.heading for table in costs))} to {targets}")
     subject = capitalised("; ".join(parts))
     if worst_over := tables[0].worst_over:
         subject += f", worst {tables[0].arrangement.names.words(worst_over)}"

@@ -39,7 +39,10 @@ class ValuesTable(Table):
         """Return the table as texts, with a column for each value below the heading of each dataset or split."""
         keys = [*map(self.arrangement.names.key, axis_names(self.rows))] or [""]
         shown = [(column, part) for column in self.column_values for part in self.parts if column in part.column_values]
-        header = [part.heading for _, part in shown]
+        has_targets = len({part.target for part in self.parts} - {None}) > 1
+        header = [
+            f"{part.heading} to {part.target}" if has_targets and part.target else part.heading for _, part in shown
+        ]
         above = [*[""] * len(keys), *(self._group(column) for column, _ in shown)]
         rows = []
         for row in self.row_values:

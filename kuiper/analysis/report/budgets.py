@@ -6,6 +6,7 @@ from collections.abc import Iterator
 from dataclasses import replace
 
 from kuiper.analysis.budget import Budget, budget_clock, following, requested
+from kuiper.analysis.clocks import shares_axis
 from kuiper.analysis.comparison.layout import Layout
 from kuiper.analysis.outcomes import is_counted
 from kuiper.analysis.report.document import Grid
@@ -42,7 +43,7 @@ def _budgets(runs: Runs) -> Iterator[tuple[Budget, bool]]:
 def common_budget(runs: Runs, x: X) -> float:
     """Return what every run that spends anything has spent; 0 where all have spent alike, or it is not on record."""
     ended = [run for run in runs if is_counted(run)]
-    if not ended or not all(run.along(x) for run in ended):
+    if not ended or not shares_axis(ended, x):
         return 0.0
     spent = [run.along(x)[-1] for run in ended]
     least = min((each for each in spent if each), default=0.0)

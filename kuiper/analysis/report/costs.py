@@ -7,7 +7,7 @@ from dataclasses import replace
 
 from kuiper.analysis.budget import UNEQUAL_TIMES
 from kuiper.analysis.cells import axis_names, joined
-from kuiper.analysis.clocks import time_axis, time_text
+from kuiper.analysis.clocks import TIMES, clocks_of, time_axis, time_text
 from kuiper.analysis.comparison.arrange import combinations
 from kuiper.analysis.comparison.layout import Layout
 from kuiper.analysis.entries import Entry, cost_entry, cost_named, entries
@@ -36,9 +36,13 @@ def target_grid(runs: Runs, layout: Layout, target: Target) -> Grid:
     columns = [[*map(_reached_by, steps, groups)]]
     if isinstance(target, OwnTargets):
         columns.insert(0, [target.text(group) or "–" for group in groups])
-    costs = [(f"{runs[0].unit}s", X.ROUND, ""), (_clock_name(runs), time, "s")]
+    costs = [
+        (f"{runs[0].unit}s", X.ROUND, ""),
+        ("simulated time" if any(run.virtual and run.clock for run in runs) else "time", time, "s"),
+    ]
     if any(run.has_traffic for run in runs):
         costs += [("wall time", X.WALL, "s"), ("data moved", X.BYTES, "B")]
+    costs = [cost for cost in costs if cost[1] not in TIMES or len(clocks_of(runs, cost[1])) == 1]
     for _, x, unit in costs:
         columns.append(_cost_texts([cost_entry(group, target, x) for group in groups], steps, unit))
     rows = [[*values, *texts] for values, *texts in zip(keys.values(), *columns, strict=True)]
@@ -63,15 +67,8 @@ def _cost_texts(costs: Sequence[Entry], steps: Sequence[Entry], base: str) -> li
     for mean, cost in zip(means, costs, strict=True):
         disturbed = ([mark for mark in marks if mark not in SETBACKS] for marks in cost.marks.values())
         remarks = "".join(f" ({mark})" for mark in counted_labels(disturbed, cost.count))
-        texts.append("–" if mean is None else unit.text(mean) + remarks)
+        texts.append("–" if mean is None else cost.bound + unit.text(mean) + remarks)
     return texts
-
-
-def _clock_name(runs: Runs) -> str:
-    kinds = {run.virtual for run in runs}
-    if len(kinds) > 1:
-        return "clock"
-    return "simulated time" if True in kinds else "time"
 
 
 def _caption(runs: Runs, target: Target, time: X) -> str:
@@ -79,7 +76,8 @@ def _caption(runs: Runs, target: Target, time: X) -> str:
     primary = with_samples(runs.score.name, runs.score.label, runs[0].prints_scores)
     metric = primary if target.score == runs.score else target.score.label
     reached = f"with a {metric} of {target.score.text(target.value)} or {better}"
+    on_time = f" {capitalised(time_text(runs, time))}." if clocks_of(runs, time) else ""
     return (
         f"First evaluation {f'that reached {target}' if isinstance(target, OwnTargets) else reached}: "
-        f"means over the seeds, shown only if no seed fell short of it. {capitalised(time_text(runs, time))}."
+        f"means over the seeds, shown only if no seed fell short of it.{on_time}"
     )

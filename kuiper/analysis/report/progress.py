@@ -10,7 +10,7 @@ import numpy as np
 
 from kuiper.analysis.bands import BANDS, default_band
 from kuiper.analysis.cells import axis_names, joined
-from kuiper.analysis.clocks import TIMES, time_axis, time_text
+from kuiper.analysis.clocks import TIMES, shares_axis, time_axis, time_text
 from kuiper.analysis.comparison.arrange import combinations
 from kuiper.analysis.comparison.layout import Layout
 from kuiper.analysis.curves import Curve, mean_curve, repeats
@@ -116,7 +116,7 @@ def _distinct_axes(facets: Sequence[_Facet], drawn: Sequence[Run]) -> list[X]:
     every = [run for curves in panels for curve in curves for run in curve.runs]
 
     def is_recorded(x: X) -> bool:
-        return all(run.along(x) for run in every) and all(any(run.along(x)) for run in drawn)
+        return shares_axis(every, x) and all(any(run.along(x)) for run in drawn)
 
     def rescales(x: X, other: X) -> bool:
         return all(repeats(curves, x, other) for curves in panels)

@@ -117,7 +117,7 @@ def spec_listings(runs: Runs) -> list[Listing]:
 
 def shared_settings(runs: Runs) -> Listing:
     """Return the resolved settings that are equal in all runs, a line each."""
-    found = [settings({"processes": (), **run.config}) for run in runs]
+    found = [settings({"processes": (), **run.config}) if run.config["conf"] else {} for run in runs]
     shared = {
         key: value for key, value in found[0].items()
         if not key.startswith("job.") and all(key in one and one[key] == value for one in found[1:])

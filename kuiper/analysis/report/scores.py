@@ -13,6 +13,7 @@ from kuiper.analysis.comparison.layout import Layout
 from kuiper.analysis.comparison.request import Request
 from kuiper.analysis.comparison.steps import with_worst
 from kuiper.analysis.comparison.table import caption_of
+from kuiper.analysis.entries import has_different_clocks
 from kuiper.analysis.outcomes import COSTS
 from kuiper.analysis.readout import LAST
 from kuiper.analysis.report.document import Grid, Picture, renamed
@@ -106,6 +107,8 @@ def choice_grid(runs: Runs, choices: Sequence[Choice]) -> Grid:
 
 
 def _wants_map(made: Table) -> bool:
+    if has_different_clocks(made.cells.values()):
+        return False
     numeric = [
         values for values in (made.row_values, made.column_values) if len(values) > 2 and all(map(_is_number, values))
     ]
