@@ -51,7 +51,7 @@ _MARKDOWN = re.compile(r"\\(?! )|[`*\[\]|$~{]|&(?=#?\w+;)|(?<![^\W_])_|_(?![^\W_
 """Characters that Markdown would read as markup. An underscore inside a word, as in multi_krum, is not."""
 _FORMULA = re.compile(r"(?![-+]?(\d+\.?\d*|\.\d+)([eE][-+]?\d+)?\Z)(\s*[-=+@]|[\t\r])")
 """The start of a text that a spreadsheet would evaluate. A signed number is not."""
-_REMARK = re.compile(r"([-\d][^ ]*(?: ± [^ ]+)?) (\(.*\))(†?)")
+_REMARK = re.compile(r"([-\d≤≥][^ ]*(?: ± [^ ]+)?) (\(.*\))(†?)")
 """A number with a remark in parentheses."""
 _SENTENCE_END = re.compile(r"(?<=\.)(?<!\b(?:al|vs)\.) (?![a-z(])")
 

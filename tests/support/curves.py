@@ -8,7 +8,7 @@ from kuiper.analysis.grid import Panel, grid
 from kuiper.analysis.layouts import for_screen
 from kuiper.analysis.outcomes import Target
 from kuiper.analysis.panels import WHOLE
-from kuiper.analysis.plot import check_clocks, check_output, default_axes, save
+from kuiper.analysis.plot import check_output, default_axes, save
 from kuiper.analysis.runs import X, load_runs
 from kuiper.analysis.style import SIZES, styled
 
@@ -20,7 +20,6 @@ def load_curves(folders, states=None, measure=None, include_degraded=False):
 def plot_curves(curves, output, x=None, width=None):
     check_output(output)
     shared_score(curves)
-    check_clocks(curves, x)
     return save(draw(curves, x, width, opaque=output.suffix.lower() == ".eps"), output, width)
 
 

@@ -14,7 +14,7 @@ from kuiper.analysis.style import Width
 
 POLICY = "default-src 'none'; style-src 'unsafe-inline'"
 LONG = 40  # characters from which on an entry is broken into lines
-NUMBER = re.compile(r"[-−]?[\d.]+(e[-+]?\d+)?([\s%×].*)?$")
+NUMBER = re.compile(r"[-−≤≥]?[\d.]+(e[-+]?\d+)?([\s%×].*)?$")
 FOLDED = 30  # rows from which on a table of the last section is folded
 
 
