@@ -18,7 +18,7 @@ from kuiper.spec.schema import SETTINGS, VALUES
 
 _LABELS = ("run_id", "spec_folder", "series", "cell", "wandb", "pause_at", "extended", "recover", "default_checkpoints")
 """Entries of the `job` section that only name, locate, display, pause or recover a run."""
-_REMARKS = ("weights_origin", "default_partition", "lacks_buffers", SEED_REFERENCES, "work", "fixed_port")
+_REMARKS = ("weights_origin", "default_partition", "lacks_buffers", SEED_REFERENCES, "work", "runs_alone")
 """Entries that say where its settings and files came from."""
 
 

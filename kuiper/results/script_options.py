@@ -1,4 +1,4 @@
-"""The command-line options that a script's sources declare with argparse, click or absl."""
+"""The command-line options that a script's sources declare with argparse or click."""
 
 from __future__ import annotations
 
@@ -40,15 +40,13 @@ class Options:
 
 def _declarations(source: str) -> Iterator[tuple[str, dict[str, str]]]:
     nodes: list[ast.AST] = []
-    if any(word in source for word in ("add_argument", "option(", "DEFINE_")):
+    if any(word in source for word in ("add_argument", "option(")):
         with warnings.catch_warnings(action="ignore"), suppress(SyntaxError, ValueError):
             nodes = list(ast.walk(ast.parse(source)))
     for call in (node for node in nodes if isinstance(node, ast.Call)):
         texts = [each.value for each in call.args if isinstance(each, ast.Constant) and isinstance(each.value, str)]
         arguments = {str(each.arg): ast.unparse(each.value) for each in call.keywords}
         function = getattr(call.func, "attr", getattr(call.func, "id", ""))
-        if function.startswith("DEFINE_") and texts:
-            yield f"--{texts[0]}", {"negation": f"--no{texts[0]}"} if "bool" in function else {}
         for text in texts if function.endswith(("add_argument", "option")) else ():
             option, _, negation = text.partition("/")
             if "BooleanOptionalAction" in arguments.get("action", ""):

@@ -35,7 +35,7 @@ class Packed(Slurm):
         from kuiper.spec.launcher_block import cores_needed  # loads the schema, which `status` does without
 
         chosen, pack = config["job"]["launcher"]["slurm"], _pack_of(folders[0])
-        is_alone = chosen["gpus"] or "fixed_port" in config["job"]
+        is_alone = chosen["gpus"] or "runs_alone" in config["job"]
         at_once = 1 if is_alone else max(1, (chosen["cpus"] or 0) // cores_needed(config["conf"]))
         digest = hashlib.sha256(str(pack).encode()).hexdigest()[:8]  # studies in other folders may have its name
         lines = header(config, slurm_name(pack.parent.name, f"{digest}.pack"), 1)

@@ -78,8 +78,8 @@ def composed(spec: Spec, simulate: bool = False, progress: Progress = silent) ->
         raise InvalidSpec([_of_cells(problem, having, cells) for problem, having in wrong.items()])
     both = list(zip(cells, configs, strict=True))
     kind = kind_of(configs[0])
-    if problems := list(dict.fromkeys(kind.complete(spec, both))):
-        raise InvalidSpec(problems)
+    if problems := {(each.key, each.message): each for each in kind.complete(spec, both)}:
+        raise InvalidSpec(list(problems.values()))
     kind.check_criterion(spec, configs)
     _refuse_equal(both)
     reused = [one for one in spec.without(()).each() if one.cell and one.cell.name in spec.skip] if spec.skip else []
@@ -121,7 +121,10 @@ def _refuse_equal(jobs: Sequence[tuple[Spec, dict[str, Any]]]) -> None:
     """Raise InvalidSpec if two cells are the same experiment."""
     first: dict[str, Spec] = {}
     for one, config in jobs:
-        other = first.setdefault(spec_hash(one, config), one)
+        conf = config["conf"]
+        if conf.get("script"):  # Only the command line that its flags give counts.
+            conf = conf | {"script": conf["script"] | {"flags": None}}
+        other = first.setdefault(spec_hash(one, config | {"conf": conf}), one)
         if other is not one and one.cell and other.cell:
             message = f"has two jobs of equal configuration: {other.cell.name} and {one.cell.name}"
             remedy = "take one of the values out, or `exclude` one of the two"

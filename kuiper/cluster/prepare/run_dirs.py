@@ -51,7 +51,7 @@ def draft_jobs(spec: Spec, configs: Sequence[Mapping[str, Any]], hosts: Mapping[
     """Return the ledger records of a spec's jobs, without writing anything."""
     jobs: list[Job] = []
     first_on_hosts: dict[tuple[str, ...], str] = {}
-    has_fixed_port = any("fixed_port" in config["job"] for config in configs)
+    runs_alone = any("runs_alone" in config["job"] for config in configs)
     for position, (one, config) in enumerate(zip(spec.each(), configs, strict=True)):
         run_id = config["job"]["run_id"]
         folder = RunPaths.of(spec.log_path, one.job_name, run_id).folder
@@ -69,7 +69,7 @@ def draft_jobs(spec: Spec, configs: Sequence[Mapping[str, Any]], hosts: Mapping[
             series=spec.job_name if one.cell else "",
             position=position,
             first=first_on_hosts.setdefault(names, str(folder)),
-            at_once=1 if has_fixed_port else at_once,
+            at_once=1 if runs_alone else at_once,
             submitter=myself(),
             spec_hash=spec_hash(one, config),
             smoke=spec.smoke_test,

@@ -198,7 +198,7 @@ def _move(
     new.former = [*job.former, *(run for run in job.host_runs if run not in host_runs)]
     new.given_up = sorted({*job.given_up, *(one.host for one in job.processes if one.host in dead)} - hosts.keys())
     setup = setup_of(job)
-    if job.at_once and job.mode == "simulate" and "fixed_port" not in config["job"]:
+    if job.at_once and job.mode == "simulate" and "runs_alone" not in config["job"]:
         new.at_once = (setup["parallel"] or 1) * sum(one.processes for one in spec.worker_ips if one.host in hosts)
 
     carrier = Carrier(job, new, config_of(job), dead)

@@ -85,14 +85,10 @@ class ScriptJob(JobKind):
     @classmethod
     def remarks(cls, spec: Spec, jobs: Sequence[tuple[Spec, dict[str, Any]]]) -> list[str]:
         from kuiper.kinds.project import project_of
-        from kuiper.kinds.script.checks import card_warnings
 
-        project = project_of(spec)
-        configs = [config for _, config in jobs]
-        ports = [config["job"]["fixed_port"] for config in configs if "fixed_port" in config["job"]]
-        notes = [f"jobs run one at a time, since {port}; `study.parallel: N` overrides that" for port in ports[:1]]
-        warnings = card_warnings(spec, configs, project)
-        return [*(f"note: {line}" for line in (*project.notes, *notes)), *(f"warning: {line}" for line in warnings)]
+        reasons = [config["job"]["runs_alone"] for _, config in jobs if "runs_alone" in config["job"]]
+        notes = [f"jobs run one at a time, since {each}; `study.parallel: N` overrides that" for each in reasons[:1]]
+        return [f"note: {line}" for line in (*project_of(spec).notes, *notes)]
 
     @classmethod
     def check_criterion(cls, spec: Spec, configs: Sequence[Mapping[str, Any]]) -> None:

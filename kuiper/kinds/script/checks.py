@@ -13,11 +13,11 @@ from typing import Any
 from kuiper._base.score.names import BYTES_TO_TARGET, TIME_TO_TARGET, VALIDATION, deciding_target, named_metric
 from kuiper.config.script.compose import has_direction, location_of
 from kuiper.files.user_paths import expanded
-from kuiper.kinds.project import ProjectFiles, project_of
-from kuiper.kinds.script.flags import complete_flags, equal_command_problems
-from kuiper.kinds.script.sharing import card_problems, fixed_port
+from kuiper.kinds.project import project_of
+from kuiper.kinds.script.flags import complete_flags
+from kuiper.kinds.script.sharing import card_problems, conflict, has_cards
 from kuiper.kinds.script.sources import Sources
-from kuiper.script.command import MASK, project_python, takes_all_cards
+from kuiper.script.command import project_python, takes_all_cards
 from kuiper.script.curve import primary_score
 from kuiper.script.patterns import score_names
 from kuiper.spec import schema
@@ -26,7 +26,6 @@ from kuiper.spec.job import Spec
 from kuiper.spec.schema import Problem
 
 _INTERPRETER = re.compile(r"python[\d.]*|bash|sh")
-_CONSTANT_CARDS = re.compile(rf"""(?m)^[^#\n]*\b{MASK}(?:["']\s*(?:\]\s*=|,)\s*["'][\d, ]+["']|=["']?\d)""")
 
 
 def program_of(config: Mapping[str, Any]) -> str:
@@ -67,23 +66,6 @@ def program_problems(spec: Spec, config: Mapping[str, Any]) -> Iterator[Problem]
         yield problem(f"runs {name}, which is not executable", f"run `chmod +x {name}`, or name its interpreter")
 
 
-def card_warnings(spec: Spec, configs: Sequence[Mapping[str, Any]], project: ProjectFiles) -> Iterator[str]:
-    """Yield a warning if the script chooses its GPU by a constant, so that all jobs would take the same one."""
-    places = ["script.command"] * any(
-        re.fullmatch(r"[\d, ]+", config["job"]["command_line"]["variables"].get(MASK, "")) for config in configs
-    )
-    for name in project.named_by(spec):
-        text = (project.root / name).read_text(errors="replace")
-        if name.endswith((".py", ".sh")) and MASK in text and (found := _CONSTANT_CARDS.search(text)):
-            line = text.count("\n", 0, found.end()) + 1
-            places.append(f"{os.path.relpath(project.root / name, spec.path.parent)}:{line}")
-    if places and any(config["conf"]["device"] != "cpu" and not takes_all_cards(config) for config in configs):
-        yield (
-            f"{places[0]} sets {MASK} to a constant, so a job may not use the GPU that kuiper has chosen for it; "
-            "remove that, or write `device: cpu`"
-        )
-
-
 def complete(spec: Spec, jobs: Sequence[tuple[Spec, dict[str, Any]]]) -> Iterator[Problem]:
     """Add to each configuration what the script's sources tell, and yield the problems that they show."""
     project, known = project_of(spec), dict[frozenset[str], tuple[Sources, str]]()
@@ -91,13 +73,14 @@ def complete(spec: Spec, jobs: Sequence[tuple[Spec, dict[str, Any]]]) -> Iterato
         names = frozenset(re.findall(r"[A-Za-z_]\w*", str(one.job_conf)))  # Most jobs differ only in numbers.
         if names not in known:
             sources = Sources(project, one, config["job"]["command_line"])
-            known[names] = sources, fixed_port(sources)
-        sources, port = known[names]
+            known[names] = sources, conflict(one, config, sources)
+        sources, reason = known[names]
         yield from complete_flags(one, config, sources)
         yield from card_problems(one, config, sources)
-        if port and spec.study and not spec.study.parallel:
-            config["job"]["fixed_port"] = port
-    yield from equal_command_problems(jobs)
+        if reason and spec.study and not spec.study.parallel:
+            config["job"]["runs_alone"] = reason
+        if one.job_conf.get("threads") and takes_all_cards(config) and has_cards(one, config):
+            config["job"]["all_cards"] = True  # Otherwise a study, whose jobs get one card, could reuse it.
 
 
 def criterion_problems(spec: Spec, configs: Sequence[Mapping[str, Any]]) -> Iterator[Problem]:

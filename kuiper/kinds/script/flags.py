@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import os
 import re
-from collections.abc import Iterator, Sequence
+from collections.abc import Sequence
 from typing import Any
 
 from kuiper.config.script.command_line import line_of
@@ -57,18 +57,3 @@ def _script_without_arguments(words: Sequence[str], sources: Sources) -> str:
     """Return the shell script that a command runs if it never reads its arguments, and otherwise ""."""
     path = os.path.normpath(words[1] if words[0] in ("bash", "sh") and words[1:] else words[0])
     return path if path.endswith(".sh") and not _READS_ARGUMENTS.search(sources.texts.get(path, "$@")) else ""
-
-
-def equal_command_problems(jobs: Sequence[tuple[Spec, dict[str, Any]]]) -> Iterator[Problem]:
-    """Yield a problem if two jobs differ only in flags that give the same command line."""
-    first: dict[str, tuple[Spec, dict[str, Any]]] = {}
-    for spec, config in jobs:
-        conf, shown = config["conf"], config["job"]["command_line"]["shown"]
-        flags = conf["script"]["flags"]
-        other, other_flags = first.setdefault(
-            repr([shown, conf | {"script": conf["script"] | {"flags": {}}}]), (spec, flags)
-        )
-        if spec.cell and other.cell and flags != other_flags:
-            message = f"has two jobs, {other.cell.name} and {spec.cell.name}, that both run `{shown}`"
-            yield Problem(spec.location("study"), "study", message, "take one of the values out")
-            return

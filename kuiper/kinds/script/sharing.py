@@ -17,8 +17,8 @@ from kuiper.spec.schema import Problem
 _HOST = r"localhost|\d+\.\d+\.\d+\.\d+|\[?::1?\]?"
 _PORT = re.compile(
     rf"""(?: (?:{_HOST}|tcp://[^\s:]+):                       # localhost:8080
-          | \(\s*(?:["'](?:{_HOST})?["']|(?i:\w*(?:host|addr|ip)\w*)),\s*  # ("", 8080)
-          | (?:(?<![A-Za-z])port|(?<![A-Z])PORT|Port)s?(?![a-z])   # MASTER_PORT = "8080", "--port", default=8080
+          | \(\s*(?:["'](?:{_HOST})?["']|(?i:\w*(?:host|addr|\bip|_ip)\w*)),\s*  # ("", 8080)
+          | (?:(?<![A-Za-z])port|(?<![A-Z])PORT|Port)s?(?![a-z]|ION)  # MASTER_PORT = "8080", "--port", default=8080
             (?:[^\d\n]|(?<=,)\n){{1,80}}?(?<![\w.])
         )[1-9]\d{{3,4}}\b(?!\.\d)""",
     re.VERBOSE,
@@ -29,8 +29,11 @@ _FREE_PORT = re.compile(r"--standalone|--rdzv[-_]endpoint[ =]\S+:0\b|port[ =]0\b
 _SETS_MASK = re.compile(rf"""\b{MASK}(?:["']\s*\]\s*=(?!=)|=)[ \t]*(.*)""")
 
 
-def fixed_port(sources: Sources) -> str:
-    """Return the evidence that a script uses a fixed port, such as "server.py:2 names a port", or ""."""
+def conflict(spec: Spec, config: Mapping[str, Any], sources: Sources) -> str:
+    """Return why two such jobs cannot share a host, such as "server.py:2 names a port", or ""."""
+    for place, found in sources.find(_SETS_MASK, ".py", ".sh", COMMAND):
+        if re.match(r"""["']?\d""", found[1]) and has_cards(spec, config) and not spec.launcher:
+            return f"{place} sets {MASK} to a constant"
     for place, found in sources.find(_LAUNCHER, ".sh", COMMAND):
         if not _FREE_PORT.search(found.string):
             return f"{place} runs {found[0]} without a free port"
@@ -47,7 +50,8 @@ def card_problems(spec: Spec, config: Mapping[str, Any], sources: Sources) -> It
         message = f"is {count}, which needs a job of one process whose GPUs kuiper or Slurm chooses"
         remedy = "remove it, or else the job's workers, the GPU indices of its hosts, or your own launcher"
         yield Problem(location_of(spec, "script.gpus"), "job_conf.script.gpus", message, remedy)
-    if not _gets_chosen_cards(spec, config) or f"${{{MASK}}}" in " ".join(config["job"]["command_line"]["words"]):
+    is_passed = f"${{{MASK}}}" in " ".join(config["job"]["command_line"]["words"])
+    if is_passed or takes_all_cards(config) or not has_cards(spec, config):
         return
     flags = config["conf"]["script"]["flags"]
     for place, found in sources.find(_SETS_MASK, ".py", ".sh"):
@@ -62,9 +66,9 @@ def card_problems(spec: Spec, config: Mapping[str, Any], sources: Sources) -> It
             return
 
 
-def _gets_chosen_cards(spec: Spec, config: Mapping[str, Any]) -> bool:
-    """Return True if kuiper or a scheduler may choose GPUs for a job."""
-    if config["conf"]["device"] == "cpu" or takes_all_cards(config):
+def has_cards(spec: Spec, config: Mapping[str, Any]) -> bool:
+    """Return True if a job may get GPUs."""
+    if config["conf"]["device"] == "cpu":
         return False
     if spec.launcher:
         return bool(config["job"]["launcher"].get("slurm", {}).get("gpus"))

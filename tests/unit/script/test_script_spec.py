@@ -148,18 +148,10 @@ def test_seeds_are_one_configuration_and_only_a_stop_ties_a_run_to_its_patterns(
     assert identity("script.flags.lr=1")[1] != identity()[1]
 
 
-@pytest.mark.parametrize(("source", "warns"), [
-    ('import os\nos.environ["CUDA_VISIBLE_DEVICES"] = "0"\n', True),
-    ("import helper\n", True),
-    ('import os\nos.environ["CUDA_VISIBLE_DEVICES"] = str(args.gpu)\n', False),
-    ('# os.environ["CUDA_VISIBLE_DEVICES"] = "0"\n', False),
-])
-def test_check_prints_the_command_and_warns_of_a_constant_gpu(tmp_path, capsys, source, warns):
-    write_files(tmp_path, {"helper.py": "import os\nos.environ['CUDA_VISIBLE_DEVICES']='1,2'\n"})
-    assert check(project(tmp_path, source, {"flags": {"name": "a b"}, "gpus": 1})) == 0
+def test_check_prints_the_command(tmp_path, capsys):
+    assert check(project(tmp_path, script={"flags": {"name": "a b"}})) == 0
     printed = capsys.readouterr()
-    assert "python main.py --name 'a b'" in printed.out and "simulat" not in printed.out
-    assert (".py:2 sets CUDA_VISIBLE_DEVICES" in printed.err) == warns
+    assert "python main.py --name 'a b'" in printed.out and "simulat" not in printed.out and not printed.err
 
 
 def test_scores_cannot_be_read_from_a_folder_that_jobs_share(tmp_path):
