@@ -91,24 +91,28 @@ def series(
     Raises:
         UsageError: the run has no such number.
     """
-    if name not in names(evaluations, ()) and name not in (known := names(evaluations, events)):
+    scored = [each for each in evaluations if _is_number(each.get(name))]
+    is_scored = bool(scored) and name not in NO_SCORES
+    if not is_scored and name not in (known := names(evaluations, events)):
         near = difflib.get_close_matches(name, known, 1)
         raise UsageError(
             f"no {name!r} is on record", f"did you mean {near[0]}?" if near else f"there are {', '.join(known)}"
         )
-    is_scored = name in names(evaluations, ())
     has_central_dp = any("noise_multiplier" in each for each in events)
     score, label = describe(name, leading if is_scored else leading._per_model(), has_central_dp)
     if name.startswith(NODES) and any(each.get("nodes_set") == "train" for each in evaluations):
         label += " (training samples)"
-    entries = [(each["round"], each[name]) for each in evaluations if _is_number(each.get(name))]
-    if entries and not name_fault(name) and "test" not in label.split() and not holder_of(name, leading):
-        label = f"test {label}"
-    if not entries:
+    if scored:
+        is_of_test_set = not name_fault(name) and "test" not in label.split() and not holder_of(name, leading)
+        label = f"test {label}" if is_of_test_set else label
+        rounds, values = [each["round"] for each in scored], [each[name] for each in scored]
+    else:
         key = "loss" if name == TRAINING_LOSS else name
-        entries = [(each["step"], each[key]) for each in events if each.get("event") == "step" and key in each]
-    values = tuple(float(value) if _is_number(value) and math.isfinite(value) else math.nan for _, value in entries)
-    return Series(score, label, tuple(step for step, _ in entries), values)
+        steps = [each for each in events if each.get("event") == "step" and key in each]
+        rounds = [each["step"] for each in steps]
+        values = [each[key] if _is_number(each[key]) else math.nan for each in steps]
+    finite = [float(value) if math.isfinite(value) else math.nan for value in values]
+    return Series(score, label, tuple(rounds), tuple(finite))
 
 
 def shared_primary(runs: Sequence[tuple[Score, Mapping[str, Any]]]) -> Score | None:
@@ -182,4 +186,4 @@ def holder_of(name: str, primary: Score) -> str:
 
 
 def _is_number(value: Any) -> bool:
-    return isinstance(value, int | float) and not isinstance(value, bool)
+    return type(value) in (float, int)

@@ -2,12 +2,14 @@
 
 from __future__ import annotations
 
+import math
 import os
 import warnings
 from collections import Counter
 from collections.abc import Collection, Iterator, Mapping, Sequence, Set
 from dataclasses import replace
 from functools import partial
+from itertools import chain
 from pathlib import Path
 from types import MappingProxyType
 from typing import TYPE_CHECKING, Any, NamedTuple, overload
@@ -282,7 +284,18 @@ class Runs(Sequence[Run]):
         An epoch is a pass of all nodes together over the training set; None where rounds are counted. The last
         columns are train_clock and disturbed, as in `summary`.
         """
-        return _frame([self._axes_of(run, row) for run in self for row in _evaluations(run)])
+        columns: dict[str, list[Any]] = {}
+        before = 0
+        for run in (run for run in self if run.evaluations):
+            count = len(run.evaluations)
+            own = self._axes_of(run, _evaluations(run))
+            for name in columns | own:
+                values = own.get(name, math.nan)
+                if name not in columns:
+                    columns[name] = [math.nan] * before
+                columns[name] += values if isinstance(values, list) else [values] * count
+            before += count
+        return _frame(columns)
 
     def clients(self) -> pandas.DataFrame:
         """Return a row for each scored client or peer of each finished run: the axes, run_id, client, and its metrics.
@@ -733,15 +746,24 @@ def _summary(run: Run) -> dict[str, Any]:
     }  # fmt: skip
 
 
-def _evaluations(run: Run) -> Iterator[dict[str, Any]]:
-    for index, each in enumerate(run.evaluations):
-        yield {
-            "run_id": run.config["job"].get("run_id", ""), "step": each["round"], "clock": each.get("clock"),
-            "wall": each.get("wall"), "bytes": run.moved[index] if run.moved else None,
-            "epoch": run.epochs[index] if run.epochs else None, **_scores(each),
-            "train_clock": run.train_clock[index] if run.train_clock else None,
-            "disturbed": ", ".join(time_marks(run, each["round"])),
-        }  # fmt: skip
+def _evaluations(run: Run) -> dict[str, Any]:
+    """Return the columns of a run's evaluations, each as a list or as one value for all rows."""
+
+    def column(name: str, absent: float | None = None) -> list[Any]:
+        return [each.get(name, absent) for each in run.evaluations]
+
+    def sequence(values: Sequence[float]) -> list[float] | None:
+        return list(values[: len(run.evaluations)]) or None
+
+    rounds = column("round")
+    scores = {name: column(name, math.nan) for name in _scores(dict.fromkeys(chain.from_iterable(run.evaluations)))}
+    first = {name: scores[name] for name in _scores(run.evaluations[0])}
+    disturbed = [", ".join(time_marks(run, step)) for step in rounds] if time_marks(run) else ""
+    return {
+        "run_id": run.config["job"].get("run_id", ""), "step": rounds, "clock": column("clock"), "wall": column("wall"),
+        "bytes": sequence(run.moved), "epoch": sequence(run.epochs), **first,
+        "train_clock": sequence(run.train_clock), "disturbed": disturbed, **scores,
+    }  # fmt: skip
 
 
 def _steps(run: Run) -> Iterator[dict[str, Any]]:
@@ -752,7 +774,7 @@ def _steps(run: Run) -> Iterator[dict[str, Any]]:
             yield {"run_id": run.config["job"].get("run_id", ""), **values}
 
 
-def _frame(rows: Sequence[Mapping[str, Any]]) -> pandas.DataFrame:
+def _frame(rows: Sequence[Mapping[str, Any]] | Mapping[str, list[Any]]) -> pandas.DataFrame:
     import pandas
 
     return pandas.DataFrame(rows)

@@ -38,8 +38,10 @@ def estimates(found: Sequence[Finding], configs: Sequence[Mapping[str, Any]], me
     Raises:
         SpecError: such a simulation fails.
     """
-    kinds = [json.dumps(config["conf"] | {"seed": None}) for config in configs]
     starts = [one.need in (Need.NEW, Need.AGAIN) for one in found]
+    if not any(starts):
+        return [None] * len(found)
+    kinds = [json.dumps(config["conf"] | {"seed": None}) for config in configs]
     known: dict[str, Estimate] = {}
     for kind, one, config in zip(kinds, found, configs, strict=True):
         if kind not in known and (earlier := _earlier(one, config)):

@@ -5,6 +5,7 @@ from __future__ import annotations
 import io
 import pickle
 import pickletools
+import re
 import struct
 from collections.abc import Callable, Collection, Mapping
 from typing import Any
@@ -22,7 +23,7 @@ def loads(
     other class can occur: a pickle would have to name it.
 
     Args:
-        scan: check first that it asks for no more memory than it needs, which takes ten times as long as reading it.
+        scan: check first that it asks for no more memory than it needs.
         stand_ins: replacements for further classes and functions, by module and name.
         persistent_load: returns data that is stored outside the pickle, as for `pickle.Unpickler`.
 
@@ -107,8 +108,15 @@ _READ_AS: dict[tuple[str, str], Any] = {
 }
 
 
+_NUMBERS_AND_CONTAINERS = re.compile(rb"(?:h.|G.{8}|[}\](\x94uesaN\x88\x89]|K.|M..|[Jj].{4})*+", re.DOTALL)
+"""Opcodes of a fixed size that build numbers, dicts and lists, or that use the memo without choosing a new index."""
+
+
 def _check_memo(data: bytes) -> None:
     """Refuse memo indices beyond the file's length: the unpickler would take memory up to the largest."""
-    for opcode, argument, _ in pickletools.genops(data):
+    file = io.BytesIO(data)
+    for opcode, argument, _ in pickletools.genops(file):
         if opcode.name.endswith("PUT") and isinstance(argument, int) and argument > len(data):
             raise pickle.UnpicklingError(f"it asks for memo {argument}")
+        if harmless := _NUMBERS_AND_CONTAINERS.match(data, file.tell()):  # These are nearly all of a training_perf.
+            file.seek(harmless.end())

@@ -77,8 +77,7 @@ def changes(old: Mapping[str, Any], new: Mapping[str, Any]) -> dict[str, str]:
     before, after = old["files"], new["files"]
     return {
         name: "added" if name not in before else "removed" if name not in after else "changed"
-        for name in sorted({*before, *after})
-        if before.get(name) != after.get(name)
+        for name in sorted({name for name, _ in before.items() ^ after.items()})
     }
 
 

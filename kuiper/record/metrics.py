@@ -5,6 +5,7 @@ from __future__ import annotations
 import errno
 import json
 import os
+import re
 import time
 from contextlib import suppress
 from pathlib import Path
@@ -17,6 +18,11 @@ from kuiper.record.plain import finite, plain
 from kuiper.results import degraded
 
 _encode = json.JSONEncoder(allow_nan=False).encode
+_REPEATED = re.compile(
+    rb'\{"event": "evaluation", "time": [^,]*+, "step": (\d++),.*+\n'
+    rb'(?:\{"event": "step", "time": [^,]*+, "step": \1, "clock": [^,\n]*+\n)?'
+)
+"""A script's evaluation, and the step event of its round if that has no scores."""
 
 
 class MetricsLog:
@@ -105,20 +111,28 @@ class MetricsLog:
             os.ftruncate(self._file.fileno(), content.rfind(b"\n") + 1)
 
 
-def read_metrics(path: Path) -> list[dict[str, Any]]:
+def read_metrics(path: Path, without_repeats: bool = False) -> list[dict[str, Any]]:
     """Every line of a metrics.jsonl, also of one that is being written: a torn last line is left out.
+
+    Args:
+        without_repeats: for a script, leave out the lines that only repeat its training_perf, but not the last
+            evaluation. Until the script has succeeded, its training_perf may lag, and all lines are read.
 
     Raises:
         RecordError: the file cannot be read, or a line before the last is not a JSON object.
     """
     with as_record_error("read", path, "give a run's metrics.jsonl"):
-        lines = Path(path).read_bytes().split(b"\n")
-    lines.pop()  # what follows the last newline: nothing, or a line still being written
+        data = Path(path).read_bytes()
+    kept = data
+    if without_repeats and data.startswith(b'{"event": "end"', data.rfind(b"\n", 0, -1) + 1):
+        last = data.rfind(b'\n{"event": "evaluation"') + 1
+        kept = _REPEATED.sub(b"", data[:last]) + data[last:]
+    lines = kept.split(b"\n")[:-1]  # What follows the last newline is nothing, or a line still being written.
     with suppress(ValueError):  # One call is faster than one per line, but cannot name a damaged line.
         later = json.loads(b"[" + b",".join(lines[1:]) + b"]")
         if len(later) == len(lines) - 1 and all(isinstance(each, dict) for each in later):
             return [_parse(path, 1, lines[0]), *later]
-    return [_parse(path, number, line) for number, line in enumerate(lines, start=1)]
+    return [_parse(path, number, line) for number, line in enumerate(data.split(b"\n")[:-1], start=1)]
 
 
 def _parse(path: Path, number: int, line: bytes) -> dict[str, Any]:

@@ -5,9 +5,11 @@ from __future__ import annotations
 import math
 import reprlib
 from collections.abc import Mapping
+from itertools import chain
 from typing import Any
 
 SCALARS = (str, int, float, bool, type(None))
+_CONTAINERS = frozenset((dict, list, tuple))
 
 
 def plain(value: Any) -> Any:
@@ -53,21 +55,15 @@ def find_foreign(value: Any) -> str | None:
 
 
 def _is_plain(value: Any) -> bool:
-    """Look for anything foreign, without the path, which takes most of the time."""
-    pending, seen = [value], set()
-    while pending:
-        each = pending.pop()
-        kind = type(each)
-        if kind in SCALARS or id(each) in seen:
-            continue
-        if kind is dict:
-            pending += each
-            pending += each.values()
-        elif kind in (list, tuple):
-            pending += each
-        else:
+    """Look for anything foreign, one level of nesting at a time. Tracking the path would take most of the time."""
+    level, seen = [value], set[int]()
+    while kinds := set(map(type, level)).difference(SCALARS):
+        if not kinds <= _CONTAINERS:
             return False
-        seen.add(id(each))
+        held = {id(each): each for each in level if type(each) in _CONTAINERS and id(each) not in seen}
+        seen.update(held)
+        dicts = [each for each in held.values() if type(each) is dict]
+        level = [*chain.from_iterable(held.values()), *chain.from_iterable(map(dict.values, dicts))]
     return True
 
 

@@ -28,6 +28,9 @@ def scores_by_round(events: Iterable[Mapping[str, Any]]) -> dict[int, Scores]:
     return dict(sorted(found.items()))
 
 
-def last_scores(rounds: Mapping[int, Scores]) -> Scores:
+def last_scores(rounds: Iterable[Mapping[str, Any]]) -> Scores:
     """Return the last value of each score. A script need not print them all in its last round."""
-    return {name: value for scores in rounds.values() for name, value in scores.items()}
+    last: dict[str, Any] = {}
+    for scores in rounds:
+        last |= scores
+    return scores_of(last)

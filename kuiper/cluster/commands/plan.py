@@ -43,14 +43,17 @@ _SETS_SIZES = ("eval_batch_size", "buffers", "grad_accumulation", "train_step", 
 
 
 def plan(
-    spec: Spec, simulate: bool = False, ask: bool = False, measure: bool = False, progress: Progress = silent
-) -> list[dict[str, Any]]:
+    spec: Spec, simulate: bool = False, ask: bool = False, measure: bool = False, progress: Progress = silent,
+    jobs: Sequence[tuple[Spec, dict[str, Any]]] = (), is_brief: bool = False,
+) -> list[dict[str, Any]]:  # fmt: skip
     """Return the actions of a submit as plain data, one entry per job.
 
     Args:
         ask: ask the hosts for what only they know; otherwise no host is contacted.
         measure: build each job once on this machine, and time some steps of its model.
         progress: receives the warnings about the spec.
+        jobs: the result of `composed`, if the caller has it.
+        is_brief: give `hosts` only to the first job.
 
     Returns:
         Per job: job_name, run_dir, mode, position (in the order of start), at_once (how many run
@@ -69,7 +72,8 @@ def plan(
         HostError: hosts that were asked cannot be reached, or are not fit for the spec.
     """
     values = secret_values(spec.secrets)
-    configs = [config | {"job": config["job"] | {"run_id": RUN_ID}} for _, config in composed(spec, simulate, progress)]
+    jobs = jobs or composed(spec, simulate, progress)
+    configs = [config | {"job": config["job"] | {"run_id": RUN_ID}} for _, config in jobs]
     check_ports(configs[0], len(configs))
     if ask:
         refuse_duplicates([spec.job_name], project=Project.of_spec(spec))
@@ -90,17 +94,21 @@ def plan(
     }  # it has the submitter's run directory
     there[LOCAL] = here[LOCAL].code.exists()
     capacities = {name: Capacity.of(spec, each.address, each.facts) for name, each in prepared_hosts.items()}
+    earlier = ledger.of_names([one.job_name for one in spec.each()], Project.of_spec(spec))
+    unfinished = [run for run in earlier if run.final is None]
     made, built = [], dict[str, dict[str, Any]]()
     for one, config, job in zip(spec.each(), configs, draft_jobs(spec, configs, prepared_hosts), strict=True):
-        files = job_files(one, config, job, prepared_hosts, snapshot, values)
-        on = [_on_host(job, prepared, files, there[name]) for name, prepared in (here | prepared_hosts).items()]
         made.append({
             "job_name": job.job_name, "run_dir": str(job.run_dir), "mode": job.mode,
             "position": job.position, "at_once": job.at_once,
             "code": {"digest": snapshot.digest, "files": len(snapshot.contents)}, "secrets": spec.secrets,
-            "ports": config["conf"]["ports"], "open": [] if ask else _unasked(spec, job), "hosts": on,
+            "ports": config["conf"]["ports"], "open": [] if ask else _unasked(spec, job, unfinished),
             "limits": {"duration": spec.limits.duration, "grace": spec.limits.grace},
         })  # fmt: skip
+        if not (is_brief and job.position):
+            files = job_files(one, config, job, prepared_hosts, snapshot, values)
+            hosts = (here | prepared_hosts).items()
+            made[-1]["hosts"] = [_on_host(job, prepared, files, there[name]) for name, prepared in hosts]
         if spent := budget(config["conf"]):
             made[-1]["privacy"] = spent
         kind = kind_of(config)
@@ -135,10 +143,10 @@ def _assumed_address(spec: Spec, name: str) -> Address:
     return spec.address(name, base=spec.exp_path if known else f"~/{spec.exp_path}")
 
 
-def _unasked(spec: Spec, job: Job) -> list[str]:
+def _unasked(spec: Spec, job: Job, unfinished: Sequence[Job]) -> list[str]:
     """List what the submit will check first."""
-    unfinished = [one for one in ledger.of_names([job.job_name], Project.of_spec(spec)) if one.final is None]
-    lines = [f"whether {one.job_name} {one.run_id}, not known to have ended, still runs" for one in unfinished]
+    own = [run for run in unfinished if job.job_name in (run.job_name, run.series)]
+    lines = [f"whether {one.job_name} {one.run_id}, not known to have ended, still runs" for one in own]
     if spec.launcher or any(process.host != LOCAL for process in job.processes):
         if spec.environment.mode == "auto":
             lines.append("whether each host has the environment, whose python runs the processes; if not, it is built")

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import os
 from collections.abc import Mapping, Sequence
 from dataclasses import asdict, dataclass, field, replace
 from pathlib import Path
@@ -11,11 +12,12 @@ from typing import TYPE_CHECKING, Any
 from kuiper import registry
 from kuiper.agent import timeouts
 from kuiper.agent.protocol import Listen, Order
+from kuiper.agent.files import write_bytes
 from kuiper.cluster.hosts.agent import agent_folder
 from kuiper.cluster.hosts.connect import connect
 from kuiper.cluster.hosts.parallel import in_parallel, on_host
 from kuiper.cluster.launchers.choice import launcher_of
-from kuiper.cluster.paths import RunPaths
+from kuiper.cluster.paths import RunPaths, code_folder
 from kuiper.cluster.prepare.code import SPEC
 from kuiper.cluster.prepare.gpus import gpu_orders
 from kuiper.cluster.prepare.hosts import PreparedHost
@@ -24,6 +26,7 @@ from kuiper.cluster.progress import Progress
 from kuiper.cluster.runs.ledger import Job
 from kuiper.compat import formats
 from kuiper.errors import FINAL
+from kuiper.identity.code_digest import file_digest
 from kuiper.kinds import kind_of
 from kuiper.spec.address import Address
 from kuiper.spec.hostnames import LOCAL
@@ -43,12 +46,17 @@ WARM = "kuiper.warm"
 
 @dataclass(frozen=True)
 class File:
-    """One file on one host."""
+    """One file on one host.
+
+    Attributes:
+        shared_in: for a file on this machine that many runs have, the folder of the copy to which it is a hard link.
+    """
 
     address: Address
     path: Path
     data: bytes = field(repr=False)
     mode: int = 0o644
+    shared_in: Path | None = None
 
 
 def write_files(files: list[File], progress: Progress) -> None:
@@ -59,7 +67,9 @@ def write_files(files: list[File], progress: Progress) -> None:
     """
     by_host: dict[Address, list[File]] = {}
     for file in files:
-        by_host.setdefault(file.address, []).append(file)
+        unwritten = by_host.setdefault(file.address, [])
+        if not (file.shared_in and _link(file, file.shared_in)):
+            unwritten.append(file)
 
     def put(address: Address) -> None:
         with on_host(address.host):
@@ -68,6 +78,19 @@ def write_files(files: list[File], progress: Progress) -> None:
             progress("staged", address.host)
 
     in_parallel(put, by_host)
+
+
+def _link(file: File, folder: Path) -> bool:
+    """Make a new file a hard link to its copy in a folder. Return False where that is impossible."""
+    shared = folder / f".{file_digest(file.data)}{file.path.suffix}"
+    try:
+        if not shared.exists() or shared.read_bytes() != file.data:
+            write_bytes(str(shared), file.data)
+        os.utime(shared)  # Scratch file systems purge by age.
+        file.path.hardlink_to(shared)
+    except OSError:
+        return False
+    return True
 
 
 def setup_file(job: Job, spec: Spec, about: Mapping[str, Any]) -> File:
@@ -122,9 +145,10 @@ def run_files(
     from kuiper.config.compose import dump
 
     here, paths = Address(LOCAL), job.paths
+    snapshot = code_folder(paths.log_path) / code["digest"] if "digest" in code else None
     made = [
         *(File(here, path, data) for path, data in written.items()),
-        File(here, paths.code, json.dumps(formats.stamped(paths.code, code)).encode()),
+        File(here, paths.code, json.dumps(formats.stamped(paths.code, code)).encode(), shared_in=snapshot),
     ]
     about = {**config["job"], "code": code.get("digest"), "git": code.get("git")}
     configs = {
@@ -134,12 +158,12 @@ def run_files(
     shared = dump({key: value for key, value in config.items() if key not in first})  # long, and the same on all hosts
     configs.setdefault(LOCAL, (here, paths.config))  # without a process here, it equals that of the first host
     for host, (address, path) in configs.items():
-        code_folder = prepared_hosts[host if host in prepared_hosts else job.host_runs[0].address.host].code
-        staged: dict[str, Any] = {"spec_folder": str(code_folder / SPEC)}
+        code_there = prepared_hosts[host if host in prepared_hosts else job.host_runs[0].address.host].code
+        staged: dict[str, Any] = {"spec_folder": str(code_there / SPEC)}
         if weights := about.get("weights"):
-            staged["weights"] = {**weights, "file": str(code_folder / staged_name(weights))}
+            staged["weights"] = {**weights, "file": str(code_there / staged_name(weights))}
         if parent := about.get("parent"):
-            staged["parent"] = {**parent, "folder": str(code_folder / parent_folder(parent))}
+            staged["parent"] = {**parent, "folder": str(code_there / parent_folder(parent))}
         own = dump({**first, "job": {**about, **staged}})
         made.append(File(address, path, (own + shared).encode()))
     return made

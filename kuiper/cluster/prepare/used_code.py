@@ -17,6 +17,7 @@ from kuiper.cluster.prepare.code import NO_CODE, SPEC, Snapshot
 from kuiper.cluster.prepare.own_modules import module_location
 from kuiper.cluster.prepare.releases import is_release
 from kuiper.cluster.runs.relocation import Relocation
+from kuiper.compat import formats
 from kuiper.identity.code_digest import LAYOUT, NOT_THE_USERS, changes, file_digest, statements_digest
 from kuiper.identity.used_files import RECORD
 from kuiper.kinds.needed_files import file_names_in
@@ -29,6 +30,7 @@ from kuiper.work.folder import WRITTEN
 
 _SCRIPT = re.compile(rf"{SPEC}/([^/]+)\.py")
 _names_in_snapshot = lru_cache(maxsize=4096)(file_names_in)
+_parse_once = lru_cache(maxsize=16)(json.loads)  # The runs of a snapshot share a record of a thousand files.
 
 
 @dataclass(frozen=True, eq=False)
@@ -56,6 +58,16 @@ def _read(path: Path) -> Version | None:
     return Version.of(path.name, path.read_bytes()) if os.path.isfile(path) and os.access(path, os.R_OK) else None
 
 
+def code_record(run_dir: Path) -> Mapping[str, Any]:
+    """Read a run's code.json (see `Snapshot.record`); empty if it is missing or damaged."""
+    path = RunPaths(run_dir).code
+    try:
+        record = _parse_once(path.read_bytes())
+    except (OSError, ValueError):
+        return {}
+    return formats.unstamped(path, record) if isinstance(record, dict) else {}
+
+
 class UsedCode:
     """The files that the processes of one run imported or read.
 
@@ -66,7 +78,7 @@ class UsedCode:
 
     def __init__(self, run_dir: Path) -> None:
         self._run = RunPaths(absolute(run_dir))
-        self._record = read_json(self._run.code) or {}
+        self._record = code_record(self._run.folder)
         self.files: dict[str, str] = self._record.get("files", {})
         self._extra = _extra_files(self._record)
         self._snapshot = code_folder(self._run.log_path) / self._record.get("digest", "")

@@ -42,7 +42,7 @@ def final_scores(job: Job) -> Scores:
     """Read the last value of each score of a script that has succeeded."""
     for events in map(parse_events, _copies(job)):
         if any(each["event"] == "end" for each in events):
-            return last_scores(scores_by_round(events))
+            return last_scores(scores_by_round(events).values())
     raise RecordError(f"the metrics of {job.job_name} are incomplete", "restore its metrics.jsonl")
 
 
