@@ -11,8 +11,8 @@ from typing import TYPE_CHECKING, Any
 
 from kuiper import registry
 from kuiper.agent import timeouts
-from kuiper.agent.protocol import Listen, Order
 from kuiper.agent.files import write_bytes
+from kuiper.agent.protocol import Listen, Order
 from kuiper.cluster.hosts.agent import agent_folder
 from kuiper.cluster.hosts.connect import connect
 from kuiper.cluster.hosts.parallel import in_parallel, on_host
