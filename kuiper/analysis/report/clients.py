@@ -55,7 +55,7 @@ def participation_grid(runs: Runs) -> Grid | None:
 def _participation(run: Run) -> tuple[int, np.ndarray, list[int]] | None:
     """Return the rounds, the updates of each client that counted, (n,), and the numbers of `MISSING` ones."""
     path = run.folder / "ps" / "metrics.jsonl"
-    if run.unit != "round" or not path.exists():
+    if run.unit != "round" or not run.has_settings or not path.exists():
         return None
     rounds = [event for event in read_metrics(path) if event.get("event") == "step" and "clients" in event]
     if not rounds:

@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import re
 from collections.abc import Container, Mapping
+from functools import cache
 from typing import Any
 
 RULES = "rules"
@@ -16,6 +17,7 @@ KEEPS_FROZEN = "keeps_frozen"
 Release = tuple[int, ...]
 
 
+@cache  # Each row of the table is compared with each run.
 def release(version: str) -> Release:
     """Return the numbers of a version, so that 0.10.0 compares as newer than 0.9.0."""
     return tuple(map(int, re.findall(r"\d+", version)[:3]))
