@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections import Counter
+from collections import Counter, defaultdict
 from collections.abc import Hashable, Iterable, Mapping, Sequence
 from functools import cached_property
 from itertools import combinations
@@ -28,7 +28,7 @@ class _Identity:
         self.key, self.seed = run.label if run.is_foreign else configuration_key(run.config), run.seed
         self.run, self.study = run, job.get("series")
         cell = {axis: value for axis, value in (job.get("cell") or {}).items() if axis != "seed"}
-        self.submitted_as = (job["first"], cell) if self.study and job.get("first") else None
+        self.submitted_as = (job["first"], frozenset(cell.items())) if self.study and job.get("first") else None
         self.extended_to = run.config["job"].get("extended") and _length(run)
         self.inputs = input_versions(run)
         self.faults = [fault.correction for fault in faults_of(StoredRun(run.folder, run.config, run.caveats))]
@@ -59,14 +59,19 @@ def by_configuration(runs: Sequence[Run]) -> list[list[Run]]:
     """Group the runs that have the same configuration and used the same code. A repeated seed begins another group."""
     known = [_Identity(run) for run in runs]
     groups: list[list[int]] = []
+    begun_by: dict[Hashable, list[int]] = defaultdict(list)  # the groups, by the key and the cell of their first run
     for index in sorted(range(len(runs)), key=lambda index: bool(runs[index].degraded)):  # a repetition takes its place
         own = known[index]
-        fitting = [group for group in groups if all(own.is_other_seed(known[other]) for other in group)]
+        names = filter(None, (own.key, own.submitted_as))
+        similar = [groups[at] for at in sorted({at for name in names for at in begun_by[name]})]
+        fitting = [group for group in similar if all(own.is_other_seed(known[other]) for other in group)]
         if len(fitting) == 1:
             fitting[0].append(index)
         elif fitting:
             min(fitting, key=lambda group: own.changes(known[group[0]])).append(index)
         else:
+            begun_by[own.key].append(len(groups))
+            begun_by[own.submitted_as].append(len(groups))
             groups.append([index])
     return [[runs[index] for index in sorted(group)] for group in sorted(groups, key=min)]
 
@@ -127,6 +132,8 @@ def fork_notes(runs: Iterable[Run]) -> list[Note]:
 def length_notes(runs: Iterable[Run]) -> list[Note]:
     """Return a sentence that names the scripts which have succeeded after fewer rounds than another of their seeds."""
     whole = [run for run in runs if run.prints_scores and run.state == "SUCCEEDED" and run.rounds and not run.early_end]
+    if len({run.rounds[-1] for run in whole}) < 2:
+        return []
     short = {
         run.folder: f"{run.config['job']['job_name']} at round {run.rounds[-1]} of {last}"
         for seeds in by_configuration(whole)

@@ -63,19 +63,25 @@ def plan(
     """
     from kuiper.cli.memory import memory_lines
     from kuiper.cluster.commands import plan as planned
+    from kuiper.cluster.prepare.compose import composed
     from kuiper.config.load import load
     from kuiper.display.search import cost_text
 
     spec = load(path, override, simulate, servers, workers, axes, arguments or (), multirun)
     for line in () if quiet else spec.brief_notes:
         note(line)
-    jobs = planned.plan(
-        spec, simulate or spec.mode == "simulate", ask, measure, lambda line, host="": None if quiet else note(line)
-    )
+
+    def tell(line: str, host: str = "") -> None:
+        if not quiet:
+            note(line)
+
+    simulate, search = simulate or spec.mode == "simulate", spec.study and spec.study.search
+    cells = composed(spec, simulate, tell)
+    jobs = planned.plan(spec, simulate, ask, measure, tell, cells, is_brief=not (as_json or search))
     reused: dict[str, str] = {}
     if spec.study or measure:
         fit = not any(job.get("memory", {}).get("refused") for job in jobs)  # else measuring would run out of memory
-        needs, reused = _needs(spec, accept_code, measure and fit)
+        needs, reused = _needs(spec, cells, accept_code, measure and fit)
         jobs = [job | more for job, more in zip(jobs, needs, strict=True)]
     if as_json:
         print_json(jobs)
@@ -83,7 +89,6 @@ def plan(
     if spec.study:
         jobs = [job for job in jobs if job["share"]]
         _print_cells(spec, jobs, reused)
-    search = spec.study and spec.study.search
     if spec.study and search:
         say(f"search: {cost_text(spec.study)}")
         if search.tune_on:
@@ -119,15 +124,15 @@ def _print_compression_cost(jobs: Sequence[Mapping[str, Any]]) -> None:
         print(f"    {name}: {{encode: {encode:.2f}, decode: {decode:.2f}}}")
 
 
-def _needs(spec: Spec, accept_code: bool, measure: bool) -> tuple[list[dict[str, Any]], dict[str, str]]:
+def _needs(
+    spec: Spec, jobs: Sequence[tuple[Spec, dict[str, Any]]], accept_code: bool, measure: bool
+) -> tuple[list[dict[str, Any]], dict[str, str]]:
     """Return each job's need to run, its cause and an estimate of time and bytes; and the reused runs by cell."""
     from kuiper.cli.estimate import estimates
-    from kuiper.cluster.prepare.compose import composed
     from kuiper.cluster.study.finding import Finding, Need
     from kuiper.cluster.study.reuse import remaining, search
     from kuiper.cluster.study.search.submit import needed_runs
 
-    jobs = composed(spec, spec.mode == "simulate")
     partial = bool(spec.study and spec.study.search)
     found = search(jobs, accept_code, partial) if spec.study else [Finding(one, Need.NEW) for one, _ in jobs]
     pairs = needed_runs(spec, found) if partial else [(one, 1.0) for one in found]

@@ -5,6 +5,7 @@ from __future__ import annotations
 import json
 import os
 import re
+from functools import cache
 from pathlib import Path
 
 from kuiper._base.secrets import is_secret
@@ -33,6 +34,11 @@ def changed_variables(run_dir: Path, secrets: list[str]) -> set[str]:
     return set() if before is None else {name for name, _ in before.items() ^ now.items() if name not in secrets}
 
 
+@cache  # Each job of a study asks for all names.
+def _is_setting(name: str) -> bool:
+    return not (is_secret(name) or _NO_SETTING.fullmatch(name))
+
+
 def _digests(secrets: list[str]) -> dict[str, str]:
-    names = (name for name in os.environ if not (name in secrets or is_secret(name) or _NO_SETTING.fullmatch(name)))
+    names = (name for name in os.environ if name not in secrets and _is_setting(name))
     return {name: file_digest(os.fsencode(os.environ[name])) for name in names}

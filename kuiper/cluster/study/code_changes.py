@@ -39,7 +39,7 @@ class CodeChanges:
         if not is_finished:
             reachable = (name for name in used.reachable_changes(self._now) if name not in self._no_code)
             found = {name: found[name] for name in reachable if name in used.read or not name.endswith(DOCUMENTS)}
-        ignored = "kuiper/" if self._is_release and used.is_of_release else VERSION_FILE
+        ignored = "kuiper/" if found and self._is_release and used.is_of_release else VERSION_FILE
         found = {name: how for name, how in found.items() if not name.startswith(ignored)}
 
         read = {name: self._now.contents[name] for name in used.read & self._now.contents.keys()}
