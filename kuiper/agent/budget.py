@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from . import timeouts
 from .files import read
-from .look import newest_checkpoint
+from .look import progress_of
 from .protocol import FOLLOWS, Failures, Order
 
 
@@ -22,7 +22,7 @@ class Budget:
     def spend(self, code: int | None, has_trained: bool) -> bool:
         """Count an attempt that has failed with an exit code. Return False if no restart is left."""
         name = self._order["process"].partition("+")[0]  # without the number of moves
-        checkpoint = max(newest_checkpoint(self._folder) or 0, self.failures["checkpoint"])
+        checkpoint = max(progress_of(self._folder) or 0, self.failures["checkpoint"])
         is_further = checkpoint > self.failures["checkpoint"] if name == "ps" else has_trained
         blamed = [] if is_further else list(self.failures["blamed"])
         if code != FOLLOWS:

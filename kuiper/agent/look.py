@@ -138,9 +138,15 @@ def newest_checkpoint(folder: str) -> int | None:
         return None
 
 
+def progress_of(folder: str) -> int | None:
+    """Return the step from which a process may continue: that of its newest checkpoint, or a script's last round."""
+    newest = newest_checkpoint(folder)
+    return (read(folder, SCRIPT_STATE) or {}).get("reached") if newest is None else newest
+
+
 def requested_checkpoint(folder: str) -> int | None:
-    """Like `newest_checkpoint`, but None if the process writes only default checkpoints."""
-    return None if (read(folder, "agent.json") or {}).get("default_checkpoints") else newest_checkpoint(folder)
+    """Like `progress_of`, but None if the process writes only default checkpoints."""
+    return None if (read(folder, "agent.json") or {}).get("default_checkpoints") else progress_of(folder)
 
 
 def runs_command(words: list[str]) -> int:

@@ -19,7 +19,7 @@ from typing import NamedTuple
 
 from .files import has, read, remove, say, write, write_bytes
 from .folders import Taken, owner, write_end
-from .look import newest_checkpoint, requested_checkpoint
+from .look import progress_of, requested_checkpoint
 from .protocol import CLOSED, REQUEUES, RESUME_CHECK, TICKETS
 from .queue import Entry, Queue
 from .slurm import (
@@ -118,7 +118,7 @@ class Allocation(Queue):
                 say("%s is not started: %s" % (run_id, error))
                 remove(self._ticket(run_id))
             return
-        self.running[run_id] = Started(entry, newest_checkpoint(entry.folder), self.is_new)
+        self.running[run_id] = Started(entry, progress_of(entry.folder), self.is_new)
         self._start(entry)
 
     def _release(self, run_id: str) -> None:
@@ -144,8 +144,8 @@ class Allocation(Queue):
     def _put_back(self, run_id: str, folder: str, secrets: dict[str, str] | None) -> None:
         """Let a run wait again. It begins again, unless it has a usable checkpoint or has been resumed before."""
         was_resumed = RESUME in read(folder, "agent.json")["argv"]
-        checkpoint = newest_checkpoint(folder) if was_resumed else _usable_checkpoint(folder)
-        if checkpoint is None and newest_checkpoint(folder) is not None:
+        checkpoint = progress_of(folder) if was_resumed else _usable_checkpoint(folder)
+        if checkpoint is None and progress_of(folder) is not None:
             say("%s starts from the beginning: %s; `recover: true` would continue it" % (run_id, _doubt(folder)))
         renew([folder], {folder: secrets}, resume=checkpoint is not None)
         os.rename(self._ticket(run_id), os.path.join(self.tickets, run_id))
@@ -164,7 +164,7 @@ class Allocation(Queue):
 
 def _usable_checkpoint(folder: str) -> int | None:
     """Return the step from which a run continues without its user, as in a study that is submitted again."""
-    return requested_checkpoint(folder) if _doubt(folder) else newest_checkpoint(folder)
+    return requested_checkpoint(folder) if _doubt(folder) else progress_of(folder)
 
 
 def _doubt(folder: str) -> str:

@@ -24,7 +24,7 @@ from contextlib import suppress
 from . import timeouts
 from .files import has, read, remove, say, write, write_bytes
 from .folders import owner, read_order, write_end
-from .look import newest_checkpoint, requested_checkpoint
+from .look import progress_of, requested_checkpoint
 from .processes import alive, boot_id
 from .protocol import CANNOT_START, INTERRUPTIONS, PROGRAM, REQUEUES, STATE_FILES
 from .task import OUTLIVED, BatchJob, end_unsupervised, interrupted, run
@@ -59,7 +59,7 @@ def main(folders: list[str]) -> int:
         say("Slurm has started job %s twice: it ends, and `resume` continues the run" % job)
         clean_up(here, job, run_id)
         return exit_code(server)
-    begun_at = newest_checkpoint(server) or 0
+    begun_at = progress_of(server) or 0
     secrets = {folder: read(os.path.join(folder, "secrets.json")) for folder in folders}  # agents delete them
     logged = os.fstat(sys.stderr.fileno()).st_size
     signals: set[int] = set()
@@ -141,7 +141,7 @@ def requeue_after_loss(folders: list[str], job: str, restarts: int, signals: set
 
 def time_limit_text(server: str, begun_at: int) -> str:
     """Return the error of a run that is not requeued at its time limit."""
-    if (newest_checkpoint(server) or 0) > begun_at:
+    if (progress_of(server) or 0) > begun_at:
         return "Slurm's time limit is over; `kuiper resume` continues the job, and `recover: true` would requeue it"
     return "Slurm's time limit is over, and no checkpoint is new"
 
@@ -184,7 +184,7 @@ def take_over(folders: list[str], job: str) -> bool:
     if has(server, "exit.json") or not interrupted(server):
         end_all(folders, "stopped")
         return False
-    plan, now = read_order(server), [job, newest_checkpoint(server)]
+    plan, now = read_order(server), [job, progress_of(server)]
     before = plan.get("requeued", [])
     in_vain = before[2] + 1 if before[:2] == now else 0
     if in_vain > plan.get("retry", 0):

@@ -13,8 +13,6 @@ SCALE = "KUIPER_TEST_TIME_SCALE"
 
 # Agents
 HEARTBEAT = 2.0
-SCRIPT_FOLLOWS = 10.0
-"""For the other scripts of a job to end after that of rank 0 has finished."""
 LEFTOVER_GRACE = 2.0
 """Between SIGTERM and SIGKILL for the processes that a job leaves behind."""
 SIGTERM_LAG = 1.0
@@ -76,6 +74,11 @@ def restart_pause(failures: int = 1) -> float:
 def recovery_pause(tries: int) -> float:
     """Return the pause after the watcher has tried so often to recover a job that writes no new checkpoint."""
     return _scaled((2.0, 6.0, 20.0, 60.0, 180.0, 600.0)[: max(1, tries)][-1])
+
+
+def script_follows() -> float:
+    """Return how long the other scripts of a job may go on after that of rank 0 has finished."""
+    return _scaled(60.0)
 
 
 def given_up_pause() -> float:

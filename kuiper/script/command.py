@@ -88,8 +88,10 @@ def _visible_cards(device: str, uuids: list[str]) -> dict[str, str]:
     return {}
 
 
-def resolved(config: Mapping[str, Any], env: Mapping[str, str], python: str) -> tuple[list[str], dict[str, str]]:
-    """Return the words of the command with its variables filled in, and the environment with its assignments.
+def resolved(
+    config: Mapping[str, Any], env: Mapping[str, str], python: str, added: list[str]
+) -> tuple[list[str], dict[str, str]]:
+    """Return the words of the command and the `added` ones with their variables filled in, and the new environment.
 
     Raises:
         JobFailed: the command names a variable that is not set.
@@ -99,7 +101,7 @@ def resolved(config: Mapping[str, Any], env: Mapping[str, str], python: str) -> 
     try:
         for name, value in line["variables"].items():
             env[name] = known[name] = Template(value).substitute(known)
-        words = [Template(word).substitute(known) for word in line["words"]]
+        words = [Template(word).substitute(known) for word in line["words"] + added]
     except KeyError as error:
         message = f"script.command names ${error.args[0]}, which is not set on this host"
         raise JobFailed(message, "export it in setup_commands, or list it in `secrets`") from None

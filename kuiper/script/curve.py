@@ -5,21 +5,24 @@ from __future__ import annotations
 import math
 import re
 from collections.abc import Mapping
-from typing import Any
+from typing import Any, NamedTuple
 
 from kuiper._base.score import ACCURACY, Score
 from kuiper._base.score.names import TRAINING, TRAINING_LOSS, VALIDATION, is_minimized, label_of, named_metric
 from kuiper.record.ending import Ending
 from kuiper.results.caveats import DOUBTFUL_SCORES, NO_SCORES, THINNED
-from kuiper.script.patterns import STEP, Pattern, candidate_lines, score_names
+from kuiper.script.patterns import STEP, Pattern, candidate_lines, is_numbered, score_names
 
 MAX_VALUES = 10_000
 """A score with more values keeps every second one, as often as needed, and always its latest."""
 MAX_ROUND = 2**53
+CONTINUES = "continues"
+"""The source of a block that marks the start of an attempt which continues from a checkpoint."""
 QUOTED = 160
 """The number of characters to which a line is shortened in messages."""
 _COLOUR = re.compile(r"\x1b\[[0-9;?]*[A-Za-z]")
 _BAR_END = re.compile(r"\[\d[\d:]+[<,][^\]]*/[^\]]*\]")  # tqdm's [00:01<00:09, 6.6it/s, ...]
+_NOT_TITLE = re.compile(r"(?:%\||it \[).*|[^A-Za-z]")  # all but the letters before a bar
 _LAST_WORD = re.compile(r"[A-Za-z]*$")
 
 
@@ -69,6 +72,27 @@ class _Series:
         self.points[step] = value, seconds
         self._count += 1
 
+    def cut(self, first: int) -> None:
+        """Drop the values from a round on."""
+        self.points = {step: point for step, point in self.points.items() if step < first}
+        self._count = max(0, (len(self.points) - 1) * self.stride + 1)
+
+
+class _Value(NamedTuple):
+    """A number from a line.
+
+    Attributes:
+        is_overwritten: True if any next value of its name and round replaces it.
+        bar: the title of its progress bar, whose next redraw replaces it; None if it is in none.
+    """
+
+    step: int
+    number: float
+    seconds: float
+    line: str
+    is_overwritten: bool
+    bar: str | None = None
+
 
 class _Position:
     """The place of one source of lines in the run. The output and the files count their rounds separately."""
@@ -86,6 +110,7 @@ class Curve:
     Attributes:
         names: those of the scores.
         score: the primary metric.
+        first_round: the first number that `{step}` has read; None before that.
         current: the latest round that has begun. Rounds before it get no more scores, as a rule.
         matched: the first line that each pattern has matched.
         early_end: why the run ends, see `kuiper.results.early_end`; None while it goes on.
@@ -94,24 +119,42 @@ class Curve:
 
     def __init__(self, conf: Mapping[str, Any]) -> None:
         self._patterns = [Pattern(text) for text in conf["script"]["scores"]]
-        self._is_numbered = any(STEP in pattern.names for pattern in self._patterns)
+        self._is_numbered = is_numbered(conf["script"]["scores"])
         self.names = score_names(conf["script"]["scores"])
         self.score = primary_score(conf)
         self._series = {name: _Series() for name in (STEP, *self.names)}
         self._positions: dict[str, _Position] = {}
         self._doubts: dict[str, str] = {}
-        targets = (conf["stop_at"] or {}).items()
-        self._endings = [Ending(stop_at={name: target}, score=self.score) for name, target in targets]
-        self._endings += [Ending(patience=conf["patience"], score=self.score)] if conf["patience"] else []
+        self._conf = conf
+        self._endings = self._new_endings()
+        self._held: dict[str, _Value] = {}  # Values that may still be replaced reach neither trackers nor `stop_at`.
+        self._awaits_round = False  # An attempt continues, and has not said from where.
+        self.first_round: int | None = None
         self.current = 0
         self.matched: dict[str, str] = {}
         self.early_end: dict[str, Any] | None = None
         self.is_over = False
 
+    def _new_endings(self) -> list[Ending]:
+        targets, patience = (self._conf["stop_at"] or {}).items(), self._conf["patience"]
+        endings = [Ending(stop_at={name: target}, score=self.score) for name, target in targets]
+        return endings + ([Ending(patience=patience, score=self.score)] if patience else [])
+
+    def candidates(self, text: str) -> list[str]:
+        """Return the lines that a pattern may match."""
+        return candidate_lines(plain_text(text), self._patterns)
+
     def read(self, text: str, seconds: float, source: str) -> None:
         """Read whole lines, which a source has written so many seconds after the command began."""
+        if source == CONTINUES:
+            self.settle()
+            self._awaits_round = self._is_numbered
+            if not self._is_numbered:
+                self._doubt("repeated", "the script has continued from a checkpoint, so rounds may repeat; read {step}")
+            return
         position = self._positions.setdefault(source, _Position())
-        for line in candidate_lines(plain_text(text), self._patterns):
+        for line in self.candidates(text):
+            bar_end = bar.end() if (bar := _BAR_END.search(line)) else 0
             found = [
                 (start, index, values)
                 for index, pattern in enumerate(self._patterns)
@@ -125,10 +168,13 @@ class Curve:
                     self.matched[self._patterns[index].text] = shortened(line)
                 if not self._is_numbered:
                     self._compare_kinds(position, index, line, start)
-                    if values.keys() != {TRAINING_LOSS} and (bar := _BAR_END.search(line)) and start < bar.end():
-                        self._doubt("bar", "each redraw of a progress bar counts as a round; read {step} too:", line)
+                    if values.keys() != {TRAINING_LOSS} and start < bar_end:
+                        self._doubt("bar", "each line of a progress bar counts as a round; read {step} too:", line)
                 if STEP not in values or self._begin_round(position, values.pop(STEP), line, seconds):
-                    self._take(position, values, line, seconds)
+                    title = _NOT_TITLE.sub("", line) if self._is_numbered and start < bar_end else None
+                    for name, number in values.items():
+                        value = _Value(position.step, number, seconds, line, line.endswith("\r"), title)
+                        self._take(position, name, value)
 
     def _compare_kinds(self, position: _Position, index: int, line: str, start: int) -> None:
         """Notice a pattern that matches after different words. Counted rounds never collide, so nothing else would."""
@@ -143,6 +189,12 @@ class Curve:
         if not (number.is_integer() and 0 <= number <= MAX_ROUND):
             self._doubt("fraction", "the round is not a whole number from 0 in", line)
             return False
+        if self.first_round is None:
+            self.first_round = int(number)
+        if self._awaits_round:
+            self._continue_at(int(number))
+        elif number != position.step:
+            self.settle(before=number)
         if number < position.step:
             self._doubt("backwards", "the round goes backwards:", position.step_line, line)
         position.step, position.step_line = int(number), line
@@ -154,23 +206,58 @@ class Curve:
             self._series[STEP].add(position.step, number, seconds)
         return True
 
-    def _take(self, position: _Position, values: Mapping[str, float], line: str, seconds: float) -> None:
-        for name, value in values.items():
-            position.counts[name] = position.counts.get(name, 0) + 1
-            step, series = position.step if self._is_numbered else position.counts[name], self._series[name]
-            if self.early_end and step > self.early_end["step"]:
-                self.is_over |= name == self.score.name
-            elif step in series.points:  # The first value stays, since scripts repeat their best score at the end.
-                first = series.points[step][0]
-                if first != value and not (math.isnan(first) and math.isnan(value)):
-                    lines = [series.last_line, line] if step == next(reversed(series.points)) else [line]
-                    self._doubt("twice", f"{name} has two values in round {step}, and {first:g} counts:", *lines)
-            else:
-                series.add(step, value, seconds)
-                series.last_line = line
-                self.current = max(self.current, step) if name == self.score.name else self.current
-                if self._endings:
-                    self._judge(step, name)
+    def _continue_at(self, step: int) -> None:
+        """Drop the rounds that the script repeats. It may only mention the first, so that one's values are held."""
+        self._awaits_round = False
+        self._held = {
+            name: _Value(step, *self._series[name].points[step], "", is_overwritten=True)
+            for name in self.scores_at(step)
+        }
+        for series in self._series.values():
+            series.cut(step)
+        for position in self._positions.values():
+            position.step = step
+        self.current, self.early_end, self._endings = min(self.current, step - 1), None, self._new_endings()
+        for earlier in self.rounds() if self._endings else ():
+            self._judge(earlier, self.score.name)
+
+    def _take(self, position: _Position, name: str, value: _Value) -> None:
+        if self._awaits_round:  # This is the end of the last round, unless a round follows.
+            if value.step not in self._series[name].points:
+                self._held.setdefault(name, value)
+            return
+        held = self._held.pop(name, None)
+        is_redrawn = held and (held.is_overwritten or (held.bar is not None and held.bar == value.bar))
+        position.counts[name] = position.counts.get(name, 0) + (not is_redrawn)
+        if not self._is_numbered:
+            value = value._replace(step=position.counts[name])
+        if held and not (is_redrawn and held.step == value.step):
+            self._add(name, held)
+        if value.is_overwritten or value.bar is not None:
+            self._held[name] = value
+        else:
+            self._add(name, value)
+
+    def settle(self, before: float = math.inf) -> None:
+        """Let the held values of some rounds count as they were last shown."""
+        for name in [name for name, value in self._held.items() if value.step < before]:
+            self._add(name, self._held.pop(name))
+
+    def _add(self, name: str, value: _Value) -> None:
+        step, series = value.step, self._series[name]
+        if self.early_end and step > self.early_end["step"]:
+            self.is_over |= name == self.score.name
+        elif step in series.points:  # The first value stays, since scripts repeat their best score at the end.
+            first = series.points[step][0]
+            if first != value.number and not (math.isnan(first) and math.isnan(value.number)):
+                lines = [series.last_line, value.line] if step == next(reversed(series.points)) else [value.line]
+                self._doubt("twice", f"{name} has two values in round {step}, and {first:g} counts:", *lines)
+        else:
+            series.add(step, value.number, value.seconds)
+            series.last_line = value.line
+            self.current = max(self.current, step) if name == self.score.name else self.current
+            if self._endings:
+                self._judge(step, name)
 
     def _judge(self, step: int, added: str) -> None:
         """Apply each condition to a round once, when it has both the primary metric and the watched one."""
@@ -219,6 +306,8 @@ class Curve:
                 doubts.append(f"{name} exceeds 100, and it is in percent")
             elif highest <= 1 and is_complete:
                 doubts.append(f"{name} never exceeds 1, and it is in percent: write {{{name}*100}}")
+        if is_complete and self._awaits_round:
+            doubts.append(f"the script was interrupted in round {self.current}, and then ended without another round")
         unnumbered = [source for source, each in self._positions.items() if each.counts and not each.step_line]
         if is_complete and self._is_numbered and self.current and unnumbered:
             doubts.append(f"no round was read from the {unnumbered[0]}, so the scores there count as round 0")

@@ -11,7 +11,6 @@ from kuiper.agent import files
 from kuiper.errors import Cause, JobFailed
 from kuiper.results.notes import first_few
 from kuiper.script.curve import shortened
-from kuiper.script.running import RunningScript
 
 SHOWN_LINES = 6
 _LAST_FAILURE = "last_failure.json"
@@ -38,21 +37,23 @@ def last_lines(output: bytes, count: int) -> list[str]:
 
 
 def script_failure(
-    script: RunningScript, step: int, folder: Path, config: Mapping[str, Any], left_out: Sequence[str]
+    code: int, tail: bytes, step: int | None, folder: Path, config: Mapping[str, Any], left_out: Sequence[str]
 ) -> ScriptFailed:
     """Describe how a script has ended. Under `recover`, the same failure in the same round twice is final.
 
     Args:
+        code, tail: its exit code or minus its signal, and the end of its output.
+        step: its round. None if it may have failed only because of an earlier attempt's files.
         left_out: files of the project that this host did not get.
     """
-    code, lines = script.code or 0, last_lines(script.tail, SHOWN_LINES)
+    lines = last_lines(tail, SHOWN_LINES)
     message = f"killed by {_signal_name(-code)}" if code < 0 else lines[-1] if lines else "it has printed nothing"
     remedy = f"private files such as {first_few(list(left_out))} reach a host only if `data` lists them"
     error = ScriptFailed(message, remedy if left_out else "")
     error.code, error.output = 128 - code if code < 0 else code, lines
     if code < 0:
         return error.because(Cause.KILLED)
-    if config["job"].get("recover"):
+    if config["job"].get("recover") and step is not None:
         failure = {"code": code, "step": step}
         error.is_final = files.read(str(folder), _LAST_FAILURE) == failure
         files.write(str(folder / _LAST_FAILURE), {} if error.is_final else failure)

@@ -20,7 +20,7 @@ from kuiper.agent.protocol import ENDPOINT, GPU, LISTENER
 from kuiper.errors import Cause, JobFailed
 from kuiper.record.atomic import write_json
 
-_END_SECONDS = 3 * timeouts.SCRIPT_FOLLOWS
+_END_SECONDS = 30.0
 _POLL, _MAX_MESSAGE = 0.05, 1 << 20
 
 
@@ -31,6 +31,7 @@ class Meeting(NamedTuple):
         attempt: a word that differs between attempts.
         address, port: MASTER_ADDR and MASTER_PORT.
         machines, cards: by rank, a name that processes on one machine share, and the UUID of a GPU or "".
+        earlier, continues: the number of earlier attempts, and True if the scripts get the files of the last one.
     """
 
     attempt: str
@@ -38,6 +39,8 @@ class Meeting(NamedTuple):
     port: int
     machines: list[str]
     cards: list[str]
+    earlier: int
+    continues: bool
 
 
 class PeerFailed(JobFailed):
@@ -83,7 +86,8 @@ class Group:
         self._run_dir, self._endpoint = run_dir, run_dir / self._names[0] / "endpoint.json"
         self._patience: float = config["conf"]["join_timeout"]
         self._peers: dict[int, _Connection] = {}
-        self._ended: set[int] = set()
+        self._ended: dict[int, dict[str, Any]] = {}
+        self._listener = int(os.environ.pop(LISTENER, -1))
         self._hello = {
             "run_id": config["job"]["run_id"],
             "rank": rank,
@@ -91,12 +95,13 @@ class Group:
             "card": os.environ.get(GPU, ""),
         }
 
-    def meet(self) -> Meeting:
-        """Wait for all processes, and agree on the address of rank 0's script."""
+    def meet(self, earlier: int, continues: bool) -> Meeting:
+        """Wait for all processes, and agree on the address of rank 0's script. The arguments of rank 0 count."""
+        self._peers, self._ended = {}, {}
         if self._rank:
             self._connect(self._patience).send(**self._hello)
             return Meeting(*self._expect(0, "meeting"))
-        with socket.socket(fileno=int(os.environ.pop(LISTENER))) as listener:
+        with socket.socket(fileno=os.dup(self._listener)) as listener:
             endpoint = {"host": self._config["processes"][0]["host"], "port": listener.getsockname()[1]}
             endpoint |= json.loads(os.environ.get(ENDPOINT, "{}"))
             write_json(self._endpoint, endpoint)
@@ -104,7 +109,7 @@ class Group:
         with ports.listen("", self._config["conf"]["ports"]) as free:
             port = free.getsockname()[1]
         machines, cards = [hello["machine"] for hello in hellos], [hello["card"] for hello in hellos]
-        meeting = Meeting(os.urandom(8).hex(), endpoint["host"], port, machines, cards)
+        meeting = Meeting(os.urandom(8).hex(), endpoint["host"], port, machines, cards, earlier, continues)
         for peer in self._peers.values():
             peer.send(meeting=meeting)
         return meeting
@@ -177,26 +182,33 @@ class Group:
         """
         for rank, peer in self._peers.items():
             if rank not in self._ended and (message := peer.receive()) is not None:
-                self._ended.add(rank)
+                self._ended[rank] = message
                 if not message.get("succeeded"):
                     raise self._failure(rank, "is gone" if "gone" in message else "has failed", message.get("final"))
         return 0 in self._ended
 
-    def announce_end(self, has_succeeded: bool, is_final: bool) -> None:
+    def announce_end(self, has_succeeded: bool, is_final: bool, was_killed: bool = False) -> None:
         """Tell the others how this process's script has ended. `is_final` rules out another attempt."""
         for peer in self._peers.values():
-            peer.send(succeeded=has_succeeded, final=is_final)
+            peer.send(succeeded=has_succeeded, final=is_final, killed=was_killed)
 
-    def leave(self) -> None:
-        """Return once all scripts have ended, or have had the time to."""
-        deadline = time.monotonic() + _END_SECONDS
+    def leave(self, begins_again: bool) -> bool:
+        """Wait until all scripts have ended, or have had the time to. Return True if all begin again.
+
+        They do if rank 0 asks for it, unless a process was killed. Its script may have failed for that reason.
+        """
+        deadline = time.monotonic() + timeouts.script_follows() + _END_SECONDS
+        last = {} if self._rank else dict(self._ended)
         for rank, peer in self._peers.items():
-            while self._rank or rank not in self._ended:  # Rank 0 closes its connections last.
-                message = peer.receive(max(0.0, deadline - time.monotonic()))
-                if message is None or "gone" in message or (not self._rank and "succeeded" in message):
-                    break
+            while rank not in last:  # Rank 0 sends the last message.
+                message = peer.receive(max(0.0, deadline - time.monotonic())) or {"gone": True}
+                if "gone" in message or ("again" if self._rank else "succeeded") in message:
+                    last[rank] = message
+        begins_again &= not any("gone" in each or each.get("killed") for each in last.values())
         for peer in self._peers.values():
+            peer.send(again=begins_again)
             peer.socket.close()
+        return begins_again or any(each.get("again") for each in last.values())
 
     def _failure(self, rank: int, what: str, is_final: Any = False) -> PeerFailed:
         error = PeerFailed(f"{self._names[rank]} {what}", "see `kuiper logs JOB`")

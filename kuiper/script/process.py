@@ -6,28 +6,26 @@ import os
 import signal
 import sys
 import time
-from collections.abc import Mapping
 from contextlib import suppress
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
 from kuiper.agent import files, timeouts
 from kuiper.agent.grace import grace_of
-from kuiper.agent.protocol import FOLLOWS, PULSE, SCRIPT_STATE
+from kuiper.agent.protocol import FOLLOWS, SCRIPT_STATE
 from kuiper.errors import JobFailed, KuiperError
 from kuiper.record.atomic import write_json
-from kuiper.results.caveats import PROCESSES_LEFT
+from kuiper.results import caveats
 from kuiper.script import command, provenance
 from kuiper.script.checkout import add_repository
-from kuiper.script.failure import ScriptFailed, last_lines, script_failure
-from kuiper.script.record import KeptLines, ScoreRecord
+from kuiper.script.failure import ScriptFailed, script_failure
 from kuiper.script.running import RunningScript
-from kuiper.script.shared_data import SharedData
-from kuiper.script.sources import FILES, OUTPUT, LineSplitter, WrittenFiles, matching_files
+from kuiper.script.scoring import EarlierAttempts, Scoring
+from kuiper.script.sources import matching_files
 from kuiper.work.folder import WorkFolder
+from kuiper.work.startup.sitecustomize import SIGNALS
 
 if TYPE_CHECKING:
-    from kuiper.record.trackers import Trackers
     from kuiper.script.group import Group
 
 TICK = 0.25
@@ -37,63 +35,11 @@ LEFTOVER_SECONDS = 2.0
 END_SECONDS = 5.0
 """The time between asking a script to end and killing it, if kuiper itself has decided to end it."""
 STOPPED = 128 + signal.SIGTERM
+_KILLED = STOPPED, 128 + signal.SIGKILL
 
 
 class _Stopped(Exception):
     """The agent has asked this process to end."""
-
-
-class _Scoring:
-    """Reads the scores of rank 0's script, keeps its lines, and feeds the trackers."""
-
-    def __init__(self, folder: Path, config: Mapping[str, Any], start: Path) -> None:
-        self.record, self._kept = ScoreRecord(folder, config), KeptLines(folder)
-        self._output, self._files = LineSplitter(), WrittenFiles(start, config["conf"]["script"]["files"])
-        self._data = SharedData(config["job"]["work"]["data"])
-        self._trackers = _start_trackers(folder, {**config, "score": self.record.curve.score.as_dict()})
-        _beat()
-
-    def add_output(self, data: bytes, seconds: float) -> None:
-        self._read(self._output.add(data), seconds, OUTPUT)
-
-    def update(self, script: RunningScript) -> None:
-        for text in self._files.new():
-            self._read(text, script.seconds, FILES)
-        if not self.record.curve.matched:
-            self.record.state["last_line"] = "".join(last_lines(script.tail, 1))
-        self.record.update()
-        self._data.update()
-
-    def finish(self, script: RunningScript, is_whole: bool) -> None:
-        """Read the rest. A last line without an end counts only if the script was not cut off while it wrote."""
-        self._read(self._output.finish() if is_whole else "", script.seconds, OUTPUT)
-        for text in self._files.new(is_last=is_whole):
-            self._read(text, script.seconds, FILES)
-        self.record.state |= {"last_line": "".join(last_lines(script.tail, 1)), "has_lines": self._kept.is_complete}
-
-    def close(self, has_succeeded: bool, caveats: Mapping[str, str]) -> None:
-        self._kept.close()
-        self.record.close(has_succeeded, {**caveats, **self._data.caveats()})
-        if self._trackers:
-            self._trackers.close(failed=not has_succeeded)
-
-    def _read(self, text: str, seconds: float, source: str) -> None:
-        if text:
-            _beat()
-            self._kept.add(text, seconds, source)
-            self.record.curve.read(text, seconds, source)
-
-
-def _start_trackers(folder: Path, config: Mapping[str, Any]) -> Trackers | None:
-    if not config["conf"]["tracker"]:
-        return None
-    from kuiper.record.log import bunyan_logger  # Jobs without a tracker start faster without these.
-    from kuiper.record.trackers import Trackers
-    from kuiper.results.wandb_run import trackers_of_job
-
-    trackers = Trackers(trackers_of_job(config), folder, config, bunyan_logger(folder.name, sys.stderr))
-    trackers.start()
-    return trackers
 
 
 class ScriptProcess:
@@ -108,54 +54,78 @@ class ScriptProcess:
         self._config, self._rank = order["config"], rank
         self._python = (order["choose_python"] and command.active_python()) or python
         self.folder = run_dir / self._config["processes"][rank]["name"]
-        self._work = WorkFolder(run_dir, Path(order["cwd"]), self._config["job"]["work"])
+        self._snapshot, self._signals = Path(order["cwd"]), self.folder / ".signals"
         self.group: Group | None = None
         if len(self._config["processes"]) > 1:
             from kuiper.script import group  # Sockets are slow to import, and most jobs have one process.
 
             self.group = group.Group(self._config, run_dir, rank)
         self._script: RunningScript | None = None
-        self._scoring: _Scoring | None = None
-        self._is_stopped = False
-        self._caveats: dict[str, str] = {}
+        self._is_stopped = self._is_closing = self._begins_again = False
 
     def stop(self) -> None:
         """Handle SIGTERM. The script gets most of the grace period, and the rest is for the record."""
         self._is_stopped = True
-        if self._script is None:
+        if self._script:
+            self._script.end(max(0.8 * grace_of(str(self.folder))[0] - 1, 0.0))
+        elif not self._is_closing:
             raise _Stopped
-        self._script.end(max(0.8 * grace_of(str(self.folder))[0] - 1, 0.0))
 
     def run(self) -> None:
-        """Run the script to its end.
+        """Run the script to its end: with the files of an earlier attempt if it continues from them, or else without.
 
         Raises:
             KuiperError: it has failed, or another process has.
         """
-        has_succeeded, words, began = False, list[str](), time.time()
         try:
-            words = self._start()
+            return self._try(may_continue=True)
+        except KuiperError:
+            if not self._begins_again:
+                raise
+        print("\nkuiper: the script has not continued, and begins again in a fresh folder", file=sys.stderr)
+        self._script, self._is_closing = None, False
+        if self._is_stopped:
+            raise _Stopped
+        self._try(may_continue=False)
+
+    def _try(self, may_continue: bool) -> None:
+        self._work = WorkFolder(self.folder.parent, self._snapshot, self._config["job"]["work"])
+        self._scoring: Scoring | None = None
+        self._caveats: dict[str, str] = {}
+        self._must_continue = self._begins_again = False
+        has_succeeded, was_killed, words, began = False, False, list[str](), time.time()
+        try:
+            words = self._start(may_continue)
             self._supervise()
             has_succeeded = True
         except BaseException as error:
+            was_killed = not isinstance(error, KuiperError) or (
+                isinstance(error, ScriptFailed) and error.code in _KILLED
+            )
             if self.group:
-                self.group.announce_end(False, getattr(error, "is_final", False))
+                self.group.announce_end(False, getattr(error, "is_final", False), was_killed)
             raise
         finally:
-            signal.signal(signal.SIGTERM, lambda *_: None)
+            self._is_closing = True
             if self._script:
                 self._script.end(0.0)
             if self._scoring:
                 self._scoring.close(has_succeeded, self._caveats)
+                self._begins_again = self._must_continue and self._scoring.record is None and not was_killed
             if self.group:
-                self.group.leave()
+                self._begins_again = self.group.leave(self._begins_again)
             provenance.record(self.folder, self._config, self._rank, self._work, words, self._python, began)
 
-    def _start(self) -> list[str]:
+    def _start(self, may_continue: bool) -> list[str]:
         """Make the work folder and start the script, together with the other processes. Return its words."""
-        files.remove(str(self.folder), SCRIPT_STATE)  # of an earlier attempt
-        meeting = self.group.meet() if self.group else None
-        self._work.create(meeting.attempt if meeting else os.urandom(8).hex())
+        earlier = EarlierAttempts(self.folder, self._config["conf"])
+        count, continues, meeting = earlier.count, may_continue and earlier.first_round is not None, None
+        if self.group:
+            meeting = self.group.meet(count, continues)
+            count, continues = meeting.earlier, meeting.continues
+        self._work.create(meeting.attempt if meeting else os.urandom(8).hex(), count, continues)
+        added = self._config["job"].get("resume_words", []) if continues else []
+        self._must_continue = continues and bool(added or self.group or self._work.kept(count).exists())
         if self._work.is_owner:
             # The job would otherwise read an earlier run's scores.
             self._work.leave_out(matching_files(self._work.start, self._config["conf"]["script"]["files"]))
@@ -163,10 +133,12 @@ class ScriptProcess:
         if self.group:
             self.group.wait_until_ready()
         env = command.environment(self._config, self._rank, self._python, self._work, meeting)
-        words, env = command.resolved(self._config, env, self._python)
+        words, env = command.resolved(self._config, env, self._python, added)
         self._python = command.project_python(words[0], self._work.original) or self._python
         if self._rank == 0:
-            self._scoring = _Scoring(self.folder, self._config, self._work.start)
+            self._scoring = Scoring(self.folder, self._config, self._work.start, earlier, self._must_continue)
+        files.remove(str(self._signals))
+        env[SIGNALS] = str(self._signals)
         self._script = RunningScript(words, command.with_project_copy(env, self._work), self._work.start)
         return words
 
@@ -177,16 +149,23 @@ class ScriptProcess:
         interruption = self._follow(script)
         was_ended = script.is_ending
         self._drain(script)
+        code = -signal.SIGTERM if self._has_handled_sigterm() and not script.code else script.code or 0
         if self._scoring:
-            self._scoring.finish(script, is_whole=not was_ended)
+            self._scoring.finish(script, was_cut_off=was_ended or code < 0, has_failed=code != 0)
         if self._is_stopped and was_ended:
             raise _Stopped
         if interruption:
             raise interruption
-        has_reached_target = self._scoring and self._scoring.record.curve.early_end
-        if script.code and not (was_ended or has_reached_target):
-            step = self._scoring.record.curve.current if self._scoring else 0
-            raise script_failure(script, step, self.folder, self._config, self._work.layout["left_out"])
+        if self._scoring and self._scoring.is_rejected:
+            raise ScriptFailed("the script has not continued from a checkpoint", "resume the job")
+        has_reached_target = self._scoring and self._scoring.curve.early_end
+        if code and not (was_ended or has_reached_target):
+            step = self._scoring.curve.current if self._scoring else 0
+            known, left_out = None if self._must_continue and not step else step, self._work.layout["left_out"]
+            raise script_failure(code, script.tail, known, self.folder, self._config, left_out)
+        if self._rank and was_ended:
+            text = f"{self.folder.name} was cut off {timeouts.script_follows():g} s after rank 0 had ended"
+            write_json(self.folder / caveats.FILE, {"caveats": {caveats.PROCESSES_LEFT: text}})
         if self.group:
             self.group.has_finished()  # A failure that came first counts, however short the time between them.
             self.group.announce_end(True, False)
@@ -195,12 +174,18 @@ class ScriptProcess:
                     raise _Stopped
                 time.sleep(TICK / 5)
 
+    def _has_handled_sigterm(self) -> bool:
+        """Return True if the script has got SIGTERM. Its handler may have ended it early with exit code 0."""
+        received = self._signals.read_bytes() if self._signals.exists() else b""
+        files.remove(str(self._signals))
+        return signal.SIGTERM in received
+
     def _follow(self, script: RunningScript) -> KuiperError | None:
         """Read the script's output until it has ended. Return the failure of another process, if that has ended it."""
         interruption, due, overdue = None, 0.0, float("inf")
         while script.code is None:
             self._read(script, TICK)
-            if self._scoring and self._scoring.record.curve.is_over:
+            if self._scoring and (self._scoring.curve.is_over or self._scoring.is_rejected):
                 script.end(END_SECONDS)
             if time.monotonic() < due:
                 continue
@@ -209,7 +194,7 @@ class ScriptProcess:
                 self._scoring.update(script)
             try:
                 if self.group and not interruption and self.group.has_finished():
-                    overdue = min(overdue, time.monotonic() + timeouts.SCRIPT_FOLLOWS)
+                    overdue = min(overdue, time.monotonic() + timeouts.script_follows())
             except KuiperError as error:
                 interruption = error
             if interruption or time.monotonic() > overdue:
@@ -222,7 +207,7 @@ class ScriptProcess:
         while script.has_writers and time.monotonic() < deadline:
             self._read(script, TICK)
         if script.has_writers and script.has_processes and not script.is_ending and script.code == 0:
-            self._caveats[PROCESSES_LEFT] = (
+            self._caveats[caveats.PROCESSES_LEFT] = (
                 "the command ended before processes that it had started, which were then stopped; "
                 "a shell script waits for them with `wait`"
             )
@@ -230,13 +215,6 @@ class ScriptProcess:
     def _read(self, script: RunningScript, seconds: float) -> None:
         if (data := script.read(seconds)) and self._scoring:
             self._scoring.add_output(data, script.seconds)
-
-
-def _beat() -> None:
-    """Show the agent that the script makes progress, if `on_failure.hang` is set."""
-    if path := os.environ.get(PULSE):
-        with suppress(OSError):
-            Path(path).touch()
 
 
 def main(arguments: list[str], python: str) -> int:

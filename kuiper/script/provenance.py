@@ -41,7 +41,8 @@ def record(
         # It may have looked for those that its host did not get.
         absent = [f"{IN_SNAPSHOT}/{name}" for name in work.layout["left_out"] if not name.endswith(DOCUMENTS)]
         outside = _named_outside(words, read, began)
-        used = {"snapshot": [*read.values(), *absent], "outside": outside, "is_exact": True}
+        before = (files.read(str(folder), "used.json") or {}).get("snapshot", ())  # A checkpoint depends on these.
+        used = {"snapshot": sorted({*read.values(), *absent, *before}), "outside": outside, "is_exact": True}
         files.write(str(folder / "used.json"), used, sync=False)
         remove_repository(work)
         work.keep_written(folder)

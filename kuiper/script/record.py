@@ -6,7 +6,8 @@ import json
 import math
 import time
 import zlib
-from collections.abc import Mapping
+from collections.abc import Iterator, Mapping
+from contextlib import suppress
 from pathlib import Path
 from typing import Any
 
@@ -19,10 +20,10 @@ from kuiper.record.perf import TrainingPerf, dump_perf
 from kuiper.results import caveats
 from kuiper.results.identical import CURVE_DIGEST
 from kuiper.results.seed_references import SEED_REFERENCES
-from kuiper.script.curve import Curve
+from kuiper.script.curve import CONTINUES, Curve
 
 LINES = "lines.jsonl"
-"""The lines that a script has written, in blocks: [seconds since the command began, source, text]."""
+"""The lines that a script has written, in blocks: [seconds in all attempts so far, source, text]."""
 MAX_KEPT_BYTES = 64 << 20
 FILES = (caveats.FILE, "training_perf", "metrics.jsonl", SCRIPT_STATE)
 """The files that follow from the lines and the patterns. The last one names the patterns."""
@@ -77,6 +78,8 @@ class ScoreRecord:
 
     def close(self, has_succeeded: bool, more_caveats: Mapping[str, str]) -> None:
         """Write the rest. The record of a run that has not succeeded keeps its scores, and gets no end."""
+        if has_succeeded:
+            self.curve.settle()
         self._write_events(is_last=True)
         self._write_caveats({**self.curve.caveats(is_complete=has_succeeded), **more_caveats})
         self._write_perf()
@@ -127,6 +130,8 @@ class ScoreRecord:
 
     def _write_state(self) -> None:
         self.state["matched"] = dict(self.curve.matched)
+        if self.curve.first_round is not None:
+            self.state["reached"] = max(self.state.get("reached", 0), self.curve.current)
         if self.state != self._written:
             self._written = dict(self.state)
             write_json(self._folder / SCRIPT_STATE, self.state)
@@ -159,25 +164,34 @@ class ScoreRecord:
 
 
 class KeptLines:
-    """Appends a script's lines to lines.jsonl, so that other patterns can read them later.
+    """Appends a script's lines to lines.jsonl, so that other patterns and later attempts can read them.
 
-    Attributes:
-        is_complete: False once the lines have exceeded `MAX_KEPT_BYTES`. The file is then emptied.
+    Beyond `MAX_KEPT_BYTES`, it takes only the lines that the curve may need. At four times that size, it is emptied.
     """
 
-    def __init__(self, folder: Path) -> None:
-        self._file = open(folder / LINES, "wb")  # noqa: SIM115 - until `close`
-        self.is_complete = True
+    def __init__(self, folder: Path, curve: Curve, continues: bool) -> None:
+        self._curve, self._file = curve, open(folder / LINES, "ab+")  # noqa: SIM115 - until `close`
+        self._file.seek(0)
+        self._size = self._file.truncate(self._file.read().rfind(b"\n") + 1 if continues else 0)
+        self.is_complete = self._size <= MAX_KEPT_BYTES
 
     def add(self, text: str, seconds: float, source: str) -> None:
-        if self.is_complete:
-            self._file.write(json.dumps([seconds, source, text]).encode() + b"\n")
-            if self._file.tell() > MAX_KEPT_BYTES:
-                self.is_complete = False
-                self._file.truncate(0)
+        if self._size > MAX_KEPT_BYTES:
+            self.is_complete, text = False, "\n".join(self._curve.candidates(text))
+        if self._size > 4 * MAX_KEPT_BYTES:
+            self._file.truncate(0)
+        elif text or source == CONTINUES:
+            self._size += self._file.write(json.dumps([seconds, source, text]).encode() + b"\n")
+            self._file.flush()
 
     def close(self) -> None:
         self._file.close()
+
+
+def kept_blocks(folder: Path) -> Iterator[tuple[float, str, str]]:
+    """Yield the blocks of lines.jsonl, up to one that a crash has cut off."""
+    with suppress(FileNotFoundError, ValueError), open(folder / LINES, "rb") as file:
+        yield from map(json.loads, file)
 
 
 def read_again(

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import glob
 import os
+import re
 from collections.abc import Iterator, Sequence
 from contextlib import suppress
 from pathlib import Path
@@ -12,11 +13,11 @@ OUTPUT, FILES = "output", "files"
 MAX_LINE = 1 << 16
 """A line of more bytes is not read for scores."""
 BLOCK = 1 << 20
-_COMPARED = 64
+_COMPARED = 1 << 12
 
 
 class LineSplitter:
-    """Turns blocks of bytes into text of whole lines. A carriage return ends a line too, as in progress bars."""
+    """Turns blocks of bytes into text of whole lines. A line that will be redrawn keeps its carriage return."""
 
     def __init__(self) -> None:
         self._rest = b""
@@ -24,7 +25,7 @@ class LineSplitter:
 
     def add(self, data: bytes) -> str:
         """Return the lines that a block completes."""
-        data = data.replace(b"\r", b"\n")
+        data = re.sub(rb"\r+\n", b"\n", data).replace(b"\r", b"\r\n") if b"\r" in data else data
         if self._is_too_long:
             _, end, data = data.partition(b"\n")
             self._is_too_long = not end
@@ -44,13 +45,13 @@ class LineSplitter:
 class _GrowingFile:
     """Reads what is added to a file. If a script rewrites it with the same beginning, only the new part is read."""
 
-    def __init__(self, path: str, offset: int = 0) -> None:
+    def __init__(self, path: str) -> None:
         self._path = path
-        self._restart(offset)
+        self._restart()
 
-    def _restart(self, offset: int) -> None:
+    def _restart(self) -> None:
         self.lines = LineSplitter()
-        self._offset, self._head, self._tail = offset, b"", b""
+        self._offset, self._head, self._tail = 0, b"", b""
 
     def new(self) -> Iterator[str]:
         with suppress(OSError), open(self._path, "rb") as file:  # It may be replaced at this moment.
@@ -58,7 +59,7 @@ class _GrowingFile:
             file.seek(self._offset - len(self._tail))
             if has_other_head or not self._tail.startswith(file.read(len(self._tail))):
                 yield self.lines.finish()
-                self._restart(0)
+                self._restart()
             file.seek(self._offset)
             while data := file.read(BLOCK):
                 if self._offset == len(self._head):
@@ -72,7 +73,9 @@ class WrittenFiles:
 
     def __init__(self, folder: Path, globs: Sequence[str]) -> None:
         self._folder, self._globs = folder, globs
-        self._files = {path: _GrowingFile(path, os.path.getsize(path)) for path in matching_files(folder, globs)}
+        self._files: dict[str, _GrowingFile] = {}
+        for _ in self.new():  # Reading it shows later whether the script has replaced it.
+            pass
 
     def new(self, is_last: bool = False) -> Iterator[str]:
         """Yield the lines that were written since the last call."""

@@ -7,6 +7,7 @@ import os
 import sys
 
 ORIGINAL, COPY = "KUIPER_ORIGINAL_PROJECT", "KUIPER_PROJECT_COPY"
+SIGNALS = "KUIPER_SIGNALS_FILE"
 
 
 def import_from_copy(original: str, copy: str) -> None:
@@ -29,10 +30,25 @@ def import_from_copy(original: str, copy: str) -> None:
                 paths[:] = map(in_copy, paths)
 
 
+def log_signals(path: str) -> None:
+    """Make Python append the number of each signal that a handler takes to a file.
+
+    A script may end its own helpers with SIGTERM, so this leaves out children, and the background commands of a shell,
+    which ignore SIGINT.
+    """
+    import signal
+
+    if signal.getsignal(signal.SIGINT) != signal.SIG_IGN and hasattr(os, "register_at_fork"):
+        signal.set_wakeup_fd(os.open(path, os.O_WRONLY | os.O_APPEND | os.O_CREAT | os.O_NONBLOCK, 0o600))
+        os.register_at_fork(after_in_child=lambda: signal.set_wakeup_fd(-1))
+
+
 if __name__ == "sitecustomize":
     sys.path[:] = [path for path in sys.path if path != os.path.dirname(__file__)]
     if ORIGINAL in os.environ:
         import_from_copy(os.environ[ORIGINAL], os.environ[COPY])
+    if os.path.isdir(os.path.dirname(os.environ.get(SIGNALS, ""))):  # A container may lack the folder.
+        log_signals(os.environ.pop(SIGNALS))
     _this = sys.modules.pop(__name__)
     try:
         __import__(__name__)  # the file of that name which this one hides

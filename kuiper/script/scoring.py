@@ -1,0 +1,163 @@
+"""The scoring of a running script, whose first round decides whether it continues an earlier attempt's curve."""
+
+from __future__ import annotations
+
+import os
+import sys
+from collections.abc import Mapping
+from contextlib import suppress
+from pathlib import Path
+from typing import TYPE_CHECKING, Any
+
+from kuiper.agent import files
+from kuiper.agent.protocol import PULSE, SCRIPT_STATE
+from kuiper.results.caveats import DATA_REWRITTEN, recorded
+from kuiper.script.curve import CONTINUES, Curve
+from kuiper.script.failure import last_lines
+from kuiper.script.record import KeptLines, ScoreRecord, kept_blocks
+from kuiper.script.running import RunningScript
+from kuiper.script.shared_data import SharedData
+from kuiper.script.sources import FILES, OUTPUT, LineSplitter, WrittenFiles
+
+if TYPE_CHECKING:
+    from kuiper.record.trackers import Trackers
+
+_ATTEMPTS = "attempts.json"
+
+
+class EarlierAttempts:
+    """The state that earlier attempts have left in the folder of rank 0.
+
+    Attributes:
+        count: the number of those whose lines were recorded. It names the work folder of the last one.
+        first_round: that of their curve; None if there is nothing to continue.
+        reached: the highest round of any attempt. The agent takes a higher one for progress.
+    """
+
+    def __init__(self, folder: Path, conf: Mapping[str, Any]) -> None:
+        self.count: int = (files.read(str(folder), _ATTEMPTS) or {}).get("count", 0)
+        self.reached: int = (files.read(str(folder), SCRIPT_STATE) or {}).get("reached", 0)
+        if files.has(str(folder), SCRIPT_STATE):  # The rest describes how the last attempt has ended.
+            files.write(str(folder / SCRIPT_STATE), {"reached": self.reached, "matched": {}})
+        curve = Curve(conf)
+        for seconds, source, text in kept_blocks(folder):
+            curve.read(text, seconds, source)
+            if curve.first_round is not None:
+                break
+        self.first_round = curve.first_round
+
+
+class Scoring:
+    """Reads the scores of rank 0's script, keeps its lines, and feeds the trackers.
+
+    After an attempt with rounds, nothing is written before the script's first round, so that another interruption
+    loses nothing.
+
+    Args:
+        must_continue: True if the script has got the files of an earlier attempt. It may then not begin again.
+
+    Attributes:
+        record: None until it is known which curve the lines belong to.
+    """
+
+    def __init__(
+        self, folder: Path, config: Mapping[str, Any], start: Path, earlier: EarlierAttempts, must_continue: bool
+    ) -> None:
+        self._folder, self._config, self._earlier, self._must_continue = folder, config, earlier, must_continue
+        self._output, self._files = LineSplitter(), WrittenFiles(start, config["conf"]["script"]["files"])
+        self._data = SharedData(config["job"]["work"]["data"])
+        self.curve = Curve(config["conf"])
+        self.record: ScoreRecord | None = None
+        self._trackers: Trackers | None = None
+        self._waiting: list[tuple[str, float, str]] = []
+        self._seconds_before = 0.0
+        self._caveats: dict[str, str] = {}
+        if earlier.first_round is None:
+            self._open(continues=False)
+        _beat()
+
+    @property
+    def is_rejected(self) -> bool:
+        """True if the script had to continue, and has begun with the first round."""
+        return self.record is None and self.curve.first_round is not None
+
+    def _open(self, continues: bool) -> None:
+        """Begin the record, and give it the lines so far."""
+        if continues:
+            self._caveats = {label: text for label, text in recorded(self._folder).items() if label == DATA_REWRITTEN}
+        self.record = ScoreRecord(self._folder, self._config)
+        self.curve = self.record.curve
+        self._kept = KeptLines(self._folder, self.curve, continues)
+        for seconds, source, text in kept_blocks(self._folder):
+            self.curve.read(text, seconds, source)
+            self._seconds_before = seconds
+        self.record.state["reached"] = self._earlier.reached
+        self.record.state["began"] -= self._seconds_before + max((each[1] for each in self._waiting), default=0)
+        for block in [("\n", 0.0, CONTINUES)] * continues + self._waiting:
+            self._read(*block)
+        files.write(str(self._folder / _ATTEMPTS), {"count": self._earlier.count + 1}, sync=self._earlier.count > 0)
+        self._trackers = _start_trackers(self._folder, {**self._config, "score": self.curve.score.as_dict()})
+
+    def add_output(self, data: bytes, seconds: float) -> None:
+        self._read(self._output.add(data), seconds, OUTPUT)
+
+    def update(self, script: RunningScript) -> None:
+        for text in self._files.new():
+            self._read(text, script.seconds, FILES)
+        if self.record:
+            if not self.curve.matched:
+                self.record.state["last_line"] = "".join(last_lines(script.tail, 1))
+            self.record.update()
+        self._data.update()
+
+    def finish(self, script: RunningScript, was_cut_off: bool, has_failed: bool) -> None:
+        """Read the rest. A last line without an end counts only if the script was not cut off while it wrote."""
+        self._read("" if was_cut_off else self._output.finish(), script.seconds, OUTPUT)
+        for text in self._files.new(is_last=not was_cut_off):
+            self._read(text, script.seconds, FILES)
+        if not (self.record or self.is_rejected or was_cut_off or has_failed):
+            self._open(continues=True)  # It had finished its last round before.
+        if self.record:
+            self.record.state["last_line"] = "".join(last_lines(script.tail, 1))
+            self.record.state["has_lines"] = self._kept.is_complete
+
+    def close(self, has_succeeded: bool, caveats: Mapping[str, str]) -> None:
+        if self.record:
+            self._kept.close()
+            self.record.close(has_succeeded, {**self._caveats, **caveats, **self._data.caveats()})
+        if self._trackers:
+            self._trackers.close(failed=not has_succeeded)
+
+    def _read(self, text: str, seconds: float, source: str) -> None:
+        if not text:
+            return
+        _beat()
+        seconds = round(seconds + self._seconds_before, 4)
+        self.curve.read(text, seconds, source)
+        if self.record:
+            self._kept.add(text, seconds, source)
+            return
+        self._waiting.append((text, seconds, source))
+        if self.curve.first_round is not None:
+            continues = self.curve.first_round > (self._earlier.first_round or 0)
+            if continues or not self._must_continue:
+                self._open(continues)
+
+
+def _start_trackers(folder: Path, config: Mapping[str, Any]) -> Trackers | None:
+    if not config["conf"]["tracker"]:
+        return None
+    from kuiper.record.log import bunyan_logger  # Jobs without a tracker start faster without these.
+    from kuiper.record.trackers import Trackers
+    from kuiper.results.wandb_run import trackers_of_job
+
+    trackers = Trackers(trackers_of_job(config), folder, config, bunyan_logger(folder.name, sys.stderr))
+    trackers.start()
+    return trackers
+
+
+def _beat() -> None:
+    """Show the agent that the script makes progress, if `on_failure.hang` is set."""
+    if path := os.environ.get(PULSE):
+        with suppress(OSError):
+            Path(path).touch()
