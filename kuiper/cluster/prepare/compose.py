@@ -78,6 +78,8 @@ def composed(spec: Spec, simulate: bool = False, progress: Progress = silent) ->
         raise InvalidSpec([_of_cells(problem, having, cells) for problem, having in wrong.items()])
     both = list(zip(cells, configs, strict=True))
     kind = kind_of(configs[0])
+    if problems := list(dict.fromkeys(kind.complete(spec, both))):
+        raise InvalidSpec(problems)
     kind.check_criterion(spec, configs)
     _refuse_equal(both)
     reused = [one for one in spec.without(()).each() if one.cell and one.cell.name in spec.skip] if spec.skip else []
@@ -86,7 +88,7 @@ def composed(spec: Spec, simulate: bool = False, progress: Progress = silent) ->
     if spec.allow and kind.has_settings and progress is not silent:
         remarks = [*remarks, *(f"note: {line}" for line in selected_files(spec).notes)]
     differences = difference_warnings(compared) if kind.has_settings and progress is not silent else []
-    for line in [*remarks, *(f"warning: {line}" for line in differences)]:
+    for line in [*remarks, *differences]:
         once(line)
     return both
 
