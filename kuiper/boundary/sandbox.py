@@ -23,9 +23,10 @@ class Flags:
     """The train or eval mode of a module's layers, `requires_grad` of its parameters, and the device of its tensors."""
 
     def __init__(self, module: nn.Module) -> None:
-        self._modes = [(layer, layer.training) for layer in module.modules()]
-        self._parameters = [(parameter, parameter.requires_grad) for parameter in module.parameters()]
-        layers = module.modules() if self._parameters and not self._parameters[0][0].is_cpu else ()
+        self.layers, self.parameters = list(module.modules()), list(module.parameters())
+        self._modes = [(layer, layer.training) for layer in self.layers]
+        self._parameters = [(parameter, parameter.requires_grad) for parameter in self.parameters]
+        layers = self.layers if self._parameters and not self._parameters[0][0].is_cpu else ()
         self._devices: list[tuple[Any, str, Tensor, torch.device]] = [
             (table, name, tensor, tensor.device)
             for layer in layers
@@ -134,6 +135,37 @@ def _differs(tensor: Tensor, values: Tensor) -> bool:
     return not same_values(tensor.detach().to(values.device), values)
 
 
+class ModuleSandbox:
+    """Undoes what blocks do to one module. Its objects are searched again only if they change between two blocks.
+
+    See `sandbox` for the arguments.
+    """
+
+    def __init__(
+        self, module: nn.Module, *, spared: Collection[str] = (), caches: bool = False, device: str | None = None
+    ) -> None:
+        self._module, self._spared = module, spared
+        self._new_snapshot = partial(Snapshot, module, caches=caches, device=device)
+        self._objects: Objects | None = None
+
+    @contextmanager
+    def undoing(self) -> Iterator[None]:
+        """Restore the module after a `with` block, which begins without gradients."""
+        flags, snapshot = Flags(self._module), self._new_snapshot()
+        snapshot.values = {name: each for name, each in snapshot.values.items() if name not in self._spared}
+        if self._objects is None or self._objects.changes():
+            self._objects = Objects({"model": self._module}, skipped=snapshot.all_tensors)
+        gradients = [(each, each.grad) for each in flags.parameters]
+        with ExitStack() as stack:
+            stack.callback(_assign, "grad", gradients)
+            stack.callback(flags.restore)
+            stack.callback(snapshot.restore)
+            stack.callback(self._objects.restore)
+            stack.callback(_assign, "__class__", [(each, type(each)) for each in flags.layers])  # parametrizations
+            _assign("grad", [(each, None) for each in flags.parameters])
+            yield
+
+
 @contextmanager
 def sandbox(
     module: nn.Module | None = None,
@@ -156,14 +188,7 @@ def sandbox(
         if draws is not None:
             stack.enter_context(seeded(draws, gpu=True))
         if module is not None:
-            stack.callback(_assign, "grad", gradients := [(each, each.grad) for each in module.parameters()])
-            stack.callback(Flags(module).restore)
-            snapshot = Snapshot(module, caches=caches, device=device)
-            snapshot.values = {name: each for name, each in snapshot.values.items() if name not in spared}
-            stack.callback(snapshot.restore)
-            stack.callback(Objects({"model": module}, skipped=snapshot.all_tensors).restore)
-            stack.callback(_assign, "__class__", [(each, type(each)) for each in module.modules()])  # parametrizations
-            _assign("grad", [(each, None) for each, _ in gradients])
+            stack.enter_context(ModuleSandbox(module, spared=spared, caches=caches, device=device).undoing())
         yield
 
 

@@ -193,9 +193,9 @@ def _scores_of_nodes(
     source = source.subset(np.concatenate(shards))
     if data.masked and part != "test":  # in the test set they are hidden already
         source = TensorSource(*hide(*source.take(np.arange(len(source))), data.masked, data.vocabulary, seed, 0, 0))
-    owners = torch.repeat_interleave(torch.tensor([len(shard) for shard in shards]))
+    owners = np.repeat(np.arange(len(shards)), [len(shard) for shard in shards])
     if hasattr(model.task, "_user_metrics") or isinstance(model.task, StepTask):
-        places = (np.flatnonzero(owners.numpy() == node) for node in range(len(shards)))
+        places = (np.flatnonzero(owners == node) for node in range(len(shards)))
         return [_scores(model, data, source.subset(each), of_client=True) for each in places]
     totals: list[dict[str, Any]] = [{} for _ in shards]
     for node, sums in chain.from_iterable(reduced_batches(model, data, source, partial(_node_sums, model, owners))):
@@ -203,10 +203,12 @@ def _scores_of_nodes(
     return [Scored(model.task.scores(total)) for total in totals]
 
 
-def _node_sums(model: FlatModel, owners: torch.Tensor, outputs: Any, held: Any, start: int) -> list[tuple[int, Any]]:
+def _node_sums(model: FlatModel, owners: np.ndarray, outputs: Any, held: Any, start: int) -> list[tuple[int, Any]]:
     """Return each node that has samples in a batch, with the task's sums over these."""
     count = len(tensors_in(held)[0])
-    nodes, sizes = owners[start : start + count].unique_consecutive(return_counts=True)
+    if owners[start] == owners[start + count - 1]:
+        return [(int(owners[start]), model.task.sums(outputs, held))]
+    nodes, sizes = np.unique(owners[start : start + count], return_counts=True)
     return [
         (node, model.task.sums(*select((outputs, held), slice(end - size, end), count)))
         for node, size, end in zip(nodes.tolist(), sizes.tolist(), sizes.cumsum(0).tolist(), strict=True)

@@ -10,7 +10,7 @@ import torch
 
 from kuiper import random
 from kuiper.boundary.functions import PERSONAL_MODEL
-from kuiper.boundary.sandbox import sandbox
+from kuiper.boundary.seeding import seeded
 from kuiper.errors import SpecError
 from kuiper.learner.batches import Batches
 from kuiper.learner.evaluation.evaluate import put
@@ -46,7 +46,7 @@ def personal_weights(
         means = [layer.running_mean.clone() for layer in layers]
         model.pool = Runner()  # Its workers lack those changes.
         try:
-            with sandbox(model.module, int(random.keys(batches.seed, PERSONAL_MODEL, node))):
+            with seeded(int(random.keys(batches.seed, PERSONAL_MODEL, node)), gpu=True), model.sandbox.undoing():
                 _call(function, model)
                 if keeps_statistics:
                     pairs = zip(layers, means, strict=True)
