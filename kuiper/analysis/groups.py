@@ -10,13 +10,12 @@ from typing import Any
 
 from kuiper import registry
 from kuiper.analysis.inputs import changed_inputs, input_axes, input_versions
-from kuiper.analysis.labels import FOREIGN
 from kuiper.analysis.runs import Run, read_json
 from kuiper.cluster.prepare.used_code import UsedCode, Version
 from kuiper.compat.keys import with_defaults
 from kuiper.identity.configuration import configuration_key, placement
 from kuiper.results.corrections import StoredRun, faults_of
-from kuiper.results.notes import Note, first_few
+from kuiper.results.notes import HIDDEN_DIFFERENCE, Note, first_few
 from kuiper.results.settings import hidden_differences
 from kuiper.spec.job_conf import LENGTHS
 
@@ -26,9 +25,7 @@ class _Identity:
 
     def __init__(self, run: Run) -> None:
         job = read_json(run.folder / "job.json")
-        self.key, self.seed = configuration_key(run.config), run.config["conf"].get("seed")
-        if run.is_foreign:
-            self.key = repr(run.config["job"][FOREIGN]["values"])
+        self.key, self.seed = run.label if run.is_foreign else configuration_key(run.config), run.seed
         self.run, self.study = run, job.get("series")
         cell = {axis: value for axis, value in (job.get("cell") or {}).items() if axis != "seed"}
         self.submitted_as = (job["first"], cell) if self.study and job.get("first") else None
@@ -161,10 +158,11 @@ def difference_notes(runs: Sequence[Run]) -> list[Note]:
     found = hidden_differences([(run.config, run.inferred) for run in runs])
     notes = []
     for each in found:
-        code = "unweighted" if each.is_inherent else "hidden difference"
+        code = "unweighted" if each.is_inherent else HIDDEN_DIFFERENCE
         folders = [runs[index].folder for index in each.jobs]
         # Tables and figures show notes as plain text.
-        notes.append(Note(code, each.fact.replace("`", ""), folders, advice=each.advice.replace("`", "")))
+        fact, advice = each.fact.replace("`", ""), each.advice.replace("`", "")
+        notes.append(Note(code, fact, folders, advice=advice, about=each.key))
     return notes
 
 
