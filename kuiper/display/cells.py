@@ -33,7 +33,7 @@ ROWS = 30
 KEPT_FREE = 2
 """Lines of a terminal that are left for the prompt and a link."""
 NARROW = 120
-"""A terminal with fewer columns gets no run ids."""
+"""A terminal with fewer columns gets no run ids, and only the first line of each reason."""
 REFRESH, LONGEST_PAUSE = 1.0, 15.0
 FAILED = 100
 """The exit code of a job that has failed or is lost."""
@@ -148,7 +148,7 @@ def view(jobs: Sequence[Job], statuses: Sequence[JobStatus], console: Console, b
     def with_rows(rows: int) -> Group:
         shown = by_urgency[:rows] if len(each) > rows else each
         more = f"and {len(each) - rows} more: --json lists all" if len(each) > rows else ""
-        reasons = once_each((cell_name(job), status.reason.partition("\n")[0]) for job, status in shown)
+        reasons = once_each((cell_name(job), one.reason.split("\n")[0] if narrow else one.reason) for job, one in shown)
         table = [_table(shown, unit, narrow)] if shown else []
         return Group(head, *table, *map(Wrapped, filter(None, [more, *reasons, *ending])), *below)
 

@@ -27,13 +27,14 @@ _QUANTITY = re.compile(r"\S+(?: ± \S+)?(?: %)?")
 
 
 class Wrapped:
-    """A text that is wrapped between words, with the states of jobs in their colours."""
+    """A text that a terminal shows wrapped between words, with the states of jobs in their colours."""
 
     def __init__(self, text: str, style: str = "") -> None:
         self._text, self._style = as_called(text), style
 
     def __rich_console__(self, console: Console, options: ConsoleOptions) -> RenderResult:
-        text = Text(wrap(self._text, options.max_width), self._style, no_wrap=True, overflow="ignore")
+        lines = wrap(self._text, options.max_width) if console.is_terminal else self._text
+        text = Text(lines, self._style, no_wrap=True, overflow="ignore")
         for state, colour in COLOURS.items():
             text.highlight_words([state], colour)
         yield text

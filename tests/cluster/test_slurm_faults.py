@@ -99,7 +99,7 @@ def test_a_preempted_job_says_so(starting: Starting) -> None:
     starting.lab.run("scontrol", "create", "PartitionName=urgent", "Nodes=ALL", "PriorityTier=2")
     starting.lab.run("srun", "--partition=urgent", f"--nodes={len(starting.lab.nodes)}", "true")
     assert starting.ends() == "STOPPED ps: ended by Slurm: preemption"
-    assert manager("status", "job").stdout.count("ps: ended by Slurm: preemption") == 1
+    assert len(re.findall(r"\bps[\w, ]*: ended by Slurm: preemption", manager("status", "job").stdout)) == 1
 
 
 def test_a_preempted_packed_study_says_so(slurm: SlurmLab, tmp_path: Path) -> None:

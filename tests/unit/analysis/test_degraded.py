@@ -112,7 +112,7 @@ def test_a_copied_training_perf_keeps_the_mark(seeds: list[Path], tmp_path: Path
     copies = [str(shutil.copy(run / "ps/training_perf", tmp_path / f"{run.name}.pkl")) for run in seeds[2:]]
     plot(copies, tmp_path / "a.png", as_json=True)
     out, err = capsys.readouterr()
-    assert list(json.loads(out)["configurations"][0]["degraded"]) == copies and "is degraded: nodes 2-3 missing" in err
+    assert list(json.loads(out)["configurations"][0]["degraded"]) == copies and "degraded: nodes 2-3 missing" in err
 
 
 @pytest.mark.parametrize("first", [0, 2])

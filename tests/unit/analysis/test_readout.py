@@ -43,7 +43,7 @@ def seeds(tmp_path: Path) -> list[Path]:
 
 
 @pytest.mark.parametrize(("at", "scores", "losses", "words"), [
-    ("last", [70, 66], [3, 3], "last evaluation"), ("last:2", [80, 58], [2.5, 2.5], "last 2 evaluations"),
+    ("last", [70, 66], [3, 3], "2 seeds"), ("last:2", [80, 58], [2.5, 2.5], "last 2 evaluations"),
     ("best_validation", [60, 50], [1, 2], "best validation accuracy"), ("best", [90, 84], [2, 1], "test set"),
 ])
 def test_each_seed_is_read_by_itself(seeds: list[Path], tmp_path: Path, monkeypatch: pytest.MonkeyPatch, at: str, scores: list, losses: list, words: str) -> None:

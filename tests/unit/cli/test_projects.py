@@ -85,7 +85,7 @@ def test_list_shows_this_project_first(monkeypatch: pytest.MonkeyPatch, capsys: 
         run(paper, "job", created)
     assert called(monkeypatch, "list", "-q", "-n", "3") == 0 and capsys.readouterr().out.split() == ["a2", "a0", "b3"]
     assert called(monkeypatch, "list") == 0
-    assert [line.rstrip().endswith("/b") for line in capsys.readouterr().out.splitlines()[1:]] == [False, False, True, True]
+    assert [line.rstrip().endswith("/b") for line in capsys.readouterr().out.splitlines()[1:]] == [False, False, False, True, False, True]
 
 
 def test_a_running_job_blocks_its_name_in_its_folder_and_its_log_path(tmp_path: Path) -> None:
