@@ -69,6 +69,7 @@ def test_smoke_needed_retry_and_show(tmp_path: Path) -> None:
     code = Path(again["run_dir"], "code.json")
     record = json.loads(code.read_text())
     record["digest"], record["files"]["kuiper/run.py"] = "other", "other"
+    code.unlink()  # It is a hard link to the first run's.
     code.write_text(json.dumps(record))
     assert says("show", first["run_id"], again["run_id"])["differences"]["code"]["files"] == {"kuiper/run.py": "changed"}
 

@@ -13,6 +13,7 @@ import numpy as np
 import pytest
 
 from kuiper.errors import RecordError
+from kuiper.files import plain_pickle
 from kuiper.record import load_perf
 from kuiper.record.atomic import write_bytes
 from kuiper.record.perf import TrainingPerf, dump_perf
@@ -162,3 +163,25 @@ def test_a_missing_folder_is_named(tmp_path: Path) -> None:
 def test_mode_is_kept(tmp_path: Path) -> None:
     write_bytes(tmp_path / "key", b"secret", mode=0o600)
     assert (tmp_path / "key").stat().st_mode & 0o777 == 0o600
+
+
+def test_the_scan_of_a_pickle_does_not_grow_with_its_evaluations(monkeypatch: pytest.MonkeyPatch) -> None:
+    scanned, genops = [], pickletools.genops
+    monkeypatch.setattr(pickletools, "genops", lambda file: (scanned.append(each) or each for each in genops(file)))
+    counts = []
+    for evaluations in (2, 500):
+        content = perf_of(evaluations).as_dict()
+        assert plain_pickle.loads(pickle.dumps(content, protocol=4)) == content
+        counts.append(len(scanned) - sum(counts))
+    assert counts[0] == counts[1]
+
+
+@pytest.mark.parametrize("protocol", range(6))
+def test_a_large_memo_index_is_refused_after_any_opcode(protocol: int) -> None:
+    content = perf_of(3).as_dict() | {"more": [True, False, None, -5, 300, 70_000, [0.5], "r\xff"]}
+    data = pickle.dumps(content, protocol=protocol)
+    assert plain_pickle.loads(data) == content
+    for _, _, position in pickletools.genops(data):
+        for put in (pickle.LONG_BINPUT + (10**6).to_bytes(4, "little"), pickle.PUT + b"1000000\n"):
+            with pytest.raises(pickle.UnpicklingError, match="memo 1000000"):
+                plain_pickle.loads(data[:position] + put + data[position:])
