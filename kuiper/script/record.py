@@ -11,6 +11,7 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Any
 
+from kuiper._base.score import ACCURACY
 from kuiper._base.score.names import TRAINING_LOSS
 from kuiper._base.secrets import masked
 from kuiper.agent.protocol import SCRIPT_STATE
@@ -102,7 +103,8 @@ class ScoreRecord:
                 if self._diverged is None and not math.isfinite(scores[score.name] + scores.get("loss", 0.0)):
                     self._diverged = step
                 marks: dict[str, Any] = {} if self._diverged is None else {"diverged": self._diverged}
-                marks |= {"digest": f"{CURVE_DIGEST}{self._digest:08x}", "score": score.as_dict()}
+                marks["digest"] = f"{CURVE_DIGEST}{self._digest:08x}"
+                marks |= {} if score == ACCURACY else {"score": score.as_dict()}
                 self._metrics.event(
                     "evaluation", time=self.state["began"] + clock, step=step, clock=clock, **scores, **marks
                 )

@@ -5,6 +5,7 @@ from __future__ import annotations
 import re
 from collections import Counter
 from collections.abc import Mapping
+from functools import cache
 from typing import Any
 
 from kuiper._base.secrets import SHOWN_KEYS, masked
@@ -13,6 +14,7 @@ from kuiper.analysis.labels import settings, show
 from kuiper.analysis.report.document import Grid, Listing
 from kuiper.analysis.runs import Run, read_json
 from kuiper.analysis.study import Runs, Untuned
+from kuiper.cluster.prepare.used_code import code_record
 from kuiper.errors import SpecError
 from kuiper.results.degraded import degraded_text
 from kuiper.results.early_end import early_end_text
@@ -69,7 +71,7 @@ def environment_grid(runs: Runs) -> tuple[Grid | None, list[str]]:
     found: Counter[tuple[str, ...]] = Counter()
     for run in runs:
         if read := read_json(run.folder / "environment.json"):
-            project_git = read_json(run.folder / "code.json").get("project_git") or {}
+            project_git = code_record(run.folder).get("project_git") or {}
             found[_described(read, run.config["job"], project_git)] += 1
     if not found:
         return None, []
@@ -87,7 +89,7 @@ def environment_grid(runs: Runs) -> tuple[Grid | None, list[str]]:
 
 def _used_other_code(runs: Runs) -> bool:
     """Return True if a file of code that several runs used was not the same for all, or where that is not known."""
-    return bool(code_notes(runs)) or not all("files" in read_json(run.folder / "code.json") for run in runs)
+    return bool(code_notes(runs)) or not all("files" in code_record(run.folder) for run in runs)
 
 
 def _commit(git: Mapping[str, Any]) -> str:
@@ -106,11 +108,11 @@ def _described(read: Mapping[str, Any], job: Mapping[str, Any], project_git: Map
 
 def spec_listings(runs: Runs) -> list[Listing]:
     """Return the experiments of the specs."""
-    texts: dict[str, str] = {}
+    texts, shown = dict[str, str](), cache(_shown)  # The runs of a study share a spec.
     for run in runs:
         path = run.folder / "spec.yml"
         if path.is_file():
-            texts.setdefault(_shown(path.read_text(errors="replace")), str(run.config["job"]["job_name"]))
+            texts.setdefault(shown(path.read_text(errors="replace")), str(run.config["job"]["job_name"]))
     listings = [Listing(f"Spec of {name}" if len(texts) > 1 else "Spec", text) for text, name in texts.items()]
     return listings[:MOST_SPECS]
 
