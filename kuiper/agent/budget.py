@@ -23,7 +23,7 @@ class Budget:
         """Count an attempt that has failed with an exit code. Return False if no restart is left."""
         name = self._order["process"].partition("+")[0]  # without the number of moves
         checkpoint = max(progress_of(self._folder) or 0, self.failures["checkpoint"])
-        is_further = checkpoint > self.failures["checkpoint"] if name == "ps" else has_trained
+        is_further = checkpoint > self.failures["checkpoint"] or (name != "ps" and has_trained)
         blamed = [] if is_further else list(self.failures["blamed"])
         if code != FOLLOWS:
             blamed.append((read(self._folder, "error.json") or {}).get("peers") or [name])

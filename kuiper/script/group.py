@@ -10,7 +10,7 @@ import os
 import select
 import socket
 import time
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from contextlib import suppress
 from pathlib import Path
 from typing import Any, NamedTuple
@@ -31,7 +31,7 @@ class Meeting(NamedTuple):
         attempt: a word that differs between attempts.
         address, port: MASTER_ADDR and MASTER_PORT.
         machines, cards: by rank, a name that processes on one machine share, and the UUID of a GPU or "".
-        earlier, continues: the number of earlier attempts, and True if the scripts get the files of the last one.
+        earlier: rank 0's `EarlierAttempts`.
     """
 
     attempt: str
@@ -39,8 +39,7 @@ class Meeting(NamedTuple):
     port: int
     machines: list[str]
     cards: list[str]
-    earlier: int
-    continues: bool
+    earlier: Sequence[Any]
 
 
 class PeerFailed(JobFailed):
@@ -95,8 +94,8 @@ class Group:
             "card": os.environ.get(GPU, ""),
         }
 
-    def meet(self, earlier: int, continues: bool) -> Meeting:
-        """Wait for all processes, and agree on the address of rank 0's script. The arguments of rank 0 count."""
+    def meet(self, earlier: Sequence[Any]) -> Meeting:
+        """Wait for all processes, and agree on the address of rank 0's script."""
         self._peers, self._ended = {}, {}
         if self._rank:
             self._connect(self._patience).send(**self._hello)
@@ -109,7 +108,7 @@ class Group:
         with ports.listen("", self._config["conf"]["ports"]) as free:
             port = free.getsockname()[1]
         machines, cards = [hello["machine"] for hello in hellos], [hello["card"] for hello in hellos]
-        meeting = Meeting(os.urandom(8).hex(), endpoint["host"], port, machines, cards, earlier, continues)
+        meeting = Meeting(os.urandom(8).hex(), endpoint["host"], port, machines, cards, earlier)
         for peer in self._peers.values():
             peer.send(meeting=meeting)
         return meeting

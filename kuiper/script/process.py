@@ -118,14 +118,15 @@ class ScriptProcess:
 
     def _start(self, may_continue: bool) -> list[str]:
         """Make the work folder and start the script, together with the other processes. Return its words."""
-        earlier = EarlierAttempts(self.folder, self._config["conf"])
-        count, continues, meeting = earlier.count, may_continue and earlier.first_round is not None, None
-        if self.group:
-            meeting = self.group.meet(count, continues)
-            count, continues = meeting.earlier, meeting.continues
-        self._work.create(meeting.attempt if meeting else os.urandom(8).hex(), count, continues)
+        earlier = EarlierAttempts.of(self.folder, self._config["conf"])
+        if meeting := self.group.meet(earlier) if self.group else None:
+            earlier = EarlierAttempts(*meeting.earlier)
+        if earlier.number:  # The rest of that file describes how the last attempt has ended.
+            write_json(self.folder / SCRIPT_STATE, {"reached": earlier.reached})
+        continues = may_continue and earlier.first_round is not None
+        self._work.create(meeting.attempt if meeting else os.urandom(8).hex(), earlier.number, continues)
         added = self._config["job"].get("resume_words", []) if continues else []
-        self._must_continue = continues and bool(added or self.group or self._work.kept(count).exists())
+        self._must_continue = continues and bool(added or self.group or self._work.kept(earlier.number).exists())
         if self._work.is_owner:
             # The job would otherwise read an earlier run's scores.
             self._work.leave_out(matching_files(self._work.start, self._config["conf"]["script"]["files"]))

@@ -7,7 +7,7 @@ import sys
 from collections.abc import Mapping
 from contextlib import suppress
 from pathlib import Path
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, NamedTuple
 
 from kuiper.agent import files
 from kuiper.agent.protocol import PULSE, SCRIPT_STATE
@@ -25,26 +25,28 @@ if TYPE_CHECKING:
 _ATTEMPTS = "attempts.json"
 
 
-class EarlierAttempts:
+class EarlierAttempts(NamedTuple):
     """The state that earlier attempts have left in the folder of rank 0.
 
     Attributes:
-        count: the number of those whose lines were recorded. It names the work folder of the last one.
+        number: that of the last one whose lines were recorded, which names its work folder.
         first_round: that of their curve; None if there is nothing to continue.
         reached: the highest round of any attempt. The agent takes a higher one for progress.
     """
 
-    def __init__(self, folder: Path, conf: Mapping[str, Any]) -> None:
-        self.count: int = (files.read(str(folder), _ATTEMPTS) or {}).get("count", 0)
-        self.reached: int = (files.read(str(folder), SCRIPT_STATE) or {}).get("reached", 0)
-        if files.has(str(folder), SCRIPT_STATE):  # The rest describes how the last attempt has ended.
-            files.write(str(folder / SCRIPT_STATE), {"reached": self.reached, "matched": {}})
+    number: int
+    first_round: int | None
+    reached: int
+
+    @classmethod
+    def of(cls, folder: Path, conf: Mapping[str, Any]) -> EarlierAttempts:
         curve = Curve(conf)
         for seconds, source, text in kept_blocks(folder):
             curve.read(text, seconds, source)
             if curve.first_round is not None:
                 break
-        self.first_round = curve.first_round
+        number = (files.read(str(folder), _ATTEMPTS) or {}).get("number", 0)
+        return cls(number, curve.first_round, (files.read(str(folder), SCRIPT_STATE) or {}).get("reached", 0))
 
 
 class Scoring:
@@ -95,7 +97,7 @@ class Scoring:
         self.record.state["began"] -= self._seconds_before + max((each[1] for each in self._waiting), default=0)
         for block in [("\n", 0.0, CONTINUES)] * continues + self._waiting:
             self._read(*block)
-        files.write(str(self._folder / _ATTEMPTS), {"count": self._earlier.count + 1}, sync=self._earlier.count > 0)
+        files.write(str(self._folder / _ATTEMPTS), {"number": self._earlier.number + 1}, sync=self._earlier.number > 0)
         self._trackers = _start_trackers(self._folder, {**self._config, "score": self.curve.score.as_dict()})
 
     def add_output(self, data: bytes, seconds: float) -> None:
