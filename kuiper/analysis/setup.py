@@ -19,8 +19,8 @@ from kuiper.analysis.tuning import choose
 from kuiper.analysis.units import Unit, number
 from kuiper.compat.keys import with_defaults
 from kuiper.errors import KuiperError, UsageError
-from kuiper.results.conditions import NAMES
-from kuiper.results.display_names import same_key, same_value
+from kuiper.results.conditions import NAMES, NOT_GIVEN
+from kuiper.results.display_names import METHOD, same_key, same_value
 from kuiper.results.notes import ADVICE, Note
 
 SETUP, _UNKNOWN = "setup", "unknown"
@@ -54,6 +54,7 @@ class SetupTable(Table):
     """The conditions of each configuration. It has no `cells`; `records` has its values."""
 
     def __init__(self, runs: Runs) -> None:
+        lacks = {runs.axis(run, METHOD): names for run in runs if (names := run.config["job"].get(NOT_GIVEN))}
         runs = _trainings(runs).without_chosen()
         axes = [axis for axis, values in runs.axes.items() if axis != SEED and len(values) > 1]
         rows = _rows(runs, axes)
@@ -65,7 +66,8 @@ class SetupTable(Table):
         names = [[*map(runs.display_names.value, axes, row.key)] or ["all runs"] for row in rows]
         super().__init__(",".join(keys), "", [*map(", ".join, names)], [*different], SETUP, runs[0].score)
         self.notes = [*_notes(shared), *(note for note in notes_on(runs) if note.level != ADVICE)]
-        caption = " ".join(_caption(shared, different, unit))
+        scripts = [f"{method} is a script, and does not get {', '.join(names)}." for method, names in lacks.items()]
+        caption = " ".join([*_caption(shared, different, unit), *scripts])
         self._grid = replace(_grid(keys, names, shared, different), caption=caption, notes=[*self.notes])
         self._records = _records(axes, rows, means)
 

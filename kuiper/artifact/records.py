@@ -39,7 +39,7 @@ _TEXT = frozenset([
 ])  # fmt: skip
 _JOB = (
     "series", "run_id", "mode", "task", "allow", "tolerate", "retry", "code", "extended", "pause_at",
-    "rules", "work_rule",
+    "rules", "work_rule", "not_given",
 )  # fmt: skip
 _PARENT = "job_name", "run_id", "step", "changed", "byzantine", "spent", "keeps_initial"
 _LEDGER = "series", "run_id", "mode", "created", "grace", "position", "seen", "smoke", "resumes"

@@ -11,7 +11,7 @@ from kuiper.cluster.credentials import secret_values
 from kuiper.cluster.launchers.choice import remember
 from kuiper.cluster.prepare.attempt import job_files
 from kuiper.cluster.prepare.code import Lease, snapshot_of
-from kuiper.cluster.prepare.compose import composed, spec_hash
+from kuiper.cluster.prepare.compose import by_kind, composed, spec_hash
 from kuiper.cluster.prepare.hosts import PreparedHost, prepare
 from kuiper.cluster.prepare.memory import Capacity, check_memory, known_capacities, slurm_memory_findings
 from kuiper.cluster.prepare.preflight import check_ports, oversubscription
@@ -89,8 +89,11 @@ def submit(
 
     with Lease() as lease:
         # 3. Prepare the hosts: survey them, check the network, build environments, and copy the data and the code.
-        snapshot = snapshot_of(spec)
-        hosts = prepare(spec, configs, snapshot, progress, lease)
+        hosts, code = dict[str, PreparedHost](), {}
+        for part, own in by_kind(spec, list(zip(spec.each(), configs, strict=True))):  # Each kind has its own snapshot.
+            snapshot = snapshot_of(part)
+            prepared = prepare(part, [config for _, config in own], snapshot, progress, lease)
+            hosts, code = prepared | hosts, code | {one.job_name: (prepared, snapshot) for one, _ in own}
         surveyed = {
             name: Capacity.of(spec, host.address, host.facts) for name, host in hosts.items() if name not in known
         }
@@ -106,7 +109,7 @@ def submit(
         ):
             files = queue_files(jobs, hosts)
             for one, config, job in zip(spec.each(), configs, jobs, strict=True):
-                files += job_files(one, config, job, hosts, snapshot, {} if hold else secrets)
+                files += job_files(one, config, job, *code[job.job_name], {} if hold else secrets)
             write_files(files, progress)
         for warning in filter(None, _space_warnings(jobs, configs, hosts)):
             progress(f"warning: {warning}")

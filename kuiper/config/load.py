@@ -69,8 +69,8 @@ def load(
         arguments=arguments, multirun=multirun,
     )  # fmt: skip
     remote = [REMOTE_CODE] if "trust_remote_code" in str(spec.document.data) else []
-    require_consent(spec.path.parent, [*spec.allow, *remote, *[SCRIPT] * spec.is_script], allow)
-    if spec.study and not spec.is_script:
+    require_consent(spec.path.parent, [*spec.allow, *remote, *[SCRIPT] * spec.by_kind()[-1].is_script], allow)
+    if spec.study and (spec.study.methods or not spec.is_script):
         from kuiper.config.searched_keys import check_tune_on, with_applicable_keys
         from kuiper.config.study_cells import with_runnable_cells  # imports Hydra
 
@@ -108,7 +108,7 @@ def _with_criterion(spec: Spec, simulate: bool) -> Spec:
     search, tune = study.search, study.tune or {}
     keys, by = (list(search.space), search.by) if search else ([tune["over"]], tune["by"])
     conf, problems = compose.attempt(spec.each()[0], simulate)  # Problems are reported later, for all jobs at once.
-    is_open = problems or (spec.is_script and not conf["primary_metric"])
+    is_open = problems or (spec.each()[0].is_script and not conf["primary_metric"])
     by = by or f"validation_{('top_1' if is_open else primary_name(conf)).removeprefix('validation_')}"
     name, minimize = named_metric(by) or ("", None)
     lower = None if problems else must_fall(with_defaults(conf), name)

@@ -38,7 +38,9 @@ def with_runnable_cells(spec: Spec, simulate: bool) -> Spec:
         problem = problem_of(jobs[0], Kind.BEYOND_BOUND)
         if problem and all(problem_of(job, Kind.BEYOND_BOUND) for job in jobs[1:]):
             beyond.setdefault(problem, []).extend(cells)
-        elif all(cell.settings.get("num_byzantine") == 0 for cell in cells) and problem_of(jobs[0], Kind.NO_ATTACKERS):
+        elif all(cell.settings.get("num_byzantine") == 0 for cell in cells) and (
+            (jobs[0].varied and "attack" in jobs[0].job_conf) or problem_of(jobs[0], Kind.NO_ATTACKERS)
+        ):
             unattacked |= {cell.name for cell in cells}
     skipped = frozenset(cell.name for cells in beyond.values() for cell in cells)
     runnable = replace(study, skipped=skipped, unattacked=frozenset(unattacked))

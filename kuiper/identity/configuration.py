@@ -46,6 +46,7 @@ def hashed_sections(config: Mapping[str, Any]) -> tuple[dict[str, Any], dict[str
         *_LABELS,
         *_REMARKS,
         KEEPS_FROZEN,
+        "not_given",
         RULES,
         "settings",
         *(name for name in OUTSIDE_SETTINGS & SETTINGS.keys() if not SETTINGS[name].identity),

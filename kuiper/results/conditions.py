@@ -75,3 +75,7 @@ def _optimizer_state(rounds: Sequence[str | None]) -> str | None:
 
 def _ratio(amount: float | None, per: float | None) -> float | None:
     return amount / per if per and amount is not None else None
+
+
+NOT_GIVEN = "not_given"
+"""The entry of a configuration's `job` that lists the shared settings which a method's script does not get."""

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import re
 import shlex
+from collections import Counter
 from collections.abc import Collection
 from dataclasses import dataclass, field, replace
 from functools import cached_property
@@ -11,6 +12,7 @@ from pathlib import Path
 from typing import Any, Literal
 
 from kuiper.files.user_paths import expanded
+from kuiper.results.display_names import METHOD
 from kuiper.spec.address import PACKED, Address
 from kuiper.spec.hostnames import LOCAL
 from kuiper.spec.job_conf import LENGTHS
@@ -128,7 +130,7 @@ class Spec:
         launcher: the name of the batch scheduler mapped to its options; {} if kuiper's agents start the processes.
         data: each path is absolute or below `~`, so it names both the source here and the copy on a host.
         job_conf: as written. Keys may be dotted, and later ones win.
-        is_script: True if its jobs run `job_conf.script`, and False if kuiper's engine trains them.
+        varied: for the job of a method with its own script, the axes on which that method has several values.
         launcher_class: FILE:CLASS of the user's own launcher; "" otherwise.
         skip: names of the study's cells that need no job.
         cell: the cell of a study that this job runs; None for a single job.
@@ -231,7 +233,7 @@ class Spec:
     path: Path
     document: Document = field(repr=False, compare=False)
     launcher_class: str = ""
-    is_script: bool = field(default=False, repr=False)
+    varied: frozenset[str] | None = field(default=None, repr=False)
     skip: frozenset[str] = frozenset()
     cell: Cell | None = None
     runs_on: Worker | None = None
@@ -263,6 +265,44 @@ class Spec:
         if word:
             return f"job_conf.{word}", f"write `{word}: ...`"
         return f"job_conf.{group}.{parameter}", f"write `{group}: {{{choice}: {{{parameter}: ...}}}}`"
+
+    @cached_property
+    def is_script(self) -> bool:
+        """True if all its jobs run a script. A group named `script` beside the spec keeps its meaning."""
+        if self.study and self._script_methods:
+            return all(cell.labels[METHOD] in self._script_methods for cell in self.study.cells)
+        keys = [key for key, value in self.job_conf.items() if value is not None]
+        keys += self.study.conf_keys if self.study else []
+        return any(str(key).partition(".")[0] == "script" for key in keys) and not self._has_script_group
+
+    @property
+    def _has_script_group(self) -> bool:
+        return (self.path.parent / "groups" / "script").is_dir()
+
+    @cached_property
+    def _script_methods(self) -> dict[str, frozenset[str]]:
+        """`varied` of each method that brings its own script, by name."""
+        study, keys = self.study, {"script", "script.command"}
+        if not study or keys & self.job_conf.keys() or self._has_script_group:
+            return {}
+        found = {}
+        for method in (method for method in study.methods if keys & method.settings.keys()):
+            labels = Counter(
+                key
+                for key, _ in {pair for cell in study.cells if cell.method is method for pair in cell.labels.items()}
+            )
+            found[method.name] = frozenset(
+                key for key in labels if labels[key] > 1 or (study.search and key in study.search.space)
+            )
+        return found
+
+    def by_kind(self) -> list[Spec]:
+        """Split a study of trained methods and scripts into one of each, in that order. Any other spec stays whole."""
+        if not (self.study and self._script_methods):
+            return [self]
+        names, scripts = {cell.labels[METHOD] for cell in self.study.cells}, self._script_methods.keys()
+        parts = ({**self.study.only, METHOD: list(own)} for own in (names - scripts, names & scripts) if own)
+        return [replace(self, study=replace(self.study, only=only)) for only in parts]
 
     @property
     def needs_torch(self) -> bool:
@@ -327,6 +367,9 @@ class Spec:
         }
         job_conf = laid(self.job_conf, kept | cell.settings, self.path.parent / "groups")
         job_conf = laid(job_conf, {"attack": "none"}) if cell.unattacked else job_conf
+        varied = self._script_methods.get(cell.labels.get(METHOD, ""))
+        if self._script_methods and varied is None:  # The flags of an axis or an override are for the scripts.
+            job_conf = {key: value for key, value in job_conf.items() if not key.startswith("script.")}
         return replace(
             self,
             job_name=f"{self.job_name}/{cell.name}",
@@ -334,6 +377,7 @@ class Spec:
             document=replace(self.document, locations=self.document.locations | moved),
             study=None,
             cell=cell,
+            varied=varied,
         )
 
     def smoke(self) -> Spec:

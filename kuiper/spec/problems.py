@@ -22,6 +22,7 @@ class Kind(Enum):
     """Problems of a job that a study resolves by itself."""
 
     NO_ATTACKERS = auto()
+    UNUSED = auto()  # A script does not refer to the key.
     BEYOND_BOUND = auto()  # The aggregator is defined only for a smaller f.
 
 

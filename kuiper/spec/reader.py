@@ -281,9 +281,12 @@ class _Reader:
             data=provision.data(self, top["data"], folder),
             secrets=list(dict.fromkeys([*top["secrets"], *secret_variables(_with_own_choices(str(data), folder))])),
         )
-        if script_jobs.names_script(spec.job_conf, study, folder):
-            return self.script_spec(replace(spec, is_script=True), simulate)
-        if on_workers and not (spec.worker_ips or self.document.data.get("launcher")):
+        if spec.is_script:
+            return self.script_spec(spec, simulate)
+        if spec.by_kind()[1:] and not simulate:
+            message = "has scripts beside other methods, which only a simulated study can have"
+            self.problem(("study", "methods"), message, "add `mode: simulate`; `study.on_workers` spreads its jobs")
+        elif on_workers and not (spec.worker_ips or self.document.data.get("launcher")):
             self.problem(("worker_ips",), "is missing", "add the hosts of the simulations: `worker_ips: [node1:4]`")
         elif on_workers or not simulate:
             self.hosts(spec, servers=not on_workers)

@@ -1,21 +1,12 @@
-"""Recognise the spec of a script job, and decide where it runs."""
+"""Decide where a script job runs."""
 
 from __future__ import annotations
 
-from collections.abc import Mapping
 from dataclasses import replace
-from pathlib import Path
 from typing import Any
 
 from kuiper.spec.hostnames import LOCAL
 from kuiper.spec.job import Spec
-from kuiper.spec.study import Study
-
-
-def names_script(job_conf: Mapping[str, Any], study: Study | None, folder: Path) -> bool:
-    """Return True if job_conf or a study sets `script`. A group of that name beside the spec keeps its meaning."""
-    keys = [*(key for key, value in job_conf.items() if value is not None), *(study.conf_keys if study else ())]
-    return any(str(key).partition(".")[0] == "script" for key in keys) and not (folder / "groups" / "script").is_dir()
 
 
 def placed(spec: Spec, stays_here: bool) -> Spec:

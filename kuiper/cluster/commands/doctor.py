@@ -42,6 +42,8 @@ def examine(spec: Spec, probe: bool = False) -> list[Finding]:
     """
     from kuiper.config.compose import compose  # Hydra: only those who compose pay for it
 
+    if (parts := spec.by_kind())[1:]:
+        return list(dict.fromkeys(finding for part in parts for finding in examine(part, probe)))
     use(spec)
     configs = [compose(one) for one in spec.each()]
     config = configs[0]

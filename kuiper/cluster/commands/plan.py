@@ -68,6 +68,8 @@ def plan(
         SpecError, ConflictError: as `submit`.
         HostError: hosts that were asked cannot be reached, or are not fit for the spec.
     """
+    if (parts := spec.by_kind())[1:]:
+        return [job for part in parts for job in plan(part, simulate, ask, measure and part is parts[0], progress)]
     values = secret_values(spec.secrets)
     configs = [config | {"job": config["job"] | {"run_id": RUN_ID}} for _, config in composed(spec, simulate, progress)]
     check_ports(configs[0], len(configs))

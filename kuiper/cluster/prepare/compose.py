@@ -5,7 +5,7 @@ from __future__ import annotations
 import hashlib
 import json
 import math
-from collections.abc import Mapping, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from typing import TYPE_CHECKING, Any
 
 import yaml
@@ -77,18 +77,28 @@ def composed(spec: Spec, simulate: bool = False, progress: Progress = silent) ->
     if wrong:
         raise InvalidSpec([_of_cells(problem, having, cells) for problem, having in wrong.items()])
     both = list(zip(cells, configs, strict=True))
-    kind = kind_of(configs[0])
-    kind.check_criterion(spec, configs)
     _refuse_equal(both)
     reused = [one for one in spec.without(()).each() if one.cell and one.cell.name in spec.skip] if spec.skip else []
-    compared = [*both, *((one, compose(one, simulate)) for one in reused)]
-    remarks = kind.remarks(spec, compared)
-    if spec.allow and kind.has_settings and progress is not silent:
-        remarks = [*remarks, *(f"note: {line}" for line in selected_files(spec).notes)]
-    differences = difference_warnings(compared) if kind.has_settings and progress is not silent else []
-    for line in [*remarks, *(f"warning: {line}" for line in differences)]:
-        once(line)
+    for part, compared in by_kind(spec.without(()), [*both, *((one, compose(one, simulate)) for one in reused)]):
+        kind = kind_of(compared[0][1])
+        kind.check_criterion(part, [config for _, config in compared])
+        remarks = kind.remarks(part, compared)
+        if kind.has_settings and progress is not silent:
+            remarks += [f"note: {line}" for line in selected_files(part).notes] if spec.allow else []
+            remarks += [f"warning: {line}" for line in difference_warnings(compared)]
+        for line in remarks:
+            once(line)
     return both
+
+
+def by_kind(
+    spec: Spec, jobs: Sequence[tuple[Spec, dict[str, Any]]]
+) -> Iterator[tuple[Spec, list[tuple[Spec, dict[str, Any]]]]]:
+    """Yield each part of `Spec.by_kind` that has any of these jobs, with its jobs."""
+    for part in spec.by_kind():
+        names = {one.job_name for one in part.each()}
+        if own := [job for job in jobs if job[0].job_name in names]:
+            yield part, own
 
 
 def _of_cells(problem: Problem, having: Sequence[Spec], cells: Sequence[Spec]) -> Problem:

@@ -72,7 +72,7 @@ def draft_jobs(spec: Spec, configs: Sequence[Mapping[str, Any]], hosts: Mapping[
             spec_hash=spec_hash(one, config),
             smoke=spec.smoke_test,
             cell=one.cell.labels if one.cell else {},
-            is_script=spec.is_script,
+            is_script=one.is_script,
         )
         jobs.append(job)
     return jobs

@@ -110,8 +110,9 @@ def _restorable(spec: Spec, jobs: Sequence[Job], lease: Lease, progress: Progres
     """Return the runs whose hosts still have all that a resume needs. Purged code is sent again if it is unchanged."""
     if not jobs:
         return []
-    snapshot, whole = snapshot_of(spec), []
-    PreparedHost.at(Address(LOCAL), snapshot.digest, spec.log_path).install(snapshot, lease)
+    whole = []
+    for snapshot in map(snapshot_of, spec.by_kind()):
+        PreparedHost.at(Address(LOCAL), snapshot.digest, spec.log_path).install(snapshot, lease)
     for job in jobs:
         try:
             code_folders(job, read_orders(job), lease)

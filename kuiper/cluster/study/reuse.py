@@ -60,6 +60,9 @@ def search(
         accept_code: count runs of other code as well, and runs whose input files cannot be compared.
         partial: for a study with a search, also find the runs that it can continue or has pruned (`Need.PAUSED`).
     """
+    if all(kinds := [[job for job in jobs if job[0].is_script == each] for each in (False, True)]):
+        by_name = {each.spec.job_name: each for own in kinds for each in search(own, accept_code, partial)}
+        return [by_name[spec.job_name] for spec, _ in jobs]
     wanted = [WantedJob(spec, config) for spec, config in jobs]
     index = RunIndex(
         wanted, any_name=bool(accept_code or wanted[0].spec.allow or wanted[0].spec.is_script), partial=partial

@@ -21,7 +21,9 @@ from kuiper._base.score.names import (
 from kuiper.config import trackers
 from kuiper.config.script.command_line import command_line, variable_digests
 from kuiper.config.script.references import FLAGS, References
+from kuiper.config.script.shared_keys import values_under
 from kuiper.errors import SpecError
+from kuiper.results.conditions import NOT_GIVEN
 from kuiper.results.seed_references import PLACEHOLDER, SEED_REFERENCES, find_references
 from kuiper.results.wandb_run import with_variables
 from kuiper.script.curve import is_accuracy
@@ -29,6 +31,7 @@ from kuiper.script.patterns import FIELD, STEP, score_names
 from kuiper.spec import schema
 from kuiper.spec.job import Spec
 from kuiper.spec.job_conf import SCRIPT, SCRIPT_VALUES
+from kuiper.spec.problems import OVERRIDES, Kind
 from kuiper.spec.provision import data_entries
 from kuiper.spec.schema import VALUES, Problem
 from kuiper.spec.validation import default_of
@@ -41,15 +44,17 @@ class ScriptComposition:
     Attributes:
         conf: the resolved job_conf, as far as the problems allow.
         job: the entries of the `job` section that only a script has.
+        shared: the values under each key of the study's training, which a method's script may refer to.
     """
 
     spec: Spec
     conf: dict[str, Any] = field(default_factory=dict)
     job: dict[str, Any] = field(default_factory=dict)
+    shared: dict[str, dict[str, Any]] = field(default_factory=dict)
     problems: list[Problem] = field(default_factory=list)
 
-    def report(self, key: str, message: str, remedy: str, *_: str, kind: Any = None) -> None:
-        self.problems.append(Problem(location_of(self.spec, key), f"job_conf.{key}", message, remedy))
+    def report(self, key: str, message: str, remedy: str, *_: str, kind: Kind | None = None) -> None:
+        self.problems.append(Problem(location_of(self.spec, key), f"job_conf.{key}", message, remedy, kind=kind))
 
     @contextmanager
     def reporting(self, key: str) -> Iterator[None]:
@@ -94,7 +99,7 @@ def _read_values(made: ScriptComposition) -> None:
         elif key in SCRIPT_VALUES and value is not None:
             values[key] = value
         elif name not in ("script", "tracker") and value is not None:
-            _refuse_key(made, key)
+            _read_other_key(made, key)
     names, options = trackers.split(trackers.with_dotted_keys(written), made.report)
     for name, value in (values | {"tracker": names}).items():
         made.conf[name], wrong = (None, "") if value is None else schema.check(VALUES[name], value)
@@ -109,13 +114,17 @@ def _read_values(made: ScriptComposition) -> None:
             made.job["wandb"] = wandb
 
 
-def _refuse_key(made: ScriptComposition, key: str) -> None:
+def _read_other_key(made: ScriptComposition, key: str) -> None:
     name = key.partition(".")[0]
     as_flag = f"to pass it to the script, write it as script.flags.{key.removeprefix('flags.')}"
     if name in SCRIPT:
         made.report(key, "belongs to the script", f"write it as script.{key}")
     elif name in schema.SPEC:
         made.report(key, "is a key of the top level", f"move it out of job_conf: `{key}: ...`")
+    elif made.spec.varied is not None and (
+        name in (*VALUES, *schema.GROUPS) or (made.spec.path.parent / "groups" / name).is_dir()
+    ):
+        made.shared[key] = values_under(key, made.spec.job_conf)
     elif name in (*VALUES, *schema.GROUPS):
         made.report(
             key, "is a setting of kuiper's own training, and this job runs a script", f"{as_flag}; or remove it"
@@ -146,8 +155,11 @@ def _read_script(made: ScriptComposition) -> dict[str, Any]:
     script = {name: _checked(made, name, written.get(name)) for name in SCRIPT}
     script["flags"] = {str(name): value for name, value in script["flags"].items()} | flags
     for name, value in script["flags"].items():
-        if any(isinstance(item, dict | list) for item in (value if isinstance(value, list) else [value])):
-            message = f"is {schema.shown(value)}, and must be a value or a list of values"
+        is_by_label = isinstance(value, dict) and [type(each) for each in value.values()] == [dict]
+        if not is_by_label and any(
+            isinstance(item, dict | list) for item in (value if isinstance(value, list) else [value])
+        ):
+            message = f"is {schema.shown(value)}, and must be a value, a list of values or {{AXIS: {{LABEL: VALUE}}}}"
             made.report(FLAGS + name, message, "put it in quotes to pass it as one word; a flag's name may have dots")
     return script
 
@@ -196,11 +208,17 @@ def _refuse_settings_of_training(made: ScriptComposition) -> None:
 def _resolve(made: ScriptComposition, script: Mapping[str, Any]) -> None:
     """Resolve the references in the flags, the globs and the command."""
 
+    asked: list[References] = []
+
     def references(seed: Any) -> References:
-        plain = {name: value for name, value in made.conf.items() if not isinstance(value, dict | list)}
+        plain = {name: value for values in made.shared.values() for name, value in values.items()}
+        plain |= {name: value for name, value in made.conf.items() if not isinstance(value, dict | list)}
         flags = {FLAGS + name: value for name, value in script["flags"].items()}
         own = {"seed": seed, "job_name": made.spec.job_name.partition("/")[0]}
-        return References(plain | flags | own, made.spec.secrets)
+        asked.append(
+            References(plain | flags | own, made.spec.secrets, made.spec.cell.labels if made.spec.cell else {})
+        )
+        return asked[-1]
 
     def resolved(seed: Any) -> dict[str, Any]:
         flags, files = {}, []
@@ -222,6 +240,8 @@ def _resolve(made: ScriptComposition, script: Mapping[str, Any]) -> None:
             made.job["variables"] = digests
     if found := dict(find_references({"script": resolved(PLACEHOLDER)}, made.conf["seed"])):
         made.job[SEED_REFERENCES] = found
+    if made.spec.varied is not None and not made.problems:
+        _check_shared(made, set().union(*(each.reached for each in asked)))
     for pattern in made.conf["script"]["files"]:
         if pattern.startswith(("/", "~")):
             message = f"has {pattern!r}, which all jobs would share"
@@ -230,6 +250,21 @@ def _resolve(made: ScriptComposition, script: Mapping[str, Any]) -> None:
             if f"{os.path.normpath(pattern)}/".startswith(f"{os.path.normpath(entry)}/"):
                 message = f"has {pattern!r}, and all jobs share {entry}, so each would read the others' scores"
                 made.report("script.files", message, f"remove {entry} from `data`; if it is large, move its old files")
+
+
+def _check_shared(made: ScriptComposition, reached: set[str]) -> None:
+    """Refuse the values that would label a script's row without reaching it, and list the others that it lacks."""
+    spec, cell = made.spec, made.spec.cell
+    assert cell and cell.method and spec.varied is not None
+    made.job[NOT_GIVEN] = sorted({name for values in made.shared.values() for name in values} - reached)
+    for key, values in made.shared.items():
+        is_override = key in cell.method.settings or spec.location("job_conf", key).startswith(OVERRIDES)
+        role = "an axis" if key in spec.varied else "overridden" if is_override and key not in cell.labels else ""
+        if role and (unused := min(values.keys() - reached, default="")):
+            remedy = f"add `NAME: ${{{unused}}}` to its script.flags"
+            remedy += f", or `NAME: {{{key}: {{LABEL: VALUE}}}}` for its own spelling" * (key in spec.varied)
+            message = f"is {role}, and the script of {cell.method.name} does not get {unused}"
+            made.report(key, message, remedy, kind=Kind.UNUSED)
 
 
 def _check_scores(made: ScriptComposition) -> None:

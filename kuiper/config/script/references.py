@@ -8,6 +8,7 @@ from collections.abc import Mapping, Sequence
 from typing import Any
 
 from kuiper.errors import SpecError
+from kuiper.results.display_names import same_value
 from kuiper.spec import schema
 
 FLAGS = "script.flags."
@@ -29,15 +30,18 @@ class References:
     Args:
         values: by dotted key.
         secrets: the variables that stay references.
+        labels: the job's label on each axis of its study.
 
     Attributes:
         used: the keys that were asked for directly.
+        reached: those, the keys that they refer to, and all that a label which was looked up stands for.
     """
 
-    def __init__(self, values: Mapping[str, Any], secrets: Sequence[str]) -> None:
-        self._values, self.secrets = values, secrets
+    def __init__(self, values: Mapping[str, Any], secrets: Sequence[str], labels: Mapping[str, str]) -> None:
+        self._values, self.secrets, self._labels = values, secrets, labels
         self._open: list[str] = []
         self.used: set[str] = set()
+        self.reached: set[str] = set()
 
     def resolve(self, value: Any) -> Any:
         """Return a value without references. One that is a single reference takes the type of its target.
@@ -47,11 +51,22 @@ class References:
         """
         if isinstance(value, list):
             return [self.resolve(item) for item in value]
+        if isinstance(value, dict):
+            return self.resolve(self._spelling(*next(iter(value.items()))))
         if not isinstance(value, str):
             return value
         if re.fullmatch(REFERENCE, value):
             return self._target(value[2:-1].strip())
         return _ESCAPED_OR_REFERENCE.sub(lambda found: found[1] or as_text(self.resolve(found[0])), value)
+
+    def _spelling(self, key: str, by_label: Mapping[Any, Any]) -> Any:
+        """Look up the job's label on an axis, or else the value of a key, in `{KEY: {LABEL: SPELLING}}`."""
+        label = self._labels.get(key) or as_text(self._target(key))
+        self.reached |= {name for name in self._values if key in self._labels and f"{name}.".startswith(f"{key}.")}
+        for written, spelling in by_label.items():
+            if same_value(as_text(written), label):
+                return spelling
+        raise SpecError(f"has no value for {key}={label}", f"add `{label}: VALUE`, with null for no flag")
 
     def _target(self, key: str) -> Any:
         if key in self._open:
@@ -59,6 +74,7 @@ class References:
         if not self._open:
             self.used.add(key)
         self._open.append(key)
+        self.reached.add(key)
         try:
             if key in self._values:
                 return self.resolve(self._values[key])
@@ -66,7 +82,7 @@ class References:
                 return _by_resolver(self.resolve(key), self.secrets)
         finally:
             self._open.pop()
-        remedy = f"give it a value in script.flags or in study.grid; {schema.nearest(key, self._values)}"
+        remedy = f"write its value in the spec, as defaults are not passed; {schema.nearest(key, self._values)}"
         raise SpecError(f"refers to ${{{key}}}, which is not set", remedy)
 
 

@@ -13,6 +13,8 @@ from typing import TYPE_CHECKING, Any
 
 from kuiper.errors import JobFailed
 from kuiper.kinds.base import JobKind, Rows
+from kuiper.results.conditions import NOT_GIVEN
+from kuiper.results.display_names import METHOD
 from kuiper.spec.hostnames import LOCAL
 
 if TYPE_CHECKING:
@@ -79,7 +81,9 @@ class ScriptJob(JobKind):
         project = project_of(spec)
         configs = [config for _, config in jobs]
         warnings = [*card_warnings(spec, configs, project), *unpassed_flag_warnings(spec, configs, project)]
-        return [*(f"note: {line}" for line in project.notes), *(f"warning: {line}" for line in warnings)]
+        lacks = {each["job"]["cell"][METHOD]: names for each in configs if (names := each["job"].get(NOT_GIVEN))}
+        notes = [*project.notes, *(f"{method} does not get {', '.join(names)}" for method, names in lacks.items())]
+        return [*(f"note: {line}" for line in notes), *(f"warning: {line}" for line in warnings)]
 
     @classmethod
     def check_criterion(cls, spec: Spec, configs: Sequence[Mapping[str, Any]]) -> None:

@@ -109,7 +109,8 @@ def criterion_problems(spec: Spec, configs: Sequence[Mapping[str, Any]]) -> Iter
     if not (named := named_metric(search.by if search else tune and tune["by"])):
         return
     (by, lower), path = named, ("study", "search" if search else "tune", "by")
-    for conf in (config["conf"] for config in configs):
+    keys = set(search.space if search else [tune and tune["over"]])
+    for conf in (config["conf"] for config in configs if keys & config["job"]["cell"].keys()):
         names, primary = score_names(conf["script"]["scores"]), primary_score(conf)
         reason = remedy = ""
         if by == TIME_TO_TARGET and not deciding_target(conf["stop_at"], primary.name, primary):
