@@ -77,15 +77,20 @@ def composed(spec: Spec, simulate: bool = False, progress: Progress = silent) ->
     if wrong:
         raise InvalidSpec([_of_cells(problem, having, cells) for problem, having in wrong.items()])
     both = list(zip(cells, configs, strict=True))
-    _refuse_equal(both)
-    reused = [one for one in spec.without(()).each() if one.cell and one.cell.name in spec.skip] if spec.skip else []
-    for part, compared in by_kind(spec.without(()), [*both, *((one, compose(one, simulate)) for one in reused)]):
-        kind = kind_of(compared[0][1])
-        kind.check_criterion(part, [config for _, config in compared])
+    for part, own in by_kind(spec, both):
+        kind = kind_of(own[0][1])
+        if problems := list(dict.fromkeys(kind.complete(part, own))):
+            raise InvalidSpec(problems)
+        kind.check_criterion(part, [config for _, config in own])
+        _refuse_equal(own)
+        reused = (
+            [one for one in part.without(()).each() if one.cell and one.cell.name in spec.skip] if spec.skip else []
+        )
+        compared = [*own, *((one, compose(one, simulate)) for one in reused)]
         remarks = kind.remarks(part, compared)
         if kind.has_settings and progress is not silent:
             remarks += [f"note: {line}" for line in selected_files(part).notes] if spec.allow else []
-            remarks += [f"warning: {line}" for line in difference_warnings(compared)]
+            remarks += difference_warnings(compared)
         for line in remarks:
             once(line)
     return both
