@@ -12,10 +12,10 @@ from kuiper.results.notes import CPU_FALLBACK, Note
 
 def environment_notes(runs: Sequence[Run]) -> list[Note]:
     """Return a sentence where runs had other libraries, processors or devices, which may change their numbers."""
-    environments = [read_json(run.folder / "environment.json") for run in runs]
-    known = [one for one in environments if one.get("packages")]
-    changed = dict.fromkeys(line for one in known[1:] for line in drift(known[0], one, speed=True))
-    devices = dict.fromkeys(str(one["device"]) for one in known if one.get("device"))
+    known = [(run.program, one) for run in runs if (one := read_json(run.folder / "environment.json")).get("packages")]
+    first = dict(reversed(known))  # Another program has its own libraries.
+    changed = dict.fromkeys(line for program, one in known for line in drift(first[program], one, speed=True))
+    devices = dict.fromkeys(str(one["device"]) for _, one in known if one.get("device"))
     if len(devices) > 1:
         changed[" and ".join(devices)] = None
     text = f"The runs had different environments: {', '.join(changed)}."

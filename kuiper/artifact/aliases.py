@@ -123,6 +123,8 @@ class Aliases:
 
     def written(self, value: Any, folder: str, key: str = "") -> Any:
         """Return settings as a spec has them, with the aliases of paths below `folder`."""
+        if key.partition(".")[0] == "script":
+            return self.of_script(value, key)
         if isinstance(value, Mapping):
             return {name: self.written(each, folder, str(name)) for name, each in value.items()}
         if isinstance(value, list):

@@ -128,9 +128,10 @@ def _used_gpu(run: RunRecords) -> bool:
 
 def _environment(run: RunRecords) -> str:
     found = read_json(run.job.paths.environment) or {}
-    versions = [f"{name} {found.get('packages', {}).get(name)}" for name in ("kuiper", "torch", "numpy")]
+    known = found.get("packages", {}) | {"Python": found.get("python")}
+    versions = [f"{name} {known[name]}" for name in ("kuiper", "torch", "numpy", "Python") if known.get(name)]
     device = found.get("device") if found.get("device", "cpu") != "cpu" else found.get("cpu")
-    return f"- {', '.join(versions)}, Python {found.get('python')}, on {device}" if found else ""
+    return f"- {', '.join([*versions, f'on {device}'])}" if found else ""
 
 
 def _dataset(run: RunRecords) -> str:

@@ -78,7 +78,7 @@ class Specs:
 
     def _written(self, run: RunRecords, settings: Any, folder: str = ".") -> Any:
         settings = masked(Relocation.of(run.job.run_dir).values(settings))
-        return self._aliases.of_script(settings) if run.job.is_script else self._aliases.written(settings, folder)
+        return self._aliases.written(settings, folder)
 
     def _add_spec(self, run: RunRecords) -> str:
         """Add the newest spec, and return its name. A sweep over files of several folders has one per combination."""
