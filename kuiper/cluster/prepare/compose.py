@@ -79,13 +79,11 @@ def composed(spec: Spec, simulate: bool = False, progress: Progress = silent) ->
     both = list(zip(cells, configs, strict=True))
     for part, own in by_kind(spec, both):
         kind = kind_of(own[0][1])
-        if problems := list(dict.fromkeys(kind.complete(part, own))):
-            raise InvalidSpec(problems)
+        if problems := {(each.key, each.message): each for each in kind.complete(part, own)}:
+            raise InvalidSpec(list(problems.values()))
         kind.check_criterion(part, [config for _, config in own])
         _refuse_equal(own)
-        reused = (
-            [one for one in part.without(()).each() if one.cell and one.cell.name in spec.skip] if spec.skip else []
-        )
+        reused = [one for one in part.without(()).each() if one.cell and one.cell.name in spec.skip]
         compared = [*own, *((one, compose(one, simulate)) for one in reused)]
         remarks = kind.remarks(part, compared)
         if kind.has_settings and progress is not silent:
@@ -134,7 +132,10 @@ def _refuse_equal(jobs: Sequence[tuple[Spec, dict[str, Any]]]) -> None:
     """Raise InvalidSpec if two cells are the same experiment."""
     first: dict[str, Spec] = {}
     for one, config in jobs:
-        other = first.setdefault(spec_hash(one, config), one)
+        conf = config["conf"]
+        if conf.get("script"):  # Only the command line that its flags give counts.
+            conf = conf | {"script": conf["script"] | {"flags": None}}
+        other = first.setdefault(spec_hash(one, config | {"conf": conf}), one)
         if other is not one and one.cell and other.cell:
             message = f"has two jobs of equal configuration: {other.cell.name} and {one.cell.name}"
             remedy = "take one of the values out, or `exclude` one of the two"
