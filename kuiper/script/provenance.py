@@ -5,6 +5,7 @@ from __future__ import annotations
 import json
 import os
 import re
+import shutil
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from contextlib import suppress
 from itertools import islice
@@ -15,9 +16,11 @@ from kuiper.agent import files, inputs
 from kuiper.identity.code_digest import file_digest
 from kuiper.identity.environment import environment_of
 from kuiper.script.checkout import remove_repository
+from kuiper.script.command import project_python
 from kuiper.work.folder import DOCUMENTS, IN_SNAPSHOT, LARGE_BYTES, MAX_FILES, WorkFolder, data_sources
 
 _SOURCES = (".py", ".sh", ".yaml", ".yml", ".json", ".toml")
+_UNKNOWN: dict[str, Any] = {"python": None, "executable": None, "packages": {}}
 _QUOTED_PATH = re.compile(r"""["'](/(?!proc/|sys/|dev/|etc/)[^"'\n]+)["']""")
 _ON_SYS_PATH = re.compile(r"""(?m)^[^#\n]*sys\.path\.\w+\([^"'\n]*["'](/[^"'\n]+)["']""")
 
@@ -51,7 +54,12 @@ def record(
         found = {key: inputs.fingerprint(source, "") for key, source in sources.items()}
         files.write_bytes(str(folder / inputs.RECORD), json.dumps(found, indent=2).encode(), sync=False)
     if rank == 0:
-        files.write(str(folder.parent / "environment.json"), environment_of(python), sync=False)
+        program = words[0] if words else ""  # Another program, such as a shell script, may choose any interpreter.
+        is_beside = os.path.dirname(shutil.which(program, path=os.path.dirname(python)) or "") == os.path.dirname(
+            python
+        )
+        unknown = {} if is_beside or project_python(program, work.original) else _UNKNOWN
+        files.write(str(folder.parent / "environment.json"), environment_of(python) | unknown, sync=False)
 
 
 def _named_outside(words: Sequence[str], read: Iterable[str], began: float) -> list[dict[str, Any]]:

@@ -72,14 +72,15 @@ def environment_grid(runs: Runs) -> tuple[Grid | None, list[str]]:
     for run in runs:
         if read := read_json(run.folder / "environment.json"):
             project_git = code_record(run.folder).get("project_git") or {}
-            found[_described(read, run.config["job"], project_git)] += 1
+            found[run.program, *_described(read, run.config["job"], project_git)] += 1
     if not found:
         return None, []
     header = ["runs", "code", "commit", "project commit", "machine", "device", "Python", "torch", "NumPy", "Kuiper"]
-    rows = [[str(count), *key] for key, count in found.items()]
+    rows = [[str(count), *key[1:]] for key, count in found.items()]
     differing = [
-        name for index, name in enumerate(header[1:])
-        if name not in ("commit", "project commit", "machine") and len({key[index] for key in found} - {"–"}) > 1
+        name for index, name in enumerate(header)
+        if name not in ("commit", "project commit", "machine")
+        and any(len({key[index] for key in found if key[0] == run.program} - {"–"}) > 1 for run in runs)
         and (name != "code" or _used_other_code(runs))
     ]  # fmt: skip
     warnings = [f"The runs had different environments ({', '.join(differing)}): see the end."] if differing else []

@@ -48,9 +48,10 @@ UNKNOWN_CPU = (
 
 
 def jobs_of(run: str | Path) -> list[Job]:
-    """Return the jobs that a name or run id stands for; none for a run directory."""
+    """Return the jobs that a name or run id stands for, without a study's scripts; none for a run directory."""
     is_folder = RunPaths(Path(run)).config.is_file() and Path(run, FIRST).is_dir()
-    return [] if is_folder else ledger.find(str(run))
+    jobs = [] if is_folder else ledger.find(str(run))
+    return [job for job in jobs if job.kind.has_checkpoints] or jobs[:1]
 
 
 def replay(

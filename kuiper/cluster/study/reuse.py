@@ -315,4 +315,8 @@ def _script_python(job: WantedJob) -> str | None:
 def _drift(job: Job, here: Mapping[str, Any]) -> list[str]:
     """Return what differs between this machine and that of a run, if that was a run on this machine."""
     there = read_json(job.paths.environment)
-    return drift(there, here) if there and all(process.host == "localhost" for process in job.processes) else []
+    return (
+        drift(there, here)
+        if there and there.get("packages") and all(one.host == "localhost" for one in job.processes)
+        else []
+    )
