@@ -7,8 +7,8 @@ from collections.abc import Iterable, Mapping, Sequence
 from typing import Any
 
 from kuiper import registry
-from kuiper.analysis.labels import dotted_keys, show
-from kuiper.results.display_names import DisplayNames
+from kuiper.analysis.labels import show
+from kuiper.results.display_names import DisplayNames, dotted_keys
 
 
 def with_choices(names: DisplayNames, cells: Iterable[tuple[Mapping[str, str], Mapping[str, Any]]]) -> DisplayNames:

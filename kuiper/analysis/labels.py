@@ -12,7 +12,7 @@ from kuiper.compat.keys import comparable
 from kuiper.config.bounds.attack_share import default_selector
 from kuiper.identity.configuration import effective
 from kuiper.registry import is_script
-from kuiper.results.display_names import ABSENT
+from kuiper.results.display_names import ABSENT, dotted_keys
 from kuiper.results.seed_references import conf_of_all_seeds
 
 OLDER_TASKS = {None: "classification", "cv": "classification"}
@@ -93,14 +93,6 @@ def show(value: Any) -> str:
     if isinstance(value, dict) and "_name_" in value:
         return str(value["_name_"])
     return f"{value:g}" if isinstance(value, float) else str(value)
-
-
-def dotted_keys(value: Mapping[str, Any], prefix: str = "") -> dict[str, Any]:
-    """Return nested mappings as one mapping with dotted keys."""
-    found: dict[str, Any] = {}
-    for key, each in value.items():
-        found |= dotted_keys(each, f"{prefix}{key}.") if isinstance(each, Mapping) else {f"{prefix}{key}": each}
-    return found
 
 
 def label_on(axis: Collection[str], value: object) -> str:

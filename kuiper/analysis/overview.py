@@ -8,7 +8,7 @@ from pathlib import Path
 from typing import Any
 
 from kuiper._base.score import Score
-from kuiper.analysis.labels import dotted_keys, settings
+from kuiper.analysis.labels import settings
 from kuiper.cluster.prepare.used_code import UsedCode
 from kuiper.cluster.runs.states import JobStatus
 from kuiper.cluster.runs.watch import incomplete_copy
@@ -16,6 +16,7 @@ from kuiper.compat.formats import read_json
 from kuiper.identity.code_digest import LAYOUT, changes
 from kuiper.identity.configuration import forked_at
 from kuiper.record.perf import load_perf, scores_by_name
+from kuiper.results.display_names import dotted_keys
 
 OF_ITS_OWN = ("job.run_id", "job.spec_folder", "job.code", "job.git", "code", "hostname", "executable")
 """What may differ between runs of the same experiment."""

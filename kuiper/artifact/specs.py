@@ -116,10 +116,8 @@ class Specs:
         variables = re.findall(rf"{re.escape(ENVIRONMENT)}(\w*)", str(settings))
         if lost or not all(map(is_secret, variables)):
             what = lost[0] if lost else "oc.env"
-            effect = (
-                "only a replay repeats them" if self._newest.job.kind.has_checkpoints else "it does not repeat them"
-            )
-            self._sources.warnings.add(f"{name} lacks the values of {what} in each run, so {effect}")
+            effect = "only a replay repeats" if self._newest.job.kind.has_checkpoints else "it does not repeat"
+            self._sources.warnings.add(f"{name} lacks the values of {what} in each run, so {effect} them")
 
     def _with_file_names(self, spec: Mapping[str, Any]) -> dict[str, Any]:
         """Move the values of an axis to files such as `optimizer/fast.yml`, if only those give the jobs their names."""

@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING, Any
 from kuiper.cluster.credentials import secret_values
 from kuiper.cluster.launchers.choice import remember
 from kuiper.cluster.prepare.attempt import job_files
-from kuiper.cluster.prepare.code import Lease, snapshot_of
+from kuiper.cluster.prepare.code import Lease, Snapshot, snapshot_of
 from kuiper.cluster.prepare.compose import by_kind, composed, spec_hash
 from kuiper.cluster.prepare.hosts import PreparedHost, prepare
 from kuiper.cluster.prepare.memory import Capacity, check_memory, known_capacities, slurm_memory_findings
@@ -89,7 +89,7 @@ def submit(
 
     with Lease() as lease:
         # 3. Prepare the hosts: survey them, check the network, build environments, and copy the data and the code.
-        hosts, code = dict[str, PreparedHost](), {}
+        hosts, code = dict[str, PreparedHost](), dict[str, tuple[dict[str, PreparedHost], Snapshot]]()
         for part, own in by_kind(spec, list(zip(spec.each(), configs, strict=True))):  # Each kind has its own snapshot.
             snapshot = snapshot_of(part)
             prepared = prepare(part, [config for _, config in own], snapshot, progress, lease)

@@ -15,11 +15,8 @@ from kuiper.spec.launcher_block import gpu_key
 
 def nccl_hint(spec: Spec, config: Mapping[str, Any]) -> list[str]:
     """Return a note if a job without a server names no transport, has a GPU per worker, and is valid with NCCL."""
-    if (
-        not (algorithm := config["conf"].get("algorithm"))
-        or registry.has_server(algorithm)
-        or "transport" in spec.job_conf
-    ):
+    conf = config["conf"]
+    if "algorithm" not in conf or registry.has_server(conf["algorithm"]) or "transport" in spec.job_conf:
         return []
     places = [(each["host"], each["device"]) for each in config["processes"] if each["role"] == WORKER]
     hosts = [host for host, _ in places]

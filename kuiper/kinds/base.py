@@ -76,6 +76,15 @@ class JobKind(ABC):
         """A program that its hosts must have beside Python, or ""."""
         return ""
 
+    def python(self, spec: Spec) -> str | None:
+        """Return the interpreter whose libraries it would use on this machine; None for kuiper's own."""
+        return None
+
+    @property
+    def effective_conf(self) -> Mapping[str, Any]:
+        """Its `conf`, without the values that count only through an entry of `job`."""
+        return self.conf
+
     def cards(self, there: int) -> int | None:
         """Return the GPUs that each process takes on a host that has so many; None if it needs only part of one."""
         return None

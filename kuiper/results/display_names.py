@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Collection, Mapping, Sequence
 from dataclasses import dataclass, field
+from typing import Any
 
 from kuiper._base.score.names import BUILT_IN
 
@@ -94,6 +95,14 @@ class DisplayNames:
 def with_samples(name: str, label: str, is_printed: bool) -> str:
     """Return the label of an evaluation's metric as `test accuracy`. A script's own names may be of any samples."""
     return label if is_printed and name not in BUILT_IN else f"test {label}"
+
+
+def dotted_keys(value: Mapping[str, Any], prefix: str = "") -> dict[str, Any]:
+    """Return nested mappings as one mapping with dotted keys."""
+    found: dict[str, Any] = {}
+    for key, each in value.items():
+        found |= dotted_keys(each, f"{prefix}{key}.") if isinstance(each, Mapping) else {f"{prefix}{key}": each}
+    return found
 
 
 def same_key(first: str, second: str) -> bool:

@@ -4,8 +4,7 @@ from __future__ import annotations
 
 import re
 import shlex
-from collections import Counter
-from collections.abc import Collection
+from collections.abc import Collection, Iterable
 from dataclasses import dataclass, field, replace
 from functools import cached_property
 from pathlib import Path
@@ -268,33 +267,23 @@ class Spec:
 
     @cached_property
     def is_script(self) -> bool:
-        """True if all its jobs run a script. A group named `script` beside the spec keeps its meaning."""
+        """True if all its jobs run a script."""
         if self.study and self._script_methods:
             return all(cell.labels[METHOD] in self._script_methods for cell in self.study.cells)
         keys = [key for key, value in self.job_conf.items() if value is not None]
         keys += self.study.conf_keys if self.study else []
-        return any(str(key).partition(".")[0] == "script" for key in keys) and not self._has_script_group
+        return self._names_script(str(key).partition(".")[0] for key in keys)
 
-    @property
-    def _has_script_group(self) -> bool:
-        return (self.path.parent / "groups" / "script").is_dir()
+    def _names_script(self, keys: Iterable[str]) -> bool:
+        """Return True if one of some keys gives a script. A group named `script` beside the spec keeps its meaning."""
+        return bool({"script", "script.command"} & {*keys}) and not (self.path.parent / "groups" / "script").is_dir()
 
     @cached_property
     def _script_methods(self) -> dict[str, frozenset[str]]:
         """`varied` of each method that brings its own script, by name."""
-        study, keys = self.study, {"script", "script.command"}
-        if not study or keys & self.job_conf.keys() or self._has_script_group:
+        if not self.study or self._names_script(self.job_conf):
             return {}
-        found = {}
-        for method in (method for method in study.methods if keys & method.settings.keys()):
-            labels = Counter(
-                key
-                for key, _ in {pair for cell in study.cells if cell.method is method for pair in cell.labels.items()}
-            )
-            found[method.name] = frozenset(
-                key for key in labels if labels[key] > 1 or (study.search and key in study.search.space)
-            )
-        return found
+        return {each.name: self.study.varied(each) for each in self.study.methods if self._names_script(each.settings)}
 
     def by_kind(self) -> list[Spec]:
         """Split a study of trained methods and scripts into one of each, in that order. Any other spec stays whole."""

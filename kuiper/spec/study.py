@@ -244,6 +244,12 @@ class Study:
         ]
         return named if len(set(named)) >= len(set(texts)) else texts
 
+    def varied(self, method: NamedMethod) -> frozenset[str]:
+        """Return the searched keys, and those on which the cells of a method have several values."""
+        labels = [cell.labels for cell in self.cells if cell.method is method]
+        keys = {key for each in labels for key in each if each[key] != labels[0].get(key)}
+        return frozenset(keys).union(self.search.space if self.search else ())
+
     def excluding(self, rule: Mapping[str, Any]) -> int:
         """Return how many combinations a part of `exclude` matches."""
         return sum(matches(rule, cell.values) for cell in self._every)

@@ -36,7 +36,7 @@ from kuiper.cluster.prepare.own_modules import path_module_files
 from kuiper.errors import HostError, KuiperError
 from kuiper.identity.code_digest import LAYOUT, MANIFEST, contents_of, digest_of, file_digest
 from kuiper.kinds.private_files import readers
-from kuiper.kinds.project import ProjectFiles, project_of
+from kuiper.kinds.project import ProjectFiles, has_work_folder, project_of
 from kuiper.spec.address import Address
 from kuiper.spec.hostnames import LOCAL
 from kuiper.spec.weights import FOLDER as WEIGHTS
@@ -296,7 +296,7 @@ def snapshot_of(spec: Spec) -> Snapshot:
         SpecError: see `project_of`.
     """
     weights = {} if spec.is_script else staged_weights(spec.each())
-    if not (spec.is_script or spec.allow):
+    if not has_work_folder(spec):
         snapshot = _pack_project(weights, "", absolute(spec.log_path))
         return replace(snapshot, project_git=_project_state(spec.path, snapshot))
     project = selected_files(spec)

@@ -132,10 +132,7 @@ def _refuse_equal(jobs: Sequence[tuple[Spec, dict[str, Any]]]) -> None:
     """Raise InvalidSpec if two cells are the same experiment."""
     first: dict[str, Spec] = {}
     for one, config in jobs:
-        conf = config["conf"]
-        if conf.get("script"):  # Only the command line that its flags give counts.
-            conf = conf | {"script": conf["script"] | {"flags": None}}
-        other = first.setdefault(spec_hash(one, config | {"conf": conf}), one)
+        other = first.setdefault(spec_hash(one, config | {"conf": kind_of(config).effective_conf}), one)
         if other is not one and one.cell and other.cell:
             message = f"has two jobs of equal configuration: {other.cell.name} and {one.cell.name}"
             remedy = "take one of the values out, or `exclude` one of the two"

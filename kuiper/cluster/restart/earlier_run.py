@@ -267,11 +267,8 @@ def report_changes(job: Job, allow: list[str], progress: Progress) -> None:
         count = sum(not name.startswith(f"{WEIGHTS}/") for name in changes(old, now).keys() - unread) if old else 0
         if count:
             files = "file" if count == 1 else "files"
-            verb = (
-                f"`kuiper fork {job.run_id}` continues from a checkpoint"
-                if job.kind.has_checkpoints
-                else "`kuiper submit` runs"
-            )
+            fork = f"`kuiper fork {job.run_id}` continues from a checkpoint"
+            verb = fork if job.kind.has_checkpoints else "`kuiper submit` runs"
             progress(
                 f"{count} {files} of the code here changed since {job.run_id}: this run uses the code of that time; "
                 f"{verb} with the new code"

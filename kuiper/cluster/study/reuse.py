@@ -39,7 +39,6 @@ from kuiper.identity.environment import drift, environment_of
 from kuiper.results.caveats import DATA_REWRITTEN, FILE_MISSED
 from kuiper.results.corrections import MEASURED_WORK, StoredRun, faults_of
 from kuiper.results.corrections.work_rule import WORK_RULE
-from kuiper.script.command import active_python, project_python
 from kuiper.work.folder import data_sources
 
 if TYPE_CHECKING:
@@ -60,13 +59,12 @@ def search(
         accept_code: count runs of other code as well, and runs whose input files cannot be compared.
         partial: for a study with a search, also find the runs that it can continue or has pruned (`Need.PAUSED`).
     """
-    if all(kinds := [[job for job in jobs if job[0].is_script == each] for each in (False, True)]):
-        by_name = {each.spec.job_name: each for own in kinds for each in search(own, accept_code, partial)}
+    if len(kinds := {type(kind_of(config)) for _, config in jobs}) > 1:  # Each has its own code and environment.
+        parts = ([job for job in jobs if type(kind_of(job[1])) is kind] for kind in kinds)
+        by_name = {each.spec.job_name: each for part in parts for each in search(part, accept_code, partial)}
         return [by_name[spec.job_name] for spec, _ in jobs]
     wanted = [WantedJob(spec, config) for spec, config in jobs]
-    index = RunIndex(
-        wanted, any_name=bool(accept_code or wanted[0].spec.allow or wanted[0].spec.is_script), partial=partial
-    )
+    index = RunIndex(wanted, any_name=accept_code or has_work_folder(wanted[0].spec), partial=partial)
     judge = _Judge(wanted, index, accept_code)
     found = [_find_result(job, index, judge) for job in wanted]
     return found if partial else _add_interrupted(wanted, found, index, judge)  # A search continues its own runs.
@@ -78,7 +76,7 @@ class _Judge:
     def __init__(self, wanted: Sequence[WantedJob], index: RunIndex, accept_code: bool) -> None:
         self._index, self._accept_code = index, accept_code
         self._code = CodeChanges(snapshot_of(wanted[0].spec), list(wanted[0].spec.secrets))
-        self._environment = environment_of(_script_python(wanted[0]) if wanted[0].spec.is_script else None)
+        self._environment = environment_of(kind_of(wanted[0].config).python(wanted[0].spec))
         self._readers = cache(readers)
         self._inputs = InputFiles(wanted[0].spec, index.hosts)
         results = {run.run_id: run for job in wanted for run in index.results(job) if not self._flaw(job, run)}
@@ -262,8 +260,8 @@ def _missing(succeeded: Sequence[watch.Seen]) -> dict[str, str]:
 
 def has_edited_scores(spec: Spec) -> bool:
     """Return True if a single script job differs from its latest run only in how its lines are read."""
-    runs = ledger.of_names([spec.job_name], Project.of_spec(spec)) if spec.is_script else []
-    if not runs:
+    runs = ledger.of_names([spec.job_name], Project.of_spec(spec))
+    if not any(run.kind.prints_scores for run in runs):
         return False
     [found] = search(composed(spec))
     return bool(found.new_scores and not found.superseded)
@@ -307,16 +305,7 @@ def _seconds(job: Job) -> float | None:
     return ended["ended"] - ended["started"] if ended.get("started") else None
 
 
-def _script_python(job: WantedJob) -> str | None:
-    program = job.config["job"]["command_line"]["words"][0]
-    return project_python(program, job.spec.path.parent) or active_python()
-
-
 def _drift(job: Job, here: Mapping[str, Any]) -> list[str]:
     """Return what differs between this machine and that of a run, if that was a run on this machine."""
-    there = read_json(job.paths.environment)
-    return (
-        drift(there, here)
-        if there and there.get("packages") and all(one.host == "localhost" for one in job.processes)
-        else []
-    )
+    there = read_json(job.paths.environment) or {}
+    return drift(there, here) if there.get("packages") and all(one.host == "localhost" for one in job.processes) else []

@@ -2,9 +2,10 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Mapping
+from collections.abc import Mapping
 from typing import Any
 
+from kuiper.results.display_names import dotted_keys
 from kuiper.spec import schema
 
 
@@ -13,9 +14,9 @@ def values_under(key: str, job_conf: Mapping[str, Any]) -> dict[str, Any]:
     group, _, below = key.partition(".")
     choice, _, parameter = below.partition(".")
     if parameter and group in schema.GROUPS and _choice(group, job_conf.get(group))[0] in (choice, None):
-        return dict(_flat(f"{group}.{parameter}", job_conf[key]))
+        return dotted_keys({f"{group}.{parameter}": job_conf[key]})
     name, parameters = _choice(key, job_conf[key])
-    return dict(_flat(key, name)) | dict(_flat(key, parameters))
+    return dotted_keys({key: name}) | dotted_keys({key: parameters})
 
 
 def _choice(key: str, value: Any) -> tuple[Any, Mapping[str, Any]]:
@@ -25,11 +26,3 @@ def _choice(key: str, value: Any) -> tuple[Any, Mapping[str, Any]]:
         if isinstance(parameters, dict | None):
             return name, parameters or {}
     return value, {}
-
-
-def _flat(key: str, value: Any) -> Iterator[tuple[str, Any]]:
-    if isinstance(value, Mapping):
-        for name, each in value.items():
-            yield from _flat(f"{key}.{name}", each)
-    else:
-        yield key, value

@@ -52,6 +52,15 @@ class ScriptJob(JobKind):
 
         return there if takes_all_cards(self.config) else int(self.conf["script"].get("gpus", 1))
 
+    def python(self, spec: Spec) -> str | None:
+        from kuiper.script.command import active_python, project_python
+
+        return project_python(self.config["job"]["command_line"]["words"][0], spec.path.parent) or active_python()
+
+    @property
+    def effective_conf(self) -> Mapping[str, Any]:
+        return {**self.conf, "script": self.conf["script"] | {"flags": None}}  # They are in the command line.
+
     def listens(self, process: PlacedProcess) -> bool:
         return process.rank == 0
 
