@@ -273,7 +273,8 @@ def _add_labels(entry: Entry, seed: int | None, runs: Sequence[Run], score: Scor
         caveats.update(label for label in run.caveats if kind_of(label).affects & quantities(score.name))
         if target:
             marks.update(target.marks(run, x))
-            entry.bound = entry.bound or "≤" * target.is_reached_at_once(run)
+            if target.is_reached_at_once(run) and target.cost(run, x) == entry.values[seed]:
+                entry.bound = "≤"
         elif x in TIMES and score.name in UNITS:
             marks.update(time_marks(run))
     if caveats:

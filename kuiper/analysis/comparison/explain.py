@@ -125,7 +125,7 @@ def _on_unspent(arrangement: Arrangement, readout: Readout, budget: Budget) -> I
 def _on_ranking(arrangement: Arrangement, ranking: Ranking) -> Iterator[str]:
     lacks_speedup = any(entry.mean is not None and entry.speedup is None for entry in ranking.entries.values())
     if arrangement.baseline and lacks_speedup:
-        yield "A speed-up needs two costs above zero on one clock, of which at most one is an upper bound."
+        yield "There is no speed-up without a baseline value, at zero cost, across clocks, or between two bounds."
     for column in arrangement.column_parts:
         yield from _on_partial_worst_cases(arrangement, ranking, column)
 

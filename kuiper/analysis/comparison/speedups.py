@@ -30,9 +30,11 @@ class Speedup:
     @classmethod
     def of(cls, cost: Entry, base: Entry | None) -> Speedup:
         """Compare two costs. There is no speed-up if either has no mean, as when a seed never reached the target."""
-        empty = Entry(None, None, worst_of=cost.worst_of, clock=cost.clock)
-        if cost.mean is None or base is None or base.mean is None or (bound := speedup_bound(cost, base)) is None:
+        empty = Entry(None, None, worst_of=cost.worst_of)
+        if cost.mean is None or base is None or base.mean is None:
             return cls(empty, "–")
+        if (bound := speedup_bound(cost, base)) is None:  # It might be the best, so its column is not ranked.
+            return cls(replace(empty, unmeasured=1), "–")
         if not is_paired(cost, base) and cost.values != base.values:
             has_zero = not all([*cost.values.values(), *base.values.values()])
             return cls(empty, "zero cost") if has_zero else cls(cls._unpaired(cost, base), "unpaired", bound)

@@ -8,11 +8,14 @@ import pytest
 import yaml
 
 import kuiper
+from kuiper.analysis.curves import average
 from kuiper.analysis.report.content import compose
 from kuiper.analysis.report.write import write
+from kuiper.analysis.summary import compare
+from kuiper.display.curve_table import print_table
 from kuiper.errors import UsageError
 from kuiper.record import Recorder
-from tests.compat.outputs import captured, command_output, describe
+from tests.compat.outputs import captured, describe
 from tests.support.run_dirs import HEADER, config
 
 CLOCKS = ["simulated", "real", "script", "file"]
@@ -23,7 +26,7 @@ def write_method(folder, name, clock, rounds, seconds):
     """Write three seeds that reach 80% after `rounds` + seed rounds of `seconds` each, and return their paths."""
     paths = []
     for seed in SEEDS:
-        points = [(step, seconds * step, 90.0 if step >= rounds + seed else 10.0 + step) for step in range(1, 13)]
+        points = [(step, seconds * step, 90.0 if step >= rounds + seed else 10.0 + step) for step in range(13)]
         paths.append(folder / f"{name}_seed{seed}")
         if clock == "file":
             perf = {step: {"round": step, "clock": time, "top_1: ": score, "loss": 1.0} for step, time, score in points}
@@ -38,7 +41,8 @@ def write_method(folder, name, clock, rounds, seconds):
         (paths[-1] / "job.json").write_text(json.dumps({"cell": cell, "final": {"state": "SUCCEEDED"}}))
         with Recorder(paths[-1] / "ps", "ps", HEADER) as recorder:
             for step, time, score in points:
-                recorder.step(step, clock=time)
+                if step:
+                    recorder.step(step, clock=time)
                 recorder.evaluation(step, time, 1.0, top_1=score)
     return paths
 
@@ -84,9 +88,10 @@ def test_figures_and_reports_have_a_time_axis_only_on_one_clock(pair, tmp_path):
     if not is_one:
         with pytest.raises(UsageError, match="different clocks"):
             kuiper.plot(runs, x="time")
-        printed = command_output("plot --target 80", " ".join(map(str, paths)))
-        assert "rounds to 80" in printed and "8 ± 2.48" in printed and "time to" not in printed
+    with captured() as printed:
+        print_table(compare(average(runs), 80))
+    assert ("rounds to 80" in printed.getvalue()) == ("40 ± 24.8" not in printed.getvalue()) == (not is_one)
     with captured() as drawn:
         write(compose(runs, "pair", target=80), tmp_path / "report.md", "md")
     report = (tmp_path / "report.md").read_text()
-    assert ("(seconds)" in drawn.getvalue()) == ("40 s" in report) == ("After 12 s" in report) == is_one
+    assert ("(seconds)" in drawn.getvalue()) == ("40 s" in report) == ("within 12 s" in report) == is_one

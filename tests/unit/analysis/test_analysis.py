@@ -85,7 +85,7 @@ def test_runs_that_differ_only_in_their_seed_are_one_curve(
     assert row["top_1_ci"] == pytest.approx(7.452412, rel=1e-6) and other["top_1_ci"] is None
     print_table([row, other])
     assert [line.rstrip().split("  ")[-1].strip() for line in capsys.readouterr().out.splitlines()] == [
-        "time to 85 %", "2.67 ± 2.87 s", "not reached", "±: the 95% confidence interval of the mean over the seeds"]
+        "time to 85 %", "≤2.67 ± 2.87 s", "not reached", "±: the 95% confidence interval of the mean over the seeds"]
     figure = draw([krum, average])
     assert "mean of 1 or 3 seeds" in headline([krum, average])[1]
     assert "93.0 ± 7.5 %" in {text.get_text() for text in figure.texts}

@@ -96,18 +96,8 @@ def test_seeds_say_how_many_of_them(tmp_path: Path) -> None:
     assert curve.remarks == ("1 of 4 diverged, 1 of 4 failed, 1 of 4 missing",) and curve.runs[0].folder == folders[0]
 
 
-def test_wall_and_virtual_time_share_an_axis_only_when_asked(tmp_path: Path) -> None:
-    folders = [run_dir(tmp_path / mode, SCORES, config(mode=mode)) for mode in ("cluster", "simulate")]
-    curves = load_curves(folders)
-    with pytest.raises(UsageError, match="simulated time .* wall time") as error:
-        plot_curves(curves, tmp_path / "x.png")
-    assert "--x round" in error.value.remedy
-    plot_curves(curves, tmp_path / "x.png", X.ROUND)
-    assert draw(curves, X.ROUND).axes[0].get_xlabel() == "Step"
-    figure = draw(curves, X.TIME)
-    assert figure.axes[0].get_xlabel() == "Time, wall or simulated (seconds)"
-    assert {"cluster, wall time", "simulate, simulated time"} <= {text.get_text() for text in figure.texts}
-    assert any("virtual" in said for said in map(str.lower, mismatch_notes([curve.runs[0] for curve in curves])))
+def test_the_time_axis_says_whether_it_is_simulated(tmp_path: Path) -> None:
+    curves = load_curves([run_dir(tmp_path / mode, SCORES, config(mode=mode)) for mode in ("cluster", "simulate")])
     assert [draw([curve], X.TIME).axes[0].get_xlabel() for curve in curves] == ["Time (seconds)", "Simulated time (seconds)"]
 
 

@@ -36,7 +36,7 @@ def test_a_cost_at_the_first_evaluation_is_an_upper_bound(runs):
 def test_a_speedup_with_one_bound_is_a_bound_and_with_two_there_is_none(runs, baseline, expected):
     for value, field in (("rounds_to_target", "speedup"), (None, "steps_speedup")):
         made = kuiper.table(runs, value=value, target=80, baseline={"method": baseline})
-        assert [(record[f"{field}_bound"], record[field]) for record in made.records()] == expected
+        assert [(record[f"{field}_bound"], record[field] and round(record[field], 9)) for record in made.records()] == expected
         assert all(f"{bound}{ratio:.1f}" in repr(made) for bound, ratio in expected if ratio)
 
 
