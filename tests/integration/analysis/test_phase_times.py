@@ -18,7 +18,7 @@ JOBS = {
 }
 
 
-def slow_mean(rows: torch.Tensor) -> torch.Tensor:
+def slow_mean(rows: torch.Tensor, f: int) -> torch.Tensor:
     time.sleep(DELAY)
     return rows.mean(0)
 
