@@ -44,7 +44,7 @@ def environment(
     if config["job"]["series"] or "wandb" in config["conf"]["tracker"]:  # A sweep's trial has only one run.
         env = {name: value for name, value in env.items() if name not in TRIAL_VARIABLES}
     cards = env.get(GPU, "").split(",")
-    if (config["conf"]["script"].get("gpus") or 1) > 1:
+    if not meeting and "," in env.get(MASK, ""):
         env.pop("SLURM_NTASKS", None)  # Lightning would wait for Slurm to start a process for each card.
     if meeting:
         beside = [each for each, machine in enumerate(meeting.machines) if machine == meeting.machines[rank]]
@@ -62,7 +62,8 @@ def environment(
 def takes_all_cards(config: Mapping[str, Any]) -> bool:
     """Return True if a job sees the GPUs that its shell sees, as by hand: it is alone, and asks for no others."""
     is_alone = not config["job"]["series"] and len(config["processes"]) == 1
-    return is_alone and config["processes"][0]["device"] in ("auto", "cuda") and "gpus" not in config["conf"]["script"]
+    asks = "gpus" in config["conf"]["script"] or f"${{{MASK}}}" in str(config["job"]["command_line"])
+    return is_alone and not asks and config["processes"][0]["device"] in ("auto", "cuda")
 
 
 def with_project_copy(env: Mapping[str, str], work: WorkFolder) -> dict[str, str]:

@@ -152,7 +152,9 @@ def _start_trackers(folder: Path, config: Mapping[str, Any]) -> Trackers | None:
     from kuiper.record.log import bunyan_logger  # Jobs without a tracker start faster without these.
     from kuiper.record.trackers import Trackers
     from kuiper.results.wandb_run import trackers_of_job
+    from kuiper.results.wandb_trial import leave_trial
 
+    leave_trial()
     trackers = Trackers(trackers_of_job(config), folder, config, bunyan_logger(folder.name, sys.stderr))
     trackers.start()
     return trackers

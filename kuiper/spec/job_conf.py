@@ -274,9 +274,7 @@ class JobConf:
         pattern=r"\d{1,5}-\d{1,5}",
         shape="a range such as '29600-29650'",
     )
-    script: dict[str, Any] | None = declare(
-        "your own program, which runs unchanged in place of kuiper's training: command, flags, scores and files"
-    )
+    script: dict[str, Any] | None = declare("your own program, which runs unchanged in place of kuiper's training")
 
 
 VALUES = keys_of(JobConf)

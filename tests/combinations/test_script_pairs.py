@@ -32,6 +32,7 @@ FEATURES = {
     "flags": [{"gain": 0.02}, {"gain": "${seed}e-2"}],
     "scores": [[LINE], ["round {step+1} " + LINE], ["round {step+1}", *re.findall(r"\w+ \S+", LINE)]],
     "files": ["stdout", "stderr", "scores.log"],
+    "gpus": [None, 1],
     "seed": [1, 3],
     "threads": [None, 2],
     "device": [None, "cpu"],

@@ -26,12 +26,13 @@ _PORT = re.compile(
 _FLOWER = re.compile(r"(?m)^\s*(?:import|from) flwr\b|\bflwr run\b")
 _LAUNCHER = re.compile(r"torchrun|torch\.distributed\.(?:launch|run)|accelerate launch")
 _FREE_PORT = re.compile(r"--standalone|--rdzv[-_]endpoint[ =]\S+:0\b|port[ =]0\b")
-_SETS_MASK = re.compile(rf"""\b{MASK}(?:["']\s*\]\s*=(?!=)|=)[ \t]*(.*)""")
+_MASK_IN_PYTHON = re.compile(rf"""\b{MASK}["']\s*\]\s*=(?!=)\s*(.*)""")
+_MASK_IN_SHELL = re.compile(rf"\b{MASK}=(\S*)")
 
 
 def conflict(spec: Spec, config: Mapping[str, Any], sources: Sources) -> str:
     """Return why two such jobs cannot share a host, such as "server.py:2 names a port", or ""."""
-    for place, found in sources.find(_SETS_MASK, ".py", ".sh", COMMAND):
+    for place, found in _masks(sources):
         if re.match(r"""["']?\d""", found[1]) and has_cards(spec, config) and not spec.launcher:
             return f"{place} sets {MASK} to a constant"
     for place, found in sources.find(_LAUNCHER, ".sh", COMMAND):
@@ -54,7 +55,7 @@ def card_problems(spec: Spec, config: Mapping[str, Any], sources: Sources) -> It
     if is_passed or takes_all_cards(config) or not has_cards(spec, config):
         return
     flags = config["conf"]["script"]["flags"]
-    for place, found in sources.find(_SETS_MASK, ".py", ".sh"):
+    for place, found in _masks(sources):
         names = [spelled for word in re.findall(r"\w+", found[1]) for spelled in (word, word.replace("_", "-"))]
         name = next((name for name in names if f"--{name}" in sources.options.declared), "")
         is_off = flags.get(name) is None and sources.options.declared.get(f"--{name}", {}).get("default") == "None"
@@ -64,6 +65,10 @@ def card_problems(spec: Spec, config: Mapping[str, Any], sources: Sources) -> It
             remedy = f"{line}; on hosts without GPUs, write `device: cpu`"
             yield Problem(location_of(spec, "script.command"), "job_conf.script.command", message, remedy)
             return
+
+
+def _masks(sources: Sources) -> list[tuple[str, re.Match[str]]]:
+    return [*sources.find(_MASK_IN_PYTHON, ".py"), *sources.find(_MASK_IN_SHELL, ".sh", COMMAND)]
 
 
 def has_cards(spec: Spec, config: Mapping[str, Any]) -> bool:

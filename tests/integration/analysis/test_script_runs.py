@@ -175,7 +175,7 @@ IGNORING = """
 import argparse, time
 parser = argparse.ArgumentParser()
 parser.add_argument("--lr", type=float); parser.add_argument("--seed", type=int)
-parser.add_argument("--pretrained", nargs="?", const=True, default=True)
+parser.add_argument("--pretrained", action="store_true")
 a = parser.parse_args()
 for r in (1, 2, 3):
     print(f"Round {r}, accuracy {70 if r == 3 else 50 + 10 * a.lr + r + SEED} at {time.time()}")

@@ -63,6 +63,11 @@ def test_a_single_job_sees_the_cards_of_its_shell(tmp_path, smi, monkeypatch, ma
     assert f"mask {mask} end" in log_of(job)
 
 
+def test_a_single_job_that_is_passed_the_mask_gets_one_card(tmp_path, smi):
+    [job] = submitted(project(tmp_path, script={"command": "echo mask $CUDA_VISIBLE_DEVICES end", "scores": []}))
+    assert cards_of(job) in (["0"], ["1"], ["2"], ["3"])
+
+
 @pytest.mark.parametrize(("gpus", "count"), [(None, 1), (2, 2)])
 def test_each_job_of_a_study_gets_its_own_cards(tmp_path, smi, gpus, count):
     source = WAITS + MASK + f"import sys\nfolder = {str(tmp_path)!r}\nopen(folder + '/.' + sys.argv[2], 'x')\nwait_for(folder + '/.1'), wait_for(folder + '/.2')"
