@@ -7,12 +7,15 @@ from typing import NamedTuple
 
 import numpy as np
 
+from kuiper._base.score import Score
 from kuiper.cluster.study.search.race import race
+from kuiper.results.choice import Rule
 from kuiper.results.seeds import DIVERGED, Outcome
 
 SCORES = Path(__file__).with_name("scores.npz")
 TASKS = "ps", "fed"
 DRAWS, CANDIDATES, SEEDS = 400, 16, 3
+ACCURACY, CHANCE = Score("top_1", "accuracy", "%"), 10.0
 
 
 class Replay(NamedTuple):
@@ -37,10 +40,12 @@ def replay(task: str, attacks: int = 2) -> Replay:
 
 def _compare(validation: np.ndarray, test: np.ndarray, attacks: list[str]) -> tuple[float, float]:
     """Return the share of runs and the loss of one race. Scores are (candidate, attack, seed), and NaN if diverged."""
-    candidates = [
-        {str(seed): {name: f"{index} {at} {seed}" for at, name in enumerate(attacks)} for seed in range(SEEDS)}
+    candidates = {
+        str(index): {
+            str(seed): {name: f"{index} {at} {seed}" for at, name in enumerate(attacks)} for seed in range(SEEDS)
+        }
         for index in range(CANDIDATES)
-    ]
+    }
     asked: set[str] = set()
 
     def outcome(run: str) -> Outcome:
@@ -48,9 +53,10 @@ def _compare(validation: np.ndarray, test: np.ndarray, attacks: list[str]) -> tu
         value = validation[tuple(map(int, run.split()))]
         return DIVERGED if np.isnan(value) else float(value)
 
-    chosen = race(candidates, outcome, lower_is_better=False, best_possible=100).chosen
+    chosen = race(candidates, Rule(ACCURACY, outcome, ACCURACY, outcome, start=CHANCE)).chosen
+    assert chosen
     best, scores = np.nanargmax(validation.min(axis=1).mean(axis=1)), test.min(axis=1).mean(axis=1)
-    return len(asked) / validation.size, scores[best] - scores[chosen]
+    return len(asked) / validation.size, scores[best] - scores[int(chosen)]
 
 
 def main() -> None:

@@ -1,4 +1,4 @@
-"""Compare the race and successive halving with a full search of the same candidates: `python -m evals.search.run`.
+"""Compare the race with a full search of the same candidates: `python -m evals.search.run`.
 
 Linux only: this process adopts the detached agents and jobs, so that their CPU time is counted when they end.
 """
@@ -30,7 +30,6 @@ NAME = "search"
 TASKS = {"ps": "steps", "federated": "rounds"}
 """The specs in this folder, each with the key for the length of a run."""
 FULL = "study.search.race=false"
-HALVING = [FULL, "study.search.halving={factor: 4}"]
 TINY = [FULL, "study.search.trials=1", "seed=1"]
 
 
@@ -64,17 +63,17 @@ def measure(task: str, folder: str, overrides: list[str]) -> dict[str, Any]:
     state = state_of(NAME, jobs, statuses)
     assert state
     methods = {}
-    for method, standing in state.standings.items():
-        if standing.chosen is not None:
-            seeds = state.methods[method].tuning[standing.chosen].values()
-            scores = [[(state.runs[cell][1].evaluation or {})["top_1"] for cell in cells] for cells in seeds]
-            methods[method] = {"chosen": state.search.candidates[standing.chosen], "test": fmean(map(min, scores))}
+    for method, choice in state.choices.items():
+        if choice.chosen is not None:
+            seeds = state.methods[method].tuning[choice.chosen].values()
+            scores = [[(state.runs[cell][1].evaluation or {})["top_1"] for cell in runs.values()] for runs in seeds]
+            methods[method] = {"chosen": state.values(state.reported(method)), "test": fmean(map(min, scores))}
     trained = sum((status.evaluation or {}).get("time", 0) > begun for status in statuses)
     return {**cost, "cells": len(jobs), "trained": trained, "methods": methods}
 
 
 def compare(task: str, seed: int, overrides: list[str]) -> dict[str, Any]:
-    """Run the race, and then the runs that it left out. For `ps`, also run successive halving, which reuses none.
+    """Run the race, and then the runs that it left out.
 
     All runs have the same length, so the CPU time of the full search follows from that of these runs.
     """
@@ -89,9 +88,6 @@ def compare(task: str, seed: int, overrides: list[str]) -> dict[str, Any]:
     lost = {name: best["test"] - race["methods"][name]["test"] for name, best in rest["methods"].items()}
     shares = {"run_share": race["trained"] / race["cells"], "cpu_share": race["cpu"] / full_cpu}
     measured = {"full_cpu": full_cpu, "start_up_cpu": start_up, "race": race, "rest": rest}
-    if task == "ps":
-        with own_ledger() as folder:
-            measured["halving"] = measure(task, folder, [*overrides, *HALVING])
     return {"task": task, "seed": seed, **shares, "points_lost": lost, **measured}
 
 

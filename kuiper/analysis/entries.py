@@ -189,7 +189,7 @@ def cost_named(name: str, target: Target, unit: str) -> Score:
     return Score(name, f"{word} to {target}", shown, lower_is_better=True)
 
 
-def axis_of(name: str, runs: Runs) -> X:
+def axis_of(name: str, runs: Iterable[Run]) -> X:
     """Return the axis on which a value of a table is measured. Scores are measured at a step."""
     times = {"time_to_target": time_axis(runs), "clock": X.TIME, "train_clock": X.TRAIN, "wall": X.WALL}
     return (COSTS | times | dict.fromkeys(PHASE_TIMES, X.WALL)).get(name, X.ROUND)
@@ -210,7 +210,7 @@ def entries(
         UsageError: no run has that score, or a group has several runs of one seed that differ in another axis.
     """
     if not target:
-        _require_score(runs, score.name)
+        require_score(runs, score.name)
     x = x or axis_of(score.name, runs)
     grouped = _grouped(runs, _outcomes(runs, score, target, x), key_of, worst_over)
     made = {key: _entry(seeds, score, is_cost=bool(target)) for key, seeds in grouped.items()}
@@ -225,7 +225,8 @@ def entries(
     return made
 
 
-def _require_score(runs: Runs, name: str) -> None:
+def require_score(runs: Runs, name: str) -> None:
+    """Raise UsageError if runs have evaluations, and none has this score."""
     rows = runs.rows()
     if any(run.evaluations for run in runs) and not any(name in row for row in rows):
         known = dict.fromkeys(key for row in rows for key, value in row.items() if isinstance(value, int | float))

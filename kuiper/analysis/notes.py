@@ -2,7 +2,8 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Hashable, Iterable, Mapping, Sequence, Set
+from collections.abc import Callable, Iterable, Mapping, Sequence, Set
+from typing import NamedTuple
 
 from kuiper.analysis.attack_shares import share_notes
 from kuiper.analysis.budget import overshoot_notes
@@ -94,38 +95,42 @@ def quantities(*names: str) -> set[str]:
     return {SCORE, *(_QUANTITIES.get(name, SCORE) for name in names)}
 
 
-class MethodsNote(Note):
-    """A note with a part for each of some methods, which are given by their values on the axes."""
+class Part(NamedTuple):
+    """A method that a note concerns: its values on the axes, its name, and what the note says of it alone."""
 
-    parts: Sequence[tuple[Cell, str]]
-    frame: tuple[str, str]
+    cell: Cell
+    name: str
+    detail: str
+
+
+class MethodsNote(Note):
+    """A statement about some methods, such as `Tuning ignored an attack (mean, median: ipm; krum: alie).`"""
+
+    statement: str
+    parts: Sequence[Part]
 
     @classmethod
-    def of(
-        cls, code: str, parts: Sequence[tuple[Cell, str]], before: str = "", after: str = "", advice: str = ""
-    ) -> MethodsNote:
-        """Join the parts with semicolons, between two texts."""
-        note = cls(code, before + "; ".join(text for _, text in parts) + after, advice=advice)
-        note.parts, note.frame = parts, (before, after)
+    def of(cls, code: str, statement: str, parts: Sequence[Part], advice: str = "") -> MethodsNote:
+        """Make the note. Methods with equal details share them."""
+        names: dict[str, dict[str, None]] = {}
+        for part in parts:
+            names.setdefault(part.detail, {})[part.name] = None
+        between = " / " if any("," in part.name for part in parts) else ", "
+        listed = "; ".join(": ".join(filter(None, [between.join(some), detail])) for detail, some in names.items())
+        note = cls(code, f"{statement} ({listed}).", advice=advice)
+        note.statement, note.parts = statement, parts
         return note
 
 
 def merged(notes: Iterable[Note]) -> list[Note]:
-    """Return the notes without repeats. Those that say the same of several methods become one, which lists them."""
-    groups: dict[Hashable, list[Note]] = {}
-    for note in dict.fromkeys(notes):
-        key: Hashable = note
-        if isinstance(note, MethodsNote) and not any(note.frame) and ": " in note.fact:  # METHOD: statement
-            key = note.code, note.fact.partition(": ")[2], note.advice
-        groups.setdefault(key, []).append(note)
-    return [_for_all(group) if group[1:] else group[0] for group in groups.values()]
-
-
-def _for_all(notes: Sequence[Note]) -> Note:
-    first = notes[0]
-    names = [note.partition(": ")[0] for note in notes]
-    listed = ("; " if any("," in name for name in names) else ", ").join(names)
-    return Note(first.code, f"{listed}: {first.fact.partition(': ')[2]}", advice=first.advice)
+    """Return the notes without repeats. Those with one statement about several methods become one."""
+    found: dict[str, Note] = {}
+    for note in notes:
+        key = note.statement if isinstance(note, MethodsNote) else note
+        if isinstance(first := found.setdefault(key, note), MethodsNote) and isinstance(note, MethodsNote):
+            parts = [*first.parts, *(part for part in note.parts if part not in first.parts)]
+            found[key] = MethodsNote.of(note.code, key, parts, first.advice or note.advice)
+    return [*found.values()]
 
 
 def narrowed(notes: Sequence[Note], kept: Sequence[Cell], before: Sequence[Cell]) -> list[Note]:
@@ -138,6 +143,6 @@ def narrowed(notes: Sequence[Note], kept: Sequence[Cell], before: Sequence[Cell]
     for note in notes:
         if not isinstance(note, MethodsNote):
             found.append(note)
-        elif parts := [part for part in note.parts if occurs(part[0], kept) or not occurs(part[0], before)]:
-            found.append(MethodsNote.of(note.code, parts, *note.frame, advice=note.advice))
+        elif parts := [part for part in note.parts if occurs(part.cell, kept) or not occurs(part.cell, before)]:
+            found.append(MethodsNote.of(note.code, note.statement, parts, note.advice))
     return found

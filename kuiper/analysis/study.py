@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import math
-import warnings
 from collections import Counter
 from collections.abc import Collection, Hashable, Iterator, Mapping, Sequence, Set
 from dataclasses import replace
@@ -11,54 +10,41 @@ from functools import partial
 from itertools import chain
 from pathlib import Path
 from types import MappingProxyType
-from typing import TYPE_CHECKING, Any, NamedTuple, overload
+from typing import TYPE_CHECKING, Any, overload
 
 from kuiper._base.score import Score
 from kuiper._base.score.names import NODES_EACH
-from kuiper.analysis.cells import CONDITIONS, SEED, cells, without_seed
+from kuiper.analysis.cells import SEED, cells, without_seed
 from kuiper.analysis.choice_names import with_choices
 from kuiper.analysis.clocks import phase_times, time_marks
 from kuiper.analysis.curves import one_score_remedy
-from kuiper.analysis.foreign import is_table, pickle_runs, table_runs
+from kuiper.analysis.foreign import pickle_runs, table_runs
 from kuiper.analysis.groups import by_configuration, distinctions, length_axes
-from kuiper.analysis.history import earlier_runs
 from kuiper.analysis.inputs import input_axes
 from kuiper.analysis.joining import Source, column_names, foreign_source, join
 from kuiper.analysis.labels import ENGINE, differing_keys, label_on, show
 from kuiper.analysis.mismatches import foreign_notes
-from kuiper.analysis.notes import MethodsNote, collect, narrowed, unowned_validation
-from kuiper.analysis.privacy import TUNING_NOT_COVERED
-from kuiper.analysis.runs import Run, chosen_among, load_runs, read_json, recorded_names, with_shared_primary
-from kuiper.cluster.runs.fetch import update_copies, update_copies_in
-from kuiper.errors import RecordError, UsageError
+from kuiper.analysis.notes import collect, merged, narrowed
+from kuiper.analysis.runs import Run, read_json, with_shared_primary
+from kuiper.errors import UsageError
 from kuiper.record.metrics import read_metrics
-from kuiper.results.caveats import OLD_COPY, CaveatWarning, counted_labels
+from kuiper.results.caveats import counted_labels
 from kuiper.results.display_names import ABSENT, FLAGS, METHOD, DisplayNames
-from kuiper.results.notes import NUMBERS, WARNING, Note, as_note
+from kuiper.results.notes import NUMBERS, Note, as_note
 
 if TYPE_CHECKING:
     import pandas
     from torch import nn
 
-    from kuiper.cluster.runs.ledger import Job
-    from kuiper.cluster.study.search.state import SearchState
+    from kuiper.cluster.study.search.tuning import Goal, Tuning
 
 Cell = Mapping[str, str]
 """axis -> short value."""
-_SAME_SEEDS = "The same seeds were used for tuning and for the reported results."
 _NOT_SCORES = {"round", "clock", "train_clock", "wall", "phases", "bytes_in", "bytes_out", NODES_EACH}
 
 
 class Untuned(dict[str, str]):
     """A cell without a run because no value could be chosen for its method."""
-
-
-class TuningGoal(NamedTuple):
-    """The cost that chose the tuned values, such as time_to_target, and the metric and value of its target."""
-
-    cost: str
-    metric: str
-    value: float
 
 
 class Runs(Sequence[Run]):
@@ -89,8 +75,9 @@ class Runs(Sequence[Run]):
         self._runs, self._cells = tuple(runs), {run.key: cell for run, cell in zip(runs, cells, strict=True)}
         self.tune, self.gaps = tune, tuple(gaps)
         self._given_notes = _not_derived(notes)
-        self.search: SearchState | None = None
-        self.goal: TuningGoal | None = None
+        self.study_name = "all runs"
+        self.tuning: Tuning | None = None
+        self.goal: Goal | None = None
         self.tuned_per: Collection[str] = ()  # the axes whose values each have chosen values of their own
         self.chosen_axes: Collection[str] = ()  # the axes whose values were chosen by tuning or by `engine: auto`
         self.skipped, self.has_merged_cells = list[Cell](), False
@@ -150,11 +137,6 @@ class Runs(Sequence[Run]):
         labels = {key: text for run in reversed(self) for key, text in run.display_names.labels.items()}
         return with_choices(DisplayNames(labels), ((self.cell(run), run.config["conf"]) for run in self))
 
-    @property
-    def tuned_keys(self) -> list[str]:
-        """The keys that the study of these runs tunes or searches."""
-        return [self.tune["over"]] if self.tune else list(self.search.labels if self.search else ())
-
     def cell(self, run: Run) -> Cell:
         """Return the run's value on every axis."""
         return self._cells[run.key]
@@ -175,7 +157,7 @@ class Runs(Sequence[Run]):
     def in_grid_of(self, whole: Runs) -> Runs:
         """Take over the grid and the goal of the runs from which these were selected, and return self."""
         self.skipped, self.has_merged_cells, self._order = whole.skipped, whole.has_merged_cells, whole._order
-        self.goal = whole.goal
+        self.goal, self.study_name = whole.goal, whole.study_name
         return self
 
     def check_axis(self, name: str) -> None:
@@ -329,55 +311,13 @@ def selection_notes(runs: Runs) -> tuple[Note, ...]:
 
 
 def caption_notes(runs: Runs) -> list[Note]:
-    """Return the first of the `selection_notes`, and the one on the seeds that were used for tuning."""
-    later = [note for note in runs._given_notes[1:] if isinstance(note, MethodsNote)]
-    return [*runs._given_notes[:1], *(note for note in later if any(SEED in cell for cell, _ in note.parts))]
+    """Return the note on how the values of tuned keys were chosen."""
+    return [*runs._given_notes[:1]]
 
 
 def _not_derived(notes: Sequence[str]) -> tuple[Note, ...]:
     """Drop the notes that `collect` derives again from the runs that are shown."""
     return tuple(note for note in map(as_note, notes) if not note.runs)
-
-
-def load(*names_or_paths: str | Path, include_degraded: bool = False) -> Runs:
-    """Load the newest runs of jobs and studies, or what paths lead to.
-
-    Args:
-        names_or_paths: names of jobs or studies, run ids, run directories, or files like training_perf, also of Oort
-            and FedScale. With a CSV file of scores, or a study that has `methods`, all runs get the axis `method`.
-        include_degraded: let runs that lost nodes count in the means of tables. They are loaded and marked either way.
-
-    Returns:
-        Runs; those without an evaluation too, such as ones that failed. Of a study with a `search`, only the runs at
-        the chosen values. Caveats of the runs are reported as a `CaveatWarning`.
-
-    Raises:
-        UnknownJob: a name is of no job.
-        RecordError: a path leads to no run, the record of one is damaged, or a search has no result yet.
-    """
-    tables, names = split_tables(names_or_paths)
-    own = load_reusing(names, include_degraded, ()) if names or not tables else ()
-    if isinstance(own, Runs) and not tables and not (names[1:] and any(map(_has_named_method, own))):
-        runs = own
-    else:
-        runs = as_methods({name: load_reusing([name], include_degraded, own) for name in names}, tables)
-    for note in notes_on(runs):
-        if note.level == WARNING:
-            warnings.warn(note, CaveatWarning, stacklevel=2)
-    return runs
-
-
-def split_tables(names: Sequence[str | Path]) -> tuple[list[Path], list[str | Path]]:
-    """Return the tables of scores among some names and paths, and the others."""
-    tables = {name: Path(name).expanduser() for name in names if isinstance(name, str | Path)}
-    tables = {name: path.resolve() for name, path in tables.items() if is_table(path)}
-    return list(dict.fromkeys(tables.values())), [name for name in names if name not in [*tables]]
-
-
-def _has_named_method(run: Run) -> bool:
-    job = run.config["job"]
-    is_own_key = METHOD in run.config["conf"] or Path(job.get("spec_folder", ""), METHOD).is_dir()
-    return METHOD in job.get("cell", {}) and not is_own_key
 
 
 def is_foreign_pickle(run: Run) -> bool:
@@ -404,7 +344,7 @@ def as_methods(parts: Mapping[str | Path, Runs], tables: Sequence[Path], axes: C
     found = [cell for _, cell in placed.values()]
     gaps = [gap for source in sources for gap in source.cells[len(source.runs) :] if gap not in found]
     order = dict.fromkeys([METHOD, *(axis for cell in found for axis in cell if axis != SEED), SEED], ())
-    given = dict.fromkeys(note for part in parts.values() for note in selection_notes(part))
+    given = merged(note for part in parts.values() for note in selection_notes(part))
     made = Runs(runs, found, None, gaps, [*given, *notes], order)
     made.tuned_per = {axis for part in parts.values() for axis in part.tuned_per}
     return made
@@ -414,140 +354,6 @@ def _source_name(name: str | Path, runs: Runs) -> str:
     """Return the name of a study or job that was given by its name, run id or path."""
     job_name = str(runs[0].config["job"]["job_name"])
     return str(name) if len(runs) > 1 else job_name.partition("/")[0]
-
-
-def load_reusing(names_or_paths: Sequence[str | Path], include_degraded: bool, at_hand: Sequence[Run]) -> Runs:
-    """Load runs as `load` does, without warnings. Those `at_hand` are not read again, and keep their metric."""
-    from kuiper.cluster.runs.ledger import name_of
-
-    if not names_or_paths:
-        raise UsageError("there is nothing to load", "name a job, a study or a run directory")
-    found: dict[Path, str | None] = {}
-    study: dict[str, Any] = {}
-    searches: list[SearchState] = []
-    renamed: dict[Path, DisplayNames] = {}
-    tuned: dict[Path, Collection[str]] = {}
-    by_name: list[Job] = []
-    old: dict[Path, str] = {}
-    for key in names_or_paths:
-        if not isinstance(key, str | Path):
-            raise UsageError(f"{key!r} is no name or path", "give names one by one: load('first', 'second')")
-        path = Path(key).expanduser()
-        if path.is_file() or (path / "config.yaml").is_file():
-            found.setdefault(path.resolve(), None)
-            old |= update_copies_in([path.resolve()])
-            continue
-        key = name_of(str(key))
-        jobs, states, search = _observed(str(key), old, {run.folder for run in at_hand if OLD_COPY not in run.caveats})
-        searches += [search] if search else []
-        tuned |= {job.run_dir: search.labels for job in jobs if search}
-        found |= {job.run_dir: state for job, state in zip(jobs, states, strict=True)}
-        by_name += [job for job in jobs if str(key) in (job.job_name, job.series) and not search]
-        renamed |= _study_names(str(key), jobs)
-        if len(names_or_paths) == 1:
-            study = _study(str(key), jobs)
-    known = {path: state for path, state in found.items() if state}
-    by_folder = {run.folder: run for run in at_hand if run.is_primary or not study.get("tune")}
-    if unread := [path for path in found if path not in by_folder]:
-        read = load_runs(unread, known, without_evaluation=True, include_degraded=include_degraded, old_copies=old)
-        by_folder |= {run.folder: run for run in read}
-    for folder, count in (each for search in searches for each in _candidates(search)):
-        by_folder[folder] = chosen_among(by_folder[folder], count)
-    for job in by_name:
-        run = by_folder[job.run_dir]
-        by_folder[job.run_dir] = replace(run, _earlier=earlier_runs(job, run.config))
-    runs = [
-        replace(by_folder[path], display_names=renamed[path]) if path in renamed else by_folder[path] for path in found
-    ]
-    if searches and study:
-        return _at_chosen_values(runs, study, searches[0])
-    loaded = compared(runs, study, tuned)
-    notes = [note for search in searches for note in _search_notes(search, loaded.display_names)]
-    return loaded.having(loaded, loaded.gaps, notes) if notes else loaded
-
-
-def _candidates(search: SearchState) -> Iterator[tuple[Path, int]]:
-    """Yield each reported run of a tuned method, with the number of candidates that the method had."""
-    results = search.results()
-    for method in () if search.search.for_attacker else search.standings:
-        for job, _ in filter(None, map(results.get, search.reported(method))):
-            yield job.run_dir, len(search.methods[method].tuning)
-
-
-def _at_chosen_values(runs: Sequence[Run], study: Mapping[str, Any], search: SearchState) -> Runs:
-    """Return the results of a search. The searched keys are no axes, because each method has one value of each."""
-    whole = compared(runs, {**study, "cells": {cell: study["cells"][cell] for cell in search.results()}})
-
-    def without(cell: Cell) -> Cell:
-        return {axis: value for axis, value in cell.items() if axis not in search.labels}
-
-    def has_winner(cell: Cell) -> bool:
-        return bool(search.reported(search.search.method_of(cell)))
-
-    cells = [without(whole.cell(run)) for run in whole]
-    gaps = [without(gap) if has_winner(gap) else Untuned(without(gap)) for gap in whole.gaps]
-    notes = [*_search_notes(search, whole.display_names), *unowned_validation(whole)]
-    if any(run.epsilons for run in whole):
-        notes.append(TUNING_NOT_COVERED)
-    chosen = Runs(whole, cells, None, gaps, notes, whole.axes)
-    chosen.search, chosen.tuned_per = search, () if search.search.for_attacker else search.search.methods
-    chosen.in_grid_of(whole)
-    chosen.goal = TuningGoal(*search.goal) if search.goal else None
-    return chosen
-
-
-def _search_notes(search: SearchState, names: DisplayNames) -> list[str]:
-    chosen, doubts, general = [], list[str](), search.warnings(methods=())
-    places = {search.tuned_at(method, names) for method in search.standings}
-    shared_place = places.pop() if len(places) == 1 else ""
-    for method in search.standings:
-        labels = search.record.cells[next(iter(search.methods[method].cells.values()))[0]]
-        cell = {key: labels[key] for key in search.search.methods}
-        for note in search.warnings([method], names):
-            if note not in general:
-                doubts.append(MethodsNote.of(note.code, [(cell, note.fact)], advice=note.advice))
-        if labels := search.values(search.reported(method)):
-            values = (f"{names.words(key)} {names.value(key, text)}" for key, text in labels.items())
-            place = "" if shared_place else search.tuned_at(method, names)
-            chosen.append((cell, f"{search.title(method, names)} with {', '.join(values)}{place}"))
-    plan = search.search
-    how = f"Chosen for each {_each(names, plan.methods)} by {criterion(search.score, plan.for_attacker)}{shared_place}"
-    if waiting := len(search.waiting):
-        text = f"The search has not ended: it waits for {waiting} run{'s' if waiting > 1 else ''}."
-        general.append(Note("tuning", text))
-    seeds = dict.fromkeys(seed for method in search.standings for seed in search.tuned_on(method, SEED))
-    end = f". {_SAME_SEEDS}"
-    if plan.tune_on and set(search.record.axes.get(SEED, ())) - set(seeds):
-        parts, end = [({SEED: seed}, f"seed {seed}") for seed in seeds], "."
-        doubts.insert(0, MethodsNote.of("tuning", parts, "Used both for tuning and for the reported results: ", "."))
-    return [MethodsNote.of("tuning", chosen or [({}, "nothing")], f"{how}: ", end), *doubts, *general]
-
-
-def criterion(by: Score, for_attacker: bool = False) -> str:
-    """Return the score that decides with its direction, such as `the highest validation accuracy`."""
-    lowest = "fewest" if by.name in ("steps", "rounds", "steps_to_target") else "lowest"
-    return f"{'divergence or ' if for_attacker else ''}the {lowest if by.lower_is_better else 'highest'} {by.label}"
-
-
-def choice_note(
-    names: DisplayNames, key: str, by: str, per: Collection[str], on_validation: bool, untuned: Sequence[str]
-) -> Note:
-    """Return the sentences of a caption that say how a key was tuned.
-
-    Args:
-        per: the axes whose values each got a choice of their own.
-        untuned: the methods that had only one candidate.
-    """
-    how = f"by {by}" if on_validation else f"on the test set, by {by}: these scores are optimistic"
-    subject = names.key(key) if names.key(key) != key else f"The {names.words(key)}"
-    if untuned:
-        how += f" (not tuned, with only one candidate: {'; '.join(untuned)})"
-    text = f"{subject} was chosen for each {_each(names, per)} {how}. {_SAME_SEEDS}"
-    return Note("tuning" if on_validation else "tuned on test set", text)
-
-
-def _each(names: DisplayNames, axes: Collection[str]) -> str:
-    return " and each ".join(["method", *(names.words(axis) for axis in axes if axis in CONDITIONS)])
 
 
 def compared(
@@ -576,6 +382,7 @@ def compared(
     axes = {axis: values for axis, values in study.get("axes", {}).items() if axis not in shown}
     made = Runs(_including_single(runs, [*recorded, *gaps]), recorded, study.get("tune"), gaps, axes=axes)
     made.skipped, made.has_merged_cells = study.get("skipped", []), bool(study.get("merged"))
+    made.study_name = study.get("name", made.study_name)
     return made
 
 
@@ -637,23 +444,6 @@ def _told_apart(runs: Sequence[Run], given: Sequence[Cell]) -> list[Cell]:
     return [{**cell, **more[run.folder]} for run, cell in zip(runs, given, strict=True)]
 
 
-def _study(name: str, jobs: Sequence[Job]) -> dict[str, Any]:
-    """Return the record of a study with these jobs, some or all of which may have run under other names; else {}."""
-    from kuiper.cluster.runs import studies
-    from kuiper.cluster.runs.ledger import log_paths
-
-    own = [job.paths.log_path for job in jobs if job.series == name]
-    folders = own[:1] or [*(job.paths.log_path for job in jobs[:1]), *log_paths()]
-    return next(filter(None, (studies.read(folder / name) for folder in folders)), {})
-
-
-def _study_names(name: str, jobs: Sequence[Job]) -> dict[Path, DisplayNames]:
-    """Return the `labels` of a study by run directory. They also hold for the runs that it reuses from other jobs."""
-    log_paths = dict.fromkeys(job.paths.log_path for job in jobs)
-    names = next(filter(None, (recorded_names(log_path / name) for log_path in log_paths)), None)
-    return {job.run_dir: names for job in jobs if names}
-
-
 def _recorded(runs: Sequence[Run], study: Mapping[str, Any]) -> list[Cell]:
     """Return the cell of each run as its study recorded it; none unless all belong to one study.
 
@@ -675,33 +465,6 @@ def _explain_differences(recorded: Sequence[Cell], runs: Sequence[Run]) -> bool:
     differing = differing_keys([run.config for run in runs])
     has_same_axes = all(cell.keys() == recorded[0].keys() for cell in recorded)
     return has_same_axes and all(key in axes or key.partition(".")[0] in axes for key in differing)
-
-
-def _observed(
-    name: str, old: dict[Path, str], current: Collection[Path]
-) -> tuple[list[Job], list[str], SearchState | None]:
-    """Return the newest jobs of a name, their states as their hosts tell them, and the search that chose them.
-
-    It fetches the new evaluations of all but the `current` run directories, and adds those that lack some to `old`.
-
-    Raises:
-        UnknownJob: there is none.
-        RecordError: no evaluation of a job can be fetched.
-    """
-    from kuiper.cluster.runs.ledger import find
-    from kuiper.cluster.runs.watch import observe
-    from kuiper.cluster.study.search.state import state_of
-
-    jobs = find(name)
-    statuses = observe(jobs)
-    if search := state_of(name, jobs, statuses):
-        chosen = [run for run in search.results().values() if run]
-        jobs, statuses = [job for job, _ in chosen], [status for _, status in chosen]
-    old |= update_copies([pair for pair in zip(jobs, statuses, strict=True) if pair[0].run_dir not in current])
-    for job, status in zip(jobs, statuses, strict=True):
-        if status.evaluation and not (path := job.paths.process(job.processes[0].name).training_perf).exists():
-            raise RecordError(old.get(job.run_dir, f"{path} is missing"), f"see `kuiper status {name}`")
-    return jobs, [status.state.value for status in statuses], search
 
 
 def _parsed(name: str, study: Mapping[str, Any]) -> Cell:

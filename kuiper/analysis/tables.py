@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from pathlib import Path
 from typing import TYPE_CHECKING
 
@@ -16,21 +16,21 @@ from kuiper.analysis.outcomes import Target, parse_target
 from kuiper.analysis.readout import LAST
 from kuiper.analysis.setup import SETUP, SetupTable, for_page
 from kuiper.analysis.study import Cell, Runs
-from kuiper.analysis.tuning import Choice, choose
+from kuiper.analysis.tuning import choose
 from kuiper.errors import UsageError
 from kuiper.record.atomic import write_bytes
 
 if TYPE_CHECKING:
     import pandas
 
-__all__ = ["Cell", "Choice", "Entry", "Table", "choose", "save", "table", "text"]
+__all__ = ["Cell", "Entry", "Table", "choose", "save", "table", "text"]
 
 
 def table(
     runs: Runs,
     rows: str | None = None,
     columns: str | None = None,
-    value: str | None = None,
+    value: str | Sequence[str] | None = None,
     worst_over: str | None = None,
     *,
     target: float | str | Target | None = None,
@@ -50,6 +50,7 @@ def table(
         value: a column of `Runs.summary`, or steps_to_target, rounds_to_target, time_to_target or bytes_to_target.
             None: the leading score, or steps_to_target if there is a target or a baseline.
             setup: the measured conditions of each configuration; the other arguments do not apply.
+            A list gives one table of several values.
         worst_over: an axis; for each seed only the worst run along it counts. If it is the axis of the columns, these
             stay, and the worst case becomes one more column.
         target: of the leading score, in percent for an accuracy. None: that of each run's `stop_at`, or else nearly
@@ -64,10 +65,12 @@ def table(
     Raises:
         UsageError: there is no such axis or score, or the runs differ in an axis that the table does not have.
     """
-    _check_types(runs, baseline, rows=rows, columns=columns, value=value, worst_over=worst_over)
+    first, *more = (dict.fromkeys(value) or [None]) if isinstance(value, list | tuple) else [value]
+    for each in (first, *more):
+        _check_types(runs, baseline, rows=rows, columns=columns, value=each, worst_over=worst_over)
     if not isinstance(target, Target | None):
         target = Target(runs.score, parse_target(target, runs.score, "target="))
-    request = Request(rows, columns, value, worst_over, target=target, baseline=baseline or {}, std=std, at=at)
+    request = Request(rows, columns, first, worst_over, target, baseline or {}, std, at, more_values=more)
     return requested_table(runs, request)
 
 

@@ -58,7 +58,7 @@ def stated_target(runs: Runs) -> Target | None:
     Of several, the one that tuning used comes first, and then that of the primary metric.
     """
     if runs.goal:
-        return Target(score_named(runs.goal.metric, runs.score), runs.goal.value)
+        return Target(score_named(runs.goal.metric.name, runs.score), runs.goal.value)
     primary = runs.score
     found = {_stop_at(run, primary) for run in runs if run.rounds}
     return found.pop() if len(found) == 1 else None

@@ -9,7 +9,8 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
 from kuiper.analysis.figure import plot
-from kuiper.analysis.study import Runs, load
+from kuiper.analysis.loading import load
+from kuiper.analysis.study import Runs
 from kuiper.analysis.tables import table
 from kuiper.cluster.files import names_locked
 from kuiper.cluster.paths import absolute

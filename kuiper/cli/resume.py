@@ -86,7 +86,7 @@ def resume(
 
             resumed = rerun.resume(found, override, allow, display)
         elif record_of(key, found):
-            resumed = resume_search(key, display, changes != UNCHANGED)
+            resumed = resume_search(key, changes != UNCHANGED)
         else:
             resumed = resume_job(found, display, changes)
             if found[0].series and found[0].run_id == key:

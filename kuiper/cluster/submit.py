@@ -40,7 +40,6 @@ def submit(
     reused: Mapping[str, str] | None = None,
     start: bool = True,
     record: studies.StudyRecord | None = None,
-    pause_at: int | None = None,
     hold: bool = False,
 ) -> list[Job]:
     """Start the jobs of a spec, and return once every process runs or is queued.
@@ -50,7 +49,6 @@ def submit(
         reused: the run directory of each study cell whose result comes from a run of another name.
         start: False returns the jobs staged, for a caller that runs them itself.
         record: of the study, in place of the one that `spec` and `reused` give.
-        pause_at: the step at which the jobs pause.
         hold: record the jobs as held instead of starting them. `resume` starts them, and sends their secrets.
 
     Raises:
@@ -62,7 +60,7 @@ def submit(
     # 1. Compose and check the configuration of each job.
     configs = [config for _, config in composed(spec, simulate, progress)]
     for config, run_id in zip(configs, new_run_ids(len(configs)), strict=True):
-        config["job"] = {**config["job"], "run_id": run_id, **({"pause_at": pause_at} if pause_at else {})}
+        config["job"] = {**config["job"], "run_id": run_id}
         if (trial := Trial.current()) and "wandb" in config["conf"]["tracker"] and not spec.smoke_test:
             written = config["job"].get("wandb", {})
             options = config["job"]["wandb"] = trial.options(

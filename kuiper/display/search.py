@@ -3,22 +3,20 @@
 from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
-from contextlib import suppress
 
-from kuiper._base.score import Score
 from kuiper._base.score.names import named_metric
 from kuiper.cluster.runs.ledger import Job
 from kuiper.cluster.runs.states import JobStatus, State
 from kuiper.cluster.runs.submits import selecting, word_for
-from kuiper.cluster.study.search.state import SearchState, result_text, searches_among, state_of
+from kuiper.cluster.study.search.state import SearchState, searches_among, state_of
+from kuiper.cluster.study.search.tuning import NO_KEY
 from kuiper.display.called import program
-from kuiper.errors import KuiperError
-from kuiper.results.display_names import DisplayNames, with_samples
-from kuiper.results.seeds import FAILED, Outcome, outcome_of, over_seeds
+from kuiper.display.tuned import result_lines
+from kuiper.results.display_names import DisplayNames
+from kuiper.results.seeds import FAILED
 from kuiper.spec.search_plan import planned_methods, planned_runs
 from kuiper.spec.study import Study
 
-NO_KEY = "no searched key"
 SHOWN = 5
 """Runs that are named when they hold up a search."""
 
@@ -39,11 +37,6 @@ def cost_text(study: Study) -> str:
             else f"all {most:,.0f} runs, as each candidate has only one"
         )
         text = f"{trials} candidates per method, in a race {by}: {runs}"
-    elif search.rungs and search.length:
-        stages = ", ".join(f"{count} to {end:,}" for count, end in search.stages(trials))
-        steps, full = round(most * search.length), round(planned_runs(study, pruning=False)[1] * search.length)
-        cost = f"{steps:,} steps or rounds in all, {steps / full:.0%} of {full:,} without pruning"
-        text = f"candidates per method and their steps: {stages}; {cost}; ranked {by}"
     else:
         text = f"{trials} candidates per method, each to the end, ranked {by}: {most:,.0f} runs"
     labels = {cell.name: cell.labels for cell in study.cells}
@@ -66,16 +59,11 @@ def search_summary(state: SearchState) -> Iterator[str]:
         else:
             yield f"  next: {program()} {'resume' if blocked else 'wait'} {_word(state)}"
         return
-    yield f"{name}: the search has ended: {state.cost()}"
-    costs = _costs(state)
-    for method in filter(state.reported, state.methods):
-        if state.search.averaged:  # A method that spans several columns of the table has no single score.
-            detail = state.tuned_at(method, DisplayNames())
-        else:
-            detail = ": " + "; ".join(filter(None, [costs.get(method), _test_score(state, method)]))
-        yield f"  {state.title(method)}: {state.values_text(state.reported(method)) or NO_KEY}{detail}"
+    yield f"{name}: the search has ended: {state.spent()}"
+    jobs = [job for job, _ in state.runs.values()]
+    values = [f"  {state.title(method, DisplayNames())}: {state.chosen_text(method)}" for method in state.methods]
+    yield from result_lines(name, jobs) or values
     yield from (f"  {name}/{cell} failed" for cell in state.reported_with(FAILED)[:SHOWN])
-    yield from (f"  warning: {line}" for line in state.warnings())
     yield f"  next: {program()} report {_word(state)}"
 
 
@@ -83,37 +71,6 @@ def _word(state: SearchState) -> str:
     """Return the name of a search, or its spec file if several files share that name."""
     jobs = [job for job, _ in state.runs.values()]
     return word_for(jobs) if jobs[1:] and selecting(jobs)[1] else state.record.name
-
-
-def _costs(state: SearchState) -> dict[str, str]:
-    """Return each method's cost as the report has it; {} unless a cost ranked and the records can be read."""
-    if not state.goal or state.search.averaged:
-        return {}
-    from kuiper.analysis.chosen import cost_texts
-    from kuiper.analysis.study import load_reusing
-
-    with suppress(KuiperError):
-        runs = load_reusing([state.record.name], False, ())
-        if {run.folder for run in runs} <= {job.run_dir for job, _ in state.runs.values()}:  # not another project's
-            return cost_texts(runs, state.search.methods, state.search.worst_over)
-    return {}
-
-
-def _test_score(state: SearchState, method: str) -> str:
-    """Return the primary metric of a method's reported runs as text."""
-    seeds: dict[str, list[JobStatus]] = {}
-    for cell in state.reported(method):
-        seeds.setdefault(state.record.cells[cell].get("seed", ""), []).append(state.runs[cell][1])
-    score = Score.of(next(iter(seeds.values()))[0].evaluation or {})
-
-    def outcome(status: JobStatus) -> Outcome:
-        return outcome_of((status.evaluation or {}).get(score.name), status.state, diverged=status.diverged is not None)
-
-    result = over_seeds({seed: map(outcome, runs) for seed, runs in seeds.items()}, score.lower_is_better)
-    skipped = ", without its skipped jobs" if method in map(state.search.method_of, state.record.skipped) else ""
-    worst = f" (worst {state.search.worst_over}{skipped})" if state.search.worst_over else ""
-    label = with_samples(score.name, score.label, any(job.kind.prints_scores for job, _ in state.runs.values()))
-    return f"{label} {result_text(result, score)}{worst}"
 
 
 def search_lines(jobs: Sequence[Job], statuses: Sequence[JobStatus]) -> list[str]:

@@ -108,11 +108,11 @@ def _breakdown(name: str, word: str, jobs: Sequence[Job]) -> Iterator[str]:
     """Yield the table of a study that goes from zero to more attackers, and the command for its figure."""
     with suppress(KuiperError):  # A search has not ended, or results are not on this machine.
         if studies.read(jobs[0].paths.log_path / name).get("merged"):
-            from kuiper.analysis.study import load_reusing  # SciPy is slow to import.
+            from kuiper.analysis.loading import load_chosen  # SciPy is slow to import.
             from kuiper.analysis.tables import table
             from kuiper.display.fitted_table import scores_text
 
-            runs = load_reusing([name], False, ())
+            runs = load_chosen([name])
             if {run.folder for run in runs} <= {job.run_dir for job in jobs} and (made := table(runs)).worst_over:
                 yield f"\n{scores_text(made)}\n"
                 yield f"  figure: {program()} plot {word} --x num_byzantine --worst-over attack"

@@ -12,15 +12,18 @@ from kuiper.errors import KuiperError
 
 
 def tuned_summary(jobs: Sequence[Job]) -> list[str]:
-    """Return the results of a tuned study at its chosen values; [] for another study."""
+    """Return the results of a study with `tune` at its chosen values; [] for another study."""
     name = selecting(jobs)[0] or study_of(jobs)
-    if not studies.read(jobs[0].paths.log_path / name).get("tune"):
-        return []
+    return result_lines(name, jobs) if studies.read(jobs[0].paths.log_path / name).get("tune") else []
+
+
+def result_lines(name: str, jobs: Sequence[Job]) -> list[str]:
+    """Return the chosen values of each method with their results; [] if the results cannot be read."""
     from kuiper.analysis.chosen import tuned_lines
-    from kuiper.analysis.study import load_reusing
+    from kuiper.analysis.loading import load_chosen
 
     with suppress(KuiperError):  # No value has a complete seed, or results are not on this machine.
-        runs = load_reusing([name], False, ())
-        if runs.tune and {run.folder for run in runs} & {job.run_dir for job in jobs}:
+        runs = load_chosen([name])
+        if {run.folder for run in runs} & {job.run_dir for job in jobs}:  # not another project's
             return [f"  {line}" for line in tuned_lines(runs)]
     return []

@@ -96,7 +96,7 @@ class Ending:
             SpecError: the algorithm has taken this step without asking whether the run goes on.
         """
         if self._unheeded:
-            key = next(iter(self.watched.values()), "study.search.halving")
+            key = next(iter(self.watched.values()), "stop_at")
             raise SpecError(
                 "the algorithm's `serve` has a loop of its own, which cannot react to an evaluation",
                 f"loop over `server_steps`, keep the `serve` of the base class, or leave out {key}",

@@ -37,7 +37,7 @@ STUDY: dict[str, Key] = {
     "tune": Key("mapping", "select the best value of a hyperparameter per method: over, by, worst_over", default={}),
     "search": Key(
         "mapping",
-        "tune several keys per method over ranges: space, trials, seed, race, halving, by, worst_over",
+        "tune several keys per method over ranges: space, trials, seed, race, by, worst_over",
         default={},
     ),
     "parallel": Key(
@@ -62,7 +62,12 @@ TUNE: dict[str, Key] = {
         null=True,
         shape="a metric's name, or {NAME: min}",
     ),
-    "worst_over": Key("text", "study key over which to take the worst case, such as attack", null=True),
+    "worst_over": Key(
+        "text",
+        "study key, such as attack, whose worst value counts in each seed; "
+        "a value under which no candidate learns is ignored",
+        null=True,
+    ),
 }
 SEARCH: dict[str, Key] = {
     "space": Key(
@@ -74,7 +79,6 @@ SEARCH: dict[str, Key] = {
     "trials": Key("int", "candidates that each method tries", default=16, low=1, high=10_000),
     "seed": Key("int", "seed from which the candidates are drawn", default=1, low=0, high=2**32 - 1),
     "race": Key("bool", "give more seeds and attacks only to the candidates that can still win", default=False),
-    "halving": Key("mapping", "prune by successive halving: factor; unreliable under attack", null=True),
     "by": replace(
         TUNE["by"],
         doc="validation metric that decides, such as validation_f1 or {validation_fid: min}; "
@@ -87,9 +91,6 @@ SEARCH: dict[str, Key] = {
         "{KEY: [values]} of the grid on which candidates are ranked; the winners then run on the whole grid",
         null=True,
     ),
-}
-HALVING: dict[str, Key] = {
-    "factor": Key("int", "each rung keeps 1/factor of the candidates", default=4, low=2, high=10_000),
 }
 NODES: dict[str, Key] = {
     "workers": Key("int", "number of worker processes", low=1, high=4096, default=1),

@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 
+from kuiper.results.choice import runs_of
 from kuiper.spec.study import Search, Study
 
 Labels = Mapping[str, str]
@@ -15,18 +16,22 @@ class Method:
     """The cells that share one choice of values.
 
     Attributes:
-        cells: the cells of each candidate, by its index. Candidates that differ only in keys which the method lacks
-            count once.
-        tuning: the cells that rank each candidate, in groups such as seeds. The score is the mean of each group's
-            worst run. Empty if the method has no searched key.
+        cells: the cells of each candidate, which is named by its values. Candidates that differ only in keys which the
+            method lacks count once.
+        tuning: the cells that rank each candidate, by seed and attack. Empty if the method has no searched key.
     """
 
-    cells: dict[int, list[str]]
-    tuning: dict[int, dict[str, list[str]]]
+    cells: dict[str, list[str]]
+    tuning: dict[str, dict[str, dict[str, str]]]
+
+    @property
+    def first(self) -> list[str]:
+        """The cells of the first candidate."""
+        return next(iter(self.cells.values()))
 
     def tuning_cells(self) -> list[str]:
         """Return the cells that rank any candidate."""
-        return [*dict.fromkeys(cell for groups in self.tuning.values() for group in groups.values() for cell in group)]
+        return [*dict.fromkeys(runs_of(self.tuning))]
 
 
 def methods_of(search: Search, axes: Mapping[str, Sequence[str]], cells: Mapping[str, Labels]) -> dict[str, Method]:
@@ -41,23 +46,29 @@ def methods_of(search: Search, axes: Mapping[str, Sequence[str]], cells: Mapping
         for index in matching[values]:
             grouped.setdefault(search.method_of(labels), {}).setdefault(index, []).append(cell)
     methods = {}
-    for name, candidates in grouped.items():
-        first = {tuple(candidates[index]): index for index in sorted(candidates, reverse=True)}
-        distinct = {index: candidates[index] for index in sorted(first.values())}
-        is_searched = any(key in cells[cell] for some in first for cell in some for key in search.space)
-        tuning = {index: _tuning_groups(search, some, cells) for index, some in distinct.items() if is_searched}
-        methods[name] = Method(distinct, tuning)
+    for method, by_index in grouped.items():
+        named = {", ".join(values_of(search, some, cells).values()): some for _, some in sorted(by_index.items())}
+        methods[method] = Method(named, {name: _by_seed(search, some, cells) for name, some in named.items() if name})
     return methods
 
 
-def _tuning_groups(search: Search, names: Sequence[str], cells: Mapping[str, Labels]) -> dict[str, list[str]]:
+def values_of(search: Search, names: Sequence[str], cells: Mapping[str, Labels]) -> dict[str, str]:
+    """Return the labels of the searched keys in the cells of one candidate."""
+    return {key: text for name in names for key, text in cells[name].items() if key in search.space}
+
+
+def _by_seed(search: Search, names: Sequence[str], cells: Mapping[str, Labels]) -> dict[str, dict[str, str]]:
     """Group a candidate's cells within `tune_on`. A key of `tune_on` is ignored if it would leave no cell."""
     for key, values in search.tune_on.items():
         names = [name for name in names if cells[name][key] in values] or names
-    groups: dict[str, list[str]] = {}
+    seeds: dict[str, dict[str, str]] = {}
     for name in names:
-        groups.setdefault(", ".join(cells[name].get(key, "") for key in ("seed", *search.averaged)), []).append(name)
-    return groups
+        attacks = seeds.setdefault(", ".join(cells[name].get(key, "") for key in ("seed", *search.averaged)), {})
+        attack = cells[name].get(search.worst_over or "", "")
+        while attack in attacks:  # `together` may list an attack twice.
+            attack += "'"
+        attacks[attack] = name
+    return seeds
 
 
 def planned_methods(study: Study) -> dict[str, Method]:
@@ -66,12 +77,10 @@ def planned_methods(study: Study) -> dict[str, Method]:
     return methods_of(study.search, study.labels(), {cell.name: cell.labels for cell in study.cells})
 
 
-def planned_runs(study: Study, pruning: bool = True) -> tuple[float, float]:
-    """Return the least and the most runs of a search. A run that halving prunes counts as a fraction."""
-    search, least, most = study.search, 0.0, 0.0
-    assert search
-    for method in planned_methods(study).values():
-        tuning, winner = set(method.tuning_cells()), method.cells[min(method.cells)]
-        most += len(set(winner) - tuning) + len(tuning) * (search.share(len(method.cells)) if pruning else 1)
-        least += len(winner) + len(method.cells) - 1
-    return least if search.race else most, most
+def planned_runs(study: Study) -> tuple[int, int]:
+    """Return the least and the most runs of a search."""
+    assert study.search
+    methods = planned_methods(study).values()
+    least = sum(len(method.first) + len(method.cells) - 1 for method in methods)
+    most = sum(len({*method.first, *method.tuning_cells()}) for method in methods)
+    return least if study.search.race else most, most

@@ -137,7 +137,6 @@ class Search:
         candidates: key -> value, for each; all methods try the same ones.
         by: the metric that decides: its name, or {name: min}.
         methods: the keys of the grid whose values get a search of their own.
-        factor, rungs: of successive halving; None and [] without it. Rungs are steps before the end.
         length: the steps or rounds of a full run; None unless the spec gives one such number.
         race: only candidates that can still win get more than one run.
         tune_on: key of the grid -> the labels of the values at which candidates are ranked.
@@ -151,9 +150,7 @@ class Search:
     by: Any
     worst_over: str | None
     methods: Sequence[str]
-    factor: int | None
-    rungs: Sequence[int]
-    length: int | None
+    length: int | None = None
     race: bool = False
     tune_on: Mapping[str, Sequence[str]] = field(default_factory=dict)
     averaged: Sequence[str] = ()
@@ -161,19 +158,7 @@ class Search:
 
     def method_of(self, labels: Mapping[str, str]) -> str:
         """Return the name of a cell's method."""
-        return ", ".join(labels[key] for key in self.methods)
-
-    def stages(self, trials: int) -> list[tuple[int, int | None]]:
-        """Return how many of a method's candidates run to each rung and to the end, with that step."""
-        ends = [*self.rungs, self.length]
-        return [(max(1, trials // (self.factor or 1) ** cuts), end) for cuts, end in enumerate(ends)]
-
-    def share(self, trials: int) -> float:
-        """Return the steps of a method's search, as a fraction of those of running every candidate to the end."""
-        if not self.length:
-            return 1.0
-        stages = zip(self.stages(trials), [0, *self.rungs], strict=True)
-        return sum(count * ((end or 0) - start) for (count, end), start in stages) / (trials * self.length)
+        return ", ".join(labels.get(key, "") for key in self.methods)
 
 
 @dataclass(frozen=True)

@@ -1,4 +1,4 @@
-"""Reader of `study.search`: the ranges, the candidates that are drawn from them, and the steps of the rungs."""
+"""Reader of `study.search`: the ranges, and the candidates that are drawn from them."""
 
 from __future__ import annotations
 
@@ -10,9 +10,9 @@ from typing import Any
 
 from kuiper._base.score.names import TUNING_COSTS, named_metric
 from kuiper.spec import schema
-from kuiper.spec.job_conf import DEFAULTS, LENGTHS
+from kuiper.spec.job_conf import LENGTHS
 from kuiper.spec.launcher_block import Reader
-from kuiper.spec.study import MAX_CELLS, Axis, Search, Study, matches, short_values
+from kuiper.spec.study import MAX_CELLS, Axis, Search, Study, matches
 
 AT = ("study", "search")
 SCALES = ("log", "uniform", "int")
@@ -33,7 +33,9 @@ def with_search(
         is_fixed: tells if an option has set a key of job_conf, which takes it out of the space.
     """
     before = len(reader.document.problems)
-    known = reader.table(AT, schema.SEARCH, dict(given))
+    if given.get("halving") is not None:
+        reader.problem((*AT, "halving"), "is not supported", "write `race: true` in its place")
+    known = reader.table(AT, schema.SEARCH, {key: value for key, value in given.items() if key != "halving"})
     space = {key: values for key, values in (known["space"] or {}).items() if not is_fixed(key)}
     if known["space"] == {}:
         reader.problem((*AT, "space"), "is empty", "write `space: {optimizer.lr: {log: [0.001, 1]}}`")
@@ -45,29 +47,19 @@ def with_search(
     _check_ranking(reader, study, known["by"], worst_over)
     chosen = {key: value for key, value in (known["tune_on"] or {}).items() if key in study.keys or not is_fixed(key)}
     tune_on = {key: _tuning_labels(reader, study, key, values) for key, values in chosen.items()}
-    halving = reader.table((*AT, "halving"), schema.HALVING, known["halving"]) if known["halving"] is not None else {}
-    if halving and known["race"]:
-        reader.problem((*AT, "race"), "and halving exclude each other", "remove halving")
     if (size := study.size * known["trials"]) > MAX_CELLS:
         message = f"makes a study of {size:,} jobs, and it may have {MAX_CELLS:,}"
         reader.problem((*AT, "trials"), message, "lower it, or make several studies")
     if not space or len(reader.document.problems) > before:
         return study
     candidates = propose(space, known["trials"], known["seed"])
-    factor = halving.get("factor")
-    if factor and _has_attack(study, space, job_conf):
-        reader.notes.append(
-            f"warning: {reader.document.location(*AT, 'halving')}: under attack, early scores say little about final "
-            "ones, so study.search.halving may choose badly; write `race: true` in its place"
-        )
     if "trials" in given and len(candidates) < known["trials"]:
         reader.notes.append(f"study.search.space gives {len(candidates)} distinct candidates, not {known['trials']}")
     length = _common_length(study, job_conf)
-    rungs = _rungs(reader, study, job_conf, len(candidates), factor) if factor else []
     repeated = zipped_with(study, "seed", worst_over)
     averaged = [key for key in zipped_with(study, *tune_on) if key not in repeated]
     methods = [key for key in study.keys if key not in (*repeated, *averaged)]
-    search = Search(space, candidates, known["seed"], known["by"], worst_over, methods, factor, rungs, length)
+    search = Search(space, candidates, known["seed"], known["by"], worst_over, methods, length)
     search = replace(search, race=known["race"], tune_on=tune_on, averaged=averaged)
     drawn = Axis({key: [one[key] for one in candidates] for key in space}, {key: (*AT, "space", key) for key in space})
     axes = sorted((*study.axes, replace(drawn, drawn=True)), key=lambda axis: "seed" in axis.values)
@@ -91,12 +83,6 @@ def _tuning_labels(reader: Reader, study: Study, key: str, wanted: Any) -> list[
             remedy = f"choose among {', '.join(map(schema.shown, values.values()))}"
             reader.problem(at, f"names {schema.shown(one)}, which no job of the study has", remedy)
     return [label for label, value in values.items() if matches({key: wanted}, {key: value})]
-
-
-def _has_attack(study: Study, space: Mapping[str, Any], job_conf: Mapping[str, Any]) -> bool:
-    attacks = study.labels().get("attack") or short_values([job_conf.get("attack")])
-    attacks += short_values([method.settings.get("attack") for method in study.methods])
-    return "attack" in space or set(attacks) != {"none"}
 
 
 def propose(space: Mapping[str, Any], trials: int, seed: int) -> list[dict[str, Any]]:
@@ -138,45 +124,10 @@ def _draw(values: Any, fraction: float) -> Any:
     return float(min(high, max(low, float(f"{value:.{digits}g}"))))
 
 
-def rung_steps(length: int, interval: int, trials: int, factor: int) -> list[int]:
-    """Return the steps at which candidates are pruned: length / factor^k, each at the nearest evaluation.
-
-    There is a rung for each time that `factor` fits into the candidates. Rungs that coincide count once.
-    """
-    steps, share = set(), factor
-    while share <= trials:
-        steps.add(interval * max(1, round(length / share / interval)))
-        share *= factor
-    return sorted(step for step in steps if step < length)
-
-
 def _common_length(study: Study, job_conf: Mapping[str, Any]) -> int | None:
     """Return the steps or rounds of every run; None if the grid varies them, or the spec gives no such number."""
     length = job_conf.get("steps") or job_conf.get("rounds")
     return length if type(length) is int and not any(key in LENGTHS for key in study.conf_keys) else None
-
-
-def _rungs(reader: Reader, study: Study, job_conf: Mapping[str, Any], trials: int, factor: int) -> list[int]:
-    """Return the steps of the rungs."""
-    at = (*AT, "halving")
-    length, interval = _common_length(study, job_conf), job_conf.get("eval_interval")
-    interval = DEFAULTS["eval_interval"] if interval is None else interval
-    if varied := [key for key in study.conf_keys if key in (*LENGTHS, "eval_interval")]:
-        message = f"gives every method the same budget, and the grid varies {varied[0]}"
-        reader.problem(at, message, f"set one value of {varied[0]} in job_conf")
-    elif length is None and any(key.partition(".")[0] == "script" for key in (*job_conf, *study.conf_keys)):
-        reader.problem(at, "pauses runs, and a script cannot continue from a pause", "write `race: true` in its place")
-    elif not all(type(value) is int and value > 0 for value in (length, interval)):
-        message = "needs `steps` or `rounds`, and `eval_interval`, as whole numbers to place its rungs"
-        reader.problem(at, message, "write `steps: 1000` in job_conf, in place of epochs or a reference")
-    else:
-        assert length
-        rungs = rung_steps(length, interval, trials, factor)
-        if not rungs and trials >= factor:
-            message = f"prunes at evaluations, and a run of length {length} has none before its end"
-            reader.problem(at, message, f"lower eval_interval from {interval} to {max(1, length // factor)} or less")
-        return rungs
-    return []
 
 
 def _check_range(reader: Reader, study: Study, key: str, values: Any) -> None:

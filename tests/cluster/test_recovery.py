@@ -213,22 +213,6 @@ def test_recovery_ends_the_orphan_of_a_server_that_died_with_its_agent(lab: Lab,
     assert digests(job["run_dir"]) == expected and resumed_at(job) == [4]
 
 
-def test_a_paused_run_stays_paused_when_it_is_moved(lab: Lab, tmp_path: Path, limit: Path) -> None:
-    _, host, spare, _ = lab.hosts
-    path = spec(few(lab, 2), tmp_path, "cells", CONF, study={"grid": {"seed": [1]}, "on_workers": True}, **MORE)
-    limit.write_text("2")
-    submit(path)
-    assert manager("stop", "cells").returncode == 0
-    limit.write_text("99")
-    resume(ledger.find("cells"), changes=Changes(pause_at=6))  # as a search does
-    assert manager("wait", "cells", "--checkpoints").returncode == 103
-    destroy(host, "cells")
-    done = manager("wait", "cells", "--recover", "--give-up-after", "0", "--spare", spare.known_as)
-    seen = status("cells")
-    assert done.returncode == 103 and seen["early_end"]["step"] == 6, done.stderr
-    assert [(one["host"], one["checkpoint"]) for one in seen["processes"]] == [(spare.address, 6)]
-
-
 def test_a_job_that_only_waited_uses_no_attempt(trust: object, tmp_path: Path) -> None:
     sleeping = ["test $KUIPER_PROCESS = ps || exit 0; sleep 987"]
     study = {"grid": {"seed": [1, 2]}, "parallel": 1}

@@ -14,11 +14,11 @@ from tests.support.jobs import manager, trajectory, write_spec
 @pytest.mark.parametrize("launcher", ["ssh", "slurm"])
 def test_a_search_ends_with_the_bits_of_an_ordinary_run(site: Site, launcher: str, tmp_path: Path) -> None:
     conf = {**SHORT, "steps": 4, "validation": 0.2, "schedule": "cosine"}
-    search = {"space": {"optimizer.lr": [1e-6, 0.1]}, "halving": {"factor": 2}, "by": "validation_loss"}
+    search = {"space": {"optimizer.lr": [1e-6, 0.1]}, "race": True, "by": "validation_loss"}
     spec = site.spec(tmp_path, "s", conf, study={"search": search}, **({"workers": 1} if launcher == "slurm" else {}))
     done = manager("submit", str(spec), "--follow")
     assert done.returncode == 0 and "optimizer.lr 0.1: test accuracy" in done.stdout, done.stdout + done.stderr
-    assert "2 runs trained for 6 steps" in done.stdout and manager("collect", "s").returncode == 0
+    assert "2 runs trained for 8 steps" in done.stdout and manager("collect", "s").returncode == 0
     [winner] = (tmp_path / "logs" / "s" / "lr=0.1").iterdir()
     alone = forked.follow(write_spec(tmp_path, "alone", {**conf, "optimizer.lr": 0.1}, 0), simulate=True)
     assert trajectory(winner) == trajectory(alone)

@@ -486,6 +486,7 @@ PROJECT = {
 """From 0.6.0 on, the folder `project` has these jobs, which were submitted before it was renamed."""
 FORK = "fork parent -o job_name=fork -o steps=8 -o optimizer.lr=0.2 -o schedule=pausing"
 SEARCH = {"space": {"optimizer.lr": {"log": [0.001, 0.1]}}, "trials": 3, "halving": {"factor": 2}, "by": "validation_loss"}
+"""Only releases up to 0.11.0 accept `halving`."""
 RACE = {"grid": {"seed": [1, 2]}, "search": {"space": SEARCH["space"], "trials": 3, "race": True, "by": "validation_loss"}}
 DEFENCE = {
     "grid": {"num_byzantine": [0, 1, 2], "attack": ["sign_flip", "ipm"]},

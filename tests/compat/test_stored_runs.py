@@ -50,7 +50,8 @@ def test_runs_and_studies_are_found_by_name_with_their_results(version: str, com
 def test_json_answers_keep_their_keys(version: str, asks_hosts: bool, command: Any, monkeypatch: Any) -> None:
     monkeypatch.setattr("sys.executable", str(fork_server.python()))  # for the processes of `check --build` and `plan`
     lines = [line for line in QUERIES[version] if line.startswith("doctor") == asks_hosts]
-    lost = {line: lost_keys(version, line, command(line, fails="nothing" in line)) for line in lines}
+    upgraded = {line: line + " -o study.search.halving=null" * ("specs/search.yml" in line) for line in lines}
+    lost = {line: lost_keys(version, line, command(upgraded[line], fails="nothing" in line)) for line in lines}
     assert {line: keys for line, keys in lost.items() if keys} == {}
 
 

@@ -48,7 +48,7 @@ def _upgraded_spec(path: Path) -> Spec:
     """Return a stored spec after the upgrade steps: it writes the old defaults, and has today's spellings."""
     jobs = ledger.find(path.stem)
     if "task" in ledger.config_of(jobs[0])["conf"]:
-        return as_they_ran(load(path), jobs)
+        return as_they_ran(load(path, ["study.search.halving=null"] if path.stem == "search" else []), jobs)
     # The runs of 0.1.0 are never reused, whatever their defaults were.
     return load(path, ["algorithm=parameter_server", "worker_momentum=0.9"] if path.stem == "byzantine" else [])
 

@@ -30,12 +30,12 @@ from kuiper.analysis.report.provenance import (
     shared_settings,
     spec_listings,
 )
-from kuiper.analysis.report.scores import choice_grid, grid_of, score_parts, speedup_parts
-from kuiper.analysis.report.search import search_parts
+from kuiper.analysis.report.scores import grid_of, score_parts, speedup_parts
+from kuiper.analysis.report.search import tuning_grids
 from kuiper.analysis.setup import SetupTable
 from kuiper.analysis.study import Runs, caption_notes, notes_on, selection_notes
 from kuiper.analysis.targets import target_of
-from kuiper.analysis.tuning import Choice, choose
+from kuiper.analysis.tuning import choose
 from kuiper.errors import UsageError
 from kuiper.results.display_names import ABSENT
 from kuiper.results.notes import REMARK
@@ -65,7 +65,7 @@ def compose(
         UsageError: there is no such axis or score, or the runs have different leading scores.
     """
     whole = runs
-    runs, choices, layout = arrange(whole, rows, columns)
+    runs, layout = arrange(whole, rows, columns)
     baseline = options.pop("baseline", None)
     more = options.pop("more_values", ())
     goal = target_of(runs, target)
@@ -84,7 +84,7 @@ def compose(
         Section("Breakdown", _breakdown_parts(runs, metric, **options)),
         Section("Scores", score_parts(runs, layout, metric, target=target, more_values=more, **options)),
         Section("Attack success", _attack_parts(runs, layout, metric, **options)),
-        *_tuning_sections(whole, choices),
+        Section("Tuning", tuning_grids(runs.tuning, whole.display_names) if runs.tuning else []),
         Section(f"Scores at equal {equal}", budget_grids(runs, layout, options.get("std", False))),
         Section("Progress", curve_parts(_begun(runs), layout, goal if is_about_target else None)),
     ]
@@ -93,8 +93,8 @@ def compose(
     return Report(name, _facts(whole), _warnings(whole, runs), [section for section in sections if section.parts])
 
 
-def arrange(runs: Runs, rows: str | None, columns: str | None) -> tuple[Runs, list[Choice], Layout]:
-    """Return the runs at the tuned values, the choices, and the axes of tables and figures.
+def arrange(runs: Runs, rows: str | None, columns: str | None) -> tuple[Runs, Layout]:
+    """Return the runs at the tuned values, and the axes of tables and figures.
 
     Nothing is chosen where the tuned axis is asked for in rows or columns.
 
@@ -104,8 +104,8 @@ def arrange(runs: Runs, rows: str | None, columns: str | None) -> tuple[Runs, li
     asked = {*axis_names(rows), *axis_names(columns)}
     for axis in asked:
         runs.check_axis(axis)
-    chosen, choices = choose(runs) if runs.tune and runs.tune["over"] not in asked else (runs, [])
-    return chosen, choices, Layout.for_reading(chosen, rows, columns)
+    chosen = choose(runs)[0] if runs.tune and runs.tune["over"] not in asked else runs
+    return chosen, Layout.for_reading(chosen, rows, columns)
 
 
 def _begun(runs: Runs) -> Runs:
@@ -114,7 +114,7 @@ def _begun(runs: Runs) -> Runs:
 
 def _labelled(whole: Runs, *parts: str | Grid | None) -> list[str | Grid]:
     """Return the parts that exist, with the spec's labels in their tables."""
-    axes = [*differing(whole), *(whole.search.labels if whole.search else ())]
+    axes = differing(whole)
     return [renamed(part, whole.display_names, axes) if isinstance(part, Grid) else part for part in parts if part]
 
 
@@ -135,14 +135,6 @@ def _cost_parts(whole: Runs, runs: Runs, layout: Layout, goal: Target, given: fl
     if given is None and not any(run.diverged is None and not run.is_excluded for run in _begun(runs)):
         return []
     return _labelled(whole, target_grid(runs, layout, goal))
-
-
-def _tuning_sections(whole: Runs, choices: Sequence[Choice]) -> Iterator[Section]:
-    if choices:
-        yield Section(f"Choice of {whole.display_names.key(choices[0].over)}", [choice_grid(whole, choices)])
-    if whole.search:
-        target = target_of(whole) if whole.goal else None
-        yield Section("Search", _labelled(whole, *search_parts(whole.search, whole[0].unit, target)))
 
 
 def _record_sections(whole: Runs, chosen: Runs, commands: Sequence[str]) -> Iterator[Section]:

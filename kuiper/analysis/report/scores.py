@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Iterator, Mapping
 from dataclasses import replace
 from functools import partial
 from typing import Any
@@ -16,13 +16,12 @@ from kuiper.analysis.comparison.table import caption_of
 from kuiper.analysis.entries import has_different_clocks
 from kuiper.analysis.outcomes import COSTS
 from kuiper.analysis.readout import LAST
-from kuiper.analysis.report.document import Grid, Picture, renamed
+from kuiper.analysis.report.document import Grid, Picture
 from kuiper.analysis.report.heatmap import heat_map
 from kuiper.analysis.report.layout import sentence
-from kuiper.analysis.study import Runs, criterion
+from kuiper.analysis.study import Runs
 from kuiper.analysis.tables import Table, requested_table
 from kuiper.analysis.targets import target_of
-from kuiper.analysis.tuning import Choice
 from kuiper.results.notes import ADVICE, as_note
 
 MANY = 12  # entries from which on a heat map shows more than its table
@@ -81,29 +80,6 @@ def grid_of(made: Table, shared: Mapping[str, str]) -> Grid:
     notes = [note for note in map(as_note, made.notes) if note.level != ADVICE or note.code == SPARSE]
     grid = made.grid()
     return replace(grid, caption=f"{sentence(shared, made.arrangement.names)}{grid.caption}", notes=notes)
-
-
-def choice_grid(runs: Runs, choices: Sequence[Choice]) -> Grid:
-    """Return what was chosen for each method, and the score of every value that was tried."""
-    first, names = choices[0], runs.display_names
-    differing = [axis for axis in first.method if len({choice.method[axis] for choice in choices}) > 1]
-    values = runs.axes[first.over]
-    rows = []
-    for choice in choices:
-        best = choice.chosen if choice.decided else "none"
-        method = [(choice.method[axis], False) for axis in differing]
-        texts = {value: entry.mean_text(choice.by) for value, entry in choice.tried.items()}
-        tried = [(texts.get(value, "–"), value == best) for value in values]
-        rows.append([*method, (names.value(first.over, best), best != "none"), *tried])
-    worst = f", the worst over {names.words(first.worst_over)}" if first.worst_over else ""
-    by = " or ".join(dict.fromkeys(criterion(choice.by, choice.for_attacker) for choice in choices))
-    counts = sorted({entry.count for choice in choices for entry in choice.tried.values()})
-    caption = (
-        f"The {names.words(first.over)} with {by}{worst}, mean over {counts[-1]} "
-        f"seed{'s' if counts[-1] != 1 else ''}. The scores of all tried values follow. Bold: chosen."
-    )
-    header = [*differing, "chosen", *(names.value(first.over, value) for value in values)]
-    return renamed(Grid(header, rows, caption, keys=len(differing)), names, differing)
 
 
 def _wants_map(made: Table) -> bool:

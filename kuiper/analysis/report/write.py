@@ -56,7 +56,7 @@ def write_data(
     """
     import pandas
 
-    runs, _, _ = arrange(runs, rows, columns)
+    runs, _ = arrange(runs, rows, columns)
     layout = Layout.for_reading(runs, rows, columns)
     records = []
     for shared, made, _ in tables(runs, layout, value, **options):

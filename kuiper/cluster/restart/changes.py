@@ -23,7 +23,7 @@ class Changes:
         host_files: for "servers" and "workers".
         accept_loss: continue without state that is gone, or else start from the beginning.
         is_recovery: `wait --recover` asks for the attempt, not a user.
-        pause_at: the step at which the next attempt pauses; 0 for none. None keeps the stored one.
+        of_search: a search needs the run's result.
         keep_warm: a key that later attempts share if they may be forked from the same process; "" if none follow.
         reached: by run id, the step that a checkpoint must exceed to refill the attempts of `recover`.
         attempts: by run id, the attempts of `recover` that are used once this one has started.
@@ -36,7 +36,7 @@ class Changes:
     host_files: Mapping[str, Path] = field(default_factory=dict)
     accept_loss: bool = False
     is_recovery: bool = False
-    pause_at: int | None = None
+    of_search: bool = False
     keep_warm: str = ""
     reached: Mapping[str, int] = field(default_factory=dict)
     attempts: Mapping[str, int] = field(default_factory=dict)
@@ -76,8 +76,8 @@ def changed_config(config: dict[str, Any], changes: Changes) -> dict[str, Any]:
     """
     if changes.launcher:
         config = {**config, "job": {**config["job"], "launcher": changes.launcher}}
-    if changes.pause_at is not None:
-        config = {**config, "job": {**config["job"], "pause_at": changes.pause_at or None}}
+    if changes.of_search and config["job"].get("pause_at"):  # A stored search may have paused it.
+        config = {**config, "job": {**config["job"], "pause_at": None}}
     if not changes.conf.items() <= config["conf"].items():  # It no longer has the length of its study's other runs.
         config = {**config, "job": {**config["job"], "extended": True}}
     return {**config, "conf": {**config["conf"], **changes.conf}}

@@ -120,7 +120,7 @@ class GiveUp:
 
 @dataclass(frozen=True)
 class Restart:
-    """End what is left of a run's attempt, and start the next one. A paused run is only moved.
+    """End what is left of a run's attempt, and start the next one. A held run is only moved.
 
     Attributes:
         attempts: the number that the run has used once it has started.

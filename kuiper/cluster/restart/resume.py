@@ -97,14 +97,13 @@ def _resume(jobs: Sequence[Job], progress: Progress, changes: Changes) -> list[J
     longer = extended(jobs, changes.conf) if changes.conf else {}
     if not changes.is_recovery:
         _end_incomplete(jobs, progress)
-    reopened = {*longer, *(_repairable(jobs) if changes.pause_at is None and not changes.is_recovery else ())}
+    reopened = {*longer, *(() if changes.of_search or changes.is_recovery else _repairable(jobs))}
     if changes.hosts or changes.host_files:
         _move(jobs, changes, reopened, progress)
     elif not changes.is_recovery:
         end_old_processes([job for job in jobs if job.stranded])  # their hosts may be back
     seen = _unfinished(jobs, progress, reopened)
-    of_search = changes.pause_at is not None
-    of_study = len(jobs) > 1 or of_search  # a search may continue one run of its study
+    of_study = len(jobs) > 1 or changes.of_search  # a search may continue one run of its study
     attempts = {job.run_id: _plan(job, status, changes, of_study, longer.get(job.run_id, "")) for job, status in seen}
 
     # 2. Read what the earlier attempts were started with.
@@ -137,7 +136,7 @@ def _resume(jobs: Sequence[Job], progress: Progress, changes: Changes) -> list[J
         write_files(files, progress)
         _report_beginnings(taken, list(attempts.values()), progress)
         configs = [attempts[job.run_id].config for job in taken]
-        start_all(taken, configs, progress, of_search=of_search, is_new_request=bool(changes.launcher))
+        start_all(taken, configs, progress, of_search=changes.of_search, is_new_request=bool(changes.launcher))
     return taken
 
 

@@ -74,9 +74,6 @@ def of_spec(spec: Spec, reused: Mapping[str, str]) -> StudyRecord | None:
         return None
     cells = {cell.name: cell.labels for cell in study.cells}
     tune, search = dict(study.tune) if study.tune else None, asdict(study.search) if study.search else None
-    for key in ("race", "tune_on", "averaged", "for_attacker"):  # Older releases cannot read these keys.
-        if search and not search[key]:
-            del search[key]
     skipped, merged = study.labels_of(study.skipped), study.labels_of(study.unattacked)
     record = StudyRecord(spec.job_name, study.labels(), tune, cells, dict(reused), search)
     experiment = dump({key: spec.document.data.get(key) for key in ("study", "job_conf")}) if study.methods else ""

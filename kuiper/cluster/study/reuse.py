@@ -58,7 +58,7 @@ def search(
     Args:
         jobs: the spec of each, and its configuration.
         accept_code: count runs of other code as well, and runs whose input files cannot be compared.
-        partial: for a study with a search, also find the runs that it can continue or has pruned (`Need.PAUSED`).
+        partial: for a study with a search, also find the runs that it can continue or has held back (`Need.PAUSED`).
     """
     wanted = [WantedJob(spec, config) for spec, config in jobs]
     index = RunIndex(

@@ -60,8 +60,6 @@ def _cost_faults(
     search, tune = study.search, study.tune or {}
     if lower is False:
         yield "of which only the lowest can win", "leave out `max`"
-    if search and search.factor:
-        yield "and halving prunes runs before they reach the target", "write `race: true` in place of halving"
     compared = [*search.space, search.worst_over, *search.averaged] if search else [tune["over"], tune["worst_over"]]
     if any(key.startswith("stop_at") for key in zipped_with(study, *compared)):
         yield "and the runs that it compares differ in stop_at", "give them one target"

@@ -79,11 +79,12 @@ def test_a_search_shows_only_its_winners(tmp_path: Path) -> None:
     assert f"test accuracy {min(won.values()):.2f}%" in ended.stdout
     made = kuiper.table(kuiper.load("s"))
     assert {attack: made.cells["median", attack].mean for attack in won} == won
-    assert [made.entry_text(made.cells["average", attack]) for attack in won] == ["not tuned", "diverged"]
+    alone = jobs["s/aggregator=average,attack=none,lr=0.5"]["evaluation"]["top_1"]  # `nan` defeats it at every rate.
+    assert (made.cells["average", "none"].mean, made.cells["average", "nan"].remark) == (alone, "diverged")
     rows = answer("plot", "s", "-o", str(tmp_path / "plot.svg"))["configurations"]
-    assert sorted(row["top_1"] for row in rows if not row["mark"]) == sorted(won.values())
+    assert sorted(row["top_1"] for row in rows if not row["mark"]) == sorted([alone, *won.values()])
     answer("report", "s", "-o", str(tmp_path / "report.md"))
-    assert "| average | not tuned | diverged | diverged under nan |" in (tmp_path / "report.md").read_text()
+    assert "| diverged | diverged under nan |" in (tmp_path / "report.md").read_text()
 
 
 def test_a_fork_has_its_own_numbers(tmp_path: Path) -> None:

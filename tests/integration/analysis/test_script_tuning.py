@@ -65,3 +65,18 @@ def test_the_time_to_the_target_can_decide(kind: str) -> None:
     fastest = min(seconds, key=seconds.__getitem__)
     assert all(seconds.values()) and chosen()[0] == {fastest} and f"{LR} {fastest}" in summary
     output("report", "s", "-o", "r.md")
+
+
+@pytest.mark.parametrize("kind", ["tune", "race"])
+def test_the_manual_reads_the_pickles_of_exactly_the_runs_in_the_table(kind: str, monkeypatch: pytest.MonkeyPatch) -> None:
+    for shift in (5, 0):  # The second submit supersedes the first.
+        submit("s", study(kind) | {"grid": {LR: [0.1, 0.3], "seed": [1, 2]}} if kind == "tune" else study(kind), flags={"shift": shift})
+    section = (Path(__file__).parents[3] / "docs/results.md").read_text().partition("## Read training_perf")[2]
+    snippet = section.partition("```python")[2].partition("```")[0]
+    monkeypatch.setenv("MPLBACKEND", "agg")
+    names: dict = {}
+    exec(snippet.replace('"quickstart", "quickstart-average"', '"s"'), names)
+    curves = [line.get_xydata().tolist() for line in names["plt"].gca().lines]
+    names["plt"].close()
+    assert curves == [[[step, pytest.approx(accuracy(0.3, seed, step))] for step in (2, 4, 6)] for seed in (1, 2)]
+    assert len([*Path("logs/s").glob("*/*/ps/training_perf")]) > 4

@@ -285,7 +285,7 @@ def test_lines_that_identify_the_author_are_named(remote, author, tmp_path):
 
 
 def test_a_search_and_reused_runs_give_the_same_table(author, tmp_path, monkeypatch):
-    search = {"space": {"optimizer.lr": [0.001, 0.1, 1.0]}, "halving": {"factor": 3}}
+    search = {"space": {"optimizer.lr": [0.001, 0.1, 1.0]}}
     conf = {"validation": 0.2, "steps": 6}
     submitted("first", conf | {"aggregator": OWN})
     submitted("grid", conf, study={"grid": {"aggregator": [OWN, "median"]}}, labels={"aggregator=median": "Median"})

@@ -11,7 +11,7 @@ from torch.utils.checkpoint import checkpoint
 
 from kuiper.analysis.report.budgets import common_budget
 from kuiper.analysis.runs import X
-from kuiper.analysis.study import load as load_study
+from kuiper.analysis.loading import load as load_study
 from kuiper.cli.plot import plot
 from kuiper.config.compose import compose
 from kuiper.config.load import load

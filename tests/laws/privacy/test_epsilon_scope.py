@@ -2,7 +2,7 @@
 
 from pathlib import Path
 
-from kuiper.analysis.study import load
+from kuiper.analysis.loading import load
 from kuiper.analysis.tables import table
 from kuiper.record.privacy import epsilon_note
 from tests.reference.simulation import Simulation

@@ -98,7 +98,7 @@ def test_every_figure_shows_the_runs_and_the_final_value_of_its_table(seed: int,
         fates = ("clean", "degraded") if include or len(group) == 1 else ("clean",)
         return {folder for folder in group if made[folder][1] in fates}
 
-    runs, _, layout = arrange(kuiper.load(*folders, include_degraded=include), None, None)
+    runs, layout = arrange(kuiper.load(*folders, include_degraded=include), None, None)
     entries = {}
     for (_, part), (_, table, _) in zip(layout.parts(runs), tables(runs, layout, None), strict=True):
         for run in part:

@@ -26,7 +26,7 @@ from kuiper.analysis.summary import compare
 from kuiper.analysis.tables import as_grid
 from kuiper.cli.plot import plot
 from kuiper.cli.report import report
-from kuiper.cluster.study.search.advice import gap_warning
+from kuiper.analysis.tuning_notes import wide_gaps
 from kuiper.config.load import load
 from kuiper.errors import UsageError
 from tests.support.curves import time_to_accuracy
@@ -190,9 +190,9 @@ def test_every_symbol_compiles(tmp_path: Path) -> None:
 
 def test_a_wide_gap_beside_the_winner_is_reported() -> None:
     tried, space = [0.0228, 1.79, 0.0393, 0.271], {"log": [0.01, 2]}
-    assert "between 0.0393 and 0.271." in gap_warning("lr", 0.0393, tried, space)
-    assert not gap_warning("lr", 0.0228, tried, space) and not gap_warning("lr", 0.0393, tried, tried)
-    assert gap_warning("k", 2, [1, 2, 9], {"int": [1, 10]}) and not gap_warning("k", 2, [1, 2, 3], {"int": [1, 3]})
+    assert wide_gaps(0.0393, tried, space) == [(0.0393, 0.271)]
+    assert not wide_gaps(0.0228, tried, space) and not wide_gaps(0.0393, tried, tried)
+    assert wide_gaps(2, [1, 2, 9], {"int": [1, 10]}) and not wide_gaps(2, [1, 2, 3], {"int": [1, 3]})
 
 
 @pytest.mark.parametrize("full", [1, 100])

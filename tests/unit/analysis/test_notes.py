@@ -214,7 +214,7 @@ def test_every_output_has_the_notes_on_what_it_shows(code: str, monkeypatch: pyt
     summary = "\n".join(study_summary(jobs, observe(jobs)))
     warns = level == WARNING and not runs.tune  # Only a table or plot makes the choice.
     assert (note in [str(each.message) for each in caught]) == warns
-    assert ((code if code in LABELS else note) in summary) == (warns or isinstance(note, MethodsNote))
+    assert ((code if code in LABELS else note) in summary) == (warns or code == "tuning range")
 
 
 @pytest.mark.parametrize("record", [

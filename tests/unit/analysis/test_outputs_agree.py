@@ -125,8 +125,8 @@ def test_an_interval_that_is_a_large_part_of_a_cost_is_named(interval, is_coarse
 def test_a_tie_is_named_and_gets_no_advice_on_the_range(tmp_path):
     axes = TUNED | {"aggregator": ["median"]}
     study = synthetic_study(tmp_path, axes, {"over": "optimizer.lr"}, stop_at=40, interval=20)
-    [tie] = [note for note in kuiper.table(study).notes if note.startswith("median")]
-    assert "0.1" in tie.fact and " tie" in tie.fact and "eval_interval 20" in tie.advice
+    [tie] = [note for note in kuiper.table(study).notes if " tie" in note or "edge" in note]
+    assert "0.1" in tie.fact and " tie" in tie.fact and "eval_interval" in tie.advice
 
 
 def test_latex_typesets_facts_and_keeps_advice_in_comments(tmp_path):
@@ -199,7 +199,7 @@ def test_a_rounding_error_is_no_unspent_budget(tmp_path):
 
 def test_notes_on_tuning_leave_out_settings_that_all_methods_share(tmp_path):
     runs = synthetic_study(tmp_path, TUNED | {"batch_size": ["8"]}, tune={"over": "optimizer.lr"})
-    assert [note.partition(":")[0] for note in kuiper.table(runs).notes if "edge" in note] == [", ".join(TUNED["aggregator"])]
+    assert [all(name in note for name in TUNED["aggregator"]) and "batch" not in note for note in kuiper.table(runs).notes if "edge" in note] == [True]
 
 
 def test_an_upgrade_does_not_hide_an_edited_file():

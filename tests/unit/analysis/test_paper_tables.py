@@ -86,7 +86,7 @@ def test_an_attack_that_defeats_every_value_does_not_choose(tmp_path: Path, atta
         return [(attacked if attack == "ipm" else (45, 92))[lr == "0.3"]]
 
     runs, [choice] = choose(study(tmp_path, ATTACKS, scores, {"over": "lr", "worst_over": "attack"}))
-    assert choice.chosen == chosen and any("tuning ignored" in note for note in runs.notes) == (chosen == "0.3")
+    assert choice.chosen == chosen and any("Tuning ignored" in note for note in runs.notes) == (chosen == "0.3")
 
 
 def test_a_method_without_a_complete_seed_shows_no_score(tmp_path: Path) -> None:
@@ -97,7 +97,7 @@ def test_a_method_without_a_complete_seed_shows_no_score(tmp_path: Path) -> None
 def test_tuning_per_attack_is_told_and_has_no_worst(tmp_path: Path) -> None:
     runs = study(tmp_path, ATTACKS, lambda *_: [90], {"over": "lr"})
     [scores] = compose(runs, "s", columns="attack").sections[0].parts
-    assert "worst" not in scores.header and "each method and each attack" in scores.notes[0] and "same seeds" in scores.notes[0]
+    assert "worst" not in scores.header and "each method and each attack" in scores.notes[0] and "reported seeds" in scores.notes[0]
 
 
 @pytest.mark.parametrize("stop_at, chosen", [({"top_1": 80}, "b"), ({"clock": 9}, "a"), ({"loss": {"at_least": 50}}, "a"), ({"top_1": 99}, "a")])

@@ -16,7 +16,8 @@ from kuiper.analysis.curves import average
 from kuiper.analysis.report.content import compose
 from kuiper.analysis.report.document import Grid
 from kuiper.analysis.report.page import page
-from kuiper.analysis.study import Runs, load
+from kuiper.analysis.loading import load
+from kuiper.analysis.study import Runs
 from kuiper.analysis.summary import compare
 from kuiper.cli.app import app
 from kuiper.errors import UsageError
@@ -128,13 +129,13 @@ def test_the_tuned_choice_is_told_with_what_the_others_gave(tmp_path: Path) -> N
     cells = [{"lr" if axis == "attack" else axis: value for axis, value in made.cell(run).items()} for run in made]
     tuned = Runs(list(made), cells, {"over": "lr", "by": "validation_top_1"})
     found = grids(tuned)
-    [choice] = found["Choice of lr"]
-    assert choice.header == ["aggregator", "chosen", *rates]
-    assert [row[1][0] for row in choice.rows] == ["1.0", "1.0"]
-    assert [text for text, is_chosen in choice.rows[0][2:] if is_chosen] == ["44.75%"]
+    [choice] = found["Tuning"]
+    assert choice.header == ["aggregator", "lr", "validation accuracy"] and len(choice.rows) == 6
+    chosen = [[text for text, _ in row] for row in choice.rows if row[0][1]]
+    assert chosen[0] == ["rule_1", "1.0", "44.75%"] and chosen[1][:2] == ["rule_2", "1.0"]
     assert any("was chosen" in note for note in found["Scores"][0].notes)
     both = compose(tuned, "study", columns="lr")
-    assert "Choice of lr" not in [section.title for section in both.sections]
+    assert "Tuning" not in [section.title for section in both.sections]
     assert both.pictures[0].name == "scores-1"  # an axis of numbers has a heat map
 
 

@@ -97,8 +97,8 @@ def test_a_selection_keeps_only_the_notes_of_its_methods(tmp_path):
     ))
     chosen = choose(runs, {"over": "optimizer.lr", "by": "top_1"})[0]
     assert "learning rate" in chosen.notes[0] and "optimizer.lr" not in chosen.notes[0]
-    assert [note.partition(":")[0] for note in chosen.notes[1:]] == ["median", "krum"]
-    assert chosen.where({"aggregator": "krum"}).notes == (chosen.notes[0], chosen.notes[2])
+    assert ["(median, krum: lr" in note for note in chosen.notes] == [True, True]
+    assert ["(krum: lr" in note for note in chosen.where({"aggregator": "krum"}).notes] == [True, True]
 
 
 def test_a_group_that_is_off_does_not_name_a_run_beside_one_without_that_group():

@@ -20,7 +20,8 @@ from kuiper.analysis.figure import plot
 from kuiper.analysis.formats import Grid, latex_table
 from kuiper.analysis.runs import load_runs
 from kuiper.analysis.statistics import holm, paired_p
-from kuiper.analysis.study import Runs, compared, load
+from kuiper.analysis.loading import load
+from kuiper.analysis.study import Runs, compared
 from kuiper.errors import UsageError
 from kuiper.results.display_names import DisplayNames
 from tests.support.small_studies import write_run
@@ -113,8 +114,8 @@ def test_a_value_is_chosen_for_each_method_by_validation_and_the_test_set_is_rep
     runs = study(tmp_path, axes, about, tune=tune)
     left, choices = tables.choose(runs)
     assert {choice.method["aggregator"]: choice.chosen for choice in choices} == {"a": "0.01", "b": "0.1"}
-    assert [entry.mean for entry in choices[0].tried.values()] == [65, 75]
-    assert str(choices[1]) == "b: optimizer.lr 0.1 (validation accuracy 0.1: 55.00%, 0.01: 1 of 2 diverged)"
+    assert {value: result.mean for value, result in choices[0].tried.items()} == {"0.1": 65, "0.01": 75}
+    assert [(result.mean, result.mark) for result in choices[1].tried.values()] == [(55, ""), (94, "1 of 2 diverged")]
     made = tables.table(runs, worst_over="attack")  # a tuned study is tabulated at the chosen values
     assert [made.cells[row, ""].mean for row in "ab"] == [70, 60]
     assert made.notes == tables.table(left).notes and "by the highest validation accuracy" in made.notes[0]
@@ -130,13 +131,13 @@ def test_several_studies_are_compared_each_at_its_chosen_values(tmp_path: Path, 
     tune = {"over": "optimizer.lr", "by": "validation_top_1"}
     known = {name: study(tmp_path / name, {"aggregator": [name], "optimizer.lr": rates, "seed": ["1", "2"]}, about, tune=tune)
              for name, rates in (("a", ["0.1", "0.2"]), ("b", ["0.3", "0.1"]))}
-    monkeypatch.setattr(loading, "load_reusing", lambda names, *_: known[names[0]])
+    known["a"].study_name, known["b"].study_name = known
+    monkeypatch.setattr(loading, "load_one", lambda name, *_: known[name])
     both = loading.load_chosen(["a", "b"])
     assert len(both) == 4
     assert {run.evaluations[-1]["validation_top_1"] for run in both} == {20, 30}
-    assert len(both.notes) == 3 and "was chosen for each method" in both.notes[0]
-    assert [note.partition(" of the")[0] for note in both.notes[1:]] == [
-        "a: optimizer.lr 0.2 is at the upper edge", "b: optimizer.lr 0.3 is at the upper edge"]
+    how, edge = both.notes
+    assert "a: lr 0.2; b: lr 0.3" in how and "a: lr above 0.2; b: lr above 0.3" in edge
 
 
 def tuned_studies(folder: Path, monkeypatch: pytest.MonkeyPatch, attacks: list[str]) -> Runs:
@@ -153,7 +154,7 @@ def tuned_studies(folder: Path, monkeypatch: pytest.MonkeyPatch, attacks: list[s
 
     known = {"mine": tuned("mine", "aggregator.tau", {"alie": 0.1, "ipm": 0.5}, 90),
              "median": tuned("median", "optimizer.sgd.lr", {"alie": 0.5, "ipm": 0.1}, 70)}
-    monkeypatch.setattr(loading, "load_reusing", lambda names, *_: known[names[0]])
+    monkeypatch.setattr(loading, "load_one", lambda name, *_: known[name])
     return loading.load_chosen([*known])
 
 
@@ -224,7 +225,7 @@ def test_notes_on_privacy_count_the_compared_runs_and_exclude_the_tuning(tmp_pat
     both = compared(private)
     known = {"private": Runs(both, [*map(both.cell, both)], {"over": "central_dp.clip"}, notes=both.notes),
              "plain": load(write_run(tmp_path / "plain", {"seed": 1}, top_1=90.0))}
-    monkeypatch.setattr(loading, "load_reusing", lambda names, *_: known[names[0]])
+    monkeypatch.setattr(loading, "load_one", lambda name, *_: known[name])
     notes = loading.load_chosen([*known]).notes
     assert [note.partition(" runs")[0] for note in notes if "noise from the seed" in note] == ["1 of 2"]
     assert any(note.startswith("Epsilon is that of one run.") for note in notes)

@@ -118,7 +118,7 @@ def test_each_column_of_a_tuned_study_is_ranked_by_itself(tmp_path) -> None:
     assert [shown[:5] for shown, _ in oort[3:]] == ["0.50×", "4.00×", "2.00×"]
     assert [best for _, best in oort[1:]] == [not best for _, best in random[1:]] == [False, True, False, True, True]
     above, below = text(made, "latex").split(r"\bottomrule")
-    assert len(re.findall(r"\.[ }]", re.search(r"\\caption.*", above)[0])) == 2 and "Bold" in below and "tuning" in below
+    assert len(re.findall(r"\.[ }]", re.search(r"\\caption.*", above)[0])) == 2 and "Bold" in below and "was chosen" in below
 
 
 @pytest.mark.parametrize("side", ["random", "oort"])

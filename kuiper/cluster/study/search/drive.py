@@ -1,11 +1,10 @@
-"""Drive a search: start the runs that a race needs next, or continue those of the best candidates from a rung."""
+"""Drive a search: start the runs that it needs next."""
 
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
 
 from kuiper.cluster.files import names_locked
-from kuiper.cluster.progress import Progress, silent
 from kuiper.cluster.runs import ledger, studies, watch
 from kuiper.cluster.runs.ledger import Job, project_of
 from kuiper.cluster.runs.project import Project
@@ -14,17 +13,15 @@ from kuiper.cluster.study.search.state import record_of, searches_among, state_o
 from kuiper.errors import ConflictError, JobStopped, Unreachable, UsageError
 
 
-def advance(
-    name: str, progress: Progress = silent, force: bool = False, project: Project | None = None
-) -> list[Job] | None:
-    """Continue the runs that the search of a study waits for, up to their next rung.
+def advance(name: str, force: bool = False, project: Project | None = None) -> list[Job] | None:
+    """Start the runs that the search of a study waits for.
 
     Args:
         force: also continue interrupted runs.
         project: of the search; see `ledger.find`.
 
     Returns:
-        The continued runs; [] if a run has to end first. None if the search has ended, or is held up by a run that was
+        The started runs; [] if a run has to end first. None if the search has ended, or is held up by a run that was
         interrupted or is degraded.
     """
     from kuiper.cluster.restart.changes import Changes  # Only a search pays for these imports.
@@ -39,20 +36,14 @@ def advance(
         state = state_of(name, jobs, statuses)
         if state is None or not state.waiting or state.blocked(force):
             return None
-        rung = min(filter(None, state.waiting.values()), default=None)
-        awaited = [state.runs[cell] for cell, wanted in state.waiting.items() if wanted == rung]
-        if not (due := [job for job, status in awaited if status.over]):
+        if not (due := [job for job, status in map(state.runs.__getitem__, state.waiting) if status.over]):
             return []
-        goal = f"{ledger.unit_of(due[0])} {rung}" if rung else "the end"
         submitted = studies.submitted(due[0].paths.log_path / name)  # The next submit may find other data.
-        keep_warm = str(submitted) if state.search.race else ""
+        keep_warm = str(submitted) if state.plan.race else ""
         try:
-            resumed = resume(due, changes=Changes(pause_at=rung or 0, keep_warm=keep_warm, is_automatic=not force))
+            return resume(due, changes=Changes(of_search=True, keep_warm=keep_warm, is_automatic=not force))
         except JobStopped:
             return None
-        if not state.search.race:
-            progress(f"{name}: {len(resumed)} {'runs continue' if resumed[1:] else 'run continues'} to {goal}")
-        return resumed
 
 
 def _is_race(name: str, jobs: Sequence[Job]) -> bool:
@@ -67,8 +58,8 @@ def release(name: str, project: Project | None = None) -> None:
             job.paths.stopped.unlink(missing_ok=True)
 
 
-def resume_search(name: str, progress: Progress, changed: bool) -> list[Job]:
-    """Continue a search after an interruption, and return all its jobs. Pruned runs stay paused.
+def resume_search(name: str, changed: bool) -> list[Job]:
+    """Continue a search after an interruption, and return all its jobs.
 
     Raises:
         ConflictError: the search has ended, is running, or needs new runs.
@@ -77,7 +68,7 @@ def resume_search(name: str, progress: Progress, changed: bool) -> list[Job]:
     if changed:
         raise UsageError(f"{name} is a search, whose runs must stay comparable", "change its spec and submit it again")
     release(name)
-    if not advance(name, progress, force=True):
+    if not advance(name, force=True):
         remedy = f"`kuiper wait {name}` shows its state; submit its spec again to replace missing or degraded runs"
         raise ConflictError(f"the search of {name} has no run to resume", remedy)
     return ledger.find(name)
@@ -113,7 +104,7 @@ class SearchStep:
         }
         for name, resumes in due.items():
             try:
-                started = advance(name, lambda line, host="": tell(line), project=project_of(self._jobs[name]))
+                started = advance(name, project=project_of(self._jobs[name]))
                 self._running |= {job.run_id for job in started or ()}
                 if started is None:
                     self._idle_at[name] = resumes

@@ -3,94 +3,93 @@
 from __future__ import annotations
 
 import math
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Mapping, Sequence
+from dataclasses import replace
 
-from kuiper.cluster.study.search.halving import PENDING, Standing
-from kuiper.results.seeds import DIVERGED, Outcome, over_seeds
-
-Runs = Mapping[str, Mapping[str, str]]
-"""The names of a candidate's runs, by seed and attack."""
+from kuiper._base.score.names import best_possible
+from kuiper.results.choice import LEARNED, PENDING, Candidates, Choice, Rule, choose, runs_of, without
+from kuiper.results.seeds import FAILED
 
 
 class _Candidate:
     """The runs of one candidate that the race has counted so far.
 
     Attributes:
-        outcomes: by seed and attack, for the seeds that it has begun.
+        counted: by seed and attack, for the seeds that it has begun.
         result: over these seeds, each with its worst attack so far.
         left: the number of its other runs.
     """
 
-    def __init__(self, runs: Runs, lower_is_better: bool, divergence_wins: bool) -> None:
-        self.runs, self._lower_is_better = runs, lower_is_better
-        self.outcomes: dict[str, dict[str, Outcome]] = {}
-        self.result = over_seeds({}, lower_is_better, divergence_wins)
+    def __init__(self, runs: Mapping[str, Mapping[str, str]], rule: Rule) -> None:
+        self.runs, self._rule, self._sign = runs, rule, -1 if rule.by.lower_is_better else 1
+        self.counted: dict[str, dict[str, str]] = {}
+        self.result = rule.result({})
         self.left = sum(map(len, runs.values()))
 
-    def next_run(self) -> tuple[str, str]:
-        """Return the seed and attack of its next run. Later seeds begin with the hardest attack of the first."""
-        seed = next(seed for seed, runs in self.runs.items() if len(self.outcomes.get(seed, ())) < len(runs))
-        attacks = [attack for attack in self.runs[seed] if attack not in self.outcomes.get(seed, ())]
-        first, sign = next(iter(self.outcomes.values()), {}), -1 if self._lower_is_better else 1
-        first = {attack: outcome for attack, outcome in first.items() if outcome != DIVERGED}
-        return seed, min(
-            attacks, key=lambda attack: (sign * float(first.get(attack, sign * math.inf)), attack == "none")
-        )
-
-    def advance(self, outcome_of: Callable[[str], Outcome]) -> str | None:
-        """Count its next run. If that has no outcome yet, return its name instead."""
-        seed, attack = self.next_run()
-        if (outcome := outcome_of(self.runs[seed][attack])) == PENDING:
-            return self.runs[seed][attack]
-        self.outcomes.setdefault(seed, {})[attack] = outcome
-        seeds = {seed: each.values() for seed, each in self.outcomes.items()}
-        self.result = over_seeds(seeds, self._lower_is_better, self.result.divergence_wins)
+    def advance(self) -> list[str]:
+        """Count its next run, or return it if it is pending. Later seeds begin with the hardest attack of the first."""
+        seed = next(seed for seed, runs in self.runs.items() if len(self.counted.get(seed, ())) < len(runs))
+        attacks = [attack for attack in self.runs[seed] if attack not in self.counted.get(seed, ())]
+        first = {attack: self._rule.outcome_of(run) for attack, run in next(iter(self.counted.values()), {}).items()}
+        ease = {attack: self._sign * score for attack, score in first.items() if not isinstance(score, str)}
+        attack = min(attacks, key=lambda attack: (ease.get(attack, math.inf), attack == "none"))
+        if self._rule.outcome_of(run := self.runs[seed][attack]) == PENDING:
+            return [run]
+        self.counted.setdefault(seed, {})[attack] = run
+        self.result = self._rule.result(self.counted)
         self.left -= 1
-        return None
+        return []
 
-    def promise(self, margin: float, best_possible: float) -> tuple[int, float]:
+    def promise(self, margin: float, bound: float | None) -> tuple[int, float]:
         """Return the seeds that it may win by divergence, and its optimistic score, negated if lower is better."""
-        won = self.result.won and self.result.won + len(self.runs) - len(self.outcomes)
-        sign = -1 if self._lower_is_better else 1
-        mean = sign * (self.result.mean or 0.0)
-        room = sign * best_possible - mean
+        won = self.result.won and self.result.won + len(self.runs) - len(self.counted)
+        mean = self._sign * (self.result.mean or 0.0)
+        room = math.inf if bound is None else self._sign * bound - mean
         gain = margin if room < 0 else min(margin, room)  # A user's `f1` may be in percent, and so beyond the bound.
-        return won, mean + gain * (1 - len(self.outcomes) / len(self.runs))
+        return won, mean + gain * (1 - len(self.counted) / len(self.runs))
 
 
-def race(
-    candidates: Sequence[Runs],
-    outcome_of: Callable[[str], Outcome],
-    lower_is_better: bool,
-    best_possible: float | None = None,
-    divergence_wins: bool = False,
-) -> Standing:
+def race(candidates: Candidates, rule: Rule, ignores_attacks: bool = True) -> Choice:
     """Run each candidate of one method once, then give one run at a time to the most promising until it is complete.
 
     A candidate's promise is the mean over seeds of its worst attack so far. A seed that it has not begun counts as the
     mean of its other seeds plus a margin, which is the range over seeds of the best complete candidate. A candidate
     with a run that diverged or failed is out. Of equal promises, the earlier candidate is preferred.
 
+    If even the most promising has not learned, all candidates finish their first seed. The race then begins again
+    without the attacks under which none has learned.
+
     A run counts only once the race has asked for it, so neither the order in which runs end nor runs of earlier
     studies change the winner.
-
-    Args:
-        outcome_of: returns the outcome of a run at its end.
-        best_possible: the bound of the metric, such as 100 for an accuracy; None if it has none.
-        divergence_wins: a candidate that diverged is the most promising instead.
     """
-    if best_possible is None:
-        best_possible = -math.inf if lower_is_better else math.inf
-    field = [_Candidate(runs, lower_is_better, divergence_wins) for runs in candidates]
-    waiting = [run for one in field if (run := one.advance(outcome_of))]
-    while not waiting and (racing := [one for one in field if not one.result.lost]):
-        complete = [one.result for one in racing if not one.left]
-        best = min(complete, key=lambda result: result.rank(lower_is_better), default=None)
-        margin = max(best.values.values()) - min(best.values.values()) if best and best.values else 0.0
-        leader = max(racing, key=lambda one: one.promise(margin, best_possible))
-        if not leader.left:
+    field = {name: _Candidate(runs, rule) for name, runs in candidates.items()}
+    waiting = [run for one in field.values() for run in one.advance()]
+    while not waiting:
+        leader = _leader([one for one in field.values() if not one.result.lost], rule)
+        if ignores_attacks and not rule.for_attacker and _is_defeated(leader, field, rule):
+            first = choose({name: dict([next(iter(seeds.items()))]) for name, seeds in candidates.items()}, rule)
+            if first.waiting:
+                return first
+            return replace(race(without(candidates, first.ignored), rule, False), ignored=first.ignored)
+        if leader is None or not leader.left:
             break
-        waiting = [run] if (run := leader.advance(outcome_of)) else []
-    order = sorted(enumerate(field), key=lambda pair: (pair[1].result.rank(lower_is_better), pair[1].left))
-    counted = {index: sum(map(len, one.outcomes.values())) for index, one in order}
-    return Standing([{index: one.result for index, one in order}], dict.fromkeys(waiting), counted)
+        waiting = leader.advance()
+    so_far = choose({name: one.counted for name, one in field.items()}, rule, ignored=())
+    return replace(so_far, chosen=None, waiting=waiting) if waiting else so_far
+
+
+def _leader(racing: Sequence[_Candidate], rule: Rule) -> _Candidate | None:
+    complete = [one.result for one in racing if not one.left]
+    best = min(complete, key=lambda result: result.rank(rule.by.lower_is_better), default=None)
+    margin = max(best.values.values()) - min(best.values.values()) if best and best.values else 0.0
+    bound = best_possible(rule.by)
+    return max(racing, key=lambda one: one.promise(margin, bound), default=None)
+
+
+def _is_defeated(leader: _Candidate | None, field: Mapping[str, _Candidate], rule: Rule) -> bool:
+    """Return True if an attack may keep all candidates from learning. Crashes of all runs are no sign of that."""
+    scores = [*map(rule.score_of, runs_of({name: one.counted for name, one in field.items()}))]
+    if leader is None:
+        return set(scores) != {FAILED}
+    best = max(rule.gain(score) for score in (best_possible(rule.metric), *scores) if not isinstance(score, str))
+    return rule.by == rule.metric and rule.gain(leader.result.mean) < LEARNED * best

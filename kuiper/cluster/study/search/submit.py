@@ -26,8 +26,7 @@ if TYPE_CHECKING:
 def submit_search(spec: Spec, progress: Progress = silent, accept_code: bool = False) -> list[Job]:
     """Start a run for each cell that has no usable one, and return the jobs of all cells.
 
-    New runs pause at the first rung; with `race` or `tune_on`, they are held until they are needed. Without any new
-    run, the search moves on from where it was left.
+    With `race` or `tune_on`, new runs are held until they are needed.
     """
     assert spec.study and spec.study.search
     search, simulate = spec.study.search, spec.mode == "simulate"
@@ -50,26 +49,26 @@ def submit_search(spec: Spec, progress: Progress = silent, accept_code: bool = F
     hold = search.race or bool(search.tune_on)
     if len(kept) < len(found):
         left = spec.without([one.spec.cell.name for one in kept if one.spec.cell])
-        submit(left, simulate, progress, record=record, pause_at=next(iter(search.rungs), None), hold=hold)
+        submit(left, simulate, progress, record=record, hold=hold)
     else:
         record_study(record, absolute(spec.log_path), progress)
     project = Project.of_spec(spec)
     release(spec.job_name, project)
     if hold or len(kept) == len(found):
-        advance(spec.job_name, progress, project=project)
+        advance(spec.job_name, project=project)
     return ledger.find(spec.job_name, project)
 
 
 def needed_runs(spec: Spec, found: Sequence[Finding]) -> list[tuple[Finding, float]]:
-    """Pair each finding with the share of a full run that the search needs of it. A held run it needs counts as new."""
+    """Pair each finding with 1 if the search may need its run, and else 0. A held run that it needs counts as new."""
     record = studies.of_spec(spec, reuse.remaining(spec, found)[1])
     assert record
     usable = [one.job for one in found if one.job and one.need in (Need.DONE, Need.PAUSED)]
-    shares = SearchState(record, usable, watch.observe(usable)).needed()
+    needed = SearchState(record, usable, watch.observe(usable)).needed()
     pairs = []
     for cell, one in zip(record.cells, found, strict=True):
-        is_new = cell in shares and one.need is Need.PAUSED and not _has_trained(one)
-        pairs.append((replace(one, need=Need.NEW) if is_new else one, shares.get(cell, 0.0)))
+        is_new = cell in needed and one.need is Need.PAUSED and not _has_trained(one)
+        pairs.append((replace(one, need=Need.NEW) if is_new else one, float(cell in needed)))
     return pairs
 
 

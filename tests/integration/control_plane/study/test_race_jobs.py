@@ -46,16 +46,16 @@ def test_a_race_can_be_stopped_and_continued_and_its_winner_is_an_ordinary_run(t
     assert "5 runs are reused" in manager("submit", spec).stderr
 
 
-def test_a_search_says_when_noise_chose_the_values_of_a_method_that_an_attack_defeats(tmp_path: Path) -> None:
+def test_a_race_ignores_the_attack_that_defeats_a_method(tmp_path: Path) -> None:
     study = {"grid": {"aggregator": ["average", "median"], "attack": ["none", {"ipm": {"eps": 3}}]},
              "search": {"space": {"optimizer.lr": [0.03, 0.3]}, "race": True, "worst_over": "attack"}}
     conf = {key: value for key, value in CONF.items() if key != "aggregator"} | {"num_workers": 7, "num_byzantine": 2, "steps": 40}
     done = manager("submit", str(write_spec(tmp_path, "s", conf, 0, mode="simulate", study=study)), "--follow")
     said = " ".join(done.stdout.split())
-    assert done.returncode == 0 and "average: no candidate learns under its worst attack" in said, done.stdout + done.stderr
-    assert "median: no candidate learns" not in said
+    assert done.returncode == 0 and "no candidate learned (average: ipm (eps = 3))" in said, done.stdout + done.stderr
+    assert "average: optimizer.lr 0.3" in said
     notes = " ".join(kuiper.load("s").where({"aggregator": "median"}).notes)
-    assert "median with learning rate" in notes and "average" not in notes
+    assert "median: lr" in notes and "average" not in notes
 
 
 def test_after_a_revert_the_submit_speaks_only_of_runs_that_have_trained(tmp_path: Path) -> None:

@@ -9,8 +9,8 @@ import pytest
 
 import kuiper
 from kuiper.analysis.tuning import choose
+from kuiper.analysis.tuning_notes import bounds_of, edge_side
 from kuiper.cluster.runs import ledger
-from kuiper.cluster.study.search.advice import bounds_of, edge_warning
 from kuiper.errors import SpecError
 from tests.support.jobs import manager, write_spec
 
@@ -40,8 +40,8 @@ def test_the_cheapest_candidate_that_reaches_the_target_wins(tmp_path: Path) -> 
             summaries.append(done.stdout)
         assert costs(1) is None and min([8, 80], key=lambda steps: costs(steps)[by]) == winner
         (tuned, [choice]), searched = choose(kuiper.load("grid")), kuiper.load("race")
-        standing = searched.search.standings[""]
-        assert [choice.tried[choice.chosen].mean, standing.rankings[-1][standing.chosen].mean] == pytest.approx([costs(winner)[by]] * 2)
+        raced = searched.tuning.choices[""]
+        assert [choice.tried[choice.chosen].mean, raced.tried[raced.chosen].mean] == pytest.approx([costs(winner)[by]] * 2)
         if by == "time_to_target":  # The later studies reuse these runs.
             for summary in [*summaries, manager("wait", "grid").stdout]:
                 [(steps, amount, unit)] = re.findall(rf"{KEY} (\d+): ([\d.,]+) (s|min) to 80%", summary)
@@ -52,7 +52,7 @@ def test_the_cheapest_candidate_that_reaches_the_target_wins(tmp_path: Path) -> 
         for runs in (tuned, searched):
             assert [run.config["conf"]["algorithm"]["local_steps"] for run in runs] == [winner] * 2
             notes = [note for note in runs.notes if "by: time_to_target" in note]
-            assert [f"{KEY} 8 " in note and f"{saved:.0%}" in note for note in notes] == ([] if by else [True])
+            assert ["local_steps 8 " in note and f"{saved:.0%}" in note for note in notes] == ([] if by else [True])
 
 
 def test_a_target_for_client_accuracy_ranks_personalised_jobs(tmp_path: Path) -> None:
@@ -69,7 +69,6 @@ def test_a_target_for_client_accuracy_ranks_personalised_jobs(tmp_path: Path) ->
 @pytest.mark.parametrize(("conf", "search", "cause"), [
     ({"stop_at": None}, {}, "no target"),
     ({"stop_at": {"clock": 300}}, {}, "no target"),
-    ({}, {"halving": {"factor": 2}}, "halving"),
     ({}, {"by": {"bytes_to_target": "max"}}, "lowest"),
     ({}, {"space": {"stop_at": [{"top_1": 50}, {"top_1": 60}]}}, "differ in stop_at"),
 ])
@@ -87,4 +86,4 @@ def test_no_value_beyond_a_bound_is_advised(tmp_path: Path, key: str, bound: flo
     [config] = kuiper.check(write_spec(tmp_path, "s", CONF | {"selector": "oort"}, 0, mode="simulate"))
     bounds, tried = bounds_of(key, config["conf"]), sorted([bound, inside])
     for declared in (None, {"uniform": tried}):
-        assert not edge_warning(key, bound, tried, declared, bounds) and edge_warning(key, inside, tried, declared, bounds)
+        assert not edge_side(bound, tried, declared, bounds) and edge_side(inside, tried, declared, bounds)

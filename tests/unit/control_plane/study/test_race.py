@@ -8,13 +8,14 @@ import pytest
 
 from evals.search.replay import TASKS, replay
 from kuiper.cluster.prepare.compose import composed
-from kuiper.cluster.study.search.halving import PENDING, halve
 from kuiper.cluster.study.search.race import race
 from kuiper.config.load import load
 from kuiper.display.search import cost_text
+from kuiper.results.choice import PENDING, choose, runs_of
 from kuiper.results.seeds import DIVERGED, FAILED
 from kuiper.spec.schema import InvalidSpec
 from kuiper.spec.study_search import propose
+from tests.support.choosing import rule_of
 
 GRID = {"aggregator": ["median", "multi_krum"], "attack": ["alie", "ipm"], "seed": [1, 2, 3]}
 CONF = {"algorithm": "parameter_server", "num_workers": 10, "num_byzantine": 2, "dataset": "digits", "model": "softmax",
@@ -53,30 +54,32 @@ def test_the_race_follows_its_rule_in_whatever_order_runs_end(seed):
     scores = draw.uniform(70, 100, (count, seeds, len(attacks)))
     scores[draw.random(scores.shape) < draw.choice([0, 0.05, 0.5])] = np.nan
     sign = draw.choice([1, -1])
-    candidates = [{s: {name: (c, s, a) for a, name in enumerate(attacks)} for s in range(seeds)} for c in range(count)]
+    candidates = {c: {s: {name: (c, s, a) for a, name in enumerate(attacks)} for s in range(seeds)} for c in range(count)}
     ended = []
 
     def outcome(run):
-        return PENDING if run not in ended else [DIVERGED, FAILED][run[0] % 2] if np.isnan(scores[run]) else sign * scores[run]
+        return PENDING if run not in ended else [DIVERGED, FAILED][run[0] % 2] if np.isnan(scores[run]) else scores[run] if sign > 0 else 100 - scores[run]
 
-    while (standing := race(candidates, outcome, sign < 0, sign * 100)).waiting:
+    rule = rule_of(outcome, "top_1" if sign > 0 else "rmse")
+    while (standing := race(candidates, rule, ignores_attacks=False)).waiting:
         assert standing.chosen is None and (len(ended) < count or len(standing.waiting) == 1)
         ended.append(list(standing.waiting)[draw.integers(len(standing.waiting))])
-    assert (sorted(ended[:count]) + ended[count:], standing.chosen) == reference(scores, attacks.index("a"), 100)
-    assert sum(standing.counted.values()) == len(ended)
+    runs, winner = reference(scores, attacks.index("a"), 100)
+    assert sorted(ended[:count]) + ended[count:] == runs and sorted(runs_of(standing.counted)) == sorted(ended)
+    assert standing.chosen == winner or (winner is None and all(result.lost for result in standing.tried.values()))
     ended = list(np.ndindex(scores.shape))  # Runs that an earlier study left change nothing.
-    assert race(candidates, outcome, sign < 0, sign * 100) == standing
+    assert race(candidates, rule, ignores_attacks=False) == standing
 
 
 def test_of_equal_candidates_the_earlier_wins_and_the_other_gets_no_more_runs():
-    standing = race([{seed: {"a": "run"} for seed in "123"}] * 2, lambda run: 0.1, False)
-    assert (standing.chosen, standing.counted) == (0, {0: 3, 1: 1})
+    standing = race(dict.fromkeys("xy", {seed: {"a": "run"} for seed in "123"}), rule_of(lambda run: 0.1))
+    assert (standing.chosen, [*map(len, standing.counted.values())]) == ("x", [3, 1])
 
 
 def test_a_candidate_with_a_diverged_seed_keeps_the_mean_of_the_others_and_ranks_after_complete_ones():
     scores = [[DIVERGED] * 3, [80.0, 80.0, DIVERGED], [90.0, 90.0, DIVERGED], [50.0, 51.0, 52.0]]
-    candidates = [{seed: [(index, seed)] for seed in range(3)} for index in range(4)]
-    [ranking] = halve(candidates, [], 1, lambda run, rung: scores[run[0]][run[1]], False).rankings
+    candidates = {index: {seed: {"": (index, seed)} for seed in range(3)} for index in range(4)}
+    ranking = choose(candidates, rule_of(lambda run: scores[run[0]][run[1]])).tried
     assert [(index, one.mean, one.mark) for index, one in ranking.items()] == [
         (3, 51, ""), (2, 90, "1 of 3 diverged"), (1, 80, "1 of 3 diverged"), (0, None, "diverged")]
 
@@ -94,12 +97,25 @@ def test_check_gives_the_least_and_the_most_runs(grid, worst_over, said):
     assert said in cost_text(spec(grid, race=True, worst_over=worst_over).study)
 
 
-@pytest.mark.parametrize(("grid", "conf", "warns"), [
-    (GRID, {}, True), ({}, {"attack": {"ipm": {"eps": 3}}}, True), ({}, {}, False), ({"attack": ["none"]}, {"attack": "alie"}, False),
-])
-def test_halving_under_attack_gets_a_warning(grid, conf, warns):
-    assert any("`race: true`" in note for note in spec(grid, conf, halving={"factor": 4}).notes) == warns
-    assert not spec(grid, conf, race=True).notes
+@pytest.mark.parametrize("defeated", [DIVERGED, 9.0])
+@pytest.mark.parametrize("attacks", [["none", "strong"], ["weak", "strong", "none"], ["strong", "weak"]])
+@pytest.mark.parametrize("draw", range(4))
+def test_an_attack_under_which_no_candidate_learns_does_not_decide_a_race(attacks, defeated, draw):
+    random = np.random.default_rng(draw)
+    quality = random.permutation([11.0, 40.0, 60.0, 80.0, 90.0])
+    noise = random.uniform(0, 3, (5, 3))
+    candidates = {c: {s: {attack: (c, s, attack) for attack in attacks} for s in range(3)} for c in range(5)}
+    ended = set()
+
+    def outcome(run):
+        c, s, attack = run
+        if run not in ended:
+            return PENDING
+        return quality[c] + noise[c, s] if attack != "strong" else defeated if defeated == DIVERGED else defeated + noise[c, s]
+
+    while (choice := race(candidates, rule_of(outcome, start=10.0))).waiting:
+        ended.add(choice.waiting[random.integers(len(choice.waiting))])
+    assert (choice.chosen, choice.ignored) == (quality.argmax(), ["strong"]) and len(ended) < 0.6 * len(runs_of(candidates))
 
 
 REGRESSION = {"dataset": "synthetic_regression"}
@@ -119,7 +135,6 @@ def test_the_primary_metric_decides_by_default(conf, by):
 @pytest.mark.parametrize(("given", "said"), [
     ({"conf": REGRESSION, "by": "validation_top_1"}, "known: validation_rmse"),
     ({"by": "validation_rmse"}, "neither the task nor"),
-    ({"race": True, "halving": {"factor": 2}}, "exclude each other"),
     *(({"space": {"optimizer.lr": {scale: ends}}}, "beyond the range of floating-point") for scale, ends in [
         ("uniform", [-1e308, 1e308]), ("log", [1, float("inf")]), ("int", [1, 10**400])]),
     ({"space": {"optimizer.lr": {"uniform": [float("nan"), 1]}}}, "needs two numbers"),

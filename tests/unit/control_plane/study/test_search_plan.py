@@ -3,13 +3,14 @@
 import pytest
 
 from kuiper.cluster.prepare.compose import composed
-from kuiper.cluster.study.search.halving import halve
 from kuiper.cluster.study.search.race import race
 from kuiper.config.load import load
 from kuiper.errors import SpecError
+from kuiper.results.choice import choose
 from kuiper.results.seeds import DIVERGED, FAILED
 from kuiper.spec.schema import InvalidSpec
 from kuiper.spec.search_plan import planned_methods, planned_runs
+from tests.support.choosing import rule_of
 
 CONF = {"algorithm": "parameter_server", "aggregator": "median", "num_workers": 10, "num_byzantine": 1, "attack": "ipm",
         "dataset": "digits", "model": "softmax", "validation": 0.1, "steps": 8, "eval_interval": 2}
@@ -150,18 +151,17 @@ def test_the_keys_and_the_direction_tell_whose_search_it_is(space, by, for_attac
     ([[[FAILED]], [[FAILED]]], None),
 ])
 def test_for_the_attacker_divergence_wins_and_a_crash_does_not(scores, winner):
-    def outcome(run, rung=None):
+    def outcome(run):
         return scores[run[0]][run[1]][run[2]]
 
-    runs = [{seed: [(index, seed, at) for at in range(len(some))] for seed, some in enumerate(seeds)} for index, seeds in enumerate(scores)]
-    assert halve(runs, [], 1, outcome, True, True).chosen == halve(runs, [1], 2, outcome, True, True).chosen == winner
-    assert race([{seed: dict(enumerate(some)) for seed, some in seeds.items()} for seeds in runs], outcome, True, None, True).chosen == winner
+    runs = {index: {seed: {at: (index, seed, at) for at in range(len(some))} for seed, some in enumerate(seeds)} for index, seeds in enumerate(scores)}
+    rule = rule_of(outcome, "loss", for_attacker=True)
+    assert choose(runs, rule).chosen == race(runs, rule).chosen == winner
 
 
 def test_several_values_of_tune_on_are_averaged():
     """The first candidate has the better worst score, and the second has the better mean."""
     grid = {"num_byzantine": [1, 2]}
     [method] = planned_methods(spec(grid, RATE, tune_on=grid).study).values()
-    scores = dict(zip([*method.cells[0], *method.cells[1]], [50.0, 50.0, 90.0, 40.0], strict=True))
-    standing = halve(list(method.tuning.values()), [], 1, lambda run, rung: scores[run], lower_is_better=False)
-    assert standing.chosen == 1
+    scores = dict(zip(method.tuning_cells(), [50.0, 50.0, 90.0, 40.0], strict=True))
+    assert choose(method.tuning, rule_of(scores.get)).chosen == [*method.cells][1]
