@@ -58,7 +58,7 @@ def search(
     Args:
         jobs: the spec of each, and its configuration.
         accept_code: count runs of other code as well, and runs whose input files cannot be compared.
-        partial: for a study with a search, also find the runs that it can continue or has pruned (`Need.PAUSED`).
+        partial: for a study with a search, also find the runs that it can continue or has held back (`Need.PAUSED`).
     """
     if all(kinds := [[job for job in jobs if job[0].is_script == each] for each in (False, True)]):
         by_name = {each.spec.job_name: each for own in kinds for each in search(own, accept_code, partial)}
