@@ -7,6 +7,7 @@ from typing import TYPE_CHECKING, Any
 
 from kuiper.display.output import console, fail, note, print_json
 from kuiper.errors import PartlyDone
+from kuiper.results.notes import first_few
 from kuiper.results.phases import OTHER
 
 if TYPE_CHECKING:
@@ -36,9 +37,8 @@ def show_phases(jobs: Sequence[Job], rank: int | None, as_json: bool) -> None:
             print_json(phases_json(one), None)
     elif any(one.step_time for one in found):
         console().print(phases_table(found, several=len(jobs) > 1))
-    for one in found:
-        if not one.step_time and not one.trouble:
-            note(f"{one.job.job_name} {one.process.name}: too few steps on record (the first two do not count)")
+    if few := [f"{one.job.job_name} {one.process.name}" for one in found if not (one.step_time or one.trouble)]:
+        note(f"{first_few(few)}: too few steps on record (the first two do not count)")
     troubles = dict.fromkeys(one.trouble for one in found if one.trouble)
     if troubles:
         fail(

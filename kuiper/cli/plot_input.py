@@ -17,7 +17,9 @@ from kuiper.cluster.runs.ledger import Job
 from kuiper.cluster.runs.states import JobStatus, State
 from kuiper.cluster.runs.watch import observe
 from kuiper.cluster.study.search.state import without_pruned
-from kuiper.display.output import note
+from kuiper.display.cells import cell_name
+from kuiper.display.once import once_each
+from kuiper.display.output import note, short
 from kuiper.errors import JobFailed, JobStopped, KuiperError, NotEnded, PartlyDone, RecordError, UsageError
 
 if TYPE_CHECKING:  # The analysis brings NumPy, which no module of the command line may import at its top.
@@ -73,8 +75,8 @@ def load_input(keys: Sequence[str], metrics: Sequence[str], include_degraded: bo
     numbers = [average([run for run in (*runs, *other_seeds) if run.folder not in lacking]) for runs in loaded]
     if not numbers[0]:
         raise next(iter(lacking.values()))
-    for folder, error in lacking.items():
-        note(f"{folder}: {error.message}: left out")
+    for line in once_each((short(folder), error.message) for folder, error in lacking.items()):
+        note(f"{line}: left out")
     score = shared_score(numbers[0])
     return PlotInput(joined, numbers, score, missing)
 
@@ -138,12 +140,18 @@ def _with_evaluation(
     for same in found:
         begun = [job for job in same if job.paths.process(job.processes[0].name).training_perf.exists()]
         run_dirs |= dict.fromkeys(job.run_dir for job in begun)
-        without = [_why_empty(job, seen[job.run_dir], old) for job in same if job.run_dir not in run_dirs]
+        without = [job for job in same if job.run_dir not in run_dirs]
         if not begun:
-            missing.append(without[0])
-        for each in without if begun else ():
-            note(f"{each.message}: left out")
+            missing.append(_why_empty(without[0], seen[without[0].run_dir], old))
+        facts = ((cell_name(job), old.get(job.run_dir) or _unevaluated(seen[job.run_dir])) for job in without if begun)
+        for line in once_each(facts):
+            note(f"{line}: left out")
     return list(run_dirs), missing
+
+
+def _unevaluated(status: JobStatus) -> str:
+    reason = status.reason.partition("\n")[0] if status.state.final else ""
+    return f"{status.state} and has no evaluation{reason and f' ({reason})'}"
 
 
 def _why_empty(job: Job, status: JobStatus, old: Mapping[Path, str]) -> KuiperError:

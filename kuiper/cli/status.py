@@ -183,7 +183,7 @@ def _watcher_lines(jobs: Sequence[Job]) -> Iterator[str]:
     from kuiper.cluster.watch.background import GONE, RUNNING, watcher_of
 
     unfinished = [job for job in jobs if (job.final or {}).get("state") != "SUCCEEDED"]
-    previous = ""
+    told = Told()
     watchers = {one.log: one for one in map(watcher_of, unfinished or jobs) if one}.values()
     for watcher in sorted(watchers, key=lambda one: one.state):
         about = f" on {watcher.process['node']}, pid {watcher.process['pid']}" if watcher.state == RUNNING else ""
@@ -191,15 +191,13 @@ def _watcher_lines(jobs: Sequence[Job]) -> Iterator[str]:
             command = f"kuiper {'resume' if jobs[0].origin else 'wait'} {word_for(jobs)}"
             about = f", so no host is replaced; `{command}` starts another"
         obstacle = watcher.obstacle(jobs[0].lock)
-        heading = f"watcher: {watcher.state}{about}{obstacle and ', but ' + obstacle}"
-        if heading != previous:  # Each submit of a study has its own watcher.
-            yield heading
-        previous = heading
+        # Each submit of a study has its own watcher.
+        yield from told.new([f"watcher: {watcher.state}{about}{obstacle and ', but ' + obstacle}"])
         lines = watcher.lines()
         if len(lines) > WATCHER_LINES:
             yield f"  {len(lines) - WATCHER_LINES} earlier lines are in {short(watcher.log)}"
         yield from (f"  {line}" for line in lines[-WATCHER_LINES:])
-    for text in list(dict.fromkeys(filter(None, map(note_on, unfinished))))[:WATCHER_LINES]:
+    for text in told.new(filter(None, map(note_on, unfinished)))[:WATCHER_LINES]:
         yield f"recovery: {text}"
 
 

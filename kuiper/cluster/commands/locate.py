@@ -104,6 +104,12 @@ def locate(key: str) -> list[Job]:
     return _select(key).jobs
 
 
+class FileKey(str):
+    """The key for `ledger.find` that a spec file stands for, with that file."""
+
+    file: Path
+
+
 def as_name(word: str) -> str:
     """Return the key for `ledger.find` that a word stands for. A run directory can be read without a name.
 
@@ -121,7 +127,9 @@ def as_name(word: str) -> str:
     if {job.run_dir for job in selection.jobs} != {job.run_dir for job in ledger.find(selection.key)}:
         remedy = f"run this command in {Path(word).absolute().parent}"
         raise UsageError(f"another project also has a job {selection.name!r}", remedy)
-    return selection.key
+    key = FileKey(selection.key)
+    key.file = Path(word)
+    return key
 
 
 def shown_by_others(selections: Sequence[Selection]) -> dict[Path, str]:

@@ -168,7 +168,9 @@ def test_smoke_tests_are_marked_and_never_meant_by_a_name(tmp_path: Path, called
 def test_list_says_where_it_stops(tmp_path: Path, called: Any) -> None:
     ended(tmp_path, "true", [1, 2, 3])
     _, out, err = called("list", "-n", "2")
-    assert out.count("SUCCEEDED") == 2 and "the newest 2 of 3 runs" in err and "list --all" in err
+    assert len(out.splitlines()) == 2 and "3 SUCCEEDED" in out and err == "", "a study is one line"
+    _, out, err = called("list", "-n", "2", "--json")
+    assert len(json.loads(out)) == 2 and "the newest 2 of 3" in err and "list --all" in err
     _, out, err = called("list", "--all")
     assert out.count("SUCCEEDED") == 3 and err == ""
     assert len(json.loads(called("list", "--all", "-n", "1", "--json")[1])) == 3

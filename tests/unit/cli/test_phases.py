@@ -96,7 +96,7 @@ def test_a_table_with_a_row_for_each_process(job: Job) -> None:
     none = ["0", "0%"]
     assert ps == ["ps", "3", "4.00", "s", *none * 3, "3.00", "s", "75%", "500", "ms", "12%", *none * 2, "500", "ms", "12%"]
     assert worker == ["worker_1", "2", "3.00", "s", *none, "2.00", "s", "67%", *none * 5, "1.00", "s", "33%"]
-    assert "timed worker_2: too few steps" in notes
+    assert "timed worker_2" in notes and notes.count("too few steps") == 1
     assert run("logs", "timed", "--phases", "--rank", "1")[0].split()[-len(worker) :] == worker
 
 
