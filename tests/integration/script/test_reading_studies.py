@@ -13,6 +13,7 @@ import kuiper
 from kuiper.analysis import groups
 from kuiper.analysis.runs import load_runs
 from kuiper.record.metrics import read_metrics
+from kuiper.results.caveats import CaveatWarning
 from tests.support.jobs import ROOT
 from tests.support.run_dirs import write_run
 from tests.support.scripts import output, project, submitted
@@ -73,7 +74,7 @@ def test_runs_share_one_record_of_their_code_and_each_keeps_it_alone(tmp_path):
     shutil.rmtree(tmp_path / "logs" / ".code")
     (tmp_path / "main.py").write_text("print('edited')")
     assert "spec/main.py" in json.loads(records[0].read_text())["files"]
-    with pytest.warns(kuiper.CaveatWarning, match="main.py"):
+    with pytest.warns(CaveatWarning, match="main.py"):
         kuiper.load(jobs[0]["run_dir"])
 
 
