@@ -57,7 +57,7 @@ def search(
     Args:
         jobs: the spec of each, and its configuration.
         accept_code: count runs of other code as well, and runs whose input files cannot be compared.
-        partial: for a study with a search, also find the runs that it can continue or has pruned (`Need.PAUSED`).
+        partial: for a study with a search, also find the runs that it can continue or has held back (`Need.PAUSED`).
     """
     if len(kinds := {type(kind_of(config)) for _, config in jobs}) > 1:  # Each has its own code and environment.
         parts = ([job for job in jobs if type(kind_of(job[1])) is kind] for kind in kinds)
