@@ -36,6 +36,8 @@ from kuiper.errors import HostError
 from kuiper.identity.code_digest import NOT_THE_USERS
 from kuiper.identity.configuration import differing, placement
 from kuiper.identity.environment import drift, environment_of
+from kuiper.kinds import kind_of
+from kuiper.kinds.project import has_work_folder
 from kuiper.results.caveats import DATA_REWRITTEN, FILE_MISSED
 from kuiper.results.corrections import MEASURED_WORK, StoredRun, faults_of
 from kuiper.results.corrections.work_rule import WORK_RULE
