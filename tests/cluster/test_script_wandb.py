@@ -1,5 +1,6 @@
 """A script's own `wandb.init` on another host."""
 
+import re
 import sys
 
 import pytest
@@ -23,6 +24,6 @@ def test_it_follows_wandb_offline_and_collect_names_its_run(lab, tmp_path, monke
     write_files(tmp_path / "project", {"wandb/settings": "[default]\nmode = offline\n"})
     keys = few(lab, 2).spec("job") | {"ps_ip": [], "study": {"grid": {"seed": [1]}, "on_workers": True}}
     [job] = submitted(project(tmp_path / "project", SOURCE, {"command": f"{sys.executable} main.py", "scores": []}, **keys))
-    [folder] = output("collect", "job").partition("wandb sync")[2].split()
+    [folder] = re.findall(r"wandb sync (.*)", output("collect", "job"))
     assert f"run {folder.rpartition('-')[2]} in mine as seed=1" in output("logs", job["run_id"])
     assert list((tmp_path / folder).glob("run-*.wandb"))

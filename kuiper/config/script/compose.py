@@ -106,7 +106,7 @@ def _read_values(made: ScriptComposition) -> None:
         if wrong:
             made.report(name, wrong, f"{name}: {VALUES[name].doc}")
     if not made.problems:
-        names = made.conf["tracker"]
+        names = made.conf["tracker"] or ()
         made.conf["tracker"] = [
             name for name in dict.fromkeys([names] if isinstance(names, str) else names) if name != "none"
         ]

@@ -47,10 +47,10 @@ def test_a_command_is_split_as_the_shell_splits_it(tmp_path, arguments):
 
 
 def test_flags_are_appended_by_their_type(tmp_path):
-    flags = {"lr": 1e-5, "on": True, "none": None, "sizes": [1, 2], "-n": 3, "text": "False",
+    flags = {"lr": 0.5, "on": True, "none": None, "sizes": [1, 2], "-n": 3, "text": "False",
              "opt.name": "sgd", "out": "run_${seed}_${script.flags.-n}", "rank": "$RANK"}
     assert words_of(tmp_path, flags=flags, overrides=["script.flags.new=7", "seed=4"])[0] == shlex.split(
-        "python main.py --lr 1e-05 --on --sizes 1 2 -n 3 --text False --opt.name sgd --out run_4_3 --rank 3 --new 7")
+        "python main.py --lr 0.5 --on --sizes 1 2 -n 3 --text False --opt.name sgd --out run_4_3 --rank 3 --new 7")
 
 
 @pytest.mark.parametrize("value", ["a b", "$(touch x); `y` && z > w", "'\"", "$HOME $$ ${HOME}", "*", "", "a\nb", "~"])
