@@ -3,26 +3,24 @@
 from __future__ import annotations
 
 import warnings
-from collections.abc import Collection, Mapping, Sequence
+from collections.abc import Collection, Sequence
 from dataclasses import replace
 from pathlib import Path
-from typing import Any
 
 from kuiper.analysis.foreign import is_table
 from kuiper.analysis.history import earlier_runs
 from kuiper.analysis.labels import labels
 from kuiper.analysis.notes import merged
-from kuiper.analysis.runs import Run, load_runs, recorded_names, with_shared_primary
+from kuiper.analysis.runs import load_runs, recorded_names, with_shared_primary
 from kuiper.analysis.study import Runs, as_methods, compared, is_foreign_pickle, notes_on, selection_notes
 from kuiper.analysis.tuning import at_chosen_values, choose
 from kuiper.cluster.commands.locate import as_name, is_spec_file
 from kuiper.cluster.runs import ledger, studies
-from kuiper.cluster.runs.fetch import update_copies, update_copies_in
-from kuiper.cluster.runs.ledger import Job
+from kuiper.cluster.runs.fetch import update_copies
 from kuiper.cluster.runs.watch import observe
-from kuiper.cluster.study.search.state import state_of
+from kuiper.cluster.study.search.state import state_of, study_folders
 from kuiper.errors import RecordError, UsageError
-from kuiper.results.caveats import OLD_COPY, CaveatWarning
+from kuiper.results.caveats import CaveatWarning
 from kuiper.results.display_names import METHOD
 from kuiper.results.notes import WARNING
 
@@ -51,14 +49,8 @@ def load(*names_or_paths: str | Path, include_degraded: bool = False, axes: Coll
     return runs
 
 
-def load_chosen(
-    names: Sequence[str | Path],
-    include_degraded: bool = False,
-    loaded: Sequence[Run] = (),
-    *,
-    axes: Collection[str] = (),
-) -> Runs:
-    """Load runs as `load` does, without warnings. Those that are `loaded` are not read again, and keep their metric."""
+def load_chosen(names: Sequence[str | Path], include_degraded: bool = False, *, axes: Collection[str] = ()) -> Runs:
+    """Load runs as `load` does, without warnings."""
     if not names:
         raise UsageError("there is nothing to load", "name a job, a study or a run directory")
     for name in names:
@@ -67,8 +59,7 @@ def load_chosen(
     paths = {name: Path(name).expanduser() for name in names}
     tables = [*dict.fromkeys(path.resolve() for path in paths.values() if is_table(path))]
     others = [name for name, path in paths.items() if not is_table(path)]
-    at_hand = {run.folder: run for run in loaded}
-    parts = [load_one(name, include_degraded, at_hand) for name in others]
+    parts = [load_one(name, include_degraded) for name in others]
     if len(parts) == 1 and not tables:
         return parts[0]
     parts = [choose(part)[0] for part in parts]
@@ -85,51 +76,32 @@ def load_chosen(
     return found.having(found, notes=merged(note for part in parts for note in selection_notes(part)))
 
 
-def load_one(word: str | Path, include_degraded: bool, at_hand: Mapping[Path, Run]) -> Runs:
+def load_one(word: str | Path, include_degraded: bool) -> Runs:
     """Load a run directory or a pickle, or the newest runs of a name with their states as their hosts tell them."""
     path = Path(word).expanduser()
     is_spec = is_spec_file(str(word))
     if not is_spec and (path.is_file() or (path / "config.yaml").is_file()):
-        path = path.resolve()
-        old = update_copies_in([path])
-        if path in at_hand:
-            return compared([at_hand[path]])
-        return compared(load_runs([path], without_evaluation=True, include_degraded=include_degraded, old_copies=old))
+        return compared(load_runs([path.resolve()], without_evaluation=True, include_degraded=include_degraded))
 
     name = as_name(str(word)) if is_spec else ledger.name_of(str(word))
     jobs = ledger.find(name)
-    statuses, study = observe(jobs), _study(name, jobs)
+    statuses = observe(jobs)
     search = state_of(name, jobs, statuses)
     seen = search.results() if search else [*zip(jobs, statuses, strict=True)]
-    runs = {folder: run for folder, run in at_hand.items() if run.is_primary or not study.get("tune")}
-    old = update_copies(
-        [
-            (job, status)
-            for job, status in seen
-            if job.run_dir not in at_hand or OLD_COPY in at_hand[job.run_dir].caveats
-        ]
-    )
+    old = update_copies(seen)
     for job, status in seen:
         if status.evaluation and not (path := job.paths.process(job.processes[0].name).training_perf).exists():
             raise RecordError(old.get(job.run_dir, f"{path} is missing"), f"see `kuiper status {name}`")
-    if states := {job.run_dir: status.state.value for job, status in seen if job.run_dir not in runs}:
-        read = load_runs([*states], states, without_evaluation=True, include_degraded=include_degraded, old_copies=old)
-        runs |= {run.folder: run for run in read}
+    states = {job.run_dir: status.state.value for job, status in seen}
+    runs = load_runs([*states], states, without_evaluation=True, include_degraded=include_degraded, old_copies=old)
+    own = {job.run_dir: job for job in jobs if name in (job.job_name, job.series) and not search}
+    runs = [
+        replace(run, _earlier=earlier_runs(own[run.folder], run.config)) if run.folder in own else run for run in runs
+    ]
 
     # The study's labels also hold for the runs that it reuses from other jobs.
     log_paths = dict.fromkeys(job.paths.log_path for job in jobs)
-    names = next(filter(None, (recorded_names(log_path / name) for log_path in log_paths)), None)
-    own = []
-    for job, _ in seen:
-        run = runs[job.run_dir]
-        if name in (job.job_name, job.series) and not search:
-            run = replace(run, _earlier=earlier_runs(job, run.config))
-        own.append(replace(run, display_names=names) if names else run)
-    return at_chosen_values(compared(own, study), search) if search else compared(own, study)
-
-
-def _study(name: str, jobs: Sequence[Job]) -> dict[str, Any]:
-    """Return the record of a study with these jobs, some or all of which may have run under other names; else {}."""
-    own = [job.paths.log_path for job in jobs if job.series == name]
-    folders = own[:1] or [*(job.paths.log_path for job in jobs[:1]), *ledger.log_paths()]
-    return next(filter(None, (studies.read(folder / name) for folder in folders)), {})
+    if names := next(filter(None, (recorded_names(log_path / name) for log_path in log_paths)), None):
+        runs = [replace(run, display_names=names) for run in runs]
+    study = compared(runs, next(filter(None, map(studies.read, study_folders(name, jobs))), {}))
+    return at_chosen_values(study, search) if search else study

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
 from pathlib import Path
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Any
 
 from kuiper.analysis import formats
 from kuiper.analysis.budget import Budget
@@ -33,7 +33,7 @@ def table(
     value: str | Sequence[str] | None = None,
     worst_over: str | None = None,
     *,
-    target: float | str | Target | None = None,
+    target: float | str | Target | Sequence[float | str | Target] | None = None,
     baseline: Mapping[str, str | float] | None = None,
     std: bool = False,
     at: str | Budget = LAST,
@@ -54,7 +54,7 @@ def table(
         worst_over: an axis; for each seed only the worst run along it counts. If it is the axis of the columns, these
             stay, and the worst case becomes one more column.
         target: of the leading score, in percent for an accuracy. None: that of each run's `stop_at`, or else nearly
-            the best on its dataset.
+            the best on its dataset. A list gives one table of the costs of several.
         baseline: {axis: value}. Each cost gets its speed-up over the entry with these values and otherwise its own.
             Without `value`, the table shows the speed-ups in steps, in time per step and in time.
         std: show the standard deviation in place of the confidence interval.
@@ -65,12 +65,18 @@ def table(
     Raises:
         UsageError: there is no such axis or score, or the runs differ in an axis that the table does not have.
     """
-    first, *more = (dict.fromkeys(value) or [None]) if isinstance(value, list | tuple) else [value]
-    for each in (first, *more):
+    values = _listed(value)
+    for each in values:
         _check_types(runs, baseline, rows=rows, columns=columns, value=each, worst_over=worst_over)
-    if not isinstance(target, Target | None):
-        target = Target(runs.score, parse_target(target, runs.score, "target="))
-    request = Request(rows, columns, first, worst_over, target, baseline or {}, std, at, more_values=more)
+    targets = [
+        each if isinstance(each, Target | None) else Target(runs.score, parse_target(each, runs.score, "target="))
+        for each in _listed(target)
+    ]
+    goal, *more = dict.fromkeys(targets)
+    request = Request(
+        rows, columns, values[0], worst_over, goal, baseline or {}, std, at,
+        more_values=[*dict.fromkeys(values)][1:], more_targets=[*filter(None, more)],
+    )  # fmt: skip
     return requested_table(runs, request)
 
 
@@ -81,6 +87,10 @@ def requested_table(runs: Runs, request: Request) -> Table:
             raise UsageError("the set-up table has a row for each configuration", "leave out axes, target and baseline")
         return SetupTable(choose(runs)[0])
     return tabulate(runs, request)
+
+
+def _listed(given: Any) -> list[Any]:
+    return [*given] or [None] if isinstance(given, list | tuple) else [given]
 
 
 def _check_types(runs: object, baseline: object, **names: object) -> None:

@@ -101,7 +101,8 @@ class _AxisTuning(Tuning):
         super().__init__(
             runs.study_name, _as_search(runs, tune), runs.axes, cells, runs.score, evaluation, runs[0].unit
         )
-        require_score(runs, self.metric.name)
+        if self.choices:
+            require_score(runs, self.metric.name)
 
     def config(self, cell: str) -> Mapping[str, Any]:
         return self._runs[cell][0].config if cell in self._runs else {}

@@ -16,7 +16,7 @@ from kuiper.analysis.cells import CONDITIONS, SEED
 from kuiper.analysis.notes import MethodsNote, Part, merged
 from kuiper.cluster.study.search.tuning import STEPS_TO_TARGET, Tuning
 from kuiper.errors import HostError, RecordError
-from kuiper.results.choice import Rule
+from kuiper.results.choice import Rule, without
 from kuiper.results.display_names import DisplayNames
 from kuiper.results.notes import Note, first_few
 from kuiper.results.seeds import DIVERGED, FAILED
@@ -41,7 +41,7 @@ def tuning_notes(tuning: Tuning, names: DisplayNames) -> list[Note]:
     plan, metric = tuning.plan, tuning.metric.name
     by, written = named_metric(plan.by) or (metric, None)
     known = lower_is_better(metric, tuning.primary) if has_direction(metric, tuning.primary) else None
-    notes = [_how_chosen(tuning, names)] if len(plan.candidates) > 1 else []
+    notes = [_how_chosen(tuning, names)] if tuning.choices and len(plan.candidates) > 1 else []
     notes += weakest_attack_warnings(plan.space, by, written, known)
     if written is None and known is None:
         advice = f"If lower is better, write `by: {{{metric}: min}}`."
@@ -154,12 +154,11 @@ def _on_target(tuning: Tuning, method: str, chosen: str, names: DisplayNames) ->
     if goal and choice.by == tuning.metric:
         yield Note("tuning", f"No candidate reached the target in every run, so the last {choice.by.label} decided"), ""
     elif goal and goal.cost == STEPS_TO_TARGET:
-        rule = Rule(
-            choice.by, partial(tuning.cost_to, goal._replace(cost=TIME_TO_TARGET)), tuning.metric, tuning.outcome
-        )
-        ratios = {}
+        time_of = partial(tuning.cost_to, goal._replace(cost=TIME_TO_TARGET))
+        rule, ratios = Rule(choice.by, time_of, tuning.metric, tuning.outcome), {}
+        candidates = without(tuning.methods[method].tuning, choice.ignored)
         with suppress(HostError, RecordError):  # The results do not depend on the records of other candidates.
-            times = {name: rule.result(seeds) for name, seeds in choice.counted.items()}
+            times = {name: rule.result(seeds) for name, seeds in candidates.items()}
             for name, result in times.items():
                 if (seeds := result.values.keys() & times[chosen].values.keys()) and not result.lost:
                     own, winners = (fmean(map(each.values.__getitem__, seeds)) for each in (result, times[chosen]))

@@ -3,9 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
-from contextlib import suppress
 from dataclasses import dataclass
-from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING
 
@@ -52,47 +50,33 @@ def load_input(keys: Sequence[str], metrics: Sequence[str], include_degraded: bo
         KuiperError: no run has an evaluation, or none has the metric.
     """
     from kuiper.analysis.curves import average, shared_score
-    from kuiper.analysis.foreign import is_table
     from kuiper.analysis.loading import load_chosen
-    from kuiper.analysis.runs import load_runs
 
-    files = [Path(key) for key in keys if Path(key).is_file()]
-    found = [without_pruned(key, locate(key)) for key in keys if Path(key) not in files]
-    seen, old = _observe([job for jobs in found for job in jobs])
+    found = {key: without_pruned(key, locate(key)) for key in keys if not Path(key).is_file()}
+    seen, old = _observe([job for jobs in found.values() for job in jobs])
     run_dirs, missing = _with_evaluation(found, seen, old)
-    if not run_dirs and not files:
-        raise _all_empty(missing)
-
-    states = {folder: seen[folder].state.value for folder in run_dirs}
-    lacking: dict[Path, UsageError] = {}
-    names: Sequence[str | None] = metrics or [None]
-    load = partial(load_runs, lacking=lacking, include_degraded=include_degraded, old_copies=old)
-    loaded = [] if any(map(is_table, files)) else [load([*run_dirs, *files], states, name) for name in names]
-    joined = _with_axes(keys, loaded[0], include_degraded) if loaded else load_chosen(keys, include_degraded)
-    if any(run.is_foreign for run in joined):  # The axes of all that is compared decide which runs a file holds.
-        loaded = [_measuring([run for run in joined if run.rounds], name) for name in names]
-    other_seeds = _unevaluated_runs({folder: seen[folder] for folder in seen if folder not in states}, old)
-    numbers = [average([run for run in (*runs, *other_seeds) if run.folder not in lacking]) for runs in loaded]
-    if not numbers[0]:
-        raise next(iter(lacking.values()))
-    for line in once_each((short(folder), error.message) for folder, error in lacking.items()):
-        note(f"{line}: left out")
-    score = shared_score(numbers[0])
-    return PlotInput(joined, numbers, score, missing)
+    if not (readable := [key for key in keys if key not in missing]):
+        raise _all_empty([*missing.values()])
+    try:
+        runs = load_chosen(readable, include_degraded)
+    except RecordError:  # The results of some jobs cannot be fetched, and have had their note.
+        runs = load_chosen([*run_dirs, *(key for key in keys if key not in found)], include_degraded)
+    numbers = [average(_measuring(runs, name)) for name in metrics] or [average(runs)]
+    return PlotInput(runs, numbers, shared_score(numbers[0]), [*missing.values()])
 
 
-def _measuring(runs: Sequence[Run], metric: str | None) -> list[Run]:
-    """Return the runs that have a metric, with its values. The others get a note."""
-    found, errors = [], {}
+def _measuring(runs: Runs, metric: str) -> list[Run]:
+    """Return the runs with the values of a metric. Those that lack it get a note."""
+    found, errors = [], []
     for run in runs:
         try:
-            found.append(run.measuring(metric, run._primary) if metric else run)
+            found.append(run.measuring(metric, run._primary) if run.rounds else run)
         except UsageError as error:
-            errors[run.name] = error
-    if not found:
-        raise next(iter(errors.values()))
-    for name, missing in errors.items():
-        note(f"{name}: {missing.message}: left out")
+            errors.append((run.name if run.is_foreign else short(run.folder), error))
+    if errors and not any(run.rounds for run in found):
+        raise errors[0][1]
+    for line in once_each((name, error.message) for name, error in errors):
+        note(f"{line}: left out")
     return found
 
 
@@ -106,43 +90,18 @@ def _observe(jobs: Sequence[Job]) -> tuple[dict[Path, JobStatus], Mapping[Path, 
     return {job.run_dir: status for job, status in observed}, old
 
 
-def _unevaluated_runs(seen: Mapping[Path, JobStatus], old: Mapping[Path, str]) -> list[Run]:
-    """Return the runs without an evaluation, which count in marks such as `1 of 3 failed`."""
-    from kuiper.analysis.runs import load_runs
-
-    states = {folder: status.state.value for folder, status in seen.items() if not status.evaluation}
-    try:
-        return load_runs([*states], states, without_evaluation=True, old_copies=old)
-    except RecordError:  # There are none, or they were never staged.
-        return []
-
-
-def _with_axes(keys: Sequence[str], loaded: Sequence[Run], include_degraded: bool) -> Runs:
-    """Load the runs as a report does. Keep all of `loaded` if tuning would hide them all, or some while jobs run."""
-    from kuiper.analysis.loading import load_chosen
-    from kuiper.analysis.study import compared
-
-    with suppress(RecordError):
-        chosen = load_chosen(keys, include_degraded, loaded)
-        folders = {run.folder.resolve() for run in chosen}
-        kept = [run.folder.resolve() in folders for run in loaded if run.rounds]
-        if all(kept) or (any(kept) and all(run.state != "RUNNING" for run in loaded)):
-            return chosen
-    return compared(loaded)
-
-
 def _with_evaluation(
-    found: Sequence[Sequence[Job]], seen: Mapping[Path, JobStatus], old: Mapping[Path, str]
-) -> tuple[list[Path], list[KuiperError]]:
+    found: Mapping[str, Sequence[Job]], seen: Mapping[Path, JobStatus], old: Mapping[Path, str]
+) -> tuple[list[Path], dict[str, KuiperError]]:
     """Return the run directories that have an evaluation, and an error for each name that has none."""
     run_dirs: dict[Path, None] = {}
-    missing = []
-    for same in found:
+    missing = {}
+    for key, same in found.items():
         begun = [job for job in same if job.paths.process(job.processes[0].name).training_perf.exists()]
         run_dirs |= dict.fromkeys(job.run_dir for job in begun)
         without = [job for job in same if job.run_dir not in run_dirs]
         if not begun:
-            missing.append(_why_empty(without[0], seen[without[0].run_dir], old))
+            missing[key] = _why_empty(without[0], seen[without[0].run_dir], old)
         facts = ((cell_name(job), old.get(job.run_dir) or _unevaluated(seen[job.run_dir])) for job in without if begun)
         for line in once_each(facts):
             note(f"{line}: left out")

@@ -195,9 +195,7 @@ def _remedy(jobs: Sequence[Job], statuses: Sequence[JobStatus]) -> str:
         with suppress(KuiperError):  # `wait` reports it
             state = all(status.state.final for status in statuses) and state_of(key, jobs, statuses)
             if state and not state.waiting:
-                paused = [*map(_counted_as, statuses)].count(PAUSED)
-                pruned = f", with {paused} pruned" if paused else ""
-                return f"the search has ended{pruned}: see `kuiper report {word}`"
+                return f"the search has ended: see `kuiper report {word}`"
         if is_submit_folder(key):
             return f"another file has replaced this search: `kuiper submit {as_word(key)}` continues it"
         return f"`kuiper wait {word}` drives the search and shows its result"

@@ -6,7 +6,7 @@ from collections.abc import Callable, Collection, Mapping, Sequence
 from dataclasses import dataclass, field
 
 from kuiper._base.score import Score
-from kuiper.results.seeds import DIVERGED, FAILED, Outcome, Result, over_seeds
+from kuiper.results.seeds import DIVERGED, FAILED, MISSING, Outcome, Result, over_seeds
 
 PENDING = "pending"
 """The outcome of a run that the choice has to wait for."""
@@ -36,9 +36,12 @@ class Rule:
     for_attacker: bool = False
 
     def result(self, seeds: Mapping[str, Mapping[str, str]]) -> Result:
-        """Return the mean over seeds of each seed's worst run."""
-        outcomes = {seed: map(self.outcome_of, runs.values()) for seed, runs in seeds.items()}
+        """Return the mean over seeds of each seed's worst run. A pending run counts as missing."""
+        outcomes = {seed: map(self._so_far, runs.values()) for seed, runs in seeds.items()}
         return over_seeds(outcomes, self.by.lower_is_better, self.for_attacker)
+
+    def _so_far(self, run: str) -> Outcome:
+        return MISSING if (outcome := self.outcome_of(run)) == PENDING else outcome
 
     def gain(self, score: float | None) -> float:
         """Return the improvement of the metric over `start`. If that is unknown, any score counts as 1."""

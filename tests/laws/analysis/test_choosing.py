@@ -130,6 +130,7 @@ REQUESTS = [
     ("--value top_1 --value loss --std", {"value": ["top_1", "loss"], "std": True}),
     ("--rows aggregator --columns attack --worst-over attack", {"rows": "aggregator", "columns": "attack", "worst_over": "attack"}),
     ("--value top_1 --value time_to_target --target 30", {"value": ["top_1", "time_to_target"], "target": 30}),
+    ("--target 20 --target 30", {"target": [20, 30]}),
     ("--baseline aggregator=median --target 20 --at best", {"baseline": {"aggregator": "median"}, "target": 20, "at": "best"}),
 ]
 

@@ -9,7 +9,7 @@ from kuiper.cluster.runs import ledger, studies, watch
 from kuiper.cluster.runs.ledger import Job, project_of
 from kuiper.cluster.runs.project import Project
 from kuiper.cluster.runs.watch import Seen
-from kuiper.cluster.study.search.state import record_of, searches_among, state_of
+from kuiper.cluster.study.search.state import searches_among, state_of
 from kuiper.errors import ConflictError, JobStopped, Unreachable, UsageError
 
 
@@ -29,11 +29,7 @@ def advance(name: str, force: bool = False, project: Project | None = None) -> l
 
     with names_locked({f"{name}+search"}):  # Several commands may drive one search.
         jobs = ledger.find(name, project)
-        statuses = watch.observe(jobs)
-        running = not all(status.over for status in statuses)
-        if running and not _is_race(name, jobs):  # The methods of a race do not wait for each other.
-            return []
-        state = state_of(name, jobs, statuses)
+        state = state_of(name, jobs, watch.observe(jobs))
         if state is None or not state.waiting or state.blocked(force):
             return None
         if not (due := [job for job, status in map(state.runs.__getitem__, state.waiting) if status.over]):
@@ -44,11 +40,6 @@ def advance(name: str, force: bool = False, project: Project | None = None) -> l
             return resume(due, changes=Changes(of_search=True, keep_warm=keep_warm, is_automatic=not force))
         except JobStopped:
             return None
-
-
-def _is_race(name: str, jobs: Sequence[Job]) -> bool:
-    record = record_of(name, jobs)
-    return bool(record and record.search and record.search.get("race"))
 
 
 def release(name: str, project: Project | None = None) -> None:
@@ -81,7 +72,6 @@ class SearchStep:
         found = searches_among(jobs)
         self._jobs = {name: [job for job in jobs if job.run_id in runs] for name, runs in found.items()}
         self._idle_at: dict[str, int] = {}
-        self._races = {name for name, own in self._jobs.items() if _is_race(name, own)}
         self._running = {job.run_id for job in jobs}
 
     @property
@@ -100,7 +90,7 @@ class SearchStep:
             name: resumes
             for name, resumes in self._open().items()
             if not any(job.run_id in running for job in self._jobs[name])
-            or (name in self._races and any(job.run_id in ended for job in self._jobs[name]))
+            or any(job.run_id in ended for job in self._jobs[name])
         }
         for name, resumes in due.items():
             try:

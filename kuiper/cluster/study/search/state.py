@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import math
 from collections.abc import Iterable, Mapping, Sequence
+from pathlib import Path
 from typing import Any
 
 from kuiper._base.score import Score
@@ -16,7 +17,7 @@ from kuiper.cluster.study.search.tuning import COSTS, Goal, Tuning
 from kuiper.errors import RecordError, SpecError
 from kuiper.results.choice import PENDING, Candidates, Choice, Rule
 from kuiper.results.early_end import is_held, is_paused
-from kuiper.results.seeds import DIVERGED, FAILED, MISSING, UNREACHED, Outcome
+from kuiper.results.seeds import DIVERGED, FAILED, UNMEASURED, UNREACHED, Outcome
 from kuiper.spec.study import Search
 
 
@@ -70,6 +71,8 @@ class SearchState(Tuning):
         if job.kind.prints_scores:  # Its last evaluation need not be of its last round.
             evaluation = self._final_scores[cell] = self._final_scores.get(cell) or final_scores(job)
         if self.metric.name not in evaluation:
+            if self.plan.space.keys().isdisjoint(self.cells[cell]):  # Nothing is chosen by it.
+                return UNMEASURED
             message = f"{job.job_name} has no {self.metric.name} at its end"
             raise RecordError(message, "set study.search.by to a metric that every job records")
         return _finite(evaluation[self.metric.name])
@@ -101,7 +104,7 @@ class SearchState(Tuning):
             evaluation = evaluation_from(self.runs[cell][0], step)
             if evaluation and (status.diverged is None or status.diverged > evaluation["step"]):
                 return _finite(evaluation.get(self.metric.name))
-        return MISSING if self.outcome(cell) == PENDING else self.outcome(cell)
+        return self.outcome(cell)
 
     def reported_with(self, outcome: Outcome) -> list[str]:
         """Return the reported cells of all methods whose runs have this outcome."""
@@ -189,14 +192,19 @@ def _last_step(status: JobStatus) -> int:
     return int((status.evaluation or {}).get("step", 0))
 
 
+def study_folders(name: str, jobs: Sequence[Job]) -> list[Path]:
+    """Return the folders that may hold the record of a study, whose jobs may all have run under other names."""
+    own = [job.paths.log_path for job in jobs if job.series == name]
+    return [log_path / name for log_path in own[:1] or [jobs[0].paths.log_path, *ledger.log_paths()]]
+
+
 def record_of(name: str, jobs: Sequence[Job]) -> studies.StudyRecord | None:
     """Return the record of the study that a name stands for, given its jobs; None unless it has a search."""
-    own = [job.paths.log_path for job in jobs if job.series == name]
-    records = (studies.load(folder / name) for folder in own[:1] or [jobs[0].paths.log_path, *ledger.log_paths()])
-    record = next(filter(None, records), None)
+    record = next(filter(None, map(studies.load, study_folders(name, jobs))), None)
     if record is None or not record.search or any(job.smoke for job in jobs):
         return None
-    return record if own or str(jobs[0].run_dir) in record.reused.values() else None
+    is_own = any(job.series == name for job in jobs)
+    return record if is_own or str(jobs[0].run_dir) in record.reused.values() else None
 
 
 def state_of(name: str, jobs: Sequence[Job], statuses: Sequence[JobStatus]) -> SearchState | None:

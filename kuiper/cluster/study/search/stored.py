@@ -8,7 +8,7 @@ from functools import partial
 from typing import Any
 
 from kuiper.cluster.study.search.race import race
-from kuiper.results.choice import PENDING, Candidates, Choice, Rule, choose, hopeless
+from kuiper.results.choice import Candidates, Choice, Rule, choose, hopeless
 from kuiper.results.seeds import MISSING, Outcome
 
 STORED_KEYS = "factor", "rungs"
@@ -27,7 +27,7 @@ def stored_choice(
     With successive halving, each rung kept the best `1 / factor`, and the next best replaced a candidate that was lost.
 
     Args:
-        outcome_at: returns the outcome of a run at a step; MISSING if it has not got there.
+        outcome_at: returns the outcome of a run at a step.
     """
     order, places = list(candidates), len(candidates)
     for step in search["rungs"]:
@@ -39,13 +39,12 @@ def stored_choice(
         kept = [name for name in candidates if name in order[:places]]
         order[:places] = sorted(kept, key=lambda name: results[name].rank(rule.by.lower_is_better))
         places = max(1, places // search["factor"])
-    ended = replace(rule, outcome_of=lambda run: MISSING if rule.outcome_of(run) == PENDING else rule.outcome_of(run))
-    finalists = [name for name in order if not ended.result(candidates[name]).lost][:places]
+    finalists = [name for name in order if not rule.result(candidates[name]).lost][:places]
     if search.get("race"):
         choice = race(candidates, rule, ignores_attacks=False)
     elif finalists:
         choice = choose({name: seeds for name, seeds in candidates.items() if name in finalists}, rule, ignored=())
     else:
-        choice = choose(candidates, ended, ignored=())
+        return Choice(rule.by, {name: rule.result(seeds) for name, seeds in candidates.items()}, counted=candidates)
     chosen = None if choice.chosen and choice.tried[choice.chosen].lost else choice.chosen
     return replace(choice, chosen=chosen, is_outdated=bool(hopeless(choice.counted, rule)))

@@ -99,7 +99,7 @@ def test_a_pruned_run_continues_when_the_promoted_one_is_lost(search, promoted):
 def test_status_says_that_a_search_has_ended(search, monkeypatch, capsys):
     search(paused(60), complete(70, 80))
     called(monkeypatch, "status", "s")
-    assert "has ended, with 1 pruned" in capsys.readouterr().out
+    assert "the search has ended" in capsys.readouterr().out
 
 
 def test_a_candidate_is_not_trained_longer(search):
