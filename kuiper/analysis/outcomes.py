@@ -88,6 +88,8 @@ class Target:
             why, metric = final(run), self.of(run).score.name
             is_scored = metric == run.score.name or any(metric in each for each in run.evaluations)
             return why if isinstance(why, str) else UNREACHED if is_scored else UNMEASURED
+        if x is X.ROUND and run.counts_rounds:
+            return UNMEASURED
         return float(run.along(x)[index]) if run.along(x) and index in run._own else UNMEASURED
 
     def marks(self, run: Run, x: X) -> list[str]:

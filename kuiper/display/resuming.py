@@ -72,7 +72,9 @@ def _resume_text(job: Job, status: JobStatus, name: str) -> str:
     unit, first = unit_of(job), status.processes[0]
     reached, saved = first.step or 0, saved_step(status)
     if not job.kind.has_checkpoints:
-        return f"{job.job_name} reached {unit} {reached}; `kuiper resume {name}` starts its script again"
+        return (
+            f"{job.job_name} reached {unit} {reached}; `kuiper resume {name}` restarts its script, which may continue"
+        )
     deaths = [f"{one.name} died of {one.saving.died_of}" for one in status.processes if one.saving.died_of]
     why = _obstacle(status) or next(iter(deaths), "") or first.saving.plan.get("unsaved") or _setting(job)
     if not why and first.saving.was_killed:

@@ -18,7 +18,15 @@ from kuiper.spec.schema import SETTINGS, VALUES
 
 _LABELS = ("run_id", "spec_folder", "series", "cell", "wandb", "pause_at", "extended", "recover", "default_checkpoints")
 """Entries of the `job` section that only name, locate, display, pause or recover a run."""
-_REMARKS = ("weights_origin", "default_partition", "lacks_buffers", SEED_REFERENCES, "work", "runs_alone")
+_REMARKS = (
+    "weights_origin",
+    "default_partition",
+    "lacks_buffers",
+    SEED_REFERENCES,
+    "work",
+    "runs_alone",
+    "resume_words",
+)
 """Entries that say where its settings and files came from."""
 
 
@@ -33,11 +41,12 @@ def effective(conf: Mapping[str, Any]) -> dict[str, Any]:
 
 
 def _computed(conf: Mapping[str, Any]) -> dict[str, Any]:
-    """Leave out how a script's lines are read, unless its scores can end the run."""
-    if not registry.is_script(conf) or conf.get("stop_at") or conf.get("patience"):
+    """Leave out how a script continues, and how its lines are read unless its scores can end the run."""
+    if not registry.is_script(conf):
         return dict(conf)
-    script = {key: value for key, value in conf["script"].items() if key != "scores"}
-    return {key: value for key, value in conf.items() if key != "primary_metric"} | {"script": script}
+    ignored = ("resume",) if conf.get("stop_at") or conf.get("patience") else ("resume", "scores", "primary_metric")
+    script = {key: value for key, value in conf["script"].items() if key not in ignored}
+    return {key: value for key, value in conf.items() if key not in ignored} | {"script": script}
 
 
 def hashed_sections(config: Mapping[str, Any]) -> tuple[dict[str, Any], dict[str, Any]]:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import math
+import re
 from collections.abc import Iterable, Mapping
 from typing import Any
 
@@ -10,6 +11,11 @@ from kuiper._base.score.names import TRAINING_LOSS
 
 Scores = dict[str, float]
 _NO_SCORES = ("event", "time", "step", "round", "clock", "wall", "digest", "score", "diverged", "non_finite")
+
+
+def is_numbered(patterns: Iterable[str]) -> bool:
+    """Return True if the patterns of `script.scores` read the round. Otherwise each score counts its own rounds."""
+    return any(re.search(r"\{step\s*[*+}-]", pattern) for pattern in patterns)
 
 
 def scores_of(event: Mapping[str, Any]) -> Scores:

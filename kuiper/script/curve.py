@@ -11,7 +11,8 @@ from kuiper._base.score import ACCURACY, Score
 from kuiper._base.score.names import TRAINING, TRAINING_LOSS, VALIDATION, is_minimized, label_of, named_metric
 from kuiper.record.ending import Ending
 from kuiper.results.caveats import DOUBTFUL_SCORES, NO_SCORES, THINNED
-from kuiper.script.patterns import STEP, Pattern, candidate_lines, is_numbered, score_names
+from kuiper.results.script_scores import is_numbered
+from kuiper.script.patterns import STEP, Pattern, candidate_lines, score_names
 
 MAX_VALUES = 10_000
 """A score with more values keeps every second one, as often as needed, and always its latest."""

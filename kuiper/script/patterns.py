@@ -59,11 +59,6 @@ def score_names(patterns: Sequence[str]) -> list[str]:
     return [name for name in dict.fromkeys(names) if name != STEP]
 
 
-def is_numbered(patterns: Sequence[str]) -> bool:
-    """Return True if some patterns read the round. Otherwise each score counts its own rounds."""
-    return any(name == STEP for pattern in patterns for name, _, _ in FIELD.findall(pattern))
-
-
 def candidate_lines(text: str, patterns: Sequence[Pattern]) -> list[str]:
     """Return the lines of a text that contain the anchor of a pattern. This is much faster than matching each line."""
     if not all(pattern.anchor for pattern in patterns):

@@ -10,6 +10,8 @@ import pytest
 
 from tests.cluster.jobs import few, nothing_left, status, there
 from tests.cluster.lab import SSHD
+from tests.support import continuing
+from tests.support.continuing import make_gates  # noqa: F401 - the fixture `gates`
 from tests.support.faults import wait_for
 from tests.support.jobs import manager
 from tests.support.projects import files_in
@@ -151,6 +153,41 @@ def test_stop_ends_the_scripts_on_all_hosts_and_resume_begins_again(lab, tmp_pat
     (tmp_path / ".go").touch()
     output("resume", "job", "--follow")
     assert curve(job) == {1: 50, 2: 60}
+
+
+@pytest.mark.parametrize("kind", ["resumes", "mkdir"])
+def test_the_scripts_on_two_hosts_continue_or_begin_again_together(lab, tmp_path, gates, kind):
+    script = continuing.SCRIPT | {"flags": {"kind": kind, "gates": str(gates.folder)}}
+    gates.close(7)
+    output("submit", project(tmp_path, continuing.SOURCE, script, **hosts_of(lab, count=2)))
+    gates.await_arrival(7, ranks=2)
+    output("stop", "job")
+    gates.open(7)
+    output("resume", "job", "--follow")
+    job = status("job")
+    assert curve(job) == continuing.ROUNDS and not job["caveats"]
+    assert [there(lab.hosts[rank], job, f"work/project/saved/1-{rank}").read_text() for rank in (0, 1)] == ["12", "12"]
+    assert (output("logs", "job").count("Round 3 ") == 2) == (kind == "resumes")
+
+
+@pytest.mark.slurm
+@pytest.mark.parametrize(("kind", "recover", "allocations"), [("resumes", True, 3), ("plain", True, 2), ("resumes", None, 1)])
+def test_a_script_is_requeued_at_the_time_limit_while_it_gets_further(slurm, tmp_path, gates, kind, recover, allocations):
+    script = continuing.SCRIPT | {"flags": {"kind": kind, "gates": str(gates.folder)}}
+    gates.close(5, 9)
+    output("submit", project(tmp_path, continuing.SOURCE, script, launcher={"slurm": {}}, **{"recover": True} if recover else {}))
+    number = slurm.run("squeue", "-h", "-o", "%i").strip()
+    for count, step in enumerate([5, 9 if kind == "resumes" else 5][:allocations], 1):
+        gates.await_arrival(step)
+        slurm.run("scancel", "--signal=USR1", "--batch", number)  # as Slurm does before the limit
+        if count < allocations:
+            wait_for(lambda: slurm.run("squeue", "-h", "-o", "%T").strip() == "PENDING")
+            gates.open(step)
+            gates.close(*[step] * (kind == "plain"))
+            slurm.run("scontrol", "update", f"JobId={number}", "StartTime=now+2")  # a node refuses a start in the same second
+    output("wait", "job", code=0 if allocations == 3 else 100)
+    assert curve(status("job")) == {step: value for step, value in continuing.ROUNDS.items() if allocations == 3 or step < 5}
+    assert ("kuiper resume" in status("job")["reason"]) == (not recover)
 
 
 def test_a_worker_whose_setup_fails_ends_the_job(lab, tmp_path):

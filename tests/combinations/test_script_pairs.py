@@ -13,17 +13,24 @@ from tests.support.jobs import manager, only
 from tests.support.scripts import curve, output, project, submitted
 
 SOURCE = """
-import argparse, random, sys
+import argparse, os, random, sys
 
 parser = argparse.ArgumentParser()
 parser.add_argument("--seed", type=int, default=0)
 parser.add_argument("--gain", type=float, default=0.01)
 parser.add_argument("--to", default="stdout")
+parser.add_argument("--crash", type=int)
+parser.add_argument("--start", type=int, default=0)
 args = parser.parse_args()
 random.seed(args.seed)
 out = getattr(sys, args.to) if args.to.startswith("std") else open(args.to, "w")
 for step, held_out in enumerate([50, 60, 70, 65, 64, 63]):
     accuracy = 0.2 + 0.1 * step + args.gain + random.random() / 100
+    if step == args.crash and not args.start and os.getenv("RANK", "0") == "0":
+        out.flush()
+        os.kill(os.getpid(), 9)
+    if step < args.start:
+        continue
     print(f"round {step} loss {2 - step / 4} accuracy {accuracy:.4f} validation {held_out} error {100 - held_out}", file=out)
 """
 LINE = "loss {loss} accuracy {top_1*100} validation {validation_top_1} error {validation_loss}"
@@ -32,6 +39,7 @@ FEATURES = {
     "flags": [{"gain": 0.02}, {"gain": "${seed}e-2"}],
     "scores": [[LINE], ["round {step+1} " + LINE], ["round {step+1}", *re.findall(r"\w+ \S+", LINE)]],
     "files": ["stdout", "stderr", "scores.log"],
+    "resume": [None, "--start 2"],
     "gpus": [None, 1],
     "seed": [1, 3],
     "threads": [None, 2],
@@ -44,7 +52,7 @@ FEATURES = {
     "join_timeout": [None, 120],
     "shape": ["job", "study", "processes", "run"],
 }
-"""`files` is where the script prints, and `shape` is how the job is started."""
+"""`files` is where the script prints, and `shape` is how the job is started. With `resume`, it crashes once."""
 
 
 def pairs_of(row):
@@ -85,7 +93,11 @@ def test_the_scores_are_those_printed_by_hand(tmp_path, row):
     shapes = {"study": {"study": {"grid": {"seed": [chosen["seed"]]}}}, "processes": {"ps_ip": "localhost", "worker_ips": ["localhost"]}}
     if chosen["shape"] == "study":
         del conf["seed"]
-    spec = project(tmp_path / "project", SOURCE, script, conf, **shapes.get(chosen["shape"], {}))
+    keys = shapes.get(chosen["shape"], {})
+    if chosen["resume"]:
+        script["scores"] = ["round {step+1} " + LINE] if script["scores"] == [LINE] else script["scores"]
+        script["flags"]["crash"], keys["recover"] = 3, True
+    spec = project(tmp_path / "project", SOURCE, script, conf, **keys)
     if chosen["shape"] == "run":
         output("run", spec)
         job = only(manager("status", next(spec.parent.glob("logs/job/*/job.json")).parent.name, "--json"))

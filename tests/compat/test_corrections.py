@@ -109,3 +109,15 @@ def test_of_the_runs_of_0_11_only_the_affected_have_faults(home):
     ledger.register(home / "logs")
     with pytest.raises(SpecError, match="0.12.0 corrected the samples on which peers are scored"):
         fork(ledger.find("default_scored_samples"))
+
+
+@pytest.mark.parametrize(("rules", "line", "is_affected"), [
+    ("0.11.0", "Epoch 1: 100%|##| 4/4 [00:00<00:00, 9it/s, val_acc=0.6]", True),
+    ("0.11.0", "best val_acc=0.6", False),
+    ("0.12.0", "Epoch 1: 100%|##| 4/4 [00:00<00:00, 9it/s, val_acc=0.6]", False),
+])
+def test_a_script_whose_progress_bar_counted_as_first_shown_is_recognised(tmp_path, rules, line, is_affected):
+    (tmp_path / "ps").mkdir()
+    (tmp_path / "ps/caveats.json").write_text(f'{{"caveats": {{"doubtful scores": "top_1 has two values in round 2, and 50 counts: {line}"}}}}')
+    faults = corrections.faults_of(StoredRun(tmp_path, {"job": {"rules": rules}, "conf": {}}))
+    assert ["progress bar" in fault.sentence for fault in faults] == [True] * is_affected

@@ -29,10 +29,13 @@ def target_grid(runs: Runs, layout: Layout, target: Target) -> Grid:
     names = ",".join(axes)
     keys = combinations(runs, names)
     found = entries(runs, lambda cell: joined(cell, names), cost_named("steps_to_target", target, ""), target=target)
-    steps = [found[key] for key in keys]
     groups = [[run for run in runs if joined(runs.cell(run), names) == key] for key in keys]
 
     time = time_axis(runs)
+    steps = [
+        cost_entry(group, target, time) if any(run.counts_rounds for run in group) else found[key]
+        for key, group in zip(keys, groups, strict=True)
+    ]
     columns = [[*map(_reached_by, steps, groups)]]
     if isinstance(target, OwnTargets):
         columns.insert(0, [target.text(group) or "–" for group in groups])

@@ -155,8 +155,10 @@ def _secrets(orders: Mapping[str, Order]) -> dict[str, str]:
 
 def _plan(job: Job, status: JobStatus, changes: Changes, of_study: bool, spec_hash: str) -> _Attempt:
     stored = config_of(job)
-    config, begins_again = changed_config(stored, changes), _begins_again(status, of_study, stored)
-    if begins_again:
+    config, begins_again = changed_config(stored, changes), False
+    if not kind_of(config).has_checkpoints:
+        beginning = f"{job.job_name} starts its script again, which may continue from its own checkpoint"
+    elif begins_again := _begins_again(status, of_study, stored):
         beginning = f"{job.job_name} has no checkpoint: it begins again"
     else:
         beginning = _start_point(job, status, config, changes.accept_loss)
@@ -363,8 +365,6 @@ def _dead_hosts(job: Job, status: JobStatus) -> list[str]:
 
 def _begins_again(status: JobStatus, of_study: bool, config: Mapping[str, Any]) -> bool:
     """Return True if a job has no checkpoint, and runs again from the beginning instead of being refused."""
-    if not kind_of(config).has_checkpoints:
-        return True
     server, every = status.processes[0], config["job"].get("default_checkpoints")
     if every and any(one.skipped_checkpoint and one.checkpoint is None for one in status.processes):
         return of_study

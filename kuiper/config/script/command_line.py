@@ -60,7 +60,7 @@ def command_line(command: str, flags: Mapping[str, Any], references: References)
     Raises:
         SpecError: the command needs a shell, or names no program.
     """
-    words, variables = _split(command.strip(), references), {}
+    words, variables = split_words(command.strip(), references), {}
     while words and (assignment := _ASSIGNMENT.fullmatch(words[0])):
         variables[assignment[1]] = re.sub(r"^~(?=/|$)", "${HOME}", assignment[2])
         del words[0]
@@ -89,7 +89,8 @@ def variable_digests(line: CommandLine, environment: Mapping[str, str], secrets:
     return {name: hashlib.sha256(os.fsencode(environment[name])).hexdigest()[:8] for name in sorted(names)}
 
 
-def _split(command: str, references: References) -> list[str]:
+def split_words(command: str, references: References) -> list[str]:
+    """Split a text as a shell would, and resolve its references."""
     words: list[list[str]] = [[]]
     for token in _TOKEN.finditer(command):
         if token.lastgroup == "space":

@@ -19,11 +19,12 @@ from kuiper._base.score.names import (
     read_target,
 )
 from kuiper.config import trackers
-from kuiper.config.script.command_line import command_line, variable_digests
+from kuiper.config.script.command_line import command_line, split_words, variable_digests
 from kuiper.config.script.references import FLAGS, References
 from kuiper.config.script.shared_keys import values_under
 from kuiper.errors import SpecError
 from kuiper.results.conditions import NOT_GIVEN
+from kuiper.results.script_scores import is_numbered
 from kuiper.results.seed_references import PLACEHOLDER, SEED_REFERENCES, find_references
 from kuiper.results.wandb_run import with_variables
 from kuiper.script.curve import is_accuracy
@@ -152,9 +153,9 @@ def _read_script(made: ScriptComposition) -> dict[str, Any]:
     for name in written.keys() - SCRIPT.keys():
         remedy = f"{schema.nearest(name, SCRIPT)}; a flag is script.flags.{name}"
         made.report(f"script.{name}", "is not a key of a script", remedy)
-    script = {name: _checked(made, name, written.get(name)) for name in SCRIPT}
-    if script["gpus"] is None:
-        del script["gpus"]  # The identity of stored runs lacks it.
+    values = {name: _checked(made, name, written.get(name)) for name in SCRIPT}
+    # The identity of stored runs lacks the optional keys.
+    script = {name: value for name, value in values.items() if value is not None or SCRIPT[name].required}
     script["flags"] = {str(name): value for name, value in script["flags"].items()} | flags
     for name, value in script["flags"].items():
         is_by_label = isinstance(value, dict) and [type(each) for each in value.values()] == [dict]
@@ -196,7 +197,7 @@ def _refuse_settings_of_training(made: ScriptComposition) -> None:
     spec = made.spec
     refused: dict[tuple[str, ...], tuple[Any, str]] = {
         ("on_failure", "tolerate"): (spec.on_failure["tolerate"], "a script ends when one of its processes fails"),
-        ("recover", "every"): (spec.recover and spec.recover.every, "a script has no checkpoints"),
+        ("recover", "every"): (spec.recover and spec.recover.every, "a script saves its own checkpoints"),
     }
     for path, (value, reason) in refused.items():
         if value:
@@ -240,6 +241,11 @@ def _resolve(made: ScriptComposition, script: Mapping[str, Any]) -> None:
         )
         if digests := variable_digests(made.job["command_line"], os.environ, made.spec.secrets):
             made.job["variables"] = digests
+    if resume := script.get("resume"):
+        with made.reporting("script.resume"):
+            made.job["resume_words"] = split_words(resume.strip(), references(made.conf["seed"]))
+        if not is_numbered(script["scores"]):
+            made.report("script.resume", f"is {resume!r}, and no pattern reads the round", "add {step} to a pattern")
     if found := dict(find_references({"script": resolved(PLACEHOLDER)}, made.conf["seed"])):
         made.job[SEED_REFERENCES] = found
     if made.spec.varied is not None and not made.problems:

@@ -66,6 +66,7 @@ class ScriptJob(JobKind):
     def order(self, common: Order) -> Order:
         order = common | {"config": dict(self.config), "final_codes": [JobFailed.exit_code]}
         order["warm"] = _START if order.get("series") and len(self.config["processes"]) == 1 else None
+        order["default_checkpoints"] = not self.config["job"].get("recover")
         if order.pop("hang_factor", None):  # A script may be silent for long, so only `on_failure.hang` limits that.
             order["hang"] = None
         return order
@@ -124,7 +125,7 @@ class ScriptJob(JobKind):
             chosen = project_python(job["command_line"]["words"][0], spec.path.parent)
             rows.append(("python", chosen or f"{os.path.dirname(python)} comes first on PATH"))
         if recover := job.get("recover"):
-            rows.append(("recovery", f"begins again, {recover['attempts']} attempts in a row"))
+            rows.append(("recovery", f"from its own checkpoint, if any; {recover['attempts']} attempts in a row"))
         for rank, process in enumerate(processes):
             where = f"through {next(iter(spec.launcher))}" if spec.launcher else f"on {process['host']}"
             label, prefix = (process["name"], f"rank {rank} ") if processes[1:] else ("runs", "")
@@ -133,14 +134,14 @@ class ScriptJob(JobKind):
 
     def _score_rows(self) -> Rows:
         from kuiper._base.score.names import lower_is_better, read_target
+        from kuiper.results.script_scores import is_numbered
         from kuiper.script.curve import primary_score
-        from kuiper.script.patterns import STEP, Pattern, score_names
+        from kuiper.script.patterns import score_names
 
         script, primary = self.conf["script"], primary_score(self.conf)
         if not (names := score_names(script["scores"])):
             return [("scores", "none; script.scores reads them from the output")]
-        is_numbered = any(STEP in Pattern(pattern).names for pattern in script["scores"])
-        rounds = "by the printed round" if is_numbered else "each counting its own rounds"
+        rounds = "by the printed round" if is_numbered(script["scores"]) else "each counting its own rounds"
         rows = [("scores", f"{', '.join(names)}, {rounds}, from {', '.join(['the output', *script['files']])}")]
         rows.append(("primary", f"{primary.name}, {'lower' if primary.lower_is_better else 'higher'} is better"))
         for name, target in (self.conf["stop_at"] or {}).items():

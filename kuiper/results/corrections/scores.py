@@ -34,6 +34,10 @@ def advanced_by_search(run: StoredRun) -> Affected:
     return yes_if("the attack also calls it in its search" in run.text("ps/caveats.json"))
 
 
+def first_redraw(run: StoredRun) -> Affected:
+    return POSSIBLY if re.search(r"has two values.*%\||each redraw", run.text("ps/caveats.json")) else NO
+
+
 def peers_on_pooled_tests(run: StoredRun) -> Affected:
     plan = ScoringPlan.recorded(next(run.events("start"), {})) if run.declares("_own_models_") else None
     return yes_if(plan and plan.client_samples == OWN and not plan.client_mean)

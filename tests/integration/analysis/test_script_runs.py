@@ -193,3 +193,12 @@ def test_flags_and_seeds_without_effect_are_named(uses_seed: bool) -> None:
         assert "Identical curves" in text and "models" not in text and "lr 0.1 and 0.2" not in text
         assert all(f"pretrained true and false (with lr {lr})" in text for lr in (0.1, 0.2))
         assert ("seed 1 and 2" in text) is not uses_seed
+
+
+def test_counted_rounds_give_no_cost_in_rounds() -> None:
+    submit("counted", GRID, scores=["acc {top_1}"])  # The script prints them in rounds 2, 4 and 6.
+    runs = kuiper.load("counted")
+    assert set(means(kuiper.table(runs, value="rounds_to_target", target=60)).values()) == {None}
+    assert None not in means(kuiper.table(runs, value="time_to_target", target=60)).values()
+    output("report", "counted", "--target", "60", "--format", "md", "-o", "counted.md")
+    assert re.search(r"\| 2 of 2 +\| +– +\| +[\d.]+", Path("counted.md").read_text())

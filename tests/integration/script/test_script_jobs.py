@@ -334,6 +334,14 @@ def test_workers_that_never_end_follow_rank_0(tmp_path):
     [job] = submitted(project(tmp_path, WAITS + "if os.environ['RANK'] != '0':\n    wait_for('never')\n" + TRAIN, **THREE))
     assert len(curve(job)) == 3
     assert wait_over("job") == 0 and not status()["reason"]
+    assert "worker_1" in status()["caveats"]["processes left"]
+
+
+@pytest.mark.usefixtures("real_speed")
+def test_a_rank_may_go_on_saving_after_rank_0_has_ended(tmp_path):
+    source = "import os, time\nif os.environ['RANK'] == '1':\n    time.sleep(12)\n    open('client.txt', 'w')\n" + TRAIN
+    [job] = submitted(project(tmp_path, source, ps_ip="localhost", worker_ips=["localhost"]))
+    assert Path(job["run_dir"], "work/project/client.txt").exists() and not job["caveats"]
 
 
 def test_a_killed_process_of_a_group_takes_the_others_with_it(tmp_path):

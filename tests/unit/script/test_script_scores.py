@@ -1,5 +1,6 @@
 """Scores from printed lines: the patterns, the rounds, the caveats and the record."""
 
+import io
 import json
 import math
 import random
@@ -11,9 +12,10 @@ from kuiper.record.metrics import read_metrics
 from kuiper.record.perf import load_perf, scores_by_name
 from kuiper.results.script_scores import scores_by_round
 from kuiper.script import curve as curves
-from kuiper.script.curve import Curve
+from kuiper.script import record as records
+from kuiper.script.curve import CONTINUES, Curve
 from kuiper.script.patterns import score_names
-from kuiper.script.record import ScoreRecord
+from kuiper.script.record import KeptLines, ScoreRecord, kept_blocks
 from kuiper.script.sources import MAX_LINE, LineSplitter, WrittenFiles
 
 EXAMPLES = [json.loads(line) for line in Path(__file__).with_name("lines.jsonl").read_text().splitlines()]
@@ -30,6 +32,7 @@ def read(scores, output, block=10**9, **more):
     for start in range(0, len(data), block):
         curve.read(lines.add(data[start : start + block]), 0.0, "output")
     curve.read(lines.finish(), 0.0, "output")
+    curve.settle()
     return curve
 
 
@@ -172,3 +175,81 @@ def test_a_score_whose_source_names_no_round_is_in_doubt():
     curve = read(["Round {step}", "acc {top_1}"], "acc 90\n")
     curve.read("Round 50\n", 1.0, "files")
     assert "count as round 0" in curve.caveats(is_complete=True)["doubtful scores"]
+
+
+@pytest.mark.parametrize("block", [1, 10**9])
+@pytest.mark.parametrize("leave", [True, False])
+@pytest.mark.parametrize("is_nested", [True, False])
+def test_a_bar_of_tqdm_counts_as_last_shown(block, leave, is_nested):
+    tqdm, screen = pytest.importorskip("tqdm").tqdm, io.StringIO()
+    for epoch in (1, 2, 3):
+        for batch in (bar := tqdm(range(4), f"Epoch {epoch}", file=screen, leave=leave, mininterval=0)):
+            bar.set_postfix(acc=10 * epoch + batch)
+            list(tqdm(range(2 * is_nested), "inner", file=screen, leave=False, disable=not is_nested))
+    curve = read(["Epoch {step}{}acc={top_1}"], screen.getvalue(), block)
+    assert scores_of(curve) == {epoch: {"top_1": 10 * epoch + 3} for epoch in (1, 2, 3)} and not curve.caveats(is_complete=True)
+    curve = read(["Epoch {step}{}acc={top_1}"], screen.getvalue(), block, stop_at={"top_1": 21})
+    assert curve.is_over and scores_of(curve) == {1: {"top_1": 13}, 2: {"top_1": 23}}
+
+
+BAR = "100%|##| 2/2 [00:01<00:00, 2it/s, acc {}]"
+
+
+@pytest.mark.parametrize(("scores", "output", "expected", "is_doubtful"), [
+    (["acc {top_1}"], "\racc 10\racc 11\n\racc 20\racc 21\n", [11, 21], False),
+    (["acc {top_1}"], "acc 10\r\nacc 20\r\n", [10, 20], False),
+    (["Round {step} acc {top_1}"], "Round 1 acc 10\rRound 2 acc 20\r", [10, 20], False),
+    (["Round {step}", "acc {top_1}"], "Round 1\n\r   \racc 10\n\r   \rbest acc 20\n", [10], True),
+    (["Round {step}", "acc {top_1}"], f"Round 1\n\rtrain: {BAR.format(10)}\n\rtest: {BAR.format(20)}\n", [10], True),
+    (["Round {step}", "acc {top_1}"], f"Round 1\n\r{BAR.format(10)}\nbest acc 20\n", [10], True),
+])
+def test_only_a_redraw_replaces_a_value(scores, output, expected, is_doubtful):
+    curve = read(scores, output)
+    assert [each["top_1"] for each in scores_of(curve).values()] == expected and bool(curve.caveats(is_complete=True)) == is_doubtful
+
+
+def continued(attempts, scores=("Round {step}", "acc {top_1}", "val {validation_top_1}"), **more):
+    curve = Curve(conf_of(list(scores), **more))
+    for index, output in enumerate(attempts):
+        if index:
+            curve.read("", 0.0, CONTINUES)
+        curve.read(output, 0.0, "output")
+    curve.settle()
+    return curve
+
+
+@pytest.mark.parametrize(("second", "expected"), [
+    ("Round 5\nacc 5", [10, 50, 70, 90, 5]),
+    ("Round 3\nacc 3", [10, 50, 3]),
+    ("acc 50\nRound 3\nacc 3\nRound 4\nacc 4", [10, 50, 3, 4]),
+    ("loaded Round 2\nRound 3\nacc 3\nRound 4\nacc 4", [10, 50, 3, 4]),
+])
+def test_a_continued_curve_keeps_the_earlier_rounds_and_replaces_the_repeated_ones(second, expected):
+    curve = continued([ROUNDS, second])
+    assert {step: each["top_1"] for step, each in scores_of(curve).items()} == dict(enumerate(expected, 1))
+    assert not curve.caveats(is_complete=True)
+
+
+@pytest.mark.parametrize(("printed", "saved"), [(3, 1), (3, 2), (3, 3), (4, 1), (4, 4)])
+def test_patience_counts_every_round_of_a_continued_curve_once(printed, saved):
+    rounds = [f"Round {step}\nacc 50\nval {val}\n" for step, val in enumerate([5, 9, 8, 7, 6, 5, 4], 1)]
+    assert continued(["".join(rounds[:printed]), "".join(rounds[saved:])], patience=3).early_end["step"] == 5
+
+
+def test_counted_rounds_of_a_continued_script_are_in_doubt():
+    assert "{step}" in continued([ROUNDS, ROUNDS], ["acc {top_1}"]).caveats(is_complete=True)["doubtful scores"]
+
+
+def test_the_lines_with_scores_are_kept_beyond_the_limit_and_after_a_torn_block(tmp_path, monkeypatch):
+    monkeypatch.setattr(records, "MAX_KEPT_BYTES", 500)
+    curve = Curve(conf_of(["acc {top_1}"]))
+    for continues, values in ((False, range(1, 6)), (True, range(6, 11))):
+        kept = KeptLines(tmp_path, curve, continues)
+        for value in values:
+            kept.add(f"{'.' * 300}\nacc {value}", 0.0, "output")
+        kept.close()
+        with open(tmp_path / records.LINES, "ab") as file:
+            file.write(b'[0.0, "out')
+    for seconds, source, text in kept_blocks(tmp_path):
+        curve.read(text, seconds, source)
+    assert not kept.is_complete and scores_of(curve) == {value: {"top_1": value} for value in range(1, 11)}

@@ -231,3 +231,8 @@ def test_other_hosts_get_no_file_that_git_ignores_or_that_only_its_owner_may_rea
     for path in filter(Path.is_file, tmp_path.iterdir()):
         path.chmod(0o600 if path.name == ".env" else 0o644)
     assert set(projects.project_of(load(spec)).sizes) == {"main.py", "new.json"}
+
+
+def test_resume_needs_a_pattern_with_the_round(tmp_path):
+    [problem] = problems_of(project(tmp_path, script={"resume": "--resume", "scores": ["acc {top_1}"]}))
+    assert problem.key == "job_conf.script.resume" and "{step}" in problem.remedy
