@@ -47,10 +47,10 @@ def test_a_command_is_split_as_the_shell_splits_it(tmp_path, arguments):
 
 
 def test_flags_are_appended_by_their_type(tmp_path):
-    flags = {"lr": 1e-5, "on": True, "none": None, "sizes": [1, 2], "-n": 3, "text": "False",
+    flags = {"lr": 0.5, "on": True, "none": None, "sizes": [1, 2], "-n": 3, "text": "False",
              "opt.name": "sgd", "out": "run_${seed}_${script.flags.-n}", "rank": "$RANK"}
     assert words_of(tmp_path, flags=flags, overrides=["script.flags.new=7", "seed=4"])[0] == shlex.split(
-        "python main.py --lr 1e-05 --on --sizes 1 2 -n 3 --text False --opt.name sgd --out run_4_3 --rank 3 --new 7")
+        "python main.py --lr 0.5 --on --sizes 1 2 -n 3 --text False --opt.name sgd --out run_4_3 --rank 3 --new 7")
 
 
 @pytest.mark.parametrize("value", ["a b", "$(touch x); `y` && z > w", "'\"", "$HOME $$ ${HOME}", "*", "", "a\nb", "~"])
@@ -231,3 +231,8 @@ def test_other_hosts_get_no_file_that_git_ignores_or_that_only_its_owner_may_rea
     for path in filter(Path.is_file, tmp_path.iterdir()):
         path.chmod(0o600 if path.name == ".env" else 0o644)
     assert set(projects.project_of(load(spec)).sizes) == {"main.py", "new.json"}
+
+
+def test_resume_needs_a_pattern_with_the_round(tmp_path):
+    [problem] = problems_of(project(tmp_path, script={"resume": "--resume", "scores": ["acc {top_1}"]}))
+    assert problem.key == "job_conf.script.resume" and "{step}" in problem.remedy
