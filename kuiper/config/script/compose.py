@@ -200,7 +200,7 @@ def _refuse_settings_of_training(made: ScriptComposition) -> None:
         ("recover", "every"): (spec.recover and spec.recover.every, "a script saves its own checkpoints"),
     }
     for path, (value, reason) in refused.items():
-        if value:
+        if value and spec.varied is None:  # In a study of methods, these are for the others.
             made.problems.append(
                 Problem(spec.location(*path), ".".join(path), f"is {value:g}, and {reason}", "remove it")
             )

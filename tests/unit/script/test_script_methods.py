@@ -108,3 +108,9 @@ def test_a_script_is_the_same_job_whatever_else_the_study_has(spec):
 def test_a_study_of_both_kinds_must_be_simulated(spec):
     problem = refusal(lambda: spec(top={"mode": "cluster", "ps_ip": "localhost", "worker_ips": ["localhost:10"]}))
     assert problem.key == "study.methods" and "mode: simulate" in problem.remedy
+
+
+def test_a_method_has_the_other_keys_of_a_script(spec):
+    study = spec({"n": "${rounds}"}, own={"script.resume": "--resume last.pt", "script.gpus": 2}, top={"recover": {"every": 60}})
+    (_, config), _ = composed(study)
+    assert (config["conf"]["script"]["resume"], config["conf"]["script"]["gpus"]) == ("--resume last.pt", 2)
