@@ -76,20 +76,19 @@ def check_pack(reader: Reader, block: Mapping[str, Mapping[str, Any]], study: St
     path, pack = (BLOCK, "slurm", "pack"), block.get("slurm", {}).get("pack")
     if not pack or (study is None and reader.document.data.get("study")):  # its own problems have been reported
         return
-    methods = study.methods if study else ()
-    keys = [
-        *(study.conf_keys if study else ()),
-        *(f"script.{key}" for one in methods for key in one.settings.get("script") or ()),
-    ]
     if not (study and study.on_workers):
         message = f"is {pack}, and only the simulations of a study can be packed"
         reader.problem(path, message, "write `on_workers: true` in `study` to simulate each job, or leave out `pack`")
     elif study.parallel:
         remedy = "leave it out: each of the `pack` allocations runs as many simulations as fit in its `cpus`"
         reader.problem(("study", "parallel"), f"is {study.parallel}, and launcher.slurm.pack is set", remedy)
-    elif varied := [key for key in ("threads", "loader_workers", "pool", "script.gpus") if key in keys]:
+    elif varied := [key for key in ("threads", "loader_workers", "pool", "script.gpus") if _varies(study, key)]:
         message = f"is {pack}, and the jobs of the study need different numbers of cores or GPUs"
         reader.problem(path, message, f"write one study for each value of {varied[0]}, or leave out `pack`")
+
+
+def _varies(study: Study, key: str) -> bool:
+    return key in study.conf_keys or any(method.sets(key) for method in study.methods)
 
 
 def with_gpus(block: Mapping[str, Mapping[str, Any]], count: int | None) -> Mapping[str, Mapping[str, Any]]:

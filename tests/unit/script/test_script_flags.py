@@ -71,6 +71,12 @@ def test_the_bounds_of_a_search_are_numbers_and_argparse_can_read_what_it_draws(
     assert all(value.startswith("-0.0000") for _, value in arguments(load(tmp_path / "conf.yml")))
 
 
+def test_a_number_from_python_arrives_as_python_prints_it(tmp_path, monkeypatch):
+    monkeypatch.chdir(project(tmp_path).parent)
+    [config] = kuiper.check({"job_name": "a", "job_conf": {"script": {"command": "python main.py", "flags": {"x": [1e-5, 0.5]}}}})
+    assert config["job"]["command_line"]["words"][2:] == ["--x", "1e-05", "0.5"]
+
+
 def test_an_override_takes_any_name_of_a_flag(tmp_path):
     spec = load(project(tmp_path), ["script.flags.batch-size=8", "script.flags.-n=2"])
     assert arguments(spec) == [["--batch-size", "8", "-n", "2"]]
@@ -202,6 +208,12 @@ def test_a_study_does_not_reuse_a_job_that_had_all_cards(tmp_path, cards):
 def test_slurm_is_asked_for_the_gpus_of_a_script(tmp_path, options, expected):
     [config] = kuiper.check(project(tmp_path, script={"gpus": 2}, launcher={"slurm": options}))
     assert f"#SBATCH --gpus-per-task={expected}\n" in sbatch_script(config, "python", "agent", ["/run/ps"])
+
+
+def test_packed_jobs_must_need_equally_many_gpus(tmp_path):
+    study = {"on_workers": True, "methods": {"One": {}, "Two": {"script": {"command": "python main.py", "gpus": 2}}}}
+    key, text = refusal(project(tmp_path, study=study, launcher={"slurm": {"pack": 1}}))
+    assert key == "launcher.slurm.pack" and "script.gpus" in text
 
 
 def test_several_gpus_are_refused_for_several_ranks(tmp_path):
