@@ -159,7 +159,7 @@ def test_no_curve_has_a_cross_as_its_marker() -> None:
 
 
 @pytest.mark.parametrize("function, name, value", [
-    *((function, "target", value) for function in ("plot", "table") for value in (0.9, 101, float("nan"), "high", [90], True)),
+    *((function, "target", value) for function in ("plot", "table") for value in (0.9, 101, float("nan"), "high", [[90]], True)),
     ("table", "rows", ["aggregator"]), ("table", "value", 1), ("table", "baseline", "aggregator=krum"),
     ("plot", "band", "sd"), ("plot", "y", 3), ("plot", "panels", ["attack"]), ("plot", "output", 3),
 ])

@@ -13,7 +13,7 @@ import yaml
 import kuiper
 from kuiper.analysis import formats, loading
 from kuiper.analysis.comparison.layout import Layout
-from kuiper.analysis.notes import MethodsNote, merged
+from kuiper.analysis.notes import MethodsNote, Part, merged
 from kuiper.analysis.report.document import Report, Section
 from kuiper.analysis.report.page import page
 from kuiper.analysis.report.texts import markdown
@@ -161,9 +161,9 @@ def test_a_label_stays_as_typed_on_an_axis(tmp_path, label):
 
 
 def test_equal_notes_are_merged():
-    said = [("A", "lr 1 is at the edge."), ("B", "lr 2 is at the edge."), ("C", "lr 1 is at the edge.")]
-    notes = merged(MethodsNote.of("tuning range", [({"method": name}, f"{name}: {fact}")], advice="Widen it.") for name, fact in said)
-    assert notes == ["A, C: lr 1 is at the edge. Widen it.", "B: lr 2 is at the edge. Widen it."] and notes[0].code == "tuning range"
+    said = [("A", "lr 1"), ("B", "lr 2"), ("C", "lr 1")]
+    notes = merged(MethodsNote.of("tuning range", "At the edge", [Part({"method": name}, name, fact)], "Widen it.") for name, fact in said)
+    assert notes == ["At the edge (A, C: lr 1; B: lr 2). Widen it."] and notes[0].code == "tuning range"
 
 
 def test_a_report_begins_with_results():

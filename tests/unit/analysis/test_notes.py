@@ -19,7 +19,6 @@ import yaml
 import kuiper
 from kuiper import registry
 from kuiper.analysis import figure, tables
-from kuiper.analysis.notes import MethodsNote
 from kuiper.analysis.report.content import compose
 from kuiper.analysis.report.document import Grid
 from kuiper.analysis.study import notes_on
