@@ -121,8 +121,10 @@ class _Judge:
         if DATA_REWRITTEN in caveats or shares_more:
             return Finding(job.spec, Need.AGAIN, run, inputs={"data": CHANGED})
         faults = sorted(self._index.faults(run), key=lambda each: (not each.correction.is_marked, not each.is_certain))
-        is_of_release = UsedCode(run.run_dir).is_of_release  # Otherwise the changed code is reason enough.
-        for fault in [*faults, *(faults_of(StoredRun(run.run_dir), of_model=True) if is_of_release else ())]:
+        of_model = faults_of(StoredRun(run.run_dir), of_model=True)
+        # For other code than a release's, its change is reason enough.
+        is_of_release = bool(faults or of_model) and UsedCode(run.run_dir).is_of_release
+        for fault in [*faults, *(of_model if is_of_release else ())]:
             if fault.correction.affects == "time":
                 return Finding(job.spec, Need.AGAIN, run, keys=[fault.correction.subject])
             if fault.correction.is_marked or self._accept_code or is_of_release:
