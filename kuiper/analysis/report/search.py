@@ -39,7 +39,10 @@ def _candidate(tuning: Tuning, method: str, name: str) -> list[str]:
     if result.mean is None:
         text = result.mark
     elif choice.by == tuning.cost:
-        text = Unit.of([result.mean], choice.by.unit.strip()).text(result.mean)
+        winners = (
+            each.tried[each.chosen].mean for each in tuning.choices.values() if each.chosen and each.by == choice.by
+        )
+        text = Unit.of(winners, choice.by.unit.strip()).text(result.mean)
     else:
         text = f"not reached; {choice.by.label} " * (method in tuning.goals) + choice.by.text(result.mean)
     if result.mean is not None and result.mark:

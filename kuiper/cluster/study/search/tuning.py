@@ -8,7 +8,7 @@ from dataclasses import replace
 from functools import cache, partial
 from typing import Any, NamedTuple
 
-from kuiper._base.score import Score
+from kuiper._base.score import ACCURACY, Score
 from kuiper._base.score.names import (
     BYTES_TO_TARGET,
     TIME_TO_TARGET,
@@ -75,6 +75,13 @@ class Tuning(ABC):
         self.methods = methods_of(plan, axes, cells)
         self.goals: dict[str, Goal] = {}
         self.choices = {name: self._choice(name) for name, method in self.methods.items() if method.tuning}
+        if goal := self.goal:
+            unnamed, metric = self.cost, goal.metric
+            target = f"{goal.value:g}% {metric.label}" if metric.unit == "%" else f"{metric.label} {goal.value:g}"
+            self.cost = replace(unnamed, label=unnamed.label.replace("the target", target))
+            self.choices |= {
+                name: replace(one, by=self.cost) for name, one in self.choices.items() if one.by == unnamed
+            }
 
     @abstractmethod
     def config(self, cell: str) -> Mapping[str, Any]:
@@ -103,9 +110,9 @@ class Tuning(ABC):
     def _score(self, name: str, lower: bool | None = None) -> Score:
         plain = name.removeprefix(VALIDATION)
         primary = self.primary if name == self.primary.name else self.primary._per_model()
-        label, unit = (primary.label, primary.unit) if plain == primary.name else (label_of(plain), "")
+        known = {ACCURACY.name: ACCURACY, primary.name: primary}.get(plain) or Score(plain, label_of(plain))
         lower = lower_is_better(name, self.primary) if lower is None else lower
-        return Score(name, label if plain == name else f"validation {label}", unit, lower)
+        return Score(name, known.label if plain == name else f"validation {known.label}", known.unit, lower)
 
     def _choice(self, method: str) -> Choice:
         """Choose for one method. Runs that end at a target have similar scores, so their cost decides."""
