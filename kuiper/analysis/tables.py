@@ -33,7 +33,7 @@ def table(
     value: str | Sequence[str] | None = None,
     worst_over: str | None = None,
     *,
-    target: float | str | Target | None = None,
+    target: float | str | Target | Sequence[float | str] | None = None,
     baseline: Mapping[str, str | float] | None = None,
     std: bool = False,
     at: str | Budget = LAST,
@@ -48,13 +48,14 @@ def table(
             columns, what methods are compared under, such as the attack; "" for a single column; client for a
             column per client and one for their mean.
         value: a column of `Runs.summary`, or steps_to_target, rounds_to_target, time_to_target or bytes_to_target.
+            seconds/aggregate and the other phases: their mean wall time per step or round.
             None: the leading score, or steps_to_target if there is a target or a baseline.
             setup: the measured conditions of each configuration; the other arguments do not apply.
             A list gives one table of several values.
         worst_over: an axis; for each seed only the worst run along it counts. If it is the axis of the columns, these
             stay, and the worst case becomes one more column.
         target: of the leading score, in percent for an accuracy. None: that of each run's `stop_at`, or else nearly
-            the best on its dataset.
+            the best on its dataset. A list gives a column for each.
         baseline: {axis: value}. Each cost gets its speed-up over the entry with these values and otherwise its own.
             Without `value`, the table shows the speed-ups in steps, in time per step and in time.
         std: show the standard deviation in place of the confidence interval.
@@ -68,9 +69,11 @@ def table(
     first, *more = (dict.fromkeys(value) or [None]) if isinstance(value, list | tuple) else [value]
     for each in (first, *more):
         _check_types(runs, baseline, rows=rows, columns=columns, value=each, worst_over=worst_over)
-    if not isinstance(target, Target | None):
-        target = Target(runs.score, parse_target(target, runs.score, "target="))
-    request = Request(rows, columns, first, worst_over, target, baseline or {}, std, at, more_values=more)
+    goal, *goals = dict.fromkeys(
+        each if isinstance(each, Target | None) else Target(runs.score, parse_target(each, runs.score, "target="))
+        for each in ((target or [None]) if isinstance(target, list | tuple) else [target])
+    )
+    request = Request(rows, columns, first, worst_over, goal, baseline or {}, std, at, more, goals)
     return requested_table(runs, request)
 
 

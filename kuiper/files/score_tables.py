@@ -131,13 +131,13 @@ def _counters(table: Table) -> list[str]:
 
 
 def _labels(table: Table, column: str, key: str) -> list[str]:
-    """Return the values of a column that tells runs apart. Numbers get a decimal point."""
+    """Return the values of a column that tells runs apart. Equal numbers get one spelling."""
     if key == "seed":
         return [*map(str, table.integers(column))]
     labels = table.labels(column)
     warn_of_similar(labels, table.origin.path, key)
     mark = table.origin.mark or numerals.decimal_mark(labels) or "."
-    numbers = {text: numerals.parse(text, mark) for text in set(labels) if "," in (mark, *text)}
+    numbers = {text: numerals.parse(text, mark) for text in set(labels) if key != "method"}
     return [text if numbers.get(text) is None else f"{numbers[text]:.15g}" for text in labels]
 
 

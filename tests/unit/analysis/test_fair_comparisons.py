@@ -71,13 +71,13 @@ def parts(runs: Runs, title: str) -> list[Grid | Picture]:
     return next(each.parts for each in compose(runs, "", target=80).sections if each.title.startswith(title))
 
 
-@pytest.mark.parametrize("old, times, word", [(False, [2, 4], "train_clock"), (True, [12, 4], "clock")])
+@pytest.mark.parametrize("old, times, word", [(False, [2, 4], "excludes"), (True, [12, 4], "includes")])
 def test_train_clock_is_used_if_all_runs_have_it(run, old: bool, times: list[int], word: str) -> None:
     runs = kuiper.load(run("krum", [50, 90], pause=5), run("median", [50, 90], step=2, old=old))
     made = kuiper.table(runs, value="time_to_target", target=80)
-    assert [entry.mean for entry in made.cells.values()] == times and f"Time is {word}," in made.caption
+    assert [entry.mean for entry in made.cells.values()] == times and f"Time {word} evaluations" in made.caption
     assert [line.get_xdata()[-1] for line in kuiper.plot(runs, width="column").axes[0].lines] == times
-    assert f"time is {word}," in texts(runs, x="time")
+    assert f"time {word} evaluations" in texts(runs, x="time")
     assert [row[3][0] for row in parts(runs, "Time and")[0].rows] == [f"{time} s" for time in times]
     row = compare(average(runs), 80)[0]
     assert (row["time_to_target"], time_to_accuracy(runs[0], 80), runs[0].clock[-1]) == (12, 12, 12)

@@ -157,7 +157,7 @@ def test_files_with_the_same_names_in_two_folders_stay_apart(tmp_path):
 
 
 def test_the_values_of_an_axis_are_read_like_the_other_numbers(tmp_path):
-    table = write(tmp_path, "alpha;round;accuracy\n0,50;1;52,5\n5,0;1;60\niid;1;70\n")
+    table = write(tmp_path, "alpha;round;accuracy\n0,5;0;40\n5,0E-01;1;52,5\n5,0;1;60\niid;1;70\n")
     assert means(load_chosen([str(table)], axes=["alpha"]), rows="alpha", columns="") == {("0.5", ""): 52.5, ("5", ""): 60, ("iid", ""): 70}
 
 

@@ -117,7 +117,6 @@ CASES: dict[str, Callable[[], object]] = {
     **{label: pair(files={"ps/caveats.json": {"caveats": {label: "the reason"}}}) for label in LABELS},
     "different data": pair(dataset={"_name_": "iris"}),
     "different units": pair(rounds=20),
-    "different clocks": pair(clock="wall"),
     "different modes": pair(mode="cluster", clock="virtual"),
     "different environments": pair({"files": {"environment.json": {"packages": {"torch": "1"}}}}, files={"environment.json": {"packages": {"torch": "2"}}}),
     "different code": pair({"files": {"code.json": {"files": {"kuiper/run.py": "1"}}}}, files={"code.json": {"files": {"kuiper/run.py": "2"}}}),
@@ -257,6 +256,6 @@ def test_an_invalid_manifest_is_not_followed(files: Any) -> None:
 
 
 def test_json_has_the_sentence_of_a_caution(monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture) -> None:
-    CASES["different clocks"]()
+    CASES["different data"]()
     assert called(monkeypatch, "plot", "a", "b", "--x", "step", "--json") == 0
-    assert json.loads(capsys.readouterr().out)["cautions"] == ["Some clocks are virtual and others wall clocks: their times do not compare."]
+    assert json.loads(capsys.readouterr().out)["cautions"] == ["The runs have different data sets: their scores do not compare."]

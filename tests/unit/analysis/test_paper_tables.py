@@ -52,7 +52,7 @@ def grid(tmp_path: Path) -> Runs:
 def test_costs_and_speedups(grid: Runs, value: str, mean: float, shown: str, unit: str) -> None:
     made = table(grid, "c,e", "part,b", value, target=97, baseline={"c": 1}, std=True)
     fast, slow = made.cells["10, 5", "iid, 50"], made.cells["1, 5", "shards, 50"]
-    assert (fast.mean, fast.speedup, made.entry_text(fast)) == (mean, 3.5, f"{shown} (3.5×)")
+    assert (fast.mean, fast.speedup, made.entry_text(fast)) == (mean, 3.5, f"≤{shown} (≥3.5×)")
     assert (slow.mean, slow.best, made.entry_text(slow)) == (None, False, "1 of 2 not reached")
     assert made.cells["10, 5", "shards, 50"].speedup is None and "no speed-up" in made.notes[-1]
     assert unit in made.caption and "standard deviation" in made.caption
@@ -120,7 +120,7 @@ def test_only_paths_are_cut_at_a_slash() -> None:
 def test_worst_case_speedups_are_ranked_beside_a_method_without_one(tmp_path: Path) -> None:
     curves = {"1": [50, 98], "2": [98, 98], "3": [50, 50]}
     runs = study(tmp_path, {"c": [*curves], "attack": ["alie", "ipm"], "seed": ["1"]}, lambda c, *_: curves[c])
-    assert "**2.00×**" in str(table(runs, worst_over="attack", target=97, baseline={"c": 1}))
+    assert "**≥2.00×**" in str(table(runs, worst_over="attack", target=97, baseline={"c": 1}))
 
 
 def test_attack_success_leaves_out_runs_without_a_backdoor(tmp_path: Path) -> None:

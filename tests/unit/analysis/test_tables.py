@@ -165,7 +165,7 @@ def test_methods_of_two_tuned_studies_are_compared_in_one_column(tmp_path: Path,
         ("mine", ""): (91.5, True), ("median", ""): (71.5, False)}
     assert "Runs that were not tuned over the learning rate have the value 0.7." in made.notes
     shown = tables.table(runs, "aggregator,optimizer.lr", target=50, baseline={"aggregator": "median"})
-    assert {row: entry.speedup for (row, _), entry in shown.cells.items()} == {"mine, 0.7": 1, "median, 0.5": 1}
+    assert shown.bases == dict.fromkeys([("mine, 0.7", ""), ("median, 0.5", "")], ("median, 0.5", ""))
 
 
 def test_values_that_were_chosen_per_attack_do_not_split_a_method(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -186,7 +186,7 @@ def test_keys_that_change_together_give_no_diagonal_table(tmp_path: Path, rows: 
     names = ["none, average", "mine, clipped"] if rows else ["average, none", "clipped, mine"]
     assert {at: entry.best for at, entry in made.cells.items()} == {(names[0], ""): False, (names[1], ""): True}
     costs = tables.table(runs, rows, target=50, baseline={"local_update": "none"})
-    assert [entry.speedup for entry in costs.cells.values()] == [1, 1]
+    assert [costs.bases[at] for at in costs.cells] == [(names[0], "")] * 2
 
 
 def test_a_method_that_differs_from_each_baseline_in_another_key_shares_their_column(tmp_path: Path) -> None:

@@ -115,7 +115,7 @@ def test_each_column_of_a_tuned_study_is_ranked_by_itself(tmp_path) -> None:
     runs = Runs(kuiper.load(*folders), [{key: str(one) for key, one in cell.items()} for cell in cells], {"over": "batch_size"})
     made = kuiper.table(runs, target=80, baseline=BASELINE)
     random, oort = as_grid(made).rows
-    assert [shown[:5] for shown, _ in oort[3:]] == ["0.50×", "4.00×", "2.00×"]
+    assert [shown.split()[0] for shown, _ in oort[3:]] == ["≤0.50×", "4.00×", "≤2.00×"]
     assert [best for _, best in oort[1:]] == [not best for _, best in random[1:]] == [False, True, False, True, True]
     above, below = text(made, "latex").split(r"\bottomrule")
     assert len(re.findall(r"\.[ }]", re.search(r"\\caption.*", above)[0])) == 2 and "Bold" in below and "was chosen" in below
@@ -124,7 +124,7 @@ def test_each_column_of_a_tuned_study_is_ranked_by_itself(tmp_path) -> None:
 @pytest.mark.parametrize("side", ["random", "oort"])
 @pytest.mark.parametrize("score, reason, speedup", [(50, "not reached", "–"), (0, "diverged", "2 of 3 seeds")])
 def test_a_seed_that_misses_the_target_is_shown(tmp_path, side, score, reason, speedup) -> None:
-    folders = [written(tmp_path, [score if (name, seed) == (side, 2) else 90], selector=name, seed=seed) for name in ("random", "oort") for seed in SEEDS]
+    folders = [written(tmp_path, [20, score if (name, seed) == (side, 2) else 90], selector=name, seed=seed) for name in ("random", "oort") for seed in SEEDS]
     rows = {row[0][0]: row[1:] for row in as_grid(kuiper.table(kuiper.load(*folders), target=80, baseline=BASELINE)).rows}
     assert f"1 of 3 {reason}" in rows[side][0][0] and not any(best for _, best in rows[side])
     assert all(speedup in shown for shown, _ in rows["oort"][2:])
@@ -135,7 +135,7 @@ def test_a_seed_that_misses_the_target_is_shown(tmp_path, side, score, reason, s
 ])
 def test_each_row_follows_its_own_baseline(tmp_path, options, expected) -> None:
     seconds = {("random", "a"): 2.0, ("oort", "a"): 1.0, ("random", "b"): 12.0, ("oort", "b"): 4.0}
-    runs = kuiper.load(*(written(tmp_path, [90], each, selector=name, attack=attack) for (name, attack), each in seconds.items()))
+    runs = kuiper.load(*(written(tmp_path, [20, 90], each, selector=name, attack=attack) for (name, attack), each in seconds.items()))
     grid = as_grid(kuiper.table(runs, target=80, baseline=BASELINE, at="best", **options))
     assert [row[-2] for row in grid.rows] == [entry for each in expected for entry in (("1.00×", False), (f"{each}.00×", True))]
     assert {*map(len, grid.rows)} == {len(grid.header)}
