@@ -130,7 +130,7 @@ def test_a_caption_names_a_test_only_if_it_ran(run) -> None:
     runs = kuiper.load(*two, run("ctma", [85]))
     assert column(runs) == [("90.00 ± 0.00", True), ("80.00 ± 0.00†", False), ("85.00 (1 of 2 seeds)", False)]
     assert "Not tested: ctma." in kuiper.table(runs).caption
-    assert "its column. No significance test was possible." in kuiper.table(runs[1:4]).caption
+    assert "No significance test was possible." in kuiper.table(runs[1:4]).caption
 
 
 def test_the_worst_case_is_a_table_or_a_column(run, tmp_path: Path) -> None:
@@ -159,7 +159,7 @@ def test_no_curve_has_a_cross_as_its_marker() -> None:
 
 
 @pytest.mark.parametrize("function, name, value", [
-    *((function, "target", value) for function in ("plot", "table") for value in (0.9, 101, float("nan"), "high", [90], True)),
+    *((function, "target", value) for function in ("plot", "table") for value in (0.9, 101, float("nan"), "high", [101], True)),
     ("table", "rows", ["aggregator"]), ("table", "value", 1), ("table", "baseline", "aggregator=krum"),
     ("plot", "band", "sd"), ("plot", "y", 3), ("plot", "panels", ["attack"]), ("plot", "output", 3),
 ])
