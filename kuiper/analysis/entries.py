@@ -291,7 +291,7 @@ def cost_entry(runs: Iterable[Run], target: Target, x: X) -> Entry:
     entry = _entry(outcomes, cost_named("steps_to_target", target, ""), is_cost=True)
     marks = {index: target.marks(run, x) for index, run in enumerate(runs) if index in entry.values}
     entry.marks = {index: labels for index, labels in marks.items() if labels}
-    entry.bound = "≤" * any(target.is_reached_at_once(runs[index]) for index in entry.values)
+    entry.bound = "≤" * any(target.is_reached_at_once(run) for at, run in enumerate(runs) if at in entry.values)
     return entry
 
 

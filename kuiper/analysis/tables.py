@@ -48,6 +48,7 @@ def table(
             columns, what methods are compared under, such as the attack; "" for a single column; client for a
             column per client and one for their mean.
         value: a column of `Runs.summary`, or steps_to_target, rounds_to_target, time_to_target or bytes_to_target.
+            seconds/aggregate and the other phases: their mean wall time per step or round.
             None: the leading score, or steps_to_target if there is a target or a baseline.
             setup: the measured conditions of each configuration; the other arguments do not apply.
             A list gives one table of several values.

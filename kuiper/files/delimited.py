@@ -25,7 +25,7 @@ _TOTAL = re.compile(r"\s*((grand )?totals?|sum):?\s*", re.IGNORECASE)
 def batches(path: str | Path, columns: Columns, size: int) -> Iterator[Table]:
     """Yield the rows of a file in batches of at most `size`."""
     with open_text(path) as stream:
-        yield from stream_batches(stream, path, columns, size)
+        yield from stream_batches(stream, path, columns, min(size, _BATCH_ROWS))
 
 
 def stream_batches(stream: TextIO, path: str | Path, columns: Columns, size: int) -> Iterator[Table]:
@@ -37,7 +37,7 @@ def stream_batches(stream: TextIO, path: str | Path, columns: Columns, size: int
     ignore_rest = columns.ignore_rest and needed == len(positions)
     numbers = (cells[at] for _, cells in sample[has_header:] for at in positions.values() if at < len(cells))
     origin = Origin(path, dialect.separator, numerals.decimal_mark(numbers))
-    size = max(1, min(size, _BATCH_ROWS, MAX_BATCH_CELLS // max(expected, 1)))
+    size = max(1, min(size, MAX_BATCH_CELLS // max(expected, 1)))
     lines: list[int] = []
     rows: list[Sequence[str]] = []
 
