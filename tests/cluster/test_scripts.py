@@ -185,9 +185,14 @@ def test_a_script_is_requeued_at_the_time_limit_while_it_gets_further(slurm, tmp
             gates.open(step)
             gates.close(*[step] * (kind == "plain"))
             slurm.run("scontrol", "update", f"JobId={number}", "StartTime=now+2")  # a node refuses a start in the same second
-    output("wait", "job", code=0 if allocations == 3 else 100)
-    assert curve(status("job")) == {step: value for step, value in continuing.ROUNDS.items() if allocations == 3 or step < 5}
-    assert ("kuiper resume" in status("job")["reason"]) == (not recover)
+    if kind == "plain":  # It is not requeued. The watcher goes on with its limited attempts.
+        wait_for(lambda: number not in slurm.run("squeue", "-h", "-o", "%i").split())
+        assert Path(status("job")["run_dir"], "slurm.log").read_text().count("is queued again") == 1
+        output("stop", "job")
+        return
+    output("wait", "job", code=0 if recover else 100)
+    assert curve(status("job")) == {step: value for step, value in continuing.ROUNDS.items() if recover or step < 5}
+    assert ("recover: true" in status("job")["reason"]) == (not recover)
 
 
 def test_a_worker_whose_setup_fails_ends_the_job(lab, tmp_path):

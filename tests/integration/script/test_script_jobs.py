@@ -11,7 +11,7 @@ from pathlib import Path
 
 import pytest
 
-from kuiper.agent import processes
+from kuiper.agent import processes, timeouts
 from kuiper.work import folder as work_folder
 from tests.support.cards import Smi
 from tests.support.faults import wait_for
@@ -337,8 +337,8 @@ def test_workers_that_never_end_follow_rank_0(tmp_path):
     assert "worker_1" in status()["caveats"]["processes left"]
 
 
-@pytest.mark.usefixtures("real_speed")
-def test_a_rank_may_go_on_saving_after_rank_0_has_ended(tmp_path):
+def test_a_rank_may_go_on_saving_after_rank_0_has_ended(tmp_path, monkeypatch):
+    monkeypatch.delenv(timeouts.SCALE)
     source = "import os, time\nif os.environ['RANK'] == '1':\n    time.sleep(12)\n    open('client.txt', 'w')\n" + TRAIN
     [job] = submitted(project(tmp_path, source, ps_ip="localhost", worker_ips=["localhost"]))
     assert Path(job["run_dir"], "work/project/client.txt").exists() and not job["caveats"]
