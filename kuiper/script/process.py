@@ -54,7 +54,7 @@ class ScriptProcess:
         self._config, self._rank = order["config"], rank
         self._python = (order["choose_python"] and command.active_python()) or python
         self.folder = run_dir / self._config["processes"][rank]["name"]
-        self._snapshot, self._signals = Path(order["cwd"]), self.folder / ".signals"
+        self._snapshot, self._signals = Path(order["cwd"]), self.folder / f".signals-{os.urandom(4).hex()}"
         self.group: Group | None = None
         if len(self._config["processes"]) > 1:
             from kuiper.script import group  # Sockets are slow to import, and most jobs have one process.
@@ -99,14 +99,13 @@ class ScriptProcess:
             self._supervise()
             has_succeeded = True
         except BaseException as error:
-            was_killed = not isinstance(error, KuiperError) or (
-                isinstance(error, ScriptFailed) and error.code in _KILLED
-            )
+            was_killed = error.code in _KILLED if isinstance(error, ScriptFailed) else not isinstance(error, JobFailed)
             if self.group:
                 self.group.announce_end(False, getattr(error, "is_final", False), was_killed)
             raise
         finally:
             self._is_closing = True
+            files.remove(str(self._signals))
             if self._script:
                 self._script.end(0.0)
             if self._scoring:
@@ -138,7 +137,6 @@ class ScriptProcess:
         self._python = command.project_python(words[0], self._work.original) or self._python
         if self._rank == 0:
             self._scoring = Scoring(self.folder, self._config, self._work.start, earlier, self._must_continue)
-        files.remove(str(self._signals))
         env[SIGNALS] = str(self._signals)
         self._script = RunningScript(words, command.with_project_copy(env, self._work), self._work.start)
         return words
@@ -150,7 +148,8 @@ class ScriptProcess:
         interruption = self._follow(script)
         was_ended = script.is_ending
         self._drain(script)
-        code = -signal.SIGTERM if self._has_handled_sigterm() and not script.code else script.code or 0
+        handled = self._signals.read_bytes() if self._signals.exists() else b""
+        code = -signal.SIGTERM if signal.SIGTERM in handled else script.code or 0  # Its handler may exit with 0.
         if self._scoring:
             self._scoring.finish(script, was_cut_off=was_ended or code < 0, has_failed=code != 0)
         if self._is_stopped and was_ended:
@@ -174,12 +173,6 @@ class ScriptProcess:
                 if self._is_stopped:
                     raise _Stopped
                 time.sleep(TICK / 5)
-
-    def _has_handled_sigterm(self) -> bool:
-        """Return True if the script has got SIGTERM. Its handler may have ended it early with exit code 0."""
-        received = self._signals.read_bytes() if self._signals.exists() else b""
-        files.remove(str(self._signals))
-        return signal.SIGTERM in received
 
     def _follow(self, script: RunningScript) -> KuiperError | None:
         """Read the script's output until it has ended. Return the failure of another process, if that has ended it."""

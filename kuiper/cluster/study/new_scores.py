@@ -57,8 +57,10 @@ def apply_scores(run: Job, config: Mapping[str, Any]) -> None:
     stored = ledger.config_of(run)
     stored["conf"]["script"]["scores"] = config["conf"]["script"]["scores"]
     stored["conf"]["primary_metric"] = config["conf"]["primary_metric"]
+    left = (run.final or {}).get("caveats", {}).get(caveats.PROCESSES_LEFT)  # It may be from another rank.
+    earlier = ({caveats.PROCESSES_LEFT: left} if left else {}) | caveats.recorded(here)
     with tempfile.TemporaryDirectory() as made:
-        read_again(lines, stored, _state(run), caveats.recorded(here), Path(made))
+        read_again(lines, stored, _state(run), earlier, Path(made))
         contents = {name: path.read_bytes() for name in FILES if (path := Path(made, name)).exists()}
     contents = {caveats.FILE: json.dumps({"caveats": {}}).encode()} | contents
     if first.host != LOCAL and not run.origin:  # Otherwise `collect` would bring the earlier scores back.

@@ -36,8 +36,7 @@ def log_signals(path: str) -> None:
     A script may end its own helpers with SIGTERM, so this leaves out children, and the background commands of a shell,
     which ignore SIGINT.
     """
-    import signal
-
+    signal = __import__("_signal")  # Importing `signal` now would hide a script's own module of that name.
     if signal.getsignal(signal.SIGINT) != signal.SIG_IGN and hasattr(os, "register_at_fork"):
         signal.set_wakeup_fd(os.open(path, os.O_WRONLY | os.O_APPEND | os.O_CREAT | os.O_NONBLOCK, 0o600))
         os.register_at_fork(after_in_child=lambda: signal.set_wakeup_fd(-1))

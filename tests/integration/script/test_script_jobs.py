@@ -335,6 +335,8 @@ def test_workers_that_never_end_follow_rank_0(tmp_path):
     assert len(curve(job)) == 3
     assert wait_over("job") == 0 and not status()["reason"]
     assert "worker_1" in status()["caveats"]["processes left"]
+    [again] = submitted(project(tmp_path, (tmp_path / "main.py").read_text(), {"scores": ["train loss {loss}"]}, **THREE))
+    assert again["run_id"] == job["run_id"] and "worker_1" in again["caveats"]["processes left"]
 
 
 def test_a_rank_may_go_on_saving_after_rank_0_has_ended(tmp_path, monkeypatch):
