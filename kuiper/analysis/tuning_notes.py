@@ -155,7 +155,8 @@ def _on_target(tuning: Tuning, method: str, chosen: str, names: DisplayNames) ->
         yield Note("tuning", f"No candidate reached the target in every run, so the last {choice.by.label} decided"), ""
     elif goal and goal.cost == STEPS_TO_TARGET:
         time_of = partial(tuning.cost_to, goal._replace(cost=TIME_TO_TARGET))
-        rule, ratios = Rule(choice.by, time_of, tuning.metric, tuning.outcome), {}
+        rule = Rule(choice.by, time_of, tuning.metric, tuning.outcome)
+        ratios: dict[str, float] = {}
         candidates = without(tuning.methods[method].tuning, choice.ignored)
         with suppress(HostError, RecordError):  # The results do not depend on the records of other candidates.
             times = {name: rule.result(seeds) for name, seeds in candidates.items()}

@@ -13,8 +13,6 @@ from typing import Any
 import pytest
 
 from kuiper.agent import processes
-from kuiper.cluster.restart.changes import Changes
-from kuiper.cluster.restart.resume import resume
 from kuiper.cluster.runs import ledger
 from kuiper.cluster.runs.ledger import config_of
 from kuiper.identity.configuration import configuration_key

@@ -22,13 +22,13 @@ def tuning_grids(tuning: Tuning, names: DisplayNames) -> list[Grid]:
     def grid(rows: list[Row], caption: str) -> Grid:
         return renamed(Grid(header, rows, caption, keys=len(methods)), names, [*methods, *plan.space])
 
-    rows = []
+    rows: list[Row] = []
     for method, choice in tuning.choices.items():
         for name in choice.tried:
             texts = [*map(tuning.labels(method).__getitem__, methods), *_candidate(tuning, method, name)]
             rows.append([(text, name == choice.chosen) for text in texts])
     every = grid(rows, f"All candidates, by {how}. Bold: chosen.")
-    winners = [[(text, False) for text, _ in row] for row in rows if row[0][1]]
+    winners: list[Row] = [[(text, False) for text, _ in row] for row in rows if row[0][1]]
     return [grid(winners, f"Chosen values: those with {how}."), every] if len(rows) > FEW else [every]
 
 
