@@ -21,7 +21,7 @@ COMMAND, OWN_TRAINING = "script.command", "kuiper"
 """The key that tells scripts from kuiper's own training, and its value for the latter."""
 FUNCTIONS = ("train_step", "local_update", "server_update", "server_message", "server_select", "peer_update")
 """These keys are named only if they are set."""
-_SETS_ENGINE = ("model", "train_step", "local_update", "grad_accumulation")  # `engine: auto` follows from these
+_SETS_ENGINE = ("model", "loss", "train_step", "local_update", "grad_accumulation")  # these decide `engine: auto`
 NEUTRAL = {"availability": "always", "selector": "random", "server_optimizer": "average"}
 """Choices that, like `none`, do not tell a run from one whose algorithm lacks the group."""
 _PARTS = 3  # that a label shows before it leaves out what is not needed to tell runs apart

@@ -16,8 +16,8 @@ from kuiper.compat.keys import comparable, with_defaults
 CHANGED_IN = (0, 12, 0)
 """The last release that changed a default."""
 KEYS = (
-    "aggregator", "algorithm", "attack", "buffers", "central_dp", "client_test", "compressor", "f", "local_dp",
-    "own_samples", "partition", "pre_aggregator", "schedule", "scores", "selector", "server_attack",
+    "aggregator", "algorithm", "attack", "buffers", "central_dp", "client_test", "compressor", "engine", "f",
+    "local_dp", "own_samples", "partition", "pre_aggregator", "schedule", "scores", "selector", "server_attack",
     "worker_momentum",
 )  # fmt: skip
 """The keys of job_conf whose default, or a default of whose parameters, is not the same in all releases."""

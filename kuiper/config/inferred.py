@@ -81,7 +81,9 @@ def default_task(conf: Conf, of_dataset: str | None, otherwise: str) -> Setting:
 def default_engine(conf: Conf) -> str:
     """Return the engine that `engine: auto` stands for."""
     needs_one_node = any(conf[key] for key in STEPS) or conf["grad_accumulation"] > 1
-    return "sequential" if needs_one_node else str(conf["model"].get("_engine_", "sequential"))
+    # With this loss, the sequential engine has a faster way than the batched one to compute many nodes together.
+    is_stacked = conf["model"].get("_name_") == "softmax" and conf["loss"] == "cross_entropy"
+    return "sequential" if needs_one_node or is_stacked else str(conf["model"].get("_engine_", "sequential"))
 
 
 def averages(conf: Conf) -> bool:

@@ -49,6 +49,12 @@ def _step_as(key: str, name: str = "own") -> Callable[[Job], Job | None]:
     return change
 
 
+def _other_engine(job: Job) -> Job:
+    is_stacked = job.declared("model").get("_name_") == "softmax" and job.loss.endswith(" cross_entropy") and "_target_" not in job.conf.get("loss", "")
+    default = "sequential" if is_stacked else job.declared("model").get("_engine_", "")
+    return job.changed(engine="sequential" if job.conf.get("engine", "auto").replace("auto", default) == "batched" else "batched")
+
+
 def _aligned(changed: Job, original: Job, root: Path) -> Job:
     """Give a changed job the original's value of each setting that `check` reports as a hidden difference, and of no other."""
     configs = [compose(loaded(job, root), True) for job in (original, changed)]
@@ -139,7 +145,7 @@ OBJECTS = {
     "own optimizer": lambda job: None if job.has("optimizer=anytime") else _own("optimizer")(job),
     "own metric": lambda job: None if job.has("task=custom") else _own("metrics")(job),
     "own evaluate": lambda job: None if job.has("task=custom") else _own("evaluate")(job),
-    "engine": lambda job: job.changed(engine="sequential" if job.conf.get("engine", "auto").replace("auto", job.declared("model").get("_engine_", "")) == "batched" else "batched"),
+    "engine": _other_engine,
 }
 PLACEMENTS = {
     "processes": lambda job: job.changed(clock="wall" if job.has("transport=collective") else "virtual"),

@@ -56,7 +56,8 @@ def test_an_unaffected_run_loads_without_a_warning(home: Path) -> None:
 
 def test_it_is_not_reused_even_if_its_code_is_accepted(home: Path) -> None:
     def found(name: str) -> Any:
-        [job], wanted = ledger.find(name), composed(load(home / "specs" / f"{name}.yml"), simulate=True)
+        [job] = ledger.find(name)
+        wanted = composed(load(home / "specs" / f"{name}.yml", [f"engine={ledger.config_of(job)['conf']['engine']}"]), simulate=True)
         job.spec_hash = spec_hash(*wanted[0])  # the stored one is that of another home folder
         job.save()
         [one] = search(wanted, accept_code=True)

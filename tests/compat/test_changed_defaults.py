@@ -20,6 +20,7 @@ from tests.compat.stored import RELEASES, VERSIONS, expected
 from tests.support.releases import may_round_differently
 
 OLD_VALUES = {
+    "finished": ["engine=batched"],
     "default_overcommit": ["algorithm.overcommit=1.3"],
     "default_fednova_work": ["algorithm.local_epochs=1.0"],
     "default_local_only": ["algorithm.clients_per_round=10"],
@@ -84,9 +85,9 @@ def test_the_run_is_reused_only_with_the_old_value(name, home):
         job.save()
         return search([(one, config)], accept_code=True)[0], configuration_key(config) == configuration_key(stored)
 
-    found, is_averaged = finding([])
+    found, is_averaged = finding([] if name == "finished" else [f"engine={stored['conf']['engine']}"])
     assert found.need is Need.AGAIN and "the default of" in found.because and not is_averaged
-    found, is_averaged = finding(OLD_VALUES[name])
+    found, is_averaged = finding([*OLD_VALUES[name], f"engine={stored['conf']['engine']}"])
     assert (found.need, found.job.run_id, is_averaged) == (Need.DONE, job.run_id, True), found.because
 
 

@@ -21,7 +21,7 @@ from pathlib import Path
 from typing import Any
 
 from evals.machine import measured_with
-from evals.speed.ported.repository import JOBS
+from evals.speed.ported.repository import EVAL_INTERVAL, JOBS
 
 HERE = Path(__file__).parent
 Row = tuple[str, str, float]
@@ -55,19 +55,20 @@ class Project:
         return [list(map(float, line.split())) for line in self._notes.read_text().splitlines()]
 
     def spec(self, job: str, client: dict[str, Any], data: dict[str, Any], **more: Any) -> str:
-        """Write the spec of a job, given the further keys of its `local_update` and its `dataset`."""
+        """Write a spec with the keys of docs/tutorial.md, given further ones of its `local_update` and `dataset`."""
         settings = JOBS[job]
         fedavg = {"clients_per_round": settings["per_round"], "local_epochs": 1}
         conf = {
             "algorithm": {"fedavg": fedavg | {"weighting": "uniform"}},
             "dataset": {"_target_": "repository.get_data", "job": job} | data,
+            "sample_device": "cpu",
             "model": {"_target_": "repository.get_model", "job": job},
             "task": "classification",
             "local_update": {"_target_": "port.client", "job": job} | client,
             "num_workers": settings["clients"],
             "batch_size": settings["batch"],
             "rounds": settings["rounds"],
-            "eval_interval": settings["rounds"],
+            "eval_interval": EVAL_INTERVAL,
         }
         spec = {"job_name": "port", "mode": "simulate", "allow": ["port", "repository"], "job_conf": conf | more}
         (self.folder / "port.yml").write_text(json.dumps(spec))
@@ -108,7 +109,9 @@ def reads(project: Project, turns: int) -> Iterator[Row]:
 
 def programs(project: Project, turns: int) -> Iterator[Row]:
     """Compare the wall time of whole programs, with their imports."""
-    for job, name in {"many": "100 small clients, an MLP", "silos": "four large clients, a CNN"}.items():
+    names = {"many": "100 small clients, an MLP", "silos": "four large clients, a CNN"}
+    names |= {f"{job}_tenth": f"{name}, a tenth of the samples" for job, name in names.items()}
+    for job, name in names.items():
         submit = "submit", project.spec(job, {}, {}), "--follow"
         times = [(project.kuiper(*submit), project.python("repository.py", job)) for _ in range(turns)]
         ours, theirs = map(statistics.median, zip(*times, strict=True))

@@ -11,9 +11,12 @@ from torch.utils.data import DataLoader, Dataset, Subset, TensorDataset
 
 JOBS = {
     "many": {"clients": 100, "per_round": 10, "samples": 600, "batch": 10, "rounds": 20},
-    "silos": {"clients": 4, "per_round": 4, "samples": 2500, "batch": 32, "rounds": 5},
+    "silos": {"clients": 4, "per_round": 4, "samples": 2500, "batch": 32, "rounds": 6},
+    "many_tenth": {"clients": 100, "per_round": 10, "samples": 60, "batch": 10, "rounds": 20},
+    "silos_tenth": {"clients": 4, "per_round": 4, "samples": 250, "batch": 32, "rounds": 6},
     "small": {"clients": 4, "per_round": 2, "samples": 600, "batch": 32, "rounds": 2},
 }
+EVAL_INTERVAL = 2
 
 
 class Share(Dataset):
@@ -68,7 +71,7 @@ def get_data(job, kind="images", held=1.0):
 
 
 def get_model(job):
-    if job != "silos":
+    if not job.startswith("silos"):
         return nn.Sequential(nn.Flatten(), nn.Linear(784, 200), nn.ReLU(), nn.Linear(200, 10))
     first, second = ([nn.Conv2d(*channels, 5), nn.MaxPool2d(2), nn.ReLU()] for channels in ((1, 20), (20, 50)))
     return nn.Sequential(*first, *second, nn.Flatten(), nn.Linear(800, 10))
@@ -83,15 +86,20 @@ def train(job, model, dataset, indices):
     return model.state_dict()
 
 
+@torch.no_grad()
+def accuracy(model, dataset):
+    correct = sum(int((model(images).argmax(1) == labels).sum()) for images, labels in DataLoader(dataset, 100))
+    return correct / len(dataset)
+
+
 def main(job):
     (train_set, test_set, shares), model, settings = get_data(job), get_model(job), JOBS[job]
-    for _ in range(settings["rounds"]):
+    for step in range(1, settings["rounds"] + 1):
         chosen = np.random.choice(settings["clients"], settings["per_round"], replace=False)
         weights = [train(job, copy.deepcopy(model), train_set, shares[client]) for client in chosen]
         model.load_state_dict({name: sum(each[name] for each in weights) / len(weights) for name in weights[0]})
-    with torch.no_grad():
-        correct = sum(int((model(images).argmax(1) == labels).sum()) for images, labels in DataLoader(test_set, 100))
-    print("accuracy", correct / len(test_set))
+        if step % EVAL_INTERVAL == 0:
+            print("accuracy", accuracy(model, test_set))
 
 
 if __name__ == "__main__":

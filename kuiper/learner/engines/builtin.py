@@ -24,6 +24,7 @@ from kuiper._base.memory.buffers import empty_like
 from kuiper._base.memory.pieces import Sink, into, is_large, is_split
 from kuiper._base.user_code import trial_calls
 from kuiper.data.source import Batch
+from kuiper.data.targets import kind_of
 from kuiper.errors import SpecError
 from kuiper.learner.batches import Batches
 from kuiper.learner.engines.training import Columns, LocalTraining, utilities
@@ -200,7 +201,10 @@ class Batched:
         self.model = model
         self.batches = batches
         at_once = _ON_CPU if model.theta.is_cpu else _ON_GPU
-        self.chunk_size = max(1, at_once // (model.size + batches.batch_size * batches.data.sample_values))
+        data = batches.data
+        has_logits_per_token = data.vocabulary and kind_of(data.targets) == "tokens"
+        values = data.sample_values * (data.classes if has_logits_per_token else 1)
+        self.chunk_size = max(1, at_once // (model.size + batches.batch_size * values))
         self._losses = vmap(self._node_losses)
         self._try()
 

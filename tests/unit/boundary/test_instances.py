@@ -13,7 +13,7 @@ from torch.nn.utils import parametrizations
 
 from kuiper.boundary.calling import UserFunction
 from kuiper.boundary.objects import Objects
-from kuiper.boundary.sandbox import sandbox
+from kuiper.boundary.sandbox import ModuleSandbox, sandbox
 
 
 class ListOfParameters:
@@ -169,6 +169,22 @@ def test_a_sandbox_undoes_changes_inside_attributes():
         model.memory.append(1)
         model.prototypes += 1
     assert (model.args.temperature, model.options, model.memory, model.prototypes.tolist()) == (1, {"p": 0.5}, [], [0, 0])
+
+
+def test_a_reused_sandbox_undoes_each_block_and_keeps_what_happens_between_them():
+    model = nn.Linear(2, 2)
+    model.seen, model.scale = {"nodes": []}, torch.ones(1)
+    reused = ModuleSandbox(model)
+    between = [lambda: None, lambda: None, lambda: model.scale.data.add_(1), lambda: model.seen.update(nodes=[7]), lambda: model.bias.data.add_(1)]
+    for node, change in enumerate(between):
+        change()
+        before = copy.deepcopy((model.seen, model.scale.tolist(), model.bias.tolist()))
+        with reused.undoing():
+            model.seen["nodes"].append(node)
+            model.scale.data.mul_(3)
+            model.bias.data.zero_()
+            model.last = node
+        assert (model.seen, model.scale.tolist(), model.bias.tolist()) == before and not hasattr(model, "last")
 
 
 def test_a_sandbox_takes_a_model_that_has_kept_an_activation_under_vmap():

@@ -47,6 +47,14 @@ def complaints(job, **how):
     return caught.value.problems
 
 
+@pytest.mark.parametrize("conf, engine", [
+    ({"model": "softmax"}, "sequential"), ({"model": "softmax", "loss": "mse"}, "batched"),
+    ({"model": "softmax", "dataset": "synthetic_regression"}, "batched"), ({"model": "bigram", "dataset": "synthetic_text"}, "batched"),
+])
+def test_the_default_engine_is_the_faster_one(job, conf, engine):
+    assert job(**conf)["conf"]["engine"] == engine
+
+
 def test_resolved(job, tmp_path):
     config = job(aggregator="multi_krum", num_byzantine=2, attack={"ipm": {"eps": 10}}, quorum="n-f",
                  deadline="2m", optimizer={"lr": 1}, seed="${num_workers}")
@@ -58,7 +66,7 @@ def test_resolved(job, tmp_path):
     conf = config["conf"]
     assert list(conf) == [*(name for name in schema.VALUES if name in ALWAYS_STORED), *schema.EVERY_JOB, "aggregator", "compressor", "worker_momentum"]
     assert [conf[key] for key in ("seed", "f", "quorum", "deadline")] == [10, 2, 8, 120.0]
-    assert [conf[key] for key in ("engine", "clock")] == ["batched", "wall"]
+    assert [conf[key] for key in ("engine", "clock")] == ["sequential", "wall"]
     assert conf["aggregator"] == {"_name_": "multi_krum", "_target_": "kuiper.aggregation.krum.multi_krum",
                                   "_needs_": {"f": 2, "plus": 3}, "_most_": {"m": {"n": 1, "f": -1}},
                                   "m": None, "variant": "paper"}
