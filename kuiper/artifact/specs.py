@@ -78,7 +78,7 @@ class Specs:
 
     def _written(self, run: RunRecords, settings: Any, folder: str = ".") -> Any:
         settings = masked(Relocation.of(run.job.run_dir).values(settings))
-        return self._aliases.of_script(settings) if run.job.is_script else self._aliases.written(settings, folder)
+        return self._aliases.written(settings, folder)
 
     def _add_spec(self, run: RunRecords) -> str:
         """Add the newest spec, and return its name. A sweep over files of several folders has one per combination."""
@@ -116,10 +116,8 @@ class Specs:
         variables = re.findall(rf"{re.escape(ENVIRONMENT)}(\w*)", str(settings))
         if lost or not all(map(is_secret, variables)):
             what = lost[0] if lost else "oc.env"
-            effect = (
-                "only a replay repeats them" if self._newest.job.kind.has_checkpoints else "it does not repeat them"
-            )
-            self._sources.warnings.add(f"{name} lacks the values of {what} in each run, so {effect}")
+            effect = "only a replay repeats" if self._newest.job.kind.has_checkpoints else "it does not repeat"
+            self._sources.warnings.add(f"{name} lacks the values of {what} in each run, so {effect} them")
 
     def _with_file_names(self, spec: Mapping[str, Any]) -> dict[str, Any]:
         """Move the values of an axis to files such as `optimizer/fast.yml`, if only those give the jobs their names."""

@@ -10,8 +10,8 @@ from typing import TYPE_CHECKING, Any
 from kuiper.cluster.credentials import secret_values
 from kuiper.cluster.launchers.choice import remember
 from kuiper.cluster.prepare.attempt import job_files
-from kuiper.cluster.prepare.code import Lease, snapshot_of
-from kuiper.cluster.prepare.compose import composed, spec_hash
+from kuiper.cluster.prepare.code import Lease, Snapshot, snapshot_of
+from kuiper.cluster.prepare.compose import by_kind, composed, spec_hash
 from kuiper.cluster.prepare.hosts import PreparedHost, prepare
 from kuiper.cluster.prepare.memory import Capacity, check_memory, known_capacities, slurm_memory_findings
 from kuiper.cluster.prepare.preflight import check_ports, oversubscription
@@ -40,7 +40,6 @@ def submit(
     reused: Mapping[str, str] | None = None,
     start: bool = True,
     record: studies.StudyRecord | None = None,
-    pause_at: int | None = None,
     hold: bool = False,
 ) -> list[Job]:
     """Start the jobs of a spec, and return once every process runs or is queued.
@@ -50,7 +49,6 @@ def submit(
         reused: the run directory of each study cell whose result comes from a run of another name.
         start: False returns the jobs staged, for a caller that runs them itself.
         record: of the study, in place of the one that `spec` and `reused` give.
-        pause_at: the step at which the jobs pause.
         hold: record the jobs as held instead of starting them. `resume` starts them, and sends their secrets.
 
     Raises:
@@ -62,7 +60,7 @@ def submit(
     # 1. Compose and check the configuration of each job.
     configs = [config for _, config in composed(spec, simulate, progress)]
     for config, run_id in zip(configs, new_run_ids(len(configs)), strict=True):
-        config["job"] = {**config["job"], "run_id": run_id, **({"pause_at": pause_at} if pause_at else {})}
+        config["job"] = {**config["job"], "run_id": run_id}
         if (trial := Trial.current()) and "wandb" in config["conf"]["tracker"] and not spec.smoke_test:
             written = config["job"].get("wandb", {})
             options = config["job"]["wandb"] = trial.options(
@@ -89,8 +87,11 @@ def submit(
 
     with Lease() as lease:
         # 3. Prepare the hosts: survey them, check the network, build environments, and copy the data and the code.
-        snapshot = snapshot_of(spec)
-        hosts = prepare(spec, configs, snapshot, progress, lease)
+        hosts, code = dict[str, PreparedHost](), dict[str, tuple[dict[str, PreparedHost], Snapshot]]()
+        for part, own in by_kind(spec, list(zip(spec.each(), configs, strict=True))):  # Each kind has its own snapshot.
+            snapshot = snapshot_of(part)
+            prepared = prepare(part, [config for _, config in own], snapshot, progress, lease)
+            hosts, code = prepared | hosts, code | {one.job_name: (prepared, snapshot) for one, _ in own}
         surveyed = {
             name: Capacity.of(spec, host.address, host.facts) for name, host in hosts.items() if name not in known
         }
@@ -106,7 +107,7 @@ def submit(
         ):
             files = queue_files(jobs, hosts)
             for one, config, job in zip(spec.each(), configs, jobs, strict=True):
-                files += job_files(one, config, job, hosts, snapshot, {} if hold else secrets)
+                files += job_files(one, config, job, *code[job.job_name], {} if hold else secrets)
             write_files(files, progress)
         for warning in filter(None, _space_warnings(jobs, configs, hosts)):
             progress(f"warning: {warning}")

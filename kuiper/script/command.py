@@ -44,7 +44,7 @@ def environment(
     if config["job"]["series"] or "wandb" in config["conf"]["tracker"]:  # A sweep's trial has only one run.
         env = {name: value for name, value in env.items() if name not in TRIAL_VARIABLES}
     cards = env.get(GPU, "").split(",")
-    if (config["conf"]["script"].get("gpus") or 1) > 1:
+    if not meeting and "," in env.get(MASK, ""):
         env.pop("SLURM_NTASKS", None)  # Lightning would wait for Slurm to start a process for each card.
     if meeting:
         beside = [each for each, machine in enumerate(meeting.machines) if machine == meeting.machines[rank]]
@@ -62,7 +62,8 @@ def environment(
 def takes_all_cards(config: Mapping[str, Any]) -> bool:
     """Return True if a job sees the GPUs that its shell sees, as by hand: it is alone, and asks for no others."""
     is_alone = not config["job"]["series"] and len(config["processes"]) == 1
-    return is_alone and config["processes"][0]["device"] in ("auto", "cuda") and "gpus" not in config["conf"]["script"]
+    asks = "gpus" in config["conf"]["script"] or f"${{{MASK}}}" in str(config["job"]["command_line"])
+    return is_alone and not asks and config["processes"][0]["device"] in ("auto", "cuda")
 
 
 def with_project_copy(env: Mapping[str, str], work: WorkFolder) -> dict[str, str]:
@@ -100,8 +101,10 @@ def _visible_cards(device: str, uuids: list[str]) -> dict[str, str]:
     return {}
 
 
-def resolved(config: Mapping[str, Any], env: Mapping[str, str], python: str) -> tuple[list[str], dict[str, str]]:
-    """Return the words of the command with its variables filled in, and the environment with its assignments.
+def resolved(
+    config: Mapping[str, Any], env: Mapping[str, str], python: str, added: list[str]
+) -> tuple[list[str], dict[str, str]]:
+    """Return the words of the command and the `added` ones with their variables filled in, and the new environment.
 
     Raises:
         JobFailed: the command names a variable that is not set.
@@ -111,7 +114,7 @@ def resolved(config: Mapping[str, Any], env: Mapping[str, str], python: str) -> 
     try:
         for name, value in line["variables"].items():
             env[name] = known[name] = Template(value).substitute(known)
-        words = [Template(word).substitute(known) for word in line["words"]]
+        words = [Template(word).substitute(known) for word in line["words"] + added]
     except KeyError as error:
         message = f"script.command names ${error.args[0]}, which is not set on this host"
         raise JobFailed(message, "export it in setup_commands, or list it in `secrets`") from None

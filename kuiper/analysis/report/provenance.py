@@ -5,6 +5,7 @@ from __future__ import annotations
 import re
 from collections import Counter
 from collections.abc import Mapping
+from functools import cache
 from typing import Any
 
 from kuiper._base.secrets import SHOWN_KEYS, masked
@@ -13,6 +14,7 @@ from kuiper.analysis.labels import settings, show
 from kuiper.analysis.report.document import Grid, Listing
 from kuiper.analysis.runs import Run, read_json
 from kuiper.analysis.study import Runs, Untuned
+from kuiper.cluster.prepare.used_code import code_record
 from kuiper.errors import SpecError
 from kuiper.results.degraded import degraded_text
 from kuiper.results.early_end import early_end_text
@@ -69,15 +71,16 @@ def environment_grid(runs: Runs) -> tuple[Grid | None, list[str]]:
     found: Counter[tuple[str, ...]] = Counter()
     for run in runs:
         if read := read_json(run.folder / "environment.json"):
-            project_git = read_json(run.folder / "code.json").get("project_git") or {}
-            found[_described(read, run.config["job"], project_git)] += 1
+            project_git = code_record(run.folder).get("project_git") or {}
+            found[run.program, *_described(read, run.config["job"], project_git)] += 1
     if not found:
         return None, []
     header = ["runs", "code", "commit", "project commit", "machine", "device", "Python", "torch", "NumPy", "Kuiper"]
-    rows = [[str(count), *key] for key, count in found.items()]
+    rows = [[str(count), *key[1:]] for key, count in found.items()]
     differing = [
-        name for index, name in enumerate(header[1:])
-        if name not in ("commit", "project commit", "machine") and len({key[index] for key in found} - {"–"}) > 1
+        name for index, name in enumerate(header)
+        if name not in ("commit", "project commit", "machine")
+        and any(len({key[index] for key in found if key[0] == run.program} - {"–"}) > 1 for run in runs)
         and (name != "code" or _used_other_code(runs))
     ]  # fmt: skip
     warnings = [f"The runs had different environments ({', '.join(differing)}): see the end."] if differing else []
@@ -87,7 +90,7 @@ def environment_grid(runs: Runs) -> tuple[Grid | None, list[str]]:
 
 def _used_other_code(runs: Runs) -> bool:
     """Return True if a file of code that several runs used was not the same for all, or where that is not known."""
-    return bool(code_notes(runs)) or not all("files" in read_json(run.folder / "code.json") for run in runs)
+    return bool(code_notes(runs)) or not all("files" in code_record(run.folder) for run in runs)
 
 
 def _commit(git: Mapping[str, Any]) -> str:
@@ -106,18 +109,18 @@ def _described(read: Mapping[str, Any], job: Mapping[str, Any], project_git: Map
 
 def spec_listings(runs: Runs) -> list[Listing]:
     """Return the experiments of the specs."""
-    texts: dict[str, str] = {}
+    texts, shown = dict[str, str](), cache(_shown)  # The runs of a study share a spec.
     for run in runs:
         path = run.folder / "spec.yml"
         if path.is_file():
-            texts.setdefault(_shown(path.read_text(errors="replace")), str(run.config["job"]["job_name"]))
+            texts.setdefault(shown(path.read_text(errors="replace")), str(run.config["job"]["job_name"]))
     listings = [Listing(f"Spec of {name}" if len(texts) > 1 else "Spec", text) for text, name in texts.items()]
     return listings[:MOST_SPECS]
 
 
 def shared_settings(runs: Runs) -> Listing:
     """Return the resolved settings that are equal in all runs, a line each."""
-    found = [settings({"processes": (), **run.config}) for run in runs]
+    found = [settings({"processes": (), **run.config}) if run.config["conf"] else {} for run in runs]
     shared = {
         key: value for key, value in found[0].items()
         if not key.startswith("job.") and all(key in one and one[key] == value for one in found[1:])

@@ -97,14 +97,13 @@ def _resume(jobs: Sequence[Job], progress: Progress, changes: Changes) -> list[J
     longer = extended(jobs, changes.conf) if changes.conf else {}
     if not changes.is_recovery:
         _end_incomplete(jobs, progress)
-    reopened = {*longer, *(_repairable(jobs) if changes.pause_at is None and not changes.is_recovery else ())}
+    reopened = {*longer, *(() if changes.of_search or changes.is_recovery else _repairable(jobs))}
     if changes.hosts or changes.host_files:
         _move(jobs, changes, reopened, progress)
     elif not changes.is_recovery:
         end_old_processes([job for job in jobs if job.stranded])  # their hosts may be back
     seen = _unfinished(jobs, progress, reopened)
-    of_search = changes.pause_at is not None
-    of_study = len(jobs) > 1 or of_search  # a search may continue one run of its study
+    of_study = len(jobs) > 1 or changes.of_search  # a search may continue one run of its study
     attempts = {job.run_id: _plan(job, status, changes, of_study, longer.get(job.run_id, "")) for job, status in seen}
 
     # 2. Read what the earlier attempts were started with.
@@ -137,7 +136,7 @@ def _resume(jobs: Sequence[Job], progress: Progress, changes: Changes) -> list[J
         write_files(files, progress)
         _report_beginnings(taken, list(attempts.values()), progress)
         configs = [attempts[job.run_id].config for job in taken]
-        start_all(taken, configs, progress, of_search=of_search, is_new_request=bool(changes.launcher))
+        start_all(taken, configs, progress, of_search=changes.of_search, is_new_request=bool(changes.launcher))
     return taken
 
 
@@ -156,8 +155,10 @@ def _secrets(orders: Mapping[str, Order]) -> dict[str, str]:
 
 def _plan(job: Job, status: JobStatus, changes: Changes, of_study: bool, spec_hash: str) -> _Attempt:
     stored = config_of(job)
-    config, begins_again = changed_config(stored, changes), _begins_again(status, of_study, stored)
-    if begins_again:
+    config, begins_again = changed_config(stored, changes), False
+    if not kind_of(config).has_checkpoints:
+        beginning = f"{job.job_name} starts its script again, which may continue from its own checkpoint"
+    elif begins_again := _begins_again(status, of_study, stored):
         beginning = f"{job.job_name} has no checkpoint: it begins again"
     else:
         beginning = _start_point(job, status, config, changes.accept_loss)
@@ -364,8 +365,6 @@ def _dead_hosts(job: Job, status: JobStatus) -> list[str]:
 
 def _begins_again(status: JobStatus, of_study: bool, config: Mapping[str, Any]) -> bool:
     """Return True if a job has no checkpoint, and runs again from the beginning instead of being refused."""
-    if not kind_of(config).has_checkpoints:
-        return True
     server, every = status.processes[0], config["job"].get("default_checkpoints")
     if every and any(one.skipped_checkpoint and one.checkpoint is None for one in status.processes):
         return of_study

@@ -13,6 +13,8 @@ from typing import TYPE_CHECKING, Any
 
 from kuiper.errors import JobFailed
 from kuiper.kinds.base import JobKind, Rows
+from kuiper.results.conditions import NOT_GIVEN
+from kuiper.results.display_names import METHOD
 from kuiper.spec.hostnames import LOCAL
 
 if TYPE_CHECKING:
@@ -50,6 +52,15 @@ class ScriptJob(JobKind):
 
         return there if takes_all_cards(self.config) else int(self.conf["script"].get("gpus", 1))
 
+    def python(self, spec: Spec) -> str | None:
+        from kuiper.script.command import active_python, project_python
+
+        return project_python(self.config["job"]["command_line"]["words"][0], spec.path.parent) or active_python()
+
+    @property
+    def effective_conf(self) -> Mapping[str, Any]:
+        return {**self.conf, "script": self.conf["script"] | {"flags": None}}  # They are in the command line.
+
     def listens(self, process: PlacedProcess) -> bool:
         return process.rank == 0
 
@@ -64,6 +75,7 @@ class ScriptJob(JobKind):
     def order(self, common: Order) -> Order:
         order = common | {"config": dict(self.config), "final_codes": [JobFailed.exit_code]}
         order["warm"] = _START if order.get("series") and len(self.config["processes"]) == 1 else None
+        order["default_checkpoints"] = not self.config["job"].get("recover")
         if order.pop("hang_factor", None):  # A script may be silent for long, so only `on_failure.hang` limits that.
             order["hang"] = None
         return order
@@ -85,14 +97,12 @@ class ScriptJob(JobKind):
     @classmethod
     def remarks(cls, spec: Spec, jobs: Sequence[tuple[Spec, dict[str, Any]]]) -> list[str]:
         from kuiper.kinds.project import project_of
-        from kuiper.kinds.script.checks import card_warnings
 
-        project = project_of(spec)
-        configs = [config for _, config in jobs]
-        ports = [config["job"]["fixed_port"] for config in configs if "fixed_port" in config["job"]]
-        notes = [f"jobs run one at a time, since {port}; `study.parallel: N` overrides that" for port in ports[:1]]
-        warnings = card_warnings(spec, configs, project)
-        return [*(f"note: {line}" for line in (*project.notes, *notes)), *(f"warning: {line}" for line in warnings)]
+        reasons = [config["job"]["runs_alone"] for _, config in jobs if "runs_alone" in config["job"]]
+        notes = [f"jobs run one at a time, since {each}; `study.parallel: N` overrides that" for each in reasons[:1]]
+        lacks = {each["job"]["cell"][METHOD]: names for _, each in jobs if (names := each["job"].get(NOT_GIVEN))}
+        notes += [f"{method} does not get {', '.join(names)}" for method, names in lacks.items()]
+        return [f"note: {line}" for line in (*project_of(spec).notes, *notes)]
 
     @classmethod
     def check_criterion(cls, spec: Spec, configs: Sequence[Mapping[str, Any]]) -> None:
@@ -124,7 +134,7 @@ class ScriptJob(JobKind):
             chosen = project_python(job["command_line"]["words"][0], spec.path.parent)
             rows.append(("python", chosen or f"{os.path.dirname(python)} comes first on PATH"))
         if recover := job.get("recover"):
-            rows.append(("recovery", f"begins again, {recover['attempts']} attempts in a row"))
+            rows.append(("recovery", f"from its own checkpoint, if any; {recover['attempts']} attempts in a row"))
         for rank, process in enumerate(processes):
             where = f"through {next(iter(spec.launcher))}" if spec.launcher else f"on {process['host']}"
             label, prefix = (process["name"], f"rank {rank} ") if processes[1:] else ("runs", "")
@@ -133,14 +143,14 @@ class ScriptJob(JobKind):
 
     def _score_rows(self) -> Rows:
         from kuiper._base.score.names import lower_is_better, read_target
+        from kuiper.results.script_scores import is_numbered
         from kuiper.script.curve import primary_score
-        from kuiper.script.patterns import STEP, Pattern, score_names
+        from kuiper.script.patterns import score_names
 
         script, primary = self.conf["script"], primary_score(self.conf)
         if not (names := score_names(script["scores"])):
             return [("scores", "none; script.scores reads them from the output")]
-        is_numbered = any(STEP in Pattern(pattern).names for pattern in script["scores"])
-        rounds = "by the printed round" if is_numbered else "each counting its own rounds"
+        rounds = "by the printed round" if is_numbered(script["scores"]) else "each counting its own rounds"
         rows = [("scores", f"{', '.join(names)}, {rounds}, from {', '.join(['the output', *script['files']])}")]
         rows.append(("primary", f"{primary.name}, {'lower' if primary.lower_is_better else 'higher'} is better"))
         for name, target in (self.conf["stop_at"] or {}).items():

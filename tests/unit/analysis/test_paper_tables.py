@@ -52,7 +52,7 @@ def grid(tmp_path: Path) -> Runs:
 def test_costs_and_speedups(grid: Runs, value: str, mean: float, shown: str, unit: str) -> None:
     made = table(grid, "c,e", "part,b", value, target=97, baseline={"c": 1}, std=True)
     fast, slow = made.cells["10, 5", "iid, 50"], made.cells["1, 5", "shards, 50"]
-    assert (fast.mean, fast.speedup, made.entry_text(fast)) == (mean, 3.5, f"{shown} (3.5×)")
+    assert (fast.mean, fast.speedup, made.entry_text(fast)) == (mean, 3.5, f"≤{shown} (≥3.5×)")
     assert (slow.mean, slow.best, made.entry_text(slow)) == (None, False, "1 of 2 not reached")
     assert made.cells["10, 5", "shards, 50"].speedup is None and "no speed-up" in made.notes[-1]
     assert unit in made.caption and "standard deviation" in made.caption
@@ -86,7 +86,7 @@ def test_an_attack_that_defeats_every_value_does_not_choose(tmp_path: Path, atta
         return [(attacked if attack == "ipm" else (45, 92))[lr == "0.3"]]
 
     runs, [choice] = choose(study(tmp_path, ATTACKS, scores, {"over": "lr", "worst_over": "attack"}))
-    assert choice.chosen == chosen and any("tuning ignored" in note for note in runs.notes) == (chosen == "0.3")
+    assert choice.chosen == chosen and any("Tuning ignored" in note for note in runs.notes) == (chosen == "0.3")
 
 
 def test_a_method_without_a_complete_seed_shows_no_score(tmp_path: Path) -> None:
@@ -97,7 +97,7 @@ def test_a_method_without_a_complete_seed_shows_no_score(tmp_path: Path) -> None
 def test_tuning_per_attack_is_told_and_has_no_worst(tmp_path: Path) -> None:
     runs = study(tmp_path, ATTACKS, lambda *_: [90], {"over": "lr"})
     [scores] = compose(runs, "s", columns="attack").sections[0].parts
-    assert "worst" not in scores.header and "each method and each attack" in scores.notes[0] and "same seeds" in scores.notes[0]
+    assert "worst" not in scores.header and "each method and each attack" in scores.notes[0] and "reported seeds" in scores.notes[0]
 
 
 @pytest.mark.parametrize("stop_at, chosen", [({"top_1": 80}, "b"), ({"clock": 9}, "a"), ({"loss": {"at_least": 50}}, "a"), ({"top_1": 99}, "a")])
@@ -120,7 +120,7 @@ def test_only_paths_are_cut_at_a_slash() -> None:
 def test_worst_case_speedups_are_ranked_beside_a_method_without_one(tmp_path: Path) -> None:
     curves = {"1": [50, 98], "2": [98, 98], "3": [50, 50]}
     runs = study(tmp_path, {"c": [*curves], "attack": ["alie", "ipm"], "seed": ["1"]}, lambda c, *_: curves[c])
-    assert "**2.00×**" in str(table(runs, worst_over="attack", target=97, baseline={"c": 1}))
+    assert "**≥2.00×**" in str(table(runs, worst_over="attack", target=97, baseline={"c": 1}))
 
 
 def test_attack_success_leaves_out_runs_without_a_backdoor(tmp_path: Path) -> None:
