@@ -21,7 +21,7 @@ LR, MOMENTUM = "optimizer.lr", "optimizer.momentum"
 def spec(tmp_path):
     def write(flags=None, *overrides, own=None, top=None, shared=None, **study):
         (tmp_path / "main.py").write_text("")
-        script = {"command": "python main.py", "flags": flags or {}, "scores": ["{top_1} {validation_top_1}"]}
+        script = {"command": "python main.py", "flags": flags or {}, "scores": ["{step} {top_1} {validation_top_1}"]}
         methods = {"Theirs": {"script": script, **(own or {})}, "Median": {"aggregator": "median"}}
         data = {"job_name": "s", "mode": "simulate", "study": {"methods": methods, **study}, "job_conf": SHARED | (shared or {})}
         (tmp_path / "s.yml").write_text(yaml.safe_dump(data | (top or {}), sort_keys=False))
