@@ -15,15 +15,16 @@ from kuiper.analysis.notes import merged
 from kuiper.analysis.runs import Run, load_runs, recorded_names, with_shared_primary
 from kuiper.analysis.study import Runs, as_methods, compared, is_foreign_pickle, notes_on, selection_notes
 from kuiper.analysis.tuning import at_chosen_values, choose
-from kuiper.cluster.commands.locate import as_name, is_spec_file
+from kuiper.cluster.commands.locate import FileKey, as_name, is_spec_file
 from kuiper.cluster.runs import ledger, studies
 from kuiper.cluster.runs.fetch import update_copies, update_copies_in
 from kuiper.cluster.runs.ledger import Job
+from kuiper.cluster.runs.submits import read_spec
 from kuiper.cluster.runs.watch import observe
 from kuiper.cluster.study.search.state import state_of
 from kuiper.errors import RecordError, UsageError
 from kuiper.results.caveats import OLD_COPY, CaveatWarning
-from kuiper.results.display_names import METHOD
+from kuiper.results.display_names import METHOD, DisplayNames
 from kuiper.results.notes import WARNING
 
 
@@ -96,7 +97,8 @@ def load_one(word: str | Path, include_degraded: bool, at_hand: Mapping[Path, Ru
             return compared([at_hand[path]])
         return compared(load_runs([path], without_evaluation=True, include_degraded=include_degraded, old_copies=old))
 
-    name = as_name(str(word)) if is_spec else ledger.name_of(str(word))
+    key = as_name(str(word)) if is_spec else word
+    name = ledger.name_of(str(key))
     jobs = ledger.find(name)
     statuses, study = observe(jobs), _study(name, jobs)
     search = state_of(name, jobs, statuses)
@@ -116,9 +118,11 @@ def load_one(word: str | Path, include_degraded: bool, at_hand: Mapping[Path, Ru
         read = load_runs([*states], states, without_evaluation=True, include_degraded=include_degraded, old_copies=old)
         runs |= {run.folder: run for run in read}
 
-    # The study's labels also hold for the runs that it reuses from other jobs.
+    # The study's labels also hold for the runs that it reuses from other jobs. A file gives its current ones.
     log_paths = dict.fromkeys(job.paths.log_path for job in jobs)
     names = next(filter(None, (recorded_names(log_path / name) for log_path in log_paths)), None)
+    if isinstance(key, FileKey):
+        names = DisplayNames(read_spec(key.file, key="labels").labels)
     own = []
     for job, _ in seen:
         run = runs[job.run_dir]

@@ -141,9 +141,9 @@ def _replay(
     try:
         if len(jobs) > 1:
             return _replay_study(jobs, step, until, allow, as_json)
-        say = (lambda line: None) if quiet or as_json else note
+        tell = (lambda line: None) if quiet or as_json else note
         with _own_output(as_json):
-            result = replay(next(iter(jobs), run), step, allow, say, until)
+            result = replay(next(iter(jobs), run), step, allow, tell, until)
     except BdbQuit:
         return JobStopped.exit_code
     except (Exception, SystemExit) as error:

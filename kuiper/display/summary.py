@@ -62,10 +62,10 @@ def job_summary(job: Job, status: JobStatus, quiet: bool = False, told: Told | N
         yield f"  next: {program()} {_next_command(job, status)}"
 
 
-def study_summary(jobs: Sequence[Job], statuses: Sequence[JobStatus], told: Told) -> Iterator[str]:
+def study_summary(jobs: Sequence[Job], statuses: Sequence[JobStatus], told: Told | None = None) -> Iterator[str]:
     """Yield the summary of a study. A large one lists only the jobs that need attention."""
     name, listed = study_of(jobs), list(zip(jobs, statuses, strict=True))
-    word = word_for(jobs)
+    word, told = word_for(jobs), told or Told()
     yield headline(jobs, statuses)
     yield from identical_lines(jobs, statuses)
     yield from (f"  {line}" for line in told.new(study_lines(jobs, word)))
@@ -98,9 +98,9 @@ def study_summary(jobs: Sequence[Job], statuses: Sequence[JobStatus], told: Told
 
 
 def _outcome(job: Job, status: JobStatus) -> str:
-    """Return the state of a job with its marks, and with the first line of its reason or else its score."""
-    detail = status.reason.partition("\n")[0] if status.state.exit_code == FAILED else ""
-    parts = status.state, detail or dated_score_text(status, unit_of(job)), marks_text(status, unit_of(job))
+    """Return the state of a job, its marks and the first line of its reason; unless it has failed, with its score."""
+    score = "" if status.state.exit_code == FAILED else dated_score_text(status, unit_of(job))
+    parts = status.state, score, marks_text(status, unit_of(job)), status.reason.partition("\n")[0]
     return "  ".join(filter(None, parts))
 
 

@@ -8,6 +8,7 @@ from typer.testing import CliRunner
 
 import kuiper
 from kuiper.cli.app import app
+from kuiper.errors import SpecError
 
 CONF = {"algorithm": "all_reduce", "num_workers": 2, "dataset": "iris", "model": "softmax", "steps": 2}
 
@@ -32,6 +33,16 @@ def test_submitting_again_renames_in_tables_and_figures(tmp_path: Path, monkeypa
     assert "<!-- Large -->" in Path("f.svg").read_text()
     for command in (["plot", "-o", "f.svg"], ["report", "--table"]):
         assert "Small" in CliRunner().invoke(app, [*command, "conf.yml"]).stdout
+
+    # The file's labels count without another submit, and are checked.
+    Path("conf.yml").write_text(yaml.safe_dump(spec | {"labels": {"batch_size=4": "Tiny", "batch_size=8": "Huge"}}))
+    assert (legend("conf.yml"), legend("sizes")) == (["Tiny", "Huge"], ["Small", "Large"])
+    for command in (["plot", "-o", "f.svg"], ["report", "--table"]):
+        assert "Tiny" in CliRunner().invoke(app, [*command, "conf.yml"]).stdout
+    assert "<!-- Huge -->" in Path("f.svg").read_text()
+    Path("conf.yml").write_text(yaml.safe_dump(spec | {"labels": {"batch_size=4": "Same", "batch_size=8": "Same"}}))
+    with pytest.raises(SpecError, match="labels.*batch_size.*Same"):
+        kuiper.load("conf.yml")
 
     # Another study that reuses these runs has its own labels.
     assert kuiper.submit(spec | {"job_name": "other", "labels": {"batch_size": "b"}}).run_ids == first.run_ids

@@ -79,7 +79,8 @@ def test_only_what_a_run_used_makes_it_run_again(tmp_path: Path) -> None:
     Path("mine.txt").write_text("2")
     assert reason() == "spec/mine.txt (changed)"
     for words in (["report", "s", "--table", "-o", "t.md"], ["plot", "s"]):
-        assert "Code has changed since the run used it: mine.txt." in manager(*words).stderr
+        done = manager(*words)
+        assert (done.stdout + done.stderr).count("Code has changed since the run used it: mine.txt.") == 1
 
 
 @pytest.mark.parametrize("is_copied", [True, False])

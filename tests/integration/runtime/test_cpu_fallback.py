@@ -56,13 +56,13 @@ def test_a_driver_that_only_nvidia_smi_reports_counts(tmp_path: Path, monkeypatc
 def test_follow_status_and_the_report_warn_if_slurm_has_given_gpus(device: str, tmp_path: Path) -> None:
     spec = write_spec(tmp_path, "fallback", CONF | {"device": device}, 1, setup_commands=["export SLURM_JOB_GPUS=0"])
     followed, warns = manager("submit", str(spec), "--follow"), device == "auto"
-    assert followed.returncode == 0 and followed.stderr.count("fell back to the CPU") == warns, followed.stderr
+    assert followed.returncode == 0 and (followed.stdout + followed.stderr).count("fell back to the CPU") == warns, followed.stderr
 
     job, shown = only(manager("status", "fallback", "--json")), manager("status", "fallback").stdout
     assert [(one["device"], bool(one["device_warning"])) for one in job["processes"]] == [("cpu", warns)] * 2
     warning = job["processes"][0]["device_warning"]
     assert "device of ps, worker_1: cpu\n" in shown
-    narrow, jobs = Console(width=80, file=io.StringIO()), find("fallback")
+    narrow, jobs = Console(width=80, file=io.StringIO(), force_terminal=True, color_system=None), find("fallback")
     narrow.print(_views(jobs, observe(jobs, detailed=True)))
     lines = narrow.file.getvalue().splitlines()
     assert max(map(len, lines)) <= 80 and ["worker_1", "localhost", "SUCCEEDED", "2"] in [line.split()[:4] for line in lines]
@@ -79,6 +79,7 @@ def test_following_a_study_warns_once(tmp_path: Path) -> None:
     spec = write_spec(tmp_path, "several", CONF, 0, setup_commands=["export SLURM_JOB_GPUS=0"], study={"grid": {"seed": [1, 2]}})
     followed = manager("submit", str(spec), "--simulate", "--follow")
     assert followed.returncode == 0 and followed.stderr.count("warning on localhost: device: auto fell") == 1, followed.stderr
+    assert "CPU" not in followed.stdout
 
 
 @pytest.mark.parametrize(("capability", "built", "runs"), [
