@@ -14,14 +14,15 @@ from kuiper.analysis.notes import merged
 from kuiper.analysis.runs import load_runs, recorded_names, with_shared_primary
 from kuiper.analysis.study import Runs, as_methods, compared, is_foreign_pickle, notes_on, selection_notes
 from kuiper.analysis.tuning import at_chosen_values, choose
-from kuiper.cluster.commands.locate import as_name, is_spec_file
+from kuiper.cluster.commands.locate import FileKey, as_name, is_spec_file
 from kuiper.cluster.runs import ledger, studies
 from kuiper.cluster.runs.fetch import update_copies
+from kuiper.cluster.runs.submits import read_spec
 from kuiper.cluster.runs.watch import observe
 from kuiper.cluster.study.search.state import state_of, study_folders
 from kuiper.errors import RecordError, UsageError
 from kuiper.results.caveats import CaveatWarning
-from kuiper.results.display_names import METHOD
+from kuiper.results.display_names import METHOD, DisplayNames
 from kuiper.results.notes import WARNING
 
 
@@ -83,7 +84,8 @@ def load_one(word: str | Path, include_degraded: bool) -> Runs:
     if not is_spec and (path.is_file() or (path / "config.yaml").is_file()):
         return compared(load_runs([path.resolve()], without_evaluation=True, include_degraded=include_degraded))
 
-    name = as_name(str(word)) if is_spec else ledger.name_of(str(word))
+    key = as_name(str(word)) if is_spec else word
+    name = ledger.name_of(str(key))
     jobs = ledger.find(name)
     statuses = observe(jobs)
     search = state_of(name, jobs, statuses)
