@@ -103,7 +103,10 @@ def load_one(word: str | Path, include_degraded: bool) -> Runs:
 
     # The study's labels also hold for the runs that it reuses from other jobs.
     log_paths = dict.fromkeys(job.paths.log_path for job in jobs)
-    if names := next(filter(None, (recorded_names(log_path / name) for log_path in log_paths)), None):
+    names = next(filter(None, (recorded_names(log_path / name) for log_path in log_paths)), None)
+    if isinstance(key, FileKey):  # A file gives its current labels.
+        names = DisplayNames(read_spec(key.file, key="labels").labels)
+    if names:
         runs = [replace(run, display_names=names) for run in runs]
     study = compared(runs, next(filter(None, map(studies.read, study_folders(name, jobs))), {}))
     return at_chosen_values(study, search) if search else study
