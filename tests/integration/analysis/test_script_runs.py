@@ -55,7 +55,7 @@ def test_a_study_has_its_printed_numbers_and_real_seconds() -> None:
     assert curve["rounds"] == [1, 2, 3, 4, 5, 6] and curve["reward"] == pytest.approx([0.1 * r for r in range(1, 7)])
     assert [point["mean"] for point in plotted("grid", "--x", LR)["points"]] == pytest.approx([71.5, 81.5])
     for x in ("bytes", "epoch", "epsilon"):
-        with pytest.raises(UsageError, match=f"script.*{x}"):
+        with pytest.raises(UsageError, match=f"no record of {x}"):
             kuiper.plot(runs, x=x)
     output("report", *files, "-o", "files.md")
     assert "81.50" in Path("files.md").read_text()
@@ -91,24 +91,23 @@ def test_separate_jobs_are_seeds_although_their_patterns_differ() -> None:
     assert means(kuiper.table(runs)) == pytest.approx({"none": accuracy(0.1, 1.5), "0.2": accuracy(0.2, 1)})
 
 
-def test_scripts_beside_training_share_no_settings_and_say_what_their_time_includes() -> None:
+def test_scripts_beside_training_share_no_settings_and_no_clock() -> None:
     submit("grid", {"grid": {LR: [0.1, 0.2]}})
     Path("own.yml").write_text("job_name: own\nstudy: {grid: {aggregator: [average, median]}}\njob_conf: "
                                "{algorithm: parameter_server, dataset: iris, model: mlp, num_workers: 3, steps: 6}")
     output("submit", "own.yml", "--simulate", "--follow")
     runs = kuiper.load("own", "grid")
-    assert [tuple(runs.cell(run).values()) for run in runs] == [
-        ("kuiper", "–", "average"), ("kuiper", "–", "median"), ("python main.py", "0.1", "–"), ("python main.py", "0.2", "–")]
-    assert means(kuiper.table(runs))["python main.py, 0.2, –"] == accuracy(0.2, 1)
-    assert "start-up" in kuiper.table(runs, value="time_to_target", target=10).caption
-    costs = kuiper.table(runs, value="steps_to_target", target=70, baseline={"script.command": "python main.py", LR: 0.1})
-    assert costs.cells["python main.py, 0.2, –", ""].speedup == 6 / 4
-    figure = plotted("own", "grid", "--x", "time")
-    assert [row["label"] for row in figure["configurations"]] == [
-        "average", "median", "grid, lr=0.1", "grid, lr=0.2"]
-    assert "start-up" in figure["caption"] and not re.search("iris|mlp|nodes", figure["caption"])
-    assert "start-up" in output("plot", "own", "grid", "--x", "step")  # Its table has times.
-    assert [row["aggregator"] for row in kuiper.table(runs, value="setup").records()] == ["average", "median"]
+    assert runs.axes["method"] == ["average", "median", "grid"]
+    assert accuracy(0.2, 1) in means(kuiper.table(runs, f"method,{LR}", "")).values()
+    assert "start-up" in kuiper.table(kuiper.load("grid"), value="time_to_target", target=10).caption
+    assert not any(entry.best for entry in kuiper.table(runs, f"method,{LR}", "", "time_to_target", target=10).cells.values())
+    costs = kuiper.table(runs, f"method,{LR}", "", "steps_to_target", target=70, baseline={"method": "grid", LR: 0.1})
+    assert costs.cells["grid, 0.2", ""].speedup == 6 / 4
+    figure = plotted("own", "grid")
+    assert [row["label"] for row in figure["configurations"]] == ["average", "median", "grid, lr=0.1", "grid, lr=0.2"]
+    assert not re.search("iris|mlp|nodes|time", figure["caption"])
+    assert "different clocks" in manager("plot", "own", "grid", "--x", "time").stderr
+    assert [row["method"] for row in kuiper.table(runs, value="setup").records()] == ["average", "median"]
     output("report", "own", "grid", "-o", "r.md")
     assert "environments (" not in Path("r.md").read_text()
 
