@@ -21,7 +21,7 @@ print(json.dumps({
         "status": {name: status[name] for name in ("SigBlk", "SigIgn", "SigCgt", "Umask", "Cpus_allowed")},
         "limits": {name: resource.getrlimit(getattr(resource, name)) for name in dir(resource) if name.startswith("RLIMIT_")},
         "nice": os.nice(0),
-        "files": sorted(os.listdir("/proc/self/fd")),
+        "inherited files": [fd for fd in range(300) if os.path.exists(f"/proc/self/fd/{fd}") and os.get_inheritable(fd)],
         "input": os.readlink("/proc/self/fd/0"),
         "leads its group": os.getpgrp() == os.getpid(),
         "is beside its file": os.getcwd() == sys.path[0] == os.environ["PWD"],
