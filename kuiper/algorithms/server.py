@@ -30,7 +30,6 @@ class Server:
         weights: (m,) of these in the aggregate; None for equal ones.
         answers, usable, loss: all that arrived, those that `on_nan` lets through, and the mean honest loss.
         before: (d,) the model at the start of the step. It is kept only for the user's `server_update`.
-        is_recorded: True once the step has its line in the record.
     """
 
     link: Link
@@ -43,7 +42,6 @@ class Server:
     usable: Gathered = field(init=False)
     loss: float | None = None
     before: torch.Tensor | None = field(default=None, init=False)
-    is_recorded: bool = field(default=False, init=False)
 
     def release(self) -> None:
         """Free the gradients or updates of a step, and their aggregate, before the evaluation and the next step."""
@@ -91,18 +89,17 @@ class ServerAlgorithm(Algorithm):
     async def server_steps(self, link: Link, fresh: State) -> AsyncIterator[tuple[int, Server]]:
         """Iterate over the remaining steps, from the checkpoint or else from the initial model and `fresh` state.
 
-        After each step, it records the step unless the loop's body has, and evaluates and checkpoints when that is due.
+        After each step, it records the step, and evaluates and checkpoints when that is due.
         """
         state = self.begin("serve", link, {"theta": self.job.theta, **fresh})
         server = Server(link, state.pop("theta"), state)
         self.evaluate_first(link, server.theta)
         for step in self.steps():
-            server.step, server.is_recorded = step, False
+            server.step = step
             self.supply_context(self.job.rule, step, server.theta, server.state)
             self.job.learner.batches.adversary.note_models(link.nodes, server.theta)
             yield step, server
-            if not server.is_recorded:
-                self._record_outcome(server, self._measure_aggregate(server))
+            self._record_outcome(server, self._finish_step(server))
             server.release()
             if self.evaluates(step):
                 with self.job.recorder.train_clock.paused():
@@ -119,7 +116,7 @@ class ServerAlgorithm(Algorithm):
             server.answers, server.usable, server.loss = answers, usable, loss
             yield usable
 
-    def _measure_aggregate(self, server: Server) -> dict[str, Any]:
+    def _finish_step(self, server: Server) -> dict[str, Any]:
         """Return the attackers' effect on the aggregate of a step, and the numbers of the workers' functions."""
         measured = self.under_attack(server.usable, server.aggregate, server.weights)
         return measured | self._rejection(server.usable) | self._honest_numbers(server.usable)
@@ -134,7 +131,6 @@ class ServerAlgorithm(Algorithm):
             conditions |= self.round_conditions.of_server(self.job.own_server.code.training_steps.get(server.step, 0))
         values = self._step_metrics(server) | measured | {"conditions": conditions}
         self.record_model(server.link, server.step, server.theta, loss=server.loss, **values)
-        server.is_recorded = True
 
     def _step_metrics(self, server: Server) -> dict[str, Any]:
         return {}

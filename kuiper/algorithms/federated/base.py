@@ -243,8 +243,6 @@ class FederatedMethod(Clients):
                 server.before = server.theta
                 self.job.own_server.begin(step, server.theta)
             yield step, server
-            if not server.is_recorded:  # A subclass's own `serve` may end its round with the algorithm's step.
-                self._record_outcome(server, self._user_step(server, self._measure_aggregate(server)))
 
     def evaluate_first(self, link: Link, theta: torch.Tensor) -> None:
         if self.job.own_server is not None:
@@ -295,8 +293,9 @@ class FederatedMethod(Clients):
             names = [name for name in gathered.columns if name.startswith(NUMBERS)]
         return super()._honest_numbers(gathered, names)
 
-    def _user_step(self, server: Server, measured: dict[str, Any]) -> dict[str, Any]:
-        """Apply the user's `server_update` to the server's model. Return `measured` as it holds for the result."""
+    def _finish_step(self, server: Server) -> dict[str, Any]:
+        """Apply the user's `server_update` to the server's model. Return the measures as they hold for the result."""
+        measured = super()._finish_step(server)
         own, before, updates = self.job.own_server, server.before, server.usable
         if own is None or before is None or own.code.update_function is None or not len(updates.nodes):
             return measured

@@ -34,13 +34,8 @@ class FedAvg(FederatedMethod):
                 # 3. Aggregate the updates.
                 server.weights = self.weights(step, updates)
                 server.aggregate = self.mean_update(step, updates, server.weights)
-                # 4. Take the algorithm's step.
+                # 4. Take the algorithm's step. `server_steps` then applies `server_update`, and records the round.
                 self._apply(server, len(updates.nodes))
-            measured = self._measure_aggregate(server)
-            # 5. Take the user's step, `server_update`.
-            measured = self._user_step(server, measured)
-            # 6. Record the round.
-            self._record_outcome(server, measured)
             del row, answers, updates  # before the next round allocates its own
 
     async def _serve_privately(self, link: Link) -> None:
@@ -59,7 +54,6 @@ class FedAvg(FederatedMethod):
                     self._apply(server, self.wanted)
             else:
                 server.aggregate = torch.zeros_like(server.theta)
-            self._record_outcome(server, self._measure_aggregate(server))
 
     def _apply(self, server: Server, clients: int) -> None:
         """Step the server's model along the aggregate of so many clients."""
