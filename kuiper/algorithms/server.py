@@ -142,19 +142,6 @@ class ServerAlgorithm(Algorithm):
         """Return the workers whose state after this step is needed to resume."""
         return server.answers.nodes
 
-    async def worker_requests(self, link: Link, state: State, chunk_size: int) -> AsyncIterator[Request]:
-        """Iterate over the requests to a block, and checkpoint its state, which the caller changes in place."""
-        stateful = self.stateful
-        async for request in link.requests(self.model, chunk_size):
-            self.job.checkpoints.reached = request.step
-            if stateful:
-                self.keep("work", link, request.step - 1, state)
-            if len(request.nodes):
-                yield request
-        await self._after_requests(link)
-        if stateful:
-            self.keep("work", link, self._last_step, state)
-
     async def send_reply(
         self, link: Link, request: Request, rows: torch.Tensor, columns: dict[str, np.ndarray], feedback: ErrorFeedback
     ) -> None:

@@ -47,7 +47,7 @@ def nothing() -> Callable[..., float]:
     return lambda predictions, targets: 0.0
 
 
-one_sum = _off("algorithms.synchronous.base", "is_large", _never)
+one_sum = _off("algorithms.synchronous.parameter_server", "is_large", _never)
 buckets = _off("algorithms.synchronous.all_reduce", "is_large", _never)
 client_steps = _off("learner.engines.builtin", "is_split", _never)
 peer_steps = _off("algorithms.gossip.block", "Block.trained", lambda block, x: block.descended(x))

@@ -9,8 +9,9 @@ from typing import Any
 import pytest
 
 from kuiper.algorithms.gossip import block
-from kuiper.algorithms.synchronous import ParameterServer, SynchronousMethod
+from kuiper.algorithms.synchronous import ParameterServer
 from kuiper.learner import Learner
+from kuiper.runtime.build_steps import Build
 from tests.support.jobs import trajectory
 from tests.support.simulating import simulate
 
@@ -33,11 +34,12 @@ def test_an_attack_does_not_write_to_gradients_that_an_own_worker_loop_may_keep(
     conf, kept = JOB | {"algorithm": "parameter_server", "aggregator": "median", "attack": "ipm", "num_byzantine": 2}, []
     expected = trajectory(simulate(tmp_path / "built in", conf))
 
-    async def send_reply(self: Any, link: Any, request: Any, rows: Any, *others: Any) -> None:
-        kept.append((rows, rows.clone()))
-        await SynchronousMethod.send_reply(self, link, request, rows, *others)
+    class Keeping(ParameterServer):
+        async def send_reply(self, link: Any, request: Any, rows: Any, *others: Any) -> None:
+            kept.append((rows, rows.clone()))
+            await super().send_reply(link, request, rows, *others)
 
-    monkeypatch.setattr(ParameterServer, "send_reply", send_reply)
+    monkeypatch.setattr(Build, "algorithm", lambda self, records: Keeping(self.job, records=records))
     assert trajectory(simulate(tmp_path / "own", conf)) == expected
     assert len(kept) == 4 and all(rows.equal(before) for rows, before in kept)
 
@@ -59,7 +61,7 @@ def test_gradients_that_an_attack_replaces_are_not_computed(conf: dict[str, Any]
     monkeypatch.setattr(Learner, "gradients", lambda self, at, nodes, *rest, **more: asked.append(nodes.tolist()) or gradients(self, at, nodes, *rest, **more))
     skipped = simulate(tmp_path / "skipped", ATTACKED | conf)
     assert asked[-1] == computed
-    monkeypatch.setattr(ParameterServer, "skips_attackers", False)
+    monkeypatch.setattr(ParameterServer, "_only_honest", False)
     whole = simulate(tmp_path / "whole", ATTACKED | conf)
     assert trajectory(skipped) == trajectory(whole)
     assert steps_of(skipped) == steps_of(whole) and steps_of(whole)
