@@ -116,7 +116,7 @@ class PersonalLearner(Learner):
             results.append((state, changes.sum(1).isfinite()))  # a sum takes a tenth of the time of a mask
             return columns
 
-        rows, columns = self._rows(nodes, numbers, compute, theta.device, None)
+        rows, columns = self._rows(nodes, numbers, compute, theta.device)
         state, finite = results[0]  # later ones are attackers' estimates of honest updates
         kept = slice(None) if finite.all() else finite  # A mask takes four times as long as a plain copy.
         for name, each in state.items():
@@ -143,9 +143,6 @@ class PersonalLearner(Learner):
 
     def evaluate(self, theta: torch.Tensor) -> dict[str, Any]:
         return self.whole.evaluate(self.with_initial(theta))
-
-    def evaluate_nodes(self, theta: torch.Tensor, nodes: np.ndarray) -> tuple[str, list[float]]:
-        return self.whole.evaluate_nodes(self.with_initial(theta), nodes)
 
     def state(self, theta: torch.Tensor, wanted: Callable[[str], bool] | None = None) -> State:
         return self.whole.state(self.with_initial(theta), wanted)

@@ -20,6 +20,7 @@ from kuiper.data.masking import hide
 from kuiper.data.tokens import MASK, SPECIAL
 from kuiper.errors import SpecError
 from tests.support.datasets import LIBRARIES, builder_of
+from tests.support.node_scores import scores_at
 
 WITH_TESTERS = {"femnist", "google_speech", "leaf_femnist", "leaf_shakespeare", "leaf_sent140", "leaf_synthetic"}
 
@@ -40,7 +41,7 @@ def test_a_job_learns_from_every_layout(layout: str, tmp_path: Path) -> None:
         theta += rows.mean(0)
     scores = learner.evaluate(theta)
     assert scores["loss"] < 0.95 * before
-    part, own = learner.evaluate_nodes(theta, nodes)
+    part, own = scores_at(learner, theta, nodes)
     assert len(own) == CLIENTS and part == ("test" if layout in WITH_TESTERS else "train")
     if part == "test":  # every test sample is one client's
         assert np.average(own, weights=np.bincount(learner.data.test_clients)) == pytest.approx(scores["top_1"])

@@ -23,6 +23,7 @@ from kuiper.data.tokens import MASK
 from kuiper.errors import SpecError
 from tests.emulated_gpu import emulated_gpu
 from tests.support.datasets import LIBRARIES, builder_of
+from tests.support.node_scores import scores_at
 
 HALF = {"mean": [0.5, 0.4, 0.3], "std": 0.25}
 
@@ -64,7 +65,7 @@ def test_storage_does_not_change_results(layout: str, tmp_path: Path) -> None:
         assert learner.data.in_memory == (storage == "auto")
         theta = learner.model.theta.clone()
         updates = learner.updates(theta, nodes[1:3], 2, 2, builder.optimizer(learner), 1.0)
-        results.append((contents(learner.data), updates, learner.evaluate(theta), learner.evaluate_nodes(theta, nodes)[1]))
+        results.append((contents(learner.data), updates, learner.evaluate(theta), scores_at(learner, theta, nodes)[1]))
         assert_close(results[-1], results[0], rtol=0, atol=0)
 
 
@@ -184,7 +185,7 @@ def test_only_batches_move_to_a_gpu(engine: str, tmp_path: Path) -> None:
         learner = builder.learner(device)
         theta, nodes = learner.model.theta.clone(), np.arange(CLIENTS)
         assert learner.data.train_y.is_cpu and learner.batches.stacked(nodes, 1)[0].device == theta.device
-        return learner.gradients(theta, nodes, 1)[0].cpu(), learner.evaluate(theta), learner.evaluate_nodes(theta, nodes)[1]
+        return learner.gradients(theta, nodes, 1)[0].cpu(), learner.evaluate(theta), scores_at(learner, theta, nodes)[1]
 
     with emulated_gpu():
         found = results("cuda:0")

@@ -14,6 +14,7 @@ from kuiper.attacks.adversary import Adversary
 from kuiper.data import Dataset
 from kuiper.learner import Batches, FlatModel, Learner
 from kuiper.tasks import Classification
+from tests.support.node_scores import scores_at
 
 
 def learner(truth: list[int], taken_for: list[int], shards: list[np.ndarray], classes: int = 3) -> Learner:
@@ -34,8 +35,8 @@ def test_known_answers() -> None:
     scores = made.evaluate(theta)
     assert scores["confusion"].tolist() == [[3, 1, 0], [1, 1, 0], [0, 0, 0]]
     assert scores["per_class"][:2].tolist() == [75.0, 50.0] and math.isnan(scores["per_class"][2])
-    assert made.evaluate_nodes(theta, np.arange(3)) == ("train", [100.0, 50.0, 50.0])
-    assert made.evaluate_nodes(theta, np.array([2])) == ("train", [50.0])
+    assert scores_at(made, theta, np.arange(3)) == ("train", [100.0, 50.0, 50.0])
+    assert scores_at(made, theta, np.array([2])) == ("train", [50.0])
 
 
 def test_the_spread_over_nodes() -> None:
@@ -52,7 +53,7 @@ def test_every_test_sample_of_a_large_client_is_scored() -> None:
     x, y = torch.eye(2)[[0] * 37 + [1] * 63], torch.zeros(100, dtype=torch.int64)
     made = learner([0] * 100, [0] * 100, [np.flatnonzero(clients == client) for client in range(4)], 2)
     made.data = Dataset(x, y, x, y, 2, train_clients=clients, test_clients=clients)
-    part, scores = made.evaluate_nodes(made.model.theta.clone(), np.arange(4))
+    part, scores = scores_at(made, made.model.theta.clone(), np.arange(4))
     assert part == "test" and scores == pytest.approx([100 * 37 / 97, 0, 0, 0])
 
 
@@ -64,5 +65,5 @@ def test_many_nodes_are_scored_by_a_sample_of_them() -> None:
     made.model.module.register_forward_hook(lambda module, inputs, outputs: calls.append(len(outputs)))
     theta = made.model.theta.clone()
     made.data = Dataset(made.data.train_x, made.data.train_y, made.data.test_x[:100], made.data.test_y[:100], 3)
-    assert made.evaluate_nodes(theta, np.arange(nodes)) == ("train", [100.0] * 200)
+    assert scores_at(made, theta, np.arange(nodes)) == ("train", [100.0] * 200)
     assert sum(calls) == 200 * 20

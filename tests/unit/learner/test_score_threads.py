@@ -11,6 +11,7 @@ from torch import nn
 from kuiper.errors import SpecError
 from kuiper.learner.evaluation.score_threads import VARIABLE
 from tests.support.learners import DATA, NODES, learner
+from tests.support.node_scores import scores_at
 
 
 def layers() -> list[nn.Module]:
@@ -22,9 +23,9 @@ def test_batches_are_scored_at_once_with_the_same_bits(monkeypatch: pytest.Monke
     made = learner(nn.Sequential(*layers()), eval_batch_size=10)
     made.by_class = ["confusion"]
     theta = made.model.theta.clone()
-    expected, of_nodes = made.evaluate(theta), made.evaluate_nodes(theta, NODES)
+    expected, of_nodes = made.evaluate(theta), scores_at(made, theta, NODES)
     monkeypatch.setenv(VARIABLE, str(3 * torch.get_num_threads()))
-    assert made.evaluate_nodes(theta, NODES) == of_nodes
+    assert scores_at(made, theta, NODES) == of_nodes
 
     three, seen, relu = threading.Barrier(3, timeout=60), set(), nn.functional.relu
 
@@ -60,7 +61,7 @@ def test_users_code_is_not_shared_by_threads_and_batchnorm_keeps_its_threads(kin
     monkeypatch.setattr(nn.functional, "relu", noting)
     monkeypatch.setenv(VARIABLE, str(2 * threads))
     assert made.evaluate(theta) == pytest.approx(expected)
-    made.evaluate_nodes(theta, NODES)
+    scores_at(made, theta, NODES)
     assert seen == {(True, threads, threading.current_thread()), (False, 2 * threads, threading.current_thread())}
     assert torch.get_num_threads() == threads
 
