@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import json
 import socket
-from collections.abc import Callable, Mapping
+from collections.abc import Mapping
 from functools import partial
 from pathlib import Path
 from typing import Any
@@ -42,7 +42,6 @@ class Joining:
 
     Args:
         listener, queued: as for `Process`.
-        ended: describes how the process of a rank has ended for good; '' if that is not known.
 
     Attributes:
         side: the connection over which clients report on their own data and scores, once it is made.
@@ -59,12 +58,11 @@ class Joining:
         pulse: Pulse,
         listener: socket.socket | None,
         queued: bool,
-        ended: Callable[[int], str],
     ) -> None:
         self.side: Coordinator | Member | None = None
         self._config, self._conf, self._plan = config, with_defaults(config["conf"]), config["processes"]
         self._run_dir, self._rank, self._start, self._placement = run_dir, rank, start, placement
-        self._data, self._pulse, self._listener, self._queued, self._ended = data, pulse, listener, queued, ended
+        self._data, self._pulse, self._listener, self._queued = data, pulse, listener, queued
         self._has_server = registry.has_server(self._conf["algorithm"])
         self._names = [process["name"] for process in self._plan]
         self._folder = run_dir / self._names[rank]
@@ -182,6 +180,14 @@ class Joining:
             mesh.handler.gone(rank, self._why_absent(rank) or f"did not join within {timeout:g} s")
         self._lost_hosts.update(mesh)
 
+    def _ended(self, rank: int) -> str:
+        """Describe how a process has ended for good; '' if it has not, or runs on another host."""
+        try:
+            end = json.loads((self._run_dir / self._names[rank] / "exit.json").read_bytes())
+        except (OSError, ValueError):
+            return ""
+        return f"ended by signal {end['signal']}" if end["signal"] else f"ended with exit code {end['code']}"
+
     def _why_absent(self, rank: int) -> str:
         return self._ended(rank) or self._lost_hosts.why_absent(rank)
 
@@ -192,12 +198,3 @@ class Joining:
     def _endpoint(self) -> tuple[str, int]:
         endpoint = json.loads((self._run_dir / "ps" / "endpoint.json").read_text())
         return endpoint["host"], endpoint["port"]
-
-
-def describe_end(folder: Path) -> str:
-    """Describe how the process with this folder has ended, from its agent's exit.json. Return '' without that file."""
-    try:
-        end = json.loads((folder / "exit.json").read_bytes())
-    except (OSError, ValueError):
-        return ""
-    return f"ended by signal {end['signal']}" if end["signal"] else f"ended with exit code {end['code']}"

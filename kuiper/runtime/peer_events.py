@@ -24,7 +24,7 @@ class PeerEvents:
         self._held: list[tuple[str, dict[str, Any]]] | None = [] if held else None
         self._lock = threading.Lock()
 
-    def add(self, event: str, values: dict[str, Any]) -> None:
+    def add(self, event: str, **values: Any) -> None:
         named = ((self._unit if name == "step" else name, value) for name, value in values.items())
         details = ", ".join(f"{name} {value}" for name, value in named)
         self._recorder.log.warning("%s: %s", event, details, extra={"peer_event": True})

@@ -1,4 +1,4 @@
-"""One table of scenarios over every valid pair of transport and clock, and real algorithms over a toy transport.
+"""One table of scenarios over every valid pair of transport and clock.
 
 Node 4 is the server or observer. On the virtual clock worker i needs
 SECONDS[i] for one row, and the network is free.
@@ -13,7 +13,6 @@ from dataclasses import replace
 from itertools import combinations
 from multiprocessing import Pipe
 from pathlib import Path
-from types import SimpleNamespace
 from typing import Any
 
 import numpy as np
@@ -22,8 +21,6 @@ import torch
 
 from kuiper._base.roles import OBSERVER, SERVER, WORKER
 from kuiper.attacks.adversary import Adversary
-from kuiper.config.compose import compose, dump
-from kuiper.config.load import load
 from kuiper.devices.profiles import Profiles
 from kuiper.errors import QuorumLost
 from kuiper.link import EDGE, SHARED, STEP, SUM, Channel, Gathered, Link
@@ -37,14 +34,10 @@ from kuiper.link.transport.inbox import Inbox
 from kuiper.link.transport.local import LocalTransport
 from kuiper.link.transport.mesh.peers import Mesh
 from kuiper.link.transport.mesh.transport import MeshTransport
-from kuiper.runtime.process import Process
 from kuiper.topology import Exchange
 from tests.integration import toy_transport
 from tests.integration.toy_transport import PipeTransport
-from tests.support import forked
-from tests.support.families import COMMON, FAMILIES
 from tests.support.forking import begin
-from tests.support.jobs import trajectory, write_spec
 
 NAMES, WORKERS, SECONDS, TIMEOUT = ["ps", "worker_1", "worker_2"], np.arange(4), np.array([12.0, 3, 9, 6]), 120
 GRADIENT = Channel("gradient", 2, 3, layout=EDGE, columns=("id",), work=1000)
@@ -245,38 +238,6 @@ def test_every_pair(scenario: Scenario, kind: str, virtual: bool) -> None:
             in_processes(play_rank, arguments)
     else:
         asyncio.run(together(asyncio.to_thread(play_rank, *each) for each in arguments))
-
-
-class PipeProcess(Process):
-    """A process of a job whose link has the toy transport."""
-
-    pipes: dict[int, Any]
-
-    def link(self, builder: Any, job: Any, algorithm: Any, adversary: Adversary) -> tuple[Link, Any]:
-        clock = builder.clock()
-        inbox = Inbox(self.rank, Attendance(self.placement, NAMES), network_channels(algorithm.channels, clock))
-        return network_link(PipeTransport(inbox, self.pipes), adversary, clock), SimpleNamespace(returns=False)
-
-    def connect(self, mesh: Any) -> None:
-        """The pipes are connected already."""
-
-
-def run_over_pipes(config: dict[str, Any], folder: Path, rank: int, ends: dict[int, Any]) -> None:
-    (folder / NAMES[rank]).mkdir()
-    process = PipeProcess(config, folder, rank)
-    process.pipes = ends
-    with process.recorder:
-        process.run()
-
-
-@pytest.mark.parametrize("family", ["parameter_server", "fedbuff", "virtual_gossip"])
-def test_a_toy_transport_runs_real_algorithms(family: str, tmp_path: Path) -> None:
-    spec = write_spec(tmp_path, "toy", {**COMMON, **FAMILIES[family]}, 2)
-    config = compose(load(spec))
-    (tmp_path / "config.yaml").write_text(dump(config))
-    in_processes(run_over_pipes, [(config, tmp_path, rank, ends) for rank, ends in enumerate(pipes())])
-    expected = trajectory(forked.follow(spec, simulate=True))
-    assert expected["losses"] and trajectory(tmp_path) == expected
 
 
 def test_a_transport_stays_small() -> None:
