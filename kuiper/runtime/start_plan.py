@@ -5,7 +5,6 @@ from __future__ import annotations
 import os
 from collections.abc import Mapping
 from dataclasses import dataclass
-from enum import Enum, auto
 from typing import Any
 
 from kuiper import registry
@@ -14,32 +13,13 @@ from kuiper.algorithms.inheritance import Inheritance
 from kuiper.compat.keys import with_defaults
 
 
-class Start(Enum):
-    """The ways to start.
-
-    Two things are known only later. The mesh tells a restarted process whether the others have gone on without it, and
-    the checkpoint tells whether the run has become longer.
-    """
-
-    FRESH = auto()
-    """From step 0, with an empty record."""
-    REJOIN = auto()
-    """Restarted in a job that does not roll back. It keeps its record."""
-    RESUME = auto()
-    """From the newest checkpoint that all processes have, at the user's request."""
-    ROLLBACK = auto()
-    """From that checkpoint in every attempt. This includes the first, since other processes may be at their second."""
-    FORK = auto()
-    """From a checkpoint of another run, with other settings."""
-    REPLAY = auto()
-    """From a checkpoint of the run that it repeats."""
-
-
 @dataclass(frozen=True)
 class StartPlan:
     """The start of one attempt of one process.
 
     Attributes:
+        resumes: True if it begins by looking for a checkpoint. A job that recovers does so even in the first attempt,
+            since other processes may be at their second.
         restarts_used: the attempts that count against `on_failure.retry`.
         recovers: True if the job rolls back when rank 0 is lost.
         rolls_back: True if it does so when any process is lost.
@@ -49,7 +29,7 @@ class StartPlan:
         restarted: True if the agent has started this process again.
     """
 
-    kind: Start
+    resumes: bool
     restarts_used: int
     recovers: bool
     rolls_back: bool
@@ -57,11 +37,6 @@ class StartPlan:
     origin: Inheritance | None
     is_timed: bool = False
     restarted: bool = False
-
-    @property
-    def resumes(self) -> bool:
-        """True if it begins by looking for a checkpoint."""
-        return self.kind not in (Start.FRESH, Start.REJOIN)
 
 
 def plan_start(config: Mapping[str, Any], resume: bool, attempt: int) -> StartPlan:
@@ -74,16 +49,9 @@ def plan_start(config: Mapping[str, Any], resume: bool, attempt: int) -> StartPl
     about, recovers = config["job"], registry.recovers(config)
     parent = Inheritance(about["parent"], is_fork=True) if about.get("parent") else None
     origin = Inheritance(about["replay"], is_fork=False) if about.get("replay") else parent
-    if origin and not attempt:
-        kind = Start.FORK if origin is parent else Start.REPLAY
-    elif recovers:
-        kind = Start.ROLLBACK
-    elif resume:
-        kind = Start.RESUME
-    else:
-        kind = Start.REJOIN if attempt else Start.FRESH
+    resumes = resume or recovers or bool(origin and not attempt)
     is_timed = bool(about.get("recover") or about.get("default_checkpoints"))
     used = int(os.environ.get(RESTARTS_USED, attempt))
     rolls_back = recovers and len(config["processes"]) > 1
     rolls_back &= (is_timed and not registry.tolerated(config)) or registry.rolls_back(with_defaults(config["conf"]))
-    return StartPlan(kind, used, recovers, rolls_back, parent, origin, is_timed, restarted=attempt > 0)
+    return StartPlan(resumes, used, recovers, rolls_back, parent, origin, is_timed, restarted=attempt > 0)
