@@ -45,6 +45,7 @@ class WallClock:
         await asyncio.sleep(max(0.0, time - self.now()))
 
     def expected(self, model: Channel, nodes: np.ndarray, attached: int = 0) -> np.ndarray:
+        """Return 1 for each node, since nothing is known of a device before it answers."""
         return np.ones(len(nodes))
 
     def charge(self, nodes: np.ndarray, samples: float | np.ndarray) -> None:

@@ -43,7 +43,7 @@ class Working(ABC):
         self.request, self._waiting = request, nodes
 
     def free(self, nodes: np.ndarray, concurrency: int) -> np.ndarray:
-        """Return those of the nodes that may be asked, see `Link.free`."""
+        """Return those of the nodes that may be asked, where `concurrency` nodes work at once."""
         return np.setdiff1d(nodes, self.working)
 
     def _dequeue(self, concurrency: int | None, running: int) -> np.ndarray:

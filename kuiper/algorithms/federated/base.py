@@ -421,8 +421,7 @@ class FederatedMethod(Clients):
         samples = np.minimum(learner.samples(clients), self.steps_of[clients] * learner.batch_size)
         self.expected = np.zeros(len(self.job.nodes))
         own = self.job.own_server
-        attached = {"attached": own.first_bytes} if own and own.first_bytes else {}
-        self.expected[clients] = link.expected_seconds(self.model, clients, **attached)
+        self.expected[clients] = link.clock.expected(self.model, clients, own.first_bytes if own else 0)
         self.selector.register(clients, samples, self.expected[clients])
 
     def report(self, step: int, answers: Gathered) -> None:

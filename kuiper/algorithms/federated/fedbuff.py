@@ -101,7 +101,7 @@ class FedBuff(FedAvg):
     async def ask_cohort(self, link: Link, step: int, row: torch.Tensor) -> Gathered:
         """Let clients begin in place of those that are done, and return the first updates that come."""
         phase, seed, working = self.job.recorder.phase, self.job.seed, self.in_flight.working
-        free = link.free(await self.available(link, 1), self.concurrency)
+        free = self.in_flight.free(await self.available(link, 1), self.concurrency)
         now = self.selector.select(step, max(0, self.concurrency - len(working)), free, seed)
         next_ones = self.selector.select(step, self.wanted - 1, np.setdiff1d(free, now), seed)
         asked = np.concatenate([now, next_ones])

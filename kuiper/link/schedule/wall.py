@@ -48,6 +48,7 @@ class WallTasks(Working):
         return np.array(sorted(self._open), np.int64)
 
     def free(self, nodes: np.ndarray, concurrency: int) -> np.ndarray:
+        """Give no process much more than its share, so that a slow one does not hold up the others."""
         rank_of, alive = self._attendance.rank_of, self._attendance.alive
         load = np.bincount(rank_of[self.working], minlength=len(alive))
         return super().free(nodes[load[rank_of[nodes]] * (alive.sum() - 1) < concurrency], concurrency)

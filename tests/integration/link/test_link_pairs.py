@@ -93,7 +93,7 @@ async def partial_sums_add_up(link: Link, virtual: bool) -> None:
 async def each_answer_is_collected_once(link: Link, virtual: bool) -> None:
     await link.send(COLLECTED, 1, link.nodes, torch.full((1, 3), 10.0), STAR)
     first = await link.collect(COLLECTED.reply, 1)
-    assert link.free(WORKERS, 8).tolist() == first.nodes.tolist()
+    assert link.in_flight.free(WORKERS, 8).tolist() == first.nodes.tolist()
     await link.send(COLLECTED, 2, link.nodes, torch.full((1, 3), 20.0), Exchange.complete(link.nodes, first.nodes))
     rest, steps = await link.collect(COLLECTED.reply, 4), 1 + np.isin(WORKERS, first.nodes)
     assert rest.columns[STEP].tolist() == steps.tolist() and torch.equal(rest.rows, rows_of(10 * steps + WORKERS))

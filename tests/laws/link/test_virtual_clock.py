@@ -187,7 +187,7 @@ def test_who_goes_offline_does_not_finish() -> None:
         assert not link.live(np.array([3]))[0]
         assert (await link.wait_for(np.array([1, 3]), 2)).tolist() == [1, 3] and link.now() == 1000
         assert (await link.wait_for(np.array([0, 3]), 3)).tolist() == [0, 3] and link.now() == 1000  # never three
-        await link.wait_until(1300.5)
+        await link.clock.wait_until(link.nodes, 1300.5)
         assert (await link.wait_for(np.array([0, 3]), 1)).tolist() == [0, 3] and link.now() == 2000
 
     assert asyncio.run(star(devices(1, 2, 3, 4), there, serve)) == [(1, [0, 2])]
