@@ -9,7 +9,7 @@ import numpy as np
 import torch
 
 from kuiper.algorithms.inheritance import Inheritance
-from kuiper.algorithms.parts import AttackState, Nodes, Recording
+from kuiper.algorithms.parts import JobParts
 from kuiper.boundary import calling
 from kuiper.boundary.state import decode, encode
 from kuiper.compat.configs import NEW_STATE
@@ -62,23 +62,18 @@ class Checkpointer:
 
     keeps_undeclared = False
 
-    def __init__(
-        self, nodes: Nodes, recording: Recording, attacks: AttackState, device: torch.device, optimizer_of: OptimizerOf
-    ) -> None:
-        self._optimizer_of = optimizer_of
-        self._recording = recording
-        self._attacks = attacks
-        self._device = device
-        self._several_servers = len(nodes.servers) > 1
-        self._counted = np.zeros(len(nodes.nodes) + len(nodes.servers), bool)
+    def __init__(self, job: JobParts, optimizer_of: OptimizerOf) -> None:
+        self._job, self._optimizer_of, self._device = job, optimizer_of, job.theta.device
+        self._several_servers = len(job.servers) > 1
+        self._counted = np.zeros(len(job.nodes) + len(job.servers), bool)
 
     def restore(self, role: str, link: Link, fresh: State, parts_of: PartsOf) -> State:
         """Restore the parts, and return the state of the role; `fresh` without a checkpoint."""
-        if source := self._recording.checkpoints.inherited:
+        if source := self._job.checkpoints.inherited:
             state = source.dense(role, link.nodes, fresh, self._optimizer_of(role))
             self._inherit_parts(source, role, link, fresh, state, parts_of)
             return fresh | {name: each.to(fresh[name].device) for name, each in state.items()}
-        saved = self._recording.checkpoints.stored(role)
+        saved = self._job.checkpoints.stored(role)
         if saved is None:
             return fresh
         values, stored = saved
@@ -110,13 +105,13 @@ class Checkpointer:
         Older checkpoints have a row for every node. Rows that equal the fresh state are left out.
         """
         parts_of = _with_untrained(parts_of, states)
-        if source := self._recording.checkpoints.inherited:
+        if source := self._job.checkpoints.inherited:
             taken = set()
             for node, name, row in source.sparse(link.nodes, states.fresh, self._optimizer_of("work")):
                 states.keep(np.array([node]), {name: row[None]})
                 taken.add(name)
             return self._inherit_parts(source, "work", link, (), taken, parts_of)
-        stored = self._recording.checkpoints.stored("work")
+        stored = self._job.checkpoints.stored("work")
         if stored is None:
             return
         values, tensors = stored
@@ -155,22 +150,22 @@ class Checkpointer:
         link.set_times(source.times(role, link.nodes, len(link.times())))
         if names := source.left_out(role, link.nodes, fresh, [*taken, *state]) + dropped:
             whose = "server" if role == "serve" else "nodes"
-            self._recording.recorder.log.warning("state of the %s that is not inherited: %s", whose, ", ".join(names))
-            self._recording.recorder.metrics.event("not_inherited", of=whose, state=names)
+            self._job.recorder.log.warning("state of the %s that is not inherited: %s", whose, ", ".join(names))
+            self._job.recorder.metrics.event("not_inherited", of=whose, state=names)
 
     def _fit_to_fork(self, states: NodeStates, source: Inheritance) -> list[str]:
         """Drop the state of the spec's optimizer if that has changed, and return its name. `state` itself stays."""
         arguments = source.changes("train_step.*", "local_update.*", "peer_update.*")
         changed = [*source.changes("optimizer*", "schedule*"), *arguments]
         if changed and (kept := states.kept_settings(with_floats=bool(arguments))):
-            self._recording.recorder.log.warning(
+            self._job.recorder.log.warning(
                 "nodes that have trained keep the parent's %s although this fork changes %s; to apply a new value to "
                 "these, assign it in every call, or start a new run with `init_from`",
                 ", ".join(kept[:3]),
                 ", ".join(changed),
             )
         if changed and states.hold_optimizer():
-            self._recording.recorder.log.warning(
+            self._job.recorder.log.warning(
                 "the nodes keep an optimizer in `state`, whose load_state_dict() restores the parent's learning rate "
                 "although this fork changes %s; set the rate again after loading",
                 ", ".join(changed),
@@ -185,12 +180,12 @@ class Checkpointer:
 
     def _due(self, role: str, step: int) -> int | None:
         """A pause has a checkpoint, and so has the last step of a run that keeps any."""
-        checkpoints, ending = self._recording.checkpoints, self._recording.ending
+        checkpoints, ending = self._job.checkpoints, self._job.ending
         return checkpoints.due(role, step, step == ending.last and (ending.paused or checkpoints.keeps_last()))
 
     def _mismatch(self, role: str) -> RecordError:
         return RecordError(
-            f"the checkpoint of {self._recording.unit} {self._recording.checkpoints.step} is not of this job's {role}",
+            f"the checkpoint of {self._job.unit} {self._job.checkpoints.step} is not of this job's {role}",
             "resume with the configuration that it was made with",
         )
 
@@ -205,7 +200,7 @@ class Checkpointer:
         **values: Any,
     ) -> bool:
         """Hand in the state of the role and its parts if a checkpoint is due. Return True if all processes must."""
-        checkpoints, ending = self._recording.checkpoints, self._recording.ending
+        checkpoints, ending = self._job.checkpoints, self._job.ending
         if nodes is not None:
             self._counted[nodes] = True
         due = self._due(role, step)
@@ -215,11 +210,11 @@ class Checkpointer:
         def part() -> tuple[dict[str, Any], dict[str, Any]]:
             about = values | {"nodes": link.nodes.tolist(), "times": link.times().tolist()}
             if nodes is not None:
-                about |= {"present": np.flatnonzero(self._counted).tolist(), "record": self._recording.recorder.state()}
+                about |= {"present": np.flatnonzero(self._counted).tolist(), "record": self._job.recorder.state()}
             return about, self._tensors(role, link, state, parts_of)
 
         checkpoints.reached = due
-        with self._recording.recorder.phase("checkpoint"):
+        with self._job.recorder.phase("checkpoint"):
             if checkpoints.timer.is_optional and not (step == ending.last and ending.paused):
                 checkpoints.offer(role, due, part)
                 if nodes is not None:  # A live process may have skipped it, so its state is needed in the next one.
@@ -252,10 +247,10 @@ class Checkpointer:
         for node in nodes.tolist():
             yield (
                 f"{ATTACK}{node} " if self._several_servers else ATTACK,
-                self._attacks.attack_states.setdefault(node, {}),
+                self._job.attack_states.setdefault(node, {}),
             )
             if self._several_servers:
-                yield f"{ATTACK}on models {node} ", self._attacks.server_attack_states.setdefault(node, {})
+                yield f"{ATTACK}on models {node} ", self._job.server_attack_states.setdefault(node, {})
 
     def _with_prefix(self, stored: Mapping[str, StoredTensor], prefix: str) -> dict[str, Any]:
         """Read the part of a checkpoint under a prefix, without the prefix. The states of nodes stay on disk."""

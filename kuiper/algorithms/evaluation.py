@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import hashlib
 from collections.abc import Iterable, Mapping, Sequence
-from dataclasses import dataclass, field
+from dataclasses import dataclass
 from typing import Any
 
 import numpy as np
@@ -16,7 +16,7 @@ from kuiper._base.score import PEERS
 from kuiper._base.score.names import NODES_EACH, VALIDATION
 from kuiper._base.score.undefined import mean_of_defined, mean_over_nodes
 from kuiper.aggregation.sums import ordered_mean
-from kuiper.algorithms.parts import JobParts, Nodes, Recording, Training
+from kuiper.algorithms.parts import JobParts
 from kuiper.data.silos import ClientData
 from kuiper.learner.client_scorer import ClientScorer
 from kuiper.learner.evaluation.evaluate import evaluate_samples
@@ -29,19 +29,16 @@ from kuiper.results.scoring_plan import TRAINING
 class Evaluator:
     """Scores models, records the scores, and saves the trained model."""
 
-    nodes: Nodes
-    training: Training
-    recording: Recording
-    server_scores: Mapping[str, float] = field(default_factory=dict)
-    """See `OwnServer.scores`, which changes in every round."""
+    job: JobParts
 
-    @classmethod
-    def of(cls, job: JobParts) -> Evaluator:
-        return cls(Nodes.of(job), Training.of(job), Recording.of(job), job.own_server.scores if job.own_server else {})
+    @property
+    def server_scores(self) -> Mapping[str, float]:
+        """See `OwnServer.scores`, which changes in every round."""
+        return self.job.own_server.scores if self.job.own_server else {}
 
     def evaluate(self, clock: float, step: int, theta: torch.Tensor, peers: Sequence[int] = ()) -> None:
         """Record the scores of the server's model theta (d,), or their mean over `peers` that each score it."""
-        learner, recorder = self.training.learner, self.recording.recorder
+        learner, recorder = self.job.learner, self.job.recorder
         with recorder.phase("evaluate"), learner.scoring_server():
             buffers.release()
             self.observe(step, theta[None])
@@ -50,7 +47,7 @@ class Evaluator:
                 each = [learner.evaluate_own(theta, node) for node in peers]
             scores = mean_of_defined(each) if each else learner.evaluate(theta)
             scores |= self.scores_of_nodes(theta, [one[learner.model.task.leading.name] for one in each or [scores]])
-            if not step and self.recording.node_scoring.plan.only_evaluate and NODES_EACH not in scores:
+            if not step and self.job.node_scoring.plan.only_evaluate and NODES_EACH not in scores:
                 self._note_returned_on_test_set(theta)
         scores |= self.server_scores
         recorder.evaluation(step, clock=clock, **scores, digest=digest(theta))
@@ -74,7 +71,7 @@ class Evaluator:
             owners: (m,) ids of the peers, if `peers` does not give them.
             reported: the results of `PeerCode.scores`, if the peers have scored their models themselves.
         """
-        learner, recorder = self.training.learner, self.recording.recorder
+        learner, recorder = self.job.learner, self.job.recorder
         with recorder.phase("evaluate"):
             buffers.release()
             mean = ordered_mean(models) if len(models) > 1 else models[0]
@@ -93,7 +90,7 @@ class Evaluator:
             else:
                 by_node = self._scores_of_peers(scorer, list(map(int, owners)), models, reported)
                 of_nodes = self.summarize(scorer, by_node)
-                if self.recording.node_scoring.plan.client_mean:
+                if self.job.node_scoring.plan.client_mean:
                     own = {node: scorer.primary(scores) for node, scores in by_node.items()}
                     values = [np.nan if np.isinf(own.get(node, np.nan)) else own.get(node, np.nan) for node in owners]
                     worst = of_nodes["nodes_worst"]
@@ -123,7 +120,7 @@ class Evaluator:
 
     def observe(self, step: int, models: torch.Tensor) -> None:
         """Record if the scored models (m, d) still have their initial parameters, or have a negative variance."""
-        learner, recorder = self.training.learner, self.recording.recorder
+        learner, recorder = self.job.learner, self.job.recorder
         if learner.parameters:
             recorder.weight_changes.observe(step, map(digest, models[:, : learner.parameters]))
         if name := learner.negative_variance(models):
@@ -140,36 +137,36 @@ class Evaluator:
             theta: (d,) the model that all nodes have, which is scored on the samples of each.
             values: of the nodes' own models on the test set, where each has its own.
         """
-        if not self.recording.scores_nodes:
+        if not self.job.scores_nodes:
             return {}
-        if not self.training.own_models or self._scores_own_samples:
+        if not self.job.own_models or self._scores_own_samples:
             scorer = self.node_scorer()
             return self.summarize(scorer, scorer.of_shared(theta))
-        return {**self.training.learner.model.task.leading.spread(values), "nodes_set": "test"}
+        return {**self.job.learner.model.task.leading.spread(values), "nodes_set": "test"}
 
     def summarize(self, scorer: NodeScorer, by_node: Mapping[int, NodeScores]) -> dict[str, Any]:
         """Return the mean validation scores of some nodes, and the metrics `nodes_...` if the job records them."""
         validation = mean_over_nodes([scores["validation"] for scores in by_node.values()])
         measured = [name for scores in by_node.values() for name in scores["own"]]
         self._note_returned(returned_names(by_node.values()), measured)
-        return validation | (scorer.summary(by_node) if self.recording.scores_nodes else {})
+        return validation | (scorer.summary(by_node) if self.job.scores_nodes else {})
 
     def _note_returned_on_test_set(self, theta: torch.Tensor) -> None:
         """Do `_note_returned` in a job that scores no node on samples of its own."""
-        learner = self.training.learner
+        learner = self.job.learner
         if not isinstance(learner.data, ClientData):
             scored = evaluate_samples(learner.model, theta, learner.data, learner.trusted, learner.data.test)
             self._note_returned(scored.returned, scored.values)
 
     def _note_returned(self, returned: Sequence[str], measured: Iterable[str]) -> None:
         """Record which metrics describe the clients' models, if only `evaluate` has those, and warn of the others."""
-        plan, recorder = self.recording.node_scoring.plan, self.recording.recorder
+        plan, recorder = self.job.node_scoring.plan, self.job.recorder
         if not (plan.only_evaluate and returned):
             return
-        leading = self.training.learner.model.task.leading
+        leading = self.job.learner.model.task.leading
         if plan.common_model != PEERS and not plan.server_metric:
             recorder.set_primary_metric(plan.primary(leading).with_returned(returned))
-        deciding = [leading.name, *(name.removeprefix(VALIDATION) for name in self.recording.ending.watched)]
+        deciding = [leading.name, *(name.removeprefix(VALIDATION) for name in self.job.ending.watched)]
         # A study can tune by any validation metric, also after the run. A peer's module is at least its own.
         may_tune = plan.validation and plan.common_model != PEERS
         others = [name for name in measured if name in deciding or (may_tune and name != "top_5")]
@@ -178,11 +175,11 @@ class Evaluator:
     @property
     def _scores_own_samples(self) -> bool:
         """True if a peer is scored on its held-out samples or on its own test set, and not on the common one."""
-        return self.recording.scores_nodes and self.recording.node_scoring.plan.client_samples != TRAINING
+        return self.job.scores_nodes and self.job.node_scoring.plan.client_samples != TRAINING
 
     def scorer_of_peers(self, owners: Any) -> NodeScorer | None:
         """Return the scorer of the peers with these ids; None unless they are scored on samples of their own."""
-        is_wanted = owners is not None and self.training.own_models and self._scores_own_samples
+        is_wanted = owners is not None and self.job.own_models and self._scores_own_samples
         return self.node_scorer(np.array(list(map(int, owners)))) if is_wanted else None
 
     def _scores_of_peers(
@@ -190,7 +187,7 @@ class Evaluator:
     ) -> dict[int, NodeScores]:
         """Return the metrics of each scored peer's model on its own samples."""
         known = {node: scores["own"] for node, scores in zip(owners, reported, strict=False) if "own" in scores}
-        if not (reported and self.training.learner.model.messages.read_in_scoring):  # Else only the peers can score.
+        if not (reported and self.job.learner.model.messages.read_in_scoring):  # Else only the peers can score.
             rest = [node for node in scorer.nodes.tolist() if node not in known]
             each = scorer.each(scorer.score, (models[owners.index(node)] for node in rest), np.array(rest, np.int64))
             known |= zip(rest, each, strict=True)
@@ -198,13 +195,13 @@ class Evaluator:
 
     def node_scorer(self, nodes: np.ndarray | None = None) -> NodeScorer:
         """Return the scorer of some nodes, by default of all honest ones."""
-        nodes = np.setdiff1d(self.nodes.nodes, self.nodes.byzantine) if nodes is None else nodes
-        scorer = ClientScorer if isinstance(self.training.learner.data, ClientData) else NodeScorer
-        return scorer(self.training.learner, self.training.optimizer, self.recording.node_scoring, nodes)
+        nodes = np.setdiff1d(self.job.nodes, self.job.byzantine) if nodes is None else nodes
+        scorer = ClientScorer if isinstance(self.job.learner.data, ClientData) else NodeScorer
+        return scorer(self.job.learner, self.job.optimizer, self.job.node_scoring, nodes)
 
     def is_final(self, step: int) -> bool:
         """Return True if the run is finished after a step, which it is not at a pause."""
-        return step == (self.recording.ending.stopped or self.training.steps)
+        return step == (self.job.ending.stopped or self.job.steps)
 
     def save_model(
         self,
@@ -215,9 +212,9 @@ class Evaluator:
         of_nodes: Mapping[str, Any] | None = None,
     ) -> None:
         """Write the model theta (d,) of an evaluation, if the job keeps it. See `ModelWriter.offer`."""
-        learner, saved = self.training.learner, self.recording.saved
-        with self.recording.recorder.phase("evaluate"):
-            saved._provisional = self.recording.ending._is_extra(step) and self.recording.checkpoints.keeps_last()
+        learner, saved = self.job.learner, self.job.saved
+        with self.job.recorder.phase("evaluate"):
+            saved._provisional = self.job.ending._is_extra(step) and self.job.checkpoints.keeps_last()
             saved.offer(
                 step,
                 self.is_final(step),
@@ -226,7 +223,7 @@ class Evaluator:
                 lambda: learner.state(theta, saved.saves),
                 buffers=lambda: learner.non_persistent_buffers(),
                 of_nodes=of_nodes,
-                primary=self.recording.recorder.primary_metric,
+                primary=self.job.recorder.primary_metric,
             )
 
 

@@ -59,22 +59,22 @@ class ClientScoring:
         names: tuple[str, ...],
         own_server: OwnServer | None = None,
     ) -> None:
-        nodes, recording = evaluator.nodes, evaluator.recording
+        job = evaluator.job
         self._scorer = evaluator.node_scorer()
-        plan = recording.node_scoring.plan
+        plan = job.node_scoring.plan
         self._tests_clients = plan.common_model == CLIENTS and plan.has_common_set
         unsupported = {
-            "eval_at_time": recording.eval_at_time,
-            "eval_at_bytes": recording.eval_at_bytes,
-            "save_model: best": recording.saved.keep == "best",
+            "eval_at_time": job.eval_at_time,
+            "eval_at_bytes": job.eval_at_bytes,
+            "save_model: best": job.saved.keep == "best",
             f"scores: {', '.join(learner.by_class)}": self._tests_clients and learner.by_class,
         }
         for key, value in unsupported.items():
             if value:
                 raise SpecError(f"`{key}` is not available where each client has its own model", "leave it out")
-        self._learner, self._evaluator, self._recorder = learner, evaluator, recording.recorder
+        self._learner, self._evaluator, self._recorder = learner, evaluator, job.recorder
         self._model_of, self._names = model_of, names
-        self._clients, self._star = nodes.nodes, Exchange.complete(nodes.servers, nodes.nodes)
+        self._clients, self._star = job.nodes, Exchange.complete(job.servers, job.nodes)
         self.model = Channel("evaluated model", 100, learner.size, SERVER, WORKER, SHARED, charged=False)
         self.scores = Channel(
             "client scores", 101, 0, WORKER, SERVER, charged=False, attached=MAX_BYTES, check_attached=check
@@ -87,7 +87,7 @@ class ClientScoring:
         message = Channel("evaluated message", 102, 0, SERVER, WORKER, layout, charged=False)
         self._message = own_server.with_message(message) if own_server else message
         readers = self._clients if isinstance(learner.data, ClientData) else np.sort(self._scorer.nodes)
-        self._to_readers = Exchange.complete(nodes.servers, readers) if layout == EDGE else self._star
+        self._to_readers = Exchange.complete(job.servers, readers) if layout == EDGE else self._star
 
     @property
     def channels(self) -> tuple[Channel, ...]:
@@ -123,7 +123,7 @@ class ClientScoring:
                 scores = mean_over_nodes([each["test"] for each in answers.values()])
             else:
                 with self._learner.scoring_server():
-                    scores = self._evaluator.training.learner.evaluate(theta)
+                    scores = self._evaluator.job.learner.evaluate(theta)
             scores |= self._evaluator.summarize(self._scorer, {node: each["own"] for node, each in answers.items()})
             self._evaluator.observe(step, theta[None])
         untrained = int((counted.cpu().numpy()[self._scorer.nodes] == 0).sum())
@@ -175,7 +175,7 @@ class ClientScoring:
             self._save(link, theta, states)
 
     def _save(self, link: Link, theta: torch.Tensor, states: ClientStates) -> None:
-        saved = self._evaluator.recording.saved
+        saved = self._evaluator.job.saved
         if saved.keep != "none" and self._names:
             with self._recorder.phase("evaluate"):
                 saved.write_private(self._private(theta, node, states) for node in states.trained(link.nodes).tolist())
