@@ -139,17 +139,16 @@ class PeerAlgorithm(Algorithm):
             spent = {name: each.clone() for name, each in spent.items()}  # a checkpoint may hold the old ones
             for name, each in spent.items():
                 each.numpy()[reports.nodes] += columns[f"own {name}"]
-            if self.records:
-                values = traffic_of(reports) | self.about(step) | self._honest_numbers(reports)
-                values |= self._honest_numbers(reports, sorted(late))
-                values |= self._honest_numbers(reports, self._rejection_columns)
-                values["conditions"] = self._conditions(step, reports)
-                trained = float(columns["trained"].max())
-                self.record_step(step, clock, trained_seconds=trained, loss=self.honest_loss(reports), **values)
-                bad = reports.nodes[self.honest(reports.nodes) & (columns["finite"] == 0)]
-                if len(bad):
-                    more = f" and {len(bad) - 1} more" if len(bad) > 1 else ""
-                    job.recorder.watch(step, fault=f"the model of node {bad[0]}{more} has values that are not finite")
+            values = traffic_of(reports) | self.about(step) | self._honest_numbers(reports)
+            values |= self._honest_numbers(reports, sorted(late))
+            values |= self._honest_numbers(reports, self._rejection_columns)
+            values["conditions"] = self._conditions(step, reports)
+            trained = float(columns["trained"].max())
+            self.record_step(step, clock, trained_seconds=trained, loss=self.honest_loss(reports), **values)
+            bad = reports.nodes[self.honest(reports.nodes) & (columns["finite"] == 0)]
+            if len(bad):
+                more = f" and {len(bad) - 1} more" if len(bad) > 1 else ""
+                job.recorder.watch(step, fault=f"the model of node {bad[0]}{more} has values that are not finite")
             if self.observes(step):
                 with job.recorder.phase("wait"):
                     models = await link.gather(self.snapshot, step, self.snapshots(step))
@@ -163,7 +162,7 @@ class PeerAlgorithm(Algorithm):
                 if self._holds(step):
                     self.budgets.hold(models.gathered.rows, models.gathered.nodes, attachments)
                 del models
-            elif self.stateful and self._saves_unscored("serve", step):
+            elif self._saves_unscored("serve", step):
                 await self._gather_first(link, step)
             await self._close_step("serve", link, step, spent, reports.nodes)
 

@@ -122,8 +122,8 @@ def write_start(
     optional: dict[str, Any] = {}
     if rank == 0:
         warn_of_unowned_validation(settings.config, job)
-        if conditions := initial_conditions(algorithm, run_data.digests, run_data.holding.frozen):
-            optional["conditions"] = conditions | ({"initial_model": parent.initial_model()} if parent else {})
+        conditions = initial_conditions(algorithm, run_data.digests, run_data.holding.frozen)
+        optional["conditions"] = conditions | ({"initial_model": parent.initial_model()} if parent else {})
     if not shortcuts:
         optional["shortcuts"] = False
     if sends_rewritten:

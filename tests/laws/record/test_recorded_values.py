@@ -134,6 +134,7 @@ class Second:
     """A rule without weights: the row of node 1."""
 
     state: dict[str, Tensor] = {}
+    takes = ()
 
     def __call__(self, rows: Tensor, f: int, step: int) -> Tensor:
         return rows[1]
