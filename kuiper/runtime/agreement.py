@@ -37,7 +37,11 @@ class Agreement:
     first_step: Callable[[], int]
 
     async def reach(self, link: Link, rollback: Rollback) -> int:
-        """Return the newest step of which every process has a checkpoint, and agree on the rollbacks that are left."""
+        """Return the newest step of which every process has a checkpoint, and agree on the rollbacks that are left.
+
+        Raises:
+            JobFailed: there is no such step, and the job has trained.
+        """
         mine = self.checkpoints.undamaged()
         offered = [rollback.restarts, *(mine + [-1] * KEPT)[:KEPT]]
         choose = partial(self._choose, mine, rollback.restarts)

@@ -34,16 +34,13 @@ def pooled(settings: Settings, job: JobParts, cores: Cores | None, earlier_modul
     if cores is None or not job.in_process or setting in (None, 1):
         yield
         return
-    if reason := _obstacle(job, cores, setting == "auto"):
-        log.info("pool: the simulation runs in one process, because %s", reason)
-        yield
-        return
-    context = TaskContext(job.learner, job.optimizer, settings.allow, earlier_modules, settings, job.peer_code)
-    processes = cores.processes if setting == "auto" else lambda *memory: int(setting)
-    try:
-        pool = model.pool = Pool(context, processes, setting != "auto", partial(log.info, "pool: %s"))
-    except OSError as error:
-        reason = system_failure(error)
+    if not (reason := _obstacle(job, cores, setting == "auto")):
+        context = TaskContext(job.learner, job.optimizer, settings.allow, earlier_modules, settings, job.peer_code)
+        processes = cores.processes if setting == "auto" else lambda *memory: int(setting)
+        try:
+            pool = model.pool = Pool(context, processes, setting != "auto", partial(log.info, "pool: %s"))
+        except OSError as error:
+            reason = system_failure(error)
     if reason:
         log.info("pool: the simulation runs in one process, because %s", reason)
         yield

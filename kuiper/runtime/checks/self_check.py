@@ -109,7 +109,8 @@ def self_check(settings: Settings, site: Site, code: UserCode, batches: Batches)
     """
     if not (site.runs_self_check and _is_needed(settings, code) and len(batches.hosted)):
         return Checked()
-    learner = build_learner(settings, code, batches) if site.folder and _takes_local_data(code) else None
+    takes_local_data = isinstance(code.step, UserUpdate) and "local_data" in code.step.facts.takes
+    learner = build_learner(settings, code, batches) if site.folder and takes_local_data else None
 
     def check() -> Verdict:
         nonlocal learner
@@ -137,10 +138,6 @@ def _is_needed(settings: Settings, code: UserCode) -> bool:
     targets = [target for key in _OBJECTS for target in mentioned(settings.conf.get(key))]
     has_own_objects = code.step is not None or not all(each.startswith("kuiper.") for each in targets)
     return settings.values.self_check and has_own_objects
-
-
-def _takes_local_data(code: UserCode) -> bool:
-    return isinstance(code.step, UserUpdate) and "local_data" in code.step.facts.takes
 
 
 def _subject(settings: Settings, batches: Batches) -> list[Any]:
