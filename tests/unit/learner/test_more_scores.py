@@ -52,7 +52,7 @@ def test_every_test_sample_of_a_large_client_is_scored() -> None:
     clients = torch.tensor([0] * 97 + [1, 2, 3])
     x, y = torch.eye(2)[[0] * 37 + [1] * 63], torch.zeros(100, dtype=torch.int64)
     made = learner([0] * 100, [0] * 100, [np.flatnonzero(clients == client) for client in range(4)], 2)
-    made.data = Dataset(x, y, x, y, 2, train_clients=clients, test_clients=clients)
+    made.data = made.batches.data = Dataset(x, y, x, y, 2, train_clients=clients, test_clients=clients)
     part, scores = scores_at(made, made.model.theta.clone(), np.arange(4))
     assert part == "test" and scores == pytest.approx([100 * 37 / 97, 0, 0, 0])
 
@@ -64,6 +64,6 @@ def test_many_nodes_are_scored_by_a_sample_of_them() -> None:
     calls: list[int] = []
     made.model.module.register_forward_hook(lambda module, inputs, outputs: calls.append(len(outputs)))
     theta = made.model.theta.clone()
-    made.data = Dataset(made.data.train_x, made.data.train_y, made.data.test_x[:100], made.data.test_y[:100], 3)
+    made.data = made.batches.data = Dataset(made.data.train_x, made.data.train_y, made.data.test_x[:100], made.data.test_y[:100], 3)
     assert scores_at(made, theta, np.arange(nodes)) == ("train", [100.0] * 200)
     assert sum(calls) == 200 * 20
