@@ -1,12 +1,11 @@
-"""The interface of a launcher, which starts, watches and stops processes: directly, or through a batch scheduler."""
+"""The reports, checks and resource requests that all launchers share."""
 
 from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
-from typing import TYPE_CHECKING, Any, NamedTuple, Protocol, TypedDict
+from typing import TYPE_CHECKING, Any, NamedTuple, TypedDict
 
 from kuiper.agent.protocol import ProcessFacts
-from kuiper.cluster.hosts.host import Host, Result
 from kuiper.errors import HostError
 
 if TYPE_CHECKING:
@@ -56,62 +55,3 @@ class Request(NamedTuple):
     gpu_remedy: str = "request a GPU in the options of launcher"
     node_kind: Mapping[str, Any] = {}
     withheld: tuple[str, ...] = ()
-
-
-class Launcher(Protocol):
-    """Starts, watches and stops processes whose folders, RUN_DIR/PROCESS, are on a host.
-
-    `config` is the resolved configuration of a run. Methods that take a host raise HostError if the host or its
-    scheduler does not answer, except for `look`.
-
-    Attributes:
-        whole: True if all processes of a run start at once and then find each other. Otherwise the first process
-            starts alone, and the others once it listens.
-    """
-
-    whole: bool
-
-    def prepare(self, config: Mapping[str, Any], python: str, agent: str, folders: Sequence[str]) -> dict[str, bytes]:
-        """Return the launcher's own files for the run directory, by name. `folders` are in the order of ranks."""
-
-    def command(self, python: str, agent: str, folders: Sequence[str]) -> list[str]:
-        """Return the command that starts staged processes; those of one run if `whole` is set."""
-
-    def reach(self, host: Host) -> None:
-        """Check that processes could be started now."""
-
-    def start(self, host: Host, folders: Sequence[str], at_once: int = 0) -> Result:
-        """Start staged processes, and leave running ones alone. At most `at_once` runs run at a time; 0: no limit.
-
-        Raises:
-            SubmitLimit: the scheduler has accepted only the first runs, or none.
-        """
-
-    def look(self, host: Host, folders: Sequence[str]) -> Observed | str:
-        """Return the state of the processes in these folders, or an error text."""
-
-    def stop(self, host: Host, folders: Mapping[str, str], grace: float) -> None:
-        """Stop processes, given as {folder: run id}, with `grace` seconds between TERM and KILL.
-
-        Returns once nothing of them is left, and raises HostError if something survives.
-        """
-
-    def renew(self, host: Host, folders: Mapping[str, str]) -> str:
-        """Make processes that have ended ready for another start. Return "", or a text on those that are alive."""
-
-    def probe_command(self, config: Mapping[str, Any]) -> list[str]:
-        """Return a prefix that runs a command at once on a worker's node; [] if the launcher cannot do that."""
-
-    def check(self, host: Host, config: Mapping[str, Any], folder: str, probe: bool) -> list[Check]:
-        """Check the launcher's own requirements, and leave nothing behind.
-
-        Args:
-            folder: an existing folder that will hold the run directories.
-            probe: allow a short job that checks a compute node.
-        """
-
-    def on_nodes(self, host: Host, config: Mapping[str, Any], nodes: Sequence[str], words: Sequence[str]) -> list[str]:
-        """Run a command of the agent on compute nodes and return its lines. Raises HostError if a node is busy."""
-
-    def fetch(self, host: Host, folders: Sequence[str]) -> Result:
-        """Print the files of these folders as JSON: {folder: {name: [size, SHA-256]}}."""

@@ -89,7 +89,7 @@ def output_of(scheduler: str, host: Host, done: Result) -> str:
 
 
 class Batch(Direct):
-    """Submits each run as a job of a batch scheduler; see `Launcher`.
+    """Submits each run as a job of a batch scheduler; see `Direct`.
 
     Attributes:
         name: of the scheduler, for users.

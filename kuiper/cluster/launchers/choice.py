@@ -12,7 +12,7 @@ from collections.abc import Mapping
 from typing import TYPE_CHECKING, Any
 
 from kuiper.cluster.files import locked, read_json, write_json
-from kuiper.cluster.launchers.base import Launcher, Request
+from kuiper.cluster.launchers.base import Request
 from kuiper.cluster.launchers.batch import Batch
 from kuiper.cluster.launchers.direct import Direct
 from kuiper.cluster.launchers.pack import Packed
@@ -24,10 +24,10 @@ from kuiper.spec.address import PACKED, Address
 if TYPE_CHECKING:
     from kuiper.spec.job import Spec
 
-LAUNCHERS: dict[str, Launcher] = {"": Direct(), "slurm": Slurm(), PACKED: Packed()}
+LAUNCHERS: dict[str, Direct] = {"": Direct(), "slurm": Slurm(), PACKED: Packed()}
 
 
-def launcher_of(address: Address) -> Launcher:
+def launcher_of(address: Address) -> Direct:
     """Return the launcher of an address. Raises HostError if the file of a custom one is unknown, gone or wrong."""
     name = address.launcher
     if name not in LAUNCHERS:
@@ -68,7 +68,7 @@ def _known() -> dict[str, Any]:
     return read_json(state_folder() / "launchers.json") or {}
 
 
-def _load(target: str) -> Launcher:
+def _load(target: str) -> Batch:
     file, _, name = target.rpartition(":")
     found = importlib.util.spec_from_file_location(f"kuiper_launcher_{name}", file)
     assert found is not None and found.loader is not None

@@ -46,20 +46,38 @@ def agent_report(host: Host, folders: Sequence[str]) -> Report | str:
 
 
 class Direct:
-    """Runs processes on the host that has their folders; see `Launcher`."""
+    """Starts, watches and stops processes whose folders, RUN_DIR/PROCESS, are on a host.
+
+    This class runs them on that host itself. The launchers for batch schedulers are its subclasses.
+
+    `config` is the resolved configuration of a run. Methods that take a host raise HostError if the host or its
+    scheduler does not answer, except for `look`.
+
+    Attributes:
+        whole: True if all processes of a run start at once and then find each other. Otherwise the first process
+            starts alone, and the others once it listens.
+    """
 
     whole = False
 
     def prepare(self, config: Mapping[str, Any], python: str, agent: str, folders: Sequence[str]) -> dict[str, bytes]:
+        """Return the launcher's own files for the run directory, by name. `folders` are in the order of ranks."""
         return {}
 
     def command(self, python: str, agent: str, folders: Sequence[str]) -> list[str]:
+        """Return the command that starts staged processes; those of one run if `whole` is set."""
         return [python, "-I", agent, "start", *folders]
 
     def reach(self, host: Host) -> None:
+        """Check that processes could be started now."""
         host.reach()
 
     def start(self, host: Host, folders: Sequence[str], at_once: int = 0) -> Result:
+        """Start staged processes, and leave running ones alone. At most `at_once` runs run at a time; 0: no limit.
+
+        Raises:
+            SubmitLimit: the scheduler has accepted only the first runs, or none.
+        """
         done = Result(0, "", "")
         for some in in_batches(folders):
             done = host.run(self.command(host.python, host.agent, some), timeouts.START)
@@ -68,9 +86,14 @@ class Direct:
         return done
 
     def look(self, host: Host, folders: Sequence[str]) -> Observed | str:
+        """Return the state of the processes in these folders, or an error text."""
         return agent_report(host, folders)
 
     def stop(self, host: Host, folders: Mapping[str, str], grace: float) -> None:
+        """Stop processes, given as {folder: run id}, with `grace` seconds between TERM and KILL.
+
+        Returns once nothing of them is left, and raises HostError if something survives.
+        """
         left: list[Identity] = []
         for some in in_batches(list(folders)):
             run_ids = ",".join(dict.fromkeys(folders[folder] for folder in some))
@@ -88,6 +111,7 @@ class Direct:
             raise HostError(f"{host.name}: pid {', '.join(str(who['pid']) for who in left)} survived KILL")
 
     def renew(self, host: Host, folders: Mapping[str, str]) -> str:
+        """Make processes that have ended ready for another start. Return "", or a text on those that are alive."""
         for some in in_batches(list(folders)):
             run_ids = ",".join(dict.fromkeys(folders[folder] for folder in some))
             result = host.run([host.python, "-I", host.agent, "renew", run_ids, *some], timeouts.START)
@@ -100,13 +124,18 @@ class Direct:
         return ""
 
     def probe_command(self, config: Mapping[str, Any]) -> list[str]:
+        """Return a prefix that runs a command at once on a worker's node; [] if the launcher cannot do that."""
         return []
 
     def check(self, host: Host, config: Mapping[str, Any], folder: str, probe: bool) -> list[Check]:
+        """Check the launcher's own requirements, and leave nothing behind.
+
+        Args:
+            folder: an existing folder that will hold the run directories.
+            probe: allow a short job that checks a compute node.
+        """
         return []
 
     def on_nodes(self, host: Host, config: Mapping[str, Any], nodes: Sequence[str], words: Sequence[str]) -> list[str]:
+        """Run a command of the agent on compute nodes and return its lines. Raises HostError if a node is busy."""
         return []
-
-    def fetch(self, host: Host, folders: Sequence[str]) -> Result:
-        return host.run([host.python, "-I", host.agent, "digest", *folders], timeouts.FETCH)

@@ -29,7 +29,7 @@ WAITS_FOR_ROOM = "waits for room in an allocation of its study"
 
 
 class Packed(Slurm):
-    """Runs the simulations of a study in at most `at_once` allocations; see `Launcher`."""
+    """Runs the simulations of a study in at most `at_once` allocations; see `Direct`."""
 
     def prepare(self, config: Mapping[str, Any], python: str, agent: str, folders: Sequence[str]) -> dict[str, bytes]:
         from kuiper.spec.launcher_block import cores_needed  # loads the schema, which `status` does without

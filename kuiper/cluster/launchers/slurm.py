@@ -62,7 +62,7 @@ SUBMIT_LIMIT = re.compile(r"(?:Assoc|QOS)?(?:Max|Grp)Submit\w+")
 
 
 class Slurm(Batch):
-    """Submits each run as a Slurm job; see `Launcher`."""
+    """Submits each run as a Slurm job; see `Direct`."""
 
     name = "Slurm"
 

@@ -123,7 +123,7 @@ def survey(
         file: a path below it to look for.
         thorough: also import torch and kuiper, which takes seconds.
         code: the folder to import kuiper from.
-        through: a command that runs the survey on a compute node (see `Launcher.probe_command`).
+        through: a command that runs the survey on a compute node (see `Direct.probe_command`).
         agent: an interpreter that replaces the last two of those.
         python: the interpreter of a virtual environment of kuiper's, which replaces all of them for processes.
         modules: names of modules to look for.

@@ -10,11 +10,11 @@ from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING
 
+from kuiper.agent import timeouts
 from kuiper.agent.fetch import EXIT, METRICS
 from kuiper.cluster.files import locked, make_folder, write_bytes
 from kuiper.cluster.hosts.connect import connect
 from kuiper.cluster.hosts.parallel import in_parallel
-from kuiper.cluster.launchers.choice import launcher_of
 from kuiper.cluster.runs.fetch import OF_SUBMITTER, host_lock
 from kuiper.cluster.runs.ledger import HostRun, Job
 from kuiper.cluster.runs.written import collect_written
@@ -66,7 +66,7 @@ def _copy_from(job: Job, host_run: HostRun) -> Collected:
     found, host = Collected(host_run.address.host), connect(host_run.address)
     folders = [*job.folders(host_run), host_run.run_dir]
     try:
-        done = launcher_of(host_run.address).fetch(host, folders)
+        done = host.run([host.python, "-I", host.agent, "digest", *folders], timeouts.FETCH)
         if done.code:
             raise HostError(f"{host.name}: the agent cannot read the run: {done.err.strip()[-300:]}", "")
         digests: Digests = done.json()
