@@ -28,7 +28,7 @@ from kuiper.cluster.runs.stop import end_old_processes, on_nodes, stop, sweep
 from kuiper.cluster.runs.studies import remove_empty, remove_reusing
 from kuiper.cluster.runs.submits import readers, remove_without_runs
 from kuiper.cluster.study.search.state import record_of
-from kuiper.errors import ConflictError, HostError, KuiperError
+from kuiper.errors import ConflictError, KuiperError
 from kuiper.spec.address import Address
 from kuiper.spec.hostnames import LOCAL
 
@@ -281,9 +281,7 @@ def _inventory(address: Address) -> Inventory:
     folders = (code_folder(Path(base)), base) if address.host == LOCAL else (base / "code", base / "runs")
     host = connect(address)
     done = host.run([host.python, "-I", host.agent, "inventory", *map(str, folders)], TIMEOUT)
-    if done.code:
-        raise HostError(f"{address.host}: kuiper's folders there cannot be listed: {done.err.strip()[-200:]}")
-    report: Inventory = json.loads(done.out)
+    report: Inventory = json.loads(done.checked(f"{address.host}: kuiper's folders there cannot be listed").out)
     return report
 
 
@@ -396,6 +394,4 @@ def _is_free(folder: str, report: Inventory) -> bool:
 
 
 def _run(address: Address, *words: str) -> None:
-    done = connect(address).run(words, TIMEOUT)
-    if done.code:
-        raise HostError(f"{address.host}: {words[0]} failed: {done.err.strip()[-300:]}", "")
+    connect(address).run(words, TIMEOUT).checked(f"{address.host}: {words[0]} failed")

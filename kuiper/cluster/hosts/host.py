@@ -24,6 +24,12 @@ class Result:
     out: str
     err: str
 
+    def checked(self, failure: str, remedy: str = "") -> Result:
+        """Return this result, or raise HostError with the end of its errors if the command has failed."""
+        if self.code:
+            raise HostError(f"{failure}: {self.err.strip()[-500:]}", remedy)
+        return self
+
     def json(self) -> Any:
         """Parse the last output line that is a JSON object; start-up files may print other lines.
 

@@ -338,9 +338,7 @@ class Batch(Direct):
     def _forget(self, host: Host, folders: Iterable[str]) -> None:
         """Remove what processes on nodes have written of themselves: they have ended, and cannot be looked for here."""
         for some in in_batches([str(PurePosixPath(folder, name)) for folder in folders for name in STATE_FILES]):
-            done = host.run(["rm", "-f", "--", *some], timeouts.START)
-            if done.code:
-                raise HostError(f"{host.name}: {done.err.strip()}", "check the permissions there")
+            host.run(["rm", "-f", "--", *some], timeouts.START).checked(host.name, "check the permissions there")
 
     def check(self, host: Host, config: Mapping[str, Any], folder: str, probe: bool) -> list[Check]:
         try:

@@ -163,14 +163,9 @@ class Snapshot:
         # Hosts and submits may share this folder, so every archive has a name of its own.
         archive = folder.with_name(f".{folder.name}.{os.uname().nodename}-{os.getpid()}-{secrets.token_hex(4)}.tar.gz")
         host.put(data, archive)
-        words = [host.python, "-I", *carried(["unpack", str(archive), str(folder)])]
-        done = host.run(words, UNPACK_TIMEOUT)
-        if done.code:
-            raise HostError(
-                f"{host.name}: cannot unpack the code in {folder}: {done.err.strip()[-500:]}",
-                "check exp_path, its space and the interpreter there",
-            )
-        return list(done.json()["missing"])
+        done = host.run([host.python, "-I", *carried(["unpack", str(archive), str(folder)])], UNPACK_TIMEOUT)
+        remedy = "check exp_path, its space and the interpreter there"
+        return list(done.checked(f"{host.name}: cannot unpack the code in {folder}", remedy).json()["missing"])
 
     def install_here(self, folder: Path) -> None:
         """Write the snapshot to a folder of this machine, unless it is there complete.
@@ -246,9 +241,7 @@ def is_whole(folder: Path, digest: str) -> bool:
 def refresh(host: Host, folder: PurePath) -> list[str]:
     """Keep a snapshot on a host from being purged for its age, and return the names of the files that it has lost."""
     done = host.run([host.python, "-I", *carried(["refresh", str(folder)])], UNPACK_TIMEOUT)
-    if done.code:
-        raise HostError(f"{host.name}: cannot check the code in {folder}: {done.err.strip()[-500:]}", "check exp_path")
-    return list(done.json()["missing"])
+    return list(done.checked(f"{host.name}: cannot check the code in {folder}", "check exp_path").json()["missing"])
 
 
 def _package_files(folder: Path, prefix: str) -> Iterator[tuple[str, Path]]:

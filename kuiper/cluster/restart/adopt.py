@@ -20,7 +20,7 @@ from kuiper.cluster.restart.stored_spec import setup_of
 from kuiper.cluster.runs import ledger
 from kuiper.cluster.runs.ledger import HostRun, Job
 from kuiper.compat import formats
-from kuiper.errors import ConflictError, HostError
+from kuiper.errors import ConflictError
 from kuiper.spec.hostnames import LOCAL
 
 COPY = 'test -e "$2" || test ! -e "$1" || { cp -Rp -- "$1" "$2.part" && mv -- "$2.part" "$2"; }'
@@ -76,7 +76,5 @@ def _adopt(job: Job, dead: Collection[str]) -> None:
 def _copied(run: HostRun, job: Job, branch: str) -> HostRun:
     folder = f"{run.run_dir.rpartition('/')[0]}/{job.run_id}+{branch}"
     done = connect(run.address).run(["sh", "-c", COPY, "sh", run.run_dir, folder], TIMEOUT)
-    if done.code:
-        message = f"{run.address.host}: cannot copy {run.run_dir}: {done.err.strip()[-300:]}"
-        raise HostError(message, "check the space and the permissions there")
+    done.checked(f"{run.address.host}: cannot copy {run.run_dir}", "check the space and the permissions there")
     return HostRun(run.address, folder)

@@ -247,15 +247,12 @@ def _verified(host: Host, folder: Path) -> set[int]:
     """Return the steps of the undamaged checkpoints in the folder of a process."""
     with on_host(host.name):
         done = host.run([host.python, "-I", host.agent, "verify", str(folder)], TIMEOUT)
-        if done.code:
-            raise HostError(f"{host.name}: cannot read the checkpoints in {folder}: {done.err.strip()[-300:]}")
-    return set(done.json()[str(folder)])
+        return set(done.checked(f"{host.name}: cannot read the checkpoints in {folder}").json()[str(folder)])
 
 
 def _run(host: Host, script: str, *words: str | Path) -> None:
     done = host.run(["sh", "-c", script, "sh", *map(str, words)], TIMEOUT)
-    if done.code:
-        raise HostError(f"{host.name}: cannot prepare {words[0]}: {done.err.strip()[-300:]}", "check the space there")
+    done.checked(f"{host.name}: cannot prepare {words[0]}", "check the space there")
 
 
 def _described(process: Mapping[str, Any]) -> str:

@@ -36,7 +36,7 @@ from kuiper.cluster.runs.ledger import HostRun, Job, config_of
 from kuiper.cluster.runs.run_state import RunState
 from kuiper.cluster.runs.stop import end_old_processes
 from kuiper.config.bounds.processes import default_device
-from kuiper.errors import HostError, KuiperError, SpecError
+from kuiper.errors import KuiperError, SpecError
 from kuiper.identity.code_digest import contents_of
 from kuiper.results.corrections.tensor_rule import with_used_rule
 from kuiper.results.early_end import is_held
@@ -226,8 +226,7 @@ def _keep_work_folders(old: Job, new: Job) -> None:
     for run in new.host_runs:
         if (run_dir := former.get(run.address.host, run.run_dir)) != run.run_dir:
             done = connect(run.address).run(["sh", "-c", COPY_WORK, "sh", run_dir, run.run_dir], TIMEOUT)
-            if done.code:
-                raise HostError(f"{run.address.host}: {run_dir}/{WORK} cannot be copied: {done.err.strip()[-200:]}")
+            done.checked(f"{run.address.host}: {run_dir}/{WORK} cannot be copied")
 
 
 def _without_private(snapshot: Snapshot, private: Collection[str]) -> Snapshot:

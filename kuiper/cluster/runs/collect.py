@@ -67,9 +67,7 @@ def _copy_from(job: Job, host_run: HostRun) -> Collected:
     folders = [*job.folders(host_run), host_run.run_dir]
     try:
         done = host.run([host.python, "-I", host.agent, "digest", *folders], timeouts.FETCH)
-        if done.code:
-            raise HostError(f"{host.name}: the agent cannot read the run: {done.err.strip()[-300:]}", "")
-        digests: Digests = done.json()
+        digests: Digests = done.checked(f"{host.name}: the agent cannot read the run").json()
         for folder, files in digests.items():  # the files that tell of the end are written last
             for name, (size, digest) in sorted(files.items(), key=lambda file: (file[0] == EXIT, file[0] == METRICS)):
                 if folder not in folders or not _is_expected(name):

@@ -103,7 +103,7 @@ def _signed_mark() -> str:
 def _in_run_dirs(script: str, jobs: Sequence[Job], address: Address) -> str:
     """Run a script on the run directories that some jobs have on a host. Return its error, or ""."""
     run_dirs = [run.run_dir for job in jobs for run in job.host_runs if run.address == address]
-    for some in in_batches(run_dirs) if run_dirs else ():
+    for some in in_batches(run_dirs):
         if (done := connect(address).run(["sh", "-c", script, "sh", *some], timeouts.ANSWER)).code:
             return f"{address.host}: {done.err.strip()[-300:]}"
     return ""

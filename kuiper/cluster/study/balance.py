@@ -31,7 +31,7 @@ from kuiper.cluster.runs import ledger, watch
 from kuiper.cluster.runs.ledger import HostRun, Job, config_of, is_alive, myself
 from kuiper.cluster.runs.start import start_agents
 from kuiper.cluster.runs.states import JobStatus, State
-from kuiper.errors import HostError, KuiperError
+from kuiper.errors import KuiperError
 
 OF_HOST = "PYTHONPATH", "CUDA_VISIBLE_DEVICES"
 """Environment variables that depend on the host."""
@@ -219,9 +219,7 @@ def withdrawn(jobs: Sequence[tuple[Job, Order]]) -> list[tuple[Job, Order]]:
     host, taken = jobs[0][0].host(jobs[0][0].processes[0]), set()
     for some in in_batches(list(folders.values())):
         done = host.run([host.python, "-I", host.agent, "withdraw", *some], timeouts.START)
-        if done.code:
-            raise HostError(f"{host.name}: its queue cannot be asked: {done.err.strip()}", "")
-        answer: Withdrawn = done.json()
+        answer: Withdrawn = done.checked(f"{host.name}: its queue cannot be asked").json()
         taken.update(answer["withdrawn"])
     return [(job, order) for job, order in jobs if folders[job.run_id] in taken]
 
