@@ -22,33 +22,16 @@ def listen(address: str, ports: str | None) -> socket.socket:
         address: "" for all IPv4 and IPv6 addresses of this host.
         ports: "first-last"; None for any port.
     """
-    both = not address and has_ipv6()
+    both = not address and socket.has_dualstack_ipv6()
+    family = socket.AF_INET6 if both else socket.AF_INET
     first, _, last = (ports or "0").partition("-")
     problem = "none of them is a port"
     for port in range(int(first), int(last or first) + 1):
-        listener = socket.socket(socket.AF_INET6 if both else socket.AF_INET)
         try:
-            if both:
-                listener.setsockopt(socket.IPPROTO_IPV6, socket.IPV6_V6ONLY, 0)
-            listener.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
-            listener.bind((address, port))
-            listener.listen(BACKLOG)
-            return listener
+            return socket.create_server((address, port), family=family, backlog=BACKLOG, dualstack_ipv6=both)
         except OSError as error:
-            listener.close()
-            problem = error.strerror or str(error)
+            problem = os.strerror(error.errno) if error.errno else str(error)  # Its own text repeats the address.
     raise StartError("cannot listen: ports %s: %s" % (ports, problem), PORTS_TAKEN)
-
-
-def has_ipv6() -> bool:
-    """Tell if one socket can listen on both IPv6 and IPv4."""
-    try:
-        with socket.socket(socket.AF_INET6) as trial:
-            trial.setsockopt(socket.IPPROTO_IPV6, socket.IPV6_V6ONLY, 0)
-            trial.bind(("::", 0))
-        return True
-    except (OSError, AttributeError):  # not in this kernel, or switched off
-        return False
 
 
 def reach(host: str, port: int) -> None:

@@ -174,7 +174,7 @@ def test_setup_commands_that_no_probe_survives_are_named(line: str, message: str
     assert "log in by hand" not in str(caught.value) and "cannot run sh" not in str(caught.value)
 
 
-has_ipv6 = pytest.mark.skipif(not ports.has_ipv6(), reason="this machine has no IPv6")
+has_ipv6 = pytest.mark.skipif(not socket.has_dualstack_ipv6(), reason="this machine has no IPv6")
 
 
 @has_ipv6
