@@ -43,12 +43,6 @@ print(json.dumps(dict(torch=torch.__version__, gpus=gpus, kuiper=why, **builds))
 """It opens no CUDA context, which would fail on a full or exclusive card."""
 
 
-def probe_command(words: list[str]) -> int:
-    """Run `probe PYTHON FOLDER DEPTH FILE...`; see `probe`."""
-    answer(probe(*words))
-    return 0
-
-
 def survey_command(words: list[str]) -> int:
     """Run `survey ORDER PYTHON FOLDER DEPTH FILE...`: `probe`, and the questions of a `SurveyOrder`."""
     order: SurveyOrder = json.loads(words[0])
