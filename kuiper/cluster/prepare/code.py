@@ -363,7 +363,7 @@ class Lease:
 
     def __init__(self) -> None:
         self._token = f"{os.uname().nodename}-{os.getpid()}-{secrets.token_hex(4)}"
-        self._made: list[tuple[Address, PurePath]] = []
+        self._made: dict[Address, list[str]] = {}
         self.checked: set[object] = set()
         """Code and interpreters of earlier runs that are leased and were found intact. A study's jobs share them."""
 
@@ -371,15 +371,11 @@ class Lease:
         return self
 
     def __exit__(self, *_: object) -> None:
-        by_address: dict[Address, list[str]] = {}
-        for address, path in self._made:
-            by_address.setdefault(address, []).append(str(path))
-
         def release(address: Address) -> None:
             with suppress(HostError):  # it expires
-                connect(address).run(["rm", "-f", "--", *by_address[address]], TIMEOUT)
+                connect(address).run(["rm", "-f", "--", *self._made[address]], TIMEOUT)
 
-        in_parallel(release, by_address)
+        in_parallel(release, self._made)
 
     def acquire(self, address: Address, folder: PurePath, entry: PurePath | str = ENTRY) -> bool:
         """Lease the snapshot or the environment in a folder of a host; returns whether it is there.
@@ -391,7 +387,7 @@ class Lease:
             HostError, KuiperError: the host cannot be reached, or nothing can be written beside the folder.
         """
         path = folder.with_name(f".{folder.name}.{self._token}{SUFFIX}")
-        self._made.append((address, path))
+        self._made.setdefault(address, []).append(str(path))
         done = connect(address).run(["sh", "-c", ACQUIRE, "sh", str(folder), str(path), str(entry)], TIMEOUT)
         if done.code:
             why = f"cannot keep the code in {folder}: {done.err.strip()[-300:]}"

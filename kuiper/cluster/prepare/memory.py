@@ -16,6 +16,7 @@ from kuiper.agent.cards import visible
 from kuiper.agent.protocol import Survey
 from kuiper.agent.survey import gpus, memory_limit, torch_cuda, torch_installed
 from kuiper.cluster.hosts.connect import connect
+from kuiper.cluster.hosts.parallel import grouped
 from kuiper.cluster.launchers.choice import request_of
 from kuiper.cluster.launchers.slurm_defaults import defaults, requested_memory
 from kuiper.cluster.prepare.findings import Finding
@@ -196,7 +197,7 @@ def memory_report(spec: Spec, config: Config, capacities: Mapping[str, Capacity]
         ],
         "hosts": [
             {"host": name, "bytes": together(own, False), "available": None if spec.launcher else capacities[name].ram}
-            for name, own in _by_host(found).items()
+            for name, own in grouped(found, lambda peak: peak.host).items()
         ],
         "gpus": [
             {
@@ -257,7 +258,7 @@ def _worst(spec: Spec, config: Config, capacities: Mapping[str, Capacity], sizes
 def _demands(spec: Spec, config: Config, capacities: Mapping[str, Capacity], sizes: Sizes) -> Iterator[_Demand]:
     """Yield the demand on each host or compute node, and on each GPU that processes would choose on an idle host."""
     ranks = {process["name"]: rank for rank, process in enumerate(config["processes"])}
-    for host, processes in _by_host(_peaks(config, capacities, sizes)).items():
+    for host, processes in grouped(_peaks(config, capacities, sizes), lambda peak: peak.host).items():
         capacity = capacities.get(host, Capacity())
         gpu_sizes = capacity.gpu_sizes if together(processes, True) > SMALLEST_GPU else []
         nodes: dict[str, list[Peak]] = {}
@@ -285,13 +286,6 @@ def _task_of(spec: Spec, config: Config, name: str) -> str:
     if roles.get(name, WORKER) == WORKER or in_group or not request_of(spec.launcher).gpu_per_worker:
         return name
     return str(next((other for other, role in roles.items() if role == WORKER), name))
-
-
-def _by_host(processes: Sequence[Peak]) -> dict[str, list[Peak]]:
-    hosts: dict[str, list[Peak]] = {}
-    for peak in processes:
-        hosts.setdefault(peak.host, []).append(peak)
-    return hosts
 
 
 def _names(processes: Sequence[Peak]) -> str:

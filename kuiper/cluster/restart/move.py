@@ -19,7 +19,7 @@ from typing import Any
 from kuiper.agent import timeouts
 from kuiper.cluster.credentials import secret_values
 from kuiper.cluster.hosts.connect import connect
-from kuiper.cluster.hosts.parallel import try_each
+from kuiper.cluster.hosts.parallel import grouped, try_each
 from kuiper.cluster.paths import code_folder
 from kuiper.cluster.prepare.attempt import attempt_files
 from kuiper.cluster.prepare.code import SPEC, Lease, Snapshot, pack_again
@@ -152,9 +152,7 @@ def move(moves: Sequence[Move], choose: Choice, dead: Collection[str], progress:
     secret_values(moves[0].spec.secrets)
     adopt([one.job for one in moves], progress, dead)
     end_old_processes([one.job for one in moves], but=dead)
-    groups: dict[str, list[Move]] = {}
-    for one in moves:
-        groups.setdefault(repr([one.spec, record_of(one.job).get("digest")]), []).append(one)
+    groups = grouped(moves, lambda one: repr([one.spec, record_of(one.job).get("digest")]))
     with Lease() as lease:
         for group in groups.values():
             log_path = group[0].job.paths.log_path  # the spec's may be relative to another working directory

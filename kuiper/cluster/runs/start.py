@@ -16,7 +16,7 @@ from kuiper.agent import timeouts
 from kuiper.agent.protocol import NAME_UNKNOWN, NO_GPU, NOT_REACHED, PORTS_TAKEN
 from kuiper.cluster.files import names_locked
 from kuiper.cluster.hosts.connect import connect
-from kuiper.cluster.hosts.parallel import in_parallel, on_host
+from kuiper.cluster.hosts.parallel import grouped, in_parallel, on_host
 from kuiper.cluster.launchers.base import SubmitLimit
 from kuiper.cluster.launchers.batch import REFUSED
 from kuiper.cluster.launchers.choice import launcher_of
@@ -172,9 +172,7 @@ def _queue_warnings(job: Job, config: Mapping[str, Any], status: JobStatus) -> l
 
 def _start(placed: Sequence[tuple[Job, PlacedProcess]], progress: Progress) -> None:
     """Start the agents of staged processes, on all hosts in parallel."""
-    by_host: dict[Address, list[tuple[Job, PlacedProcess]]] = {}
-    for job, process in placed:
-        by_host.setdefault(job.host_run(process).address, []).append((job, process))
+    by_host = grouped(placed, lambda pair: pair[0].host_run(pair[1]).address)
 
     def start(address: Address) -> None:
         with on_host(address.host):
@@ -212,14 +210,8 @@ def _await_endpoints(jobs: Sequence[Job], timeout: float) -> dict[str, bytes]:
     """Wait for the endpoint file of each job's rank 0, and return their contents by run id."""
     found: dict[str, bytes] = {}
     deadline, pause = time.monotonic() + timeout, FIRST_POLL
-    while True:
-        by_host: dict[Address, list[Job]] = {}
-        for job in jobs:
-            if job.run_id not in found:
-                by_host.setdefault(job.host_run(job.processes[0]).address, []).append(job)
-        if not by_host:
-            return found
-        for address, own in by_host.items():
+    while waiting := [job for job in jobs if job.run_id not in found]:
+        for address, own in grouped(waiting, lambda job: job.host_run(job.processes[0]).address).items():
             report = watch.look(address, [str(job.at(job.processes[0]).folder) for job in own])
             if isinstance(report, str):
                 raise HostError(report, "submit again once it can be reached")
@@ -238,6 +230,7 @@ def _await_endpoints(jobs: Sequence[Job], timeout: float) -> dict[str, bytes]:
         if len(found) < len(jobs):
             time.sleep(pause)
             pause = min(POLL, 1.25 * pause)
+    return found
 
 
 def _await_heartbeats(jobs: Sequence[Job], timeout: float = timeouts.START, of_search: bool = False) -> list[JobStatus]:

@@ -20,7 +20,7 @@ from pathlib import Path
 from kuiper.agent import timeouts
 from kuiper.agent.protocol import Order, SeriesPlace, Withdrawn
 from kuiper.cluster.files import names_locked
-from kuiper.cluster.hosts.parallel import in_batches, in_parallel
+from kuiper.cluster.hosts.parallel import grouped, in_batches, in_parallel
 from kuiper.cluster.prepare.attempt import RESUME, attempt_files
 from kuiper.cluster.prepare.code import Lease
 from kuiper.cluster.prepare.hosts import PreparedHost
@@ -72,10 +72,8 @@ class Balancer:
     def observe(self, jobs: Sequence[Job], detailed: bool = False) -> list[JobStatus]:
         """Observe jobs as `watch.observe` does, after moving those that another host can start sooner."""
         statuses = watch.observe(jobs, detailed)
-        submits: dict[tuple[str, str], list[int]] = {}
-        for index, job in enumerate(jobs):
-            if job.movable:
-                submits.setdefault((job.lock, job.run_id.rpartition("-")[0]), []).append(index)
+        movable = (index for index, job in enumerate(jobs) if job.movable)
+        submits = grouped(movable, lambda index: (jobs[index].lock, jobs[index].run_id.rpartition("-")[0]))
         moved = False
         for (lock, _), own in submits.items():
             if self._due([jobs[index] for index in own], [statuses[index] for index in own]):
@@ -149,10 +147,7 @@ def start_again(jobs: Sequence[Job]) -> None:
         KuiperError: one does not start.
     """
     ledger.update(jobs, final=None)
-    by_host: dict[str, list[Job]] = {}
-    for job in jobs:
-        by_host.setdefault(job.processes[0].host, []).append(job)
-    for own in by_host.values():
+    for own in grouped(jobs, lambda job: job.processes[0].host).values():
         start_agents([(job, job.processes[0]) for job in own], silent)
 
 
