@@ -11,7 +11,6 @@ is not requeued. A site with `send_user_signal` also sends USR1 at preemption, a
 from __future__ import annotations
 
 import ipaddress
-import json
 import os
 import re
 import select
@@ -22,7 +21,7 @@ import time
 from contextlib import suppress
 
 from . import timeouts
-from .files import has, read, remove, say, write, write_bytes
+from .files import has, read, remove, say, write
 from .folders import owner, read_order, write_end
 from .look import progress_of, requested_checkpoint
 from .processes import alive, boot_id
@@ -286,10 +285,9 @@ def renew(folders: list[str], secrets: dict[str, dict[str, str] | None], resume:
         plan["argv"] = [word for word in plan["argv"] if word != RESUME] + ([RESUME] if resume else [])
         write(os.path.join(folder, "agent.json"), plan)
         if secrets[folder]:
-            write_bytes(os.path.join(folder, "secrets.json"), json.dumps(secrets[folder]).encode(), 0o600)
+            write(os.path.join(folder, "secrets.json"), secrets[folder], mode=0o600)
         for name in STATE_FILES:
-            if os.path.exists(os.path.join(folder, name)):
-                os.unlink(os.path.join(folder, name))
+            remove(folder, name)
 
 
 def requeue(job: str, signals: set[int]) -> int:

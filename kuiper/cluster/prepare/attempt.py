@@ -11,6 +11,7 @@ from typing import TYPE_CHECKING, Any
 
 from kuiper import registry
 from kuiper.agent.protocol import DESCRIPTION, Order
+from kuiper.agent.slurm import RESUME
 from kuiper.cluster.credentials import forbidding_mode
 from kuiper.cluster.files import read_json
 from kuiper.cluster.prepare import variables
@@ -36,9 +37,6 @@ from kuiper.spec.placement import PlacedProcess
 
 if TYPE_CHECKING:
     from kuiper.spec.job import Spec
-
-RESUME = "resume"
-"""The last word of the command of a process that continues from a checkpoint (see kuiper.run)."""
 
 
 def attempt_files(

@@ -343,15 +343,14 @@ def _unfinished(
                 + ("a study is resumed when none of its jobs runs" if ended else "there is nothing to resume"),
                 f"wait for {'it' if one else 'them'} (`kuiper wait {name}`), or stop first: `kuiper stop {name}`",
             )
-    unfinished = [(job, status) for job, status in statuses if status.state is not State.SUCCEEDED]
-    if not unfinished:
+    if not ended:
         one, name = len(jobs) == 1, ledger.study_of(jobs)
         done = f"{jobs[0].job_name} {jobs[0].run_id} has" if one else f"all {len(jobs)} jobs of {name} have"
         raise ConflictError(
             f"there is nothing to resume: {done} succeeded",
             f"`kuiper retry {word_for(jobs)}` runs {'it' if one else 'them'} again from the beginning",
         )
-    return unfinished
+    return ended
 
 
 def _as_resumable(status: JobStatus, runs_longer: bool) -> JobStatus:

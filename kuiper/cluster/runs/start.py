@@ -233,12 +233,12 @@ def _await_endpoints(jobs: Sequence[Job], timeout: float) -> dict[str, bytes]:
     return found
 
 
-def _await_heartbeats(jobs: Sequence[Job], timeout: float = timeouts.START, of_search: bool = False) -> list[JobStatus]:
+def _await_heartbeats(jobs: Sequence[Job], of_search: bool) -> list[JobStatus]:
     """Wait until every process has a heartbeat or is queued; return the state of each job.
 
     A job that ends meanwhile, or is slow to start, is an error only where it is the only one.
     """
-    deadline, statuses = time.monotonic() + timeout, {}
+    deadline, statuses = time.monotonic() + timeouts.START, {}
     left = list(jobs)
     while True:
         for job, status in zip(left, watch.observe(left, detailed=True), strict=True):
@@ -247,12 +247,11 @@ def _await_heartbeats(jobs: Sequence[Job], timeout: float = timeouts.START, of_s
                 _check_none_ended(job, status.processes)
         silent = {job.run_id: _silent(statuses[job.run_id]) for job in left}
         left = [job for job in left if silent[job.run_id]]
-        if not left:
+        is_late = time.monotonic() > deadline
+        if not left or (is_late and (len(jobs) > 1 or of_search)):  # their queue still imports what all of them need
             return [statuses[job.run_id] for job in jobs]
-        if time.monotonic() > deadline and (len(jobs) > 1 or of_search):
-            return [statuses[job.run_id] for job in jobs]  # their queue still imports what all of them need
-        if time.monotonic() > deadline:
-            message = f"no heartbeat from {', '.join(silent[left[0].run_id])} within {timeout:g} s"
+        if is_late:
+            message = f"no heartbeat from {', '.join(silent[left[0].run_id])} within {timeouts.START:g} s"
             raise JobFailed(
                 message, f"see the logs in {left[0].run_dir}; if they are empty, the host is too busy: try again"
             )
