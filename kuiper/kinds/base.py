@@ -118,9 +118,9 @@ class JobKind(ABC):
     def problems(self, spec: Spec) -> Iterable[Problem]:
         """Check the files that it needs on this machine."""
 
-    @abstractmethod
     def warnings(self, spec: Spec) -> Iterable[str]:
         """Return warnings about its settings."""
+        return ()
 
     @classmethod
     @abstractmethod
@@ -142,6 +142,6 @@ class JobKind(ABC):
     def rows(self, spec: Spec, built: Mapping[str, Any]) -> Rows:
         """Describe the job. `built` is the result of a trial build, or empty."""
 
-    @abstractmethod
     def compared_settings(self) -> dict[str, str]:
         """Return its values by dotted key, from which `check` lists the differences within a study."""
+        return {}  # A script's jobs differ only in what the study names.

@@ -91,9 +91,6 @@ class ScriptJob(JobKind):
 
         return program_problems(spec, self.config)
 
-    def warnings(self, spec: Spec) -> Iterable[str]:
-        return ()
-
     @classmethod
     def remarks(cls, spec: Spec, jobs: Sequence[tuple[Spec, dict[str, Any]]]) -> list[str]:
         from kuiper.kinds.project import project_of
@@ -160,6 +157,3 @@ class ScriptJob(JobKind):
         if patience := self.conf["patience"]:
             rows.append(("stops at", f"no better validation_{primary.name} for {patience} evaluations"))
         return rows
-
-    def compared_settings(self) -> dict[str, str]:
-        return {}  # A script's jobs differ only in what the study names.

@@ -23,18 +23,14 @@ if TYPE_CHECKING:
     from kuiper.spec.job import Spec
 
 
-def file_problems(spec: Spec, config: Mapping[str, Any]) -> list[Problem]:
-    """Check that the files of the dataset exist, and read the traces from beginning to end."""
-    return [*_data_files(spec, config), *_traces(spec, config)]
-
-
-def _data_files(spec: Spec, config: Mapping[str, Any]) -> Iterator[Problem]:
-    """Check the files of the data set and of its partition, and clients, if all processes that read them run here."""
+def file_problems(spec: Spec, config: Mapping[str, Any]) -> Iterator[Problem]:
+    """Check the files of the data set and of its partition, its clients, and the traces, if they are read here."""
     if all(process["host"] == LOCAL for process in config["processes"]):
         for group in ("dataset", "partition"):
             yield from _files_of(group, spec, config["conf"][group])
         yield from _hub_folders(spec, config["conf"])
         yield from client_problems(spec, config)
+    yield from _traces(spec, config)
 
 
 def _hub_folders(spec: Spec, conf: Mapping[str, Any]) -> Iterator[Problem]:
