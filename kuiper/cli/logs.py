@@ -6,7 +6,6 @@ import re
 import sys
 import time
 from collections.abc import Callable, Sequence
-from dataclasses import dataclass
 from typing import TYPE_CHECKING, Annotated
 
 import typer
@@ -57,7 +56,7 @@ def logs(
     """
     from kuiper.cli.phases import show_phases
     from kuiper.cluster.commands.locate import select
-    from kuiper.cluster.commands.logs import readers
+    from kuiper.cluster.commands.logs import ErrorExcerpts, merge_new, merged_errors, read_new, readers
 
     found = [one for group in select(job).groups() for one in group]
     if rank is not None and rank >= len(found[0].processes):
@@ -70,15 +69,31 @@ def logs(
     matches = _matcher(grep or "")
     sources = [source for one in found for source in readers(one, rank)]
     show = _lines(len(found) > 1, sources, quiet, as_json)
-    printer = _ErrorPrinter(sources, matches, show, as_json) if errors else _LinePrinter(sources, matches, show)
+    excerpts, has_printed = [ErrorExcerpts() for _ in sources], False
+
+    def print_new(is_last: bool) -> None:
+        nonlocal has_printed
+        if errors:
+            parts = [one.pick(lines) for one, lines in zip(excerpts, read_new(sources, is_last), strict=True)]
+            for excerpt in (each for each in merged_errors(parts) if any(map(matches, each))):
+                if has_printed and not as_json:
+                    print()
+                has_printed = True
+                for line in excerpt:
+                    show(line)
+        else:
+            for line in filter(matches, merge_new(sources, whole=is_last)):
+                show(line)
+        _say_gaps(sources)
+
     if follow:
-        _follow(found, sources, printer.print_new)
+        _follow(found, sources, print_new)
     else:
-        printer.print_new(True)
+        print_new(True)
     troubles = _troubles(sources)
     tell_copies(source.host for source in sources if source.reads_copy and not (quiet or as_json))
     _say_empty(sources)
-    if isinstance(printer, _ErrorPrinter) and not printer.has_found_errors:
+    if errors and not any(one.found for one in excerpts):
         _say_no_errors([] if troubles else found)
     if troubles:
         remedy = "lines of that host are missing: correct that, then ask again"
@@ -91,53 +106,6 @@ def _matcher(grep: str) -> Callable[[Line], bool]:
     except re.error as error:
         raise UsageError(f"--grep {grep!r} is not a regular expression: {error}", "escape it with \\") from error
     return lambda line: any(map(pattern.search, (line.shown, line.text)))
-
-
-@dataclass
-class _LinePrinter:
-    """Prints the matching lines of some logs, merged by time."""
-
-    sources: list[Reader]
-    matches: Callable[[Line], bool]
-    show: Callable[[Line], None]
-
-    def print_new(self, is_last: bool) -> None:
-        from kuiper.cluster.commands.logs import merge_new
-
-        for line in filter(self.matches, merge_new(self.sources, whole=is_last)):
-            self.show(line)
-        _say_gaps(self.sources)
-
-
-class _ErrorPrinter:
-    """Prints the errors of some logs that have a matching line nearby."""
-
-    def __init__(
-        self, sources: list[Reader], matches: Callable[[Line], bool], show: Callable[[Line], None], as_json: bool
-    ) -> None:
-        from kuiper.cluster.commands.logs import ErrorExcerpts
-
-        self._sources, self._matches, self._show = sources, matches, show
-        self._excerpts = [ErrorExcerpts() for _ in sources]
-        self._as_json = as_json
-        self._has_printed = False
-
-    @property
-    def has_found_errors(self) -> bool:
-        return any(excerpts.found for excerpts in self._excerpts)
-
-    def print_new(self, is_last: bool) -> None:
-        from kuiper.cluster.commands.logs import merged_errors, read_new
-
-        parts = [one.pick(lines) for one, lines in zip(self._excerpts, read_new(self._sources, is_last), strict=True)]
-        for excerpt in merged_errors(parts):
-            if any(map(self._matches, excerpt)):
-                if self._has_printed and not self._as_json:
-                    print()
-                self._has_printed = True
-                for line in excerpt:
-                    self._show(line)
-        _say_gaps(self._sources)
 
 
 def _follow(jobs: Sequence[Job], sources: Sequence[Reader], print_new: Callable[[bool], None]) -> None:
