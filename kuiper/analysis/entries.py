@@ -3,13 +3,13 @@
 from __future__ import annotations
 
 import math
-from collections.abc import Callable, Hashable, Iterable, Mapping, Sequence
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from statistics import fmean, stdev
-from typing import Any, TypeVar
+from typing import Any
 
 from kuiper._base.score import REJECTED, Score
-from kuiper.analysis.cells import ATTACK, ATTACKERS, SEED
+from kuiper.analysis.cells import ATTACK, ATTACKERS, SEED, Key, grouped
 from kuiper.analysis.clocks import TIMES, clock_of, require_one_clock, time_axis, time_marks
 from kuiper.analysis.curves import mean_and_half_width
 from kuiper.analysis.measures import describe
@@ -36,7 +36,6 @@ from kuiper.results.seeds import (
     over_seeds,
 )
 
-Key = TypeVar("Key", bound=Hashable)
 LIKE_BEST = "†"
 UNITS = {"clock": "s", "train_clock": "s", "wall": "s", "bytes": "B"} | dict.fromkeys(PHASE_TIMES, "s")
 """Of what a run spends."""
@@ -212,12 +211,9 @@ def entries(
     if not target:
         require_score(runs, score.name)
     x = x or axis_of(score.name, runs)
-    grouped = _grouped(runs, _outcomes(runs, score, target, x), key_of, worst_over)
-    made = {key: _entry(seeds, score, is_cost=bool(target)) for key, seeds in grouped.items()}
-    by_seed: dict[tuple[Key, int | None], list[Run]] = {}
-    for run in runs:
-        by_seed.setdefault((key_of(runs.cell(run)), run.seed), []).append(run)
-    for (key, seed), own in by_seed.items():
+    seeds_of = _grouped(runs, _outcomes(runs, score, target, x), key_of, worst_over)
+    made = {key: _entry(seeds, score, is_cost=bool(target)) for key, seeds in seeds_of.items()}
+    for (key, seed), own in grouped(runs, lambda run: (key_of(runs.cell(run)), run.seed)).items():
         made[key].program = own[0].program
         _count_early_ends(made[key], seed, own, target)
         if seed in made[key].values:

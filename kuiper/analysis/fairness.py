@@ -10,6 +10,7 @@ from itertools import combinations, product
 from pathlib import Path
 from typing import Any
 
+from kuiper.analysis.cells import grouped
 from kuiper.analysis.labels import show
 from kuiper.analysis.units import number
 from kuiper.config.local_work import are_unequal, family, is_written, planned_work
@@ -73,7 +74,7 @@ class Measured:
 def condition_notes(runs: Sequence[Measured]) -> list[Note]:
     """Return at most one note for each kind of difference."""
     known = [run for run in runs if run.conditions["split"]]
-    columns = _grouped(known, lambda run: (family(run.config["conf"]), run.values(*_COLUMN, *_SPLIT)))
+    columns = [*grouped(known, lambda run: (family(run.config["conf"]), run.values(*_COLUMN, *_SPLIT))).values()]
     batch, aggregation = ("batch_size", "grad_accumulation"), ("aggregator", "pre_aggregator")
     return [
         *(_digest_note(columns, "split", "training") or _digest_note(columns, "scored", "scored")),
@@ -85,20 +86,13 @@ def condition_notes(runs: Sequence[Measured]) -> list[Note]:
     ]
 
 
-def _grouped(runs: Sequence[Measured], key: Callable[[Measured], Any]) -> list[list[Measured]]:
-    groups: dict[Any, list[Measured]] = {}
-    for run in runs:
-        groups.setdefault(key(run), []).append(run)
-    return list(groups.values())
-
-
 def _pairs(column: Sequence[Measured], governing: Sequence[str]) -> Iterator[tuple[Measured, Measured]]:
     """Yield a run each of any two methods that agree in the governing keys. A built-in method comes first."""
     trained = sorted((run for run in column if run.conditions["nodes"]), key=lambda run: run.has_own_loop)
-    for group in _grouped(trained, lambda run: run.values(*governing)):
-        variants = [runs[0] for runs in _grouped(group, lambda run: run.values(*_METHOD))]
+    for group in grouped(trained, lambda run: run.values(*governing)).values():
+        variants = [runs[0] for runs in grouped(group, lambda run: run.values(*_METHOD)).values()]
         # The variants of one method, which only give it other arguments, are the experiment itself.
-        methods = _grouped(variants, lambda run: tuple(show(run.conf.get(key)) for key in _METHOD))
+        methods = grouped(variants, lambda run: tuple(show(run.conf.get(key)) for key in _METHOD)).values()
         for first, second in combinations(methods, 2):
             yield from product(first[:_MOST_VARIANTS], second[:_MOST_VARIANTS])
 
@@ -126,7 +120,7 @@ def _digest_note(columns: Sequence[Sequence[Measured]], name: str, adjective: st
         scoring = run.conditions["scored_on"], conf.get("scored_clients"), conf["algorithm"].get("evaluated_peers")
         return run.values(*keys) + repr(scoring) * (name == "scored")
 
-    for first, *rest in (group for column in columns for group in _grouped(column, governing)):
+    for first, *rest in (group for column in columns for group in grouped(column, governing).values()):
         if other := next((run for run in rest if run.conditions[name] != first.conditions[name]), None):
             both = (f"{run.config['job']['job_name']} (digest {run.conditions[name][:8]})" for run in (first, other))
             text = (
@@ -283,7 +277,7 @@ def _initial_model_note(runs: Sequence[Measured]) -> list[Note]:
         is_loaded = run.conf["init_from"] or model.get("weights") or "pretrained" in repr(model)
         return not (is_loaded or run.config["job"].get("parent") or model["_target_"].startswith("kuiper."))
 
-    for group in _grouped(list(filter(should_vary, runs)), lambda run: run.values("model", "dataset")):
+    for group in grouped(filter(should_vary, runs), lambda run: run.values("model", "dataset")).values():
         seeds = {run.conf["seed"] for run in group}
         if len(seeds) > 1 and len({run.conditions["initial_model"] for run in group}) == 1:
             text = (

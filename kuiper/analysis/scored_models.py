@@ -6,6 +6,7 @@ from collections.abc import Sequence
 
 from kuiper._base.score import ATTACK_SUCCESS, CLIENTS, PEERS, SERVER, Score
 from kuiper._base.score.names import NODES, NODES_MEAN, VALIDATION
+from kuiper.analysis.cells import grouped
 from kuiper.analysis.measures import holder_of
 from kuiper.analysis.runs import Run
 from kuiper.results.display_names import METHOD
@@ -49,9 +50,7 @@ def _scored_model(run: Run, name: str) -> str:
 def _on_kinds(runs: Sequence[Run], name: str) -> list[Note]:
     if not mixes_models(runs, name):
         return []
-    groups: dict[str, list[Run]] = {}
-    for run in runs:
-        groups.setdefault(_scored_model(run, name), []).append(run)
+    groups = grouped(runs, lambda run: _scored_model(run, name))
     parts = [f"{_MODELS[kind]} for {_names(groups[kind])}" for kind in _MODELS if kind in groups]
     return [_note(f"The scores describe different kinds of model: {'; '.join(parts)}.", runs)]
 

@@ -8,7 +8,7 @@ from statistics import fmean
 from typing import Any, NamedTuple
 
 from kuiper import registry
-from kuiper.analysis.cells import SEED
+from kuiper.analysis.cells import SEED, grouped
 from kuiper.analysis.comparison.table import Table
 from kuiper.analysis.formats import Grid, markdown, side_by_side
 from kuiper.analysis.labels import show
@@ -101,9 +101,7 @@ class _Row(NamedTuple):
 
 
 def _rows(runs: Runs, axes: Sequence[str]) -> list[_Row]:
-    groups: dict[tuple[str, ...], list[Run]] = {}
-    for run in runs:
-        groups.setdefault(tuple(runs.axis(run, axis) for axis in axes), []).append(run)
+    groups = grouped(runs, lambda run: tuple(runs.axis(run, axis) for axis in axes))
     rows = []
     for key in sorted(groups, key=lambda key: [*map(runs.position, axes, key)]):
         finished = _finished(groups[key])

@@ -6,7 +6,7 @@ from collections.abc import Hashable
 
 from kuiper._base.score import Score
 from kuiper._base.score.names import VALIDATION, deciding_target, stop_target
-from kuiper.analysis.cells import joined
+from kuiper.analysis.cells import grouped, joined
 from kuiper.analysis.curves import average
 from kuiper.analysis.entries import score_named
 from kuiper.analysis.outcomes import OwnTargets, Target
@@ -26,17 +26,10 @@ def target_of(runs: Runs, value: float | None = None) -> Target:
     if stated := stated_target(runs):
         return stated
     by_run: dict[Hashable, Target] = {}
-    for part in _by_dataset(runs):
-        by_run |= _targets_on_dataset(part, runs.score)
+    for part in grouped(runs, lambda run: joined(runs.cell(run), "dataset,task")).values():
+        by_run |= _targets_on_dataset(runs.having(part), runs.score)
     first, *others = dict.fromkeys(by_run.values()) or [Target(runs.score, 0.0)]
     return OwnTargets(first.score, first.value, by_run) if others else first
-
-
-def _by_dataset(runs: Runs) -> list[Runs]:
-    groups: dict[str, list[Run]] = {}
-    for run in runs:
-        groups.setdefault(joined(runs.cell(run), "dataset,task"), []).append(run)
-    return [*map(runs.having, groups.values())]
 
 
 def _targets_on_dataset(runs: Runs, primary: Score) -> dict[Hashable, Target]:

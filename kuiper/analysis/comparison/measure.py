@@ -8,12 +8,13 @@ from dataclasses import dataclass, field
 
 from kuiper._base.score import Score
 from kuiper._base.score.names import NODES
+from kuiper.analysis.cells import grouped
 from kuiper.analysis.comparison.arrange import Arrangement, Position
 from kuiper.analysis.comparison.request import Request
 from kuiper.analysis.entries import Entry, axis_of, cost_named, entries, score_named
 from kuiper.analysis.outcomes import COSTS, OwnTargets, Target
 from kuiper.analysis.readout import Readout, read_at
-from kuiper.analysis.runs import Run, X
+from kuiper.analysis.runs import X
 from kuiper.analysis.scored_models import mixes_models
 from kuiper.analysis.study import Runs
 from kuiper.analysis.targets import target_of
@@ -63,7 +64,10 @@ def measure(runs: Runs, arrangement: Arrangement, request: Request) -> Measureme
     found = entries(readout.runs, arrangement.position, score, arrangement.worst_over, target, x)
     _count_untried(found)
     if readout.budget:
-        unspent = dict.fromkeys(found) | _most_unspent(readout, arrangement)
+        measured = (run for run in runs if run.key in readout.unspent)
+        groups = grouped(measured, lambda run: arrangement.position(runs.cell(run)))
+        most = {position: max(readout.unspent[run.key] for run in group) for position, group in groups.items()}
+        unspent = dict.fromkeys(found) | most
         return Measurement(found, score, target, readout, x, unspent)
     return Measurement(found, score, target, readout, x, {}, _targets(runs, arrangement, target))
 
@@ -71,9 +75,7 @@ def measure(runs: Runs, arrangement: Arrangement, request: Request) -> Measureme
 def _targets(runs: Runs, arrangement: Arrangement, target: Target | None) -> dict[Position, str]:
     if not isinstance(target, OwnTargets):
         return {}
-    groups: dict[Position, list[Run]] = {}
-    for run in runs:
-        groups.setdefault(arrangement.position(runs.cell(run)), []).append(run)
+    groups = grouped(runs, lambda run: arrangement.position(runs.cell(run)))
     return {position: target.text(group) for position, group in groups.items()}
 
 
@@ -92,12 +94,3 @@ def _count_untried(found: Mapping[Position, Entry]) -> None:
     for entry in found.values():
         if entry.worst_of:
             entry.untried = len(tried.difference(entry.worst_of))
-
-
-def _most_unspent(readout: Readout, arrangement: Arrangement) -> dict[Position, float]:
-    most: dict[Position, float] = {}
-    for run in readout.runs:
-        if run.key in readout.unspent:
-            position = arrangement.position(readout.runs.cell(run))
-            most[position] = max(most.get(position, 0.0), readout.unspent[run.key])
-    return most

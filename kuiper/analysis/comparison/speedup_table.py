@@ -7,7 +7,7 @@ from dataclasses import dataclass, replace
 from typing import Any
 
 from kuiper._base.score import Score
-from kuiper.analysis.cells import axis_names
+from kuiper.analysis.cells import axis_names, grouped
 from kuiper.analysis.comparison.arrange import Position
 from kuiper.analysis.comparison.speedups import FIELDS, Speedup, speedups
 from kuiper.analysis.comparison.table import Table
@@ -44,7 +44,8 @@ class SpeedupTable(Table):
 
     def grid(self) -> Grid:
         """Return the table as texts. Rows with the same baseline are adjacent, and ranked together."""
-        groups = self._by_baseline()
+        positions = [(row, column) for column in self.column_values for row in self.row_values]
+        groups = grouped((at for at in positions if at in self.cells), lambda at: self.bases.get(at, at)).values()
         rows = [row for group in groups for row in self._rows(group)]
         keys = [*map(self.arrangement.names.key, [*axis_names(self.columns), *(axis_names(self.rows) or [""])])]
         keys += ["target"] * bool(self.targets)
@@ -63,14 +64,6 @@ class SpeedupTable(Table):
         base = self.bases.get(position)
         bases = (self.cells[base], self.times.cells[base]) if base else (None, None)
         return speedups(self.cells[position], self.times.cells[position], *bases)
-
-    def _by_baseline(self) -> list[list[Position]]:
-        groups: dict[Position, list[Position]] = {}
-        for column in self.column_values:
-            for row in self.row_values:
-                if (position := (row, column)) in self.cells:
-                    groups.setdefault(self.bases.get(position, position), []).append(position)
-        return list(groups.values())
 
     def _description(self) -> Iterator[str]:
         arrangement = self.arrangement
