@@ -12,7 +12,6 @@ from evals.reproductions.results import Line
 from evals.reproductions.tables import scores
 from kuiper._base.score import Score
 from kuiper.analysis.formats import Grid, markdown_text
-from kuiper.analysis.tables import as_grid
 
 Groups = Mapping[tuple[str, ...], Sequence[Line]]
 PERPLEXITY = Score("perplexity", "perplexity", lower_is_better=True)
@@ -35,7 +34,7 @@ def _write_pickle(folder: Path, selector: str, line: Line) -> Path:
 def _grid(groups: Groups, target: float) -> Grid:
     with tempfile.TemporaryDirectory() as folder:
         paths = [_write_pickle(Path(folder), name, line) for (name,), lines in groups.items() for line in lines]
-        return as_grid(kuiper.table(kuiper.load(*paths), target=target, baseline={"selector": "random"}))
+        return kuiper.table(kuiper.load(*paths), target=target, baseline={"selector": "random"}).grid()
 
 
 def oort_report(groups: Groups) -> Iterator[Sequence[str]]:

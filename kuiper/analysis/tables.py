@@ -106,11 +106,6 @@ def _check_types(runs: object, baseline: object, **names: object) -> None:
         raise UsageError(f"baseline is {baseline!r}, and must be a dict", "write baseline={'algorithm': 'fedavg'}")
 
 
-def as_grid(table: Table) -> formats.Grid:
-    """Return a table as texts."""
-    return table.grid()
-
-
 def text(table: Table, form: str, label: str = "") -> str:
     """Return a table as text.
 

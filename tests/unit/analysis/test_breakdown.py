@@ -62,9 +62,9 @@ def test_table_and_figure_equal_a_calculation_from_the_pickles(tuned: Runs) -> N
             assert [*point, *next(bars)[:, 1]] == pytest.approx([10 * count, worst.mean(), low, high])
             assert (entry.mean, entry.half_width) == pytest.approx((worst.mean(), (high - low) / 2))
             assert entry.worst == (["alie.1.5", "ipm"][scores.mean(axis=1).argmin()] if count else "") and not entry.remark
-            [row] = [row for row in tables.as_grid(made).rows if row[0][0] == name]
+            [row] = [row for row in made.grid().rows if row[0][0] == name]
             assert row[1 + [0, 1, 3].index(count)][0].endswith("and others") == (len({*scores.argmin(axis=0)}) > 1)
-    assert tables.as_grid(made).rows[0][-1] == ("–", False)
+    assert made.grid().rows[0][-1] == ("–", False)
     assert "under alie (z = 1.5)" in tables.text(made, "md") and ",alie.1.5," in tables.text(made, "csv")
 
 
@@ -101,9 +101,9 @@ def test_an_axis_that_advances_with_the_attackers_splits_no_line(tmp_path: Path)
 
 def test_the_report_leads_with_the_breakdown_and_skipped_rows_have_dashes(tuned: Runs) -> None:
     grid, picture = compose(tuned, "s").sections[0].parts
-    assert grid.rows == tables.as_grid(kuiper.table(tuned)).rows and picture.name == "breakdown"
+    assert grid.rows == kuiper.table(tuned).grid().rows and picture.name == "breakdown"
     made = kuiper.table(tuned.where({"num_byzantine": 3}), "aggregator", "attack")
-    assert [text for text, _ in tables.as_grid(made).rows[0]] == ["bulyan", "–", "–"]
+    assert [text for text, _ in made.grid().rows[0]] == ["bulyan", "–", "–"]
     [axes] = heat_map(made, Width.COLUMN).axes
     assert (axes.get_xlabel(), axes.get_ylabel()) == ("Attack", "Aggregator")
 

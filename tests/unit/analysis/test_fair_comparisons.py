@@ -23,10 +23,9 @@ from kuiper.analysis.runs import X
 from kuiper.analysis.study import Runs
 from kuiper.analysis.style import line_style
 from kuiper.analysis.summary import compare
-from kuiper.analysis.tables import as_grid
+from kuiper.analysis.tuning_notes import wide_gaps
 from kuiper.cli.plot import plot
 from kuiper.cli.report import report
-from kuiper.analysis.tuning_notes import wide_gaps
 from kuiper.config.load import load
 from kuiper.errors import UsageError
 from tests.support.curves import time_to_accuracy
@@ -58,7 +57,7 @@ def run(tmp_path: Path):
 
 
 def column(runs: Runs, **options) -> list[tuple[str, bool]]:
-    return [row[-1] for row in as_grid(kuiper.table(runs, **options)).rows]
+    return [row[-1] for row in kuiper.table(runs, **options).grid().rows]
 
 
 def texts(runs: Runs, **options) -> str:

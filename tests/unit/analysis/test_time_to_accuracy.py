@@ -22,7 +22,7 @@ from kuiper.analysis.report.content import compose
 from kuiper.analysis.report.document import Grid, Picture
 from kuiper.analysis.report.page import page
 from kuiper.analysis.study import Runs
-from kuiper.analysis.tables import as_grid, text
+from kuiper.analysis.tables import text
 from kuiper.errors import UsageError
 from kuiper.record import Recorder
 from kuiper.spec.study import folder_name
@@ -94,7 +94,7 @@ def test_a_page_on_a_time_limit(study) -> None:
     report = compose(runs.having(runs, notes=["A note on all tables."]), "s", target=65, baseline=BASELINE, at="last:2")
     grids = [part for section in report.sections for part in section.parts if isinstance(part, Grid)]
     assert "time per round" in grids[0].header and "last 2" in grids[1].caption
-    assert as_grid(within).rows in [grid.rows for grid in grids] and note not in within.notes
+    assert within.grid().rows in [grid.rows for grid in grids] and note not in within.notes
     shown = page(report)
     assert {shown.count(html.escape(note)) for grid in grids for note in grid.notes} == {1}
 
@@ -114,7 +114,7 @@ def test_each_column_of_a_tuned_study_is_ranked_by_itself(tmp_path) -> None:
     folders = [written(tmp_path, *good.get((cell["selector"], cell["batch_size"]), ([20, 20], 1.0)), **cell) for cell in cells]
     runs = Runs(kuiper.load(*folders), [{key: str(one) for key, one in cell.items()} for cell in cells], {"over": "batch_size"})
     made = kuiper.table(runs, target=80, baseline=BASELINE)
-    random, oort = as_grid(made).rows
+    random, oort = made.grid().rows
     assert [shown.split()[0] for shown, _ in oort[3:]] == ["≤0.50×", "4.00×", "≤2.00×"]
     assert [best for _, best in oort[1:]] == [not best for _, best in random[1:]] == [False, True, False, True, True]
     above, below = text(made, "latex").split(r"\bottomrule")
@@ -125,7 +125,7 @@ def test_each_column_of_a_tuned_study_is_ranked_by_itself(tmp_path) -> None:
 @pytest.mark.parametrize("score, reason, speedup", [(50, "not reached", "–"), (0, "diverged", "2 of 3 seeds")])
 def test_a_seed_that_misses_the_target_is_shown(tmp_path, side, score, reason, speedup) -> None:
     folders = [written(tmp_path, [20, score if (name, seed) == (side, 2) else 90], selector=name, seed=seed) for name in ("random", "oort") for seed in SEEDS]
-    rows = {row[0][0]: row[1:] for row in as_grid(kuiper.table(kuiper.load(*folders), target=80, baseline=BASELINE)).rows}
+    rows = {row[0][0]: row[1:] for row in kuiper.table(kuiper.load(*folders), target=80, baseline=BASELINE).grid().rows}
     assert f"1 of 3 {reason}" in rows[side][0][0] and not any(best for _, best in rows[side])
     assert all(speedup in shown for shown, _ in rows["oort"][2:])
 
@@ -136,7 +136,7 @@ def test_a_seed_that_misses_the_target_is_shown(tmp_path, side, score, reason, s
 def test_each_row_follows_its_own_baseline(tmp_path, options, expected) -> None:
     seconds = {("random", "a"): 2.0, ("oort", "a"): 1.0, ("random", "b"): 12.0, ("oort", "b"): 4.0}
     runs = kuiper.load(*(written(tmp_path, [20, 90], each, selector=name, attack=attack) for (name, attack), each in seconds.items()))
-    grid = as_grid(kuiper.table(runs, target=80, baseline=BASELINE, at="best", **options))
+    grid = kuiper.table(runs, target=80, baseline=BASELINE, at="best", **options).grid()
     assert [row[-2] for row in grid.rows] == [entry for each in expected for entry in (("1.00×", False), (f"{each}.00×", True))]
     assert {*map(len, grid.rows)} == {len(grid.header)}
 
