@@ -21,7 +21,7 @@ from kuiper.analysis.headline import axis_title, capitalised
 from kuiper.analysis.method_styles import method_styles
 from kuiper.analysis.outcomes import COSTS
 from kuiper.analysis.panels import WHOLE, View, format_axes, line_width
-from kuiper.analysis.study import Runs, caption_notes
+from kuiper.analysis.study import Runs, selection_notes
 from kuiper.analysis.style import GREY, INK, SIZES, Size, Width, line_style
 from kuiper.analysis.tables import Entry, Table, table
 from kuiper.analysis.targets import target_of
@@ -115,7 +115,7 @@ class Breakdown:
     @property
     def caption(self) -> str:
         """The title and the details, and how values were tuned."""
-        return " ".join([f"{self.title}.", self.details, *caption_notes(self.runs)])
+        return " ".join([f"{self.title}.", self.details, *selection_notes(self.runs)[:1]])
 
     def lines(self, made: Table) -> dict[str, dict[str, list[tuple[float, Entry]]]]:
         """Return the positions and entries of each line, by the title of its panel and by its name."""

@@ -74,7 +74,8 @@ class Runs(Sequence[Run]):
     ) -> None:
         self._runs, self._cells = tuple(runs), {run.key: cell for run, cell in zip(runs, cells, strict=True)}
         self.tune, self.gaps = tune, tuple(gaps)
-        self._given_notes = _not_derived(notes)
+        # `collect` derives the notes that name runs again, from the runs that are shown.
+        self._given_notes = tuple(note for note in map(as_note, notes) if not note.runs)
         self.study_name = "all runs"
         self.tuning: Tuning | None = None
         self.goal: Goal | None = None
@@ -113,10 +114,6 @@ class Runs(Sequence[Run]):
     def notes(self) -> tuple[str, ...]:
         """Sentences that qualify the scores, times or bytes of these runs."""
         return tuple(notes_on(self))
-
-    @notes.setter
-    def notes(self, notes: Sequence[str]) -> None:
-        self._given_notes = _not_derived(notes)
 
     @property
     def score(self) -> Score:
@@ -187,7 +184,7 @@ class Runs(Sequence[Run]):
 
         runs = [run for run in self if fits(self.cell(run))]
         kept, every = self.having(runs, [gap for gap in self.gaps if fits(gap)]), [*self._cells.values(), *self.gaps]
-        kept.notes = (*narrowed(self._given_notes, [*filter(fits, every)], every), *notes)
+        kept._given_notes = (*narrowed(self._given_notes, [*filter(fits, every)], every), *map(as_note, notes))
         kept.skipped = [*filter(fits, self.skipped)]
         return kept
 
@@ -306,18 +303,8 @@ def notes_on(runs: Runs, shown: Set[str] = NUMBERS) -> list[Note]:
 
 
 def selection_notes(runs: Runs) -> tuple[Note, ...]:
-    """Return the notes on how some runs were selected, such as by tuning."""
+    """Return the notes on how some runs were selected. That on how tuned values were chosen comes first."""
     return runs._given_notes
-
-
-def caption_notes(runs: Runs) -> list[Note]:
-    """Return the note on how the values of tuned keys were chosen."""
-    return [*runs._given_notes[:1]]
-
-
-def _not_derived(notes: Sequence[str]) -> tuple[Note, ...]:
-    """Drop the notes that `collect` derives again from the runs that are shown."""
-    return tuple(note for note in map(as_note, notes) if not note.runs)
 
 
 def is_foreign_pickle(run: Run) -> bool:

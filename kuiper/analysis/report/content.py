@@ -33,7 +33,7 @@ from kuiper.analysis.report.provenance import (
 from kuiper.analysis.report.scores import grid_of, score_parts, speedup_parts
 from kuiper.analysis.report.search import tuning_grids
 from kuiper.analysis.setup import SetupTable
-from kuiper.analysis.study import Runs, caption_notes, notes_on, selection_notes
+from kuiper.analysis.study import Runs, notes_on, selection_notes
 from kuiper.analysis.targets import target_of
 from kuiper.analysis.tuning import choose
 from kuiper.errors import UsageError
@@ -158,7 +158,7 @@ def _breakdown_parts(runs: Runs, value: str | None, **options: Any) -> list[Grid
         made = Breakdown(runs, ATTACKERS, [value], worst_over, view=view, **options)
     except UsageError:  # Another setting changes with the attack, so there is no worst case.
         return []
-    picture = Picture("breakdown", f"{made.title}. {made.details}", made.draw, caption_notes(made.runs))
+    picture = Picture("breakdown", f"{made.title}. {made.details}", made.draw, selection_notes(made.runs)[:1])
     return [grid_of(made.tables[0], {}), picture] if worst_over else [picture]
 
 
