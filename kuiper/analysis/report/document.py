@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Collection, Iterator, Sequence
+from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from typing import TYPE_CHECKING
 
@@ -13,7 +13,7 @@ from kuiper.results.display_names import DisplayNames
 if TYPE_CHECKING:
     from matplotlib.figure import Figure
 
-__all__ = ["Grid", "Listing", "Picture", "Report", "Row", "Section", "renamed", "without_repeats"]
+__all__ = ["Grid", "Listing", "Picture", "Report", "Row", "Section", "renamed", "sentence", "without_repeats"]
 
 
 def renamed(grid: Grid, names: DisplayNames, axes: Collection[str]) -> Grid:
@@ -25,6 +25,12 @@ def renamed(grid: Grid, names: DisplayNames, axes: Collection[str]) -> Grid:
         for row in grid.rows
     ]
     return replace(grid, header=header, rows=rows)
+
+
+def sentence(shared: Mapping[str, str], names: DisplayNames) -> str:
+    """Return the values that some runs share as a sentence before a caption: `partition: iid. `."""
+    text = ", ".join(f"{names.key(axis)}: {names.value(axis, value)}" for axis, value in shared.items())
+    return text and f"{text}. "
 
 
 @dataclass(frozen=True)

@@ -20,8 +20,7 @@ from kuiper.analysis.method_styles import method_styles
 from kuiper.analysis.notes import collect, quantities
 from kuiper.analysis.outcomes import OwnTargets, Target, final
 from kuiper.analysis.panels import HELD_TEXT
-from kuiper.analysis.report.document import Picture
-from kuiper.analysis.report.layout import sentence
+from kuiper.analysis.report.document import Picture, sentence
 from kuiper.analysis.runs import Run, X
 from kuiper.analysis.study import Runs
 from kuiper.results.caveats import counted_labels

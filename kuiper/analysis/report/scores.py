@@ -16,9 +16,8 @@ from kuiper.analysis.comparison.table import caption_of
 from kuiper.analysis.entries import has_different_clocks
 from kuiper.analysis.outcomes import COSTS
 from kuiper.analysis.readout import LAST
-from kuiper.analysis.report.document import Grid, Picture
+from kuiper.analysis.report.document import Grid, Picture, sentence
 from kuiper.analysis.report.heatmap import heat_map
-from kuiper.analysis.report.layout import sentence
 from kuiper.analysis.study import Runs
 from kuiper.analysis.tables import Table, requested_table
 from kuiper.analysis.targets import target_of

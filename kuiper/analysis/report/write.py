@@ -7,7 +7,6 @@ from pathlib import Path
 from typing import Any
 
 from kuiper.analysis import formats
-from kuiper.analysis.comparison.layout import Layout
 from kuiper.analysis.report.content import arrange
 from kuiper.analysis.report.document import Report
 from kuiper.analysis.report.drawing import write_figures
@@ -56,8 +55,7 @@ def write_data(
     """
     import pandas
 
-    runs, _ = arrange(runs, rows, columns)
-    layout = Layout.for_reading(runs, rows, columns)
+    runs, layout = arrange(runs, rows, columns)
     records = []
     for shared, made, _ in tables(runs, layout, value, **options):
         records += [{**shared, **record} for record in made.records()]
