@@ -27,7 +27,7 @@ from kuiper.analysis.method_styles import method_styles
 from kuiper.analysis.notes import merged, quantities
 from kuiper.analysis.outcomes import COSTS, parse_target
 from kuiper.analysis.panels import Limits, View, named
-from kuiper.analysis.plot import check_output, default_axes, for_notebook, save
+from kuiper.analysis.plot import check_output, for_notebook, save
 from kuiper.analysis.runs import Run, X, read_json
 from kuiper.analysis.scored_models import model_notes
 from kuiper.analysis.study import Cell, Runs, notes_on, selection_notes
@@ -293,7 +293,7 @@ def _default_xs(shown: _Selection, panels: str | None, time: X, width: Width | N
     """Return the default horizontal axes, without time if it would show the same comparison as steps."""
     if panels or len(shown.numbers) > 1 or not shares_axis(runs_of(shown.numbers[0]), time):
         return [X.ROUND]
-    curves, xs = shown.numbers[0], default_axes(time, width)
+    curves, xs = shown.numbers[0], [time] if width is Width.COLUMN else [time, X.ROUND]
     if len(xs) == 1 or len(curves) == 1 or any(map(time_marks, runs_of(curves))):
         return xs
     return [X.ROUND] if repeats(curves, *xs) else xs

@@ -18,9 +18,7 @@ from kuiper.results.seeds import (
     UNMEASURED,
     UNREACHED,
     Outcome,
-    Result,
     outcome_of,
-    over_seeds,
 )
 
 COSTS = {"steps_to_target": X.ROUND, "rounds_to_target": X.ROUND, "time_to_target": X.TIME, "bytes_to_target": X.BYTES}
@@ -54,11 +52,6 @@ def final(run: Run) -> Outcome:
 def is_counted(run: Run) -> bool:
     """Return True if the last score of a run enters means."""
     return not isinstance(final(run), str)
-
-
-def result_of(outcomes: Iterable[Outcome]) -> Result:
-    """Return the result of one configuration from one outcome per seed."""
-    return over_seeds({index: [each] for index, each in enumerate(outcomes)}, lower_is_better=True)
 
 
 @dataclass(frozen=True)

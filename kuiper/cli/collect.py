@@ -19,7 +19,6 @@ if TYPE_CHECKING:
     from kuiper.artifact.archive import Artifact
     from kuiper.cluster.runs.collect import Collected
     from kuiper.cluster.runs.ledger import Job
-    from kuiper.cluster.runs.watch import Seen
 
     Copies = Sequence[tuple[Job, Collected]]
 
@@ -46,6 +45,7 @@ def collect(
     """
     from kuiper.cluster.commands.locate import select
     from kuiper.cluster.runs.collect import collect as collect_job
+    from kuiper.cluster.runs.fetch import missing_results
     from kuiper.cluster.runs.watch import observe
 
     if artifact:
@@ -63,7 +63,8 @@ def collect(
     failures = list(dict.fromkeys(each.failure for _, each in copies if each.failure))
     ended = [one for one in jobs if one.final and not failures]
     observed = list(zip(ended, observe(ended), strict=True))
-    failures += _missing_results(observed)
+    missing = missing_results(observed, {})
+    failures += [f"{one.job_name} has no results: {missing[one.run_id]}" for one in ended if one.run_id in missing]
     if checkpoints:
         failures += _fetch_checkpoints(jobs, copies, quiet)
     held = {one.run_id for one, status in observed if is_held(status.early_end)}
@@ -81,13 +82,6 @@ def collect(
     if failures:
         remedy = "correct that, then collect again: files that are here stay"
         fail(PartlyDone("\n".join(failures), remedy), as_json)
-
-
-def _missing_results(ended: Sequence[Seen]) -> list[str]:
-    from kuiper.cluster.runs.fetch import missing_results
-
-    missing = missing_results(ended, {})
-    return [f"{one.job_name} has no results: {missing[one.run_id]}" for one, _ in ended if one.run_id in missing]
 
 
 def _fetch_checkpoints(jobs: Sequence[Job], copies: Copies, quiet: bool) -> list[str]:

@@ -9,7 +9,7 @@ from typing import Annotated
 import typer
 
 from kuiper.cli.options import AsJson, Quiet, Verbose
-from kuiper.cli.shipped import copied_text, modules_of, shipped_specs
+from kuiper.cli.shipped import copied_text, shipped_specs
 from kuiper.display.output import note, print_json
 from kuiper.errors import ConflictError, SpecError, UsageError
 
@@ -156,4 +156,4 @@ def _content(path: Path, local: int | None, source: str | None) -> tuple[str, li
     if source not in (specs := shipped_specs()):
         known = ", ".join(["simulation", *sorted(specs)])
         raise UsageError(f"--from is {source!r}, and kuiper has no such spec", f"choose one of {known}")
-    return copied_text(specs[source], path, name), modules_of(specs[source])
+    return copied_text(specs[source], path, name), sorted(specs[source].parent.glob("*.py"))

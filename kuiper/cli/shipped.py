@@ -19,11 +19,6 @@ def shipped_specs() -> dict[str, Path]:
     return {path.parent.name if path.stem == "conf" else path.stem: path for path in sorted(paths)}
 
 
-def modules_of(spec: Path) -> list[Path]:
-    """List the Python files that a shipped spec needs beside it."""
-    return sorted(spec.parent.glob("*.py"))
-
-
 def copied_text(spec: Path, path: Path, job_name: str) -> str:
     """Return a shipped spec for a new file and job name, with the commands in its comments as the user runs them."""
     text = spec.read_text()

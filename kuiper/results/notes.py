@@ -110,9 +110,9 @@ class Note(str):
         return self.code, str(self)
 
 
-def as_note(text: str, code: str = "other") -> Note:
+def as_note(text: str) -> Note:
     """Give a plain string a code, and return a note unchanged."""
-    return text if isinstance(text, Note) else Note(code, text)
+    return text if isinstance(text, Note) else Note("other", text)
 
 
 def facts_and_advice(notes: Iterable[str]) -> tuple[list[str], list[str]]:

@@ -26,6 +26,7 @@ class RunningScript:
 
     Attributes:
         tail: the end of its output.
+        has_writers: True while any process has the output open, or some of it is still unread.
 
     Raises:
         JobFailed: the program cannot be started.
@@ -46,7 +47,7 @@ class RunningScript:
             raise JobFailed(message, remedy).because(Cause.NOT_STARTED) from None
         finally:
             os.close(writing)
-        self._is_open, self._is_busy = True, True
+        self.has_writers, self._is_busy = True, True
         self._kill_at = float("inf")
         self.tail = b""
 
@@ -64,7 +65,7 @@ class RunningScript:
         """Return new output, or b"" if there is none within this time or the command has ended."""
         if time.monotonic() > self._kill_at:
             self._signal(signal.SIGKILL)
-        if not self._is_open:
+        if not self.has_writers:
             with suppress(subprocess.TimeoutExpired):
                 self._child.wait(seconds)
             return b""
@@ -73,17 +74,12 @@ class RunningScript:
         data = b""
         if select.select([self._pipe], [], [], seconds)[0]:
             data = os.read(self._pipe, BLOCK)
-            self._is_open = bool(data)
+            self.has_writers = bool(data)
         self._is_busy = not 0 < len(data) < _BUSY_BYTES
         self.tail = (self.tail + data[-_TAIL_BYTES:])[-_TAIL_BYTES:]
         with suppress(OSError):  # A full disk is reported with a file that matters.
             os.write(1, data)
         return data
-
-    @property
-    def has_writers(self) -> bool:
-        """True while any process has the output open, or some of it is still unread."""
-        return self._is_open
 
     @property
     def has_processes(self) -> bool:

@@ -7,9 +7,8 @@ from collections.abc import Iterator, Sequence
 from dataclasses import dataclass, replace
 from itertools import product
 
-from kuiper.analysis.cells import CONDITIONS, SEED, axis_names, joined
+from kuiper.analysis.cells import CONDITIONS, SEED, axis_names
 from kuiper.analysis.labels import COMMAND, ENGINE
-from kuiper.analysis.runs import Run
 from kuiper.analysis.study import Runs
 from kuiper.results.display_names import METHOD
 from kuiper.spec.job_conf import LENGTHS
@@ -101,10 +100,6 @@ class Layout:
             if values in there:
                 shared = dict(zip(self.apart, values, strict=True))
                 yield shared, runs.where(shared) if shared else runs
-
-    def row_of(self, runs: Runs, run: Run) -> str:
-        """Return the value of a run in the rows."""
-        return joined(runs.cell(run), self.rows)
 
 
 def _method_axes(runs: Runs, free: Sequence[str]) -> list[str]:

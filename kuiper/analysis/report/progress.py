@@ -172,7 +172,7 @@ def _facets(runs: Runs, layout: Layout) -> list[_Facet]:
         part = [run for run in runs if joined(runs.cell(run), layout.columns) == column]
         curves: dict[str, Curve] = {}
         for row, parts in combinations(runs, layout.rows).items():
-            if curve := _line([run for run in part if layout.row_of(runs, run) == row]):
+            if curve := _line([run for run in part if joined(runs.cell(run), layout.rows) == row]):
                 text = names.setting if names.labels or not curve.runs[0].has_settings else names.value
                 name = ", ".join(
                     text(*pair) for pair in zip(axis_names(layout.rows), parts, strict=True) if pair[1] != ABSENT
