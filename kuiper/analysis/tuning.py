@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Mapping
+from dataclasses import replace
 from typing import Any
 
 from kuiper._base.score.names import has_direction, lower_is_better, named_metric
@@ -11,7 +12,6 @@ from kuiper.analysis.entries import axis_of, require_score
 from kuiper.analysis.notes import unowned_validation
 from kuiper.analysis.outcomes import Target, is_counted, outcome
 from kuiper.analysis.privacy import TUNING_NOT_COVERED
-from kuiper.analysis.runs import chosen_among
 from kuiper.analysis.study import Cell, Runs, Untuned, selection_notes
 from kuiper.analysis.tuning_notes import is_validated, tuning_notes
 from kuiper.cluster.study.search.tuning import COSTS, Goal, Tuning
@@ -74,7 +74,8 @@ def at_chosen_values(runs: Runs, tuning: Tuning) -> Runs:
         if is_counted(run) and not tuning.reported(method):  # Its score is that of an arbitrary candidate.
             gaps.append(without_values(runs.cell(run)))
         else:
-            kept.append(chosen_among(run, 1 if plan.for_attacker else len(tuning.methods[method].cells)))
+            candidates = 1 if plan.for_attacker else len(tuning.methods[method].cells)
+            kept.append(replace(run, conditions=run.conditions | {"candidates": candidates}))
     if not kept:
         keys = " and ".join(plan.space)
         raise UsageError(
