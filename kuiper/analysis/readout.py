@@ -14,10 +14,9 @@ from kuiper.analysis.measures import names
 from kuiper.analysis.notes import unowned_validation
 from kuiper.analysis.outcomes import is_counted
 from kuiper.analysis.runs import Run, X
-from kuiper.analysis.study import Runs
+from kuiper.analysis.study import Runs, step_events
 from kuiper.errors import UsageError
 from kuiper.files.numerals import parse_bytes
-from kuiper.record.metrics import read_metrics
 from kuiper.results.notes import first_few
 from kuiper.results.seeds import UNMEASURED
 from kuiper.spec.validation import seconds
@@ -164,14 +163,8 @@ def _with_mean(run: Run, metric: str, indices: Sequence[int]) -> Run:
     if any(metric in each for each in run.evaluations):
         values = [run.evaluations[index].get(metric, math.nan) for index in indices]
     else:
-        by_step = _step_values(run, "loss" if metric == TRAINING_LOSS else metric)
+        name = "loss" if metric == TRAINING_LOSS else metric
+        by_step = {each["step"]: each[name] for each in step_events(run) if isinstance(each.get(name), int | float)}
         values = [by_step.get(run.rounds[index], math.nan) for index in indices]
     mean = math.fsum(values) / len(values) if values and all(map(math.isfinite, values)) else UNMEASURED
     return replace(run, evaluations=(*run.evaluations[:-1], run.evaluations[-1] | {metric: mean}), _last_values={})
-
-
-def _step_values(run: Run, name: str) -> dict[int, float]:
-    """Return a number that steps record, such as one that the user's `train_step` returns, by step."""
-    path = run.folder / "ps" / "metrics.jsonl"
-    steps = [event for event in read_metrics(path) if event.get("event") == "step"] if path.exists() else []
-    return {event["step"]: event[name] for event in steps if isinstance(event.get(name), int | float)}

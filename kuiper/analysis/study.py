@@ -514,12 +514,16 @@ def _evaluations(run: Run) -> dict[str, Any]:
     }  # fmt: skip
 
 
-def _steps(run: Run) -> Iterator[dict[str, Any]]:
+def step_events(run: Run) -> list[dict[str, Any]]:
+    """Return the lines of a run's steps in metrics.jsonl; [] without that file."""
     path = run.folder / "ps" / "metrics.jsonl"
-    for event in read_metrics(path) if path.exists() else ():
-        if event.get("event") == "step":
-            values = {name: value for name, value in event.items() if name not in ("event", "non_finite")}
-            yield {"run_id": run.config["job"].get("run_id", ""), **values}
+    return [event for event in read_metrics(path) if event.get("event") == "step"] if path.exists() else []
+
+
+def _steps(run: Run) -> Iterator[dict[str, Any]]:
+    for event in step_events(run):
+        values = {name: value for name, value in event.items() if name not in ("event", "non_finite")}
+        yield {"run_id": run.config["job"].get("run_id", ""), **values}
 
 
 def _frame(rows: Sequence[Mapping[str, Any]] | Mapping[str, list[Any]]) -> pandas.DataFrame:

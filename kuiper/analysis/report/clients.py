@@ -7,17 +7,15 @@ from collections.abc import Sequence
 
 import numpy as np
 
-from kuiper._base.score.names import NODES_MEAN
+from kuiper._base.score.names import NODES, NODES_MEAN
 from kuiper.analysis.cells import SEED
 from kuiper.analysis.entries import entries, score_named
 from kuiper.analysis.report.document import Grid
 from kuiper.analysis.runs import Run
-from kuiper.analysis.study import Runs
+from kuiper.analysis.study import Runs, step_events
 from kuiper.analysis.units import number
-from kuiper.record.metrics import read_metrics
 
 SPREAD = ("worst", "average_model", "consensus_distance")
-NODES = "nodes_"
 COUNT = "nodes_scored"
 MISSING = ("stragglers", "dropped")
 
@@ -54,10 +52,9 @@ def participation_grid(runs: Runs) -> Grid | None:
 
 def _participation(run: Run) -> tuple[int, np.ndarray, list[int]] | None:
     """Return the rounds, the updates of each client that counted, (n,), and the numbers of `MISSING` ones."""
-    path = run.folder / "ps" / "metrics.jsonl"
-    if run.unit != "round" or not run.has_settings or not path.exists():
+    if run.unit != "round" or not run.has_settings:
         return None
-    rounds = [event for event in read_metrics(path) if event.get("event") == "step" and "clients" in event]
+    rounds = [event for event in step_events(run) if "clients" in event]
     if not rounds:
         return None
     counted = Counter(client for event in rounds for client in event["clients"])
