@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import hashlib
 from collections.abc import Collection, Mapping, Sequence
-from contextlib import suppress
 from typing import Any, NamedTuple
 
 from kuiper._base.score.names import read_target
@@ -12,7 +11,7 @@ from kuiper.compat.keys import comparable
 from kuiper.config.bounds.attack_share import default_selector
 from kuiper.identity.configuration import effective
 from kuiper.registry import is_script
-from kuiper.results.display_names import ABSENT, dotted_keys
+from kuiper.results.display_names import ABSENT, dotted_keys, same_value
 from kuiper.results.seed_references import conf_of_all_seeds
 
 OLDER_TASKS = {None: "classification", "cv": "classification"}
@@ -100,11 +99,7 @@ def label_on(axis: Collection[str], value: object) -> str:
     for text in (str(value), show(value)):
         if text in axis:
             return text
-    for label in axis:
-        with suppress(ValueError):
-            if float(label) == float(str(value)):
-                return label
-    return str(value)
+    return next((label for label in axis if same_value(label, str(value))), str(value))
 
 
 def settings_of(config: Mapping[str, Any]) -> dict[str, Any]:

@@ -59,10 +59,9 @@ def load(folder: str | Path, allow: Sequence[str] = ()) -> torch.nn.Module:
         )
     about = read_about(folder / ABOUT)
     _check_age(folder, about)
-    for line in caveat_lines(caveats_in(folder.absolute().parent)) if folder.name == "ps" else ():
+    run_dir = folder.absolute().parent
+    for line in (*caveat_lines(caveats_in(run_dir)), *model_faults(run_dir)) if folder.name == "ps" else ():
         warnings.warn(f"{folder.parent}: {line}", CaveatWarning, stacklevel=2)
-    for sentence in model_faults(folder.absolute().parent) if folder.name == "ps" else ():
-        warnings.warn(f"{folder.parent}: {sentence}", CaveatWarning, stacklevel=2)
     try:
         group, shape = dict(about["model"]), tuple(int(side) for side in about["shape"])
         offered, classes = dict(about["offered"]), int(about["classes"])

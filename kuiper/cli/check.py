@@ -125,15 +125,13 @@ def check(
 
 
 def _draw_labels(counts: dict[str, Any] | None, output: Path) -> Path:
-    import matplotlib
-
     from kuiper.analysis.plot import save
     from kuiper.analysis.report.partitions import draw
-    from kuiper.analysis.style import SIZES, Width, settings
+    from kuiper.analysis.style import SIZES, Width, styled
 
     if counts is None:
         raise UsageError("--labels needs a `dataset` whose targets are classes", "use --build without --labels")
-    with matplotlib.rc_context(settings(SIZES[Width.PAGE])):
+    with styled(SIZES[Width.PAGE]):
         return save(draw(counts, Width.PAGE), output, Width.PAGE)
 
 

@@ -187,12 +187,10 @@ class Table:
             text += f" (target {target})"
         return text, entry.best
 
-    def _repr_markdown_(self) -> str:
-        """Return the table for a notebook."""
-        return markdown(self.grid())
-
     def __repr__(self) -> str:
         return markdown(self.grid())
+
+    _repr_markdown_ = __repr__  # for a notebook
 
     @property
     def _is_cost(self) -> bool:
