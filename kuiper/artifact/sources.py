@@ -5,7 +5,7 @@ from __future__ import annotations
 import os
 import re
 from collections import Counter
-from collections.abc import Callable, Iterable, Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from pathlib import Path, PurePosixPath
 from typing import Any
 
@@ -67,10 +67,7 @@ class Sources:
         if run.job.is_script:
             return self._add_project(run, ScriptFiles(run.job, _snapshot(run)))
         self._add_inputs(run)
-        own = self._used[run.job.run_id].own_files()
-        for name, reason in self._unpublished(run, own).items():
-            self._withhold(name, "the code", reason)
-            del own[name]
+        own = self._published(run, self._used[run.job.run_id].own_files(), "the code")
         self.absent |= dict.fromkeys(run.data, "data")
         for name, (_, content, _) in list(own.items()):
             is_absent = any(map(PurePosixPath(name).is_relative_to, self.absent)) or len(content or b"") > SMALL_BYTES
@@ -82,10 +79,7 @@ class Sources:
     def _add_project(self, run: RunRecords, project: ScriptFiles) -> Files:
         """Add the files of its project that a script has read, and note what else it needs."""
         read = self._used[run.job.run_id].own_files()
-        read = some(read, project.names)
-        for name, reason in self._unpublished(run, read).items():
-            self._withhold(project.from_spec(name), "the script", reason)
-            del read[name]
+        read = self._published(run, some(read, project.names), "the script", project.from_spec)
         self.start = max(self.start, project.start, key=lambda folder: len(PurePosixPath(folder).parts))
         self.executables.update(map(project.from_spec, project.executables))
         self.folders |= project.output_folders()
@@ -96,20 +90,24 @@ class Sources:
         self.absent |= dict.fromkeys(run.data, "data")
         return records
 
-    def _unpublished(self, run: RunRecords, names: Iterable[str]) -> dict[str, str]:
-        """Return the reason for each used file that an artifact may not hold, judged now and at the submit."""
-        record, found = record_of(run.job), {}
+    def _published(
+        self, run: RunRecords, files: Mapping[str, Any], reader: str, from_spec: Callable[[str], str] = str
+    ) -> dict[str, Any]:
+        """Return the used files that an artifact may hold, judged now and at the submit. Withhold the others."""
+        record, kept = record_of(run.job), {}
         originals = {name: path for name, _, path in self._used[run.job.run_id].originals()}
         spelled = spelled_paths(str(run.config["conf"]), self.aliases.project)
-        for name in names:
+        for name in files:
             path = Path(os.path.abspath(originals.get(name) or Path(record.get("beside") or "", name)))
             if objection := path.exists() and self._privacy.objection(path):
-                found[name] = objection
+                self._withhold(from_spec(name), reader, objection)
             elif not self._privacy.is_input(path, spelled):
-                found[name] = "git does not track it"
+                self._withhold(from_spec(name), reader, "git does not track it")
             elif name in record.get("private", ()):
-                found[name] = "it was private when they were submitted"
-        return found
+                self._withhold(from_spec(name), reader, "it was private when they were submitted")
+            else:
+                kept[name] = files[name]
+        return kept
 
     def _withhold(self, name: str, reader: str, reason: str) -> None:
         self.absent[name] = reader
