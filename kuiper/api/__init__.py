@@ -19,6 +19,7 @@ from kuiper.cluster.runs.project import Project
 from kuiper.cluster.runs.studies import of_spec
 from kuiper.cluster.runs.submits import record_submit
 from kuiper.cluster.runs.watch import observe
+from kuiper.display.output import note
 from kuiper.errors import JobFailed, NotEnded
 from kuiper.results.wandb_trial import Trial
 
@@ -98,7 +99,6 @@ class Submitted:
 
     def _watcher(self) -> Watcher:
         from kuiper.cluster.watch.watcher import Watcher
-        from kuiper.display.output import note
 
         return Watcher(self._jobs, tell=note)
 
@@ -128,7 +128,6 @@ class Submitted:
 
 def _warn(line: str, host: str = "") -> None:
     """Print a line of progress if it is a warning or a note."""
-    from kuiper.display.output import note
 
     if line.startswith(("warning", "note")):
         note(line)

@@ -5,17 +5,15 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import TYPE_CHECKING, Any
 
+from kuiper.cluster.runs.ledger import Job
+from kuiper.cluster.runs.watch import ProcessTimes, read_times
 from kuiper.display.output import console, fail, note, print_json
 from kuiper.errors import PartlyDone
 from kuiper.results.notes import first_few
-from kuiper.results.phases import OTHER
+from kuiper.results.phases import OTHER, StepTime
 
 if TYPE_CHECKING:
     from rich.table import Table
-
-    from kuiper.cluster.runs.ledger import Job
-    from kuiper.cluster.runs.watch import ProcessTimes
-    from kuiper.results.phases import StepTime
 
 ORDER = ("read", "compute", "communicate", "wait", "aggregate", "evaluate", "checkpoint", OTHER)
 """Of the columns: the way of a row, then what is left."""
@@ -29,8 +27,6 @@ def show_phases(jobs: Sequence[Job], rank: int | None, as_json: bool) -> None:
     Raises:
         PartlyDone: a host cannot be reached; the others are shown.
     """
-    from kuiper.cluster.runs.watch import read_times
-
     found = read_times(jobs, rank)
     if as_json:
         for one in found:

@@ -89,8 +89,7 @@ def _counted_as(status: JobStatus) -> str:
 def outcome_lines(jobs: Sequence[Job], statuses: Sequence[JobStatus]) -> Iterator[str]:
     """Yield the headline of a study and a line for each job that failed or is marked; of other jobs, one for each."""
     from kuiper.display.identical import identical_lines
-    from kuiper.display.search import search_lines
-    from kuiper.display.tuned import tuned_summary
+    from kuiper.display.search import search_lines, tuned_summary
 
     study = is_study(jobs)
     if study:

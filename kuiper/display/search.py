@@ -1,17 +1,19 @@
-"""The outcome of a search in a terminal: the chosen values, their test scores, the cost and the exit code."""
+"""The outcome of a search or of `tune` in a terminal: the chosen values, their test scores, the cost and the exit code."""
 
 from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
+from contextlib import suppress
 
 from kuiper._base.score.names import named_metric
-from kuiper.cluster.runs.ledger import Job
+from kuiper.cluster.runs import studies
+from kuiper.cluster.runs.ledger import Job, study_of
 from kuiper.cluster.runs.states import JobStatus, State
 from kuiper.cluster.runs.submits import selecting, word_for
 from kuiper.cluster.study.search.state import SearchState, searches_among, state_of
 from kuiper.cluster.study.search.tuning import NO_KEY
 from kuiper.display.called import program
-from kuiper.display.tuned import result_lines
+from kuiper.errors import KuiperError
 from kuiper.results.display_names import DisplayNames
 from kuiper.results.seeds import FAILED
 from kuiper.spec.search_plan import planned_methods, planned_runs
@@ -62,7 +64,7 @@ def search_summary(state: SearchState) -> Iterator[str]:
     yield f"{name}: the search has ended: {state.spent()}"
     jobs = [job for job, _ in state.runs.values()]
     values = [f"  {state.title(method, DisplayNames())}: {state.chosen_text(method)}" for method in state.methods]
-    yield from result_lines(name, jobs) or values
+    yield from _result_lines(name, jobs) or values
     yield from (f"  {name}/{cell} failed" for cell in state.reported_with(FAILED)[:SHOWN])
     yield f"  next: {program()} report {_word(state)}"
 
@@ -99,3 +101,21 @@ def overall_state(state: SearchState) -> State:
     return (
         State.FAILED if state.reported_with(FAILED) or not all(map(state.reported, state.methods)) else State.SUCCEEDED
     )
+
+
+def tuned_summary(jobs: Sequence[Job]) -> list[str]:
+    """Return the results of a study with `tune` at its chosen values; [] for another study."""
+    name = selecting(jobs)[0] or study_of(jobs)
+    return _result_lines(name, jobs) if studies.read(jobs[0].paths.log_path / name).get("tune") else []
+
+
+def _result_lines(name: str, jobs: Sequence[Job]) -> list[str]:
+    """Return the chosen values of each method with their results; [] if the results cannot be read."""
+    from kuiper.analysis.chosen import tuned_lines
+    from kuiper.analysis.loading import load_chosen
+
+    with suppress(KuiperError):  # No value has a complete seed, or results are not on this machine.
+        runs = load_chosen([name])
+        if {run.folder for run in runs} & {job.run_dir for job in jobs}:  # not another project's
+            return [f"  {line}" for line in tuned_lines(runs)]
+    return []

@@ -23,8 +23,7 @@ from kuiper.display.log_warnings import study_lines
 from kuiper.display.once import Told, once_each
 from kuiper.display.output import dated_score_text, evaluation_text, marks_text, short
 from kuiper.display.script_output import failure_lines, sharing_lines, written_lines
-from kuiper.display.search import search_lines
-from kuiper.display.tuned import tuned_summary
+from kuiper.display.search import search_lines, tuned_summary
 from kuiper.errors import KuiperError
 from kuiper.files import plain_pickle
 from kuiper.results.attack_shares import share_lines
