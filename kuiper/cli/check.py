@@ -95,8 +95,7 @@ def check(
         if as_json:
             print_json({"ok": False, **error_json(error), "notes": notes}, None)
         else:
-            for line in (line for line in notes if line not in translation):
-                note(line)
+            note(*(line for line in notes if line not in translation))
             count = len(getattr(error, "problems", [error]))
             note(f"{error}\n\n{count} problems; nothing was started" if count > 1 else str(error))
         return error.exit_code
@@ -109,8 +108,7 @@ def check(
         told |= {"privacy": spent} if (spent := budget(configs[0]["conf"])) else {}
         print_json(told | ({"built": built} if build else {}), None)
     else:
-        for line in notes:
-            note(line)
+        note(*notes)
         more = [_study(spec), *_differences(configs)] if spec.study else []
         if "parameters" in built:
             more.append(

@@ -52,8 +52,7 @@ def remaining_work(spec: Spec, accept_code: bool, as_json: bool, quiet: bool, tr
         note(f"script.scores has changed: the lines of {runs} were read again")
     jobs = [one.job for one in found if one.need is Need.DONE and one.job]
     statuses = observe(jobs)
-    for line in (*_success_lines(jobs, statuses, len(found), quiet), *_rerun_lines(found)):
-        note(line)
+    note(*_success_lines(jobs, statuses, len(found), quiet), *_rerun_lines(found))
     left, reused = remaining(spec, found)
     if left is None:
         _record_reuse(spec, reused, jobs, trial)
@@ -97,8 +96,7 @@ def _record_reuse(spec: Spec, reused: dict[str, str], jobs: Sequence[Job], trial
 def tell_missing_runs(spec: Spec) -> None:
     """Say which reused runs the wandb group of a submitted study lacks."""
     if folder := record_missing_runs(spec):
-        for line in missing_run_lines(folder):
-            note(line)
+        note(*missing_run_lines(folder))
 
 
 def _print_reused(jobs: Sequence[Job], statuses: Sequence[JobStatus], as_json: bool, quiet: bool) -> None:

@@ -72,10 +72,11 @@ def console(stderr: bool = False, quiet: bool = False) -> Console:
     return made
 
 
-def note(line: str) -> None:
+def note(*lines: str) -> None:
     """Tell the user something beside the result."""
     try:
-        sys.stderr.write(wrapped(line, sys.stderr) + "\n")  # at once: several threads may write
+        text = "".join(wrapped(line, sys.stderr) + "\n" for line in lines)
+        sys.stderr.write(text)  # at once: several threads may write
         sys.stderr.flush()
     except BrokenPipeError:  # A reader that has left, as in `submit 2>&1 | head`, must not cancel the command.
         os.dup2(os.open(os.devnull, os.O_WRONLY), sys.stderr.fileno())
