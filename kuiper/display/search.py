@@ -1,4 +1,4 @@
-"""The outcome of a search or of `tune` in a terminal: the chosen values, their test scores, the cost and the exit code."""
+"""The outcome of a search or of `tune` in a terminal: the chosen values, their scores, the cost and the exit code."""
 
 from __future__ import annotations
 

@@ -8,9 +8,9 @@ from kuiper.analysis.grid import Panel, grid
 from kuiper.analysis.layouts import for_screen
 from kuiper.analysis.outcomes import Target
 from kuiper.analysis.panels import WHOLE
-from kuiper.analysis.plot import check_output, default_axes, save
+from kuiper.analysis.plot import check_output, save
 from kuiper.analysis.runs import X, load_runs
-from kuiper.analysis.style import SIZES, styled
+from kuiper.analysis.style import SIZES, Width, styled
 
 
 def load_curves(folders, states=None, measure=None, include_degraded=False):
@@ -32,7 +32,8 @@ def time_to_accuracy(run, target):
 def draw(curves, x=None, width=None, opaque=False, view=WHOLE):
     """Draw curves as a figure of one metric, without transparency if `opaque`."""
     curves = [curve.continued() for curve in curves]
-    shown = [x] if x else default_axes(time_axis(runs_of(curves)), width)
+    time = time_axis(runs_of(curves))
+    shown = [x] if x else [time] if width is Width.COLUMN else [time, X.ROUND]
     with styled(SIZES[width]):
         if width is None:
             return for_screen(curves, shown, opaque, view)

@@ -10,6 +10,7 @@ from statistics import mean
 import pytest
 
 import kuiper
+from kuiper.analysis.cells import joined
 from kuiper.analysis.report.content import arrange
 from kuiper.analysis.report.progress import curve_parts
 from kuiper.analysis.report.scores import tables
@@ -103,7 +104,7 @@ def test_every_figure_shows_the_runs_and_the_final_value_of_its_table(seed: int,
     for (_, part), (_, table, _) in zip(layout.parts(runs), tables(runs, layout, None), strict=True):
         for run in part:
             column = part.axis(run, layout.columns) if layout.columns else ""
-            entries[run.folder] = table.cells[layout.row_of(part, run), column]
+            entries[run.folder] = table.cells[joined(part.cell(run), layout.rows), column]
     for group in expected.values():
         [entry] = {id(entries[folder]): entries[folder] for folder in group}.values()
         assert sorted(entry.values.values()) == pytest.approx(sorted(made[folder][2] for folder in counted(group)))
