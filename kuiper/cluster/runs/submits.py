@@ -158,14 +158,16 @@ def _job_name_in(file: Path) -> str:
         return ""
 
 
-def read_spec(path: Path, choices: Callable[[], Names] = dict) -> Spec:
-    """Read the name and the hosts of a spec. Other problems do not matter, such as missing data."""
+def read_spec(path: Path, choices: Callable[[], Names] = dict, key: str = "") -> Spec:
+    """Read the name, hosts and one top-level key of a spec. Other problems do not matter, such as missing data."""
     from kuiper.spec import reader, source  # `status` and `stop` usually do without these imports.
     from kuiper.spec.schema import InvalidSpec
 
     spec, problems, _ = reader.read(path, source.load(path), (), (), False, {}, choices, lambda *_: "")
     if not spec.job_name:
         raise InvalidSpec(problems)
+    if own := [problem for problem in problems if key and problem.key.partition(".")[0] == key]:
+        raise InvalidSpec(own)
     return spec
 
 
