@@ -195,6 +195,8 @@ def is_text(cell: Any) -> bool:
 
 def label(text: str) -> str:
     """Return an identifier without surrounding spaces, with composed accents, and with 3.0 or 3.0E+00 written as 3."""
+    if text.isascii() and text.isalnum():
+        return text
     text = unicodedata.normalize("NFC", text.strip().strip("\0\ufeff\u200b"))
     if "+" in text and _SCIENTIFIC.fullmatch(text):
         value = Decimal(text.replace(",", "."))

@@ -109,7 +109,10 @@ def detect(stream: TextIO, columns: Columns, path: object) -> tuple[Dialect, lis
 
 def width(cells: Sequence[str]) -> int:
     """Return the number of cells up to the last one that is not blank."""
-    return next((at for at in range(len(cells), 0, -1) if cells[at - 1].strip()), 0)
+    count = len(cells)
+    while count and not cells[count - 1].strip():
+        count -= 1
+    return count
 
 
 def _sample(dialect: Dialect, lines: Sequence[str]) -> list[Row]:

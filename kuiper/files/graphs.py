@@ -141,7 +141,8 @@ def _from_edges(found: EdgeList, directed: bool | None, path: Path) -> Graph:
     graph = networkx.DiGraph() if directed else networkx.Graph()
     graph.add_nodes_from(found.nodes)
     graph.add_weighted_edges_from(found.edges)
-    for source, target, weight in found.edges:
+    has_repeats = len(found.edges) > graph.number_of_edges()
+    for source, target, weight in found.edges if has_repeats else ():
         last = graph[source][target]["weight"]
         if abs(weight - last) > 1e-6 * abs(last):
             hint = "" if directed else "; for a weight in each direction, set `directed: true`"

@@ -60,7 +60,7 @@ def capacities(path: Path, clients: ClientIds | None = None) -> dict[Any, Capaci
     """
     with for_key("devices.path"):
         if _is_table(path):
-            return _parsed(path, _capacity, _capacity_rows(path, clients))
+            return _capacity_rows(path, clients)
         return _parsed(path, _capacity, _entries(path, clients))
 
 
@@ -88,7 +88,7 @@ def timelines(path: Path, clients: ClientIds | None = None) -> dict[Any, Timelin
     """
     with for_key("availability.path"):
         is_table = _is_table(path)
-        found = _parsed(path, _timeline, _timeline_rows(path, clients) if is_table else _entries(path, clients))
+        found = _timeline_rows(path, clients) if is_table else _parsed(path, _timeline, _entries(path, clients))
         _wrap_overnight(found, path, always=is_table)
         if not any(
             begin <= end and begin < one.finish_time
@@ -174,31 +174,32 @@ def _devices(table: Table, names: Sequence[str]) -> list[Capacity]:
     return list(map(Capacity, *columns))
 
 
-def _capacity_rows(path: Path, ids: ClientIds | None) -> dict[Any, Any]:
+def _capacity_rows(path: Path, ids: ClientIds | None) -> dict[Any, Capacity]:
     table = read_table(path, Columns(_SPEEDS, ["client"], _ALIASES, layouts=[_SPEEDS]))
     devices = _devices(table, _SPEEDS)
     if "client" in table:
-        by_client = dict(zip((label(str(cell)) for cell in table.columns["client"]), devices, strict=True))
+        by_client = dict(zip(map(label, map(str, table.columns["client"])), devices, strict=True))
         if len(by_client) == len(devices):
             devices = list((_of_nodes(by_client, ids) or _in_client_order(by_client, path)).values())
     return dict(enumerate(devices))
 
 
-def _timeline_rows(path: Path, ids: ClientIds | None) -> dict[Any, Any]:
+def _timeline_rows(path: Path, ids: ClientIds | None) -> dict[Any, Timeline]:
     """Make an entry of the rows of each client, wherever they are in the table."""
     table = read_table(path, Columns(_INTERVALS, aliases=_ALIASES, layouts=[_INTERVALS]))
     clients, periods = table.labels("client"), table.numbers("finish_time", missing=math.inf)
-    entries: dict[str, Any] = {}
+    entries: dict[str, Timeline] = {}
     for row, (begin, end) in enumerate(zip(table.numbers("active"), table.numbers("inactive"), strict=True)):
-        entry = entries.setdefault(clients[row], {"active": [], "inactive": [], "finish_time": periods[row]})
-        if not 1 <= entry["finish_time"] < math.inf:
-            raise table.error(row, "finish_time", "but must be at least 1 second")
-        if periods[row] not in (entry["finish_time"], math.inf):
-            raise table.error(row, "finish_time", f"but is {entry['finish_time']:g} in the first row of this client")
-        if min(begin, end) < 0:
+        if (entry := entries.get(clients[row])) is None:
+            if not 1 <= periods[row] < math.inf:
+                raise table.error(row, "finish_time", "but must be at least 1 second")
+            entry = entries[clients[row]] = Timeline(periods[row], [], [])
+        if periods[row] not in (entry.finish_time, math.inf):
+            raise table.error(row, "finish_time", f"but is {entry.finish_time:g} in the first row of this client")
+        if begin < 0 or end < 0:
             raise table.error(row, "active" if begin < 0 else "inactive", "but must be at least 0")
-        entry["active"].append(begin)
-        entry["inactive"].append(end)
+        entry.active.append(begin)
+        entry.inactive.append(end)
     warn_of_similar(entries, path, "client")
     if matched := _of_nodes(entries, ids):
         return matched
@@ -224,7 +225,9 @@ def _in_client_order(entries: dict[str, Any], path: Path) -> dict[str, Any]:
     if not _are_integers(entries):
         return entries
     ids = sorted(entries, key=int)
-    if list(entries) not in (ids, sorted(entries)):
+    if list(entries) == ids:
+        return entries
+    if list(entries) != sorted(entries):
         if int(ids[-1]) > len(ids):
             effect = "the entries stay in file order, unless a client map has the same ids"
             warn(path, f"its ids are not sorted and do not count from 0 or 1; {effect}")
@@ -235,7 +238,7 @@ def _in_client_order(entries: dict[str, Any], path: Path) -> dict[str, Any]:
 
 def _are_integers(keys: Mapping[Any, Any]) -> bool:
     """Return True if all keys are strings of digits with different values."""
-    digits = all(isinstance(key, str) and re.fullmatch(r"\s*\d{1,18}\s*", key) for key in keys)
+    digits = all(isinstance(key, str) and key.strip().isdecimal() and len(key.strip()) <= 18 for key in keys)
     return digits and len(set(map(int, keys))) == len(keys)
 
 
