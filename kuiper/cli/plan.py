@@ -98,9 +98,9 @@ def plan(
     say(*_text(jobs[0], verbose))
     if jobs[1:]:
         say(f"\nthe same for {len(jobs) - 1} more jobs, {jobs[0]['at_once']} at a time on a host")
-    if jobs[1:] and "memory" in jobs[0]:
-        largest = max(jobs, key=lambda job: sum(host["bytes"] for host in job["memory"]["hosts"]))
-        if largest["memory"]["processes"] != jobs[0]["memory"]["processes"]:
+    if estimated := [job for job in jobs if "memory" in job]:  # Scripts have no estimate.
+        largest = max(estimated, key=lambda job: sum(host["bytes"] for host in job["memory"]["hosts"]))
+        if largest["memory"]["processes"] != jobs[0].get("memory", {}).get("processes"):
             say(f"\n{largest['job_name']} needs the most memory:", *memory_lines(largest["memory"]))
     if measure:
         say("\nmilliseconds of a forward pass per sample on this machine's CPU, for `job_conf` on a virtual clock:")

@@ -9,6 +9,7 @@ from kuiper.cluster.commands.plan import plan
 from kuiper.cluster.prepare.compose import composed, spec_hash
 from kuiper.config.load import load
 from kuiper.spec.schema import InvalidSpec
+from tests.support.commands import called
 
 SHARED = {"algorithm": "fedavg", "num_workers": 10, "num_byzantine": 2, "dataset": "digits", "model": "mlp", "rounds": 3,
           "optimizer": {"sgd": {"lr": 0.1}}, "validation": 0.1}
@@ -103,6 +104,17 @@ def test_without_attackers_a_script_runs_once_like_the_other_methods(spec):
 def test_a_script_is_the_same_job_whatever_else_the_study_has(spec):
     specs = spec(), spec({}, "method=Theirs"), spec(shared={"rounds": 9, "batch_size": 4})
     assert len({spec_hash(*composed(each)[0]) for each in specs}) == 1
+
+
+@pytest.mark.parametrize("order", ["Theirs,Median", "Median,Theirs"])
+def test_plan_estimates_the_memory_of_the_training_jobs_beside_a_script(spec, order, tmp_path, monkeypatch, capsys):
+    spec()
+    data = yaml.safe_load((tmp_path / "s.yml").read_text())
+    data["study"]["methods"] = {name: data["study"]["methods"][name] for name in order.split(",")}
+    (tmp_path / "s.yml").write_text(yaml.safe_dump(data, sort_keys=False))
+    monkeypatch.chdir(tmp_path)
+    assert not called(monkeypatch, "plan", "s.yml")
+    assert capsys.readouterr().out.count("15,010 parameters") == 1  # 64 * 200 + 200 + 200 * 10 + 10
 
 
 def test_a_study_of_both_kinds_must_be_simulated(spec):
