@@ -17,8 +17,8 @@ import shutil
 import subprocess
 import sys
 import tempfile
-from collections.abc import Sequence
-from contextlib import chdir, suppress
+from collections.abc import Iterator, Sequence
+from contextlib import chdir, contextmanager, suppress
 from itertools import islice, product
 from pathlib import Path
 from statistics import median
@@ -76,16 +76,34 @@ if work in ("plot", "report"):
 """
 
 
-def cpu_seconds(command: Sequence[str]) -> float:
-    """Run a command, wait for every process that it leaves behind, and return their CPU time."""
-    before = sum(resource.getrusage(resource.RUSAGE_CHILDREN)[:2])
-    done = subprocess.run(command, capture_output=True, text=True, stdin=subprocess.DEVNULL)
-    if done.returncode:
-        sys.exit(f"{' '.join(command)} failed:\n{done.stdout}{done.stderr}")
+def children_seconds() -> float:
+    """Wait for every child process, and return the CPU time of all children so far."""
     with suppress(ChildProcessError):
         while True:
             os.wait()
-    return sum(resource.getrusage(resource.RUSAGE_CHILDREN)[:2]) - before
+    return sum(resource.getrusage(resource.RUSAGE_CHILDREN)[:2])
+
+
+@contextmanager
+def empty_project() -> Iterator[Path]:
+    """Work in a temporary project, with one thread per process. Detached processes become children of this one."""
+    ctypes.CDLL(None).prctl(PR_SET_CHILD_SUBREAPER, 1, 0, 0, 0)
+    with tempfile.TemporaryDirectory() as folder:
+        os.environ.update(XDG_STATE_HOME=f"{folder}/state", OMP_NUM_THREADS="1", MPLBACKEND="agg")
+        os.environ["PATH"] = os.path.dirname(sys.executable) + os.pathsep + os.environ["PATH"]
+        project = Path(folder, "project")
+        project.mkdir()
+        with chdir(project):
+            yield project
+
+
+def cpu_seconds(command: Sequence[str]) -> float:
+    """Run a command, wait for every process that it leaves behind, and return their CPU time."""
+    before = children_seconds()
+    done = subprocess.run(command, capture_output=True, text=True, stdin=subprocess.DEVNULL)
+    if done.returncode:
+        sys.exit(f"{' '.join(command)} failed:\n{done.stdout}{done.stderr}")
+    return children_seconds() - before
 
 
 def submit(name: str, spec: dict[str, Any]) -> float:
@@ -190,20 +208,14 @@ def main() -> None:
     parser.add_argument("--runs", type=int, default=300, help=f"of the study to read; a multiple of {SEEDS}")
     parser.add_argument("--turns", type=int, default=3)
     args = parser.parse_args()
-    ctypes.CDLL(None).prctl(PR_SET_CHILD_SUBREAPER, 1, 0, 0, 0)  # Detached processes become children of this one.
     print("| Work | CPU seconds | Against | CPU seconds | Ratio |\n|---|--:|---|--:|--:|")
-    with tempfile.TemporaryDirectory() as folder:
-        os.environ.update(XDG_STATE_HOME=f"{folder}/state", OMP_NUM_THREADS="1", MPLBACKEND="agg")
-        os.environ["PATH"] = os.path.dirname(sys.executable) + os.pathsep + os.environ["PATH"]
-        project = Path(folder, "project")
-        project.mkdir()
+    with empty_project() as project:
         (project / "main.py").write_text(MAIN)
         (project / "net.py").write_text(NET)
-        with chdir(project):
-            if args.only != "analysis":
-                jobs()
-            if args.only != "jobs":
-                analysis(args.runs, args.turns)
+        if args.only != "analysis":
+            jobs()
+        if args.only != "jobs":
+            analysis(args.runs, args.turns)
     print(f"\n{measured_with('pandas', 'matplotlib')}")
 
 
