@@ -88,11 +88,6 @@ class InvalidSpec(SpecError):
         has_argument = any(problem.location.startswith(ARGUMENT) for problem in self.problems)
         return _PLAIN_OPTION.sub("", advice) if has_argument else advice
 
-    @property
-    def overrides(self) -> list[str]:
-        """The overrides of all problems."""
-        return list(dict.fromkeys(override for problem in self.problems for override in problem.overrides))
-
 
 def _line(location: str) -> tuple[int, int]:
     """Return a sort key that puts locations with a line number first."""
