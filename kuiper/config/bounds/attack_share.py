@@ -95,8 +95,6 @@ def _asked(conf: dict[str, Any]) -> int:
 def _expected(config: Mapping[str, Any]) -> Share | None:
     """Return the share with random selection and no deadline; None if it is the attackers' share of the nodes."""
     conf = config["conf"]
-    if not _sends(conf):
-        return None
     n, count, accepted, asked = conf["num_workers"], conf["num_byzantine"], arrival(conf).rows, _asked(conf)
     if "selection" in registry.also_acts_on(conf["attack"]).values():
         forced = conf["attack"]["forced"]
