@@ -63,7 +63,7 @@ def equal(labels: np.ndarray, nodes: int, rng: np.random.Generator, alpha: float
         turn, again = stop, stop + np.flatnonzero(left_c[drawn[stop:]] == 0)
         drawn[again] = _draw_classes(logits_nc, owners[again], rng)
     shuffled = rng.permutation(len(labels))
-    return _deal(shuffled[np.argsort(labels[shuffled], kind="stable")], owners[np.argsort(drawn, kind="stable")], nodes)
+    return deal(shuffled[np.argsort(labels[shuffled], kind="stable")], owners[np.argsort(drawn, kind="stable")], nodes)
 
 
 SPLITS = {"capped": capped, "equal": equal, "grouped": grouped}
@@ -88,7 +88,7 @@ def _capped(
             held_n += counts[-1]
         if held_n.min() >= least:
             owners = np.concatenate([np.repeat(np.arange(nodes), counts_n) for counts_n in counts])
-            return _deal(np.concatenate(classes), owners, nodes)
+            return deal(np.concatenate(classes), owners, nodes)
     message = f"is {alpha:g}, and in each of {draws:,} draws, one of {nodes} nodes got fewer samples than {least}"
     raise SpecError(message, remedy, key="partition.alpha")
 
@@ -101,6 +101,6 @@ def _draw_classes(logits_nc: np.ndarray, owners: np.ndarray, rng: np.random.Gene
     return np.searchsorted(bounds.ravel(), rows + rng.random(len(rows)), "right") % logits_nc.shape[1]
 
 
-def _deal(samples: np.ndarray, owners: np.ndarray, nodes: int) -> list[np.ndarray]:
+def deal(samples: np.ndarray, owners: np.ndarray, nodes: int) -> list[np.ndarray]:
     """Group the samples (N,) by their owners (N,), and keep their order."""
     return np.split(samples[np.argsort(owners, kind="stable")], np.bincount(owners, minlength=nodes).cumsum()[:-1])

@@ -7,7 +7,7 @@ from collections.abc import Callable
 
 import numpy as np
 
-from kuiper.data.dirichlet_sizes import SPLITS
+from kuiper.data.dirichlet_sizes import SPLITS, deal
 from kuiper.errors import SpecError
 
 
@@ -297,9 +297,7 @@ def _share_out(
         # Systematic sampling. The offsets are drawn last, so that a seed gives both roundings the same proportions.
         offset = rng.random() if rounding == "unbiased" else 0
         owner[members] = np.searchsorted(bounds, np.arange(len(members)) + offset, side="right")
-    grouped = shuffled[np.argsort(owner[shuffled], kind="stable")]
-    parts = np.split(grouped, np.cumsum(np.bincount(owner, minlength=nodes))[:-1])
-    return [np.sort(part) for part in _fill(parts, min_samples)]
+    return [np.sort(part) for part in _fill(deal(shuffled, owner[shuffled], nodes), min_samples)]
 
 
 def _fill(parts: list[np.ndarray], min_samples: int) -> list[np.ndarray]:
