@@ -31,6 +31,7 @@ MOST_LISTED = 12
 _MAX_SECONDS = 30 * 365 * 86400.0  # timers and certificates overflow on much longer times
 _TOO_LARGE = {"int": 2.0**63, "float": 3.4e38}
 """Exclusive limits on absolute values: the ranges of int64 and float32."""
+_TYPES: dict[str, Any] = {"bool": bool, "list": list, "mapping": dict, "choice": dict | str}
 _UNITS = {"": 1.0, "ms": 1e-3, "s": 1.0, "m": 60.0, "h": 3600.0, "d": 86400.0}
 
 
@@ -156,14 +157,8 @@ def _convert(kind: str, value: Any) -> Any:
             if isinstance(value, str):
                 return parse_bytes(value)
             return float(value) if number and 0 <= value < 2**63 else None
-        case "bool":
-            return value if isinstance(value, bool) else None
         case "text":
             return value if isinstance(value, str) and "\x00" not in value else None
-        case "list":
-            return value if isinstance(value, list) else None
-        case "mapping":
-            return value if isinstance(value, dict) else None
-        case "choice":
-            return value if isinstance(value, dict | str) else None
+        case "bool" | "list" | "mapping" | "choice":
+            return value if isinstance(value, _TYPES[kind]) else None
     return value if number or isinstance(value, str | bool) else None
