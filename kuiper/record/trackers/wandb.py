@@ -341,15 +341,11 @@ def fall_back(folder: Path, config: Mapping[str, Any], error: Exception) -> Wand
 
 
 def _start_offline(folder: Path, config: Mapping[str, Any], chosen: WandbRun) -> Wandb:
-    return Wandb(folder, config, chosen, _offline_id(folder, config))
-
-
-def _offline_id(folder: Path, config: Mapping[str, Any]) -> str:
-    """Return the id of the job's first offline run.
+    """Open the job's offline run.
 
     If the job has been online, that run is a complete copy under another id: which steps the server has is unknown.
     """
-    return _first_id(config) + (OFFLINE_COPY if "url" in _state(folder) else "")
+    return Wandb(folder, config, chosen, _first_id(config) + (OFFLINE_COPY if "url" in _state(folder) else ""))
 
 
 def _state(folder: Path) -> dict[str, str]:
