@@ -15,19 +15,18 @@ from kuiper.errors import RecordError
 REMEDY = "free space on that disk, or choose a log_path (on an SSH host, an exp_path) that this user may write to"
 
 
-def write_bytes(path: Path, *parts: bytes, mode: int = 0o644) -> None:
+def write_bytes(path: Path, *parts: bytes) -> None:
     """Write a temporary file in the same folder, sync it, rename it over `path`.
 
     Args:
         path: the file to create or replace; its folder must exist.
         parts: the whole new content, in order.
-        mode: permissions of the new file, less the umask.
 
     Raises:
         RecordError: the disk is full, the folder is read-only or missing; an earlier file is unchanged.
     """
     with replacing(path) as temporary:
-        files.write_new(str(temporary), parts, mode)
+        files.write_new(str(temporary), parts, 0o644)
 
 
 @contextmanager
