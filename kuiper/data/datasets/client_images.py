@@ -2,8 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping, Sequence
-from pathlib import Path
+from collections.abc import Mapping, Sequence
 from typing import Any
 
 import numpy as np
@@ -52,8 +51,12 @@ def openimage(
     names, folder = as_names(augment), in_full("root", root)
     train, test = listed(folder, "train"), listed(folder, "test")
     if train is None or test is None:
-        tags = _tags(folder / "classTags")
-        train, test = (in_folder(folder / part, ".jpg", _tag_among(tags), _FORM) for part in ("train", "test"))
+        with for_key("dataset.root"):
+            tags = {tag: tag for tag in read_lines(folder / "classTags")}
+        train, test = (
+            in_folder(folder / part, ".jpg", lambda stem: tags.get(stem.partition("__")[2]), _FORM)
+            for part in ("train", "test")
+        )
         labels = by_name(train, test, list(tags))
     else:
         labels = by_number(train, test)
@@ -122,17 +125,3 @@ def _dataset(
         train_clients=train.client_numbers(), test_clients=test.client_numbers(train),
         train_names=np.array(train.names, object),
     )  # fmt: skip
-
-
-def _tags(file: Path) -> dict[str, None]:
-    """Return the lines of `classTags`, in their order."""
-    with for_key("dataset.root"):
-        return dict.fromkeys(read_lines(file))
-
-
-def _tag_among(tags: dict[str, None]) -> Callable[[str], str | None]:
-    def tag(stem: str) -> str | None:
-        found = stem.partition("__")[2]
-        return found if found in tags else None
-
-    return tag
