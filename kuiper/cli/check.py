@@ -95,8 +95,7 @@ def check(
         if as_json:
             print_json({"ok": False, **error_json(error), "notes": notes}, None)
         else:
-            for line in (line for line in notes if line not in translation):
-                note(line)
+            note(*(line for line in notes if line not in translation))
             count = len(getattr(error, "problems", [error]))
             note(f"{error}\n\n{count} problems; nothing was started" if count > 1 else str(error))
         return error.exit_code
@@ -109,8 +108,7 @@ def check(
         told |= {"privacy": spent} if (spent := budget(configs[0]["conf"])) else {}
         print_json(told | ({"built": built} if build else {}), None)
     else:
-        for line in notes:
-            note(line)
+        note(*notes)
         more = [_study(spec), *_differences(configs)] if spec.study else []
         if "parameters" in built:
             more.append(
@@ -125,15 +123,13 @@ def check(
 
 
 def _draw_labels(counts: dict[str, Any] | None, output: Path) -> Path:
-    import matplotlib
-
     from kuiper.analysis.plot import save
     from kuiper.analysis.report.partitions import draw
-    from kuiper.analysis.style import SIZES, Width, settings
+    from kuiper.analysis.style import SIZES, Width, styled
 
     if counts is None:
         raise UsageError("--labels needs a `dataset` whose targets are classes", "use --build without --labels")
-    with matplotlib.rc_context(settings(SIZES[Width.PAGE])):
+    with styled(SIZES[Width.PAGE]):
         return save(draw(counts, Width.PAGE), output, Width.PAGE)
 
 

@@ -163,14 +163,9 @@ class Snapshot:
         # Hosts and submits may share this folder, so every archive has a name of its own.
         archive = folder.with_name(f".{folder.name}.{os.uname().nodename}-{os.getpid()}-{secrets.token_hex(4)}.tar.gz")
         host.put(data, archive)
-        words = [host.python, "-I", *carried(["unpack", str(archive), str(folder)])]
-        done = host.run(words, UNPACK_TIMEOUT)
-        if done.code:
-            raise HostError(
-                f"{host.name}: cannot unpack the code in {folder}: {done.err.strip()[-500:]}",
-                "check exp_path, its space and the interpreter there",
-            )
-        return list(done.json()["missing"])
+        done = host.run([host.python, "-I", *carried(["unpack", str(archive), str(folder)])], UNPACK_TIMEOUT)
+        remedy = "check exp_path, its space and the interpreter there"
+        return list(done.checked(f"{host.name}: cannot unpack the code in {folder}", remedy).json()["missing"])
 
     def install_here(self, folder: Path) -> None:
         """Write the snapshot to a folder of this machine, unless it is there complete.
@@ -246,9 +241,7 @@ def is_whole(folder: Path, digest: str) -> bool:
 def refresh(host: Host, folder: PurePath) -> list[str]:
     """Keep a snapshot on a host from being purged for its age, and return the names of the files that it has lost."""
     done = host.run([host.python, "-I", *carried(["refresh", str(folder)])], UNPACK_TIMEOUT)
-    if done.code:
-        raise HostError(f"{host.name}: cannot check the code in {folder}: {done.err.strip()[-500:]}", "check exp_path")
-    return list(done.json()["missing"])
+    return list(done.checked(f"{host.name}: cannot check the code in {folder}", "check exp_path").json()["missing"])
 
 
 def _package_files(folder: Path, prefix: str) -> Iterator[tuple[str, Path]]:
@@ -370,7 +363,7 @@ class Lease:
 
     def __init__(self) -> None:
         self._token = f"{os.uname().nodename}-{os.getpid()}-{secrets.token_hex(4)}"
-        self._made: list[tuple[Address, PurePath]] = []
+        self._made: dict[Address, list[str]] = {}
         self.checked: set[object] = set()
         """Code and interpreters of earlier runs that are leased and were found intact. A study's jobs share them."""
 
@@ -378,15 +371,11 @@ class Lease:
         return self
 
     def __exit__(self, *_: object) -> None:
-        by_address: dict[Address, list[str]] = {}
-        for address, path in self._made:
-            by_address.setdefault(address, []).append(str(path))
-
         def release(address: Address) -> None:
             with suppress(HostError):  # it expires
-                connect(address).run(["rm", "-f", "--", *by_address[address]], TIMEOUT)
+                connect(address).run(["rm", "-f", "--", *self._made[address]], TIMEOUT)
 
-        in_parallel(release, by_address)
+        in_parallel(release, self._made)
 
     def acquire(self, address: Address, folder: PurePath, entry: PurePath | str = ENTRY) -> bool:
         """Lease the snapshot or the environment in a folder of a host; returns whether it is there.
@@ -398,7 +387,7 @@ class Lease:
             HostError, KuiperError: the host cannot be reached, or nothing can be written beside the folder.
         """
         path = folder.with_name(f".{folder.name}.{self._token}{SUFFIX}")
-        self._made.append((address, path))
+        self._made.setdefault(address, []).append(str(path))
         done = connect(address).run(["sh", "-c", ACQUIRE, "sh", str(folder), str(path), str(entry)], TIMEOUT)
         if done.code:
             why = f"cannot keep the code in {folder}: {done.err.strip()[-300:]}"
