@@ -46,14 +46,8 @@ def random_crop(images_bchw: Tensor, uniforms_b2: Tensor, padding: int | None = 
     ]
 
 
-def random_crop_zeros(images_bchw: Tensor, uniforms_b2: Tensor) -> Tensor:
-    """Crop like `random_crop`, but pad with zeros: torchvision's RandomCrop, for images that are not normalized."""
-    framed = torch.nn.functional.pad(images_bchw, (1, 1, 1, 1))
-    return random_crop(framed, uniforms_b2, max(1, images_bchw.shape[2] // 8))[:, :, 1:-1, 1:-1].contiguous()
-
-
 def random_crop_black(images_bchw: Tensor, uniforms_b2: Tensor, black_c11: Tensor | None = None) -> Tensor:
-    """Crop like `random_crop`, but pad with normalized black: torchvision's RandomCrop before Normalize."""
+    """Crop like `random_crop`, but pad with normalized black, or else zeros: torchvision's RandomCrop."""
     count, channels, height, width = images_bchw.shape
     padding = max(1, height // 8)
     padded = images_bchw.new_empty(count, channels, height + 2 * padding, width + 2 * padding)
@@ -100,7 +94,7 @@ def _frames(images_bchw: Tensor, positions_bw: Tensor) -> Tensor:
 # name -> (function of a batch and its draws, draws per image)
 AUGMENTATIONS: dict[str, tuple[Callable[..., Tensor], int]] = {
     "random_crop": (random_crop, 2),
-    "random_crop_zeros": (random_crop_zeros, 2),
+    "random_crop_zeros": (random_crop_black, 2),
     "random_crop_black": (random_crop_black, 2),
     "cutout": (cutout, 2),
     "random_flip": (random_flip, 1),
@@ -144,7 +138,7 @@ def augment(
         uniforms_kbu = random.uniforms(
             seed, f"augment {name}", nodes_k[:, None, None], step, samples_b[:, None], np.arange(draws)
         )
-        fill = (black_c11,) if function is random_crop_black else ()
+        fill = (black_c11,) if name == "random_crop_black" else ()
         flat = function(flat, upload(torch.from_numpy(uniforms_kbu.reshape(-1, draws)), flat.device), *fill)
     return flat.reshape(images_bchw.shape)
 
