@@ -130,12 +130,6 @@ def save(path: Path, values: Mapping[str, Any], tensors: Mapping[str, torch.Tens
             os.fsync(file.fileno())
 
 
-def load(path: Path) -> tuple[dict[str, Any], dict[str, torch.Tensor]]:
-    """Read the values and tensors (on the CPU) of a checkpoint. Raises RecordError as `verified` does."""
-    values, tensors = verified(path)
-    return values, {name: each.read() for name, each in tensors.items()}
-
-
 def verified(
     path: Path, is_intact: Callable[[str], bool] = is_intact_state
 ) -> tuple[dict[str, Any], dict[str, StoredTensor]]:

@@ -6,6 +6,7 @@ import signal
 from pathlib import Path
 from typing import Any
 
+from kuiper.record.checkpoint import verified
 from tests.support import forked
 from tests.support.jobs import events, own_choice, write_spec
 from tests.support.simulating import simulate, ungrouped
@@ -70,3 +71,9 @@ def killed_and_resumed(folder: Path, conf: dict[str, Any], processes: int, step:
     assert set(job.codes) == {-signal.SIGKILL} and not (folder / "die_at").exists(), forked.logs(job.run_dir)
     job.resume()
     return job.run_dir
+
+
+def load_checkpoint(path):
+    """Return the values and the tensors of a checkpoint."""
+    values, tensors = verified(path)
+    return values, {name: each.read() for name, each in tensors.items()}

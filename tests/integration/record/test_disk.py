@@ -13,12 +13,12 @@ from kuiper.cluster.paths import code_folder
 from kuiper.cluster.prepare.code import snapshot_of
 from kuiper.config.load import load as load_spec
 from kuiper.record import load_perf
-from kuiper.record.checkpoint import load
 from kuiper.record.metrics import read_metrics
 from tests.support import forked
 from tests.support.disks import PAGE, Disk
 from tests.support.faults import wait_for
 from tests.support.jobs import manager, only, own_choice, write_spec
+from tests.support.resuming import load_checkpoint
 
 CONF = {"dataset": "iris", "model": "softmax", "algorithm": "parameter_server", "num_workers": 2,
         "steps": 200, "eval_interval": 50, "checkpoint_interval": 50, "batch_size": 8, "schedule": "gated"}
@@ -83,7 +83,7 @@ def test_a_disk_that_fills_up_fails_the_run_and_resume_goes_on(
     steps = [event["step"] for event in read_metrics(metrics) if event["event"] == "step"]
     assert steps == list(range(1, len(steps) + 1)) and len(steps) >= 100
     assert max(load_perf(run_dir / "ps" / "training_perf")["perf"]) >= 50
-    assert all(load(path) for path in (run_dir / "ps" / "checkpoint").glob("*.checkpoint"))
+    assert all(load_checkpoint(path) for path in (run_dir / "ps" / "checkpoint").glob("*.checkpoint"))
     assert not list(run_dir.rglob("*.tmp"))
 
     still = manager("resume", "full")

@@ -13,10 +13,10 @@ import kuiper
 from kuiper.agent.files import read
 from kuiper.errors import RecordError
 from kuiper.learner import saved
-from kuiper.record import checkpoint
 from kuiper.results.caveats import CaveatWarning
 from tests.support.faults import at_step, kill, pid_of, start, wait_for
 from tests.support.jobs import events, gate_at, manager, only, write_spec
+from tests.support.resuming import load_checkpoint
 from tests.support.simulating import simulate
 from tests.support.slow_rounds import FAMILIES, KEYS, assert_stop_keeps_the_round, close_gate, succeed
 
@@ -83,7 +83,7 @@ def test_a_stop_before_any_evaluation_or_interval_leaves_a_checkpoint_and_a_mode
     if family == "gossip":
         [file] = alone.glob("checkpoint/*.checkpoint")
         model = torch.nn.utils.parameters_to_vector(kuiper.load(ps.parent).model().parameters())
-        assert torch.equal(model, checkpoint.load(file)[1]["work.thetas"][0])
+        assert torch.equal(model, load_checkpoint(file)[1]["work.thetas"][0])
     else:
         torch.testing.assert_close(load_file(ps / "model.safetensors"), load_file(alone / "model.safetensors"), rtol=0, atol=0)
     if interval:

@@ -27,7 +27,7 @@ from tests.support import forked
 from tests.support.building import PartBuilder
 from tests.support.jobs import events, write_spec
 from tests.support.quadratics import ALL, Quadratics
-from tests.support.resuming import forget_last_checkpoint
+from tests.support.resuming import forget_last_checkpoint, load_checkpoint
 from tests.support.simulating import simulate
 
 N, ROUNDS, STEPS, LR = 12, 4, 2, 0.1
@@ -270,7 +270,7 @@ def test_spilling_and_resuming_change_no_result(name: str, tmp_path: Path) -> No
     path = spec(tmp_path / "disk", name, client_state_memory=600, checkpoint_interval=2, **COMBINED)
     run = simulate(spec=path)
     assert outcome(run) == expected
-    values, tensors = checkpoint.load(run / "ps/checkpoint/2.checkpoint")
+    values, tensors = load_checkpoint(run / "ps/checkpoint/2.checkpoint")
     trained = sorted({client for line in events(run, "step")[:2] for client in line["clients"]})
     assert values["work"]["trained"] == trained and len(trained) < N
     assert {len(each) for key, each in tensors.items() if key.startswith("work.")} == {len(trained)}
@@ -292,15 +292,15 @@ def test_a_checkpoint_with_a_row_for_every_client_resumes(tmp_path: Path) -> Non
     """Earlier releases wrote these. Clients that have not trained are left out of the next checkpoint."""
     path = spec(tmp_path, "scaffold", rounds=5, checkpoint_interval=2, compressor={"top_k": {"ratio": 0.3}})
     run = simulate(spec=path)
-    expected, later = outcome(run), checkpoint.load(run / "ps/checkpoint/4.checkpoint")[0]["work"]["trained"]
-    values, tensors = checkpoint.load(run / "ps/checkpoint/2.checkpoint")
+    expected, later = outcome(run), load_checkpoint(run / "ps/checkpoint/4.checkpoint")[0]["work"]["trained"]
+    values, tensors = load_checkpoint(run / "ps/checkpoint/2.checkpoint")
     trained = torch.tensor(values["work"].pop("trained"))
     for name in [name for name in tensors if name.startswith("work.")]:
         tensors[name] = torch.zeros(N, tensors[name].shape[1]).index_copy(0, trained, tensors[name])
     checkpoint.save(run / "ps/checkpoint/2.checkpoint", values, tensors)
     forget_after_round_2(run)
     assert outcome(simulate(run, spec=path, resume=True)) == expected
-    assert checkpoint.load(run / "ps/checkpoint/4.checkpoint")[0]["work"]["trained"] == later and len(later) < N
+    assert load_checkpoint(run / "ps/checkpoint/4.checkpoint")[0]["work"]["trained"] == later and len(later) < N
 
 
 @pytest.mark.parametrize(("name", "options", "conf", "key"), [

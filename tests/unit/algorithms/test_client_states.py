@@ -21,6 +21,7 @@ from kuiper.learner import saved
 from kuiper.record import checkpoint
 from kuiper.record.state_store import StateStore
 from tests.support.jobs import write_spec
+from tests.support.resuming import load_checkpoint
 
 FRESH = {"model": torch.arange(6.0).view(1, 2, 3), "step": torch.zeros(1, dtype=torch.int64), "none": torch.empty(1, 0),
          "half": torch.ones(1, 5, dtype=torch.bfloat16)}
@@ -47,7 +48,7 @@ def test_the_store_equals_a_dense_table(limit: float, tmp_path: Path) -> None:
         rows = states.rows(trained)
         with store.saving([version for each in rows.values() for version in each.versions]):
             checkpoint.save(tmp_path / "1.checkpoint", {}, rows)
-    torch.testing.assert_close(checkpoint.load(tmp_path / "1.checkpoint")[1], {name: each[trained] for name, each in dense.items()})
+    torch.testing.assert_close(load_checkpoint(tmp_path / "1.checkpoint")[1], {name: each[trained] for name, each in dense.items()})
     assert {path.suffix for path in tmp_path.iterdir()} == {".checkpoint", ".state"}
 
 

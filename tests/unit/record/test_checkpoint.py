@@ -13,8 +13,9 @@ import torch
 
 from kuiper.boundary.state import DTYPES
 from kuiper.errors import RecordError
-from kuiper.record.checkpoint import load, save
+from kuiper.record.checkpoint import save
 from kuiper.record.checkpoints import KEPT, CheckpointManager
+from tests.support.resuming import load_checkpoint
 
 VALUES = {"serve": {"nodes": [4], "times": [0.1 + 0.2], "record": {"loss": float("inf")}}}
 TENSORS = {
@@ -38,7 +39,7 @@ def crafted(path: Path, header: bytes, tensors: bytes = b"", length: int | None 
 def test_what_is_saved_comes_back_bit_for_bit(tmp_path: Path) -> None:
     path = tmp_path / "5.checkpoint"
     save(path, VALUES, TENSORS)
-    values, tensors = load(path)
+    values, tensors = load_checkpoint(path)
     assert values == VALUES and list(tensors) == list(TENSORS)
     for name, tensor in TENSORS.items():
         assert (tensors[name].dtype, tensors[name].shape) == (tensor.dtype, tensor.shape)
@@ -48,7 +49,7 @@ def test_what_is_saved_comes_back_bit_for_bit(tmp_path: Path) -> None:
 def test_every_dtype_of_a_state_comes_back(tmp_path: Path) -> None:
     tensors = {name: torch.arange(3).to(dtype) for name, dtype in DTYPES.items()}
     save(tmp_path / "5.checkpoint", {}, tensors)
-    loaded = load(tmp_path / "5.checkpoint")[1]
+    loaded = load_checkpoint(tmp_path / "5.checkpoint")[1]
     assert {"int8", "int16", "complex64"} <= loaded.keys()
     assert [(each.dtype, bits(each)) for each in loaded.values()] == [(each.dtype, bits(each)) for each in tensors.values()]
 
@@ -66,13 +67,13 @@ def test_damage_at_any_byte_and_a_cut_anywhere_are_seen(tmp_path: Path) -> None:
     for place in range(len(whole)):
         path.write_bytes(whole[:place] + bytes([whole[place] ^ 0x10]) + whole[place + 1 :])
         with pytest.raises(RecordError):
-            load(path)
+            load_checkpoint(path)
         path.write_bytes(whole[:place])
         with pytest.raises(RecordError):
-            load(path)
+            load_checkpoint(path)
     path.write_bytes(whole + b"\0")
     with pytest.raises(RecordError):
-        load(path)
+        load_checkpoint(path)
 
 
 @pytest.mark.parametrize("listed", [
@@ -85,7 +86,7 @@ def test_damage_at_any_byte_and_a_cut_anywhere_are_seen(tmp_path: Path) -> None:
 def test_a_header_is_not_believed(listed: object, tmp_path: Path) -> None:
     header = json.dumps({"values": {}, "tensors": listed}).encode()
     with pytest.raises(RecordError, match="is no checkpoint"):
-        load(crafted(tmp_path / "x", header, bytes(8)))
+        load_checkpoint(crafted(tmp_path / "x", header, bytes(8)))
 
 
 @pytest.mark.parametrize("header", [
@@ -94,7 +95,7 @@ def test_a_header_is_not_believed(listed: object, tmp_path: Path) -> None:
 @pytest.mark.parametrize("length", [None, 0, 2**63, 2**64 - 1])
 def test_nor_is_its_length(header: bytes, length: int | None, tmp_path: Path) -> None:
     with pytest.raises(RecordError):
-        load(crafted(tmp_path / "x", header, b"", length))
+        load_checkpoint(crafted(tmp_path / "x", header, b"", length))
 
 
 def test_a_write_that_fails_leaves_the_earlier_one(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -107,9 +108,9 @@ def test_a_write_that_fails_leaves_the_earlier_one(tmp_path: Path, monkeypatch: 
     monkeypatch.setattr("os.fsync", full)
     with pytest.raises(RecordError, match="No space left"):
         save(path, {}, {})
-    assert load(path)[0] == VALUES and [each.name for each in tmp_path.iterdir()] == [path.name]
+    assert load_checkpoint(path)[0] == VALUES and [each.name for each in tmp_path.iterdir()] == [path.name]
     with pytest.raises(RecordError):
-        load(tmp_path / "missing")
+        load_checkpoint(tmp_path / "missing")
 
 
 def manager(folder: Path, said: list[str] | None = None) -> CheckpointManager:

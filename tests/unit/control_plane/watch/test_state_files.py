@@ -16,10 +16,11 @@ from kuiper.cluster.runs.run_state import RunState
 from kuiper.cluster.watch import fetcher
 from kuiper.cluster.watch.watcher import Watcher
 from kuiper.learner.node_states import NodeStates
-from kuiper.record.checkpoint import NODES, load
+from kuiper.record.checkpoint import NODES
 from kuiper.record.checkpoints import CheckpointManager
 from kuiper.spec.address import Address
 from tests.support.folder_hosts import end, folders_as_hosts, job_on  # noqa: F401
+from tests.support.resuming import load_checkpoint
 
 CONFIG = {"conf": {}, "processes": [{"name": "ps", "role": "server"}]}
 
@@ -42,7 +43,7 @@ class Running:
 
 
 def last_steps(path: Path):
-    return [int(each[0, -1]) for _, each in sorted(load(path)[1].items())]
+    return [int(each[0, -1]) for _, each in sorted(load_checkpoint(path)[1].items())]
 
 
 def test_a_fetch_takes_only_new_states_and_keeps_its_copy_if_one_is_damaged(tmp_path, monkeypatch):
