@@ -359,13 +359,6 @@ def _within(conf: Conf) -> Iterator[Conf]:
         yield from _within(one)
 
 
-def require_trust(pres: Sequence[Conf], rule: Conf) -> None:
-    """Raise SpecError where a pre-aggregator hides the row that a rule trusts."""
-    message, remedy = trust_conflict(pres, rule)
-    if message:
-        raise SpecError(message, remedy)
-
-
 def parts(pres: Sequence[Conf], rule: Conf) -> list[Conf]:
     """Return the pre-aggregators of a composition, its rule, and the rules inside that."""
     return [*pres, *_within(rule)]

@@ -61,8 +61,7 @@ class Rule:
     def __init__(
         self, rule: Conf, pre: Sequence[Conf] = (), f: int | None = None, seed: int = 0, build: Build | None = None
     ) -> None:
-        registry.require_trust(pre, rule)
-        if any(conflict := registry.sender_conflict(pre, rule)):
+        if any(conflict := registry.trust_conflict(pre, rule)) or any(conflict := registry.sender_conflict(pre, rule)):
             raise SpecError(*conflict)
         needing = registry.needing_f(pre, rule)
         if f is None and needing is not None:
