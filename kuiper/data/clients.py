@@ -15,6 +15,7 @@ from typing import Any
 import numpy as np
 
 from kuiper.data.dataset import Dataset
+from kuiper.data.dirichlet_sizes import deal
 from kuiper.data.groups import NOBODY, with_clients, with_train_clients
 from kuiper.errors import SpecError
 from kuiper.files import numerals
@@ -59,9 +60,8 @@ def natural(
         SpecError: the clients that take part are not as many as the nodes; the error names both numbers.
     """
     held = np.flatnonzero(labels >= 0)
-    order = held[np.argsort(labels[held], kind="stable")]
     sizes_c = np.bincount(labels[held])
-    parts = np.split(order, np.cumsum(sizes_c)[:-1])
+    parts = deal(held, labels[held], len(sizes_c))
     few_c = sizes_c < max(min_samples, 1)
     many_c = np.zeros_like(few_c) if max_samples is None else sizes_c > max_samples
     out_c = few_c | many_c
