@@ -88,8 +88,9 @@ def refusal(
 def lacks_parameter(target: Any, name: str, folder: Path) -> bool:
     """Return True if the files show that a function or a constructor takes no argument of this name."""
     _, node = _definition(target, folder)
-    function = _method(node, "__init__") if isinstance(node, ast.ClassDef) else node
-    return function is not None and bool(unknown_keyword(function.args, Call(keywords=[name]))[0])
+    members = {getattr(each, "name", ""): each for each in node.body} if isinstance(node, ast.ClassDef) else {}
+    function = members.get("__init__", node)
+    return isinstance(function, ast.FunctionDef) and bool(unknown_keyword(function.args, Call(keywords=[name]))[0])
 
 
 def parameters(target: Any, folder: Path) -> set[str] | None:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass
+from functools import partial
 from numbers import Number
 from pathlib import PurePath
 from typing import Any
@@ -50,12 +51,7 @@ class Collator:
             return without_targets(stack(samples, self.pad_value, self._pads_left), len(samples))
         each_input, each_target = zip(*map(self._split, samples), strict=True)
         inputs, targets = stack(each_input, self.pad_value, self._pads_left), stack(each_target, None, self._pads_left)
-        return self._finished(
-            inputs,
-            targets,
-            samples[0],
-            lambda key: stack([each[key] for each in samples], self.pad_value, self._pads_left),
-        )
+        return self._finished(inputs, targets, samples[0], partial(self._item, samples))
 
     def separate(self, batch: Any, count: int) -> Batch:
         """Return the inputs and the targets of a batch of `count` samples that is collated already."""
@@ -88,6 +84,9 @@ class Collator:
         else:
             targets = list(sample[-1:]) if isinstance(sample, tuple | list) else []
         return bool(targets) and len(sample) > 1 and not _is_text(targets[0])
+
+    def _item(self, samples: list[Any], key: Any) -> Any:
+        return stack([sample[key] for sample in samples], self.pad_value, self._pads_left)
 
     def _split(self, sample: Any) -> Batch:
         """Return the inputs and the targets of a sample or of a collated batch."""

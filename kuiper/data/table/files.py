@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import logging
 from collections.abc import Mapping
+from functools import partial
 from pathlib import Path
 from typing import Any
 
@@ -47,9 +48,7 @@ def table(
     train_file, test_file = (data_folder(root) / expanded(name) for name in (train, test))
     with for_key("dataset.train"):
         _check_header(train_file, options.label)
-        layout = options.layout(
-            lambda known: numeric_columns(_first_rows(train_file, Columns(known, others=True)), known)
-        )
+        layout = options.layout(partial(_other_columns, train_file))
         first = Store(read_batches(train_file, Columns(layout.columns)), layout, [train_file], options.storage)
     with for_key("dataset.test"):
         if options.client:
@@ -74,3 +73,7 @@ def _check_header(file: Path, label: str) -> None:
 def _first_rows(file: Path, columns: Columns) -> Table:
     with warnings_to(log.debug):  # reading the whole file reports them
         return next(read_batches(file, columns, rows=100))
+
+
+def _other_columns(file: Path, known: list[str]) -> list[str]:
+    return numeric_columns(_first_rows(file, Columns(known, others=True)), known)
