@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-import math
-import pickle
 from collections.abc import Iterator, Sequence
 from contextlib import suppress
 from itertools import islice
@@ -25,10 +23,9 @@ from kuiper.display.output import dated_score_text, evaluation_text, marks_text,
 from kuiper.display.script_output import failure_lines, sharing_lines, written_lines
 from kuiper.display.search import search_lines, tuned_summary
 from kuiper.errors import KuiperError
-from kuiper.files import plain_pickle
 from kuiper.results.attack_shares import share_lines
 from kuiper.results.caveats import caveat_lines
-from kuiper.results.disturbances import affecting, disturbances_text
+from kuiper.results.disturbances import disturbance_lines
 from kuiper.results.notes import NUMBERS, WARNING
 
 REASON_LINES = 4
@@ -50,15 +47,10 @@ def job_summary(job: Job, status: JobStatus, quiet: bool = False, told: Told | N
     yield from _remedy(job, status)
     if status.evaluation:
         yield f"  {unit} {status.evaluation.get('step')}: {evaluation_text(status.evaluation, unit)}"
-    try:
-        perf = plain_pickle.loads(first.training_perf.read_bytes())
-    except (OSError, pickle.UnpicklingError):
-        perf = {}
-    yield from (f"  {line}" for line in share_lines(perf.get("attack_shares", {}), unit))
+    yield from (f"  {line}" for line in share_lines(first.training_perf, unit))
     yield from (f"  {line}" for line in caveat_lines(status.caveats))
     yield from _warnings([job], told or Told())
-    if disturbed := affecting(perf.get("disturbances", ()), math.inf):
-        yield f"  disturbed time: {disturbances_text(disturbed, unit)}"
+    yield from (f"  {line}" for line in disturbance_lines(first.training_perf, unit))
     yield from (f"  {line}" for line in tracker_lines([job], [status]))
     yield from (f"  {line}" for line in written_lines([job], job.run_id))
     if first.training_perf.exists():

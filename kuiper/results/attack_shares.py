@@ -2,17 +2,29 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+import pickle
+from pathlib import Path
 from typing import Any
+
+from kuiper.files import plain_pickle
 
 AttackShares = dict[str, dict[str, Any]]
 """By the attackers' role: `nominal`, their share of its nodes; `share`, of its `accepted` messages; the attacked
 `steps`; and `steps_over_f`, in which some aggregator got more than f attackers, or None without an aggregator."""
 
 
-def share_lines(shares: AttackShares, unit: str) -> Iterator[str]:
-    """Yield a line for each role with attackers."""
-    for role, each in shares.items():
-        line = f"Byzantine {role}s: {each['nominal']:.1%} of the {role}s, {each['share']:.1%} of the accepted messages"
-        over_f = each["steps_over_f"]
-        yield line if over_f is None else f"{line}, more than f in {over_f} of {each['steps']} {unit}s"
+def share_lines(training_perf: Path, unit: str) -> list[str]:
+    """Return a line for each role with attackers, if the file is readable."""
+    try:
+        shares: AttackShares = plain_pickle.loads(training_perf.read_bytes()).get("attack_shares", {})
+    except (OSError, pickle.UnpicklingError):
+        return []
+    return [
+        f"Byzantine {role}s: {each['nominal']:.1%} of the {role}s, {each['share']:.1%} of the accepted messages"
+        + (
+            ""
+            if each["steps_over_f"] is None
+            else f", more than f in {each['steps_over_f']} of {each['steps']} {unit}s"
+        )
+        for role, each in shares.items()
+    ]

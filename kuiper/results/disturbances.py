@@ -2,8 +2,13 @@
 
 from __future__ import annotations
 
+import math
+import pickle
 from collections.abc import Iterable, Mapping, Sequence
+from pathlib import Path
 from typing import Any
+
+from kuiper.files import plain_pickle
 
 ROLLBACK, RESUME, MOVE, STALL = "rollback", "resume", "move", "stall"
 FORK = "fork"
@@ -53,6 +58,15 @@ def disturbances_text(found: Sequence[Disturbance], unit: str = "step") -> str:
     """Return a text such as "stalled for 44 s after step 7, moved from a to b after step 20"."""
     more = [f"{len(found) - MOST_SHOWN} more"] if len(found) > MOST_SHOWN else []
     return ", ".join([*(f"{_text(each)} {unit} {each['step']}" for each in found[:MOST_SHOWN]), *more])
+
+
+def disturbance_lines(training_perf: Path, unit: str) -> list[str]:
+    """Return a line about the stalls and moves in a training_perf, if it is readable and has any."""
+    try:
+        found = affecting(plain_pickle.loads(training_perf.read_bytes()).get("disturbances", ()), math.inf)
+    except (OSError, pickle.UnpicklingError):
+        return []
+    return [f"disturbed time: {disturbances_text(found, unit)}"] if found else []
 
 
 def _text(disturbance: Disturbance) -> str:

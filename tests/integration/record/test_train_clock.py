@@ -10,7 +10,7 @@ import yaml
 from kuiper.record import checkpoint, checkpoints, train_clock
 from kuiper.record.perf import load_perf
 from kuiper.record.trackers.points import PointReader
-from kuiper.results.disturbances import affecting, disturbances, disturbances_text
+from kuiper.results.disturbances import affecting, disturbance_lines, disturbances, disturbances_text
 from kuiper.runtime.process import Process
 from kuiper.runtime.warm_up import pausing_for_kernels
 from tests.support import forked
@@ -105,8 +105,7 @@ def test_a_move_is_recorded_once_and_the_time_continues(tmp_path):
     found = load_perf(tmp_path / "ps/training_perf")["disturbances"]
     assert disturbances_text(found) == "resumed after step 2, moved from localhost to spare after step 2, rolled back to step 3"
     assert (affecting(found, 2), affecting(found, 4)) == ([], [found[1]])
-    lasting = affecting(load_perf(tmp_path / "ps/training_perf")["disturbances"], float("inf"))
-    assert disturbances_text(lasting) == "moved from localhost to spare after step 2"
+    assert disturbance_lines(tmp_path / "ps/training_perf", "step") == ["disturbed time: moved from localhost to spare after step 2"]
     times = [each["train_clock"] for each in events(tmp_path, "step")]
     assert times == sorted(set(times)) and len(times) == 4
 

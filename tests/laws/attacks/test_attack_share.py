@@ -71,7 +71,7 @@ def test_the_record_has_the_share_of_the_listed_clients_and_only_a_real_shift_is
         counts = [sum(client < 20 for client in step["clients"]) for step in events(run, "step")]
         share, over = sum(counts) / 300, sum(count > 2 for count in counts)
         assert shares(run) == {"worker": {"nominal": 0.2, "share": share, "accepted": 300, "steps": 30, "steps_over_f": over}}
-        [line] = share_lines(load_perf(run / "ps" / "training_perf")["attack_shares"], "round")
+        [line] = share_lines(run / "ps" / "training_perf", "round")
         assert f"{share:.1%}" in line and f"{over} of 30" in line and over and share != 0.2
         notes = [note for note in kuiper.table(kuiper.load(run)).notes if "accepted" in note]
         assert [f"{share:.1%}" in note for note in notes] == [True] * (name == "shifted")
