@@ -19,9 +19,10 @@ from pathlib import Path
 
 from kuiper.agent import timeouts
 from kuiper.agent.protocol import Order, SeriesPlace, Withdrawn
+from kuiper.agent.slurm import RESUME
 from kuiper.cluster.files import names_locked
-from kuiper.cluster.hosts.parallel import in_batches, in_parallel
-from kuiper.cluster.prepare.attempt import RESUME, attempt_files
+from kuiper.cluster.hosts.parallel import grouped, in_batches, in_parallel
+from kuiper.cluster.prepare.attempt import attempt_files
 from kuiper.cluster.prepare.code import Lease
 from kuiper.cluster.prepare.hosts import PreparedHost
 from kuiper.cluster.prepare.run_files import File, write_files
@@ -31,7 +32,7 @@ from kuiper.cluster.runs import ledger, watch
 from kuiper.cluster.runs.ledger import HostRun, Job, config_of, is_alive, myself
 from kuiper.cluster.runs.start import start_agents
 from kuiper.cluster.runs.states import JobStatus, State
-from kuiper.errors import HostError, KuiperError
+from kuiper.errors import KuiperError
 
 OF_HOST = "PYTHONPATH", "CUDA_VISIBLE_DEVICES"
 """Environment variables that depend on the host."""
@@ -72,10 +73,8 @@ class Balancer:
     def observe(self, jobs: Sequence[Job], detailed: bool = False) -> list[JobStatus]:
         """Observe jobs as `watch.observe` does, after moving those that another host can start sooner."""
         statuses = watch.observe(jobs, detailed)
-        submits: dict[tuple[str, str], list[int]] = {}
-        for index, job in enumerate(jobs):
-            if job.movable:
-                submits.setdefault((job.lock, job.run_id.rpartition("-")[0]), []).append(index)
+        movable = (index for index, job in enumerate(jobs) if job.movable)
+        submits = grouped(movable, lambda index: (jobs[index].lock, jobs[index].run_id.rpartition("-")[0]))
         moved = False
         for (lock, _), own in submits.items():
             if self._due([jobs[index] for index in own], [statuses[index] for index in own]):
@@ -149,10 +148,7 @@ def start_again(jobs: Sequence[Job]) -> None:
         KuiperError: one does not start.
     """
     ledger.update(jobs, final=None)
-    by_host: dict[str, list[Job]] = {}
-    for job in jobs:
-        by_host.setdefault(job.processes[0].host, []).append(job)
-    for own in by_host.values():
+    for own in grouped(jobs, lambda job: job.processes[0].host).values():
         start_agents([(job, job.processes[0]) for job in own], silent)
 
 
@@ -219,9 +215,7 @@ def withdrawn(jobs: Sequence[tuple[Job, Order]]) -> list[tuple[Job, Order]]:
     host, taken = jobs[0][0].host(jobs[0][0].processes[0]), set()
     for some in in_batches(list(folders.values())):
         done = host.run([host.python, "-I", host.agent, "withdraw", *some], timeouts.START)
-        if done.code:
-            raise HostError(f"{host.name}: its queue cannot be asked: {done.err.strip()}", "")
-        answer: Withdrawn = done.json()
+        answer: Withdrawn = done.checked(f"{host.name}: its queue cannot be asked").json()
         taken.update(answer["withdrawn"])
     return [(job, order) for job, order in jobs if folders[job.run_id] in taken]
 
