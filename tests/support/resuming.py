@@ -73,7 +73,7 @@ def killed_and_resumed(folder: Path, conf: dict[str, Any], processes: int, step:
     return job.run_dir
 
 
-def load_checkpoint(path):
+def load_checkpoint(path: Path) -> tuple[dict[str, Any], dict[str, Any]]:
     """Return the values and the tensors of a checkpoint."""
     values, tensors = verified(path)
     return values, {name: each.read() for name, each in tensors.items()}

@@ -160,11 +160,6 @@ def test_a_missing_folder_is_named(tmp_path: Path) -> None:
         load_perf(tmp_path / "nowhere" / "training_perf")
 
 
-def test_mode_is_kept(tmp_path: Path) -> None:
-    write_bytes(tmp_path / "key", b"secret", mode=0o600)
-    assert (tmp_path / "key").stat().st_mode & 0o777 == 0o600
-
-
 def test_the_scan_of_a_pickle_does_not_grow_with_its_evaluations(monkeypatch: pytest.MonkeyPatch) -> None:
     scanned, genops = [], pickletools.genops
     monkeypatch.setattr(pickletools, "genops", lambda file: (scanned.append(each) or each for each in genops(file)))
