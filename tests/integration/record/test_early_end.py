@@ -13,9 +13,9 @@ from safetensors.torch import load_file
 
 from kuiper.analysis.budget import Budget
 from kuiper.analysis.curves import average
+from kuiper.analysis.loading import load as load_study
 from kuiper.analysis.readout import read_at
 from kuiper.analysis.runs import X
-from kuiper.analysis.loading import load as load_study
 from kuiper.analysis.tables import table
 from kuiper.cluster.runs.states import ProcessStatus, State, job_status
 from kuiper.config.compose import compose

@@ -10,8 +10,8 @@ import torch
 from rich.console import Console
 
 from kuiper.agent import survey
-from kuiper.analysis.report.content import compose
 from kuiper.analysis.loading import load
+from kuiper.analysis.report.content import compose
 from kuiper.cli.status import _views
 from kuiper.cluster.runs.ledger import find
 from kuiper.cluster.runs.watch import observe

@@ -9,9 +9,9 @@ import pytest
 from torch import nn
 from torch.utils.checkpoint import checkpoint
 
+from kuiper.analysis.loading import load as load_study
 from kuiper.analysis.report.budgets import common_budget
 from kuiper.analysis.runs import X
-from kuiper.analysis.loading import load as load_study
 from kuiper.cli.plot import plot
 from kuiper.config.compose import compose
 from kuiper.config.load import load

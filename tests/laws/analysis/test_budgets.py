@@ -7,9 +7,9 @@ import pytest
 
 from kuiper.analysis.comparison.layout import Layout
 from kuiper.analysis.curves import average
+from kuiper.analysis.loading import load
 from kuiper.analysis.report.budgets import budget_grids
 from kuiper.analysis.runs import X
-from kuiper.analysis.loading import load
 from kuiper.spec.schema import VALUES, check
 from tests.reference.simulation import Simulation
 from tests.support.resuming import forget_last_checkpoint

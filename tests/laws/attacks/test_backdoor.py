@@ -11,9 +11,9 @@ from torch.nn import functional as F
 from torch.nn.utils import parameters_to_vector, vector_to_parameters
 
 from kuiper import registry
+from kuiper.analysis.loading import load
 from kuiper.analysis.report.content import compose as report
 from kuiper.analysis.report.texts import markdown
-from kuiper.analysis.loading import load
 from kuiper.analysis.tables import table
 from kuiper.display.output import evaluation_text, score_text
 from kuiper.errors import SpecError

@@ -12,10 +12,10 @@ import pytest
 import yaml
 from typer.testing import CliRunner
 
+from kuiper.analysis.loading import load as load_runs
 from kuiper.analysis.report.content import compose as report_of
 from kuiper.analysis.report.document import Grid
 from kuiper.analysis.report.page import page
-from kuiper.analysis.loading import load as load_runs
 from kuiper.analysis.style import Width
 from kuiper.cli.app import app
 from kuiper.config.compose import compose, dump

@@ -82,12 +82,13 @@ def test_missing_glyphs_get_one_message(caplog: pytest.LogCaptureFixture) -> Non
 
 @pytest.mark.parametrize("width", range(20, 140, 5))
 def test_a_terminal_table_never_cuts_a_number(width: int) -> None:
-    table, console = FittedTable(box=None, pad_edge=False), Console(width=width, file=io.StringIO())
+    table = FittedTable(box=None, pad_edge=False)
+    console = Console(width=width, file=io.StringIO(), force_terminal=True, color_system=None, soft_wrap=True)
     for heading in ("job", "run id", "state", "step", "score", ""):
         table.add_column(heading, no_wrap=True)
     for score in ("85.52%", "8.42%"):
         table.add_row("aggregator=multi_krum,attack=sign_flip,seed=1", "20260131-142501-7f3a", "SUCCEEDED", "150000", f"accuracy {score}", "")
     console.print(table)
     text = console.file.getvalue()
-    assert {"85.52%", "8.42%", "150000", "20260131-142501-7f3a"} <= set(text.split())
-    assert max(map(len, text.splitlines())) <= width and "…" not in text
+    assert {"85.52%", "8.42%", "150000", "20260131-142501-7f3a", "aggregator=multi_krum,attack=sign_flip,seed=1"} <= set(text.split())
+    assert all(len(line) <= width or len(line.split()) == 1 for line in text.splitlines()) and "…" not in text

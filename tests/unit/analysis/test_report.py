@@ -13,10 +13,10 @@ from typer.testing import CliRunner
 
 from kuiper.analysis.comparison.layout import Layout
 from kuiper.analysis.curves import average
+from kuiper.analysis.loading import load
 from kuiper.analysis.report.content import compose
 from kuiper.analysis.report.document import Grid
 from kuiper.analysis.report.page import page
-from kuiper.analysis.loading import load
 from kuiper.analysis.study import Runs
 from kuiper.analysis.summary import compare
 from kuiper.cli.app import app

@@ -18,9 +18,9 @@ from kuiper.analysis import loading, tables, tuning
 from kuiper.analysis.comparison.layout import Layout
 from kuiper.analysis.figure import plot
 from kuiper.analysis.formats import Grid, latex_table
+from kuiper.analysis.loading import load
 from kuiper.analysis.runs import load_runs
 from kuiper.analysis.statistics import holm, paired_p
-from kuiper.analysis.loading import load
 from kuiper.analysis.study import Runs, compared
 from kuiper.errors import UsageError
 from kuiper.results.display_names import DisplayNames

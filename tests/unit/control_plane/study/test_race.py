@@ -72,7 +72,7 @@ def test_the_race_follows_its_rule_in_whatever_order_runs_end(seed):
 
 
 def test_of_equal_candidates_the_earlier_wins_and_the_other_gets_no_more_runs():
-    standing = race(dict.fromkeys("xy", {seed: {"a": "run"} for seed in "123"}), rule_of(lambda run: 0.1))
+    standing = race({name: {seed: {"a": "run"} for seed in "123"} for name in "xy"}, rule_of(lambda run: 0.1))
     assert (standing.chosen, [*map(len, standing.counted.values())]) == ("x", [3, 1])
 
 
