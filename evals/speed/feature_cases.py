@@ -260,7 +260,7 @@ CASES = [
     Case("Central DP", 400, "rounds", inputs.central_dp, RUN, simulate, without("central_dp")),
     Case("Local DP", 400, "rounds", inputs.local_dp, RUN, simulate, without("local_dp")),
     Case("Exchanges", 300, "clients", inputs.exchanges, RUN, simulate),
-    Case("`fedbuff`", 3000, "clients", inputs.fedbuff, RUN, simulate),
+    Case("`fedbuff`", 100_000, "clients", inputs.fedbuff, RUN, simulate),
     Case("BatchNorm per client", 300, "clients", inputs.batch_norm, RUN, simulate),
     Case("Attacks", 500_000, "parameters", inputs.attacked, RUN, all_attacks),
     Case("TensorBoard", 1000, "steps", inputs.tensorboard, RUN, simulate, without("tracker")),

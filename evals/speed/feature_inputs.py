@@ -1,4 +1,4 @@
-"""The inputs of `evals.speed.features`. Each function writes job.yml and its files, of size n, to the working directory."""
+"""The inputs of `evals.speed.features`. Each function writes an input of size n to the working directory."""
 
 from __future__ import annotations
 
@@ -226,7 +226,7 @@ def exchanges(n: int) -> None:
 
 def fedbuff(n: int) -> None:
     algorithm = {"fedbuff": {"concurrency": n // 2, "buffer": 10, "local_steps": 1, "max_staleness": n}}
-    write_spec(federated(n, algorithm=algorithm, rounds=n // 10, devices="phones"))
+    write_spec(federated(n, algorithm=algorithm, rounds=50, devices="phones"))
 
 
 def batch_norm(n: int) -> None:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 import os
+import pickle
 from collections.abc import Mapping
 from dataclasses import replace
 from pathlib import Path
@@ -39,6 +40,7 @@ if TYPE_CHECKING:
 
 RESUME = "resume"
 """The last word of the command of a process that continues from a checkpoint (see kuiper.run)."""
+_EXPERIMENTS: dict[bytes, str] = {}
 
 
 def attempt_files(
@@ -93,6 +95,14 @@ def _placed(order: Order, kind: JobKind, job: Job, process: PlacedProcess, resum
     return kind.order({**order, "run_id": job.run_id, "argv": argv, "server": server})
 
 
+def _experiment(spec: Spec) -> str:
+    """Return `study` and `job_conf` as YAML. All jobs of a study store the same text, so it is written once."""
+    data = {key: spec.document.data.get(key) for key in ("study", "job_conf")}
+    if (key := pickle.dumps(data)) not in _EXPERIMENTS:  # Unlike repr, it keeps the spelling of numbers.
+        _EXPERIMENTS[key] = source.dump(data)
+    return _EXPERIMENTS[key]
+
+
 def job_files(
     spec: Spec,
     config: Mapping[str, Any],
@@ -110,7 +120,7 @@ def job_files(
     written = {job.paths.spec: spec.document.with_options().encode()}
     written |= {job.paths.host_file(name): content for name, content in spec.host_files.items()}
     about = {"parallel": (spec.document.data.get("study") or {}).get("parallel")}
-    about["experiment"] = source.dump({key: spec.document.data.get(key) for key in ("study", "job_conf")})
+    about["experiment"] = _experiment(spec)
     about["files"] = {os.path.relpath(path, spec.path.parent): each for path, each in spec.document.digests.items()}
     if registry.keeps_checkpoints(config) or config["job"].get("default_checkpoints"):
         about["job_conf"] = source.dump(spec.job_conf)  # as YAML, because JSON would turn numeric keys into text

@@ -8,6 +8,7 @@ import yaml
 from kuiper.cluster.commands.plan import plan
 from kuiper.cluster.prepare.compose import composed, spec_hash
 from kuiper.config.load import load
+from kuiper.spec import source
 from kuiper.spec.schema import InvalidSpec
 from tests.support.commands import called
 
@@ -115,6 +116,13 @@ def test_plan_estimates_the_memory_of_the_training_jobs_beside_a_script(spec, or
     monkeypatch.chdir(tmp_path)
     assert not called(monkeypatch, "plan", "s.yml")
     assert capsys.readouterr().out.count("15,010 parameters") == 1  # 64 * 200 + 200 + 200 * 10 + 10
+
+
+def test_the_study_is_written_as_yaml_once_for_all_its_jobs(spec, monkeypatch):
+    study, dumped, dump = spec({"s": "${seed}"}, grid={"seed": [9101, 9102, 9103]}), [], source.dump
+    monkeypatch.setattr(source, "dump", lambda data: dumped.append(data) or dump(data))
+    assert len(plan(study, True)) == 6
+    assert sum("study" in data for data in dumped) == 1
 
 
 def test_a_study_of_both_kinds_must_be_simulated(spec):
