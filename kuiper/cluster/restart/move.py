@@ -19,7 +19,7 @@ from typing import Any
 from kuiper.agent import timeouts
 from kuiper.cluster.credentials import secret_values
 from kuiper.cluster.hosts.connect import connect
-from kuiper.cluster.hosts.parallel import try_each
+from kuiper.cluster.hosts.parallel import grouped, try_each
 from kuiper.cluster.paths import code_folder
 from kuiper.cluster.prepare.attempt import attempt_files
 from kuiper.cluster.prepare.code import SPEC, Lease, Snapshot, pack_again
@@ -36,7 +36,7 @@ from kuiper.cluster.runs.ledger import HostRun, Job, config_of
 from kuiper.cluster.runs.run_state import RunState
 from kuiper.cluster.runs.stop import end_old_processes
 from kuiper.config.bounds.processes import default_device
-from kuiper.errors import HostError, KuiperError, SpecError
+from kuiper.errors import KuiperError, SpecError
 from kuiper.identity.code_digest import contents_of
 from kuiper.results.corrections.tensor_rule import with_used_rule
 from kuiper.results.early_end import is_held
@@ -152,9 +152,7 @@ def move(moves: Sequence[Move], choose: Choice, dead: Collection[str], progress:
     secret_values(moves[0].spec.secrets)
     adopt([one.job for one in moves], progress, dead)
     end_old_processes([one.job for one in moves], but=dead)
-    groups: dict[str, list[Move]] = {}
-    for one in moves:
-        groups.setdefault(repr([one.spec, record_of(one.job).get("digest")]), []).append(one)
+    groups = grouped(moves, lambda one: repr([one.spec, record_of(one.job).get("digest")]))
     with Lease() as lease:
         for group in groups.values():
             log_path = group[0].job.paths.log_path  # the spec's may be relative to another working directory
@@ -226,8 +224,7 @@ def _keep_work_folders(old: Job, new: Job) -> None:
     for run in new.host_runs:
         if (run_dir := former.get(run.address.host, run.run_dir)) != run.run_dir:
             done = connect(run.address).run(["sh", "-c", COPY_WORK, "sh", run_dir, run.run_dir], TIMEOUT)
-            if done.code:
-                raise HostError(f"{run.address.host}: {run_dir}/{WORK} cannot be copied: {done.err.strip()[-200:]}")
+            done.checked(f"{run.address.host}: {run_dir}/{WORK} cannot be copied")
 
 
 def _without_private(snapshot: Snapshot, private: Collection[str]) -> Snapshot:
