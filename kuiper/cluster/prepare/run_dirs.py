@@ -52,11 +52,12 @@ def draft_jobs(spec: Spec, configs: Sequence[Mapping[str, Any]], hosts: Mapping[
     jobs: list[Job] = []
     first_on_hosts: dict[tuple[str, ...], str] = {}
     runs_alone = any("runs_alone" in config["job"] for config in configs)
+    cores = min(filter(None, (len(usable_cores()), cpu_limit(), allocated_cores())))
     for position, (one, config) in enumerate(zip(spec.each(), configs, strict=True)):
         run_id = config["job"]["run_id"]
         folder = RunPaths.of(spec.log_path, one.job_name, run_id).folder
         names = tuple(dict.fromkeys(process["host"] for process in config["processes"]))
-        at_once = runs_at_once(spec, config, hosts) if len(configs) > 1 or spec.launcher else 0
+        at_once = runs_at_once(spec, config, hosts, cores) if len(configs) > 1 or spec.launcher else 0
         job = Job(
             run_dir=folder,
             job_name=one.job_name,
@@ -80,7 +81,7 @@ def draft_jobs(spec: Spec, configs: Sequence[Mapping[str, Any]], hosts: Mapping[
     return jobs
 
 
-def runs_at_once(spec: Spec, config: Mapping[str, Any], hosts: Mapping[str, PreparedHost]) -> int:
+def runs_at_once(spec: Spec, config: Mapping[str, Any], hosts: Mapping[str, PreparedHost], cores: int) -> int:
     """Return how many jobs of a study may run on a host at once, or its allocations. 0 means no limit."""
     if spec.launcher:
         return spec.launcher.get("slurm", {}).get("pack") or (spec.study and spec.study.parallel) or 0
@@ -91,9 +92,7 @@ def runs_at_once(spec: Spec, config: Mapping[str, Any], hosts: Mapping[str, Prep
         return spec.study.parallel
     if config["job"]["mode"] == "cluster":
         return 1
-    conf = config["conf"]
-    cores = min(filter(None, (len(usable_cores()), cpu_limit(), allocated_cores())))
-    by_cores = max(1, cores // (conf["threads"] * (fixed_pool(conf) or 1)))
+    by_cores = max(1, cores // (config["conf"]["threads"] * (fixed_pool(config["conf"]) or 1)))
     return min(by_cores, jobs_that_fit(spec, config, hosts) or by_cores)
 
 

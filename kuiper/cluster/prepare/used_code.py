@@ -22,10 +22,7 @@ from kuiper.identity.code_digest import LAYOUT, NOT_THE_USERS, changes, file_dig
 from kuiper.identity.used_files import RECORD
 from kuiper.kinds.needed_files import file_names_in
 from kuiper.kinds.project import GROUPS
-from kuiper.results.notes import (
-    Note,
-    changed_since,
-)
+from kuiper.results.notes import Note, changed_since
 from kuiper.work.folder import WRITTEN
 
 _SCRIPT = re.compile(rf"{SPEC}/([^/]+)\.py")
@@ -156,9 +153,10 @@ class UsedCode:
         outside = {entry["name"]: _recorded(entry) for entry in self._outside}
         return outside | {name: self._version(name) for name in self.files if self.uses(name)}
 
-    def changes(self, now: Snapshot) -> dict[str, str]:
-        """Return "added", "removed" or "changed" for each used file that differs for a job with this snapshot."""
-        found = {name: how for name, how in changes({"files": self.files}, now.record).items() if self.uses(name)}
+    def changes(self, now: Snapshot, differing: Mapping[str, str] | None = None) -> dict[str, str]:
+        """Return "added", "removed" or "changed" for each used file that differs; `differing` has all that do."""
+        differing = changes({"files": self.files}, now.record) if differing is None else differing
+        found = {name: how for name, how in differing.items() if self.uses(name)}
         for name in _extra_files(now.record) - self.files.keys() - self.read:  # The run did not look for these.
             found.pop(name, None)
         for folder in (name for name in self.read if name.endswith("/")):
@@ -177,12 +175,11 @@ class UsedCode:
                 found[name] = "changed"
         return found if self._record else {}
 
-    def reachable_changes(self, now: Snapshot) -> list[str]:
-        """Return the `changes` that an unfinished run has used or may still use.
+    def reachable_changes(self, now: Snapshot, changed: Mapping[str, str]) -> list[str]:
+        """Return those of its `changes` that an unfinished run has used or may still use.
 
         A script beside the spec counts only if the configuration, or a file that counts, mentions its name.
         """
-        changed = self.changes(now)
         code = now.contents.keys() - _extra_files(now.record)  # Another spec may mention any script.
         names = {name for name in (*code, *changed) if not name.startswith(NOT_THE_USERS)}
         scripts = {name: found[1] for name in names - self.read if (found := _SCRIPT.fullmatch(name))}

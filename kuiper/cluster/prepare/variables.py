@@ -24,13 +24,14 @@ _NO_SETTING = re.compile(
 
 def variables_record(run_dir: Path, secrets: list[str], resumes: bool) -> bytes:
     """Return the record for a new attempt. A variable that changes between the attempts of a run matches no value."""
-    mixed = dict.fromkeys(changed_variables(run_dir, secrets), "mixed") if resumes else {}
-    return json.dumps(_digests(secrets) | mixed).encode()
+    now = variable_digests(secrets)
+    mixed = dict.fromkeys(changed_variables(run_dir, now, secrets), "mixed") if resumes else {}
+    return json.dumps(now | mixed).encode()
 
 
-def changed_variables(run_dir: Path, secrets: list[str]) -> set[str]:
+def changed_variables(run_dir: Path, now: dict[str, str], secrets: list[str]) -> set[str]:
     """Return the variables that differ from those that a run has inherited; none if it has no record."""
-    before, now = read_json(run_dir / RECORD), _digests(secrets)
+    before = read_json(run_dir / RECORD)
     return set() if before is None else {name for name, _ in before.items() ^ now.items() if name not in secrets}
 
 
@@ -39,6 +40,7 @@ def _is_setting(name: str) -> bool:
     return not (is_secret(name) or _NO_SETTING.fullmatch(name))
 
 
-def _digests(secrets: list[str]) -> dict[str, str]:
+def variable_digests(secrets: list[str]) -> dict[str, str]:
+    """Return a digest of each variable of this process that may be a setting."""
     names = (name for name in os.environ if name not in secrets and _is_setting(name))
     return {name: file_digest(os.fsencode(os.environ[name])) for name in names}

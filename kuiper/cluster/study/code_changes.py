@@ -15,7 +15,7 @@ from typing import Any
 from kuiper.cluster.prepare.code import SPEC, Snapshot
 from kuiper.cluster.prepare.releases import VERSION_FILE, is_release
 from kuiper.cluster.prepare.used_code import UsedCode
-from kuiper.cluster.prepare.variables import changed_variables
+from kuiper.cluster.prepare.variables import changed_variables, variable_digests
 from kuiper.cluster.runs.ledger import Job
 from kuiper.cluster.study.mentions import Mentions, mentions_in, mentions_in_text, named_files
 from kuiper.identity.code_digest import LAYOUT, NOT_THE_USERS, changes
@@ -26,7 +26,8 @@ class CodeChanges:
     """Compares earlier runs with the snapshot and the variables that a new job would get."""
 
     def __init__(self, now: Snapshot, secrets: list[str]) -> None:
-        self._now, self._secrets = now, secrets
+        self._now, self._secrets, self._variables = now, secrets, variable_digests(secrets)
+        self._compared, self._differing = now.record["files"], dict[str, str]()
         self._is_release = is_release(now.record["files"])
         layout = json.loads(now.contents.get(LAYOUT, "{}"))
         self._start = PurePosixPath(SPEC, layout.get("start", ""))
@@ -35,22 +36,24 @@ class CodeChanges:
     def of(self, run: Job, config: Mapping[str, Any], is_finished: bool = True) -> dict[str, str]:
         """Return "added", "removed" or "changed" for each file and `$VARIABLE` on which a run depends."""
         used = UsedCode(run.run_dir)
-        found = used.changes(self._now)
+        if used.files != self._compared:  # The runs of a study usually share their snapshot.
+            self._compared, self._differing = used.files, changes({"files": used.files}, self._now.record)
+        found = used.changes(self._now, self._differing)
         if not is_finished:
-            reachable = (name for name in used.reachable_changes(self._now) if name not in self._no_code)
+            reachable = (name for name in used.reachable_changes(self._now, found) if name not in self._no_code)
             found = {name: found[name] for name in reachable if name in used.read or not name.endswith(DOCUMENTS)}
         ignored = "kuiper/" if found and self._is_release and used.is_of_release else VERSION_FILE
         found = {name: how for name, how in found.items() if not name.startswith(ignored)}
 
         read = {name: self._now.contents[name] for name in used.read & self._now.contents.keys()}
         sources = {name: mentions_in(name, content) for name, content in read.items()}
-        others = changes({"files": used.files}, self._now.record)
-        others = {name: how for name, how in others.items() if not (name in read or name.startswith(NOT_THE_USERS))}
+        unread = (name for name in self._differing if not (name in read or name.startswith(NOT_THE_USERS)))
+        others = {name: self._differing[name] for name in unread}
         found |= dict.fromkeys(self._importable([name for name in others if others[name] == "added"], sources), "added")
         if not run.kind.records_lookups:
             command = mentions_in_text(" ".join(config["job"]["command_line"]["words"]))
             found |= self._named(used, others, sources | {str(self._start / "command"): command})
-        for variable in changed_variables(run.run_dir, self._secrets):
+        for variable in changed_variables(run.run_dir, self._variables, self._secrets):
             if any(variable in source.words for source in sources.values()):
                 found[f"${variable}"] = "changed"
         return found
