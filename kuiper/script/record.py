@@ -97,6 +97,7 @@ class ScoreRecord:
             if step > curve.current and not is_last:
                 return
             scores, clock = curve.scores_at(step), curve.seconds_at(step)
+            when = round(self.state["began"] + clock, 4)
             if score.name in scores and (step, len(scores)) > self._evaluated:
                 if step > self._evaluated[0]:
                     self._digest = zlib.crc32(repr((step, scores[score.name])).encode(), self._digest)
@@ -105,9 +106,7 @@ class ScoreRecord:
                 marks: dict[str, Any] = {} if self._diverged is None else {"diverged": self._diverged}
                 marks["digest"] = f"{CURVE_DIGEST}{self._digest:08x}"
                 marks |= {} if score == ACCURACY else {"score": score.as_dict()}
-                self._metrics.event(
-                    "evaluation", time=self.state["began"] + clock, step=step, clock=clock, **scores, **marks
-                )
+                self._metrics.event("evaluation", time=when, step=step, clock=clock, **scores, **marks)
                 self._evaluated, self._is_perf_stale = (step, len(scores)), True
             is_closed = is_last or step < curve.current or len(scores) == len(curve.names)
             if is_closed and step >= self._next_step:
@@ -115,7 +114,7 @@ class ScoreRecord:
                 others = {name: value for name, value in scores.items() if name != TRAINING_LOSS}
                 logged = {"logged": others} if others and score.name not in scores else {}
                 loss = {"loss": scores[TRAINING_LOSS]} if TRAINING_LOSS in scores else {}
-                self._metrics.event("step", time=self.state["began"] + clock, step=step, clock=clock, **loss, **logged)
+                self._metrics.event("step", time=when, step=step, clock=clock, **loss, **logged)
 
     def _write_late_scores(self) -> None:
         for name in self.curve.names:
