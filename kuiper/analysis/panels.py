@@ -145,8 +145,8 @@ def _fitted(curves: Sequence[Curve], view: View, x: X) -> tuple[float, float]:
     for curve in curves:
         shown = [index for index, at in enumerate(curve.along(x)[: _until(curve)]) if view.shows(at)]
         start = math.ceil(START * len(shown)) if len(curves) > 1 else 1
-        values += _values(curve, shown, view.band)
-        later += _values(curve, shown[start:] or shown, view.band)
+        values += _extremes(curve, shown, view.band)
+        later += _extremes(curve, shown[start:] or shown, view.band)
     percent = curves[0].score.unit == "%"
     if not values:
         return 0.0, 100.0 if percent else 1.0
@@ -174,8 +174,8 @@ def _fitted(curves: Sequence[Curve], view: View, x: X) -> tuple[float, float]:
 
 def is_logarithmic(curves: Sequence[Curve]) -> bool:
     """Return True where positive values span so many powers of ten that all but the largest would be one flat line."""
-    values = _means(curves)
-    return curves[0].score.unit != "%" and min(values, default=0) > 0 and max(values) > DECADES * min(values)
+    values = [] if curves[0].score.unit == "%" else _means(curves)
+    return min(values, default=0) > 0 and max(values) > DECADES * min(values)
 
 
 def _bytes_are_apart(curves: Sequence[Curve]) -> bool:
@@ -202,11 +202,12 @@ def line_width(size: Size, count: int) -> float:
     return size.line if count <= FEW else 0.75 * size.line
 
 
-def _values(curve: Curve, shown: Sequence[int], band: str | None) -> list[float]:
-    """Return the finite values that are drawn of some evaluations of a curve, with the edges of its band."""
+def _extremes(curve: Curve, shown: Sequence[int], band: str | None) -> list[float]:
+    """Return the least and the largest finite value of some evaluations of a curve, with the edges of its band."""
     lines = filter(None, [curve.values, curve.worst, *edges(curve.by_seed, band)])
     finite = [line[index] for line in lines for index in shown if math.isfinite(line[index])]
-    return [min(max(value, 0.0), 100.0) for value in finite] if curve.score.unit == "%" else finite
+    extremes = [min(finite), max(finite)] if finite else []
+    return [min(max(value, 0.0), 100.0) for value in extremes] if curve.score.unit == "%" else extremes
 
 
 def _line(

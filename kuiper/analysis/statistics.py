@@ -6,7 +6,7 @@ import math
 from collections.abc import Sequence
 
 import numpy as np
-from scipy.special import stdtr, stdtrit
+import scipy  # It imports `special` at the first use, which `load` does not wait for.
 
 LEVEL = 0.05
 """Family-wise: of the tests of one column of a table together."""
@@ -32,7 +32,7 @@ def paired_p(first: Sequence[float], second: Sequence[float]) -> float:
             return 1.0
         return 0.5 ** (len(difference) - 1)
     error = difference.std(ddof=1) / np.sqrt(len(difference))
-    return float(2 * stdtr(len(difference) - 1, -abs(difference.mean() / error)))
+    return float(2 * scipy.special.stdtr(len(difference) - 1, -abs(difference.mean() / error)))
 
 
 def welch_p(first: Sequence[float], second: Sequence[float]) -> float:
@@ -46,7 +46,7 @@ def welch_p(first: Sequence[float], second: Sequence[float]) -> float:
     if max(map(np.ptp, samples)) <= rounding:
         return 1.0 if difference <= rounding else 2 / math.comb(len(first) + len(second), len(first))
     error, freedom = _welch(first, second)
-    return float(2 * stdtr(freedom, -difference / error))
+    return float(2 * scipy.special.stdtr(freedom, -difference / error))
 
 
 def welch_half_width(first: Sequence[float], second: Sequence[float]) -> float | None:
@@ -56,7 +56,7 @@ def welch_half_width(first: Sequence[float], second: Sequence[float]) -> float |
     if not (np.ptp(first) or np.ptp(second)):
         return 0.0
     error, freedom = _welch(first, second)
-    return float(stdtrit(freedom, 1 - LEVEL / 2) * error)
+    return float(scipy.special.stdtrit(freedom, 1 - LEVEL / 2) * error)
 
 
 def _welch(first: Sequence[float], second: Sequence[float]) -> tuple[float, float]:

@@ -42,7 +42,13 @@ def study_of(folder: Path, size: int) -> Path:
 
 
 def test_each_further_job_costs_a_command_the_same_number_of_reads(tmp_path, monkeypatch):
-    commands = [("plan", "conf.yml"), ("status", "job"), ("list",), ("submit", "conf.yml"), ("report", "job", "--table")]
+    commands = [
+        ("plan", "conf.yml"),
+        ("status", "job"),
+        ("list",),
+        ("submit", "conf.yml"),
+        ("report", "job", "--table"),
+    ]
     reads = {command: [] for command in commands}
     for size in (2, 4, 6):
         folder, count = tmp_path / str(size), tmp_path / "count"
@@ -50,14 +56,20 @@ def test_each_further_job_costs_a_command_the_same_number_of_reads(tmp_path, mon
         submitted(study_of(folder, size))
         for command in commands:
             words = [sys.executable, "-c", COUNT_READS, str(count), *command]
-            subprocess.run(words, cwd=folder, env=os.environ | {"PYTHONPATH": str(ROOT)}, check=True, capture_output=True)
+            subprocess.run(
+                words, cwd=folder, env=os.environ | {"PYTHONPATH": str(ROOT)}, check=True, capture_output=True
+            )
             reads[command].append(int(count.read_text()))
     for command, (small, medium, large) in reads.items():
         assert 0 < medium - small == large - medium, command
 
 
 def test_runs_are_compared_only_with_their_own_seeds(tmp_path, monkeypatch):
-    folders = [write_run(tmp_path / f"{steps}-{seed}", 50.0, steps=steps, seed=seed) for steps in range(20, 30) for seed in (1, 2)]
+    folders = [
+        write_run(tmp_path / f"{steps}-{seed}", 50.0, steps=steps, seed=seed)
+        for steps in range(20, 30)
+        for seed in (1, 2)
+    ]
     runs, pairs, compare = load_runs(folders), [], groups._Identity.is_other_seed
     monkeypatch.setattr(groups._Identity, "is_other_seed", lambda *pair: pairs.append(pair) or compare(*pair))
     assert [len(group) for group in groups.by_configuration(runs)] == [2] * 10
@@ -95,3 +107,10 @@ def test_a_script_is_loaded_whole_from_the_lines_that_its_pickle_lacks(tmp_path)
 
     path.write_bytes(b"".join(path.read_bytes().splitlines(keepends=True)[:-1]))  # It has not ended.
     assert read_metrics(path, without_repeats=True) == read_metrics(path)
+
+
+def test_load_does_not_import_the_distributions_of_scipy():
+    program = "import sys; from kuiper import load; print(*sys.modules)"
+    modules = subprocess.check_output([sys.executable, "-c", program], text=True).split()
+    assert "kuiper.analysis.loading" in modules
+    assert "scipy.special" not in modules
