@@ -10,11 +10,11 @@ from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING
 
+from kuiper.agent import timeouts
 from kuiper.agent.fetch import EXIT, METRICS
 from kuiper.cluster.files import locked, make_folder, write_bytes
 from kuiper.cluster.hosts.connect import connect
 from kuiper.cluster.hosts.parallel import in_parallel
-from kuiper.cluster.launchers.choice import launcher_of
 from kuiper.cluster.runs.fetch import OF_SUBMITTER, host_lock
 from kuiper.cluster.runs.ledger import HostRun, Job
 from kuiper.cluster.runs.written import collect_written
@@ -66,10 +66,8 @@ def _copy_from(job: Job, host_run: HostRun) -> Collected:
     found, host = Collected(host_run.address.host), connect(host_run.address)
     folders = [*job.folders(host_run), host_run.run_dir]
     try:
-        done = launcher_of(host_run.address).fetch(host, folders)
-        if done.code:
-            raise HostError(f"{host.name}: the agent cannot read the run: {done.err.strip()[-300:]}", "")
-        digests: Digests = done.json()
+        done = host.run([host.python, "-I", host.agent, "digest", *folders], timeouts.FETCH)
+        digests: Digests = done.checked(f"{host.name}: the agent cannot read the run").json()
         for folder, files in digests.items():  # the files that tell of the end are written last
             for name, (size, digest) in sorted(files.items(), key=lambda file: (file[0] == EXIT, file[0] == METRICS)):
                 if folder not in folders or not _is_expected(name):

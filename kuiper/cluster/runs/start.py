@@ -16,7 +16,7 @@ from kuiper.agent import timeouts
 from kuiper.agent.protocol import NAME_UNKNOWN, NO_GPU, NOT_REACHED, PORTS_TAKEN
 from kuiper.cluster.files import names_locked
 from kuiper.cluster.hosts.connect import connect
-from kuiper.cluster.hosts.parallel import in_parallel, on_host
+from kuiper.cluster.hosts.parallel import grouped, in_parallel, on_host
 from kuiper.cluster.launchers.base import SubmitLimit
 from kuiper.cluster.launchers.batch import REFUSED
 from kuiper.cluster.launchers.choice import launcher_of
@@ -172,9 +172,7 @@ def _queue_warnings(job: Job, config: Mapping[str, Any], status: JobStatus) -> l
 
 def _start(placed: Sequence[tuple[Job, PlacedProcess]], progress: Progress) -> None:
     """Start the agents of staged processes, on all hosts in parallel."""
-    by_host: dict[Address, list[tuple[Job, PlacedProcess]]] = {}
-    for job, process in placed:
-        by_host.setdefault(job.host_run(process).address, []).append((job, process))
+    by_host = grouped(placed, lambda pair: pair[0].host_run(pair[1]).address)
 
     def start(address: Address) -> None:
         with on_host(address.host):
@@ -212,14 +210,8 @@ def _await_endpoints(jobs: Sequence[Job], timeout: float) -> dict[str, bytes]:
     """Wait for the endpoint file of each job's rank 0, and return their contents by run id."""
     found: dict[str, bytes] = {}
     deadline, pause = time.monotonic() + timeout, FIRST_POLL
-    while True:
-        by_host: dict[Address, list[Job]] = {}
-        for job in jobs:
-            if job.run_id not in found:
-                by_host.setdefault(job.host_run(job.processes[0]).address, []).append(job)
-        if not by_host:
-            return found
-        for address, own in by_host.items():
+    while waiting := [job for job in jobs if job.run_id not in found]:
+        for address, own in grouped(waiting, lambda job: job.host_run(job.processes[0]).address).items():
             report = watch.look(address, [str(job.at(job.processes[0]).folder) for job in own])
             if isinstance(report, str):
                 raise HostError(report, "submit again once it can be reached")
@@ -238,14 +230,15 @@ def _await_endpoints(jobs: Sequence[Job], timeout: float) -> dict[str, bytes]:
         if len(found) < len(jobs):
             time.sleep(pause)
             pause = min(POLL, 1.25 * pause)
+    return found
 
 
-def _await_heartbeats(jobs: Sequence[Job], timeout: float = timeouts.START, of_search: bool = False) -> list[JobStatus]:
+def _await_heartbeats(jobs: Sequence[Job], of_search: bool) -> list[JobStatus]:
     """Wait until every process has a heartbeat or is queued; return the state of each job.
 
     A job that ends meanwhile, or is slow to start, is an error only where it is the only one.
     """
-    deadline, statuses = time.monotonic() + timeout, {}
+    deadline, statuses = time.monotonic() + timeouts.START, {}
     left = list(jobs)
     while True:
         for job, status in zip(left, watch.observe(left, detailed=True), strict=True):
@@ -254,12 +247,11 @@ def _await_heartbeats(jobs: Sequence[Job], timeout: float = timeouts.START, of_s
                 _check_none_ended(job, status.processes)
         silent = {job.run_id: _silent(statuses[job.run_id]) for job in left}
         left = [job for job in left if silent[job.run_id]]
-        if not left:
+        is_late = time.monotonic() > deadline
+        if not left or (is_late and (len(jobs) > 1 or of_search)):  # their queue still imports what all of them need
             return [statuses[job.run_id] for job in jobs]
-        if time.monotonic() > deadline and (len(jobs) > 1 or of_search):
-            return [statuses[job.run_id] for job in jobs]  # their queue still imports what all of them need
-        if time.monotonic() > deadline:
-            message = f"no heartbeat from {', '.join(silent[left[0].run_id])} within {timeout:g} s"
+        if is_late:
+            message = f"no heartbeat from {', '.join(silent[left[0].run_id])} within {timeouts.START:g} s"
             raise JobFailed(
                 message, f"see the logs in {left[0].run_dir}; if they are empty, the host is too busy: try again"
             )
