@@ -2,7 +2,8 @@
 
 python -m evals.speed.everyday [--only jobs|analysis] [--runs 300] [--turns 3]
 
-Times are CPU seconds of the whole process tree, with start-up and detached processes, so it needs Linux.
+Times are CPU seconds of the whole process tree, with start-up and detached processes, so it needs Linux. A full run writes
+the table in docs/speed.md.
 """
 
 from __future__ import annotations
@@ -19,16 +20,17 @@ import sys
 import tempfile
 from collections.abc import Iterator, Sequence
 from contextlib import chdir, contextmanager, suppress
-from itertools import islice, product
+from itertools import chain, islice, product
 from pathlib import Path
 from statistics import median
 from typing import Any
 
 from evals.machine import measured_with
+from evals.pages import MANUAL, publish
 
 ROUNDS, SEEDS = 500, 3
 RATE = "script.flags.rate"
-FEW, MANY = 6, 30
+FEW, MANY = 6, 60
 """The cost of a further job is the difference between studies of these sizes, per job."""
 PR_SET_CHILD_SUBREAPER = 36
 KUIPER = [sys.executable, "-m", "kuiper.cli"]
@@ -132,17 +134,17 @@ def stored_bytes(name: str) -> int:
     return sum({file.st_ino: file.st_size for file in files}.values())
 
 
-def show(work: str, against: str, ours: float, theirs: float) -> None:
-    print(f"| {work} | {ours:.2f} | {against} | {theirs:.2f} | {ours / theirs:.1f} |", flush=True)
+def row(work: str, against: str, ours: float, theirs: float) -> str:
+    return f"| {work} | {ours:.3g} | {against} | {theirs:.3g} | {ours / theirs:.2f} |"
 
 
-def compare(work: str, against: str, ours: Sequence[str], theirs: Sequence[str], turns: int) -> None:
+def compare(work: str, against: str, ours: Sequence[str], theirs: Sequence[str], turns: int) -> str:
     pairs = [(cpu_seconds(ours), cpu_seconds(theirs)) for _ in range(turns)]
-    show(work, against, *map(median, zip(*pairs, strict=True)))
+    return row(work, against, *map(median, zip(*pairs, strict=True)))
 
 
-def jobs() -> None:
-    """Print the cost of each further job of a study."""
+def jobs() -> Iterator[str]:
+    """Yield the cost of each further job of a study."""
 
     def further(name: str, few: dict[str, Any], many: dict[str, Any]) -> float:
         first = submit(f"{name}{FEW}", few)
@@ -151,10 +153,10 @@ def jobs() -> None:
     script = further("script", script_study(FEW), script_study(MANY))
     kilobytes = (stored_bytes(f"script{MANY}") - stored_bytes(f"script{FEW}")) / (MANY - FEW) / 1e3
     alone = median(cpu_seconds([sys.executable, "main.py", "--seed", "1", "--rate", "1"]) for _ in range(MANY))
-    show(f"Each further script job, which stores {kilobytes:.0f} kB", "The script alone", script, alone)
+    yield row(f"Each further script job, which stores {kilobytes:.0f} kB", "The script alone", script, alone)
     models = {"own": {"_target_": "net.Net"}, "built_in": {"mlp": {"hidden": [64]}}}
     own, built_in = (further(name, training_study(FEW, m), training_study(MANY, m)) for name, m in models.items())
-    show("Each further job with an own model class", "A built-in model", own, built_in)
+    yield row("Each further job with an own model class", "A built-in model", own, built_in)
 
 
 def copy_study(name: str, copy: str, size: int) -> None:
@@ -177,8 +179,8 @@ def copy_study(name: str, copy: str, size: int) -> None:
     Path("logs", copy, "study.json").write_text(json.dumps(study))
 
 
-def analysis(runs: int, turns: int) -> None:
-    """Print the cost of reading a finished study of scripts."""
+def analysis(runs: int, turns: int) -> Iterator[str]:
+    """Yield the cost of reading a finished study of scripts."""
 
     def by_hand(work: str, name: str) -> list[str]:
         return [sys.executable, "-c", BY_HAND, work, name]
@@ -189,17 +191,19 @@ def analysis(runs: int, turns: int) -> None:
     drawn = runs * 2 // 5 // SEEDS * SEEDS
     submit("wide", script_study(runs))
     plan, status = [*KUIPER, "plan", "wide.yml"], [*KUIPER, "status", "wide"]
-    compare(f"`plan`, {runs} finished jobs", "`status`", plan, status, turns)
+    yield compare(f"`plan`, {runs} finished jobs", "`status`", plan, status, turns)
     load = [sys.executable, "-c", "import kuiper; kuiper.load('wide').evaluations()"]
     against = "pickle and pandas"
-    compare(f"`load`, {runs} runs", against, load, by_hand("load", "wide"), turns)
-    compare(f"`report --table`, {runs} runs", against, table("wide"), by_hand("table", "wide"), turns)
+    yield compare(f"`load`, {runs} runs", against, load, by_hand("load", "wide"), turns)
+    yield compare(f"`report --table`, {runs} runs", against, table("wide"), by_hand("table", "wide"), turns)
     copy_study("wide", "drawn", drawn)
     for work, file in (("plot", "logs/curves.png"), ("report", "logs/report.html")):
         ours = [*KUIPER, work, "drawn", "-o", file]
-        compare(f"`{work}`, {drawn} runs", "pandas and Matplotlib", ours, by_hand(work, "drawn"), turns)
+        yield compare(f"`{work}`, {drawn} runs", "pandas and Matplotlib", ours, by_hand(work, "drawn"), turns)
     copy_study("wide", "tenfold", 10 * runs)
-    compare(f"`report --table`, {10 * runs:,} runs", against, table("tenfold"), by_hand("table", "tenfold"), turns)
+    yield compare(
+        f"`report --table`, {10 * runs:,} runs", against, table("tenfold"), by_hand("table", "tenfold"), turns
+    )
 
 
 def main() -> None:
@@ -208,15 +212,17 @@ def main() -> None:
     parser.add_argument("--runs", type=int, default=300, help=f"of the study to read; a multiple of {SEEDS}")
     parser.add_argument("--turns", type=int, default=3)
     args = parser.parse_args()
-    print("| Work | CPU seconds | Against | CPU seconds | Ratio |\n|---|--:|---|--:|--:|")
+    parts = {"jobs": jobs(), "analysis": analysis(args.runs, args.turns)}
+    lines = ["| Work | CPU seconds | Against | CPU seconds | Ratio |", "|---|--:|---|--:|--:|"]
+    print(*lines, sep="\n")
     with empty_project() as project:
         (project / "main.py").write_text(MAIN)
         (project / "net.py").write_text(NET)
-        if args.only != "analysis":
-            jobs()
-        if args.only != "jobs":
-            analysis(args.runs, args.turns)
-    print(f"\n{measured_with('pandas', 'matplotlib')}")
+        for line in parts[args.only] if args.only else chain(*parts.values()):
+            print(line, flush=True)
+            lines.append(line)
+    if not args.only:
+        publish(MANUAL, "everyday", measured_with("pandas", "matplotlib"), "", *lines)
 
 
 if __name__ == "__main__":
