@@ -5,7 +5,7 @@ from __future__ import annotations
 import math
 import re
 from collections.abc import Iterable, Iterator, Sequence
-from itertools import takewhile
+from itertools import chain, islice, takewhile
 from pathlib import Path
 from typing import TextIO
 
@@ -35,7 +35,7 @@ def stream_batches(stream: TextIO, path: str | Path, columns: Columns, size: int
     positions = columns.locate(first[: width(first)], f"{path}:{start}", has_header)
     header, expected, needed = first if has_header else None, len(first), max(positions.values(), default=0) + 1
     ignore_rest = columns.ignore_rest and needed == len(positions)
-    numbers = (cells[at] for _, cells in sample[has_header:] for at in positions.values() if at < len(cells))
+    numbers = [cells[at] for _, cells in sample[has_header:] for at in positions.values() if at < len(cells)]
     origin = Origin(path, dialect.separator, numerals.decimal_mark(numbers))
     size = max(1, min(size, MAX_BATCH_CELLS // max(expected, 1)))
     lines: list[int] = []
@@ -49,12 +49,15 @@ def stream_batches(stream: TextIO, path: str | Path, columns: Columns, size: int
         above = takewhile(lambda row: row[0] < last, dialect.rows(stream, path))
         return (cells for line, cells in above if line >= start + has_header)
 
+    top = start + has_header + ("".join(first).count("\n") if has_header and dialect.quoted else 0)
+    for line, cells in dialect.rows(islice(stream, top - 1), path, keep_blank=columns.keeps_empty_rows):
+        if not has_header:
+            warn(f"{path}:{line}", f"skipped {quote(dialect.separator.join(cells))} above the table")
+    while _are_data(split := dialect.columns(block := list(islice(stream, size)), expected), header):
+        yield Table(origin, {name: split[at] for name, at in positions.items()}, range(top, top + len(block)))
+        top += len(block)
     blank_line = 0
-    for line, cells in dialect.rows(stream, path, keep_blank=columns.keeps_empty_rows):
-        if line < start + has_header:
-            if line < start and not has_header:
-                warn(f"{path}:{line}", f"skipped {quote(dialect.separator.join(cells))} above the table")
-            continue
+    for line, cells in dialect.rows(chain(block, stream), path, keep_blank=columns.keeps_empty_rows, first=top):
         if not cells:
             blank_line = blank_line or line
             continue
@@ -86,6 +89,13 @@ def stream_batches(stream: TextIO, path: str | Path, columns: Columns, size: int
         warn(f"{path}:{lines.pop()}", "skipped a row of totals")
     if rows:
         yield batch()
+
+
+def _are_data(columns: Sequence[Sequence[str]], header: Sequence[str] | None) -> bool:
+    """Return True if no row of these columns can be blank, a repeated header, a row of units or a row of totals."""
+    if not columns or not all(map(str.strip, columns[0])) or (header and header[0] in columns[0]):
+        return False
+    return not all(_UNIT.fullmatch(one[0]) for one in columns) and not _may_be_totals([one[-1] for one in columns])
 
 
 def _has_remark(cells: Sequence[str], expected: int) -> bool:

@@ -8,7 +8,7 @@ from collections import Counter
 from collections.abc import Iterable, Iterator, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, replace
-from itertools import islice
+from itertools import islice, repeat
 from typing import NamedTuple, TextIO
 
 from kuiper.files.columns import Columns, fold
@@ -36,15 +36,18 @@ class Dialect:
     padded: bool = True
     quoted: bool = True
 
-    def rows(self, lines: Iterable[str], path: object, strict: bool = False, keep_blank: bool = False) -> Iterator[Row]:
+    def rows(
+        self, lines: Iterable[str], path: object, strict: bool = False, keep_blank: bool = False, first: int = 1
+    ) -> Iterator[Row]:
         """Yield the rows that are not blank.
 
         Args:
             strict: refuse text after a closing quote, even in a one-line row.
             keep_blank: also yield rows of empty cells, and blank lines as rows without cells.
+            first: the number of the first line.
         """
         csv.field_size_limit(max(csv.field_size_limit(), MAX_CELL))
-        last, start = "", 1
+        last, start = "", first
 
         def remembered() -> Iterator[str]:
             nonlocal last
@@ -65,11 +68,11 @@ class Dialect:
                         yield start, cells
                     elif keep_blank:
                         yield start, cells if (len(cells) > 1 and self.separator != " ") or last.strip() else []
-                    start = reader.line_num + 1
+                    start = first + reader.line_num
                 return
             except csv.Error as error:
                 cells = ["\n"]
-                if not strict and reader.line_num == start:
+                if not strict and first + reader.line_num == start + 1:
                     with suppress(csv.Error):
                         cells = next(csv.reader([last.rstrip("\n") + "\n"], reader.dialect, strict=False))
                 if "\n" in cells[-1]:
@@ -77,6 +80,14 @@ class Dialect:
                     raise FileError(f"{path}:{start}", cause, 'close it; write "" for a quote in a cell') from error
                 yield start, cells
                 start += 1
+
+    def columns(self, lines: Sequence[str], count: int) -> list[list[str]]:
+        """Split lines of `count` cells all at once. Return [] if there are other lines, quotes or padding."""
+        text, separator = "".join(lines), self.separator
+        if self.padded or '"' in text or set(map(str.count, lines, repeat(separator))) != {count - 1}:
+            return []
+        cells = text.removesuffix("\n").replace("\n", separator).split(separator)
+        return [cells[at::count] for at in range(count)]
 
 
 def detect(stream: TextIO, columns: Columns, path: object) -> tuple[Dialect, list[Row], bool]:

@@ -179,7 +179,7 @@ def _edge_rows(rows: Sequence[Row], origin: Origin) -> EdgeList:
 
 
 def _numbers(rows: Sequence[Row], origin: Origin) -> list[list[float]]:
-    origin.mark = numerals.decimal_mark(cell for _, cells in rows for cell in cells)
+    origin.mark = numerals.decimal_mark([cell for _, cells in rows for cell in cells])
     return [Table(origin, {"an entry": cells}, [line] * len(cells)).numbers("an entry") for line, cells in rows]
 
 

@@ -189,12 +189,13 @@ def _timeline_rows(path: Path, ids: ClientIds | None) -> dict[Any, Timeline]:
     table = read_table(path, Columns(_INTERVALS, aliases=_ALIASES, layouts=[_INTERVALS]))
     clients, periods = table.labels("client"), table.numbers("finish_time", missing=math.inf)
     entries: dict[str, Timeline] = {}
-    for row, (begin, end) in enumerate(zip(table.numbers("active"), table.numbers("inactive"), strict=True)):
-        if (entry := entries.get(clients[row])) is None:
-            if not 1 <= periods[row] < math.inf:
+    rows = zip(clients, periods, table.numbers("active"), table.numbers("inactive"), strict=True)
+    for row, (client, period, begin, end) in enumerate(rows):
+        if (entry := entries.get(client)) is None:
+            if not 1 <= period < math.inf:
                 raise table.error(row, "finish_time", "but must be at least 1 second")
-            entry = entries[clients[row]] = Timeline(periods[row], [], [])
-        if periods[row] not in (entry.finish_time, math.inf):
+            entry = entries[client] = Timeline(period, [], [])
+        if period != entry.finish_time and period < math.inf:
             raise table.error(row, "finish_time", f"but is {entry.finish_time:g} in the first row of this client")
         if begin < 0 or end < 0:
             raise table.error(row, "active" if begin < 0 else "inactive", "but must be at least 0")
