@@ -72,7 +72,7 @@ SPLITS = {"capped": capped, "equal": equal, "grouped": grouped}
 def _capped(
     labels: np.ndarray, nodes: int, rng: np.random.Generator, alpha: float, least: int, remedy: str
 ) -> list[np.ndarray]:
-    classes = [np.flatnonzero(labels == label) for label in np.unique(labels)]
+    classes = class_members(labels)
     draws = max(1, _MAX_SHARES // (len(classes) * (nodes + _OVERHEAD)))
     for draw in range(draws):
         held_n, counts = np.zeros(nodes, np.int64), []
@@ -103,4 +103,12 @@ def _draw_classes(logits_nc: np.ndarray, owners: np.ndarray, rng: np.random.Gene
 
 def deal(samples: np.ndarray, owners: np.ndarray, nodes: int) -> list[np.ndarray]:
     """Group the samples (N,) by their owners (N,), and keep their order."""
-    return np.split(samples[np.argsort(owners, kind="stable")], np.bincount(owners, minlength=nodes).cumsum()[:-1])
+    count = np.int64(len(owners))
+    order = np.sort(owners * count + np.arange(count)) % count  # a stable argsort, but several times faster
+    return np.split(samples[order], np.bincount(owners, minlength=nodes).cumsum()[:-1])
+
+
+def class_members(labels: np.ndarray) -> list[np.ndarray]:
+    """Return the ascending sample indices of each class that occurs."""
+    classes = np.unique(labels)
+    return deal(np.arange(len(labels)), np.searchsorted(classes, labels), len(classes))

@@ -7,7 +7,7 @@ from collections.abc import Callable
 
 import numpy as np
 
-from kuiper.data.dirichlet_sizes import SPLITS, deal
+from kuiper.data.dirichlet_sizes import SPLITS, class_members, deal
 from kuiper.errors import SpecError
 
 
@@ -287,10 +287,8 @@ def _share_out(
     _check(len(labels), nodes, min_samples)
     if rounding not in ("unbiased", "up"):
         raise SpecError(f"{rounding!r} is unknown", "choose unbiased or up", key="partition.rounding")
-    cuts = []
-    for index, label in enumerate(np.unique(labels)):
-        members = rng.permutation(np.flatnonzero(labels == label))
-        cuts.append((members, np.cumsum(shares(index))[:-1] * len(members)))
+    classes = enumerate(class_members(labels))
+    cuts = [(rng.permutation(each), np.cumsum(shares(index))[:-1] * len(each)) for index, each in classes]
     shuffled = rng.permutation(len(labels))
     owner = np.empty(len(labels), np.int64)
     for members, bounds in cuts:

@@ -212,3 +212,16 @@ def test_groups_of_nodes_share_no_class() -> None:
 def test_a_wrong_parameter_is_named(function, key: str, value: float) -> None:
     with pytest.raises(SpecError, match=f"partition.{key}: {value}"):
         function(labels_of(10, 2), 2, numpy_generator(1, "partition"), **{key: value})
+
+
+def test_labels_are_not_scanned_once_per_class() -> None:
+    scans = []
+
+    class Counted(np.ndarray):
+        def __array_ufunc__(self, ufunc, method, *inputs, **options):
+            scans.append(ufunc)
+            return getattr(ufunc, method)(*map(np.asarray, inputs), **options)
+
+    parts = dirichlet((np.arange(1000) % 200).view(Counted), 5, np.random.default_rng(0))
+    assert sorted(np.concatenate(parts).tolist()) == list(range(1000))
+    assert len(scans) < 10
