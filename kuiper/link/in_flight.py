@@ -44,7 +44,7 @@ class Working(ABC):
 
     def free(self, nodes: np.ndarray, concurrency: int) -> np.ndarray:
         """Return those of the nodes that may be asked, where `concurrency` nodes work at once."""
-        return np.setdiff1d(nodes, self.working)
+        return np.setdiff1d(np.sort(nodes), self.working, assume_unique=True)
 
     def _dequeue(self, concurrency: int | None, running: int) -> np.ndarray:
         """Take as many nodes from the queue as may begin now."""

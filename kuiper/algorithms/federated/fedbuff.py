@@ -103,7 +103,7 @@ class FedBuff(FedAvg):
         phase, seed, working = self.job.recorder.phase, self.job.seed, self.in_flight.working
         free = self.in_flight.free(await self.available(link, 1), self.concurrency)
         now = self.selector.select(step, max(0, self.concurrency - len(working)), free, seed)
-        next_ones = self.selector.select(step, self.wanted - 1, np.setdiff1d(free, now), seed)
+        next_ones = self.selector.select(step, self.wanted - 1, np.setdiff1d(free, now, assume_unique=True), seed)
         asked = np.concatenate([now, next_ones])
         if self.in_flight.keeps_models:
             self._rows_by_step = self.in_flight.models | {step: row}

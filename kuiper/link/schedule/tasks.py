@@ -27,7 +27,7 @@ Compute = Callable[[Channel, int, np.ndarray, torch.Tensor, int, int, Attached |
 
 Where processes are lost there may be fewer, but not fewer than the minimum.
 """
-_MESSAGE, _EVERYONE = "message", -1
+_MESSAGE, _EVERYONE, _IDLE = "message", -1, -1
 _TOLERANCE = 0.01
 """The share of a task's time by which the size of its attachment may be misjudged. Even a number's length varies."""
 
@@ -60,6 +60,8 @@ class VirtualTasks(Working):
         self._compute = compute
         self._running: list[Task] = []
         """A heap: the next to end comes first."""
+        self._versions = np.full(len(clock.times), _IDLE)
+        """The version of each node's running task."""
         self._begun = 0
         self.models = {}
         self._messages: dict[tuple[int, int], np.ndarray] = {}
@@ -68,7 +70,7 @@ class VirtualTasks(Working):
     @property
     def working(self) -> np.ndarray:
         """Nodes that have begun and not ended, ascending."""
-        return np.sort(np.array([task.node for task in self._running], np.int64))
+        return np.flatnonzero(self._versions != _IDLE)
 
     async def collect(self, channel: Channel, count: int, concurrency: int | None, oldest: int) -> Gathered:
         [self.models[self.request.step]] = self.request.rows
@@ -91,9 +93,10 @@ class VirtualTasks(Working):
                 model, version, np.sort(nodes), row, self._server, 0, attached if model.attached else None
             )
             parts.append(replace(part, rows=part.rows.clone()))  # the link may reuse its memory for the next
-        self.models = {task.version: self.models[task.version] for task in self._running}
-        needed = {self._key(task.version, task.node) for task in self._running}
-        self._messages = {key: each for key, each in self._messages.items() if key in needed}
+        self.models = {version: self.models[version] for version in np.unique(self._versions[self.working]).tolist()}
+        for task in tasks + missing:
+            if self.request.channel.attached_per_receiver or task.version not in self.models:
+                self._messages.pop(self._key(task.version, task.node), None)
         got, task_of = Gathered.joined(parts or [Gathered.none(channel)]), {task.node: task for task in tasks}
         counted = [task_of[node] for node in got.nodes.tolist()]
         self._correct_estimates(channel, got)
@@ -138,7 +141,7 @@ class VirtualTasks(Working):
             if not self._running:
                 break
             task = heapq.heappop(self._running)
-            now = max(now, task.end)
+            now, self._versions[task.node] = max(now, task.end), _IDLE
             if task.lost or task.version < oldest:
                 missing.append(task)
             else:
@@ -157,6 +160,7 @@ class VirtualTasks(Working):
             attached += request.answer_sizes.of(nodes)
         arrival, leaves = now + self._clock.expected(request.channel, nodes, attached), self._clock.leaves(nodes, now)
         ends = np.maximum(np.minimum(arrival, leaves), now)
+        self._versions[nodes] = request.step
         for node, end, lost in zip(nodes.tolist(), ends.tolist(), (leaves <= arrival).tolist(), strict=True):
             self._begun += 1
             heapq.heappush(self._running, Task(end, self._begun, node, self.request.step, now, int(lost)))
@@ -183,6 +187,7 @@ class VirtualTasks(Working):
             for end, number, node, version, begun, lost in state["tasks"].tolist()
         ]
         self._begun = max(task.number for task in self._running)
+        self._versions[[task.node for task in self._running]] = [task.version for task in self._running]
         self.models = dict(zip(state["versions"].tolist(), state["models"], strict=True))
         for name in (name for name in state if name.startswith(_MESSAGE)):
             _, step, node = name.split()

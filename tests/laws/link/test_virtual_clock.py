@@ -18,8 +18,10 @@ from kuiper.errors import QuorumLost
 from kuiper.link import EDGE, SHARED, STEP, Channel, Link
 from kuiper.link.build import local_links
 from kuiper.link.clock import VirtualClock, WallClock
+from kuiper.link.schedule import tasks
 from kuiper.link.transport.wire import frame_bytes
 from kuiper.topology import Exchange
+from tests.support.work import executed_lines
 
 GRADIENT = Channel("gradient", 2, 4, layout=EDGE, columns=("loss",), work=1000)
 MODEL = Channel("model", 1, 4, SERVER, WORKER, SHARED, reply=GRADIENT)
@@ -199,7 +201,10 @@ def test_collect_takes_what_comes_first_of_whatever_step() -> None:
     async def serve(link: Link) -> None:
         async def collected(count: int, **how: int) -> tuple[list[int], list[float], list[float], float]:
             got = await link.collect(GRADIENT, count, concurrency=2, **how)
-            assert got.rows[:, 0].tolist() == got.columns[STEP].tolist() and got.columns["loss"].tolist() == got.nodes.tolist()
+            assert (
+                got.rows[:, 0].tolist() == got.columns[STEP].tolist()
+                and got.columns["loss"].tolist() == got.nodes.tolist()
+            )
             return got.nodes.tolist(), got.columns[STEP].tolist(), got.seconds.tolist(), link.now()
 
         await ask(link, 1, [0, 2, 1, 3])
@@ -278,3 +283,21 @@ def test_all_reduce_is_a_ring_at_the_pace_of_the_slowest() -> None:
     asyncio.run(block.reduce(1, block.nodes, torch.zeros(n, width), torch.float32))
     hop = 0.5 + 8 * 4 * width / n / (1000 * 50.0)
     np.testing.assert_allclose(clock.times[:n], np.full(n, 12 + 2 * (n - 1) * hop))
+
+
+def test_the_work_of_a_collect_does_not_grow_with_the_nodes_at_work() -> None:
+    def work(nodes: int) -> int:
+        counts = []
+
+        async def serve(link: Link) -> None:
+            await ask(link, 1, list(range(nodes)))
+            await link.collect(GRADIENT, 2)
+            with executed_lines(tasks) as lines:
+                assert link.in_flight.free(np.arange(nodes), nodes).tolist() == [0, 1]
+                assert (await link.collect(GRADIENT, 2)).nodes.tolist() == [2, 3]
+            counts.append(len(lines))
+
+        asyncio.run(star(devices(*range(1, nodes + 1)), None, serve))
+        return counts[0]
+
+    assert work(10) == work(100) > 0
