@@ -22,6 +22,7 @@ import kuiper
 from evals.speed import feature_inputs as inputs
 from kuiper import aggregation, attacks, cli
 from kuiper.data import partition
+from kuiper.data.table.files import table
 
 LATE_IMPORTS = "torch._dynamo", "sklearn.datasets", "numba", "matplotlib.pyplot", "dp_accounting", "kuiper.run"
 """Libraries that commands and jobs import only when they need them."""
@@ -100,8 +101,17 @@ def read_csv(n: int) -> pd.DataFrame:
     return pd.read_csv("in.csv")
 
 
+def rows_by(column: str) -> tuple[str, Work]:
+    return "pandas", lambda n: read_csv(n).groupby(column).indices
+
+
 def last_scores(n: int) -> None:
     read_csv(n).groupby(["method", "seed"]).tail(1).groupby("method").accuracy.agg(["mean", "sem"])
+
+
+def load_table(n: int) -> None:
+    options = json.loads(Path("job.yml").read_text())["job_conf"]["dataset"]["table"]
+    table(seed=1, root=str(Path.cwd()), **options)
 
 
 def standardize(n: int) -> None:
@@ -142,7 +152,6 @@ def all_attacks(n: int) -> None:
 
 
 RUN, CHECK, BUILD = command("run job.yml"), command("check job.yml"), command("check job.yml --build")
-PANDAS = "pandas", read_csv
 CASES = [
     Case(
         "`logs`",
@@ -189,8 +198,8 @@ CASES = [
     Case("Slurm: `submit`", 100, "jobs", inputs.slurm_study, on_slurm(command("submit job.yml"))),
     Case("Slurm: `status`", 100, "jobs", inputs.slurm_study, on_slurm(command("status job"))),
     Case("Memory estimates", 200, "jobs", inputs.grid, command("plan job.yml"), check),
-    Case("Device trace", 200_000, "rows", inputs.device_trace, CHECK, check, PANDAS),
-    Case("Availability trace", 200_000, "rows", inputs.availability_trace, CHECK, check, PANDAS),
+    Case("Device trace", 200_000, "rows", inputs.device_trace, CHECK, check, ("pandas", read_csv)),
+    Case("Availability trace", 200_000, "rows", inputs.availability_trace, CHECK, check, rows_by("client")),
     Case(
         "Training with an availability trace",
         200_000,
@@ -200,7 +209,7 @@ CASES = [
         simulate,
         without("availability"),
     ),
-    Case("Client map", 200_000, "rows", inputs.client_map, BUILD, check, PANDAS),
+    Case("Client map", 200_000, "rows", inputs.client_map, BUILD, check, rows_by("client_id")),
     Case(
         "`testers`",
         100_000,
@@ -226,8 +235,8 @@ CASES = [
         by_hand=("NetworkX and SciPy", lambda n: spectral_gap(nx.random_regular_graph(4, n))),
     ),
     Case("Dirichlet partition", 10_000, "clients", inputs.dirichlet, BUILD, dirichlet, ("NumPy", split_by_dirichlet)),
-    Case("Table of numbers", 100_000, "rows", inputs.numeric_table, BUILD, simulate, ("pandas", standardize)),
-    Case("Table of texts", 50_000, "rows", inputs.text_table, BUILD, simulate, ("pandas and `split`", tokenize)),
+    Case("Table of numbers", 100_000, "rows", inputs.numeric_table, BUILD, load_table, ("pandas", standardize)),
+    Case("Table of texts", 50_000, "rows", inputs.text_table, BUILD, load_table, ("pandas and `split`", tokenize)),
     Case(
         "Predict on raw rows",
         100_000,

@@ -4,6 +4,7 @@ python -m evals.speed.features [--only TEXT]
 
 Times are CPU seconds of the whole process tree, so it needs Linux. Each measurement is forked from a process that has
 imported the libraries. A third, tiny input measures the rest of the start-up. Only a complete table is published.
+A case that fails prints its error and gets a row that says so; the others still run.
 """
 
 from __future__ import annotations
@@ -12,6 +13,7 @@ import argparse
 import gc
 import multiprocessing
 import os
+import shutil
 import sys
 from collections.abc import Callable
 from contextlib import chdir
@@ -34,6 +36,10 @@ NOISE_SECONDS, NOISE_SHARE = 0.05, 0.1
 """Smaller differences between two CPU times cannot be measured."""
 
 
+class WorkFailed(Exception):
+    """A child process failed. The message is the end of its output."""
+
+
 def forked_seconds(work: Callable[[], object], folder: Path) -> float:
     """Do some work in a child process, and return the CPU time of all processes that it starts."""
     output = folder.with_name("output.txt")
@@ -50,7 +56,7 @@ def forked_seconds(work: Callable[[], object], folder: Path) -> float:
     process.start()
     process.join()
     if process.exitcode:
-        sys.exit(f"{folder.name} failed:\n{output.read_text()[-2000:]}")
+        raise WorkFailed(f"{folder.name} failed:\n{output.read_text()[-2000:]}")
     return children_seconds() - before
 
 
@@ -59,7 +65,11 @@ def input_folder(case: Case, size: int) -> Path:
     folder = Path(f"{case.make.__name__}-{size}").absolute()
     if not folder.exists():
         folder.mkdir()
-        forked_seconds(partial(case.make, size), folder)
+        try:
+            forked_seconds(partial(case.make, size), folder)
+        except WorkFailed:
+            shutil.rmtree(folder, ignore_errors=True)  # or the next case would use half an input
+            raise
     return folder
 
 
@@ -101,7 +111,7 @@ def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("--only", default="", metavar="TEXT", help="the features whose name contains this text")
     args = parser.parse_args()
-    lines = list(HEADER)
+    lines, failed = list(HEADER), []
     print(*lines, sep="\n", flush=True)
     with empty_project() as project:
         os.environ.update(ATEN_CPU_CAPABILITY="avx2", KUIPER_CACHE=str(project / "cache"))
@@ -111,10 +121,17 @@ def main() -> None:
         gc.freeze()  # or each child would scan and copy the libraries' objects
         for case in CASES:
             if args.only.lower() in case.feature.lower():
-                lines.append(measure(case))
+                try:
+                    lines.append(measure(case))
+                except WorkFailed as error:
+                    print(error, file=sys.stderr, flush=True)
+                    failed.append(case.feature)
+                    lines.append(f"| {case.feature} | failed | | | | | |")
                 print(lines[-1], flush=True)
     if not args.only:
         publish(SPEED, "features", *lines, "", measured_with("pandas", "networkx"))
+    if failed:
+        sys.exit(f"failed: {', '.join(failed)}")
 
 
 if __name__ == "__main__":
