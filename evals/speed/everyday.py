@@ -2,8 +2,8 @@
 
 python -m evals.speed.everyday [--only jobs|analysis] [--runs 300] [--turns 3]
 
-Times are CPU seconds of the whole process tree, with start-up and detached processes, so it needs Linux. A full run writes
-the table in docs/speed.md.
+Times are CPU seconds of the whole process tree, with start-up and detached processes, so it needs Linux.
+A full run writes the table in docs/speed.md.
 """
 
 from __future__ import annotations
