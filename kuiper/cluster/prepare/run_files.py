@@ -145,10 +145,11 @@ def run_files(
     from kuiper.config.compose import dump
 
     here, paths = Address(LOCAL), job.paths
-    snapshot = code_folder(paths.log_path) / code["digest"] if "digest" in code else None
+    # Jobs would get a copy of any other file that is added to the snapshot.
+    shared_in = code_folder(paths.log_path) / code["digest"] / "kuiper" if "digest" in code else None
     made = [
         *(File(here, path, data) for path, data in written.items()),
-        File(here, paths.code, json.dumps(formats.stamped(paths.code, code)).encode(), shared_in=snapshot),
+        File(here, paths.code, json.dumps(formats.stamped(paths.code, code)).encode(), shared_in=shared_in),
     ]
     about = {**config["job"], "code": code.get("digest"), "git": code.get("git")}
     configs = {

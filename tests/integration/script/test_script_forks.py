@@ -29,7 +29,16 @@ print(json.dumps({
     },
 }))
 """
-OF_A_JOB = {"PWD", "PATH", "PYTHONPATH", "PYTHONUNBUFFERED", "MPLBACKEND", "OMP_NUM_THREADS", "MKL_NUM_THREADS", "OPENBLAS_NUM_THREADS"}
+OF_A_JOB = {
+    "PWD",
+    "PATH",
+    "PYTHONPATH",
+    "PYTHONUNBUFFERED",
+    "MPLBACKEND",
+    "OMP_NUM_THREADS",
+    "MKL_NUM_THREADS",
+    "OPENBLAS_NUM_THREADS",
+}
 STUDY = {"grid": {"seed": [1, 2, 3]}, "parallel": 1}
 FLAGS = {"flags": {"seed": "${seed}"}, "scores": []}
 
@@ -42,7 +51,9 @@ def test_a_forked_script_has_the_surroundings_of_the_command_by_hand(tmp_path, m
     def run(*words):
         line = 'umask 027; ulimit -S -n 300; exec nice -n 1 "$@"'
         command = ["sh", "-c", line, "sh", sys.executable, *words]
-        return json.loads(subprocess.run(command, stdin=subprocess.DEVNULL, capture_output=True, process_group=0, check=True).stdout)
+        return json.loads(
+            subprocess.run(command, stdin=subprocess.DEVNULL, capture_output=True, process_group=0, check=True).stdout
+        )
 
     by_hand = run("main.py")
     scripts = [json.loads(log_of(job)) for job in run("-m", "kuiper.cli", "submit", str(spec), "--follow", "--json")]
@@ -59,5 +70,18 @@ def test_a_study_may_use_a_python_that_is_too_old_for_a_parent(tmp_path):
     old = next(Path.home().glob(".pyenv/versions/3.[789].*/bin"), None)
     if old is None:
         pytest.skip("needs an old Python from pyenv")
-    spec = project(tmp_path, "import sys\nprint(sys.version_info[1])", FLAGS, study=STUDY, ps_ip={"host": "localhost", "python": str(old / "python")})
+    spec = project(
+        tmp_path,
+        "import sys\nprint(sys.version_info[1])",
+        FLAGS,
+        study=STUDY,
+        ps_ip={"host": "localhost", "python": str(old / "python")},
+    )
     assert [log_of(job).strip() for job in submitted(spec)] == [old.parent.name.split(".")[1]] * 3
+
+
+def test_a_script_finds_only_the_files_of_its_project(tmp_path):
+    spec = project(tmp_path, "import os\nprint(*os.listdir())", FLAGS, study=STUDY)
+    own = {path.name for path in tmp_path.iterdir()}
+    for job in submitted(spec):
+        assert {"main.py"} <= set(log_of(job).split()) <= own
