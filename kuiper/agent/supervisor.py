@@ -335,7 +335,7 @@ class Supervisor:
             if REQUEUES in os.environ:
                 beat["requeues"] = True
             try:
-                write(os.path.join(self.folder, "heartbeat"), beat)
+                write(os.path.join(self.folder, "heartbeat"), beat, sync=False)
             except OSError as error:  # a full disk must not end the job
                 say("cannot write a heartbeat: %s" % error)
             rotate(self.log, self.order.get("log_bytes") or 64 << 20, self.order.get("log_keep") or 3)

@@ -51,7 +51,7 @@ class MetricsLog:
             RecordError: the line cannot be written.
         """
         content = {"event": event, "time": time.time(), **values}
-        before = os.fstat(self._file.fileno()).st_size
+        before = self._file.seek(0, os.SEEK_END)
         if not before:
             content[formats.KEY] = formats.VERSIONS["metrics.jsonl"]
         try:

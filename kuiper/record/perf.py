@@ -85,7 +85,7 @@ class TrainingPerf:
             "round": int(round),
             "clock": float(clock),
             **({} if loss is None else {"loss": float(loss)}),
-            **{KEYS.get(name, name): value for name, value in plain(more).items()},
+            **{KEYS.get(name, name): plain(value) for name, value in more.items()},
         }
 
     def as_dict(self) -> dict[str, Any]:
@@ -93,7 +93,7 @@ class TrainingPerf:
         keys = {each.name: getattr(self, each.name) for each in fields(self)}
         optional = ("degraded", "early_end", "caveats", "disturbances", "attack_shares", "seed_references")
         keys = {name: value for name, value in keys.items() if value or name not in optional}
-        return plain({**keys, "perf": self.perf, "format": FORMAT})
+        return plain({**keys, "perf": None, "format": FORMAT}) | {"perf": dict(self.perf)}  # `add` has converted it.
 
 
 def dump_perf(path: Path, perf: dict[str, Any]) -> None:

@@ -319,7 +319,7 @@ class Spec:
 
     def without(self, cells: Collection[str]) -> Spec:
         """Return the spec without the jobs of some cells, which still belong to its study."""
-        return replace(self, skip=frozenset(cells))
+        return self if self.skip == frozenset(cells) else replace(self, skip=frozenset(cells))
 
     @property
     def spares(self) -> list[str]:
