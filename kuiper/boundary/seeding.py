@@ -45,15 +45,18 @@ def set_global_states(states: tuple[Any, ...]) -> None:
 @contextmanager
 def seeded(key: int, gpu: bool = False) -> Iterator[None]:
     """Seed the global generators within a block and restore them afterwards, so that dropout is not affected."""
-    states = torch.get_rng_state(), np.random.get_state(), random.getstate()
+    of_torch, of_python = torch.get_rng_state(), random.getstate()
+    of_numpy: Any = np.random.get_state(legacy=False)
+    if "key" in of_numpy["state"]:  # NumPy restores the words one by one, which is ten times faster from a list.
+        of_numpy["state"]["key"] = of_numpy["state"]["key"].tolist()
     of_gpu = torch.cuda.get_rng_state() if gpu and torch.cuda.is_initialized() else None
     seed_with_gpu(key) if gpu else seed_globals(key)
     try:
         yield
     finally:
-        torch.set_rng_state(states[0])
-        np.random.set_state(states[1])
-        random.setstate(states[2])
+        torch.set_rng_state(of_torch)
+        np.random.set_state(of_numpy)
+        random.setstate(of_python)
         if of_gpu is not None:
             torch.cuda.set_rng_state(of_gpu)
 

@@ -69,9 +69,7 @@ class Source(ABC):
 
     def batches(self, size: int) -> Iterator[Batch]:
         """Iterate over all samples in order. Random transforms draw the same values on every pass."""
-        starts = np.arange(0, len(self), size)
-        keys = random.keys(0, "pass", starts).tolist()
-        plan = list(zip(np.split(np.arange(len(self)), starts[1:]), keys, strict=False))
+        plan = [self._request_at(start, size) for start in range(0, len(self), size)]
         return READING.timed(self.take_planned(plan, position) for position in range(len(plan)))
 
     @property
@@ -81,7 +79,10 @@ class Source(ABC):
 
     def _batch_at(self, start: int, size: int) -> Batch:
         """Return the batch of `batches(size)` that begins at a sample."""
-        return self.take(np.arange(start, min(start + size, len(self))), int(random.keys(0, "pass", start)))
+        return self.take(*self._request_at(start, size))
+
+    def _request_at(self, start: int, size: int) -> tuple[np.ndarray, int]:
+        return np.arange(start, min(start + size, len(self))), int(random.keys(0, "pass", start))
 
     def digest(self) -> str:
         """Return a digest of the length, the labels and the contents of 32 samples."""
@@ -126,7 +127,7 @@ class TensorSource(Source):
 class _Subset(Source):
     def __init__(self, whole: Source, indices: np.ndarray) -> None:
         self.whole, self.indices = whole, indices
-        self.labels = None if whole.labels is None else whole.labels[indices]
+        self.labels = None if whole.labels is None else whole.labels[torch.as_tensor(indices, dtype=torch.int64)]
         self.independent, self.threaded, self.lookahead = whole.independent, whole.threaded, whole.lookahead
 
     def __len__(self) -> int:
@@ -152,6 +153,8 @@ def are_classes(targets: Any) -> bool:
 
 def tensors_in(nested: Any) -> list[Tensor]:
     """Return the tensors of a batch, or of its inputs or targets."""
+    if isinstance(nested, Tensor):
+        return [nested]
     return [leaf for leaf in tree_leaves(nested) if isinstance(leaf, Tensor)]
 
 

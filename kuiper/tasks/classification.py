@@ -50,6 +50,8 @@ class Classification(ClassTask):
 
     def counted(self, targets: torch.Tensor, classes: int) -> torch.Tensor:
         labels = class_of(targets)
+        if all(label < 0 for label in self.ignored(classes)):
+            return labels >= 0
         return super().counted(labels, classes) & (labels >= 0)
 
     def torch_loss_arguments(self, outputs: torch.Tensor, targets: torch.Tensor) -> tuple[torch.Tensor, torch.Tensor]:

@@ -143,7 +143,8 @@ def batches_of(model: FlatModel, data: Dataset, source: Source) -> Iterator[Batc
 
 def _on_device(model: FlatModel, batches: Iterable[Batch]) -> Iterator[Batch]:
     for batch in batches:
-        yield to_device(cloned(batch) if model.behaviour.writes_inputs else batch, model.theta.device)
+        inputs, targets = cloned(batch) if model.behaviour.writes_inputs else batch
+        yield to_device(inputs, model.theta.device), to_device(targets, model.theta.device)
 
 
 def batch_size(model: FlatModel, data: Dataset) -> int:

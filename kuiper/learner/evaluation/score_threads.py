@@ -7,6 +7,7 @@ from collections import deque
 from collections.abc import Iterable, Iterator
 from concurrent.futures import Future, ThreadPoolExecutor
 from contextlib import contextmanager
+from functools import partial
 from typing import Any
 
 import torch
@@ -27,19 +28,24 @@ def forward_all(model: FlatModel, batches: Iterable[tuple[Any, Any]]) -> Iterato
     Several batches are computed at once if the model allows it. Each has `threads` threads, so the outputs are
     bitwise identical to those of a plain loop.
     """
-    forward, threads = torch.no_grad()(model.task.forward), torch.get_num_threads()
+    forward, threads = partial(_forward, model), torch.get_num_threads()
     workers = _cores(model) // threads
     if workers < 2 or not _is_reentrant(model):
-        yield from ((forward(model.module, inputs), targets) for inputs, targets in batches)
+        yield from ((forward(inputs), targets) for inputs, targets in batches)
         return
     pending: deque[tuple[Future[Any], Any]] = deque()
     with ThreadPoolExecutor(workers, "kuiper-score", torch.set_num_threads, (threads,)) as pool:
         for inputs, targets in batches:
-            pending.append((pool.submit(forward, model.module, inputs), targets))
+            pending.append((pool.submit(forward, inputs), targets))
             if len(pending) > workers:
                 outputs, targets = pending.popleft()
                 yield outputs.result(), targets
         yield from ((outputs.result(), targets) for outputs, targets in pending)
+
+
+@torch.no_grad()
+def _forward(model: FlatModel, inputs: Any) -> Any:
+    return model.task.forward(model.module, inputs)
 
 
 def scoring_pool(model: FlatModel) -> Runner:

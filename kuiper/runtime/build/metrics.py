@@ -122,10 +122,10 @@ class ScoringFunction:
     def __call__(self, module: nn.Module, *batches: Any) -> Any:
         offered, key = self._calls.scoring_arguments(self._function), self._function.key
         state = offered.pop("state") if self._keeps_default and not offered["state"] else offered["state"]
-        before = version_of(state)
+        before = "state" in self.takes and version_of(state)
         result = self._function.call(module, *batches, **offered)
         refuse_edits(end_call())
-        if version_of(state) != before:
+        if before and version_of(state) != before:
             warn_once(module, f"{key}: its changes to `state` are dropped; make them in train_step or local_update")
         if self._objects.changes(thorough=False) and (names := self._function.changed_attributes()):
             self._objects.restore()
