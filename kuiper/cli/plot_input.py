@@ -61,6 +61,8 @@ def load_input(keys: Sequence[str], metrics: Sequence[str], include_degraded: bo
         runs = load_chosen(readable, include_degraded)
     except RecordError:  # The results of some jobs cannot be fetched, and have had their note.
         runs = load_chosen([*run_dirs, *(key for key in keys if key not in found)], include_degraded)
+    if not any(run.rounds for run in runs):
+        raise RecordError(f"{readable[0]} has no evaluation yet", "wait for the first one")
     numbers = [average(_measuring(runs, name)) for name in metrics] or [average(runs)]
     return PlotInput(runs, numbers, shared_score(numbers[0]), [*missing.values()])
 
