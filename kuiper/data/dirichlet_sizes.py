@@ -103,8 +103,7 @@ def _draw_classes(logits_nc: np.ndarray, owners: np.ndarray, rng: np.random.Gene
 
 def deal(samples: np.ndarray, owners: np.ndarray, nodes: int) -> list[np.ndarray]:
     """Group the samples (N,) by their owners (N,), and keep their order."""
-    count = np.int64(len(owners))
-    order = np.sort(owners * count + np.arange(count)) % count  # a stable argsort, but several times faster
+    order = np.sort(owners * np.int64(len(owners)) + np.arange(len(owners))) % len(owners)  # a faster stable argsort
     return np.split(samples[order], np.bincount(owners, minlength=nodes).cumsum()[:-1])
 
 

@@ -106,15 +106,12 @@ class Table:
             return self._report_gap(name, labels, "all rows without one count as having the same")
         return self._filled(name, labels)
 
-    def numbers(self, name: str, *, missing: float | None = None) -> list[float]:
+    def numbers(self, name: str, *, missing: float | None = None, whole: bool = False) -> list[float]:
         """Return a column of finite numbers.
 
         True and False are 1 and 0. An empty cell becomes `missing`, or is an error if that is None. If `missing` is
-        NaN, it also stands for NA, ? and the other ways to write a missing number.
+        NaN, it also stands for NA, ? and the other ways to write a missing number. With `whole`, 1,500 is 1500.
         """
-        return self._numbers(name, missing, whole=False)
-
-    def _numbers(self, name: str, missing: float | None, whole: bool) -> list[float]:
         cells, origin = self.columns[name], self.origin
         mark = origin.marks[name] = origin.marks.get(name) or numerals.decimal_mark(cells)
         mark = mark or origin.mark
@@ -132,7 +129,7 @@ class Table:
             whole = list(map(int, self._strings(name)))
             if minimum <= min(whole) and max(whole) < 2**63:
                 return whole
-        values = self._numbers(name, None, whole=True)
+        values = self.numbers(name, whole=True)
         for row, value in enumerate(values):
             if not value.is_integer() or abs(value) >= 2**53:
                 raise self.error(row, name, "which is too large" if value.is_integer() else "but must be an integer")

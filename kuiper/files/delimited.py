@@ -5,14 +5,14 @@ from __future__ import annotations
 import math
 import re
 from collections.abc import Iterable, Iterator, Sequence
-from itertools import chain, islice, takewhile
+from itertools import chain, islice
 from pathlib import Path
 from typing import TextIO
 
 from kuiper.files import numerals
 from kuiper.files.cells import Origin, Table
 from kuiper.files.columns import Columns
-from kuiper.files.dialect import detect, width
+from kuiper.files.dialect import Row, detect, width
 from kuiper.files.messages import FileError, quote, warn
 from kuiper.files.text import open_text
 
@@ -41,23 +41,18 @@ def stream_batches(stream: TextIO, path: str | Path, columns: Columns, size: int
     lines: list[int] = []
     rows: list[Sequence[str]] = []
 
-    def batch() -> Table:
-        return Table(origin, {name: [row[at] for row in rows] for name, at in positions.items()}, lines)
+    def batch(by_column: Sequence[Sequence[str]], lines: Sequence[int]) -> Table:
+        return Table(origin, {name: by_column[at] for name, at in positions.items()}, lines)
 
-    def rows_above(last: int) -> Iterator[Sequence[str]]:
-        stream.seek(0)
-        above = takewhile(lambda row: row[0] < last, dialect.rows(stream, path))
-        return (cells for line, cells in above if line >= start + has_header)
-
-    top = start + has_header + ("".join(first).count("\n") if has_header and dialect.quoted else 0)
+    top = unread = start + has_header + ("".join(first).count("\n") if has_header and dialect.quoted else 0)
     for line, cells in dialect.rows(islice(stream, top - 1), path, keep_blank=columns.keeps_empty_rows):
         if not has_header:
             warn(f"{path}:{line}", f"skipped {quote(dialect.separator.join(cells))} above the table")
     while _are_data(split := dialect.columns(block := list(islice(stream, size)), expected), header):
-        yield Table(origin, {name: split[at] for name, at in positions.items()}, range(top, top + len(block)))
-        top += len(block)
+        yield batch(split, range(unread, unread + len(block)))
+        unread += len(block)
     blank_line = 0
-    for line, cells in dialect.rows(chain(block, stream), path, keep_blank=columns.keeps_empty_rows, first=top):
+    for line, cells in dialect.rows(chain(block, stream), path, keep_blank=columns.keeps_empty_rows, first=unread):
         if not cells:
             blank_line = blank_line or line
             continue
@@ -69,26 +64,26 @@ def stream_batches(stream: TextIO, path: str | Path, columns: Columns, size: int
         if len(cells) != expected:
             if len(cells) == 1 and cells[0].startswith("# "):
                 continue
-            if len(cells) < needed or not (
-                width(cells) <= expected or ignore_rest or (columns.layouts and _has_remark(cells, expected))
-            ):
+            if len(cells) < needed or not (ignore_rest or _has_only_remarks(cells, expected, bool(columns.layouts))):
                 raise FileError(
                     f"{path}:{line}",
                     f"has {len(cells)} columns, but line {start} has {expected}",
                     f"give every row the same columns, and quote values that contain {dialect.separator!r}",
                 )
         if len(rows) == size:
-            yield batch()
+            yield batch(list(zip(*rows, strict=False)), lines)
             lines, rows = [], []
         lines.append(line)
         rows.append(tuple(cells))  # unlike lists, tuples of strings do not burden the garbage collector
     if expected == 1 and rows and 0 < blank_line < lines[-1]:
         warn(f"{path}:{blank_line}", 'skipped a blank line, so later rows move up; write "" for an empty value')
-    if rows and _may_be_totals(rows[-1]) and _has_a_sum(rows[-1], rows_above(lines[-1]), origin.mark or "."):
-        rows.pop()
-        warn(f"{path}:{lines.pop()}", "skipped a row of totals")
+    if rows and _may_be_totals(rows[-1]):
+        stream.seek(0)
+        if _has_a_sum(rows[-1], dialect.rows(islice(stream, top - 1, lines[-1] - 1), path), origin.mark or "."):
+            rows.pop()
+            warn(f"{path}:{lines.pop()}", "skipped a row of totals")
     if rows:
-        yield batch()
+        yield batch(list(zip(*rows, strict=False)), lines)
 
 
 def _are_data(columns: Sequence[Sequence[str]], header: Sequence[str] | None) -> bool:
@@ -98,9 +93,10 @@ def _are_data(columns: Sequence[Sequence[str]], header: Sequence[str] | None) ->
     return not all(_UNIT.fullmatch(one[0]) for one in columns) and not _may_be_totals([one[-1] for one in columns])
 
 
-def _has_remark(cells: Sequence[str], expected: int) -> bool:
-    """Return True for a row of numbers followed by words, which a decimal comma cannot have caused."""
-    return all(map(numerals.is_number, cells[:expected])) and not any(map(numerals.is_number, cells[expected:]))
+def _has_only_remarks(cells: Sequence[str], expected: int, allows_words: bool) -> bool:
+    """Return True if the extra cells are blank, or are words after numbers, which a decimal comma cannot cause."""
+    after_numbers = allows_words and all(map(numerals.is_number, cells[:expected]))
+    return width(cells) <= expected or (after_numbers and not any(map(numerals.is_number, cells[expected:])))
 
 
 def _may_be_totals(cells: Sequence[str]) -> bool:
@@ -109,11 +105,11 @@ def _may_be_totals(cells: Sequence[str]) -> bool:
     return len(words) == 1 and bool(_TOTAL.fullmatch(words[0]))
 
 
-def _has_a_sum(last: Sequence[str], above: Iterable[Sequence[str]], mark: str) -> bool:
+def _has_a_sum(last: Sequence[str], above: Iterable[Row], mark: str) -> bool:
     """Return True if one number of the last row is the sum of its column in two or more rows above."""
     totals = {at: total for at, cell in enumerate(last) if (total := numerals.parse(cell, mark))}
     sums, count = dict.fromkeys(totals, 0.0), 0
-    for cells in above:
+    for _, cells in above:
         count += 1
         for at in totals:
             value = numerals.parse(cells[at], mark) if at < len(cells) else None

@@ -5,8 +5,6 @@ from __future__ import annotations
 import re
 import unicodedata
 from collections.abc import Sequence
-from contextlib import suppress
-from typing import Any
 
 _GROUPED = {
     mark: re.compile(rf"[+-]?[1-9]\d{{0,2}}([{other} '\u2019])\d{{3}}(?:\1\d{{3}})*(?:[{mark}]\d*)?")
@@ -35,11 +33,10 @@ def is_number(text: str) -> bool:
     return parse(text, ".") is not None or parse(text, ",") is not None
 
 
-def decimal_mark(cells: Sequence[Any]) -> str:
+def decimal_mark(cells: Sequence[object]) -> str:
     """Return the decimal mark of the first cell that has only one reading, such as 0,5 but not 1,500; else ""."""
-    with suppress(TypeError):  # cells that are not text
-        if "." not in (text := "".join(cells)) and "," not in text:
-            return ""
+    if "." not in (text := "".join(map(str, cells))) and "," not in text:  # faster than the loop
+        return ""
     for cell in cells:
         if isinstance(cell, str) and ("." in cell or "," in cell):
             marks = [mark for mark in ".," if parse(cell, mark) is not None]
