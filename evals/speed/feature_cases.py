@@ -141,7 +141,7 @@ def split_by_dirichlet(n: int) -> None:
 
 
 def spectral_gap(graph: nx.Graph) -> None:
-    eigsh(nx.to_scipy_sparse_array(graph, dtype=float), k=2, return_eigenvectors=False)
+    eigsh(nx.to_scipy_sparse_array(graph, dtype=float), k=2, tol=1e-3, return_eigenvectors=False)
 
 
 def all_attacks(n: int) -> None:
