@@ -10,8 +10,8 @@ import pytest
 
 from tests.cluster.jobs import few, nothing_left, status, there
 from tests.cluster.lab import SSHD
-from tests.support import continuing
-from tests.support.continuing import make_gates  # noqa: F401 - the fixture `gates`
+from tests.support import continuing_script
+from tests.support.continuing_script import make_gates  # noqa: F401 - the fixture `gates`
 from tests.support.faults import wait_for
 from tests.support.jobs import manager
 from tests.support.projects import files_in
@@ -157,15 +157,15 @@ def test_stop_ends_the_scripts_on_all_hosts_and_resume_begins_again(lab, tmp_pat
 
 @pytest.mark.parametrize("kind", ["resumes", "mkdir"])
 def test_the_scripts_on_two_hosts_continue_or_begin_again_together(lab, tmp_path, gates, kind):
-    script = continuing.SCRIPT | {"flags": {"kind": kind, "gates": str(gates.folder)}}
+    script = continuing_script.SCRIPT | {"flags": {"kind": kind, "gates": str(gates.folder)}}
     gates.close(7)
-    output("submit", project(tmp_path, continuing.SOURCE, script, **hosts_of(lab, count=2)))
+    output("submit", project(tmp_path, continuing_script.SOURCE, script, **hosts_of(lab, count=2)))
     gates.await_arrival(7, ranks=2)
     output("stop", "job")
     gates.open(7)
     output("resume", "job", "--follow")
     job = status("job")
-    assert curve(job) == continuing.ROUNDS and not job["caveats"]
+    assert curve(job) == continuing_script.ROUNDS and not job["caveats"]
     assert [there(lab.hosts[rank], job, f"work/project/saved/1-{rank}").read_text() for rank in (0, 1)] == ["12", "12"]
     assert (output("logs", "job").count("Round 3 ") == 2) == (kind == "resumes")
 
@@ -173,9 +173,9 @@ def test_the_scripts_on_two_hosts_continue_or_begin_again_together(lab, tmp_path
 @pytest.mark.slurm
 @pytest.mark.parametrize(("kind", "recover", "allocations"), [("resumes", True, 3), ("plain", True, 2), ("resumes", None, 1)])
 def test_a_script_is_requeued_at_the_time_limit_while_it_gets_further(slurm, tmp_path, gates, kind, recover, allocations):
-    script = continuing.SCRIPT | {"flags": {"kind": kind, "gates": str(gates.folder)}}
+    script = continuing_script.SCRIPT | {"flags": {"kind": kind, "gates": str(gates.folder)}}
     gates.close(5, 9)
-    output("submit", project(tmp_path, continuing.SOURCE, script, launcher={"slurm": {}}, **{"recover": True} if recover else {}))
+    output("submit", project(tmp_path, continuing_script.SOURCE, script, launcher={"slurm": {}}, **{"recover": True} if recover else {}))
     number = slurm.run("squeue", "-h", "-o", "%i").strip()
     for count, step in enumerate([5, 9 if kind == "resumes" else 5][:allocations], 1):
         gates.await_arrival(step)
@@ -191,7 +191,7 @@ def test_a_script_is_requeued_at_the_time_limit_while_it_gets_further(slurm, tmp
         output("stop", "job")
         return
     output("wait", "job", code=0 if recover else 100)
-    assert curve(status("job")) == {step: value for step, value in continuing.ROUNDS.items() if recover or step < 5}
+    assert curve(status("job")) == {step: value for step, value in continuing_script.ROUNDS.items() if recover or step < 5}
     assert ("recover: true" in status("job")["reason"]) == (not recover)
 
 

@@ -9,7 +9,7 @@ from pathlib import Path
 import pytest
 
 from kuiper.record.metrics import read_metrics
-from tests.support.continuing import ROUNDS, SCRIPT, SOURCE, make_gates  # noqa: F401 - the fixture `gates`
+from tests.support.continuing_script import ROUNDS, SCRIPT, SOURCE, make_gates  # noqa: F401 - the fixture `gates`
 from tests.support.jobs import manager, only, wait_over
 from tests.support.scripts import WAITS, curve, log_of, output, project, submitted, write_files
 from tests.wandb_server import log_in, serve  # noqa: F401 - the fixture `server`
