@@ -166,9 +166,10 @@ class Tuning(ABC):
         return {key: self.cells[self.methods[method].first[0]].get(key, "") for key in self.plan.methods}
 
     def title(self, method: str, names: DisplayNames) -> str:
-        """Return the name of a method for display. The only method of a study has the study's name."""
-        if len(self.methods) == 1 and METHOD not in self.plan.methods:
-            return self.name
+        """Return the name of a method for display. A study's only method has the study's name, unless it has a label."""
         labels = self.labels(method)
         keys = names.needed(self.plan.methods, labels, self.cells.values())
+        is_named = METHOD in keys or any(names.value(key, labels[key]) != labels[key] for key in keys)
+        if len(self.methods) == 1 and not is_named:
+            return self.name
         return ", ".join(names.setting(key, labels[key]) for key in keys)
