@@ -96,9 +96,8 @@ def job(folder: Path, name: str, conf: Mapping[str, Any], processes: int, checko
             with suppress(FileExistsError):
                 (folder / each.name).symlink_to(each)
         file = folder / f"{name}.yml"
-        file.write_text(
-            yaml.safe_dump(spec | {"job_conf": {"pool": None, **conf, "schedule": {"gate": {"path": path}}}})
-        )
+        schedule = {"gate": {"path": path, "has_observer": processes > 1}}
+        file.write_text(yaml.safe_dump(spec | {"job_conf": {"pool": None, **conf, "schedule": schedule}}))
         manager = [sys.executable, str(checkout / "manager.py")]
         [submitted] = json.loads(subprocess.check_output([*manager, "submit", str(file), "--json", "-q"]))
         try:

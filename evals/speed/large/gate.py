@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import os
 import socket
+import sys
 from collections.abc import Iterator
 from functools import cache
 
@@ -30,7 +31,11 @@ def steps(count: int, path: str) -> Iterator[int]:
         yield step
 
 
-def schedule(step: int, steps: int, *, path: str) -> float:
-    """Return a constant learning rate. As a job's schedule, this function runs in every step."""
-    wait(path, step)
+def schedule(step: int, steps: int, *, path: str, has_observer: bool) -> float:
+    """Return a constant learning rate. As a job's schedule, this function runs in every step.
+
+    An observer, which has rank 0, calls it too, but does not train.
+    """
+    if not (has_observer and sys.argv[2] == "0"):
+        wait(path, step)
     return 1.0

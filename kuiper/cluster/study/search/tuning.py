@@ -166,7 +166,7 @@ class Tuning(ABC):
         return {key: self.cells[self.methods[method].first[0]].get(key, "") for key in self.plan.methods}
 
     def title(self, method: str, names: DisplayNames) -> str:
-        """Return the name of a method for display. A study's only method has the study's name, unless it has a label."""
+        """Return the name of a method for display. An only method without a label has the study's name."""
         labels = self.labels(method)
         keys = names.needed(self.plan.methods, labels, self.cells.values())
         is_named = METHOD in keys or any(names.value(key, labels[key]) != labels[key] for key in keys)
