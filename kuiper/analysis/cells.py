@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Collection, Hashable, Iterable, Mapping, Sequence
-from typing import Any, TypeVar
+from collections.abc import Collection, Mapping, Sequence
+from typing import Any
 
 from kuiper.analysis.labels import (
     COMMAND,
@@ -17,8 +17,6 @@ from kuiper.analysis.labels import (
 )
 from kuiper.identity.configuration import effective
 
-Key = TypeVar("Key", bound=Hashable)
-_Item = TypeVar("_Item")
 SEED, ATTACK, ATTACKERS = "seed", "attack", "num_byzantine"
 CONDITIONS = ("attack", "num_byzantine", "f", "dataset", "partition", "devices")
 """Axes that methods are compared under, which stand in the columns unless said otherwise."""
@@ -55,14 +53,6 @@ def axis_names(axes: str | None) -> list[str]:
 def joined(cell: Mapping[str, str], axes: str) -> str:
     """Return the values of a cell on some axes as one text."""
     return ", ".join(cell.get(name, "") for name in axis_names(axes))
-
-
-def grouped(items: Iterable[_Item], key: Callable[[_Item], Key]) -> dict[Key, list[_Item]]:
-    """Return the items by their keys, in the order in which these first occur."""
-    groups: dict[Key, list[_Item]] = {}
-    for item in items:
-        groups.setdefault(key(item), []).append(item)
-    return groups
 
 
 def _keys(configs: Sequence[Mapping[str, Any]]) -> list[str]:

@@ -3,13 +3,14 @@
 from __future__ import annotations
 
 import math
-from collections.abc import Callable, Iterable, Mapping, Sequence
+from collections.abc import Callable, Hashable, Iterable, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from statistics import fmean, stdev
-from typing import Any
+from typing import Any, TypeVar
 
+from kuiper._base.grouping import grouped
 from kuiper._base.score import REJECTED, Score
-from kuiper.analysis.cells import ATTACK, ATTACKERS, SEED, Key, grouped
+from kuiper.analysis.cells import ATTACK, ATTACKERS, SEED
 from kuiper.analysis.clocks import TIMES, clock_of, require_one_clock, time_axis, time_marks
 from kuiper.analysis.curves import mean_and_half_width
 from kuiper.analysis.measures import describe
@@ -36,6 +37,7 @@ from kuiper.results.seeds import (
     over_seeds,
 )
 
+Key = TypeVar("Key", bound=Hashable)
 LIKE_BEST = "†"
 UNITS = {"clock": "s", "train_clock": "s", "wall": "s", "bytes": "B"} | dict.fromkeys(PHASE_TIMES, "s")
 """Of what a run spends."""

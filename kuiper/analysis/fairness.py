@@ -10,7 +10,7 @@ from itertools import combinations, product
 from pathlib import Path
 from typing import Any
 
-from kuiper.analysis.cells import grouped
+from kuiper._base.grouping import grouped
 from kuiper.analysis.labels import show
 from kuiper.analysis.units import number
 from kuiper.config.local_work import are_unequal, family, is_written, planned_work

@@ -4,9 +4,9 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 
+from kuiper._base.grouping import grouped
 from kuiper._base.score import ATTACK_SUCCESS, CLIENTS, PEERS, SERVER, Score
 from kuiper._base.score.names import NODES, NODES_MEAN, VALIDATION
-from kuiper.analysis.cells import grouped
 from kuiper.analysis.measures import holder_of
 from kuiper.analysis.runs import Run
 from kuiper.results.display_names import METHOD

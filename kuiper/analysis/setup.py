@@ -8,7 +8,8 @@ from statistics import fmean
 from typing import Any, NamedTuple
 
 from kuiper import registry
-from kuiper.analysis.cells import SEED, grouped
+from kuiper._base.grouping import grouped
+from kuiper.analysis.cells import SEED
 from kuiper.analysis.comparison.table import Table
 from kuiper.analysis.formats import Grid, markdown, side_by_side
 from kuiper.analysis.labels import show

@@ -4,9 +4,10 @@ from __future__ import annotations
 
 from collections.abc import Hashable
 
+from kuiper._base.grouping import grouped
 from kuiper._base.score import Score
 from kuiper._base.score.names import VALIDATION, deciding_target, stop_target
-from kuiper.analysis.cells import grouped, joined
+from kuiper.analysis.cells import joined
 from kuiper.analysis.curves import average
 from kuiper.analysis.entries import score_named
 from kuiper.analysis.outcomes import OwnTargets, Target

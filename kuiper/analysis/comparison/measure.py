@@ -6,9 +6,9 @@ from collections import Counter
 from collections.abc import Mapping
 from dataclasses import dataclass, field
 
+from kuiper._base.grouping import grouped
 from kuiper._base.score import Score
 from kuiper._base.score.names import NODES
-from kuiper.analysis.cells import grouped
 from kuiper.analysis.comparison.arrange import Arrangement, Position
 from kuiper.analysis.comparison.request import Request
 from kuiper.analysis.entries import Entry, axis_of, cost_named, entries, score_named

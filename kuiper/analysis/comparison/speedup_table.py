@@ -6,8 +6,9 @@ from collections.abc import Iterable, Iterator, Sequence
 from dataclasses import dataclass, replace
 from typing import Any
 
+from kuiper._base.grouping import grouped
 from kuiper._base.score import Score
-from kuiper.analysis.cells import axis_names, grouped
+from kuiper.analysis.cells import axis_names
 from kuiper.analysis.comparison.arrange import Position
 from kuiper.analysis.comparison.speedups import FIELDS, Speedup, speedups
 from kuiper.analysis.comparison.table import Table

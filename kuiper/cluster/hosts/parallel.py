@@ -47,14 +47,6 @@ def in_batches(folders: Sequence[Item]) -> Iterator[list[Item]]:
         yield batch
 
 
-def grouped(items: Iterable[Item], key: Callable[[Item], Value]) -> dict[Value, list[Item]]:
-    """Group items by a key, such as their host, and keep their order."""
-    groups: dict[Value, list[Item]] = {}
-    for item in items:
-        groups.setdefault(key(item), []).append(item)
-    return groups
-
-
 class Closable(Protocol):
     def close(self) -> None: ...
 

@@ -11,12 +11,12 @@ from functools import cached_property
 from itertools import product
 from typing import TYPE_CHECKING, Any
 
+from kuiper._base.grouping import grouped
 from kuiper._base.roles import SERVER, WORKER
 from kuiper.agent.cards import visible
 from kuiper.agent.protocol import Survey
 from kuiper.agent.survey import gpus, memory_limit, torch_cuda, torch_installed
 from kuiper.cluster.hosts.connect import connect
-from kuiper.cluster.hosts.parallel import grouped
 from kuiper.cluster.launchers.choice import request_of
 from kuiper.cluster.launchers.slurm_defaults import defaults, requested_memory
 from kuiper.cluster.prepare.findings import Finding

@@ -16,10 +16,11 @@ from contextlib import suppress
 from dataclasses import dataclass, replace
 from typing import Any
 
+from kuiper._base.grouping import grouped
 from kuiper.agent import timeouts
 from kuiper.cluster.credentials import secret_values
 from kuiper.cluster.hosts.connect import connect
-from kuiper.cluster.hosts.parallel import grouped, try_each
+from kuiper.cluster.hosts.parallel import try_each
 from kuiper.cluster.paths import code_folder
 from kuiper.cluster.prepare.attempt import attempt_files
 from kuiper.cluster.prepare.code import SPEC, Lease, Snapshot, pack_again

@@ -12,11 +12,12 @@ from collections.abc import Iterable, Iterator, Mapping, Sequence
 from pathlib import Path
 from typing import Any
 
+from kuiper._base.grouping import grouped
 from kuiper.agent import timeouts
 from kuiper.agent.protocol import NAME_UNKNOWN, NO_GPU, NOT_REACHED, PORTS_TAKEN
 from kuiper.cluster.files import names_locked
 from kuiper.cluster.hosts.connect import connect
-from kuiper.cluster.hosts.parallel import grouped, in_parallel, on_host
+from kuiper.cluster.hosts.parallel import in_parallel, on_host
 from kuiper.cluster.launchers.base import SubmitLimit
 from kuiper.cluster.launchers.batch import REFUSED
 from kuiper.cluster.launchers.choice import launcher_of

@@ -17,11 +17,12 @@ from dataclasses import dataclass, field, replace
 from functools import partial
 from pathlib import Path
 
+from kuiper._base.grouping import grouped
 from kuiper.agent import timeouts
 from kuiper.agent.protocol import Order, SeriesPlace, Withdrawn
 from kuiper.agent.slurm import RESUME
 from kuiper.cluster.files import names_locked
-from kuiper.cluster.hosts.parallel import grouped, in_batches, in_parallel
+from kuiper.cluster.hosts.parallel import in_batches, in_parallel
 from kuiper.cluster.prepare.attempt import attempt_files
 from kuiper.cluster.prepare.code import Lease
 from kuiper.cluster.prepare.hosts import PreparedHost
