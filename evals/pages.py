@@ -10,7 +10,7 @@ END = "<!-- end -->"
 
 
 def publish(page: Path, name: str, *lines: str) -> None:
-    """Replace the text between `<!-- table NAME -->` and the next `<!-- end -->` of a page."""
-    start = f"<!-- table {name} -->"
+    """Replace the text between `<!-- result NAME -->` and the next `<!-- end -->` of a page."""
+    start = f"<!-- result {name} -->"
     before, rest = page.read_text().split(start)
     page.write_text("\n".join([before + start, *lines, rest[rest.index(END) :]]))
