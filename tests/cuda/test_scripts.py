@@ -78,7 +78,6 @@ def node():
     lab.down()
 
 
-@pytest.mark.slurm
 @pytest.mark.parametrize(("source", "script", "keys"), [
     (DDP, {}, SLURM_RANKS), (LIGHTNING, {}, SLURM_RANKS), (LIGHTNING, {"gpus": 2}, {"launcher": {"slurm": {}}}),
 ], ids=["ddp ranks", "lightning ranks", "lightning alone"])
