@@ -27,7 +27,7 @@ CLONE = re.compile(r"^git clone .*\n", re.MULTILINE)
 PRINTED: list[str] = []
 SHOWN = ("quickstart-average: diverged", "quickstart-average: step", *(f"aggregator=average,seed={seed}: diverged" for seed in (1, 2, 3)))
 """The beginnings of the warnings that a page exists to show: plain averaging diverges under attack."""
-OF_SMALL_SEARCH = re.compile(r"edge of the values tried|has a wide gap|no candidate learns")
+OF_SMALL_SEARCH = re.compile("A better value may lie (beyond the edge of the range|in a wide gap)|no candidate learned")
 """The warnings that two tests cause by cutting a page's search down to two candidates and a few steps."""
 SMALL_DEFENCE = "-o steps=4 -o study.search.trials=2 --set seed=1 --set num_byzantine=0,6 --set attack=optimal_ipm,label_flip"
 
