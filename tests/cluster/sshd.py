@@ -29,6 +29,18 @@ PermitRootLogin prohibit-password
 SetEnv HOME={home} {scale}
 Subsystem sftp internal-sftp -d {home}
 """
+PIPE = """
+import os, socket, sys, threading
+connection = socket.create_connection(sys.argv[1:3])
+def to_host():
+    while data := os.read(0, 65536):
+        connection.sendall(data)
+    connection.shutdown(socket.SHUT_WR)
+threading.Thread(target=to_host, daemon=True).start()
+while data := connection.recv(65536):
+    os.write(1, data)
+"""
+"""A ProxyCommand: connects its standard streams to the address and port in its arguments."""
 
 
 @dataclass(eq=False)

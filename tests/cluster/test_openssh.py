@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import shutil
 import signal
 import subprocess
 import sys
@@ -24,7 +25,7 @@ from tests import emulated_macos
 from tests.cluster.jobs import LONG, SHORT, idle, nothing_left, spec, submit
 from tests.cluster.lab import Lab
 from tests.cluster.masters import open_master, ssh
-from tests.cluster.sshd import LabHost, keygen, signalled
+from tests.cluster.sshd import PIPE, LabHost, keygen, signalled
 from tests.support.faults import wait_for
 from tests.support.jobs import follow, manager, only
 from tests.support.macos import on_mac
@@ -81,12 +82,17 @@ def descriptor_passing(lab: Lab, host: LabHost) -> None:
     configure(lab, host, f"IdentityFile {lab.key}", "ProxyUseFdpass yes", proxy)
 
 
+def proxy_command(lab: Lab, host: LabHost) -> None:
+    Path(host.folder, "proxy.py").write_text(PIPE)
+    configure(lab, host, f"IdentityFile {lab.key}", f"ProxyCommand {sys.executable} {host.folder}/proxy.py %h %p")
+
+
 def plain(lab: Lab, host: LabHost) -> None:
     configure(lab, host, f"IdentityFile {lab.key}")
 
 
 Setup = Callable[[Lab, LabHost], None]
-NEW_CONNECTION = [certificate, two_keys, rare_key_exchange, descriptor_passing]
+NEW_CONNECTION = [certificate, two_keys, rare_key_exchange, descriptor_passing, proxy_command]
 
 
 def login(host: LabHost) -> Login:
@@ -292,7 +298,7 @@ def test_one_login_per_command_and_nothing_stays_open(own_lab: Lab) -> None:
 
 
 @pytest.mark.parametrize(("first", "second", "client"), [
-    (master, plain, ReopeningConnection), (master, certificate, Master), (plain, two_keys, Master),
+    (plain, plain, ReopeningConnection), (master, plain, Master), (master, certificate, Master), (plain, two_keys, Master),
     (two_keys, rare_key_exchange, Master),
 ])
 def test_jump_hosts(first: Setup, second: Setup, client: type, own_lab: Lab) -> None:
@@ -302,6 +308,50 @@ def test_jump_hosts(first: Setup, second: Setup, client: type, own_lab: Lab) -> 
     configure(own_lab, host, f"ProxyJump {bastion.address}")
     trusted(host)
     assert echo(host) == "in" and isinstance(login(host).connected(), client)
+
+
+def test_without_ssh_a_jump_host_works_and_a_proxy_command_is_named(own_lab: Lab, monkeypatch: pytest.MonkeyPatch) -> None:
+    bastion, host = own_lab.hosts
+    plain(own_lab, bastion)
+    configure(own_lab, host, f"IdentityFile {own_lab.key}", f"ProxyJump {bastion.address}")
+    monkeypatch.setattr(shutil, "which", lambda name: None)
+    trusted(host)
+    assert echo(host) == "in"
+    proxy_command(own_lab, bastion)
+    new_command()
+    with pytest.raises(HostError, match="needs the OpenSSH client"):
+        echo(bastion)
+
+
+def test_behind_a_proxy_a_refused_login_differs_from_a_host_that_is_down(own_lab: Lab) -> None:
+    host = own_lab.hosts[0]
+    proxy_command(own_lab, host)
+    trusted(host)
+    host.configure("AuthorizedKeysFile none")
+    with pytest.raises(HostError, match=f"does not let {own_lab.user} in"):
+        echo(host)
+    assert login(host).back_off()
+    host.stop()
+    new_command()
+    with pytest.raises(HostError, match="cannot be reached"):
+        echo(host)
+    assert not login(host).back_off()
+
+
+@pytest.mark.parametrize("setup", [plain, proxy_command])
+@pytest.mark.parametrize("kind", ["ecdsa", "rsa"])
+def test_the_host_key_on_record_is_asked_for_and_may_be_revoked(kind: str, setup: Setup, own_lab: Lab, tmp_path: Path) -> None:
+    host, key = own_lab.hosts[0], tmp_path / "second_host_key"
+    subprocess.run(["ssh-keygen", "-q", "-t", kind, "-N", "", "-f", key], check=True)
+    host.configure(f"HostKey {key}")
+    setup(own_lab, host)
+    (Path.home() / ".ssh" / "known_hosts").write_text(f"{host.known_as} {key.with_suffix('.pub').read_text()}")
+    assert [one.known for one in presented_keys(login(host))] == ["yes"] and echo(host) == "in"
+    configure(own_lab, host, f"RevokedHostKeys {key}.pub")
+    new_command()
+    with pytest.raises(HostError, match="is revoked in"):
+        echo(host)
+    assert log(host).count("Accepted") == 1
 
 
 def test_the_key_of_a_jump_host_is_checked_for_ssh_too(own_lab: Lab) -> None:

@@ -16,7 +16,7 @@ from typing import Any
 import pytest
 import yaml
 
-from kuiper.cluster.hosts.login import jump_host
+from kuiper.cluster.hosts.login import Login, jump_host
 from kuiper.cluster.hosts.ssh import SshHost
 from kuiper.cluster.hosts.ssh_config import LocalFault
 from kuiper.cluster.paths import known_hosts
@@ -24,21 +24,10 @@ from kuiper.errors import HostError
 from kuiper.spec.address import Address
 from tests.cluster.jobs import LONG, SHORT, few, idle, spec, submit
 from tests.cluster.lab import Lab, keygen
-from tests.cluster.sshd import LabHost
+from tests.cluster.sshd import PIPE, LabHost
 from tests.support.jobs import follow, manager
 
 pytestmark = pytest.mark.skipif(shutil.which("ssh") is None, reason="there is no ssh: install openssh-client")
-PIPE = """
-import os, socket, sys, threading
-connection = socket.create_connection(sys.argv[1:3])
-def to_host():
-    while data := os.read(0, 65536):
-        connection.sendall(data)
-    connection.shutdown(socket.SHUT_WR)
-threading.Thread(target=to_host, daemon=True).start()
-while data := connection.recv(65536):
-    os.write(1, data)
-"""
 CONFIG = """\
 Include {home}/.ssh/conf.d/*
 Host *
@@ -192,10 +181,10 @@ CASES: dict[str, tuple[str, Callable[[Lab, Path], Any], str, type[HostError]]] =
     "revoked in a list": ("straight", revoked_elsewhere, r"is revoked in \S+/revoked", HostError),
     "an authority": ("near", authority, r"not known \(\S+known_hosts:1 trusts a certificate authority", HostError),
     "no such key": ("near", lambda lab, home: home / "none", "me/none is not there", LocalFault),
-    "a public key": ("near", lambda lab, home: keygen(home / "k") or home / "k.pub", "k.pub is a public", LocalFault),
-    "an encrypted key": ("near", lambda lab, home: locked(home), "me/key is encrypted", LocalFault),
-    "garbage for a key": ("near", written(b"\x00garbage"), "me/key is no private key", LocalFault),
-    "only garbage": ("near", only_garbage, "me/key is no private key", LocalFault),
+    "a public key": ("near", lambda lab, home: keygen(home / "k") or home / "k.pub", "does not let .*me/k.pub", HostError),
+    "an encrypted key": ("near", lambda lab, home: locked(home), "does not let .*me/key", HostError),
+    "garbage for a key": ("near", written(b"\x00garbage"), "does not let .*me/key", HostError),
+    "only garbage": ("near", only_garbage, "does not let .*me/key", HostError),
     "a circle": ("circle", lambda lab, home: None, "circle -> round -> circle", LocalFault),
     "no such name": ("nowhere.invalid", lambda lab, home: None, "does not know its address", HostError),
     "an empty label": ("a..b", lambda lab, home: None, "does not know its address", HostError),
@@ -213,7 +202,7 @@ def test_why_there_is_no_way(case: str, lab: Lab, home: Path) -> None:
         SshHost(address(lab, name, key)).reach()
     assert type(caught.value) is kind or kind is HostError
     assert caught.value.message.startswith(name) and caught.value.remedy
-    assert "does not let" not in caught.value.message
+    assert ("does not let" in caught.value.message) == ("does not let" in pattern) == ("ssh-add" in caught.value.remedy)
 
 
 def test_a_key_that_only_an_agent_can_use(lab: Lab, home: Path, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -234,6 +223,11 @@ def test_a_key_that_only_an_agent_can_use(lab: Lab, home: Path, monkeypatch: pyt
         subprocess.run(["ssh-add", "-q", str(key)], check=True, env=wait, stdin=subprocess.DEVNULL)
         for name in (key, home / "key.pub"):
             assert SshHost(address(lab, "near", name)).run(["echo", "in"], 20).out == "in\n"
+        (home / ".ssh" / "config").write_text(f"Host *\n  User {lab.user}\n  Port {lab.hosts[1].port}\n")
+        monkeypatch.setattr(shutil, "which", lambda name: None)  # Fabric alone
+        login = Login(lab.hosts[1].address, None, None, str(key))
+        assert login.connected().is_connected
+        login.close()
     finally:
         agent.kill()
         agent.wait()

@@ -9,10 +9,19 @@ from typing import TYPE_CHECKING
 
 from kuiper.cluster.files import locked, make_folder, write_bytes
 from kuiper.cluster.hosts import known_keys, openssh
-from kuiper.cluster.hosts.login import SSH_ERRORS, Login, both_failed, jump_chain, jump_channel, jump_host, jump_master
+from kuiper.cluster.hosts.login import (
+    SSH_ERRORS,
+    Login,
+    both_failed,
+    explain,
+    gateway,
+    jump_chain,
+    jump_host,
+    jump_master,
+)
 from kuiper.cluster.hosts.parallel import try_each
 from kuiper.cluster.hosts.ssh_config import Route
-from kuiper.cluster.hosts.transport import NoConnection, judge_host_key, open_transport
+from kuiper.cluster.hosts.transport import NoConnection, judge_host_key, presented_key
 from kuiper.cluster.paths import known_hosts
 from kuiper.errors import HostError, KuiperError
 from kuiper.spec.hostnames import LOCAL
@@ -54,7 +63,7 @@ def presented_keys(login: Login) -> list[PresentedKey]:
     found: list[PresentedKey] = []
     for each in [*(jump_host(jump) for jump in reversed(jump_chain(route))), login]:
         route = each.route()
-        blob = _presented(each, route)
+        blob = _presented(route)
         said = judge_host_key(route, blob)
         known = "yes" if said.known == "no" and _is_certified(each, route, said) else said.known
         found.append(PresentedKey(each.name, route.names[0], blob, known, said.where))
@@ -63,23 +72,23 @@ def presented_keys(login: Login) -> list[PresentedKey]:
     return found
 
 
-def _presented(login: Login, route: Route) -> bytes:
-    """Return a host's key, without logging in: asked through Paramiko, or else through ssh.
+def _presented(route: Route) -> bytes:
+    """Return a host's key, without logging in: asked through Fabric, or else through ssh.
 
     For a host that only an open master connection reaches, this is the key or authority that ssh has verified it with.
     """
     try:
-        transport = open_transport(route, jump_channel)
-        blob: bytes = transport.get_remote_server_key().asbytes()
-        transport.close()
-        return blob
+        return presented_key(route, gateway(route))
     except HostError as error:
         problem = error
     except SSH_ERRORS as error:
-        problem = login.explain(error)[0]
+        problem = explain(route, error)[0]
     try:
         if route.ssh and not isinstance(problem, NoConnection):
             return openssh.presented_key(route, jump_master(route))
+    except HostError as error:
+        problem = both_failed(problem, error)
+    try:
         if openssh.Master.of_user(route):
             return openssh.verified_keys(route)[0].blob
     except HostError as error:

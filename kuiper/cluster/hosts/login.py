@@ -1,6 +1,6 @@
 """Logins: open and keep the connection to a host, and explain failures. Strict host keys, no pty.
 
-Fabric and Paramiko make the connection. Where they cannot log in, the system's ssh does (see openssh.py).
+Fabric makes the connection (see transport.py). Where it cannot log in, the system's ssh does (see openssh.py).
 """
 
 from __future__ import annotations
@@ -20,20 +20,12 @@ from typing import Any
 
 import invoke.exceptions
 import paramiko
-from fabric import Config, Connection
 
 from kuiper.agent import timeouts
-from kuiper.cluster.hosts.openssh import ChannelSession, Master
+from kuiper.cluster.hosts.openssh import ChannelSession, Master, presented_key
 from kuiper.cluster.hosts.parallel import MAX_OPEN, ConnectionLimit
 from kuiper.cluster.hosts.ssh_config import Jump, LocalFault, Route, route
-from kuiper.cluster.hosts.transport import (
-    NoConnection,
-    ProxyCommand,
-    UntrustedHost,
-    authenticate,
-    check_host_key,
-    open_transport,
-)
+from kuiper.cluster.hosts.transport import NoConnection, UntrustedHost, VerifiedConnection, check_host_key, refusal
 from kuiper.cluster.paths import state_folder
 from kuiper.errors import HostError, Unreachable
 
@@ -63,27 +55,25 @@ SSH_ERRORS = (
 logging.getLogger("paramiko").setLevel(logging.CRITICAL)  # the same text is raised
 
 
-class ReopeningConnection(Connection):
+class NeedsSsh(LocalFault):
+    """Fabric cannot follow the route to a host, so it has not tried."""
+
+
+class ReopeningConnection(VerifiedConnection):
     """A connection that is opened again, once, if it was lost since its last use.
 
     Args:
         login: the login that owns it.
-        route: to the host.
+        route, key: as for `VerifiedConnection`.
     """
 
-    def __init__(self, login: Login, route: Route) -> None:
-        # no files of Fabric or invoke; ssh_config.py reads those of ssh
-        super().__init__(login.name, config=Config(lazy=True, ssh_config=paramiko.SSHConfig()))
-        self._set(_login=login, _route=route, _opening=threading.Lock())  # an assignment would go into Fabric's config
+    def __init__(self, login: Login, route: Route, key: str | None) -> None:
+        super().__init__(route, key)
+        self._set(_login=login, _opening=threading.Lock())
 
     def open(self) -> None:
         if not self.is_connected:
-            self.transport = self._login.transport(self._route)
-
-    def close(self) -> None:
-        super().close()
-        if self.transport is not None:
-            self.transport.close()
+            self._login.open(self)
 
     def start(self, command: str) -> ChannelSession:
         """Start a command in the login shell.
@@ -129,7 +119,7 @@ class ReopeningConnection(Connection):
         except (paramiko.SSHException, EOFError, OSError) as error:
             if not overdue.is_set():
                 raise
-            message = f"{self.original_host}: it did not answer within {seconds:g} s"
+            message = f"{self.route.name}: it did not answer within {seconds:g} s"
             raise Unreachable(message, "check the load of that host") from error
         finally:
             timer.cancel()
@@ -151,7 +141,7 @@ class Login:
         self._sessions = threading.Semaphore(SESSIONS)
         self._connection: ReopeningConnection | Master | None = None
         self._master: Master | None = None
-        """A second connection to a jump host that Paramiko is connected to, for hosts behind it that need ssh."""
+        """A second connection to a jump host that Fabric is connected to, for hosts behind it that need ssh."""
         self._refused: tuple[float, HostError] | None = None
         """Time and error of the last failed connection attempt."""
         self._denial: HostError | None = None
@@ -251,24 +241,27 @@ class Login:
             return self._master
 
     def _connect(self, route: Route) -> ReopeningConnection | Master:
-        """Log in with Paramiko, or else with ssh. If ssh was needed last time, it goes first.
+        """Log in with Fabric, or else with ssh. If ssh was needed last time, it goes first.
 
         Otherwise every command would begin with a failed login, for which some hosts ban the address.
         """
+        if self._key and not Path(self._key).is_file():
+            missing = f"{route.where}auth.ssh_private_key {self._key} is not there"
+            raise self._denied(LocalFault(missing, "correct it, or leave it out"))
         note = _needs_ssh_note(route)
         ssh_first = bool(route.ssh) and note.exists()
         by_ssh = self._by_ssh(route, log_in=True) if ssh_first else None
         if isinstance(by_ssh, Master):
             return by_ssh
-        connection = ReopeningConnection(self, route)
+        connection = ReopeningConnection(self, route, self._key)
         try:
             connection.open()
         except HostError as error:
-            if not route.ssh or isinstance(error, UntrustedHost) or (self._key and not Path(self._key).exists()):
+            if not route.ssh or isinstance(error, UntrustedHost):
                 raise
             by_ssh = by_ssh or self._by_ssh(route, log_in=not isinstance(error, NoConnection))
             if not isinstance(by_ssh, Master):
-                raise both_failed(error, by_ssh) from error
+                raise both_failed(self._cause(route) if isinstance(error, NeedsSsh) else error, by_ssh) from error
             with contextlib.suppress(OSError):
                 note.parent.mkdir(parents=True, exist_ok=True)
                 note.touch()
@@ -297,8 +290,25 @@ class Login:
                 return Unreachable(f"{error.message} (no master connection is open: run `ssh {route.name}` first)")
             return unverified or error
 
-    def transport(self, route: Route) -> paramiko.Transport:
-        """Open a connection, verify the host key and log in.
+    def _cause(self, route: Route) -> HostError:
+        """Return the reason why ssh has failed on a route that only it can follow. Its exit code does not tell."""
+        try:
+            host_key = presented_key(route, jump_master(route))
+        except HostError as error:
+            return NoConnection(f"{route.where}it cannot be reached: {error.message}", f"does `ssh {route.name}` work?")
+        try:
+            check_host_key(route, host_key)
+        except HostError as error:
+            return self._denied(error)
+        return self._denied(refusal(route, self._key))
+
+    def _denied(self, error: HostError) -> HostError:
+        """Record that a login has failed although the host may be up, and return the error."""
+        self._denial, self._denied_at = error, time.monotonic()
+        return error
+
+    def open(self, connection: VerifiedConnection) -> None:
+        """Connect with Fabric, verify the host key and log in.
 
         Raises:
             HostError: that failed; names the host, and the jump host if the failure is there.
@@ -306,9 +316,16 @@ class Login:
         tried = 1
         while True:
             try:
-                return self._opened(route)
+                connection.log_in(gateway(connection.route))
+                connection.transport.set_keepalive(KEEPALIVE)
+                return end_when_silent(connection.transport.sock)
+            except (NoConnection, NeedsSsh):
+                raise
+            except HostError as error:
+                self._denied(error)
+                raise
             except SSH_ERRORS as error:
-                problem, lasting = self.explain(error)
+                problem, lasting = explain(connection.route, error)
                 if lasting or tried == TRIES:
                     raise problem from error
             time.sleep(PAUSE * random.uniform(0.2, tried))
@@ -318,43 +335,26 @@ class Login:
         """Look up the route to the host; see `ssh_config.route`."""
         return route(self.name, self._user, self._port, self._through)
 
-    def _opened(self, route: Route) -> paramiko.Transport:
-        transport = open_transport(route, jump_channel)
-        try:
-            check_host_key(route, self._where, transport.get_remote_server_key().asbytes())
-            authenticate(transport, route, self._where, self._key)
-            transport.set_keepalive(KEEPALIVE)
-            end_when_silent(transport.sock)
-        except BaseException as error:
-            if isinstance(error, HostError):
-                self._denial, self._denied_at = error, time.monotonic()
-            transport.close()
-            raise
-        return transport
 
-    @property
-    def _where(self) -> str:
-        return f"{self.name}: " if not self._port else f"{self.name} port {self._port}: "
-
-    def explain(self, error: Exception) -> tuple[HostError, bool]:
-        """Turn an ssh error into one for the user; True with it if a retry is pointless."""
-        if isinstance(error, socket.gaierror | UnicodeError):
-            said = error.strerror if isinstance(error, OSError) else "it is no host name"
-            return NoConnection(
-                f"{self._where}it cannot be reached: this machine does not know its address: {said}",
-                "correct the name, or give it a HostName in ~/.ssh/config",
-            ), True
-        said = error.strerror if isinstance(error, OSError) and error.strerror else str(error) or type(error).__name__
-        if isinstance(error, paramiko.ssh_exception.IncompatiblePeer):
-            return Unreachable(f"{self._where}{said}", f"correct it until `ssh {self.name}` works"), True
-        down = NoConnection(
-            f"{self._where}it cannot be reached: {said}", "check that it is up and that its sshd listens there"
-        )
-        return down, isinstance(error, TimeoutError)  # TCP has retried already
+def explain(route: Route, error: Exception) -> tuple[HostError, bool]:
+    """Turn an ssh error into one for the user; True with it if a retry is pointless."""
+    if isinstance(error, socket.gaierror | UnicodeError):
+        said = error.strerror if isinstance(error, OSError) else "it is no host name"
+        return NoConnection(
+            f"{route.where}it cannot be reached: this machine does not know its address: {said}",
+            "correct the name, or give it a HostName in ~/.ssh/config",
+        ), True
+    said = error.strerror if isinstance(error, OSError) and error.strerror else str(error) or type(error).__name__
+    if isinstance(error, paramiko.ssh_exception.IncompatiblePeer):
+        return Unreachable(f"{route.where}{said}", f"correct it until `ssh {route.name}` works"), True
+    down = NoConnection(
+        f"{route.where}it cannot be reached: {said}", "check that it is up and that its sshd listens there"
+    )
+    return down, isinstance(error, TimeoutError)  # TCP has retried already
 
 
 def both_failed(first: HostError, by_ssh: HostError | None) -> HostError:
-    """Add the failure of the system's ssh to that of Paramiko, which usually names the cause more precisely."""
+    """Add the failure of the system's ssh to that of Fabric, which usually names the cause more precisely."""
     if by_ssh is None or by_ssh.message in first.message:
         return first
     if by_ssh.remedy:
@@ -379,28 +379,23 @@ def jump_master(route: Route) -> Master | None:
     return jump_host(jump_chain(route)[0]).master() if route.jump else None
 
 
-def jump_channel(route: Route) -> paramiko.Channel | ProxyCommand:
-    """Open a channel from a route's jump host to the target.
+def gateway(route: Route) -> ReopeningConnection | None:
+    """Return Fabric's open connection to a route's jump host; None if the route has none.
 
     Raises:
-        HostError: the jump host cannot be used, or cannot reach the target.
+        NoConnection: the jump host cannot be used.
+        NeedsSsh: only ssh can follow the route, or can log in to its jump host.
     """
-    login = jump_host(jump_chain(route)[0])
     try:
-        connection = login.connected()
+        connection = jump_host(jump_chain(route)[0]).connected() if route.jump else None
     except HostError as error:
         raise NoConnection(f"{route.name}: its jump host failed: {error.message}", error.remedy) from error
-    if isinstance(connection, Master):
-        return ProxyCommand(route.name, connection.tunnel(route), "/bin/sh")
-    try:
-        return connection.transport.open_channel(
-            "direct-tcpip", (route.host, route.port), ("127.0.0.1", 0), timeout=timeouts.CONNECT
+    if route.needs_ssh or isinstance(connection, Master):
+        raise NeedsSsh(
+            f"{route.name}: its route in ~/.ssh/config needs the OpenSSH client",
+            f"install it, and check that `ssh {route.name}` works",
         )
-    except paramiko.ChannelException as error:
-        raise NoConnection(
-            f"{route.name}: it cannot be reached from {login.name}: {error.text}",
-            f"check that it is up and that its sshd listens at {route.host} port {route.port}",
-        ) from error
+    return connection
 
 
 def jump_chain(route: Route) -> list[Jump]:

@@ -1,4 +1,4 @@
-"""Connections through the system's ssh, for logins that Paramiko cannot make.
+"""Connections through the system's ssh, for logins that Fabric cannot make.
 
 Every session runs over a master connection (see ControlMaster in ssh_config(5)): one that the user has opened, or one
 that kuiper opens for the duration of a command. A command therefore logs in to a host at most once.
@@ -51,6 +51,7 @@ LOGIN_OPTIONS = {
     "ServerAliveCountMax": str(int(timeouts.ANSWER / PROBE_INTERVAL) - 1),
 }
 """Override the user's configuration: no prompts, no unknown host keys, no forwardings."""
+KEY_TYPES = ["ssh-ed25519", *(f"ecdsa-sha2-nistp{bits}" for bits in (256, 384, 521)), "rsa-sha2-512", "ssh-rsa"]
 SESSION_REFUSED = b"mux_client_request_session: session request failed"
 
 
@@ -247,7 +248,10 @@ def presented_key(route: Route, jump: Master | None) -> bytes:
             "StrictHostKeyChecking": "accept-new",
             "UserKnownHostsFile": _file_list([record]),
             "GlobalKnownHostsFile": os.devnull,
+            "RevokedHostKeys": os.devnull,
         }
+        if (algorithms := known_keys.preferred(recorded_keys(route), route.names, KEY_TYPES)) != KEY_TYPES:
+            options["HostKeyAlgorithms"] = ",".join(algorithms)  # Ask for the type of key that is on record.
         _, said = _log_in(route, jump, options, [])
         for key in known_keys.read([record]):
             return key.blob

@@ -55,41 +55,38 @@ class Route:
     """Parameters with which ssh would connect to a host.
 
     Attributes:
-        name: the requested name, used in messages.
+        name: the requested name, used in messages; `where` starts a message, with the port if one was requested.
         host, port: address of its sshd.
         keys: files of private keys, in ssh's order; they need not exist.
-        agent: the socket of an ssh-agent, or "".
-        identities_only: whether other keys of the agent are ignored.
+        uses_agent: Fabric may offer the keys of the ssh-agent at $SSH_AUTH_SOCK.
         jump: the host to go through, and `command`, a ProxyCommand, instead; at most one is set.
         known_hosts: files of host keys, which need not exist; `revoked`: a file of revoked keys, or "".
         names: names of the host in known_hosts, the decisive one first.
-        family: AF_UNSPEC, AF_INET or AF_INET6.
         source: the address to connect from, or "".
         ssh: the system's ssh with the arguments that select this route, apart from the name; () if there is none.
         control_path: the socket of the user's master connection, which need not be open; or "".
         checks_host_key: False if ssh is configured to continue with a host key that it cannot verify.
-        passes_descriptor: `command` returns a connected socket instead of passing bytes (ProxyUseFdpass).
+        needs_ssh: the route has a setting that Fabric cannot follow.
     """
 
     name: str
+    where: str
     host: str
     port: int
     user: str
     keys: tuple[str, ...]
-    agent: str
-    identities_only: bool
+    uses_agent: bool
     jump: Jump | None
     command: str
     known_hosts: tuple[Path, ...]
     revoked: str
     names: tuple[str, ...]
-    family: int
     source: str
     timeout: float
     ssh: tuple[str, ...]
     control_path: str
     checks_host_key: bool
-    passes_descriptor: bool
+    needs_ssh: bool
 
 
 def route(name: str, user: str | None = None, port: int | None = None, through: tuple[str, ...] | None = None) -> Route:
@@ -127,29 +124,31 @@ def route(name: str, user: str | None = None, port: int | None = None, through: 
         "L": socket.gethostname().partition(".")[0],
     }
     command = "" if through else _one(said, "proxycommand")
-    if command:
-        command = _expanded(command, _safe(name, {token: tokens[token] for token in "%hnpr"}))
+    if command and (unsafe := [word for word in (name, host, login) if shlex.quote(word) != word]):
+        raise LocalFault(
+            f"{name}: {unsafe[0]!r} is not put into a ProxyCommand, which a shell reads",
+            "use a user and host name of letters, digits, '.', '_' and '-'",
+        )
     jumps = through if through is not None else tuple(filter(None, _one(said, "proxyjump").split(",")))
     files = _files(said.get("userknownhostsfile", [KNOWN_HOSTS]), tokens)
     files += _files(said.get("globalknownhostsfile", [GLOBAL_KNOWN_HOSTS]), tokens)
-    timeout, family = _one(said, "connecttimeout"), _one(said, "addressfamily")
+    timeout = _one(said, "connecttimeout")
+    selects_keys = bool(ssh) and _one(said, "identitiesonly") == "yes"  # Fabric would offer all keys of the agent.
     return Route(
-        name=name, host=host, port=number, user=login,
+        name=name, where=f"{name} port {port}: " if port else f"{name}: ", host=host, port=number, user=login,
         keys=tuple(_path(one, tokens) for one in said.get("identityfile", DEFAULT_KEYS) if one != "none"),
-        agent=_agent(_one(said, "identityagent"), tokens),
-        identities_only=_one(said, "identitiesonly") == "yes",
+        uses_agent=_one(said, "identityagent") in ("", "SSH_AUTH_SOCK") and not selects_keys,
         jump=None if command else _jump(name, jumps, tokens),
         command=command,
         known_hosts=tuple(files),
         revoked=_path(_one(said, "revokedhostkeys"), tokens),
         names=(alias.lower(),) if alias else entries(host, number),
-        family={"inet": socket.AF_INET, "inet6": socket.AF_INET6}.get(family, socket.AF_UNSPEC),
         source=_one(said, "bindaddress"),
         timeout=float(timeout) if timeout.isdigit() and int(timeout) else timeouts.CONNECT,
         ssh=ssh,
         control_path=_one(said, "controlpath") if ssh else "",  # `ssh -G` has expanded it
         checks_host_key=_one(said, "stricthostkeychecking") not in ("false", "no", "off"),
-        passes_descriptor=bool(command) and _one(said, "proxyusefdpass") == "yes",
+        needs_ssh=bool(command or (ssh and _one(said, "addressfamily") != "any")),
     )  # fmt: skip
 
 
@@ -234,16 +233,6 @@ def _jump(name: str, jumps: Sequence[str], tokens: Mapping[str, str]) -> Jump | 
     return Jump(host, found["user"], int(port) if port else None, tuple(jumps[:-1]) or None)
 
 
-def _agent(said: str, tokens: Mapping[str, str]) -> str:
-    if said == "none":
-        return ""
-    if said in ("", "SSH_AUTH_SOCK"):
-        return os.environ.get("SSH_AUTH_SOCK", "")
-    if said.startswith("$") and not said.startswith("${"):
-        return os.environ.get(said[1:], "")
-    return _path(said, tokens)
-
-
 def _files(values: Sequence[str], tokens: Mapping[str, str]) -> list[Path]:
     """Split values into paths."""
     return [
@@ -267,17 +256,6 @@ def _path(text: str, tokens: Mapping[str, str]) -> str:
 
 def _expanded(text: str, tokens: Mapping[str, str]) -> str:
     return re.sub(r"%(.)", lambda found: tokens.get(found[1], found[0]), text)
-
-
-def _safe(name: str, tokens: Mapping[str, str]) -> Mapping[str, str]:
-    """Return tokens after a check that a shell reads each as one plain word."""
-    for value in tokens.values():
-        if shlex.quote(value) != value and value != "%":
-            raise LocalFault(
-                f"{name}: {value!r} is not put into a ProxyCommand, which a shell reads",
-                "use a user and host name of letters, digits, '.', '_' and '-'",
-            )
-    return tokens
 
 
 def _one(said: Mapping[str, Sequence[str]], keyword: str) -> str:

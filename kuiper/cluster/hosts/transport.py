@@ -1,29 +1,24 @@
-"""SSH transports: open the connection of a route, verify the host's key, authenticate with our keys."""
+"""Logins by Fabric's own connection, with strict host keys and without prompts."""
 
 from __future__ import annotations
 
-import contextlib
 import os
-import signal
 import socket
-import subprocess
-import tempfile
 import time
-from collections.abc import Callable
+from contextlib import suppress
+from functools import partial
 from pathlib import Path
 from typing import Any
 
 import paramiko
+from fabric import Config, Connection
 
 from kuiper.agent import timeouts
 from kuiper.cluster.hosts import known_keys
-from kuiper.cluster.hosts.identities import MISSING, Identities, identities
 from kuiper.cluster.hosts.ssh_config import LocalFault, Route
 from kuiper.cluster.paths import known_hosts
 from kuiper.errors import Unreachable
 
-OpenJumpChannel = Callable[[Route], Any]
-"""A route with a jump host -> a channel from that host to the target."""
 MASTER_REMEDY = "log in once with `ssh {}` and keep that connection open with ControlMaster, see docs/cluster.md"
 
 
@@ -35,84 +30,125 @@ class UntrustedHost(Unreachable):
     """The key that a host presents is unknown, changed or revoked; no other client may try to log in."""
 
 
-class ProxyCommand(socket.socket):
-    """A socket to a ProxyCommand, which the user's shell runs, as with ssh; it ends with the connection.
+class VerifiedConnection(Connection):
+    """Fabric's connection to a host, which offers keys only after it has verified the host key.
 
     Args:
-        shell: runs the command instead of the user's shell.
+        key: a private key to try before those of ssh's configuration.
+
+    Attributes:
+        host_key: the key that the host presented in the last attempt, or b"".
     """
 
-    def __init__(self, name: str, command: str, shell: str = "") -> None:
-        ours, theirs = socket.socketpair()
-        super().__init__(fileno=ours.detach())
-        self._stderr = tempfile.TemporaryFile()  # noqa: SIM115 - read after the command has failed
-        shell = shell or os.environ.get("SHELL") or "/bin/sh"
-        try:
-            self._process = subprocess.Popen(
-                [shell, "-c", f"exec {command}"],
-                stdin=theirs.fileno(),
-                stdout=theirs.fileno(),
-                stderr=self._stderr,
-                start_new_session=True,
-            )
-        except OSError as error:
-            why = f"{name}: its ProxyCommand cannot be run: {error}"
-            raise LocalFault(why, "set SHELL to a shell") from error
-        finally:
-            theirs.close()
+    host_key = b""
 
-    def error_text(self) -> str:
-        """Return the end of the command's standard error."""
-        self._stderr.seek(0)
-        return self._stderr.read().decode(errors="replace").strip()[-300:]
+    def __init__(self, route: Route, key: str | None) -> None:
+        options = {
+            "key_filename": _key_files(route, key),
+            "look_for_keys": False,
+            "allow_agent": route.uses_agent,
+            "transport_factory": partial(_Transport, route),
+            **dict.fromkeys(("timeout", "banner_timeout", "auth_timeout", "channel_timeout"), timeouts.CONNECT),
+        }
+        config = Config(lazy=True, ssh_config=paramiko.SSHConfig())  # The route has the settings of ssh's files.
+        super().__init__(route.host, route.user, route.port, config, connect_kwargs=options)
+        self._set(route=route, _key=key)  # An assignment would go into Fabric's config.
+        self.client.set_missing_host_key_policy(self)
+
+    def missing_host_key(self, client: paramiko.SSHClient, name: str, key: paramiko.PKey) -> None:
+        """Verify a host key. Paramiko knows none, because it cannot read revoked keys and patterns, so it asks here."""
+        self.host_key = key.asbytes()
+        check_host_key(self.route, self.host_key)
+
+    def log_in(self, gateway: Connection | None) -> None:
+        """Open the connection, directly or through the open connection to a jump host.
+
+        Raises:
+            Unreachable: the host key is not trusted, the login is refused, or the jump host cannot reach the host.
+            OSError, EOFError, SSHException: the connection could not be opened, or was lost.
+        """
+        route, self.gateway, self.host_key = self.route, gateway, b""
+        self.close()
+        if gateway is None:  # Paramiko would give up at the first of a host's addresses that times out.
+            source = (route.source, 0) if route.source else None
+            self.connect_kwargs["sock"] = socket.create_connection((route.host, route.port), route.timeout, source)
+        try:
+            super().open()
+        except BaseException as error:
+            self.close()
+            if gateway is not None and isinstance(error, paramiko.ChannelException):
+                raise NoConnection(
+                    f"{route.name}: it cannot be reached from {gateway.route.name}: {error.text}",
+                    f"check that it is up and that its sshd listens at {route.host} port {route.port}",
+                ) from error
+            # Paramiko reports an unusable key file with errors of many types.
+            is_lost = isinstance(error, TimeoutError | ConnectionError | EOFError)
+            if self.host_key and isinstance(error, Exception) and not (is_lost or isinstance(error, Unreachable)):
+                raise refusal(route, self._key) from error
+            raise
+        if self.client._agent is not None:  # A forwarded agent that is in use keeps the user from logging out.
+            self.client._agent.close()
 
     def close(self) -> None:
-        super().close()
-        if self._process.poll() is None:
-            with contextlib.suppress(OSError):
-                os.killpg(self._process.pid, signal.SIGTERM)
-            with contextlib.suppress(subprocess.TimeoutExpired):
-                self._process.wait(1)
+        self.client.close()  # Fabric's method skips a connection whose login has failed.
 
 
-def open_transport(route: Route, open_jump_channel: OpenJumpChannel) -> paramiko.Transport:
-    """Open a connection to a host's sshd; its host key has not been verified yet.
+class _Transport(paramiko.Transport):
+    """Paramiko's transport, which stops where a login needs more than one key. Paramiko would prompt."""
 
-    Raises:
-        OSError, EOFError, SSHException, Unreachable: it cannot be opened.
-    """
-    if route.passes_descriptor:
-        raise LocalFault(
-            f"{route.name}: Paramiko does not support ProxyUseFdpass", f"correct it until `ssh {route.name}` works"
-        )
-    if route.command:
-        sock: Any = ProxyCommand(route.name, route.command)
-    else:
-        sock = open_jump_channel(route) if route.jump else _direct(route)
-    try:
-        transport = paramiko.Transport(sock)
-    except BaseException:
-        sock.close()
-        raise
-    try:
-        transport.banner_timeout = transport.auth_timeout = transport.channel_timeout = timeouts.CONNECT
-        options = transport.get_security_options()
-        options.ciphers = sorted(
-            options.ciphers, key=lambda name: "gcm" not in name
-        )  # others cost Paramiko twice as much
-        options.key_types = known_keys.preferred(recorded_keys(route), route.names, options.key_types)
-        transport.start_client(timeout=timeouts.CONNECT)
-    except Exception as error:
-        error_text = sock.error_text() if isinstance(sock, ProxyCommand) else ""
-        transport.close()
-        sock.close()
-        if error_text and not isinstance(error, paramiko.ssh_exception.IncompatiblePeer):
-            proxy = "ProxyCommand" if route.command else "jump host"
-            raise NoConnection(
-                f"{route.name}: its {proxy} gives no connection: {error_text}", f"does `ssh {route.name}` work?"
-            ) from error
-        raise
-    return transport
+    def __init__(self, route: Route, sock: Any, **options: Any) -> None:
+        super().__init__(sock, **options)
+        self._route = route
+        security = self.get_security_options()
+        security.ciphers = sorted(security.ciphers, key=lambda name: "gcm" not in name)  # Others cost twice as much.
+        security.key_types = known_keys.preferred(recorded_keys(route), route.names, security.key_types)
+
+    def auth_publickey(self, username: str, key: paramiko.PKey, event: Any = None) -> list[str]:
+        where, remedy, began = self._route.where, MASTER_REMEDY.format(self._route.name), time.monotonic()
+        try:
+            more = super().auth_publickey(username, key, event)
+        except paramiko.BadAuthenticationType as error:
+            allowed = ", ".join(error.allowed_types)
+            raise Unreachable(f"{where}it refuses keys for {username} and allows only {allowed}", remedy) from error
+        except paramiko.AuthenticationException as error:
+            if time.monotonic() - began >= timeouts.CONNECT:  # Paramiko has no other type for that.
+                raise TimeoutError("no answer to the key") from error
+            raise
+        if self.is_authenticated():
+            return []
+        if more == ["publickey"]:
+            remedy = f"name both keys with IdentityFile in ~/.ssh/config, or {remedy}"
+            raise Unreachable(f"{where}it requires a second key", remedy)
+        raise Unreachable(f"{where}it requires {' or '.join(more)} besides a key", remedy)
+
+
+class _KeyRequest(VerifiedConnection):
+    """A connection that ends as soon as the host has presented its key."""
+
+    def missing_host_key(self, client: paramiko.SSHClient, name: str, key: paramiko.PKey) -> None:
+        self.host_key = key.asbytes()
+        raise UntrustedHost(name)
+
+
+def presented_key(route: Route, gateway: Connection | None) -> bytes:
+    """Ask a host for its key, without offering credentials. The errors are those of `VerifiedConnection.log_in`."""
+    request = _KeyRequest(route, None)
+    with suppress(UntrustedHost):
+        request.log_in(gateway)
+    return request.host_key
+
+
+def _key_files(route: Route, key: str | None) -> list[str]:
+    return [name for name in dict.fromkeys([key, *route.keys]) if name and os.path.isfile(name)]
+
+
+def refusal(route: Route, key: str | None) -> Unreachable:
+    """Return the error for a login in which no key was accepted. `key` is that of the spec."""
+    keys = ", ".join([*_key_files(route, key), "the keys of ssh-agent"])
+    return Unreachable(
+        f"{route.where}it does not let {route.user} in with {keys}",
+        "check auth.ssh_user and auth.ssh_private_key; if the key has a passphrase, load it with ssh-add",
+    )
 
 
 def recorded_keys(route: Route) -> list[known_keys.KnownKey]:
@@ -138,9 +174,9 @@ def judge_host_key(route: Route, blob: bytes) -> known_keys.Verdict:
     return known_keys.judge(recorded_keys(route), route.names, blob)
 
 
-def check_host_key(route: Route, where: str, blob: bytes) -> None:
+def check_host_key(route: Route, blob: bytes) -> None:
     """Raise Unreachable unless the key that a host presents is on record for it."""
-    found, shown = judge_host_key(route, blob), known_keys.fingerprint(blob)
+    found, shown, where = judge_host_key(route, blob), known_keys.fingerprint(blob), route.where
     if found.known == "revoked":
         raise UntrustedHost(
             f"{where}its host key, {shown}, is revoked in {found.where}", "ask the administrator of that host"
@@ -156,83 +192,3 @@ def check_host_key(route: Route, where: str, blob: bytes) -> None:
         if found.where:  # ssh can verify a host certificate
             raise Unreachable(f"{unknown} ({found.where} trusts a certificate authority for it)", remedy)
         raise UntrustedHost(unknown, remedy)
-
-
-def authenticate(transport: paramiko.Transport, route: Route, where: str, key: str | None) -> None:
-    """Log in with a key of this machine.
-
-    Raises:
-        Unreachable: no key of this machine is accepted; LocalFault when it is this machine that lacks one.
-        OSError, EOFError, SSHException: the connection was lost.
-    """
-    with contextlib.closing(identities(route, key)) as ours:
-        if key is not None and any(fault.what == key and fault.wrong == MISSING for fault in ours.faults):
-            raise LocalFault(f"{where}auth.ssh_private_key {key} {MISSING}", "correct it, or leave it out")
-        refused = []
-        for name, one in ours.keys:
-            began = time.monotonic()
-            try:
-                more = transport.auth_publickey(route.user, one)
-            except paramiko.BadAuthenticationType as error:
-                why = f"{where}it refuses keys for {route.user} and allows only {', '.join(error.allowed_types)}"
-                raise Unreachable(why, MASTER_REMEDY.format(route.name)) from error
-            except paramiko.AuthenticationException as error:
-                if time.monotonic() - began >= timeouts.CONNECT:  # Paramiko has no other type for that.
-                    raise TimeoutError("no answer to the key") from error
-                refused.append(name)
-                if not transport.is_active():
-                    raise _refused(route, where, refused, ours, str(error)) from error
-                continue
-            except (paramiko.SSHException, OSError) as error:
-                if not hasattr(one, "agent"):
-                    raise
-                raise LocalFault(
-                    f"{where}ssh-agent does not sign with {name}: {error}",
-                    f"confirm or unlock it there; does `ssh {route.name}` work?",
-                ) from error
-            if transport.is_authenticated():
-                return
-            if more == ["publickey"]:
-                remedy = f"name both keys with IdentityFile in ~/.ssh/config, or {MASTER_REMEDY.format(route.name)}"
-                raise Unreachable(f"{where}it requires a second key", remedy)
-            raise Unreachable(f"{where}it requires {' or '.join(more)} besides a key", MASTER_REMEDY.format(route.name))
-        raise _refused(route, where, refused, ours, "")
-
-
-def _refused(route: Route, where: str, refused: list[str], ours: Identities, hung_up: str) -> Unreachable:
-    """Build the error for a login without an accepted key; unusable keys of this machine come first."""
-    faults = sorted(ours.faults, key=lambda fault: not fault.configured)
-    told = "; ".join(f"{fault.what} {fault.wrong}" for fault in faults)
-    if faults and (faults[0].configured or not refused):
-        others = f" ({len(refused)} other keys of this machine were refused)" if refused else ""
-        return LocalFault(f"{where}this machine cannot log in as {route.user}: {told}{others}", faults[0].remedy)
-    remedy = "check auth.ssh_user and auth.ssh_private_key, or load the key into ssh-agent"
-    if not refused:
-        return LocalFault(
-            f"{where}this machine has no key to log in with as {route.user}: no ssh-agent holds one, "
-            f"and none of {', '.join(route.keys)} exists",
-            remedy,
-        )
-    if hung_up and len(refused) > 3:
-        remedy = "it limits the number of attempts: name the right key in auth.ssh_private_key or by IdentitiesOnly"
-    said = f"it refused {', '.join(refused)}" + (f"; not tried: {told}" if told else "")
-    return Unreachable(f"{where}it does not let {route.user} in: {said}", remedy)
-
-
-def _direct(route: Route) -> socket.socket:
-    """Open a TCP connection to the first of a host's addresses that accepts one."""
-    found = socket.getaddrinfo(route.host, route.port, route.family, socket.SOCK_STREAM)
-    problem: OSError | None = None
-    for family, kind, protocol, _, address in found:
-        connection = socket.socket(family, kind, protocol)
-        try:
-            connection.settimeout(route.timeout)
-            if route.source:
-                connection.bind((route.source, 0))
-            connection.connect(address)
-            connection.settimeout(None)
-            return connection
-        except OSError as error:
-            connection.close()
-            problem = error
-    raise problem or OSError(f"no address of {route.host}")

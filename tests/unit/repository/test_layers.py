@@ -115,7 +115,7 @@ def _loaded(*imports: str) -> set[str]:
     return set(done.stdout.split())
 
 
-AWAY = {f"cluster.hosts.{name}" for name in ("identities", "transport", "login", "shell", "ssh", "ssh_config")} | {
+AWAY = {f"cluster.hosts.{name}" for name in ("transport", "login", "shell", "ssh", "ssh_config")} | {
     "cluster.hosts.openssh", "cluster.macos", "cluster.commands.trust"}
 
 

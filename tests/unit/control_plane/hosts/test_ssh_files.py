@@ -1,4 +1,4 @@
-"""What ssh keeps about hosts and keys, read as ssh reads it: known_hosts, the configuration, files of keys."""
+"""What ssh keeps about hosts and keys, read as ssh reads it: known_hosts and the configuration."""
 
 from __future__ import annotations
 
@@ -6,17 +6,13 @@ import base64
 import hashlib
 import hmac
 import shutil
-import socket
-import subprocess
 from pathlib import Path
 
 import pytest
 
 from kuiper.cluster.hosts import known_keys, ssh_config
-from kuiper.cluster.hosts.identities import UnusableKey, identities, load
 from kuiper.cluster.hosts.known_keys import judge, parse, preferred, read
 from kuiper.cluster.hosts.ssh_config import LocalFault, route
-from kuiper.errors import HostError
 
 needs_ssh = pytest.mark.skipif(shutil.which("ssh") is None, reason="there is no ssh")
 
@@ -137,12 +133,12 @@ def test_the_way_is_ssh_s_own(home: Path) -> None:
     assert (outer.user, outer.jump.name, outer.jump.through) == ("eve", "bastion", None)
     assert route("bastion").jump is None
     piped = route("piped")
-    assert (piped.command, piped.jump) == ("nc 10.0.0.piped 22 -l bob", None)
+    assert (piped.command, piped.jump) == ("nc %h %p -l %r", None) and piped.needs_ssh
     alias = route("alias")
     assert (alias.host, alias.port, alias.names) == ("Node.Example.org".lower(), 2222, ("the-cluster",))
     assert alias.known_hosts[:2] == (home / ".ssh" / "lab_hosts", Path("/dev/null"))
-    assert alias.keys == (f"{home}/.ssh/bob@node.example.org",) and alias.identities_only and not alias.agent
-    assert (alias.timeout, alias.family) == (3.0, socket.AF_INET6)
+    assert alias.keys == (f"{home}/.ssh/bob@node.example.org",) and included.uses_agent and not alias.uses_agent
+    assert alias.timeout == 3.0 and alias.needs_ssh and not included.needs_ssh
     assert route("fd00::5", port=2222).names == ("[fd00::5]:2222", "fd00::5")
     with pytest.raises(LocalFault, match="is not put into a ProxyCommand|invalid"):
         route("piped", user="x;touch${IFS}hacked")
@@ -183,47 +179,3 @@ def test_an_ssh_that_cannot_say_is_done_without(home: Path, monkeypatch: pytest.
     monkeypatch.setenv("PATH", f"{home}:/usr/bin:/bin")
     (home / ".ssh" / "config").write_text("Host x\n  HostName 10.0.0.9\n  Port 2200\n")
     assert (route("x").host, route("x").port) == ("10.0.0.9", 2200)
-
-
-def keygen(path: Path, *words: str) -> Path:
-    subprocess.run(["ssh-keygen", "-q", "-N", "", "-f", str(path), *words], check=True)
-    return path
-
-
-@needs_ssh
-def test_keys_that_cannot_be_used_are_named(home: Path) -> None:
-    good = keygen(home / "good", "-t", "ed25519")
-    assert len(list(load(str(good)))) == 1
-    keygen(home / "open.pem", "-t", "rsa", "-b", "2048", "-m", "PEM")
-    assert len(list(load(str(home / "open.pem")))) == 1
-    for name, words in (("locked", ["-t", "ed25519"]), ("locked.pem", ["-t", "rsa", "-b", "2048", "-m", "PEM"])):
-        keygen(home / name, *words)
-        subprocess.run(["ssh-keygen", "-q", "-p", "-P", "", "-N", "secret", "-f", str(home / name)], check=True,
-                       stdout=subprocess.DEVNULL)
-    for name, content in {
-        "garbage": b"\x00\xff garbage", "empty": b"", "putty": b"PuTTY-User-Key-File-3: ssh-ed25519\n",
-        "public": (home / "good.pub").read_bytes(), "cut": good.read_bytes()[:200],
-        "dsa": b"-----BEGIN DSA PRIVATE KEY-----\nMIIB\n-----END DSA PRIVATE KEY-----\n",
-    }.items():  # fmt: skip
-        (home / name).write_bytes(content)
-    (home / "folder").mkdir()
-    for name, wrong in {
-        "garbage": "is no private key", "empty": "is no private key", "putty": "PuTTY", "public": "is a public key",
-        "cut": "is damaged", "dsa": "DSA", "locked": "is encrypted", "locked.pem": "is encrypted",
-        "folder": "Is a directory",
-    }.items():  # fmt: skip
-        with pytest.raises(UnusableKey, match=wrong) as caught:
-            list(load(str(home / name)))
-        assert caught.value.remedy
-
-
-@needs_ssh
-def test_an_agent_that_does_not_answer_is_named(home: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setenv("SSH_AUTH_SOCK", str(home / "gone"))
-    found = identities(route("included"), str(keygen(home / "id", "-t", "ed25519")))
-    assert [name for name, _ in found.keys] == [str(home / "id")]
-    assert [fault.what for fault in found.faults] == [f"ssh-agent at {home / 'gone'}"]
-    monkeypatch.delenv("SSH_AUTH_SOCK")
-    found = identities(route("included"), str(home / "none"))
-    assert [(fault.wrong, fault.configured) for fault in found.faults] == [("is not there", True)]
-    assert issubclass(LocalFault, HostError)
