@@ -66,25 +66,7 @@ def main(folders: list[str]) -> int:
         signal.signal(number, lambda number, _: signals.add(number))
     if restarts and not recovers:  # as at its first start: only `renew` makes a run ready for another one
         subprocess.call(["scontrol", "update", "JobId=" + job, "Requeue=0"])
-    settled, silence = not recovers, Silence(folders)
-    for ended in start_tasks(here, folders):
-        while not select.select([ended], [], [], POLL)[0]:
-            if recovers and not signals and (silence.has_lost_process() or has_died(server)):
-                requeue_after_loss(folders, job, restarts, signals)
-            attend(folders, signals)
-            if not settled and signal.SIGTERM in signals:  # now, because Slurm may kill the script before its tasks end
-                settled = True
-                cause = cause_of_end(server, job, logged)  # A requeue makes Slurm forget a preemption.
-                if continues(server, job, restarts):
-                    note_interruption(server, job, restarts, cause or REQUEUE)
-                else:
-                    for folder in folders:
-                        remove(folder, "secrets.json")
-        os.close(ended)
-        if recovers and not signals and has_died(server):  # srun ends all tasks if it notices a lost node
-            requeue_after_loss(folders, job, restarts, signals)
-        if signal.SIGTERM not in signals and not any(has(server, name) for name in STATE_FILES):
-            write_end(server, "not started", CANNOT_START, "srun failed: see slurm.log")  # or workers would wait for it
+    supervise(here, folders, job, restarts, logged, signals)
     # In the grace time of a preemption only the tasks get SIGTERM. They have then cleaned up themselves.
     if signal.SIGTERM not in signals and not (recovers and interrupted(server) and signal.SIGUSR1 not in signals):
         clean_up(here, job, run_id)
@@ -105,6 +87,30 @@ def main(folders: list[str]) -> int:
     elif recovers and not end:
         note_interruption(server, job, restarts, cause or REQUEUE)
     return 1
+
+
+def supervise(here: list[str], folders: list[str], job: str, restarts: int, logged: int, signals: set[int]) -> None:
+    """Start the tasks, and react to signals and lost processes until all tasks have ended."""
+    server, recovers = folders[0], REQUEUES in os.environ
+    settled, silence = not recovers, Silence(folders)
+    for ended in start_tasks(here, folders):
+        while not select.select([ended], [], [], POLL)[0]:
+            if recovers and not signals and (silence.has_lost_process() or has_died(server)):
+                requeue_after_loss(folders, job, restarts, signals)
+            attend(folders, signals)
+            if not settled and signal.SIGTERM in signals:  # now, because Slurm may kill the script before its tasks end
+                settled = True
+                cause = cause_of_end(server, job, logged)  # A requeue makes Slurm forget a preemption.
+                if continues(server, job, restarts):
+                    note_interruption(server, job, restarts, cause or REQUEUE)
+                else:
+                    for folder in folders:
+                        remove(folder, "secrets.json")
+        os.close(ended)
+        if recovers and not signals and has_died(server):  # srun ends all tasks if it notices a lost node
+            requeue_after_loss(folders, job, restarts, signals)
+        if signal.SIGTERM not in signals and not any(has(server, name) for name in STATE_FILES):
+            write_end(server, "not started", CANNOT_START, "srun failed: see slurm.log")  # or workers would wait for it
 
 
 class Silence:

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from typing import Any
 
 from kuiper.analysis.bands import BANDS, default_band
@@ -56,25 +56,30 @@ def headline(curves: Sequence[Curve], measured: str = "", view: View = WHOLE) ->
             title += f" ({_with_parameter(conf['attack'], 'attack', different, names)})"
     elif nodes and "num_workers" not in different:
         facts.append(f"{nodes} nodes")
+    facts += _about_lines(curves, view, None if "seed" in different else conf.get("seed"))
+    return title, SEPARATOR.join(fact for fact in facts if fact)
+
+
+def _about_lines(curves: Sequence[Curve], view: View, shared_seed: int | None) -> Iterator[str]:
+    """Yield the parts of a subtitle that explain the lines, bands and marks."""
     counts = sorted({len(curve.runs) for curve in curves})
     if counts[-1] > 1:
-        facts.append(f"mean of {' or '.join(map(str, counts))} seeds{BANDS[view.band or default_band(curves)]}")
-    elif "seed" in conf and "seed" not in different and not any(curve.runs[0].is_foreign for curve in curves):
-        facts.append(f"seed {conf['seed']}")
+        yield f"mean of {' or '.join(map(str, counts))} seeds{BANDS[view.band or default_band(curves)]}"
+    elif shared_seed is not None and not any(curve.runs[0].is_foreign for curve in curves):
+        yield f"seed {shared_seed}"
     if any(curve.worst for curve in curves):
         side = "up" if curves[0].score.lower_is_better else "down"
         worst = "thin line: the worst" if counts[-1] > 1 or view.band == "none" else f"band: {side} to the worst"
-        facts.append(f"line: mean over honest peers, {worst}")
+        yield f"line: mean over honest peers, {worst}"
     runs = [run for curve in curves for run in curve.runs]
     if early := sum(run.has_ended_early for run in runs):
-        facts.append(f"{early} of {len(runs)} runs ended early" if len(runs) > 1 else "ended early")
+        yield f"{early} of {len(runs)} runs ended early" if len(runs) > 1 else "ended early"
     if view.target is not None:
-        facts.append(f"horizontal line: the target, {view.target:g} {curves[0].score.unit}".rstrip())
-        facts.append("outlined markers: mean cost of reaching it")
+        yield f"horizontal line: the target, {view.target:g} {curves[0].score.unit}".rstrip()
+        yield "outlined markers: mean cost of reaching it"
     if view.time:
-        facts.append(time_text([curve.runs[0] for curve in curves], view.time))
-    facts += [start_note(curves, view), marks_note(curves)]
-    return title, SEPARATOR.join(fact for fact in facts if fact)
+        yield time_text([curve.runs[0] for curve in curves], view.time)
+    yield from (start_note(curves, view), marks_note(curves))
 
 
 def capitalised(text: str) -> str:

@@ -46,11 +46,7 @@ def experiment_of(runs: Sequence[RunRecords], record: StudyRecord | None) -> dic
     for key in former_axes:
         label = newest.cell[key]
         conf = laid(conf, methods[label] if key == METHOD and methods else {key: known[key, label]}, groups)
-    if any(run.config["job"].get("extended") for run in runs):
-        conf |= {key: _shared(runs, key, value) for key, value in some(conf, LENGTHS).items()}
-    for key in ("script.scores", "primary_metric") if newest.kind.prints_scores else ():  # A submit may edit them.
-        if current := _shared(runs, key, None):
-            conf = laid(conf, {key: current}, groups)
+    conf = _with_later_edits(conf, runs)
     study = _study(written["study"] or {}, record or StudyRecord("", axes, cells={"": newest.cell}), known)
     if methods and METHOD in axes:
         of_method = {run: cell_of(run, record)[METHOD] for run in runs}
@@ -69,6 +65,17 @@ def experiment_of(runs: Sequence[RunRecords], record: StudyRecord | None) -> dic
         conf = laid(conf, {key: None}, groups)
         del conf[key]
     return {"study": study if axes else None, "job_conf": conf}
+
+
+def _with_later_edits(conf: dict[str, Any], runs: Sequence[RunRecords]) -> dict[str, Any]:
+    """Return a job_conf with the length that `resume` has given the runs, and with a script's current scores."""
+    newest = runs[0].job
+    if any(run.config["job"].get("extended") for run in runs):
+        conf |= {key: _shared(runs, key, value) for key, value in some(conf, LENGTHS).items()}
+    for key in ("script.scores", "primary_metric") if newest.kind.prints_scores else ():  # A submit may edit them.
+        if current := _shared(runs, key, None):
+            conf = laid(conf, {key: current}, newest.project.folder / "groups")
+    return conf
 
 
 def without_variables(value: Any, runs: Sequence[RunRecords], key: str = "") -> Any:
@@ -164,13 +171,7 @@ def _study(written: Mapping[str, Any], record: StudyRecord, known: Mapping[tuple
         rows = {tuple(cell[key] for key in names): None for cell in cells}
         rows = {row: None for row in zip(*(record.axes[key] for key in names), strict=False) if row in rows} | rows
         axes.append({key: [known.get((key, row[at]), row[at]) for row in rows] for at, key in enumerate(names)})
-    every = Study(tuple(Axis(axis, dict.fromkeys(axis, ())) for axis in axes)).cells
     wanted = [{key: known.get((key, cell[key]), cell[key]) for key in keys} for cell in cells]
-    unwanted, exclude = [cell.settings for cell in every if cell.settings not in wanted], []
-    for rule in [*(some(rule, keys) for rule in written.get("exclude") or ()), *unwanted]:
-        if any(matches(rule, cell) for cell in unwanted) and not any(matches(rule, cell) for cell in wanted):
-            exclude.append(rule)
-            unwanted = [cell for cell in unwanted if not matches(rule, cell)]
     searched = some(search, ("space", "by", "worst_over"))
     if tune_on := search.get("tune_on"):
         searched["tune_on"] = {key: [known.get((key, text), text) for text in tune_on[key]] for key in tune_on}
@@ -178,8 +179,21 @@ def _study(written: Mapping[str, Any], record: StudyRecord, known: Mapping[tuple
     study = {
         "together": [axis for axis in axes if len(axis) > 1],
         "grid": {key: axis[key] for axis in axes if len(axis) == 1 for key in axis},
-        "exclude": exclude,
+        "exclude": _exclusions(axes, wanted, [some(rule, keys) for rule in written.get("exclude") or ()]),
         "tune": record.tune,
         "search": search and options | {"trials": len(search["candidates"])} | searched,
     }
     return {key: value for key, value in {**written, **study}.items() if value}
+
+
+def _exclusions(
+    axes: Sequence[dict[str, list[Any]]], wanted: Sequence[dict[str, Any]], written: Sequence[dict[str, Any]]
+) -> list[dict[str, Any]]:
+    """Return rules that leave only the wanted cells of a grid. Written rules are kept where they fit."""
+    every = Study(tuple(Axis(axis, dict.fromkeys(axis, ())) for axis in axes)).cells
+    unwanted, exclude = [cell.settings for cell in every if cell.settings not in wanted], []
+    for rule in [*written, *unwanted]:
+        if any(matches(rule, cell) for cell in unwanted) and not any(matches(rule, cell) for cell in wanted):
+            exclude.append(rule)
+            unwanted = [cell for cell in unwanted if not matches(rule, cell)]
+    return exclude

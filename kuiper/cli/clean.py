@@ -73,10 +73,7 @@ def clean(
         note(f"kept: the runs of {names} that are still in use (`kuiper clean JOB` removes them)")
     anything = bool(found.runs or found.checkpoints or found.code or found.leftovers)
     if not as_json and not quiet:
-        nothing = "nothing can be removed yet" if found.failures else f"nothing unused is older than {older_than}"
-        if checkpoints and not found.failures:
-            nothing = "no run that has succeeded" + (f" {older_than} ago" if age else "") + " has checkpoints to remove"
-        say("\n".join(_text(found)) or nothing)
+        say("\n".join(_text(found)) or _why_nothing(found, checkpoints, older_than))
     elif not dry_run:  # Results are never removed without being named first.
         for old in found.runs:
             note(f"to be removed: {old.job.job_name} {old.job.run_id}  {old.state}")
@@ -147,6 +144,14 @@ def _text(found: Removable) -> Iterator[str]:
     for host, ids in found.unknown_runs.items():
         named = [f"{run} from {found.submitters[run]}" if run in found.submitters else run for run in ids]
         yield f"(kept: runs on {host} that are not on record here: {', '.join(named)})"
+
+
+def _why_nothing(found: Removable, only_checkpoints: bool, older_than: str) -> str:
+    if found.failures:
+        return "nothing can be removed yet"
+    ago = f" {older_than} ago" if _seconds(older_than) else ""
+    no_checkpoints = f"no run that has succeeded{ago} has checkpoints to remove"
+    return no_checkpoints if only_checkpoints else f"nothing unused is older than {older_than}"
 
 
 def _data(found: Removable) -> dict[str, Any]:

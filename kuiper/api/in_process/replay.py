@@ -88,28 +88,15 @@ def replay(
     kind = kind_of(config)
     kind.require(kind.has_checkpoints, "replay it", f"`kuiper retry {config['job']['run_id']}` runs it again")
     config = config if "task" in config["conf"] else upgraded_config(config)
-    for key in ("central_dp", "local_dp"):
-        if config["conf"].get(key, {}).get("randomness") == "system":
-            remedy = f"submit the spec with `-o {key}.randomness=seed`, and replay that run"
-            raise SpecError(f"is system in {run}, so its draws cannot be repeated", remedy, key=f"{key}.randomness")
-    if not state.events("start"):
-        raise SpecError(
-            f"{run} has no record in {FIRST}/metrics.jsonl", "`kuiper collect` fetches it, if it has trained"
-        )
-    trained = max((event["step"] for event in state.events("step")), default=0) if state.events("end") else 0
-    if 0 < (length := config["conf"]["steps"] or config["conf"]["rounds"] or trained) < step:
-        raise UsageError(f"--from-step is {step}, and {run} has a length of {length}", f"give at most {length}")
+    _require_repeatable(str(run), config["conf"], state, step)
     is_trusted = job is not None and not job.is_from_artifact
     allowed = [prefix.rstrip(".") + "." for prefix in (*allow, *(config["job"]["allow"] if is_trusted else ()))]
-    beside = Path.cwd()
     if not is_trusted:
         refuse_untrusted(config["conf"], allowed, is_artifact=job is not None)
     if job and job.is_from_artifact and config["job"].get("parent") and not (paths.folder / PARENT).is_dir():
         remedy = "the author can add it with `collect --checkpoints`"
         raise SpecError(f"{run} is a fork, and the artifact lacks the checkpoint that it began from", remedy)
-    if job and allowed:  # the original files, for breakpoints; or else the run's copy
-        code = record_of(job)
-        beside = Path(code["beside"] if Path(code.get("beside") or "?").is_dir() else config["job"]["spec_folder"])
+    beside = _folder_of_modules(job, config) if job and allowed else Path.cwd()
     recorded = read_json(paths.environment) or state.json("../environment.json")
     found = [recorded, *(state.json("environment.json", name) for name in state.folders)]
     on_gpu = any(each.get("device", "cpu") != "cpu" for each in found)
@@ -130,12 +117,7 @@ def replay(
         first = first or config["job"].get("parent", {}).get("step", 0)
         result = Replayed(config["job"]["run_id"], registry.unit(config["conf"]), first, [], None, caveats)
         result.edited = edited_files(paths.log_path.parent, paths.folder)
-        for host in sorted(state.unreachable):
-            tell(f"warning: {host} cannot be reached, so only the files that were collected from it are used")
-        tell(f"replaying {result.run_id} from " + (f"{result.unit} {first}" if first else "the beginning"))
-        for caveat in caveats:
-            if caveat != UNKNOWN_CPU:  # Equal results are still likely, so it is only shown beside a difference.
-                tell(f"equal results cannot be expected: {caveat}")
+        _announce(result, sorted(state.unreachable), tell)
         variables = recorded.get("variables") or {}
         name = "ATEN_CPU_CAPABILITY"
         stack.enter_context(interpreter.borrowed({name: variables[name]} if variables.get(name) else {}))
@@ -156,6 +138,36 @@ def replay(
             raise failure
         comparison.finish()
     return result
+
+
+def _require_repeatable(run: str, conf: Mapping[str, Any], state: RunState, step: int) -> None:
+    """Raise an error if a run's draws cannot be repeated, or if it has no record or no such step."""
+    for key in ("central_dp", "local_dp"):
+        if conf.get(key, {}).get("randomness") == "system":
+            remedy = f"submit the spec with `-o {key}.randomness=seed`, and replay that run"
+            raise SpecError(f"is system in {run}, so its draws cannot be repeated", remedy, key=f"{key}.randomness")
+    if not state.events("start"):
+        raise SpecError(
+            f"{run} has no record in {FIRST}/metrics.jsonl", "`kuiper collect` fetches it, if it has trained"
+        )
+    trained = max((event["step"] for event in state.events("step")), default=0) if state.events("end") else 0
+    if 0 < (length := conf["steps"] or conf["rounds"] or trained) < step:
+        raise UsageError(f"--from-step is {step}, and {run} has a length of {length}", f"give at most {length}")
+
+
+def _folder_of_modules(job: Job, config: Mapping[str, Any]) -> Path:
+    """Return the folder of the user's original files, for breakpoints; or else that of the run's copy."""
+    original = record_of(job).get("beside")
+    return Path(original if original and Path(original).is_dir() else config["job"]["spec_folder"])
+
+
+def _announce(result: Replayed, unreachable: Sequence[str], tell: Tell) -> None:
+    for host in unreachable:
+        tell(f"warning: {host} cannot be reached, so only the files that were collected from it are used")
+    tell(f"replaying {result.run_id} from " + (f"{result.unit} {result.first}" if result.first else "the beginning"))
+    for caveat in result.caveats:
+        if caveat != UNKNOWN_CPU:  # Equal results are still likely, so it is only shown beside a difference.
+            tell(f"equal results cannot be expected: {caveat}")
 
 
 def _missing_input(conf: Mapping[str, Any], error: BaseException) -> SpecError | None:
