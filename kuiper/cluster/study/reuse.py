@@ -32,6 +32,7 @@ from kuiper.cluster.study.input_files import CHANGED, InputFiles
 from kuiper.cluster.study.new_scores import apply_scores, can_read_again, has_other_scores
 from kuiper.cluster.study.run_index import RunIndex, WantedJob, hashes_today
 from kuiper.compat.changed_defaults import changed_default
+from kuiper.compat.keys import comparable
 from kuiper.errors import HostError
 from kuiper.identity.code_digest import NOT_THE_USERS
 from kuiper.identity.configuration import differing, placement
@@ -214,9 +215,9 @@ def _doubt(job: Job) -> str:
 def _other_settings(job: Job, spec: Spec, config: Mapping[str, Any]) -> list[str]:
     """Name the keys that do not change the result, but that a resumed run would keep at their earlier values."""
     stored = config_of(job)
-    before = {**(read_json(job.paths.setup) or {}).get("spec", {}), **stored["conf"]}
+    before = {**(read_json(job.paths.setup) or {}).get("spec", {}), **comparable(stored["conf"])}
     before["study.search"] = stored["job"].get("pause_at")
-    before, now = json.loads(json.dumps([before, {**setup_keys(spec), **config["conf"]}], default=str))
+    before, now = json.loads(json.dumps([before, {**setup_keys(spec), **comparable(config["conf"])}], default=str))
     if "slurm" in spec.launcher and "slurm" in stored["job"].get("launcher", {}):
         old, new = request_of(stored["job"]["launcher"]), request_of(spec.launcher)
         is_built_for_gpus = new.may_have_gpus and (now.get("environment", "none") != "none" or now.get("requirements"))
