@@ -60,11 +60,11 @@ def ask_for_values(draft: Draft, conf: dict[str, Any]) -> None:
         draft.report("aggregator", message, remedy, "aggregator=median")
         conf["aggregator"] = None
     is_open = "fragments" in built_in and "local_steps" not in draft.choice("algorithm").parameters
-    if is_open and conf["steps"] and conf["steps"] <= algorithm["local_steps"] and algorithm["fragments"] == 1:
-        message = (
-            f"is {algorithm['local_steps']} by default, so these {conf['steps']} steps synchronize only at the end"
-        )
-        fewer = max(conf["steps"] // 12, 1)
+    steps = conf["steps"] or 0  # The steps of `epochs` depend on the data.
+    if is_open and (steps or conf["epochs"]) and steps <= algorithm["local_steps"] and algorithm["fragments"] == 1:
+        length = f"these {steps} steps" if steps else f"{conf['epochs']} epochs may"
+        message = f"is {algorithm['local_steps']} by default, so {length} synchronize only at the end"
+        fewer = max(steps // 12, 1) if steps else 20
         draft.report(
             "algorithm.local_steps", message, f"write a value, such as {fewer}", f"algorithm.local_steps={fewer}"
         )

@@ -63,6 +63,7 @@ def test_f_in_gossip_is_the_most_attackers_beside_an_honest_node(keys, stored, u
 @pytest.mark.parametrize(("keys", "key", "word", "answer"), [
     ({"schedule": "multistep"}, "milestones", "missing", {"schedule": {"multistep": {"milestones": [30]}}}),
     ({"algorithm": "diloco"}, "algorithm.local_steps", "500", {"algorithm": {"diloco": {"local_steps": 500}}}),
+    ({"algorithm": "diloco", "steps": None, "epochs": 3}, "algorithm.local_steps", "3 epochs", {"algorithm": {"diloco": {"local_steps": 5}}}),
     ({"algorithm": "diloco", "steps": 500}, "algorithm.local_steps", "500", {"steps": 501}),
     *(({"algorithm": name}, "compressor", name, {"compressor": "none"}) for name in ("choco", "deep_squeeze")),
     *(({"algorithm": name, "num_byzantine": 2}, "aggregator", "2 attackers", {"aggregator": "average"})
