@@ -38,7 +38,7 @@ from tests.support.simulating import simulate
 
 pytestmark = pytest.mark.usefixtures("forked_jobs")
 
-EXACT = "-o", "rounds=400"
+EXACT = "-o", "rounds=400", "-o", "algorithm.local_steps=5"
 
 
 def run(*words: str, code: int = 0) -> subprocess.CompletedProcess[str]:
@@ -92,7 +92,7 @@ def stop_elsewhere_and_resume(server: LabHost) -> tuple[dict[str, Any], int]:
 
 def assert_undisturbed(job: dict[str, Any], stopped: int, folder: Path) -> None:
     assert only(run("wait", "demo", "--json"))["degraded"] == []
-    conf = yaml.safe_load(readme_spec())["job_conf"] | {"rounds": 400}
+    conf = yaml.safe_load(readme_spec())["job_conf"] | {"rounds": 400, "algorithm": {"fedavg": {"local_steps": 5}}}
     expected = trajectory(simulate(folder / "alone", conf))["evaluations"]
     assert trajectory(job["run_dir"])["evaluations"] == expected
     assert events(job["run_dir"], "resumed")[-1]["step"] == stopped

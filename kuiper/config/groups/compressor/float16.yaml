@@ -1,4 +1,4 @@
 _target_: kuiper.compression.float16
-_doc_: casts to float16 (11-bit precision, maximum 65504); equivalent to row_dtype float16
+_doc_: casts to float16 (11-bit precision, maximum 65504)
 _copies_: {temporary: 1}
 _source_: IEEE 754
