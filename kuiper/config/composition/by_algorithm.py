@@ -62,7 +62,7 @@ def ask_for_values(draft: Draft, conf: dict[str, Any]) -> None:
     is_open = "fragments" in built_in and "local_steps" not in draft.choice("algorithm").parameters
     steps = conf["steps"] or 0  # The steps of `epochs` depend on the data.
     if is_open and (steps or conf["epochs"]) and steps <= algorithm["local_steps"] and algorithm["fragments"] == 1:
-        length = f"these {steps} steps" if steps else f"{conf['epochs']} epochs may"
+        length = f"these {steps} steps" if steps else f"{conf['epochs']:g} epochs may"
         message = f"is {algorithm['local_steps']} by default, so {length} synchronize only at the end"
         fewer = max(steps // 12, 1) if steps else 20
         draft.report(

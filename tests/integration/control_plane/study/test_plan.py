@@ -89,7 +89,7 @@ def test_an_interrupted_job_continues_while_its_configuration_runs_under_another
     assert [event["step"] for event in events(job["run_dir"], "resumed")] == [4]
 
 
-@pytest.mark.parametrize("event", ["move", "script", "purge", "late import", "description"])
+@pytest.mark.parametrize("event", ["move", "script", "purge", "late import", "metadata"])
 def test_an_interrupted_job_continues_after_what_cannot_change_its_result(event: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     (project := tmp_path / "project").mkdir()
     (broken := tmp_path / "broken").touch()
@@ -104,10 +104,10 @@ def test_an_interrupted_job_continues_after_what_cannot_change_its_result(event:
     broken.unlink()
     if event == "move":
         monkeypatch.chdir(project.rename(tmp_path / "moved"))
-    elif event == "description":  # An earlier release described a built-in choice in other words.
+    elif event == "metadata":  # An earlier release gave a parameter of a built-in choice another bound.
         [stored] = project.glob("logs/rules/*/2*/config.yaml")
-        assert "_doc_: stochastic" in (text := stored.read_text())
-        stored.write_text(text.replace("_doc_: stochastic", "_doc_: plain stochastic"))
+        assert "momentum: [1.0e-06," in (text := stored.read_text())
+        stored.write_text(text.replace("momentum: [1.0e-06,", "momentum: [1.0e-07,"))
     else:
         (project / ("second_helper.py" if event == "late import" else "figures.py")).write_text("EDITED = True\n")
     for purged in ("spec/fails.py", "kuiper/run.py", "files.json") if event == "purge" else ():
