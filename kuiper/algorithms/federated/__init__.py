@@ -1,6 +1,5 @@
 """Federated learning: selected clients train locally, and a server aggregates their updates."""
 
-from kuiper.algorithms.federated.base import FederatedMethod
 from kuiper.algorithms.federated.clients import summable
 from kuiper.algorithms.federated.fedavg import FedAvg
 from kuiper.algorithms.federated.fedbuff import FedBuff
@@ -16,7 +15,6 @@ __all__ = [
     "FedDyn",
     "FedNova",
     "FedProx",
-    "FederatedMethod",
     "QFedAvg",
     "Scaffold",
     "summable",

@@ -8,7 +8,7 @@ from typing import Any
 
 from kuiper import registry
 from kuiper.algorithms.base import Algorithm
-from kuiper.algorithms.federated import FederatedMethod
+from kuiper.algorithms.federated import FedAvg
 from kuiper.algorithms.parts import JobParts
 from kuiper.attacks.adversary import Adversary
 from kuiper.attacks.poisoning import window
@@ -44,7 +44,7 @@ def private_tensors(settings: Settings, model: FlatModel) -> list[str]:
     method: Any = algorithm.func
     if not hasattr(method, "private_tensors"):
         return []
-    if not issubclass(method, FederatedMethod):
+    if not issubclass(method, FedAvg):
         raise SpecError("only federated algorithms can have private tensors", "derive it from FedAvg", key="algorithm")
     by_last_call = PRIVATE_HEAD.is_missing_from(settings.config)
     calls = model.calls if by_last_call else in_forward_order(model.calls, model.forward_calls)
