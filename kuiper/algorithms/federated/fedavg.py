@@ -26,7 +26,6 @@ from kuiper.algorithms.federated.clients import Clients, summable
 from kuiper.algorithms.federated.own_cohorts import OwnCohorts
 from kuiper.algorithms.federated.private_rounds import LocalBudget, PrivateRounds
 from kuiper.algorithms.federated.root_client import RootClient
-from kuiper.algorithms.federated.statistics import rebased
 from kuiper.algorithms.local_work import ASSUMED_PASSES, note_misjudged
 from kuiper.algorithms.parts import JobParts
 from kuiper.algorithms.server import Server
@@ -323,10 +322,21 @@ class FedAvg(Clients):
                     yield self._rebased(server, counted)
 
     def _rebased(self, server: Server, updates: Gathered) -> Gathered:
+        """Return updates whose running statistics are measured from those of the server's model.
+
+        An update is a change from the weights that its client began with. If those were older or sent to this client
+        alone, adding the change gives statistics that no client has measured, and may make a variance negative.
+        """
         if not self._rebases or not len(updates.nodes):
             return updates
-        starts = [start for start, _ in self._origins(server.step, updates)]
-        return rebased(updates, starts, server.theta, self.job.learner.statistics)
+        theta, columns = server.theta, self.job.learner.statistics
+        starts = [start[columns].to(theta.device) for start, _ in self._origins(server.step, updates)]
+        offsets = torch.stack(starts) - theta[columns]
+        if not offsets.any():
+            return updates
+        rows = updates.rows.clone()  # Error feedback and `server_update` need the updates as they were sent.
+        rows[:, columns] += offsets
+        return replace(updates, rows=rows)
 
     def _opened(self, link: Link, step: int, answers: Gathered) -> Gathered:
         """Return answers without their attachments. Their uploads go to the user's server."""
