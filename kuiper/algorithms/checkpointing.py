@@ -8,6 +8,7 @@ from typing import Any, Protocol
 import numpy as np
 import torch
 
+from kuiper.algorithms.client_states import ClientStates
 from kuiper.algorithms.inheritance import Inheritance
 from kuiper.algorithms.parts import JobParts
 from kuiper.boundary import calling
@@ -31,20 +32,6 @@ class Stateful(Protocol):
     """A part of a job with a state between steps, which a checkpoint holds."""
 
     state: State
-
-
-class SparseState(Stateful, Protocol):
-    """State that is stored only for the nodes that have trained, see `kuiper.algorithms.federated.client_states`."""
-
-    fresh: State
-
-    def keep(self, nodes: np.ndarray, state: State) -> None: ...
-
-    def restore(self, nodes: list[int], name: str, stored: StoredTensor) -> None: ...
-
-    def trained(self, nodes: np.ndarray) -> np.ndarray: ...
-
-    def rows(self, nodes: np.ndarray) -> dict[str, TensorRows]: ...
 
 
 PartsOf = Callable[[str, np.ndarray], Mapping[str, Stateful]]
@@ -99,7 +86,7 @@ class Checkpointer:
         values = found.pop(_VALUES, None)
         return found | ({} if values is None else decode(bytearray(values.cpu().numpy().data), self._device))
 
-    def restore_sparse(self, link: Link, states: SparseState, parts_of: PartsOf) -> None:
+    def restore_sparse(self, link: Link, states: ClientStates, parts_of: PartsOf) -> None:
         """Restore the parts of the role `work`, and its state node by node.
 
         Older checkpoints have a row for every node. Rows that equal the fresh state are left out.
@@ -172,7 +159,7 @@ class Checkpointer:
             )
         return ["optimizer of node"] if source.changes("optimizer*") and states.drop("optimizer", self._device) else []
 
-    def save_sparse(self, link: Link, step: int, states: SparseState, parts_of: PartsOf) -> None:
+    def save_sparse(self, link: Link, step: int, states: ClientStates, parts_of: PartsOf) -> None:
         """Hand in the state of the block's nodes that have trained, if a checkpoint is due."""
         if self._due("work", step) is not None:
             nodes, parts_of = states.trained(link.nodes), _with_untrained(parts_of, states)
@@ -259,7 +246,7 @@ class Checkpointer:
         return own if prefix == NODES else {name: each.read().to(device) for name, each in own.items()}
 
 
-def _with_untrained(parts_of: PartsOf, states: SparseState) -> PartsOf:
+def _with_untrained(parts_of: PartsOf, states: ClientStates) -> PartsOf:
     return lambda role, nodes: {**parts_of(role, nodes), "untrained clients' ": states}
 
 

@@ -20,7 +20,7 @@ _REMEDIES = {
     "kuiper.learner.evaluation": _EVALUATION,
     "kuiper.learner.engines": _TRAINING,
     "kuiper.learner.node_states": _STATES,
-    "kuiper.algorithms.federated.client_states": _STATES,
+    "kuiper.algorithms.client_states": _STATES,
     "kuiper.runtime.build.model": "while trying the model: lower `batch_size`, or choose a smaller `model`",
     "kuiper.runtime.checks.plain_loop": "in the self-check: lower `batch_size`, or write `self_check: false`",
     "kuiper.runtime.checks.score_check": "in the self-check: write `self_check: false`",

@@ -22,7 +22,7 @@ from kuiper._base.memory.buffers import empty, release
 from kuiper._base.memory.pieces import is_large
 from kuiper._base.roles import SERVER
 from kuiper.algorithms.attachments import attached
-from kuiper.algorithms.federated.client_states import ClientStates
+from kuiper.algorithms.client_states import ClientStates
 from kuiper.algorithms.federated.exchanges import Exchanges
 from kuiper.algorithms.federated.scoring import ClientScoring
 from kuiper.algorithms.local_rounds import Updates as Updates

@@ -17,8 +17,8 @@ from kuiper._base.roles import SERVER, WORKER
 from kuiper._base.score import CLIENTS
 from kuiper._base.score.names import NODES
 from kuiper._base.score.undefined import mean_over_nodes
+from kuiper.algorithms.client_states import ClientStates
 from kuiper.algorithms.evaluation import Evaluator, digest
-from kuiper.algorithms.federated.client_states import ClientStates
 from kuiper.algorithms.own_server import OwnServer
 from kuiper.algorithms.sent_weights import SentWeights
 from kuiper.boundary.messages import EMPTY, MAX_BYTES, check, pack, unpack

@@ -11,7 +11,7 @@ import pytest
 import torch
 from safetensors.torch import load_file
 
-from kuiper.algorithms.federated.client_states import ClientStates
+from kuiper.algorithms.client_states import ClientStates
 from kuiper.config.compose import compose
 from kuiper.config.load import load
 from kuiper.config.memory.peaks import peaks
