@@ -152,9 +152,6 @@ class ByzSGD(Algorithm):
         if among(job.nodes, nodes).any():
             yield Gather(self.model, models, make("median", f=0) if self.at_median else None, 0)
 
-    def row_scale(self, step: int) -> float:
-        return -self.job.optimizer.lr * self.lr_scale(step)
-
     def make_root(self, learner: Learner) -> RootWorker:
         return RootWorker(learner, WorkerMomentum(), self.job.theta)
 

@@ -25,9 +25,6 @@ class Collectives(RobustPeers):
     def channels(self) -> tuple[Channel, ...]:
         return (self.gradient, self.report, self.snapshot)
 
-    def row_scale(self, step: int) -> float:
-        return -self.job.optimizer.lr * self.lr_scale(step)
-
     async def work(self, link: Link) -> None:
         link.expect(self.gradient, lambda step: self.all)
         await super().work(link)

@@ -91,9 +91,6 @@ class ParameterServer(ServerAlgorithm):
         if self.hosts_server(nodes) and self.model.reply and not self.sums:
             yield Gather(self.model.reply, self.job.quorum or len(self.job.senders), self.job.rule, self.job.f)
 
-    def row_scale(self, step: int) -> float:
-        return -self.job.optimizer.lr * self.lr_scale(step)
-
     def make_root(self, learner: Learner) -> RootWorker:
         return RootWorker(learner, self._worker_momentum, self.job.theta)
 
