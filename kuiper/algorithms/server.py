@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from abc import abstractmethod
 from collections.abc import AsyncIterator, Iterator
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from dataclasses import dataclass, field, replace
 from functools import cached_property
 from typing import Any
@@ -15,6 +15,7 @@ import torch
 from kuiper.algorithms.base import Algorithm
 from kuiper.algorithms.conditions import weighting
 from kuiper.compression import ErrorFeedback
+from kuiper.errors import JobFailed
 from kuiper.link import Channel, Gathered, Link, Request
 from kuiper.optim import State
 
@@ -111,10 +112,26 @@ class ServerAlgorithm(Algorithm):
 
     @contextmanager
     def aggregating(self, server: Server, answers: Gathered) -> Iterator[Gathered]:
-        """Give a `with` block the usable answers of a step, see `received`."""
-        with self.job.recorder.phase("aggregate"), self.received(server.link, server.step, answers) as (usable, loss):
-            server.answers, server.usable, server.loss = answers, usable, loss
-            yield usable
+        """Give a `with` block the usable answers of a step.
+
+        If the answers or the block end the job, the step is recorded first, so that a divergence is on record.
+
+        Raises:
+            JobFailed: rows are not finite, and the policy is to stop; or the run has diverged, and must stop.
+        """
+        with self.job.recorder.phase("aggregate"):
+            server.answers, server.loss = answers, self.honest_loss(answers)
+            try:
+                server.usable = self.policy.gathered(server.step, answers)
+            except JobFailed:
+                with suppress(JobFailed):  # a divergence: the first error names the nodes
+                    self.record(server.link, server.step, loss=server.loss)
+                raise
+            try:
+                yield server.usable
+            except Exception:  # of any kind: the rule may be the user's own
+                self.record(server.link, server.step, loss=server.loss)
+                raise
 
     def _finish_step(self, server: Server) -> dict[str, Any]:
         """Return the attackers' effect on the aggregate of a step, and the numbers of the workers' functions."""
