@@ -24,7 +24,6 @@ from kuiper.algorithms.model_rule import check_model_rule
 from kuiper.algorithms.parts import JobParts
 from kuiper.algorithms.reports import ATTACKED, MOVED, report_columns, traffic_of
 from kuiper.algorithms.synchronous.momentum import RootWorker
-from kuiper.errors import SpecError
 from kuiper.learner import Learner
 from kuiper.link import EDGE, NODE, SHARED, Channel, Gathered, Link, Received
 from kuiper.link.channel import UNCOUNTED
@@ -73,8 +72,7 @@ class ByzSGD(Algorithm):
         **base: Any,
     ) -> None:
         super().__init__(job, **base)
-        if job.rule is None or job.model_rule is None:
-            raise SpecError("byzsgd needs a rule", "name an aggregator")
+        assert job.rule is not None and job.model_rule is not None
         self.at_median = variant == "median"
         self.gather_period = gather_period
         n, servers = len(job.nodes), len(job.servers)

@@ -14,7 +14,6 @@ from kuiper.algorithms.base import Gather
 from kuiper.algorithms.checkpointing import RULE, Stateful
 from kuiper.algorithms.parts import JobParts
 from kuiper.algorithms.peers import PeerAlgorithm
-from kuiper.errors import SpecError
 from kuiper.link import Channel, Gathered, Link, Received
 from kuiper.optim import State
 from kuiper.topology import Exchange
@@ -36,8 +35,7 @@ class RobustPeers(PeerAlgorithm):
 
     def __init__(self, job: JobParts, *, asynchronous: bool = False, **base: Any) -> None:
         super().__init__(job, **base)
-        if job.rule is None:
-            raise SpecError("an algorithm of robust peers needs a rule", "name an aggregator")
+        assert job.rule is not None
         n = len(job.nodes)
         self.quorum = job.quorum or (n - job.f if asynchronous else None)
         self.fewest = min(n - job.f, self.quorum or n)

@@ -6,8 +6,6 @@ import torch
 
 from kuiper.algorithms.gossip.base import GossipMethod
 from kuiper.algorithms.gossip.block import Block
-from kuiper.algorithms.gossip.work import work_channels
-from kuiper.link import Channel
 from kuiper.optim import State
 from kuiper.topology import Mixing
 
@@ -19,10 +17,6 @@ class NoComm(GossipMethod):
 
     def mixing(self, step: int) -> Mixing:
         return Mixing.none()
-
-    @property
-    def channels(self) -> tuple[Channel, ...]:
-        return (self.report, self.snapshot, *work_channels(self.job))
 
     async def step(self, block: Block, x: torch.Tensor, state: State) -> tuple[torch.Tensor, State]:
         return block.trained(x), state

@@ -21,7 +21,6 @@ from kuiper.algorithms.model_rule import check_model_rule
 from kuiper.algorithms.parts import JobParts
 from kuiper.algorithms.rejection import rejection
 from kuiper.boundary.calling import is_users
-from kuiper.errors import SpecError
 from kuiper.link import Gathered, Received
 from kuiper.optim import State
 
@@ -35,8 +34,7 @@ class RobustGossip(GossipMethod):
 
     def __init__(self, job: JobParts, **gossip: Any) -> None:
         super().__init__(job, **gossip)
-        if job.rule is None:
-            raise SpecError("robust_gossip needs a rule", "name an aggregator")
+        assert job.rule is not None
         rule = job.rule.rules[0] if isinstance(job.rule, SplitRule) and job.local_statistics else job.rule
         self.rule_of = {node: rule.copy() for node in job.nodes.tolist()}
 
@@ -49,7 +47,6 @@ class RobustGossip(GossipMethod):
             yield Gather(channel, 1 + degree, self.rule_of[0], self.job.f)
 
     def warm_up(self) -> None:
-        super().warm_up()
         job, remedy = self.job, "write `aggregator: median`, or choose an algorithm with a server"
         if self.period <= job.steps and (
             count := max((one.count for one in self.typical_gathers(job.nodes)), default=0)
