@@ -16,8 +16,7 @@ from kuiper.aggregation.split import SplitRule
 from kuiper.algorithms.base import Gather
 from kuiper.algorithms.checkpointing import Stateful
 from kuiper.algorithms.diloco.fragments import split_model
-from kuiper.algorithms.diloco.replicas import Replicas
-from kuiper.algorithms.diloco.root import RootReplica
+from kuiper.algorithms.diloco.replicas import Replicas, RootReplica
 from kuiper.algorithms.diloco.timetable import Synchronization, Timetable
 from kuiper.algorithms.local_work import ASSUMED_PASSES, assumed_passes, measured_passes, note_misjudged
 from kuiper.algorithms.parts import JobParts

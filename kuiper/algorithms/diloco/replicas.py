@@ -7,8 +7,11 @@ from collections.abc import Callable
 import numpy as np
 import torch
 
+from kuiper.algorithms.diloco.fragments import Fragment
+from kuiper.algorithms.diloco.timetable import Timetable
 from kuiper.algorithms.non_finite import finite_models
 from kuiper.algorithms.parts import JobParts
+from kuiper.algorithms.root import ROOT_NODE
 from kuiper.compression import ERROR, ErrorFeedback
 from kuiper.learner.step import InnerSteps
 from kuiper.optim import State
@@ -84,3 +87,29 @@ class Replicas:
     def feedback(self, span: slice) -> ErrorFeedback:
         """Return the error feedback of a fragment."""
         return ErrorFeedback({} if self._errors is None else {ERROR: self._errors[:, span]}, self._nodes)
+
+
+class RootReplica:
+    """A worker's model and inner optimizer on the server. The learner of `job` holds the root data."""
+
+    def __init__(
+        self,
+        job: JobParts,
+        timetable: Timetable,
+        fragments: list[Fragment],
+        mixing: float,
+        lr_scale: Callable[[int], float],
+    ) -> None:
+        self._job, self._timetable, self._fragments = job, timetable, fragments
+        self._mixing, self._lr_scale = mixing, lr_scale
+        self.state = Replicas.initial_state(job, 1)
+
+    def row(self, step: int, theta: torch.Tensor, server_state: State) -> torch.Tensor:
+        """Train as a worker does for the synchronization of a step, and return the whole outer gradient (d,)."""
+        sync, replica = self._timetable.at(step), Replicas(self._job, ROOT_NODE, self.state, self._lr_scale)
+        updated = self._fragments[sync.previous].span
+        replica.merge(updated, theta[updated], self._mixing)
+        replica.train(sync.before)
+        [gradient] = replica.outer_gradients(slice(None))
+        replica.train(sync.after)
+        return gradient

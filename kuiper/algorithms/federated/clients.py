@@ -7,6 +7,7 @@ those of single updates, wherever the clients are: see `kuiper.aggregation.sums.
 from __future__ import annotations
 
 import asyncio
+import copy
 import math
 from abc import abstractmethod
 from collections.abc import Callable, Collection, Mapping
@@ -29,11 +30,13 @@ from kuiper.algorithms.local_rounds import Updates as Updates
 from kuiper.algorithms.local_rounds import steps_per_round, train_round
 from kuiper.algorithms.local_work import assumed_passes, measured_passes
 from kuiper.algorithms.parts import JobParts
+from kuiper.algorithms.root import ROOT_NODE
 from kuiper.algorithms.sent_weights import SentWeights
 from kuiper.algorithms.server import ServerAlgorithm
 from kuiper.boundary.messages import MAX_BYTES, check
 from kuiper.compression import ErrorFeedback
 from kuiper.errors import SpecError
+from kuiper.learner import Learner
 from kuiper.learner.engines.training import LocalTraining
 from kuiper.learner.engines.user import UpdateEngine
 from kuiper.learner.personal import PRIVATE, PersonalLearner
@@ -374,3 +377,36 @@ def plain_sgd(optimizer: Optimizer) -> SGD:
             key="optimizer",
         )
     return optimizer
+
+
+class RootClient:
+    """Trains with the method's own `train`, for the median number of local steps of the clients.
+
+    Args:
+        method: the algorithm of the job.
+        learner: holds the root data.
+        message: returns what the server sends to clients, from its model and state.
+
+    Raises:
+        SpecError: the method's clients keep state between rounds.
+    """
+
+    def __init__(
+        self, method: Clients, learner: Learner, message: Callable[[torch.Tensor, State], torch.Tensor]
+    ) -> None:
+        if method.job.learner.private or method.keeps_optimizer_state or method.client_state(0):
+            raise SpecError(
+                "it needs an update from root data, and the server cannot train as this algorithm's "
+                "clients do, because they keep state or private tensors",
+                "choose another aggregator, or an algorithm such as fedavg",
+                key="aggregator",
+            )
+        self.state: State = {}
+        self._message = message
+        self._client = copy.copy(method)
+        self._client.job = replace(method.job, learner=learner)
+        self._client.steps_of = np.ceil(np.median(method.steps_of, keepdims=True)).astype(np.int64)
+
+    def row(self, step: int, theta: torch.Tensor, server_state: State) -> torch.Tensor:
+        """Return the update (d,) of a round from the model theta (d,)."""
+        return self._client.train(self._message(theta, server_state), ROOT_NODE, step, {})[0][0]

@@ -22,10 +22,9 @@ from kuiper.aggregation.sums import divided
 from kuiper.algorithms.attachments import opened
 from kuiper.algorithms.base import WEIGHT, Gather
 from kuiper.algorithms.checkpointing import SELECTOR, Stateful
-from kuiper.algorithms.federated.clients import Clients, summable
+from kuiper.algorithms.federated.clients import Clients, RootClient, summable
 from kuiper.algorithms.federated.own_cohorts import OwnCohorts
 from kuiper.algorithms.federated.private_rounds import LocalBudget, PrivateRounds
-from kuiper.algorithms.federated.root_client import RootClient
 from kuiper.algorithms.local_work import ASSUMED_PASSES, note_misjudged
 from kuiper.algorithms.parts import JobParts
 from kuiper.algorithms.server import Server
