@@ -8,18 +8,18 @@ import numpy as np
 import torch
 from torch import Tensor
 
-from kuiper.aggregation.gram import Applied, GramView, Weights, majority, mixes, of_rows
+from kuiper.aggregation.gram import Applied, GramView, Weights, majority, mixes, of_view
 from kuiper.errors import SpecError
 
 
-@of_rows
+@of_view
 def centered_clipping(
-    rows_nd: Tensor, f: int, *, tau: float | None = None, iterations: int = 3, state: dict[str, Tensor] | None = None
-) -> Tensor:
+    view: GramView, f: int, *, tau: float | None = None, iterations: int = 3, state: dict[str, Tensor] | None = None
+) -> Applied:
     """v <- v + mean((x_i - v) min(1, tau / ||x_i - v||)) (Karimireddy, He & Jaggi 2021).
 
     Args:
-        rows_nd: (n, d), any float dtype. Rows that are infinitely far are left out.
+        view: rows (n, d), any float dtype. Rows that are infinitely far are left out.
         f: declared Byzantine rows, 2f < n; it only sets how many may be infinitely far.
         tau: how far one row can pull, times 1/n. None for the rows' median distance from v before the first iteration.
         iterations: of the line above.
@@ -36,12 +36,7 @@ def centered_clipping(
     Laws: permutation, orthogonal from v = 0, scale without tau; no row moves the result by more than
     iterations tau / n.
     """
-    view = GramView(rows_nd, f, "centered_clipping")
-    return _clipped(view, f, tau=tau, iterations=iterations, state={} if state is None else state)[0]
-
-
-def _clipped(view: GramView, f: int, *, tau: float | None, iterations: int, state: dict[str, Tensor]) -> Applied:
-    """Centred clipping of a view about state["v"], which is replaced; and the weight of each vector."""
+    state = {} if state is None else state
     majority("centered_clipping", len(view), f)
     if not (tau is None or tau > 0) or iterations < 1:
         raise SpecError(f"centered_clipping: tau = {tau}, iterations = {iterations}", "give tau > 0, iterations >= 1")
@@ -62,9 +57,6 @@ def _clipped(view: GramView, f: int, *, tau: float | None, iterations: int, stat
         weights_m = weights_m * (1 - pull_m.sum()) + pull_m
     state["v"] = view.mean(weights_m[None]) + (1 - weights_m.sum()) * v_d
     return state["v"].clone(), weights_m
-
-
-centered_clipping.on_view = _clipped
 
 
 @mixes

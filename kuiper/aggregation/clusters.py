@@ -10,7 +10,7 @@ from torch import Tensor
 
 from kuiper.aggregation import batched, kernels
 from kuiper.aggregation._finite import infinitely_far
-from kuiper.aggregation.gram import Applied, GramView, Weights, by_coordinate, in_n_space, majority, of_rows, weighted
+from kuiper.aggregation.gram import Applied, GramView, Weights, by_coordinate, in_n_space, majority, of_view
 from kuiper.aggregation.nearest import trusted
 
 
@@ -79,8 +79,8 @@ def signguard(view: GramView, f: int) -> Weights:
     return mean_of_clipped(norms, median, chosen)
 
 
-@of_rows
-def clipped_clustering(rows_nd: Tensor, f: int, *, state: dict[str, Tensor] | None = None) -> Tensor:
+@of_view
+def clipped_clustering(view: GramView, f: int, *, state: dict[str, Tensor] | None = None) -> Applied:
     """Mean of the larger of two clusters of rows, clipped to the median of all norms so far (Li, Ngai &
     Voigt 2023).
 
@@ -88,7 +88,7 @@ def clipped_clustering(rows_nd: Tensor, f: int, *, state: dict[str, Tensor] | No
     Blades' code moreover clips to 1e5 at most.
 
     Args:
-        rows_nd: (n, d), any float dtype. Rows that are infinitely far are left out.
+        view: rows (n, d), any float dtype. Rows that are infinitely far are left out.
         f: declared Byzantine rows, 2f < n; it only sets how many may be infinitely far.
         state: holds `norms`, (steps x n,) float64 of all calls, which grows; None keeps nothing.
 
@@ -101,14 +101,9 @@ def clipped_clustering(rows_nd: Tensor, f: int, *, state: dict[str, Tensor] | No
 
     Laws: permutation (where the clusters differ in size), scale without a history, orthogonal, identical.
     """
-    view = GramView(rows_nd, f, "clipped_clustering")
-    return view.mean(larger_cluster(view, f, state={} if state is None else state))
-
-
-def larger_cluster(view: GramView, f: int, *, state: dict[str, Tensor]) -> Weights:
-    """Clipped clustering's weights; state["norms"] grows by the finite norms."""
     from scipy.cluster import hierarchy
 
+    state = {} if state is None else state
     majority("clipped_clustering", len(view), f)
     near = view.near
     products = view.about_origin_mm[np.ix_(near, near)]
@@ -123,18 +118,16 @@ def larger_cluster(view: GramView, f: int, *, state: dict[str, Tensor]) -> Weigh
         larger = _larger(hierarchy.fcluster(tree, 2, "maxclust"))
     everywhere = np.full(len(view), np.inf)
     everywhere[near] = norms
-    return mean_of_clipped(everywhere, float(np.median(state["norms"])), near[larger])
+    weights = mean_of_clipped(everywhere, float(np.median(state["norms"])), near[larger])
+    return view.mean(weights), weights.reshape(-1)
 
 
-clipped_clustering.on_view = weighted(larger_cluster)
-
-
-@of_rows
-def sign_majority(rows_nd: Tensor, f: int, *, magnitude: float | None = 1.0) -> Tensor:
+@of_view
+def sign_majority(view: GramView, f: int, *, magnitude: float | None = 1.0) -> Applied:
     """Per coordinate the sign that most rows have, times a magnitude (Bernstein et al. 2019, signSGD).
 
     Args:
-        rows_nd: (n, d), any float dtype. Non-finite rows do not vote.
+        view: rows (n, d), any float dtype. Non-finite rows do not vote.
         f: declared Byzantine rows, 2f < n; it only sets how many non-finite rows are accepted.
         magnitude: of each coordinate. 1 suits gradients, which a learning rate scales. None suits model updates:
             it is the median norm / sqrt(d), so that a vote without ties has the median norm.
@@ -148,17 +141,10 @@ def sign_majority(rows_nd: Tensor, f: int, *, magnitude: float | None = 1.0) -> 
 
     Laws: permutation; any positive scale leaves it as it is, or scales it if magnitude is None.
     """
-    return _scaled_vote(GramView(rows_nd, f, "sign_majority"), f, magnitude=magnitude)[0]
-
-
-def _scaled_vote(view: GramView, f: int, *, magnitude: float | None = 1.0) -> Applied:
     vote_d = _vote.on_view(view, f)[0]
     if magnitude is None:
         magnitude = view.derive_radius(view.read_squared_norms()) / math.sqrt(max(len(vote_d), 1))
     return vote_d.mul_(magnitude), None
-
-
-sign_majority.on_view = _scaled_vote
 
 
 @by_coordinate

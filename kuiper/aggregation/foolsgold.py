@@ -9,17 +9,17 @@ from torch import Tensor
 from kuiper.aggregation import kernels
 from kuiper.aggregation._bounds import require
 from kuiper.aggregation._finite import infinitely_far
-from kuiper.aggregation.gram import Applied, GramView, gram, of_rows
+from kuiper.aggregation.gram import Applied, GramView, gram, of_view
 from kuiper.errors import SpecError
 
 _PARALLEL = 1e-5
 """A cosine this close to 1 counts as 1. Step 3 would otherwise turn rounding errors into full weights."""
 
 
-@of_rows
+@of_view
 def foolsgold(
-    rows_nd: Tensor, f: int, *, nodes: np.ndarray | None = None, state: dict[str, Tensor] | None = None
-) -> Tensor:
+    view: GramView, f: int, *, nodes: np.ndarray | None = None, state: dict[str, Tensor] | None = None
+) -> Applied:
     """Average the rows with low weights for senders whose summed rows resemble another's (Fung et al. 2020).
 
     1. c_ij is the cosine of the sums of senders i and j, c_ii = 0, and v_i = max_j c_ij.
@@ -31,7 +31,7 @@ def foolsgold(
     attacker without an accomplice can move the result arbitrarily far.
 
     Args:
-        rows_nd: (n, d), any float dtype. Non-finite rows are left out of the result and of the sums.
+        view: rows (n, d), any float dtype. Non-finite rows are left out of the result and of the sums.
         f: the number of rows that may be non-finite, f < n.
         nodes: (n,) the ids of the senders; None for 0..n-1. Each row gets its sender's weight.
         state: holds `sum ID`, (d,), for each sender so far; None keeps nothing.
@@ -46,11 +46,8 @@ def foolsgold(
 
     Laws: permutation, scale, orthogonal.
     """
-    nodes = np.arange(len(rows_nd)) if nodes is None else np.asarray(nodes)
-    return _on_view(GramView(rows_nd, f, "foolsgold"), f, nodes=nodes, state={} if state is None else state)[0]
-
-
-def _on_view(view: GramView, f: int, *, nodes: np.ndarray, state: dict[str, Tensor]) -> Applied:
+    nodes = np.arange(len(view)) if nodes is None else np.asarray(nodes)
+    state = {} if state is None else state
     require("foolsgold", len(view), f, factor=1, plus=1)
     rows_md = view.vectors()
     finite = np.setdiff1d(np.arange(len(view)), infinitely_far("foolsgold", rows_md, f))
@@ -61,9 +58,6 @@ def _on_view(view: GramView, f: int, *, nodes: np.ndarray, state: dict[str, Tens
     weights_m = np.zeros(len(view))
     weights_m[finite] = _weights(gram(sums_kd, torch.zeros_like(sums[0]))[:-1, :-1])[sender_of]
     return view.mean(weights_m[None] / (weights_m.sum() or 1.0)), weights_m
-
-
-foolsgold.on_view = _on_view
 
 
 def _added(state: dict[str, Tensor], key: str, rows_md: Tensor, indices: np.ndarray) -> Tensor:

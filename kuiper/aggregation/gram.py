@@ -271,27 +271,30 @@ class RuleFunction(Protocol):
     def __call__(self, rows_nd: Tensor, f: int, **parameters: Any) -> Tensor: ...
 
 
-def weighted(weigh: Callable[..., Weights]) -> Callable[..., Applied]:
-    """Make `on_view` from a function (view, f) -> weights."""
+def of_view(on_view: Callable[..., Applied]) -> RuleFunction:
+    """Make a rule (rows (n, d), f) -> (d,) from a function (view, f) -> Applied."""
 
-    def on_view(view: GramView, f: int, **parameters: Any) -> Applied:
-        weights = weigh(view, f, **parameters)
-        return view.mean(weights), weights.reshape(-1)
+    @wraps(on_view)
+    def rule(rows_nd: Tensor, f: int, **parameters: Any) -> Tensor:
+        view = GramView(*_checked(on_view, rows_nd, f), on_view.__name__)
+        return on_view(view, view.f, **parameters)[0]
 
-    return on_view
+    made = cast(RuleFunction, rule)
+    made.on_view = on_view
+    return made
 
 
 def in_n_space(weigh: Callable[..., Weights]) -> RuleFunction:
     """Make a rule (rows (n, d), f) -> (d,) from a function (view, f) -> weights (m,)."""
 
+    @of_view
     @wraps(weigh)
-    def rule(rows_nd: Tensor, f: int, **parameters: Any) -> Tensor:
-        view = GramView(*_checked(weigh, rows_nd, f), weigh.__name__)
-        return view.mean(weigh(view, view.f, **parameters))
+    def rule(view: GramView, f: int, **parameters: Any) -> Applied:
+        weights = weigh(view, f, **parameters)
+        return view.mean(weights), weights.reshape(-1)
 
-    made = cast(RuleFunction, rule)
-    made.weigh, made.on_view = weigh, weighted(weigh)
-    return made
+    rule.weigh = weigh
+    return rule
 
 
 def by_coordinate(rule: Callable[..., Tensor]) -> RuleFunction:
@@ -308,23 +311,13 @@ def by_coordinate(rule: Callable[..., Tensor]) -> RuleFunction:
         side_by_side = rows_bnd.transpose(0, 1).flatten(1)
         return rule(side_by_side, f, **parameters).view(len(rows_bnd), -1)
 
-    checked = of_rows(rule)
-    checked.on_view, checked.on_groups = on_view, on_groups
-    return checked
-
-
-def of_rows(rule: Callable[..., Tensor]) -> RuleFunction:
-    """Make a rule whose arguments are checked; gradients of the rows are dropped.
-
-    Raises:
-        SpecError: rows or f are not what the rule takes.
-    """
-
     @wraps(rule)
     def checked(rows_nd: Tensor, f: int, **parameters: Any) -> Tensor:
         return rule(*_checked(rule, rows_nd, f), **parameters)
 
-    return cast(RuleFunction, checked)
+    made = cast(RuleFunction, checked)
+    made.on_view, made.on_groups = on_view, on_groups
+    return made
 
 
 def _checked(rule: Callable[..., Any], rows_nd: Any, f: Any) -> tuple[Tensor, int]:

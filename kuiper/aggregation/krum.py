@@ -7,13 +7,12 @@ from typing import NamedTuple
 
 import numpy as np
 import torch
-from torch import Tensor
 
 from kuiper.aggregation._bounds import require
 from kuiper.aggregation._finite import refuse_beyond
 from kuiper.aggregation._order import statistic
 from kuiper.aggregation._sorting import BITS, stable_argsort
-from kuiper.aggregation.gram import Applied, GramView, Weights, in_n_space, of_rows
+from kuiper.aggregation.gram import Applied, GramView, Weights, in_n_space, of_view
 from kuiper.errors import SpecError
 
 
@@ -94,14 +93,6 @@ def multi_krum(view: GramView, f: int, *, m: int | None = None, variant: str = "
     return weights
 
 
-def selected_by_bulyan(view: GramView, f: int, *, m: int | None, variant: str) -> Weights:
-    """The theta vectors that Bulyan's first phase selects, as weights (theta, n)."""
-    from kuiper.aggregation.kernels.points import krum_in_turn
-
-    nearest, counted, kept = _turns(len(view), f, m, variant)
-    return krum_in_turn(view.squared_mm, nearest, counted, kept, BITS)
-
-
 @lru_cache(maxsize=64)
 def _turns(n: int, f: int, m: int | None, variant: str) -> tuple[int, np.ndarray, np.ndarray]:
     """Return the parameters of `krum_in_turn` that depend on Bulyan's sizes alone."""
@@ -121,8 +112,8 @@ def _turns(n: int, f: int, m: int | None, variant: str) -> tuple[int, np.ndarray
     return nearest, counted, np.clip(most - turns, 1, averaged)
 
 
-@of_rows
-def bulyan(rows_nd: Tensor, f: int, *, m: int | None = 1, variant: str = "paper") -> Tensor:
+@of_view
+def bulyan(view: GramView, f: int, *, m: int | None = 1, variant: str = "paper") -> Applied:
     """Select rows by Krum, then average near their median (El Mhamdi, Guerraoui & Rouault 2018).
 
     theta = n - 2f times, the row of lowest Krum score among the remaining rows is selected, and scores are
@@ -130,7 +121,7 @@ def bulyan(rows_nd: Tensor, f: int, *, m: int | None = 1, variant: str = "paper"
     values of these nearest their median.
 
     Args:
-        rows_nd: (n, d), any float dtype.
+        view: rows (n, d), any float dtype.
         f: declared Byzantine rows, n >= 4f + 3.
         m: each pick is the mean of the m rows of lowest score, less as fewer remain (AggregaThor's); the
             paper's is 1; None for n - f - 2.
@@ -149,12 +140,10 @@ def bulyan(rows_nd: Tensor, f: int, *, m: int | None = 1, variant: str = "paper"
     Laws: permutation, translation, scale (where no two scores are equal: with a single neighbour, as at the
     end for f of 1 or 2, those of two rows that are each other's nearest are), identical rows, hull.
     """
-    return _bulyan(GramView(rows_nd, f, "bulyan"), f, m=m, variant=variant)[0]
+    from kuiper.aggregation.kernels.points import krum_in_turn
 
-
-def _bulyan(view: GramView, f: int, *, m: int | None, variant: str) -> Applied:
-    """Bulyan of a view, its second phase a few columns at a time; and how often each vector was picked."""
-    picked = selected_by_bulyan(view, f, m=m, variant=variant)
+    turns = _turns(len(view), f, m, variant)
+    picked = krum_in_turn(view.squared_mm, *turns, BITS)  # the selected vectors, as weights (theta, n)
     low = len(picked) // 2 if variant == "garfield" else None
     selection = view.mixed(picked, f)
     if (rows := selection.rows_picked) is not None:
@@ -162,6 +151,3 @@ def _bulyan(view: GramView, f: int, *, m: int | None, variant: str) -> Applied:
         return result_d, picked.sum(0)
     blocks = [statistic("bulyan", "meamed", block, 2 * f, low=low, high=low) for block in selection.blocks()]
     return torch.cat(blocks), picked.sum(0)
-
-
-bulyan.on_view = _bulyan

@@ -11,7 +11,7 @@ from kuiper.aggregation import mixing
 from kuiper.aggregation._finite import non_finite_rows
 from kuiper.aggregation._order import statistic
 from kuiper.aggregation._sorting import stable_argsort
-from kuiper.aggregation.gram import Applied, GramView, Weights, apply, in_n_space, majority, of_rows, unwrapped
+from kuiper.aggregation.gram import Applied, GramView, Weights, apply, in_n_space, majority, of_view, unwrapped
 from kuiper.errors import JobFailed, SpecError
 
 
@@ -119,12 +119,12 @@ def trusted(view: GramView, rule: str, reference: int) -> None:
         )
 
 
-@of_rows
-def ctma(rows_nd: Tensor, f: int, *, base: Callable[..., Tensor], nnm: bool = False, ties: str = "exact") -> Tensor:
+@of_view
+def ctma(view: GramView, f: int, *, base: Callable[..., Tensor], nnm: bool = False, ties: str = "exact") -> Applied:
     """Centred trimmed meta-aggregator: mean of the n - f rows nearest base(rows) (Dahan & Levy 2024).
 
     Args:
-        rows_nd: (n, d), any float dtype.
+        view: rows (n, d), any float dtype.
         f: rows to drop, 2f < n, and what the base needs.
         base: any rule (rows, f) -> (d,).
         nnm: the centre is base(nnm(rows)), and the original rows are trimmed, as in the authors' `nnm+ctma`. The
@@ -144,11 +144,7 @@ def ctma(rows_nd: Tensor, f: int, *, base: Callable[..., Tensor], nnm: bool = Fa
     Laws: permutation, translation, scale, orthogonal as far as the base obeys them; identical rows, hull;
     (f, kappa)-robust with 60 (f / n) (1 + kappa of the base) (Dahan & Levy 2024).
     """
-    return _around(GramView(rows_nd, f, "ctma"), f, base=base, nnm=nnm, ties=ties)[0]
-
-
-def _around(view: GramView, f: int, *, base: Callable[..., Tensor], nnm: bool = False, ties: str = "exact") -> Applied:
-    """CTMA of a view; where the base has weights in n-space, its result itself is never made."""
+    # Where the base has weights in n-space, its result itself is never made.
     majority("ctma", len(view), f)
     if ties not in ("exact", "all"):
         raise SpecError(f"ctma: ties = {ties!r}", "choose one of exact, all")
@@ -175,6 +171,3 @@ def _with_ties(rows_nd: Tensor, f: int, centre_d: Tensor) -> Applied:
     squared = view.about(centre_d).squared_from_centre()
     weights = (squared <= np.sort(squared)[wanted - 1]).astype(float)
     return centre_d.lerp(view.mean(weights), float(weights.sum()) / wanted), weights
-
-
-ctma.on_view = _around

@@ -8,11 +8,10 @@ from typing import Any
 
 import numpy as np
 import torch
-from torch import Tensor
 
 from kuiper.aggregation._bounds import require
 from kuiper.aggregation.clusters import mean_of_clipped
-from kuiper.aggregation.gram import Applied, GramView, RuleFunction, Weights, of_rows
+from kuiper.aggregation.gram import Applied, GramView, RuleFunction, Weights, of_view
 from kuiper.errors import SpecError
 
 
@@ -23,7 +22,9 @@ def with_noise(weigh: Callable[..., tuple[Weights, float]]) -> RuleFunction:
     that search against the aggregator use the weights alone: they cannot know the noise.
     """
 
-    def on_view(view: GramView, f: int, **parameters: Any) -> Applied:
+    @of_view
+    @wraps(weigh)
+    def rule(view: GramView, f: int, **parameters: Any) -> Applied:
         weights, deviation = weigh(view, f, **parameters)
         result_d = view.mean(weights)
         if deviation:
@@ -32,13 +33,8 @@ def with_noise(weigh: Callable[..., tuple[Weights, float]]) -> RuleFunction:
             result_d += noise_d.to(result_d.device, torch.promote_types(result_d.dtype, noise_d.dtype)).mul_(deviation)
         return result_d, weights.reshape(-1)
 
-    @wraps(weigh)
-    def rule(rows_nd: Tensor, f: int, **parameters: Any) -> Tensor:
-        return on_view(GramView(rows_nd, f, weigh.__name__), f, **parameters)[0]
-
-    made = of_rows(rule)
-    made.on_view, made.weigh = on_view, lambda view, f, **parameters: weigh(view, f, **parameters)[0]
-    return made
+    rule.weigh = lambda view, f, **parameters: weigh(view, f, **parameters)[0]
+    return rule
 
 
 @with_noise
