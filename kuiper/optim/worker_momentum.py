@@ -163,7 +163,7 @@ class Storm(WorkerMomentum):
 class Mu2(Storm):
     """The worker's half of mu2-SGD (Levy 2023; Dahan & Levy 2024): STORM with beta = 1/t.
 
-    The server's half is `kuiper.optim.Anytime`, at whose query points the gradients are taken.
+    The server's half is `kuiper.optim.anytime.Anytime`, at whose query points the gradients are taken.
 
     Args:
         beta: a fixed weight of the fresh gradient instead; None for the schedule.

@@ -21,7 +21,8 @@ from kuiper.learner.step import Step
 from kuiper.learner.user_code.messages import NodeMessages
 from kuiper.link.build import local_links
 from kuiper.link.clock import VirtualClock
-from kuiper.optim import SGD, constant
+from kuiper.optim import SGD
+from kuiper.optim.schedules import constant
 from kuiper.record import Recorder
 from kuiper.record.metrics import read_metrics
 from kuiper.tasks import Classification

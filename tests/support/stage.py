@@ -26,7 +26,8 @@ from kuiper.learner import Batches, FlatModel, Learner
 from kuiper.link.build import local_links
 from kuiper.link.clock import VirtualClock
 from kuiper.models.mlp import mlp
-from kuiper.optim import SGD, SplitOptimizer, constant
+from kuiper.optim import SGD, SplitOptimizer
+from kuiper.optim.schedules import constant
 from kuiper.record import Recorder
 from kuiper.record.metrics import read_metrics
 from kuiper.tasks import Classification

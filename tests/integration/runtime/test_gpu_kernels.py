@@ -22,7 +22,7 @@ from kuiper.data.prefetch import with_prefetch
 from kuiper.data.source import TensorSource
 from kuiper.learner import Batches, FlatModel, Learner
 from kuiper.models.torchvision_model import resnet18
-from kuiper.optim import Adam, AdamW
+from kuiper.optim.adam import Adam, AdamW
 from kuiper.optim.model_optimizer import ModelOptimizer
 from kuiper.optim.torch_optimizer import TorchOptimizer
 from tests.emulated_gpu import counted, emulated_gpu

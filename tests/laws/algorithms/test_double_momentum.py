@@ -14,7 +14,8 @@ from kuiper.algorithms.synchronous import ParameterServer
 from kuiper.attacks import sign_flip
 from kuiper.attacks.adversary import Adversary
 from kuiper.devices.profiles import Profiles
-from kuiper.optim import SGD, Anytime, Optimizer
+from kuiper.optim import SGD, Optimizer
+from kuiper.optim.anytime import Anytime
 from kuiper.optim.worker_momentum import Mu2, Storm
 from tests.support.stage import BATCH, LR, STEPS, Normalised, Stage, close
 

@@ -19,7 +19,8 @@ from kuiper.algorithms.federated import FedAvg, FedBuff, FedDyn, FedNova, FedPro
 from kuiper.devices.availability import Availability
 from kuiper.devices.profiles import Profiles
 from kuiper.link import Link
-from kuiper.optim import SGD, FedYogi
+from kuiper.optim import SGD
+from kuiper.optim.adaptive import FedYogi
 from kuiper.optim.local_dp import Gaussian
 from kuiper.record.checkpoints import CheckpointManager
 from kuiper.selection import Random, Selector

@@ -24,7 +24,8 @@ from kuiper.devices.profiles import Profiles, uniform
 from kuiper.errors import SpecError
 from kuiper.link import Link
 from kuiper.link.transport.wire import frame_bytes
-from kuiper.optim import SGD, constant
+from kuiper.optim import SGD
+from kuiper.optim.schedules import constant
 from kuiper.record.metrics import read_metrics
 from kuiper.topology import Topology
 from kuiper.topology.needs import missing, require

@@ -6,7 +6,7 @@ import numpy as np
 import pytest
 
 from kuiper.errors import JobFailed, SpecError
-from kuiper.selection import Oort
+from kuiper.selection.oort import Oort
 from tests.reference.simulation import BATCH, UNEQUAL_DEVICES, Simulation
 
 FEDERATED = {"algorithm": {"fedavg": {"clients_per_round": 3, "overcommit": 1.3, "local_steps": 2}}, "selector": "oort", "rounds": 6}

@@ -20,9 +20,13 @@ from kuiper._base.memory import buffers, pieces
 from kuiper.algorithms.synchronous import ParameterServer
 from kuiper.errors import JobFailed
 from kuiper.learner import FlatModel
+from kuiper.optim.adagrad import Adagrad
+from kuiper.optim.adam import Adam, AdamW
+from kuiper.optim.anytime import Anytime
 from kuiper.optim.in_place import is_elementwise, step_in_place
 from kuiper.optim.layout import to_flat
 from kuiper.optim.model_optimizer import ModelOptimizer
+from kuiper.optim.rmsprop import RMSprop
 from kuiper.optim.torch_optimizer import TorchOptimizer
 from kuiper.runtime.build_steps import Build
 from tests.reference.simulation import Simulation
@@ -147,13 +151,13 @@ SLICES = {"weight": (0, torch.Size([10, 9])), "bias": (90, torch.Size([10]))}
 OPTIMIZERS = {
     "sgd": optim.SGD(0.1, momentum=0.9, dampening=0.3, weight_decay=0.1),
     "nesterov": optim.SGD(0.1, momentum=0.9, nesterov=True),
-    "adam": optim.Adam(weight_decay=0.1),
-    "adamw": optim.AdamW(),
-    "adagrad": optim.Adagrad(initial=0.1),
-    "rmsprop": optim.RMSprop(momentum=0.5, centered=True),
-    "anytime": optim.Anytime(radius=1.0),
-    "split": optim.SplitOptimizer(optim.Adam(), 70),
-    "clipped": ModelOptimizer(optim.Adam(), 70, max_norm=1.0),
+    "adam": Adam(weight_decay=0.1),
+    "adamw": AdamW(),
+    "adagrad": Adagrad(initial=0.1),
+    "rmsprop": RMSprop(momentum=0.5, centered=True),
+    "anytime": Anytime(radius=1.0),
+    "split": optim.SplitOptimizer(Adam(), 70),
+    "clipped": ModelOptimizer(Adam(), 70, max_norm=1.0),
     "torch": TorchOptimizer(torch.optim.RAdam, SLICES),
 }
 

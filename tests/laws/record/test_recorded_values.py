@@ -31,7 +31,8 @@ from kuiper.learner import Batches, FlatModel, Learner
 from kuiper.learner.evaluation import batch_pass
 from kuiper.learner.evaluation.evaluate import evaluate
 from kuiper.link import Gathered, Received
-from kuiper.optim import SGD, constant
+from kuiper.optim import SGD
+from kuiper.optim.schedules import constant
 from kuiper.record import Recorder, load_perf, recorder
 from kuiper.record.checkpoints import Timer
 from kuiper.record.ending import Ending

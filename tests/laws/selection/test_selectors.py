@@ -13,7 +13,9 @@ from hypothesis import strategies as st
 
 from kuiper import registry
 from kuiper.errors import SpecError
-from kuiper.selection import PowerOfChoice, Random, RoundRobin, Selector
+from kuiper.selection import Random, Selector
+from kuiper.selection.power_of_choice import PowerOfChoice
+from kuiper.selection.round_robin import RoundRobin
 from kuiper.selection.sampling import normals, sample
 
 ROWS: list[tuple[str, dict]] = [

@@ -24,7 +24,8 @@ from kuiper.errors import SpecError
 from kuiper.learner import Batches, FlatModel, Learner
 from kuiper.models.mlp import mlp
 from kuiper.models.torchvision_model import torchvision_model
-from kuiper.optim import SGD, Adam, SplitOptimizer
+from kuiper.optim import SGD, SplitOptimizer
+from kuiper.optim.adam import Adam
 from kuiper.tasks import Classification
 from kuiper.tasks.chain import Chain
 from kuiper.tasks.classification import LOSSES

@@ -17,7 +17,10 @@ from kuiper.learner.engines.builtin import Sequential
 from kuiper.learner.engines.stacked import Stacked
 from kuiper.learner.engines.training import LocalTraining
 from kuiper.models.mlp import mlp
-from kuiper.optim import SGD, Adagrad, Adam, AdamW, RMSprop
+from kuiper.optim import SGD
+from kuiper.optim.adagrad import Adagrad
+from kuiper.optim.adam import Adam, AdamW
+from kuiper.optim.rmsprop import RMSprop
 from kuiper.tasks import Classification
 
 NODES = np.arange(10)

@@ -9,24 +9,13 @@ import torch
 from torch import Tensor
 
 from kuiper.errors import SpecError
-from kuiper.optim import (
-    SGD,
-    Adagrad,
-    Adam,
-    AdamW,
-    Anytime,
-    FedAdagrad,
-    FedAdam,
-    FedYogi,
-    Optimizer,
-    RMSprop,
-    constant,
-    cosine,
-    exponential,
-    multistep,
-    polynomial,
-    step_decay,
-)  # fmt: skip
+from kuiper.optim import SGD, Optimizer
+from kuiper.optim.adagrad import Adagrad
+from kuiper.optim.adam import Adam, AdamW
+from kuiper.optim.adaptive import FedAdagrad, FedAdam, FedYogi
+from kuiper.optim.anytime import Anytime
+from kuiper.optim.rmsprop import RMSprop
+from kuiper.optim.schedules import constant, cosine, exponential, multistep, polynomial, step_decay
 
 
 class Averaging(torch.optim.Optimizer):

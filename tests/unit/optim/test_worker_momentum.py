@@ -11,7 +11,8 @@ from torch import Tensor
 
 from kuiper._base.memory import pieces
 from kuiper.errors import SpecError
-from kuiper.optim import SGD, Anytime, Optimizer
+from kuiper.optim import SGD, Optimizer
+from kuiper.optim.anytime import Anytime
 from kuiper.optim.averaging import averaging_weight
 from kuiper.optim.worker_momentum import Damped, Mu2, Storm, Undamped, WorkerMomentum
 

@@ -2,7 +2,7 @@
 
 import numpy as np
 
-from kuiper.selection import PowerOfChoice
+from kuiper.selection.power_of_choice import PowerOfChoice
 
 
 def test_candidates_are_ranked_by_loss_whatever_their_size():
