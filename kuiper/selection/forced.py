@@ -2,14 +2,9 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING
-
 import numpy as np
 
-from kuiper.selection.selector import Selector
-
-if TYPE_CHECKING:
-    from torch import Tensor
+from kuiper.selection.selector import Selector, State
 
 
 class Forced(Selector):
@@ -35,9 +30,9 @@ class Forced(Selector):
         return np.union1d(forced, others)
 
     @property
-    def state(self) -> dict[str, Tensor]:
+    def state(self) -> State:
         return self._selector.state
 
     @state.setter
-    def state(self, state: dict[str, Tensor]) -> None:
+    def state(self, state: State) -> None:
         self._selector.state = state

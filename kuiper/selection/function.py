@@ -4,17 +4,14 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from functools import partial
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 import numpy as np
 
 from kuiper.boundary.calling import UserFunction
 from kuiper.errors import SpecError
 from kuiper.random import keys, numpy_generator
-from kuiper.selection.selector import Selector, as_tensors, credible
-
-if TYPE_CHECKING:
-    from torch import Tensor
+from kuiper.selection.selector import Selector, State, as_tensors, credible
 
 _KNOWN = ("samples", "seconds", "utility")
 _OFFERED = ("step", "generator", *_KNOWN)
@@ -70,10 +67,10 @@ class FunctionSelector(Selector):
             self._known[name][nodes[credible(values)]] = values[credible(values)]
 
     @property
-    def state(self) -> dict[str, Tensor]:
+    def state(self) -> State:
         return as_tensors(**self._known) | (self._function.state if self._has_arguments else {})
 
     @state.setter
-    def state(self, state: dict[str, Tensor]) -> None:
+    def state(self, state: State) -> None:
         self._known |= {name: each.cpu().numpy().copy() for name, each in state.items() if name in _KNOWN}
         self._function.state = {name: each for name, each in state.items() if name not in _KNOWN}

@@ -3,16 +3,12 @@
 from __future__ import annotations
 
 import math
-from typing import TYPE_CHECKING
 
 import numpy as np
 
 from kuiper.selection.random import Random
 from kuiper.selection.sampling import normals, sample
-from kuiper.selection.selector import Selector, as_tensors, credible, registered, with_stragglers
-
-if TYPE_CHECKING:
-    from torch import Tensor
+from kuiper.selection.selector import Selector, State, as_tensors, credible, registered, with_stragglers
 
 _NEVER = np.float32(1e30)
 """Seconds of a client whose round has no finite duration."""
@@ -189,12 +185,12 @@ class Oort(Selector):
             self.percentile = max(self.percentile - self.pacer_delta, min(self.percentile, self.pacer_delta))
 
     @property
-    def state(self) -> dict[str, Tensor]:
+    def state(self) -> State:
         pacer = np.array([self.percentile, *self.windows])
         return as_tensors(pacer=pacer, **{name: getattr(self, name) for name in _ARRAYS})
 
     @state.setter
-    def state(self, state: dict[str, Tensor]) -> None:
+    def state(self, state: State) -> None:
         for name in _ARRAYS:
             setattr(self, name, state[name].numpy().copy())
         self.clients = int(np.count_nonzero(self.seconds < np.inf))

@@ -3,16 +3,12 @@
 from __future__ import annotations
 
 import math
-from typing import TYPE_CHECKING
 
 import numpy as np
 
 from kuiper.random import uniforms
 from kuiper.selection.sampling import sample
-from kuiper.selection.selector import Selector, as_tensors, credible, registered, with_stragglers
-
-if TYPE_CHECKING:
-    from torch import Tensor
+from kuiper.selection.selector import Selector, credible, registered, with_stragglers
 
 
 class PowerOfChoice(Selector):
@@ -24,6 +20,8 @@ class PowerOfChoice(Selector):
     Args:
         candidates: d as a multiple of the clients to select, at least 1, where it is weighted random selection.
     """
+
+    _state_arrays = ("samples", "loss")
 
     def __init__(self, candidates: float = 2.0) -> None:
         self.candidates = candidates
@@ -46,11 +44,3 @@ class PowerOfChoice(Selector):
     ) -> None:
         loss = utility / np.maximum(self.samples[nodes], 1.0)
         self.loss[nodes] = with_stragglers(loss, finished, self.loss[nodes])
-
-    @property
-    def state(self) -> dict[str, Tensor]:
-        return as_tensors(samples=self.samples, loss=self.loss)
-
-    @state.setter
-    def state(self, state: dict[str, Tensor]) -> None:
-        self.samples, self.loss = state["samples"].numpy().copy(), state["loss"].numpy().copy()

@@ -2,14 +2,9 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING
-
 import numpy as np
 
-from kuiper.selection.selector import Selector, as_tensors, registered
-
-if TYPE_CHECKING:
-    from torch import Tensor
+from kuiper.selection.selector import Selector, registered
 
 
 class RoundRobin(Selector):
@@ -19,6 +14,7 @@ class RoundRobin(Selector):
     """
 
     _reads_utility = False
+    _state_arrays = ("last_round",)
 
     def __init__(self) -> None:
         self.last_round = np.zeros(0, np.int64)
@@ -37,11 +33,3 @@ class RoundRobin(Selector):
         self, round: int, nodes: np.ndarray, utility: np.ndarray, seconds: np.ndarray, finished: np.ndarray
     ) -> None:
         self.last_round[nodes] = round
-
-    @property
-    def state(self) -> dict[str, Tensor]:
-        return as_tensors(last_round=self.last_round)
-
-    @state.setter
-    def state(self, state: dict[str, Tensor]) -> None:
-        self.last_round = state["last_round"].numpy().copy()

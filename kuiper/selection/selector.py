@@ -12,6 +12,7 @@ from kuiper.errors import SpecError
 if TYPE_CHECKING:
     from torch import Tensor
 
+State = dict[str, "Tensor"]
 _LARGEST = 1e30
 """Of a utility or a duration that can be true; sums of some of them are still finite in float32."""
 _Update = TypeVar("_Update", bound=Callable[..., None])
@@ -25,6 +26,9 @@ def needs_no_feedback(update: _Update) -> _Update:
 
 class Selector:
     """Base of selectors: one that learns nothing from a round has only `select` to define."""
+
+    _state_arrays: tuple[str, ...] = ()
+    """The attributes that `state` holds."""
 
     def register(self, nodes: np.ndarray, samples: np.ndarray, seconds: np.ndarray) -> None:
         """Take note of the clients of a job, once before its first round.
@@ -68,11 +72,12 @@ class Selector:
     @property
     def state(self) -> dict[str, Tensor]:
         """Tensors that a checkpoint keeps; a selector that gets them back needs no `register`."""
-        return {}
+        return as_tensors(**{name: getattr(self, name) for name in self._state_arrays})
 
     @state.setter
     def state(self, state: dict[str, Tensor]) -> None:
-        pass
+        for name in self._state_arrays:
+            setattr(self, name, state[name].numpy().copy())
 
 
 def registered(available: np.ndarray, size: int) -> np.ndarray:
@@ -105,7 +110,7 @@ def with_stragglers(utility: np.ndarray, finished: np.ndarray, former: np.ndarra
     return np.where(known, utility, utility[known].mean()) if known.any() else former
 
 
-def as_tensors(**arrays: np.ndarray) -> dict[str, Tensor]:
+def as_tensors(**arrays: np.ndarray) -> State:
     """Return copies of arrays as tensors, for a checkpoint."""
     import torch  # here, so that the control plane can choose testers without it
 
