@@ -2,19 +2,17 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 import numpy as np
 import torch
 from torch import Tensor
 
 from kuiper import registry
+from kuiper.aggregation import Rule
 from kuiper.aggregation.arguments import as_count, as_rows
 from kuiper.attacks.adversary import Adversary
 from kuiper.errors import SpecError
-
-if TYPE_CHECKING:
-    from kuiper.aggregation import Rule
 
 
 class Attack:

@@ -10,23 +10,18 @@ from __future__ import annotations
 
 import math
 from functools import cached_property
-from typing import TYPE_CHECKING
 
 import numpy as np
 import torch
 from torch import Tensor
 
 from kuiper import registry
-from kuiper.aggregation import batched, kernels
+from kuiper.aggregation import Rule, batched, kernels
 from kuiper.aggregation.gram import GramView, gram
+from kuiper.aggregation.split import SplitRule
 from kuiper.attacks._moments import mean_and_deviation, shifted
 from kuiper.boundary.calling import UserFunction
 from kuiper.errors import JobFailed
-
-if TYPE_CHECKING:
-    from kuiper.aggregation import Rule
-    from kuiper.aggregation.context import Context
-    from kuiper.aggregation.split import SplitRule
 
 SAMPLED = 1024
 """Columns in a sample; of four times as many or fewer all are taken."""
@@ -104,7 +99,7 @@ class Part:
     @np.errstate(over="ignore", invalid="ignore")
     def squared_move(self, t: float) -> float:
         view = LineView(self, t)
-        result_w, weights_n = self._rule().of_mixture(view)
+        result_w, weights_n = self._sampled_rule.copy().of_mixture(view)
         if result_w is not None:
             moved_w = result_w.numpy() - self._sampled[1]
             return float(moved_w @ moved_w)
@@ -114,28 +109,21 @@ class Part:
 
     @np.errstate(over="ignore", invalid="ignore")
     def influence(self, t: float) -> float | None:
-        rule = self._rule()
+        rule = self._sampled_rule.copy()
         if rule.of_mixture(LineView(self, t))[0] is not None:
             return None
         return rule.influence(range(self.honest, self.honest + self.count))
 
     @cached_property
-    def _context(self) -> Context:
-        """The rule's context in the sampled columns."""
-        return self.rule.context.columns(lambda vector: torch.from_numpy(self._of(vector)))
-
-    def _rule(self) -> Rule:
-        """Return a copy of the rule, with a state of so many columns."""
-        return self._sampled_rule.copy()
-
-    @cached_property
     def _sampled_rule(self) -> Rule:
+        """A copy of the rule, with its context and state in the sampled columns."""
+
         def sampled(value: Tensor) -> Tensor:
             is_vector = self._sample is not None and value.shape == self.mean_d.shape
             return torch.from_numpy(self._of(value)) if is_vector else value.cpu()
 
         rule = self.rule.copy()
-        rule.context = self._context
+        rule.context = rule.context.columns(lambda vector: torch.from_numpy(self._of(vector)))
         rule.state = {
             name: each.copy(sampled) if isinstance(each, UserFunction) else sampled(each)
             for name, each in rule.state.items()
@@ -189,7 +177,7 @@ class Part:
         return given
 
     @cached_property
-    def _powers(self) -> tuple[np.ndarray, np.ndarray, np.ndarray]:
+    def powers(self) -> tuple[np.ndarray, np.ndarray, np.ndarray]:
         """Inner products of the points about mu as a polynomial of t: those with t^0, t^1 and t^2, (p, p) each."""
         given, h, n = self._given, self.honest, self.honest + self.count
         fixed, moving = np.zeros((n + 1, h + 2)), np.zeros((n + 1, h + 2))  # points = (fixed + t moving) @ those given
@@ -197,11 +185,6 @@ class Part:
         fixed[h:n, h], moving[h:n, h + 1] = self.from_origin, 1
         cross = fixed @ given @ moving.T
         return fixed @ given @ fixed.T, cross + cross.T, moving @ given @ moving.T
-
-    def products(self, t: float) -> np.ndarray:
-        """Inner products of the points about mu, with attackers at t: (p, p)."""
-        constant, linear, square = self._powers
-        return constant + t * (linear + t * square)
 
 
 def products_about_mean(honest_hd: Tensor, mean_d: Tensor, along_d: Tensor) -> np.ndarray:
@@ -237,7 +220,8 @@ class LineView(GramView):
     @cached_property
     def products(self) -> np.ndarray:
         """Inner products of the points about mu, (p, p)."""
-        return self.part.products(self.t)
+        constant, linear, square = self.part.powers
+        return constant + self.t * (linear + self.t * square)
 
     @cached_property
     def _products(self) -> tuple[np.ndarray, np.ndarray]:

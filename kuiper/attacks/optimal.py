@@ -4,15 +4,12 @@ from __future__ import annotations
 
 import math
 from collections.abc import Callable
-from typing import TYPE_CHECKING
 
 from torch import Tensor
 
+from kuiper.aggregation import Rule
 from kuiper.attacks._moments import mean, mean_and_deviation, shifted
 from kuiper.attacks.line import Line
-
-if TYPE_CHECKING:
-    from kuiper.aggregation import Rule
 
 _GRID, _BEND, _GAIN = 0.6, 4.0, 1.01
 

@@ -4,18 +4,15 @@ from __future__ import annotations
 
 import math
 from functools import cache
-from typing import TYPE_CHECKING
 
 import torch
 from torch import Tensor
 
+from kuiper.aggregation import Rule
 from kuiper.attacks._moments import mean_and_deviation, shifted
 from kuiper.attacks.line import Line
 from kuiper.attacks.optimal import maximum
 from kuiper.errors import SpecError
-
-if TYPE_CHECKING:
-    from kuiper.aggregation import Rule
 
 CHANGED = ("one", "all")
 _LARGEST = 1e4

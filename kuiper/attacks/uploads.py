@@ -6,17 +6,15 @@ import copy
 import logging
 from collections import defaultdict
 from collections.abc import Mapping, Sequence
-from typing import TYPE_CHECKING, Any, NamedTuple
+from typing import Any, NamedTuple
 
 import numpy as np
 import torch
 
 from kuiper import random
+from kuiper.aggregation import Rule
 from kuiper.attacks.adversary import Adversary
 from kuiper.boundary.state import leaves_by_path
-
-if TYPE_CHECKING:
-    from kuiper.aggregation import Rule
 
 log = logging.getLogger(__name__)
 
