@@ -84,7 +84,7 @@ class GramView:
         gram_pp = gram(self.rows_nd, self.centre_d, self.median_of, exact=exact)
         bad_n = ~np.isfinite(gram_pp.diagonal()[:-1])
         if bad_n.any():
-            bad_n = _not_finite(self.rows_nd)
+            bad_n = np.isin(np.arange(self.n), non_finite_rows(self.rows_nd))
             centre_d = self.centre_d
             if centre_d is None:
                 centre_d = statistic(self.rule, "median", self.rows_nd, self.f)
@@ -392,7 +392,3 @@ def gram(
 def squared_norms(rows_nd: Tensor, centre_d: Tensor | None = None) -> np.ndarray:
     """Return the squared distances of the rows from a centre, or from the origin, (n,) float64."""
     return (kernels if rows_nd.is_cpu else batched).squared_norms(rows_nd, centre_d)
-
-
-def _not_finite(rows_nd: Tensor) -> np.ndarray:
-    return np.isin(np.arange(len(rows_nd)), non_finite_rows(rows_nd))

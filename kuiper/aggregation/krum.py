@@ -11,8 +11,9 @@ import torch
 from kuiper.aggregation._bounds import require
 from kuiper.aggregation._finite import refuse_beyond
 from kuiper.aggregation._order import statistic
-from kuiper.aggregation._sorting import BITS, stable_argsort
+from kuiper.aggregation._sorting import BITS
 from kuiper.aggregation.gram import Applied, GramView, Weights, in_n_space, of_view
+from kuiper.aggregation.nearest import nearest
 from kuiper.errors import SpecError
 
 
@@ -88,9 +89,7 @@ def multi_krum(view: GramView, f: int, *, m: int | None = None, variant: str = "
         )
     score_n = scores(view.squared_mm, n - f - uncounted, power)
     refuse_beyond("multi_krum", int(np.isinf(score_n).sum()), n, f)
-    weights = np.zeros(n)
-    weights[stable_argsort(score_n)[:kept]] = 1
-    return weights
+    return nearest(score_n, kept)
 
 
 @lru_cache(maxsize=64)
@@ -108,8 +107,7 @@ def _turns(n: int, f: int, m: int | None, variant: str) -> tuple[int, np.ndarray
     subtracts = variant == "garfield"
     turns = np.arange(n - 2 * f - 2 * subtracts)
     counted = np.full_like(turns, n) if subtracts else np.maximum(n - turns - f - 2, 1)
-    nearest = most if subtracts else n - 1
-    return nearest, counted, np.clip(most - turns, 1, averaged)
+    return most if subtracts else n - 1, counted, np.clip(most - turns, 1, averaged)
 
 
 @of_view
