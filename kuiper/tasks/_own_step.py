@@ -61,18 +61,13 @@ class StepTask(Task):
     def __init__(
         self, test_loss: Forward | None, scored_as: Task | None, outputs: Forward | None = None, context: Any = None
     ) -> None:
-        self._test_loss, self._task, self._outputs = test_loss, scored_as, outputs
+        self._test_loss, self.scored_as, self._outputs = test_loss, scored_as, outputs
         self.scores_nothing = test_loss is None and scored_as is None
         self._shifts = False
         self._ignored: set[int] = set()
         self._shared = SharedForward(context)
         self._over_batches = LossOverBatches(scored_as)
         self.leading = Custom.leading if scored_as is None else scored_as.leading
-
-    @property
-    def scored_as(self) -> Task | None:
-        """The task that adds its metrics."""
-        return self._task
 
     def forward(self, module: nn.Module, inputs: Any) -> _Call:
         return _Call(module, inputs, self.predictions_in)
@@ -81,7 +76,7 @@ class StepTask(Task):
     def uses_outputs(self) -> bool:
         """True if scoring can reuse outputs of the model that were computed elsewhere, such as in a pool."""
         step_uses_them = self._test_loss is not None and self._shared.is_possible
-        return self._outputs is None and (self._task is not None or step_uses_them)
+        return self._outputs is None and (self.scored_as is not None or step_uses_them)
 
     def with_outputs(self, module: nn.Module, inputs: Any, outputs: Tensor) -> _Call:
         """Return the result of `forward` for a batch whose outputs are known."""
@@ -92,7 +87,7 @@ class StepTask(Task):
     def model_calls(self, has_metrics: bool) -> list[Callable[[nn.Module, Any, Any], Any]]:
         """Return the ways in which scoring calls the model, as functions of the module, inputs and targets."""
         calls: list[Callable[[nn.Module, Any, Any], Any]] = []
-        if self._task is not None or has_metrics:
+        if self.scored_as is not None or has_metrics:
             calls.append(lambda module, inputs, targets: self._predictions(self.forward(module, inputs), targets))
         if (test_loss := self._test_loss) is not None:
             calls.append(partial(self._call_step, test_loss))
@@ -108,25 +103,25 @@ class StepTask(Task):
         try:
             yield
         except NoTestLoss:
-            if self._task is None:
+            if self.scored_as is None:
                 raise
             if self._test_loss is not None:
                 logging.getLogger("kuiper.inferred").info("the test loss is the task's, as train_step calls backward()")
             self._test_loss = None
 
     def output_shape(self, targets: Tensor, classes: int) -> tuple[int, ...]:
-        return () if self._task is None else self._task.output_shape(targets, classes)
+        return () if self.scored_as is None else self.scored_as.output_shape(targets, classes)
 
     def check(self, outputs: Any, targets: Any, classes: int) -> None:
-        if self._task is None:
+        if self.scored_as is None:
             return
 
         def predict(inputs: Any) -> Tensor:
             return self._predictions(self.forward(outputs.module, inputs), targets)
 
         with LossTerms() as terms:
-            self._task.check(predict(outputs.inputs), targets, classes)
-            if isinstance(self._task, Language) and self._test_loss is not None:
+            self.scored_as.check(predict(outputs.inputs), targets, classes)
+            if isinstance(self.scored_as, Language) and self._test_loss is not None:
                 self._call_step(self._test_loss, outputs.module, *cloned((outputs.inputs, targets)))
         self._ignored.update(*terms.indices.values())
         self._shifts = has_unshifted_labels(predict, outputs.inputs, targets)
@@ -143,11 +138,11 @@ class StepTask(Task):
         sums: dict[str, Any] = {}
         loss = self._loss_with_predictions(outputs, targets)
         logits = scored = None
-        if self._task is not None:
+        if self.scored_as is not None:
             logits, scored = self._predictions(outputs, targets), self.scored_targets(targets)
-            if isinstance(self._task, Language):
+            if isinstance(self.scored_as, Language):
                 scored = self._counted(outputs, whole_batch(*cloned((outputs.inputs, targets))), scored)
-            sums = self._task.sums(logits, scored)
+            sums = self.scored_as.sums(logits, scored)
         if self._test_loss is not None:
             batch = whole_batch(*cloned((outputs.inputs, targets)))
             count = len(targets) if isinstance(targets, Tensor | list) else _samples(batch)
@@ -162,8 +157,8 @@ class StepTask(Task):
     def _loss_with_predictions(self, call: _Call, targets: Any) -> Tensor | None:
         """Return the step's loss and give the call its outputs, if one forward pass may serve both."""
         test_loss, inputs = self._test_loss, model_inputs(call.inputs)
-        needs_outputs = self._task is not None or call.outputs is not None
-        if test_loss is None or not needs_outputs or self._outputs or isinstance(self._task, Language):
+        needs_outputs = self.scored_as is not None or call.outputs is not None
+        if test_loss is None or not needs_outputs or self._outputs or isinstance(self.scored_as, Language):
             return None
         if (
             not self._shared.is_possible
@@ -175,13 +170,13 @@ class StepTask(Task):
             call.module,
             inputs,
             lambda: test_loss(call.module, whole_batch(*cloned((call.inputs, targets)))),
-            self.predictions_in if self._task is not None else lambda outputs: outputs,
+            self.predictions_in if self.scored_as is not None else lambda outputs: outputs,
             call.outputs,
         )
         return loss
 
     def scores(self, sums: Mapping[str, Any]) -> dict[str, float]:
-        scores = {} if self._task is None else self._task.scores(sums)
+        scores = {} if self.scored_as is None else self.scored_as.scores(sums)
         return scores if self._test_loss is None else scores | {"loss": self._over_batches.mean(sums)}
 
     def scored_targets(self, targets: Any) -> Any:

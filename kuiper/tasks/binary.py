@@ -59,7 +59,8 @@ class Binary(PredictionTask):
         return values, targets.reshape(-1).to(values.dtype)
 
     def losses(self, outputs: Tensor, targets: Tensor) -> Tensor:
-        logits = self._logits(outputs)
+        values = self._values(outputs)
+        logits = values.logit(1e-7) if self._ends_in_sigmoid else values
         return functional.softplus(logits) - logits * targets.reshape(-1)
 
     def sums(self, outputs: Tensor, targets: Tensor) -> dict[str, Any]:
@@ -94,10 +95,6 @@ class Binary(PredictionTask):
         """Return the logit or probability (B,) of class 1."""
         matrix = outputs.reshape(len(outputs), -1)
         return matrix[:, -1] if self._ends_in_sigmoid or matrix.shape[1] == 1 else matrix[:, 1] - matrix[:, 0]
-
-    def _logits(self, outputs: Tensor) -> Tensor:
-        values = self._values(outputs)
-        return values.logit(1e-7) if self._ends_in_sigmoid else values
 
     def _probabilities(self, outputs: Tensor) -> Tensor:
         values = self._values(outputs).double()

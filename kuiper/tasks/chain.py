@@ -13,7 +13,9 @@ from torch import nn
 from torch.nn import functional
 
 from kuiper._base.memory import pieces
-from kuiper.tasks.task import Gradients
+
+Gradients = list[torch.Tensor]
+"""By parameter, in the order of the module's own."""
 
 
 class Layer(NamedTuple):

@@ -18,7 +18,7 @@ from kuiper.data.targets import are_soft_labels, class_of, flat_labels
 from kuiper.errors import SpecError
 from kuiper.tasks.chain import Chain
 from kuiper.tasks.ignored_targets import ClassTask
-from kuiper.tasks.task import Backpropagation, require_targets
+from kuiper.tasks.task import require_targets
 
 TOP = 5
 
@@ -87,17 +87,12 @@ class Classification(ClassTask):
             "loss": sums["loss"] / total,
         }
 
-    def backpropagation(self, module: nn.Module) -> Backpropagation | None:
+    def backpropagation(self, module: nn.Module) -> Chain | None:
         return Chain.of(module) if self._functions is LOSSES["cross_entropy"] else None
 
 
-def cross_entropy(logits: torch.Tensor, labels: torch.Tensor) -> torch.Tensor:
-    """Mean cross entropy of logits (B, classes) at labels (B,)."""
-    return functional.cross_entropy(logits, labels)
-
-
 def gathered_cross_entropy(logits: torch.Tensor, labels: torch.Tensor) -> torch.Tensor:
-    """The same in operations that vmap knows; torch's own imports a decomposition first, for 2.5 s."""
+    """Mean cross entropy in operations that vmap knows; torch's own imports a decomposition first, for 2.5 s."""
     return _mean_nll(functional.log_softmax(logits, 1), labels)
 
 
@@ -167,7 +162,7 @@ class Loss(NamedTuple):
 
 LOSSES: dict[str, Loss] = {
     "cross_entropy": Loss(
-        cross_entropy,
+        functional.cross_entropy,
         gathered_cross_entropy,
         lambda logits, labels: _picked(functional.log_softmax(logits, 1), labels),
     ),

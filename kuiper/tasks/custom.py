@@ -17,7 +17,7 @@ from torch.utils._pytree import tree_leaves, tree_map_only
 from kuiper._base.score import Score
 from kuiper._base.user_code import call_user
 from kuiper.errors import SpecError
-from kuiper.tasks.calling import call_module, select
+from kuiper.tasks.calling import select
 from kuiper.tasks.ignored_targets import ClassTask, LossCall
 from kuiper.tasks.language import Language, counted_targets
 from kuiper.tasks.segmentation import Segmentation
@@ -52,7 +52,7 @@ class Custom(Task):
                     "move the parameter to the model and return it from forward, or freeze it",
                     key="loss",
                 )
-        self._loss, self._task = loss, scored_as
+        self._loss, self.scored_as = loss, scored_as
         self._from_torch = getattr(loss, "func", loss).__module__.startswith("torch.")
         self._device = torch.device("cpu")
         self._warned = False
@@ -61,23 +61,15 @@ class Custom(Task):
         if scored_as is not None:
             self.leading = scored_as.leading
 
-    @property
-    def scored_as(self) -> Task | None:
-        """The task that adds its metrics."""
-        return self._task
-
-    def forward(self, module: nn.Module, inputs: Any) -> Any:
-        return call_module(module, inputs)
-
     def output_shape(self, targets: Tensor, classes: int) -> tuple[int, ...]:
-        if self._task is None:
+        if self.scored_as is None:
             return tuple(_first_tensor(targets).shape[1:])
-        return self._task.output_shape(targets, classes)
+        return self.scored_as.output_shape(targets, classes)
 
     def check(self, outputs: Any, targets: Any, classes: int) -> None:
-        if self._task is not None:
-            self._task.check(self.predictions_in(outputs), targets, classes)
-        if isinstance(self._task, Segmentation) and self.predictions_in(outputs).shape[1] == 1:
+        if self.scored_as is not None:
+            self.scored_as.check(self.predictions_in(outputs), targets, classes)
+        if isinstance(self.scored_as, Segmentation) and self.predictions_in(outputs).shape[1] == 1:
             function = getattr(self._loss, "func", self._loss)
             if function is nn.functional.cross_entropy or isinstance(function, nn.CrossEntropyLoss):
                 remedy = "use torch.nn.BCEWithLogitsLoss, or give the model two channels"
@@ -88,11 +80,11 @@ class Custom(Task):
             self._loss, self._device = _moved(self._loss, device), device
         if self._from_torch:
             outputs = self.predictions_in(outputs)
-            if self._task is not None:
-                outputs, targets = self._task.torch_loss_arguments(outputs, targets)
-        if not isinstance(self._task, ClassTask):
+            if self.scored_as is not None:
+                outputs, targets = self.scored_as.torch_loss_arguments(outputs, targets)
+        if not isinstance(self.scored_as, ClassTask):
             return call_user("loss", self._loss, outputs, targets)
-        with self._task.following_loss(LossCall(self._loss, outputs, self.predictions_in(outputs), targets)):
+        with self.scored_as.following_loss(LossCall(self._loss, outputs, self.predictions_in(outputs), targets)):
             return call_user("loss", self._loss, outputs, targets)
 
     def losses(self, outputs: Any, targets: Any) -> Tensor:
@@ -118,10 +110,10 @@ class Custom(Task):
         count = len(_first_tensor(targets))
         self._over_batches.learn(self._trial_loss, (outputs, targets), count)
         loss = self.loss(outputs, targets).item()
-        predictions = None if self._task is None else self.predictions_in(outputs)
-        if isinstance(self._task, Language):
+        predictions = None if self.scored_as is None else self.predictions_in(outputs)
+        if isinstance(self.scored_as, Language):
             targets = counted_targets(self.loss, outputs, targets, predictions)
-        others = {} if self._task is None else self._task.sums(self.predictions_in(outputs), targets)
+        others = {} if self.scored_as is None else self.scored_as.sums(self.predictions_in(outputs), targets)
         return others | self._over_batches.sums(loss, predictions, targets, count)
 
     def _trial_loss(self, batch: tuple[Any, Any]) -> Tensor:
@@ -131,7 +123,7 @@ class Custom(Task):
         return other.loss(*batch)
 
     def scores(self, sums: Mapping[str, Any]) -> dict[str, float]:
-        others = {} if self._task is None else self._task.scores(sums)
+        others = {} if self.scored_as is None else self.scored_as.scores(sums)
         return others | {"loss": self._over_batches.mean(sums)}
 
 

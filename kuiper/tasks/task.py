@@ -7,7 +7,7 @@ from __future__ import annotations
 
 from abc import ABC, abstractmethod
 from collections.abc import Mapping
-from typing import Any, Protocol
+from typing import Any
 
 import torch
 from torch import nn
@@ -16,18 +16,7 @@ from kuiper._base.score import Score
 from kuiper.data.targets import KINDS, kind_of
 from kuiper.errors import SpecError
 from kuiper.tasks.calling import call_module, predictions
-
-Gradients = list[torch.Tensor]
-"""By parameter, in the order of the module's own."""
-
-
-class Backpropagation(Protocol):
-    """Gradients of one module that are written out, because autograd takes as long as the arithmetic."""
-
-    def gradients(
-        self, inputs: torch.Tensor, targets: torch.Tensor, each: list[torch.Tensor] | None = None
-    ) -> tuple[torch.Tensor, Gradients]:
-        """Return the mean loss () of a batch, and its gradients; append the losses (B,) of its samples to `each`."""
+from kuiper.tasks.chain import Chain
 
 
 class Task(ABC):
@@ -86,7 +75,7 @@ class Task(ABC):
     def scores(self, sums: Mapping[str, Any]) -> dict[str, float]:
         """Return the scores of a set by name, `loss` and the leading one among them, from its sums."""
 
-    def backpropagation(self, module: nn.Module) -> Backpropagation | None:
+    def backpropagation(self, module: nn.Module) -> Chain | None:
         """Return the gradients of a module as written out; None leaves it to autograd."""
         return None
 
