@@ -95,7 +95,16 @@ class PowerSGD(BatchedCompressor):
 
     def decode_batch(self, data: Tensor, nodes: np.ndarray, step: int, width: int) -> Tensor:
         rows = data.new_empty((len(data), width), dtype=torch.float32)
-        self._decode(data.view(torch.float32), rows)
+        values, floats = rows, data.view(torch.float32)
+        for n, m, rank, size in self.parts(width):
+            part, values = values.tensor_split((n * m,), dim=-1)
+            sent, floats = floats.tensor_split((size,), dim=-1)
+            if rank:
+                basis, weights = sent.double().tensor_split((n * rank,), dim=-1)
+                product = basis.unflatten(-1, (n, rank)) @ weights.unflatten(-1, (m, rank)).mT
+                part.unflatten(-1, (n, m)).copy_(product)
+            else:
+                part.copy_(sent)
         return rows
 
     def _encode(self, values: Tensor, floats: Tensor, node: int | np.ndarray, step: int) -> None:
@@ -113,18 +122,6 @@ class PowerSGD(BatchedCompressor):
             basis, weights = factors(matrix, start)
             sent[..., : n * rank].unflatten(-1, (n, rank)).copy_(basis)
             sent[..., n * rank :].unflatten(-1, (m, rank)).copy_(weights)
-
-    def _decode(self, floats: Tensor, values: Tensor) -> None:
-        """Write the rows (k, d) that `floats` stand for to `values`."""
-        for n, m, rank, size in self.parts(values.shape[-1]):
-            part, values = values.tensor_split((n * m,), dim=-1)
-            sent, floats = floats.tensor_split((size,), dim=-1)
-            if rank:
-                basis, weights = sent.double().tensor_split((n * rank,), dim=-1)
-                product = basis.unflatten(-1, (n, rank)) @ weights.unflatten(-1, (m, rank)).mT
-                part.unflatten(-1, (n, m)).copy_(product)
-            else:
-                part.copy_(sent)
 
 
 def product_in_pieces(left_nr: Tensor, right_rm: Tensor) -> Iterator[Tensor]:
