@@ -1,4 +1,4 @@
-"""Parts that several networks share: the check of the sample shape, and BatchNorm."""
+"""Parts that several networks share: the check of the sample shape, and normalization layers."""
 
 from __future__ import annotations
 
@@ -69,3 +69,18 @@ def batch_norm(norm: str, kind: type[nn.Module], features: int) -> list[nn.Modul
     if norm not in ("none", "batch"):
         raise SpecError(f"{norm!r} is not known", "choose none or batch", key="model.norm")
     return [kind(features)] if norm == "batch" else []
+
+
+def norm_layer(norm: str, groups: int, channels: int) -> nn.Module:
+    """Return BatchNorm for "batch", GroupNorm for "group", and the identity for "none".
+
+    Raises:
+        SpecError: `groups` does not divide `channels`.
+    """
+    if norm != "group":
+        return {"batch": nn.BatchNorm2d, "none": nn.Identity}[norm](channels)
+    if channels % groups:
+        raise SpecError(
+            f"is {groups}, and a layer has {channels} channels", f"write a divisor of {channels}", key="model.groups"
+        )
+    return nn.GroupNorm(groups, channels)

@@ -8,8 +8,7 @@ from functools import partial
 
 from torch import Tensor, nn
 
-from kuiper.models._norms import norm_layer
-from kuiper.models._shapes import image_shape
+from kuiper.models._shapes import image_shape, norm_layer
 
 _BLOCKS = {18: (2, 2, 2, 2), 34: (3, 4, 6, 3), 20: (3, 3, 3), 32: (5, 5, 5), 56: (9, 9, 9)}
 

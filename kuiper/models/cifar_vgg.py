@@ -6,8 +6,7 @@ from collections import OrderedDict
 
 from torch import nn
 
-from kuiper.models._norms import norm_layer
-from kuiper.models._shapes import image_shape
+from kuiper.models._shapes import image_shape, norm_layer
 
 _WIDTHS = (64, 128, 256, 512, 512)
 _CONVOLUTIONS = {11: (1, 1, 2, 2, 2), 13: (2, 2, 2, 2, 2), 16: (2, 2, 3, 3, 3), 19: (2, 2, 4, 4, 4)}
