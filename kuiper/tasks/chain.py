@@ -14,9 +14,6 @@ from torch.nn import functional
 
 from kuiper._base.memory import pieces
 
-Gradients = list[torch.Tensor]
-"""By parameter, in the order of the module's own."""
-
 
 class Layer(NamedTuple):
     """A linear layer with weight (o, i) and bias (o,), the dropout before it, and the ReLU after it."""
@@ -72,14 +69,14 @@ class Chain:
     @torch.no_grad()
     def gradients(
         self, inputs: torch.Tensor, labels: torch.Tensor, each: list[torch.Tensor] | None = None
-    ) -> tuple[torch.Tensor, Gradients]:
+    ) -> tuple[torch.Tensor, list[torch.Tensor]]:
         """Return the loss () of a batch, and its gradients by weight and bias, first layer first.
 
         Args:
             each: gets the losses (b,) of the samples; None: they are not computed.
         """
         passes, loss, slope_bo = self._forward(inputs, labels, each)
-        gradients: Gradients = []
+        gradients: list[torch.Tensor] = []
         for inputs_bi, slope in self._slopes(passes, slope_bo):
             gradients += [slope.sum(0), slope.t() @ inputs_bi]
         return loss, gradients[::-1]

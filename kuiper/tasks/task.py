@@ -18,6 +18,9 @@ from kuiper.errors import SpecError
 from kuiper.tasks.calling import call_module, predictions
 from kuiper.tasks.chain import Chain
 
+Gradients = list[torch.Tensor]
+"""By parameter, in the order of the module's own."""
+
 
 class Task(ABC):
     """The loss, the loss of each sample, and the scores of a model's outputs at some targets.
