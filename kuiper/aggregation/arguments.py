@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import operator
-from collections.abc import Sequence
+from collections.abc import Collection, Sequence
 from typing import Any
 
 import numpy as np
@@ -61,6 +61,12 @@ def as_count(value: Any, name: str, minimum: int = 0) -> int:
     if whole < minimum:
         raise SpecError(f"{name} = {whole} is below {minimum}", f"{name} counts nodes: write {minimum} or more")
     return whole
+
+
+def require_choice(label: str, value: Any, choices: Collection[str]) -> None:
+    """Raise SpecError unless the value of a parameter, such as `median: convention`, is one of its choices."""
+    if value not in choices:
+        raise SpecError(f"{label} = {value!r}", f"choose one of {', '.join(choices)}")
 
 
 def _kind(value: Any) -> str:

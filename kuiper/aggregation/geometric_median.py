@@ -5,8 +5,8 @@ from __future__ import annotations
 import numpy as np
 
 from kuiper.aggregation._sorting import stable_argsort
+from kuiper.aggregation.arguments import require_choice
 from kuiper.aggregation.gram import GramView, Weights, in_n_space, majority
-from kuiper.errors import SpecError
 
 STARTS = ("median", "zero")
 TOLERANCE = 1e-9
@@ -52,8 +52,7 @@ def geometric_median(
     from zero and with few iterations: not translation.
     """
     majority("geometric_median", len(view), f)
-    if start not in STARTS:
-        raise SpecError(f"geometric_median: start = {start!r}", f"choose one of {', '.join(STARTS)}")
+    require_choice("geometric_median: start", start, STARTS)
     given = view
     if start == "median":
         view = view.about_median()

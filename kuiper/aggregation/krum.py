@@ -12,6 +12,7 @@ from kuiper.aggregation._bounds import require
 from kuiper.aggregation._finite import refuse_beyond
 from kuiper.aggregation._order import statistic
 from kuiper.aggregation._sorting import BITS
+from kuiper.aggregation.arguments import require_choice
 from kuiper.aggregation.gram import Applied, GramView, Weights, in_n_space, of_view
 from kuiper.aggregation.nearest import nearest
 from kuiper.errors import SpecError
@@ -78,8 +79,7 @@ def multi_krum(view: GramView, f: int, *, m: int | None = None, variant: str = "
     """
     n = len(view)
     require("multi_krum", n, f, factor=2, plus=3)
-    if variant not in VARIANTS:
-        raise SpecError(f"multi_krum: variant = {variant!r}", f"choose one of {', '.join(VARIANTS)}")
+    require_choice("multi_krum: variant", variant, VARIANTS)
     power, uncounted, unkept = VARIANTS[variant]
     kept = n - f - unkept if m is None else m
     if not 1 <= kept <= n - f:
@@ -96,8 +96,7 @@ def multi_krum(view: GramView, f: int, *, m: int | None = None, variant: str = "
 def _turns(n: int, f: int, m: int | None, variant: str) -> tuple[int, np.ndarray, np.ndarray]:
     """Return the parameters of `krum_in_turn` that depend on Bulyan's sizes alone."""
     require("bulyan", n, f, factor=4, plus=3)
-    if variant not in ("paper", "garfield"):
-        raise SpecError(f"bulyan: variant = {variant!r}", "choose one of paper, garfield")
+    require_choice("bulyan: variant", variant, ("paper", "garfield"))
     most = n - f - 2
     averaged = most if m is None else m
     if not 1 <= averaged <= most:

@@ -9,10 +9,9 @@ from torch import Tensor
 from kuiper.aggregation._bounds import require
 from kuiper.aggregation._finite import infinitely_far
 from kuiper.aggregation._order import statistic
+from kuiper.aggregation.arguments import require_choice
 from kuiper.aggregation.gram import by_coordinate
 from kuiper.errors import SpecError
-
-CONVENTIONS = ("midpoint", "lower", "upper")
 
 
 @by_coordinate
@@ -38,8 +37,7 @@ def median(rows_nd: Tensor, f: int, *, convention: str = "midpoint") -> Tensor:
     """
     n = len(rows_nd)
     require("median", n, f, factor=2, plus=1)
-    if convention not in CONVENTIONS:
-        raise SpecError(f"median: convention = {convention!r}", f"choose one of {', '.join(CONVENTIONS)}")
+    require_choice("median: convention", convention, ("midpoint", "lower", "upper"))
     low = n // 2 if convention == "upper" else (n - 1) // 2
     high = (n - 1) // 2 if convention == "lower" else n // 2
     return statistic("median", "median", rows_nd, f, low=low, high=high)

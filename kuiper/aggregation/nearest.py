@@ -11,6 +11,7 @@ from kuiper.aggregation import mixing
 from kuiper.aggregation._finite import non_finite_rows
 from kuiper.aggregation._order import statistic
 from kuiper.aggregation._sorting import stable_argsort
+from kuiper.aggregation.arguments import require_choice
 from kuiper.aggregation.gram import Applied, GramView, Weights, apply, in_n_space, majority, of_view, unwrapped
 from kuiper.errors import JobFailed, SpecError
 
@@ -65,8 +66,7 @@ def aksel(view: GramView, f: int, *, keep: str = "majority") -> Weights:
     """
     n = len(view)
     majority("aksel", n, f)
-    if keep not in ("majority", "n-f"):
-        raise SpecError(f"aksel: keep = {keep!r}", "choose one of majority, n-f")
+    require_choice("aksel: keep", keep, ("majority", "n-f"))
     if view.mixture_mn is not None:  # the median of mixtures is none of the rows'
         view = GramView(view.vectors(), f, "aksel")
     about = view.about(statistic("aksel", "median", view.rows_nd, f))
@@ -96,8 +96,7 @@ def monna(view: GramView, f: int, *, reference: int = 0, keep: str = "n-f") -> W
     """
     majority("monna", len(view), f)
     trusted(view, "monna", reference)
-    if keep not in ("n-f", "n-2f"):
-        raise SpecError(f"monna: keep = {keep!r}", "choose one of n-f, n-2f")
+    require_choice("monna: keep", keep, ("n-f", "n-2f"))
     kept = len(view) - (f if keep == "n-f" else 2 * f)
     if view.mixture_mn is None and not view.is_known:
         return nearest(view.about(view.rows_nd[reference]).squared_from_centre(), kept)
@@ -146,8 +145,7 @@ def ctma(view: GramView, f: int, *, base: Callable[..., Tensor], nnm: bool = Fal
     """
     # Where the base has weights in n-space, its result itself is never made.
     majority("ctma", len(view), f)
-    if ties not in ("exact", "all"):
-        raise SpecError(f"ctma: ties = {ties!r}", "choose one of exact, all")
+    require_choice("ctma: ties", ties, ("exact", "all"))
     function, parameters = unwrapped(base)
     if hasattr(function, "weigh"):
         view = view.about_median()  # some bases start there: then one Gram product is enough

@@ -9,10 +9,10 @@ from functools import partial
 import numpy as np
 
 from kuiper.aggregation._blas import on_one_thread
+from kuiper.aggregation.arguments import require_choice
 from kuiper.aggregation.gram import GramView, Weights, in_n_space, majority
-from kuiper.errors import JobFailed, SpecError
+from kuiper.errors import JobFailed
 
-SEARCHES = ("exact", "nearest")
 LIMIT, NARROW_LIMIT = 200_000, 20_000_000
 """Branches that a search takes before it gives up, ten seconds or so: of MDA and MVA, and of SMEA."""
 _FEW = 100_000
@@ -237,8 +237,7 @@ def _of(chosen: Sequence[int] | np.ndarray, n: int) -> Weights:
 
 
 def _exact(rule: str, search: str) -> bool:
-    if search not in SEARCHES:
-        raise SpecError(f"{rule}: search = {search!r}", f"choose one of {', '.join(SEARCHES)}")
+    require_choice(f"{rule}: search", search, ("exact", "nearest"))
     return search == "exact"
 
 

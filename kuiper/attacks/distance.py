@@ -9,11 +9,10 @@ import numpy as np
 import torch
 from torch import Tensor
 
+from kuiper.aggregation.arguments import require_choice
 from kuiper.attacks._moments import mean_and_deviation, shifted
 from kuiper.attacks.line import products_about_mean
-from kuiper.errors import SpecError
 
-DIRECTIONS = ("std", "unit", "sign")
 Largest = Callable[[np.ndarray, np.ndarray, np.ndarray, float], float]
 """(squared distances (h, h), b (h,), a (h,), c) -> the largest gamma allowed; letters as in `_pushed`."""
 
@@ -70,8 +69,7 @@ def _pushed(honest_hd: Tensor, count: int, direction: str, largest: Largest, par
         parts = honest_hd.tensor_split((parameters,), dim=1)
         return torch.cat([_pushed(part, 1, direction, largest) for part in parts], dim=1).expand(count, -1)
     mean_d, deviation_d = mean_and_deviation(honest_hd)
-    if direction not in DIRECTIONS:
-        raise SpecError(f"direction = {direction!r}", f"choose one of {', '.join(DIRECTIONS)}")
+    require_choice("direction", direction, ("std", "unit", "sign"))
     if direction == "std":
         along_d = deviation_d
     else:

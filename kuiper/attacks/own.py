@@ -8,7 +8,7 @@ import numpy as np
 import torch
 from torch import Tensor
 
-from kuiper.errors import SpecError
+from kuiper.aggregation.arguments import require_choice
 
 
 def sign_flip(rows_kd: Tensor, *, before: Tensor | None = None) -> Tensor:
@@ -38,8 +38,7 @@ def random_row(
         SpecError: an unknown distribution.
     """
     draws = generator or np.random.default_rng(0)
-    if distribution not in ("uniform", "gaussian"):
-        raise SpecError(f"random: distribution = {distribution!r}", "choose one of uniform, gaussian")
+    require_choice("random: distribution", distribution, ("uniform", "gaussian"))
     draw = draws.random if distribution == "uniform" else draws.standard_normal
     return torch.from_numpy(scale * draw(tuple(rows_kd.shape))).to(rows_kd)
 

@@ -9,6 +9,7 @@ import torch
 from torch import Tensor
 
 from kuiper.aggregation import Rule
+from kuiper.aggregation.arguments import require_choice
 from kuiper.attacks._moments import mean_and_deviation, shifted
 from kuiper.attacks.line import Line
 from kuiper.attacks.optimal import maximum
@@ -52,8 +53,7 @@ def small_perturbation(
     """
     mean_d, deviation_d = mean_and_deviation(honest_hd)
     d = len(mean_d)
-    if changed not in CHANGED:
-        raise SpecError(f"small_perturbation: changed = {changed!r}", f"choose one of {', '.join(CHANGED)}")
+    require_choice("small_perturbation: changed", changed, CHANGED)
     if coordinate is not None and not 0 <= coordinate < d:
         raise SpecError(f"small_perturbation: coordinate = {coordinate} of {d}", f"write one from 0 to {d - 1}")
     if not count or not d:
