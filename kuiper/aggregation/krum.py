@@ -7,13 +7,14 @@ from typing import NamedTuple
 
 import numpy as np
 import torch
-from torch import Tensor
 
 from kuiper.aggregation._bounds import require
 from kuiper.aggregation._finite import refuse_beyond
 from kuiper.aggregation._order import statistic
-from kuiper.aggregation._sorting import BITS, stable_argsort
-from kuiper.aggregation.gram import Applied, GramView, Weights, in_n_space, of_rows
+from kuiper.aggregation._sorting import BITS
+from kuiper.aggregation.arguments import require_choice
+from kuiper.aggregation.gram import Applied, GramView, Weights, in_n_space, of_view
+from kuiper.aggregation.nearest import nearest
 from kuiper.errors import SpecError
 
 
@@ -78,8 +79,7 @@ def multi_krum(view: GramView, f: int, *, m: int | None = None, variant: str = "
     """
     n = len(view)
     require("multi_krum", n, f, factor=2, plus=3)
-    if variant not in VARIANTS:
-        raise SpecError(f"multi_krum: variant = {variant!r}", f"choose one of {', '.join(VARIANTS)}")
+    require_choice("multi_krum: variant", variant, VARIANTS)
     power, uncounted, unkept = VARIANTS[variant]
     kept = n - f - unkept if m is None else m
     if not 1 <= kept <= n - f:
@@ -89,25 +89,14 @@ def multi_krum(view: GramView, f: int, *, m: int | None = None, variant: str = "
         )
     score_n = scores(view.squared_mm, n - f - uncounted, power)
     refuse_beyond("multi_krum", int(np.isinf(score_n).sum()), n, f)
-    weights = np.zeros(n)
-    weights[stable_argsort(score_n)[:kept]] = 1
-    return weights
-
-
-def selected_by_bulyan(view: GramView, f: int, *, m: int | None, variant: str) -> Weights:
-    """The theta vectors that Bulyan's first phase selects, as weights (theta, n)."""
-    from kuiper.aggregation.kernels.points import krum_in_turn
-
-    nearest, counted, kept = _turns(len(view), f, m, variant)
-    return krum_in_turn(view.squared_mm, nearest, counted, kept, BITS)
+    return nearest(score_n, kept)
 
 
 @lru_cache(maxsize=64)
 def _turns(n: int, f: int, m: int | None, variant: str) -> tuple[int, np.ndarray, np.ndarray]:
     """Return the parameters of `krum_in_turn` that depend on Bulyan's sizes alone."""
     require("bulyan", n, f, factor=4, plus=3)
-    if variant not in ("paper", "garfield"):
-        raise SpecError(f"bulyan: variant = {variant!r}", "choose one of paper, garfield")
+    require_choice("bulyan: variant", variant, ("paper", "garfield"))
     most = n - f - 2
     averaged = most if m is None else m
     if not 1 <= averaged <= most:
@@ -117,12 +106,11 @@ def _turns(n: int, f: int, m: int | None, variant: str) -> tuple[int, np.ndarray
     subtracts = variant == "garfield"
     turns = np.arange(n - 2 * f - 2 * subtracts)
     counted = np.full_like(turns, n) if subtracts else np.maximum(n - turns - f - 2, 1)
-    nearest = most if subtracts else n - 1
-    return nearest, counted, np.clip(most - turns, 1, averaged)
+    return most if subtracts else n - 1, counted, np.clip(most - turns, 1, averaged)
 
 
-@of_rows
-def bulyan(rows_nd: Tensor, f: int, *, m: int | None = 1, variant: str = "paper") -> Tensor:
+@of_view
+def bulyan(view: GramView, f: int, *, m: int | None = 1, variant: str = "paper") -> Applied:
     """Select rows by Krum, then average near their median (El Mhamdi, Guerraoui & Rouault 2018).
 
     theta = n - 2f times, the row of lowest Krum score among the remaining rows is selected, and scores are
@@ -130,7 +118,7 @@ def bulyan(rows_nd: Tensor, f: int, *, m: int | None = 1, variant: str = "paper"
     values of these nearest their median.
 
     Args:
-        rows_nd: (n, d), any float dtype.
+        view: rows (n, d), any float dtype.
         f: declared Byzantine rows, n >= 4f + 3.
         m: each pick is the mean of the m rows of lowest score, less as fewer remain (AggregaThor's); the
             paper's is 1; None for n - f - 2.
@@ -149,12 +137,10 @@ def bulyan(rows_nd: Tensor, f: int, *, m: int | None = 1, variant: str = "paper"
     Laws: permutation, translation, scale (where no two scores are equal: with a single neighbour, as at the
     end for f of 1 or 2, those of two rows that are each other's nearest are), identical rows, hull.
     """
-    return _bulyan(GramView(rows_nd, f, "bulyan"), f, m=m, variant=variant)[0]
+    from kuiper.aggregation.kernels.points import krum_in_turn
 
-
-def _bulyan(view: GramView, f: int, *, m: int | None, variant: str) -> Applied:
-    """Bulyan of a view, its second phase a few columns at a time; and how often each vector was picked."""
-    picked = selected_by_bulyan(view, f, m=m, variant=variant)
+    turns = _turns(len(view), f, m, variant)
+    picked = krum_in_turn(view.squared_mm, *turns, BITS)  # the selected vectors, as weights (theta, n)
     low = len(picked) // 2 if variant == "garfield" else None
     selection = view.mixed(picked, f)
     if (rows := selection.rows_picked) is not None:
@@ -162,6 +148,3 @@ def _bulyan(view: GramView, f: int, *, m: int | None, variant: str) -> Applied:
         return result_d, picked.sum(0)
     blocks = [statistic("bulyan", "meamed", block, 2 * f, low=low, high=low) for block in selection.blocks()]
     return torch.cat(blocks), picked.sum(0)
-
-
-bulyan.on_view = _bulyan

@@ -11,7 +11,8 @@ from kuiper.aggregation import mixing
 from kuiper.aggregation._finite import non_finite_rows
 from kuiper.aggregation._order import statistic
 from kuiper.aggregation._sorting import stable_argsort
-from kuiper.aggregation.gram import Applied, GramView, Weights, apply, in_n_space, majority, of_rows, unwrapped
+from kuiper.aggregation.arguments import require_choice
+from kuiper.aggregation.gram import Applied, GramView, Weights, apply, in_n_space, majority, of_view, unwrapped
 from kuiper.errors import JobFailed, SpecError
 
 
@@ -65,8 +66,7 @@ def aksel(view: GramView, f: int, *, keep: str = "majority") -> Weights:
     """
     n = len(view)
     majority("aksel", n, f)
-    if keep not in ("majority", "n-f"):
-        raise SpecError(f"aksel: keep = {keep!r}", "choose one of majority, n-f")
+    require_choice("aksel: keep", keep, ("majority", "n-f"))
     if view.mixture_mn is not None:  # the median of mixtures is none of the rows'
         view = GramView(view.vectors(), f, "aksel")
     about = view.about(statistic("aksel", "median", view.rows_nd, f))
@@ -96,8 +96,7 @@ def monna(view: GramView, f: int, *, reference: int = 0, keep: str = "n-f") -> W
     """
     majority("monna", len(view), f)
     trusted(view, "monna", reference)
-    if keep not in ("n-f", "n-2f"):
-        raise SpecError(f"monna: keep = {keep!r}", "choose one of n-f, n-2f")
+    require_choice("monna: keep", keep, ("n-f", "n-2f"))
     kept = len(view) - (f if keep == "n-f" else 2 * f)
     if view.mixture_mn is None and not view.is_known:
         return nearest(view.about(view.rows_nd[reference]).squared_from_centre(), kept)
@@ -119,12 +118,12 @@ def trusted(view: GramView, rule: str, reference: int) -> None:
         )
 
 
-@of_rows
-def ctma(rows_nd: Tensor, f: int, *, base: Callable[..., Tensor], nnm: bool = False, ties: str = "exact") -> Tensor:
+@of_view
+def ctma(view: GramView, f: int, *, base: Callable[..., Tensor], nnm: bool = False, ties: str = "exact") -> Applied:
     """Centred trimmed meta-aggregator: mean of the n - f rows nearest base(rows) (Dahan & Levy 2024).
 
     Args:
-        rows_nd: (n, d), any float dtype.
+        view: rows (n, d), any float dtype.
         f: rows to drop, 2f < n, and what the base needs.
         base: any rule (rows, f) -> (d,).
         nnm: the centre is base(nnm(rows)), and the original rows are trimmed, as in the authors' `nnm+ctma`. The
@@ -144,14 +143,9 @@ def ctma(rows_nd: Tensor, f: int, *, base: Callable[..., Tensor], nnm: bool = Fa
     Laws: permutation, translation, scale, orthogonal as far as the base obeys them; identical rows, hull;
     (f, kappa)-robust with 60 (f / n) (1 + kappa of the base) (Dahan & Levy 2024).
     """
-    return _around(GramView(rows_nd, f, "ctma"), f, base=base, nnm=nnm, ties=ties)[0]
-
-
-def _around(view: GramView, f: int, *, base: Callable[..., Tensor], nnm: bool = False, ties: str = "exact") -> Applied:
-    """CTMA of a view; where the base has weights in n-space, its result itself is never made."""
+    # Where the base has weights in n-space, its result itself is never made.
     majority("ctma", len(view), f)
-    if ties not in ("exact", "all"):
-        raise SpecError(f"ctma: ties = {ties!r}", "choose one of exact, all")
+    require_choice("ctma: ties", ties, ("exact", "all"))
     function, parameters = unwrapped(base)
     if hasattr(function, "weigh"):
         view = view.about_median()  # some bases start there: then one Gram product is enough
@@ -175,6 +169,3 @@ def _with_ties(rows_nd: Tensor, f: int, centre_d: Tensor) -> Applied:
     squared = view.about(centre_d).squared_from_centre()
     weights = (squared <= np.sort(squared)[wanted - 1]).astype(float)
     return centre_d.lerp(view.mean(weights), float(weights.sum()) / wanted), weights
-
-
-ctma.on_view = _around

@@ -4,18 +4,16 @@ from __future__ import annotations
 
 import math
 from functools import cache
-from typing import TYPE_CHECKING
 
 import torch
 from torch import Tensor
 
+from kuiper.aggregation import Rule
+from kuiper.aggregation.arguments import require_choice
 from kuiper.attacks._moments import mean_and_deviation, shifted
 from kuiper.attacks.line import Line
 from kuiper.attacks.optimal import maximum
 from kuiper.errors import SpecError
-
-if TYPE_CHECKING:
-    from kuiper.aggregation import Rule
 
 CHANGED = ("one", "all")
 _LARGEST = 1e4
@@ -55,8 +53,7 @@ def small_perturbation(
     """
     mean_d, deviation_d = mean_and_deviation(honest_hd)
     d = len(mean_d)
-    if changed not in CHANGED:
-        raise SpecError(f"small_perturbation: changed = {changed!r}", f"choose one of {', '.join(CHANGED)}")
+    require_choice("small_perturbation: changed", changed, CHANGED)
     if coordinate is not None and not 0 <= coordinate < d:
         raise SpecError(f"small_perturbation: coordinate = {coordinate} of {d}", f"write one from 0 to {d - 1}")
     if not count or not d:

@@ -24,7 +24,6 @@ from kuiper.algorithms.model_rule import check_model_rule
 from kuiper.algorithms.parts import JobParts
 from kuiper.algorithms.reports import ATTACKED, MOVED, report_columns, traffic_of
 from kuiper.algorithms.synchronous.momentum import RootWorker
-from kuiper.errors import SpecError
 from kuiper.learner import Learner
 from kuiper.link import EDGE, NODE, SHARED, Channel, Gathered, Link, Received
 from kuiper.link.channel import UNCOUNTED
@@ -73,8 +72,7 @@ class ByzSGD(Algorithm):
         **base: Any,
     ) -> None:
         super().__init__(job, **base)
-        if job.rule is None or job.model_rule is None:
-            raise SpecError("byzsgd needs a rule", "name an aggregator")
+        assert job.rule is not None and job.model_rule is not None
         self.at_median = variant == "median"
         self.gather_period = gather_period
         n, servers = len(job.nodes), len(job.servers)
@@ -151,9 +149,6 @@ class ByzSGD(Algorithm):
             yield Gather(self.models, models, job.model_rule, job.f_servers)
         if among(job.nodes, nodes).any():
             yield Gather(self.model, models, make("median", f=0) if self.at_median else None, 0)
-
-    def row_scale(self, step: int) -> float:
-        return -self.job.optimizer.lr * self.lr_scale(step)
 
     def make_root(self, learner: Learner) -> RootWorker:
         return RootWorker(learner, WorkerMomentum(), self.job.theta)
