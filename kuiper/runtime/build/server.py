@@ -11,7 +11,7 @@ from kuiper.aggregation.rule import Rule
 from kuiper.algorithms.federated import FedAvg
 from kuiper.algorithms.federated.fedbuff import FedBuff
 from kuiper.algorithms.own_server import OwnServer
-from kuiper.algorithms.parts import JobParts, Recording, Training
+from kuiper.algorithms.parts import JobParts
 from kuiper.algorithms.sent_weights import SentWeights
 from kuiper.algorithms.server_audit import AuditedJob, ServerAudit
 from kuiper.boundary.functions import EXCHANGE, SERVER_MESSAGE
@@ -34,15 +34,13 @@ from kuiper.runtime.build.user_code import UserCode
 log = logging.getLogger(__name__)
 
 
-def build_own_server(
-    settings: Settings, site: Site, code: UserCode, training: Training, recording: Recording
-) -> OwnServer | None:
+def build_own_server(settings: Settings, site: Site, code: UserCode, job: JobParts) -> OwnServer | None:
     """Build the user's server step and messages. Return None for a job without them.
 
     Raises:
         SpecError: another setting cannot go with them.
     """
-    conf, learner, takes, plan = settings.conf, training.learner, code.takes, recording.node_scoring.plan
+    conf, learner, takes, plan = settings.conf, job.learner, code.takes, job.node_scoring.plan
     _raise_first(bounds.refusals(conf, takes, plan))
     if not (code.server_functions or any(takes.values())):
         return None
@@ -64,14 +62,14 @@ def build_own_server(
         learner.batches.adversary,
         Rule(aggregator, settings.values.pre_aggregator, settings.f, settings.seed, build),
         partial(registry.cohort_f, settings.f, settings.n),
-        ServerAudit(_audited_job(settings, method, training), recording.recorder),
+        ServerAudit(_audited_job(settings, method, job), job.recorder),
         scales_weights=conf["attack"].get("boost") not in (None, 1),
-        optimizer_has_state=partial(_server_optimizer_has_state, settings, training),
+        optimizer_has_state=partial(_server_optimizer_has_state, settings, job),
         sent=SentWeights(learner.size if sends_own_weights(takes) else 0),
         primary=plan.server_metric,
     )
-    recording.saved.server_tensors = server.code.trained
-    recording.saved.server_attributes = server.code.attributes
+    job.saved.server_tensors = server.code.trained
+    job.saved.server_attributes = server.code.attributes
     if site.loads_test_set:
         _warn_of_unused_messages(conf, takes)
     return server
@@ -122,8 +120,8 @@ def _check_exchanges(conf: registry.Conf, code: UserCode, method: type[FedAvg]) 
     _raise_first(exchanges.against_functions(conf, {key: EXCHANGE in each.takes for key, each in naming.items()}))
 
 
-def _audited_job(settings: Settings, method: type[FedAvg], training: Training) -> AuditedJob:
-    conf, learner, adversary = settings.conf, training.learner, training.learner.batches.adversary
+def _audited_job(settings: Settings, method: type[FedAvg], job: JobParts) -> AuditedJob:
+    conf, learner, adversary = settings.conf, job.learner, job.learner.batches.adversary
 
     def chosen(key: str) -> list[str]:
         names = [choice["_name_"] for choice in registry.as_list(conf.get(key) or [])]
@@ -135,7 +133,7 @@ def _audited_job(settings: Settings, method: type[FedAvg], training: Training) -
     if any(getattr(method, hook) is not getattr(plain, hook) for hook in hooks):
         stepping.append(f"the server's step of {conf['algorithm']['_name_']}")
     return AuditedJob(
-        rounds=training.steps,
+        rounds=job.steps,
         parameters=learner.parameters,
         aggregation=aggregation,
         stepping=stepping,
@@ -154,9 +152,9 @@ def _warn_of_unused_messages(conf: registry.Conf, takes: Takes) -> None:
         log.warning("%s: `received` is always empty, because the job has no server_message", readers[0])
 
 
-def _server_optimizer_has_state(settings: Settings, training: Training) -> bool:
+def _server_optimizer_has_state(settings: Settings, job: JobParts) -> bool:
     if "server_optimizer" not in settings.conf:
         return False
     if torch_objects.is_torch_optimizer(group := settings.conf["server_optimizer"]):
-        return torch_objects.server_optimizer(group, settings.allow, training.learner, training.theta).keeps_state
-    return bool(settings.factory("server_optimizer")().init(training.theta))
+        return torch_objects.server_optimizer(group, settings.allow, job.learner, job.theta).keeps_state
+    return bool(settings.factory("server_optimizer")().init(job.theta))
