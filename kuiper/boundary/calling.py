@@ -14,6 +14,7 @@ import torch
 from torch import Tensor, nn
 
 from kuiper import random
+from kuiper._base.scoped import pushed
 from kuiper._base.tensors import storage_of
 from kuiper._base.user_code import call_user
 from kuiper.boundary.fingerprints import Attributes, attributes_of
@@ -298,14 +299,9 @@ def _saves_itself(instance: Any) -> bool:
     return getattr(type(instance), "state_dict", nn.Module.state_dict) is not nn.Module.state_dict
 
 
-@contextmanager
-def noting_draws() -> Iterator[list[str]]:
+def noting_draws() -> AbstractContextManager[list[str]]:
     """Yield a list that gets the key of each `call_seeded` in the block that draws from a global generator."""
-    _draw_notes.append([])
-    try:
-        yield _draw_notes[-1]
-    finally:
-        _draw_notes.pop()
+    return pushed(_draw_notes, [])
 
 
 @contextmanager

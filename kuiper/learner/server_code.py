@@ -18,6 +18,7 @@ from torch.utils._pytree import tree_flatten
 
 from kuiper._base.memory.buffers import empty_like
 from kuiper._base.memory.pieces import spans
+from kuiper._base.scoped import assigned
 from kuiper._base.tensors import DerivedWeights, in_eval_mode, is_persistent, named_tensors, owner, same_values
 from kuiper._base.user_code import trial_calls
 from kuiper.aggregation.kernels import layouts
@@ -150,14 +151,10 @@ class ServerCode:
         """Return the attributes that `server_update` has set on its module, for a score in a later round."""
         return packed_attributes(self._model, self._attributes.objects) if self._attributes else []
 
-    @contextmanager
-    def scoring_with(self, packed: list[np.ndarray]) -> Iterator[None]:
+    def scoring_with(self, packed: list[np.ndarray]) -> AbstractContextManager[None]:
         """Within a block, compute scores with the attributes of an earlier round."""
-        self._model.node_calls.scoring_server = partial(with_packed_attributes, self._model, packed, self._silos)
-        try:
-            yield
-        finally:
-            self._model.node_calls.scoring_server = self._scoring
+        scoring = partial(with_packed_attributes, self._model, packed, self._silos)
+        return assigned(self._model.node_calls, scoring_server=scoring)
 
     def trained(self) -> dict[str, Tensor]:
         """Return the tensors that the server holds beside the model, by paths such as `self/head/weight`."""

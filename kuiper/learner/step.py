@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Sequence
-from contextlib import AbstractContextManager, contextmanager, nullcontext
+from collections.abc import Sequence
+from contextlib import AbstractContextManager, nullcontext
 from dataclasses import dataclass
 from functools import cached_property
 from typing import Any, Protocol
@@ -12,6 +12,7 @@ import numpy as np
 from torch import Tensor, nn
 from torch.utils._pytree import tree_map_only
 
+from kuiper._base.scoped import assigned
 from kuiper.boundary.facts import StepFacts, Work
 from kuiper.learner.node_states import NodeStates
 from kuiper.learner.tally import Tally
@@ -130,11 +131,6 @@ class Step:
     def take_back(self, changes: Any) -> None:
         """Apply the result of `give_back`."""
 
-    @contextmanager
-    def taking(self, inner: InnerSteps) -> Iterator[None]:
+    def taking(self, inner: InnerSteps) -> AbstractContextManager[None]:
         """Make the batches within a `with` block these inner steps."""
-        self.inner = inner
-        try:
-            yield
-        finally:
-            self.inner = None
+        return assigned(self, inner=inner)

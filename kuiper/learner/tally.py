@@ -4,13 +4,14 @@ from __future__ import annotations
 
 import math
 from collections.abc import Iterator, Mapping, Sequence
-from contextlib import contextmanager
+from contextlib import AbstractContextManager
 from numbers import Real
 from typing import Any, NamedTuple
 
 import numpy as np
 import torch
 
+from kuiper._base.scoped import assigned
 from kuiper.optim import Optimizer, SplitOptimizer
 from kuiper.optim._nested import innermost
 from kuiper.optim.torch_optimizer import TorchOptimizer
@@ -127,11 +128,6 @@ class Tally:
         taken, self._nodes = self._nodes, {}
         return taken
 
-    @contextmanager
-    def paused(self) -> Iterator[None]:
+    def paused(self) -> AbstractContextManager[None]:
         """Leave out the training within a block."""
-        before = self.take()
-        try:
-            yield
-        finally:
-            self._nodes = before
+        return assigned(self, _nodes={})

@@ -20,6 +20,7 @@ from pathlib import Path
 from typing import IO
 
 from kuiper._base.file_use import FileUse, observing_files
+from kuiper._base.scoped import assigned, pushed
 from kuiper._base.user_code import write_guards
 
 _JOURNAL = ".before-trial-calls"
@@ -53,22 +54,17 @@ class TrialWrites:
         """Undo the writes of all trial calls within a block."""
         for mark in self._scratch.glob(f"{_APPENDS}*"):
             mark.unlink()
-        write_guards.append(self._undoing)
-        try:
-            with observing_files(self._note_real_call):
-                yield
-        finally:
-            write_guards.pop()
+        with pushed(write_guards, self._undoing), observing_files(self._note_real_call):
+            yield
 
     @contextmanager
     def _undoing(self, removes_new: bool) -> Iterator[None]:
         """Put back the files that the user's code changes within a block. Blocks may be nested."""
-        outside, self._removes_new = self._removes_new, self._removes_new or removes_new
-        try:
-            with nullcontext() if self._held or os.getpid() != self._pid else self._journaling():
-                yield
-        finally:
-            self._removes_new = outside
+        with (
+            assigned(self, _removes_new=self._removes_new or removes_new),
+            nullcontext() if self._held or os.getpid() != self._pid else self._journaling(),
+        ):
+            yield
 
     @contextmanager
     def _journaling(self) -> Iterator[None]:

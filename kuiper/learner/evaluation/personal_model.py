@@ -9,6 +9,7 @@ from typing import Any
 import torch
 
 from kuiper import random
+from kuiper._base.scoped import assigned
 from kuiper.boundary.functions import PERSONAL_MODEL
 from kuiper.boundary.seeding import seeded
 from kuiper.errors import SpecError
@@ -36,7 +37,7 @@ def personal_weights(
         trusted: batches from which the BatchNorm statistics of theta are re-estimated before the call.
         keeps_statistics: True if BatchNorm statistics that the function has set are not re-estimated in the block.
     """
-    function, pool = getattr(model.task, "_personal_model", None), model.pool
+    function = getattr(model.task, "_personal_model", None)
     layers: list[Any] = model.reestimated
     with model.messages.scoring(node):
         if function is None:
@@ -44,16 +45,16 @@ def personal_weights(
             return
         put(model, theta, batches.data, trusted)
         means = [layer.running_mean.clone() for layer in layers]
-        model.pool = Runner()  # Its workers lack those changes.
-        try:
-            with seeded(int(random.keys(batches.seed, PERSONAL_MODEL, node)), gpu=True), model.sandbox.undoing():
-                _call(function, model)
-                if keeps_statistics:
-                    pairs = zip(layers, means, strict=True)
-                    model.reestimated = [layer for layer, mean in pairs if torch.equal(layer.running_mean, mean)]
-                yield model.theta.detach().clone()
-        finally:
-            model.pool, model.reestimated = pool, layers
+        with (
+            assigned(model, pool=Runner(), reestimated=layers),  # The pool's workers lack those changes.
+            seeded(int(random.keys(batches.seed, PERSONAL_MODEL, node)), gpu=True),
+            model.sandbox.undoing(),
+        ):
+            _call(function, model)
+            if keeps_statistics:
+                pairs = zip(layers, means, strict=True)
+                model.reestimated = [layer for layer, mean in pairs if torch.equal(layer.running_mean, mean)]
+            yield model.theta.detach().clone()
 
 
 def _call(function: Callable[..., Any], model: FlatModel) -> None:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import inspect
 from collections.abc import Callable, Collection, Iterator, Mapping, Sized
-from contextlib import ExitStack, contextmanager, suppress
+from contextlib import contextmanager, nullcontext, suppress
 from copy import deepcopy
 from dataclasses import dataclass, field
 from functools import cached_property, partial
@@ -14,6 +14,7 @@ import torch
 from torch import Tensor, nn
 from torch.utils._pytree import tree_map
 
+from kuiper._base.scoped import assigned
 from kuiper._base.score.names import is_from, name_fault
 from kuiper._base.score.undefined import warn_once
 from kuiper.boundary.functions import EVALUATE
@@ -137,10 +138,8 @@ class FunctionMetric:
 @contextmanager
 def _without_process_group() -> Iterator[None]:
     """Hide the group of `transport: collective`. One process evaluates, and torchmetrics would wait for the others."""
-    with ExitStack() as stack:
-        if torch.distributed.is_available() and torch.distributed.is_initialized():
-            stack.callback(setattr, torch.distributed, "is_initialized", torch.distributed.is_initialized)
-            torch.distributed.is_initialized = lambda: False
+    has_group = torch.distributed.is_available() and torch.distributed.is_initialized()
+    with assigned(torch.distributed, is_initialized=lambda: False) if has_group else nullcontext():
         yield
 
 

@@ -9,7 +9,7 @@ import sys
 import traceback
 import weakref
 from collections.abc import Callable, Iterator, Mapping, Sequence
-from contextlib import contextmanager, suppress
+from contextlib import AbstractContextManager, contextmanager, suppress
 from copy import deepcopy
 from dataclasses import dataclass
 from functools import cache, cached_property, partial
@@ -22,6 +22,7 @@ from torch import Tensor
 from torch.utils.data import ConcatDataset, default_collate
 
 from kuiper import random
+from kuiper._base.scoped import pushed
 from kuiper.data import Dataset
 from kuiper.data.label_noise import NoisyShard
 from kuiper.data.silos import ClientData
@@ -177,14 +178,9 @@ def rewinding() -> Iterator[None]:
             reader.reads, reader.next_keys = reads, ()
 
 
-@contextmanager
-def at_most(samples: int) -> Iterator[None]:
+def at_most(samples: int) -> AbstractContextManager[int]:
     """Limit the length of the sets that are made in a block, which is for trial calls."""
-    _LIMITS.append(samples)
-    try:
-        yield
-    finally:
-        _LIMITS.pop()
+    return pushed(_LIMITS, samples)
 
 
 def limit() -> int:

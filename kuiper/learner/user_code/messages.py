@@ -3,13 +3,14 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Iterator, Mapping, Sequence
-from contextlib import contextmanager
+from contextlib import AbstractContextManager, contextmanager
 from typing import Any
 
 import numpy as np
 import torch
 from torch import nn
 
+from kuiper._base.scoped import assigned
 from kuiper.boundary.messages import EMPTY, pack, unpack
 from kuiper.errors import JobFailed
 
@@ -117,11 +118,6 @@ class NodeMessages:
         finally:
             self._arrived, self._uploads = {}, {}
 
-    @contextmanager
-    def scoring(self, node: int) -> Iterator[None]:
+    def scoring(self, node: int) -> AbstractContextManager[None]:
         """Make the evaluations in a `with` block those of one node."""
-        before, self.scored = self.scored, node
-        try:
-            yield
-        finally:
-            self.scored = before
+        return assigned(self, scored=node)

@@ -9,11 +9,12 @@ from __future__ import annotations
 import math
 import mmap
 import operator
-from collections.abc import Callable, Iterator, Sequence
-from contextlib import contextmanager, suppress
+from collections.abc import Callable, Sequence
+from contextlib import AbstractContextManager, suppress
 
 import torch
 
+from kuiper._base.scoped import pushed
 from kuiper.learner.user_code import local_data
 
 _BATCHES = 2, 16
@@ -43,13 +44,8 @@ class BatchWatch:
         self._shared = memoryview(mmap.mmap(-1, 16)).cast("q")  # A DataLoader's forked workers write to it too.
         self._graph = self._pending = 0
 
-    @contextmanager
-    def watching(self) -> Iterator[None]:
-        local_data.ON_READ.append(self._on_read)
-        try:
-            yield
-        finally:
-            local_data.ON_READ.pop()
+    def watching(self) -> AbstractContextManager[object]:
+        return pushed(local_data.ON_READ, self._on_read)
 
     def short_lengths(self) -> tuple[int, ...]:
         """Return the lengths that are worth trying, in ascending order; none if no read was seen."""
