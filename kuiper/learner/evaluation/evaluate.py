@@ -96,14 +96,12 @@ def evaluate(
     put(model, theta, data, trusted)
     counts = torch.zeros(data.classes, data.classes, dtype=torch.int64) if by_class else None
     with operator_threads(model), reusing_large_blocks():
-        scores = _scores(model, data, data.test, counts, of_client).values
-        scores |= _attack_scores(model, data, data.test, poisoning)
+        scores = _scores(model, data, data.test, poisoning, counts, of_client).values
         if counts is not None:
             found = {"confusion": counts.numpy(), "per_class": (100.0 * counts.diag().double() / counts.sum(1)).numpy()}
             scores |= {name: found[name] for name in by_class}
         if data.validation is not None:
-            held_out = _scores(model, data, data.validation).values
-            held_out |= _attack_scores(model, data, data.validation, poisoning)
+            held_out = _scores(model, data, data.validation, poisoning).values
             scores |= {f"validation_{name}": value for name, value in held_out.items()}
     return scores
 
@@ -120,9 +118,7 @@ def evaluate_samples(
     """Return all metrics of theta (d,) on samples of one client."""
     put(model, theta, data, trusted)
     with operator_threads(model), reusing_large_blocks():
-        scored = _scores(model, data, samples, of_client=True)
-        scored.values.update(_attack_scores(model, data, samples, poisoning))
-    return scored
+        return _scores(model, data, samples, poisoning, of_client=True)
 
 
 @torch.no_grad()
@@ -216,7 +212,12 @@ def _node_sums(model: FlatModel, owners: np.ndarray, outputs: Any, held: Any, st
 
 
 def _scores(
-    model: FlatModel, data: Dataset, source: Source, confusion: torch.Tensor | None = None, of_client: bool = False
+    model: FlatModel,
+    data: Dataset,
+    source: Source,
+    poisoning: Poisoning | None = None,
+    confusion: torch.Tensor | None = None,
+    of_client: bool = False,
 ) -> Scored:
     """Score the model with its present parameters, in evaluation mode.
 
@@ -261,7 +262,7 @@ def _scores(
         raise SpecError(
             f"is {task.leading.name}, and the evaluation gives only {', '.join(scores)}", remedy, key="primary_metric"
         )
-    return Scored(scores, list(evaluated))
+    return Scored(scores | _attack_scores(model, data, source, poisoning), list(evaluated))
 
 
 def _batch_results(
