@@ -118,15 +118,9 @@ class Batches:
         """The plan of an attack on samples. These batches stay clean: see `kuiper.learner.engines.poisoned`."""
         return self.adversary.poisoning(self.data)
 
-    def owners(self, clients: np.ndarray) -> np.ndarray | None:
-        """Return the client (n,) that each node is; None where a node has samples of several.
-
-        Args:
-            clients: (N,) int64 of each training sample.
-        """
-        held = clients[self.samples]
-        first = held[self.starts]
-        return first if (held == np.repeat(first, self.sizes)).all() else None
+    def shard(self, node: int) -> np.ndarray:
+        """Return the indices of a node's training samples."""
+        return self.samples[self.starts[node] :][: self.sizes[node]]
 
     def stacked(self, nodes: np.ndarray, number: int) -> Batch:
         """Return inputs (k, b, ...) and targets (k, b, ...) of each node's batch; numbers begin at 1.
@@ -327,7 +321,7 @@ class Batches:
         """Return the cumulative probabilities of a node's samples; None if they have no weights."""
         if node not in self._cumulative:
             assert self.data.train_weights is not None
-            weights = self.data.train_weights[self.samples[self.starts[node] :][: self.sizes[node]]]
+            weights = self.data.train_weights[self.shard(node)]
             sums = np.nan_to_num(weights, nan=1.0).cumsum()  # the weights of a sampler have mean 1
             self._cumulative[node] = None if np.isnan(weights).all() else sums / sums[-1]
         return self._cumulative[node]

@@ -228,7 +228,7 @@ class NodeScorer:
         if not self._whole.model.reestimated:
             return []
         batches = self._whole.batches
-        shard = torch.from_numpy(batches.samples[batches.starts[node] :][: batches.sizes[node]])
+        shard = torch.from_numpy(batches.shard(node))
         own = trusted_batches(batches.data.labels.cpu()[shard], batches.seed)
         return [shard[batch] for batch in own] or self._whole.trusted
 

@@ -54,7 +54,7 @@ def _main_class(batches: Batches, nodes: np.ndarray) -> float | None:
     if isinstance(batches.data, ClientData) or batches.data.train.labels is None:
         return None
     labels, some = batches.data.labels.cpu().numpy(), nodes[:: -(-len(nodes) // _MOST_NODES)]
-    held = (labels[batches.samples[batches.starts[node] :][: batches.sizes[node]]] for node in some)
+    held = (labels[batches.shard(node)] for node in some)
     return float(np.median([np.unique(own, return_counts=True)[1].max() / own.size for own in held]))
 
 

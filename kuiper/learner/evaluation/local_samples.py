@@ -80,8 +80,7 @@ def matched_validation_samples(validation: Source, batches: Batches, nodes: np.n
     classes, sizes = np.unique(labels, return_counts=True)
     train_labels = None if validation.labels is None else batches.data.labels.cpu().numpy()
     for rank, node in enumerate(nodes.tolist()):
-        shard = batches.samples[batches.starts[node] :][: batches.sizes[node]]
-        held = sizes if train_labels is None else (train_labels[shard, None] == classes).sum(0)
+        held = sizes if train_labels is None else (train_labels[batches.shard(node), None] == classes).sum(0)
         cumulative = np.repeat((held if held.any() else sizes) / sizes, sizes).cumsum()
         points = (np.arange(count) + (rank + 0.5) / len(nodes)) / count
         chosen[node] = validation.subset(order[np.searchsorted(cumulative, points * cumulative[-1])])
@@ -114,7 +113,9 @@ def _clients(data: Dataset, batches: Batches) -> np.ndarray | None:
     """Return the client (n,) that each node is. A partition that ignores clients may still give each node one."""
     if batches.clients is not None or data.train_clients is None:
         return batches.clients
-    return batches.owners(data.train_clients.cpu().numpy())
+    held = data.train_clients.cpu().numpy()[batches.samples]
+    first = held[batches.starts]
+    return first if (held == np.repeat(first, batches.sizes)).all() else None
 
 
 def _ranges(data: Dataset, batches: Batches, nodes: np.ndarray) -> tuple[str, np.ndarray, np.ndarray, np.ndarray]:

@@ -281,9 +281,8 @@ class _Reader:
 def of_node(batches: Batches, node: int, step: int, reads: int = 0) -> LocalData:
     """Return a node's samples as it trains on them in a step: with random transforms, and after attacks on data."""
     data, poisoning, adversary = batches.data, batches.poisoning, batches.adversary
-    indices = batches.samples[batches.starts[node] :][: batches.sizes[node]]
-    kept = probe_indices(len(indices), min(_LIMITS)) if _LIMITS else slice(None)
-    indices = indices[kept]
+    kept = probe_indices(int(batches.sizes[node]), min(_LIMITS)) if _LIMITS else slice(None)
+    indices = batches.shard(node)[kept]
     source, shard = data.train.unwrapped(indices)
     is_poisoned = np.zeros(len(shard), bool)
     if poisoning is not None and node in poisoning.triggers and step in poisoning.steps:
@@ -389,13 +388,10 @@ def label_counts(batches: Batches, node: int) -> torch.Tensor:
 
 
 def _labels(batches: Batches, node: int) -> Tensor:
-    shard, labels = (
-        torch.from_numpy(batches.samples[batches.starts[node] :][: batches.sizes[node]]),
-        batches.data.labels,
-    )
-    labels = labels[shard.to(labels.device)]
+    shard, labels = batches.shard(node), batches.data.labels
+    labels = labels[torch.from_numpy(shard).to(labels.device)]
     if batches.noise:
-        labels = batches.noise.apply(node, shard.numpy(), labels)
+        labels = batches.noise.apply(node, shard, labels)
     return batches._attack_labels(np.array([node]), labels[None])[0]
 
 

@@ -99,17 +99,12 @@ class OwnSamples(Subset[Any]):
 
 def of_node(batches: Batches, node: int, step: int) -> Any:
     """Return a node's `local_data`. If an attack or `label_noise` changes its samples, they are not the user's own."""
-    indices = batches.samples[batches.starts[node] :][: batches.sizes[node]]
-    samples = locate(batches.data.train, indices, None if batches.clients is None else int(batches.clients[node]))
-    if samples is None or _has_changed_samples(batches, node):
+    client, adversary = None if batches.clients is None else int(batches.clients[node]), batches.adversary
+    samples = locate(batches.data.train, batches.shard(node), client)
+    is_attacked = adversary.acts_on in ("labels", "inputs", "samples") and node in adversary.byzantine
+    if samples is None or is_attacked or batches.label_noise.get(node):
         return local_data.of_node(batches, node, step)
     return OwnSamples(_shortened(samples))
-
-
-def _has_changed_samples(batches: Batches, node: int) -> bool:
-    """Return True if an attack or `label_noise` acts on a node's samples."""
-    is_attacked = batches.adversary.acts_on in ("labels", "inputs", "samples") and node in batches.adversary.byzantine
-    return is_attacked or bool(batches.label_noise.get(node))
 
 
 def stand_ins(data: Dataset, nodes: int, by_client: bool, otherwise: Callable[[], Any]) -> Callable[[], Any]:

@@ -19,7 +19,7 @@ def label_counts(batches: Batches) -> dict[str, Any] | None:
     labels, n = data.labels.cpu().numpy(), len(batches.sizes)
     total = max(data.classes, 2)  # a binary task has one output
     nodes, classes = _evenly(n, MAX_NODES), _evenly(total, MAX_CLASSES)
-    held = (labels[batches.samples[batches.starts[node] :][: batches.sizes[node]]] for node in nodes)
+    held = (labels[batches.shard(node)] for node in nodes)
     return {
         "nodes": nodes,
         "classes": [str(data.names[at] if len(data.names) == total else at) for at in classes],
