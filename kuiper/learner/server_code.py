@@ -109,10 +109,7 @@ class ServerCode:
             self.message_function.own = lambda function: function.own(self.module, owns_model=False)
         model.node_calls.scoring_server = self._scoring
         self.restoring_globals = partial(model.node_calls.restoring_globals, model.module)
-        self._slices, offset = {}, 0
-        for name, (_, shape) in model.slices.items():
-            if name not in private:
-                self._slices[name], offset = (offset, shape), offset + shape.numel()
+        self._slices = model.shared_slices(private)
         tensors = named_tensors(model.module)
         self._dtypes = {name: each.dtype for name, each in tensors.items()}
         self._frozen = [name for name, each in model.frozen.items() if isinstance(each, nn.Parameter)]

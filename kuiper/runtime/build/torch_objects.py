@@ -68,10 +68,8 @@ def optimizer(conf: Conf, allow: Sequence[str], model: FlatModel) -> TorchOptimi
 
 def server_optimizer(conf: Conf, allow: Sequence[str], learner: Learner, theta: torch.Tensor) -> ServerTorchOptimizer:
     """Build a torch optimizer for the shared parameters, whose initial values begin theta (d,)."""
-    model, slices, offset = learner.model, {}, 0
-    for name in (name for name in model.trainable if name not in learner.private):
-        slices[name] = offset, model.slices[name][1]
-        offset += model.slices[name][1].numel()
+    shared = learner.model.shared_slices(learner.private)
+    slices = {name: place for name, place in shared.items() if name in learner.model.trainable}
     parameters = {name: nn.Parameter(view) for name, view in shaped_views(theta, slices).items()}
     try:
         make, groups = _maker(conf, allow, None), _groups(conf, allow, None)
