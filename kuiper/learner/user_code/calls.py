@@ -24,7 +24,7 @@ from kuiper.boundary.functions import EXCHANGE, TRAIN_STEP
 from kuiper.boundary.guard import SAMPLE_EVERY
 from kuiper.boundary.links import find_links, restore_links
 from kuiper.boundary.objects import MODEL, Change, Keys, Objects, restoring_globals
-from kuiper.boundary.places import Entries, TensorHooks, TensorValues
+from kuiper.boundary.places import Entries, TensorHooks, TensorValues, Unrestorable
 from kuiper.boundary.plain_changes import from_plain, to_plain
 from kuiper.boundary.sandbox import Flags, sparing_created
 from kuiper.boundary.state import copied
@@ -37,7 +37,7 @@ from kuiper.learner.batches import Batches
 from kuiper.learner.node_states import ATTRIBUTES, BorrowedStates, NodeStates
 from kuiper.learner.pool.workers import NeedsOneProcess
 from kuiper.learner.user_code import dataset_edits, local_data, own_samples
-from kuiper.learner.user_code.large_arrays import require_undone, warn_of_table
+from kuiper.learner.user_code.large_arrays import warn_of_table
 from kuiper.learner.user_code.lent import Lent
 from kuiper.learner.user_code.messages import NodeMessages
 from kuiper.learner.user_code.round_batches import RoundBatches
@@ -186,7 +186,7 @@ class NodeCalls:
                 objects.undo(changes)
             edited = local_data.end_call()
         local_data.refuse_edits(edited)
-        require_undone(changes, objects)
+        objects.require_copied(each.path for each in changes if isinstance(objects.places[each.path], Unrestorable))
         for function in self.functions.values():
             function.require_unchanged(objects)
         if node is not None and stores:

@@ -4,17 +4,12 @@ from __future__ import annotations
 
 from torch import nn
 
-from kuiper.boundary.objects import Change, Objects
-from kuiper.boundary.places import ArrayValues, Place, TensorValues, Unrestorable
+from kuiper.boundary.objects import Change
+from kuiper.boundary.places import ArrayValues, Place, TensorValues
 from kuiper.tasks.notices import warn_once
 
 _NOTABLE_BYTES = 100e6
 _REMEDY = "keep only the node's own part, in `state`"
-
-
-def require_undone(changes: list[Change], objects: Objects) -> None:
-    """Raise JobFailed if a call has changed an array that is too large to copy."""
-    objects.require_copied(each.path for each in changes if isinstance(objects.places[each.path], Unrestorable))
 
 
 def warn_of_table(change: Change, place: Place, node: int, nodes: int, module: nn.Module) -> None:
