@@ -5,33 +5,24 @@ from __future__ import annotations
 import threading
 from abc import ABC, abstractmethod
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterable
-from typing import NamedTuple, Protocol
+from typing import NamedTuple
 
 import numpy as np
 import torch
 
-from kuiper._base.memory.pieces import Sink
 from kuiper.link.answer_sizes import AnswerSizes
 from kuiper.link.channel import Channel
 from kuiper.link.gathered import Attached, Gathered, Request
 from kuiper.link.transport.attendance import Attendance
+from kuiper.link.transport.buckets import BucketedMean
 from kuiper.link.transport.mailbox import Mailbox
 from kuiper.topology import Exchange
 
 ANY = -1
 """The receiver of rows that are not made for one node alone."""
+_NOTHING = dict.fromkeys(("bytes_in", "bytes_out", "rows", "late"), 0)
 Select = Callable[[Mailbox], Awaitable[np.ndarray]]
 """Waits at a mailbox, and returns the senders whose rows count, ascending."""
-
-
-class NativeReduce(Protocol):
-    """A mean over the rows of all processes that a transport computes by itself."""
-
-    def ready(self, offset: int, count: int) -> None:
-        """Note that some columns of all rows are final, so that they can leave early."""
-
-    async def finish(self, sink: Sink, finite: bool) -> None:
-        """Pass the mean to a sink, see `Link.reduce_to`. `finite` must be False after any call of `ready`."""
 
 
 class Message(NamedTuple):
@@ -58,7 +49,7 @@ class Traffic:
 
     def __init__(self) -> None:
         self._lock = threading.Lock()
-        self._moved = self._nothing()
+        self._moved = dict(_NOTHING)
 
     def add(self, **moved: int) -> None:
         """Add to bytes_in, bytes_out, rows, late, or one of `kuiper._base.roles.ATTACK_COUNTS`."""
@@ -69,12 +60,8 @@ class Traffic:
     def take(self) -> dict[str, int]:
         """Return the counts by name, and begin again at zero."""
         with self._lock:
-            taken, self._moved = self._moved, self._nothing()
+            taken, self._moved = self._moved, dict(_NOTHING)
         return taken
-
-    @staticmethod
-    def _nothing() -> dict[str, int]:
-        return dict.fromkeys(("bytes_in", "bytes_out", "rows", "late"), 0)
 
 
 class Transport(ABC):
@@ -113,7 +100,7 @@ class Transport(ABC):
     def requests(self, channel: Channel, chunk_size: int) -> AsyncIterator[Request]:
         """Iterate over the requests to this block, see `Link.requests`."""
 
-    def all_reduce(self, rows: torch.Tensor, overwrite: bool = False) -> NativeReduce | None:
+    def all_reduce(self, rows: torch.Tensor, overwrite: bool = False) -> BucketedMean | None:
         """Prepare a native reduce of rows (k, d), or return None to have the link send and receive them.
 
         Args:

@@ -48,7 +48,7 @@ class BucketedMean:
             self._start_next()
 
     async def finish(self, sink: Sink, finite: bool) -> None:
-        """Start the remaining buckets, and pass each to the sink when it has arrived."""
+        """Start the remaining buckets, and pass each to the sink when it has arrived. `finite` excludes `ready`."""
         if finite:
             self._chosen, self._in_place = finite_rows(self._rows), False
             count = torch.tensor([len(self._chosen)], device=self._memory)
