@@ -70,7 +70,9 @@ class Peer:
         self._reason = ""
         self._closed = False
         self._lock = threading.Lock()
-        self._sender = Sender(self, outgoing)
+        self._queue: deque[Frame] = deque()
+        self._changed = threading.Condition()
+        self._sender = threading.Thread(target=self._send, name=f"kuiper-send-{rank}", daemon=True)
         self._receiver = Receiver(self, incoming)
 
     def start(self) -> None:
@@ -83,12 +85,20 @@ class Peer:
         Args:
             keep: frames of this channel that stay in the queue, the newest ones; None: all.
         """
-        self._sender.post(frame, keep)
+        with self._changed:
+            if self.cutting.is_set():
+                return
+            self._queue.append(frame)
+            if keep is not None:
+                waiting = [queued for queued in self._queue if queued.kind == frame.kind]
+                for old in waiting[:-keep]:
+                    self._queue.remove(old)
+            self._changed.notify_all()
 
     def leave(self, reason: str = LEFT) -> None:
         """Queue a goodbye, or the message that this process has failed."""
         self.leaving = True
-        self._sender.post(FAREWELL[reason])
+        self.post(FAREWELL[reason])
 
     def overdue(self, now: float) -> bool:
         """True if the peer has begun a frame and not completed it in time."""
@@ -103,7 +113,9 @@ class Peer:
                 return
             for connection in (self._outgoing, self._incoming):
                 shut(connection)
-        self._sender.stop()
+        with self._changed:
+            self._queue.clear()
+            self._changed.notify_all()
 
     def join(self, deadline: float) -> bool:
         """Wait for the peer's end; False at the deadline."""
@@ -120,59 +132,27 @@ class Peer:
             self._incoming.close()
         self.owner.ended(self, self._reason)
 
-
-class Sender(threading.Thread):
-    """Sends queued frames in order, the rows from their own memory."""
-
-    def __init__(self, peer: Peer, connection: socket.socket) -> None:
-        super().__init__(name=f"kuiper-send-{peer.rank}", daemon=True)
-        self._peer = peer
-        self._connection = connection
-        self._queue: deque[Frame] = deque()
-        self._changed = threading.Condition()
-
-    def post(self, frame: Frame, keep: int | None = None) -> None:
-        with self._changed:
-            if self._peer.cutting.is_set():
-                return
-            self._queue.append(frame)
-            if keep is not None:
-                waiting = [queued for queued in self._queue if queued.kind == frame.kind]
-                for old in waiting[:-keep]:
-                    self._queue.remove(old)
-            self._changed.notify_all()
-
-    def stop(self) -> None:
-        with self._changed:
-            self._queue.clear()
-            self._changed.notify_all()
-
-    def run(self) -> None:
-        peer = self._peer
+    def _send(self) -> None:
+        """Send queued frames in order, the rows from their own memory."""
         try:
             while (frame := self._next()) is not None:
-                self._write(frame)
+                if len(frame.rows) <= _JOIN_BYTES:
+                    self._outgoing.sendall(frame.prefix + frame.rows)
+                else:
+                    self._outgoing.sendall(frame.prefix)
+                    self._outgoing.sendall(frame.rows)
                 if frame in FAREWELL.values():
-                    socket.socket.shutdown(self._connection, socket.SHUT_WR)
+                    socket.socket.shutdown(self._outgoing, socket.SHUT_WR)
                     return
                 del frame  # its rows are not to be kept while the next one is waited for
         except OSError as error:
-            peer.cutting.wait(_REASON_SECONDS)
-            peer.cut(f"could not be sent to: {error}")
+            self.cutting.wait(_REASON_SECONDS)
+            self.cut(f"could not be sent to: {error}")
 
     def _next(self) -> Frame | None:
         with self._changed:
-            self._changed.wait_for(lambda: self._queue or self._peer.cutting.is_set())
-            if self._peer.cutting.is_set():
-                return None
-            return self._queue.popleft()
-
-    def _write(self, frame: Frame) -> None:
-        if len(frame.rows) <= _JOIN_BYTES:
-            self._connection.sendall(frame.prefix + frame.rows)
-        else:
-            self._connection.sendall(frame.prefix)
-            self._connection.sendall(frame.rows)
+            self._changed.wait_for(lambda: self._queue or self.cutting.is_set())
+            return None if self.cutting.is_set() else self._queue.popleft()
 
 
 class Receiver(threading.Thread):
