@@ -137,7 +137,7 @@ class CollectiveTransport(MeshTransport):
     async def send(self, message: Message, ranks: Iterable[int] | None = None) -> None:
         if not message.channel.charged:
             return await super().send(message, ranks)
-        rows = self._ready(message.rows)
+        rows = message.rows.to(self._memory).contiguous()
         await super().send(message._replace(rows=rows[:, :0]))
         if message.channel.reply is not None:
             self.traffic.add(bytes_out=rows.nbytes * (len(self._members) - 1))
@@ -174,10 +174,6 @@ class CollectiveTransport(MeshTransport):
                 await self._collect(dist.destroy_process_group)
         self._calls.end()
         await super().close(failed)
-
-    def _ready(self, tensor: torch.Tensor) -> torch.Tensor:
-        """Return the tensor in memory that the backend can send from."""
-        return tensor.to(self._memory).contiguous()
 
     async def _collect(self, function: Callable[[], Any]) -> None:
         await asyncio.wrap_future(self._calls.submit(function))

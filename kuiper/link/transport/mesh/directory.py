@@ -7,12 +7,7 @@ import struct
 
 from kuiper.errors import ProtocolError
 
-_ENTRY = struct.Struct("<IHH16s")
-
-
-def longest(processes: int) -> int:
-    """Return the most bytes that a directory of so many processes takes."""
-    return _ENTRY.size * processes
+ENTRY = struct.Struct("<IHH16s")
 
 
 def write(endpoints: dict[int, tuple[str, int]]) -> bytes:
@@ -20,7 +15,7 @@ def write(endpoints: dict[int, tuple[str, int]]) -> bytes:
     data = b""
     for rank, (host, port) in endpoints.items():
         address = ipaddress.ip_address(host)
-        data += _ENTRY.pack(rank, port, address.version, address.packed.ljust(16, b"\0"))
+        data += ENTRY.pack(rank, port, address.version, address.packed.ljust(16, b"\0"))
     return data
 
 
@@ -33,10 +28,10 @@ def read(data: bytes, processes: int, first_host: str) -> dict[int, tuple[str, i
     Raises:
         ProtocolError: the bytes are not a directory of ranks 1..processes-1.
     """
-    if len(data) % _ENTRY.size:
-        raise ProtocolError(f"a directory of {len(data)} bytes, not a multiple of {_ENTRY.size}")
+    if len(data) % ENTRY.size:
+        raise ProtocolError(f"a directory of {len(data)} bytes, not a multiple of {ENTRY.size}")
     endpoints = {}
-    for rank, port, version, packed in _ENTRY.iter_unpack(data):
+    for rank, port, version, packed in ENTRY.iter_unpack(data):
         if not 0 < rank < processes or version not in (4, 6):
             raise ProtocolError(f"a directory names rank {rank} of {processes}, IP version {version}")
         address = ipaddress.ip_address(packed[:4] if version == 4 else packed)

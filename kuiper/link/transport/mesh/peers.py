@@ -301,7 +301,7 @@ class Mesh:
     def control(self, peer: Peer, header: wire.Header, read: Callable[[int], bytes]) -> None:
         """Handle a control frame: the directory from rank 0, the message of a peer that it is ready, or timing."""
         plain = header == wire.Header(wire.CONTROL, header.flags, 0, 0, 0, header.length)
-        most = directory.longest(len(self.names))
+        most = directory.ENTRY.size * len(self.names)
         is_timing = (header.flags, header.length) == (TIMING, _TIMING.size) and 0 in (self.rank, peer.rank)
         if plain and is_timing and self.on_timing:
             self.on_timing(peer.rank, *_TIMING.unpack(read(header.length)))
@@ -427,9 +427,6 @@ class Mesh:
         def waiting() -> list[Peer]:
             return [peer for peer in connected() if peer.rank not in self._ready]
 
-        def is_ready_or_outdated() -> bool:
-            return not waiting() or connected() != peers
-
         with self._changed:
             peers = [self._peers[rank] for rank in sorted(self._peers)]
         while True:
@@ -439,7 +436,7 @@ class Mesh:
             for peer in receivers:
                 peer.post(control_frame(DIRECTORY, directory.write(endpoints)))
             with self._changed:
-                self._changed.wait_for(is_ready_or_outdated, _left(deadline))
+                self._changed.wait_for(lambda: not waiting() or connected() != peers, _left(deadline))
                 if not waiting() or not _left(deadline):
                     return
 
@@ -462,17 +459,9 @@ class Mesh:
                 problems[rank] = f"could not be joined ({error.message})"
                 self.on_end(self.names[rank], problems[rank])
 
+        listening = [rank for rank, (_, port) in endpoints.items() if port and (rank < self.rank or self._attempt)]
         with ThreadPoolExecutor(_DIALS_AT_ONCE) as pool:
-            list(
-                pool.map(
-                    reach,
-                    [
-                        rank
-                        for rank, (_, port) in endpoints.items()
-                        if port and (rank < self.rank or self._attempt) and self._talks_to(rank)
-                    ],
-                )
-            )
+            list(pool.map(reach, filter(self._talks_to, listening)))
         others = {rank for rank in range(1, len(self.names)) if rank != self.rank and self._talks_to(rank)}
 
         def is_settled() -> bool:
