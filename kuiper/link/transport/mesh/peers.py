@@ -427,6 +427,9 @@ class Mesh:
         def waiting() -> list[Peer]:
             return [peer for peer in connected() if peer.rank not in self._ready]
 
+        def is_ready_or_outdated() -> bool:
+            return not waiting() or connected() != peers
+
         with self._changed:
             peers = [self._peers[rank] for rank in sorted(self._peers)]
         while True:
@@ -436,7 +439,7 @@ class Mesh:
             for peer in receivers:
                 peer.post(control_frame(DIRECTORY, directory.write(endpoints)))
             with self._changed:
-                self._changed.wait_for(lambda: not waiting() or connected() != peers, _left(deadline))
+                self._changed.wait_for(is_ready_or_outdated, _left(deadline))
                 if not waiting() or not _left(deadline):
                     return
 
