@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import os
 from collections.abc import Mapping
-from dataclasses import dataclass
 from typing import Any
 
 from kuiper import registry
@@ -13,9 +12,12 @@ from kuiper.algorithms.inheritance import Inheritance
 from kuiper.compat.keys import with_defaults
 
 
-@dataclass(frozen=True)
 class StartPlan:
     """The start of one attempt of one process.
+
+    Args:
+        resume: the user has resumed the run.
+        attempt: how often the agent has restarted this process.
 
     Attributes:
         resumes: True if it begins by looking for a checkpoint. A job that recovers does so even in the first attempt,
@@ -29,29 +31,15 @@ class StartPlan:
         restarted: True if the agent has started this process again.
     """
 
-    resumes: bool
-    restarts_used: int
-    recovers: bool
-    rolls_back: bool
-    parent: Inheritance | None
-    origin: Inheritance | None
-    is_timed: bool = False
-    restarted: bool = False
-
-
-def plan_start(config: Mapping[str, Any], resume: bool, attempt: int) -> StartPlan:
-    """Decide how a process starts.
-
-    Args:
-        resume: the user has resumed the run.
-        attempt: how often the agent has restarted this process.
-    """
-    about, recovers = config["job"], registry.recovers(config)
-    parent = Inheritance(about["parent"], is_fork=True) if about.get("parent") else None
-    origin = Inheritance(about["replay"], is_fork=False) if about.get("replay") else parent
-    resumes = resume or recovers or bool(origin and not attempt)
-    is_timed = bool(about.get("recover") or about.get("default_checkpoints"))
-    used = int(os.environ.get(RESTARTS_USED, attempt))
-    rolls_back = recovers and len(config["processes"]) > 1
-    rolls_back &= (is_timed and not registry.tolerated(config)) or registry.rolls_back(with_defaults(config["conf"]))
-    return StartPlan(resumes, used, recovers, rolls_back, parent, origin, is_timed, restarted=attempt > 0)
+    def __init__(self, config: Mapping[str, Any], resume: bool, attempt: int) -> None:
+        about = config["job"]
+        self.recovers = registry.recovers(config)
+        self.parent = Inheritance(about["parent"], is_fork=True) if about.get("parent") else None
+        self.origin = Inheritance(about["replay"], is_fork=False) if about.get("replay") else self.parent
+        self.resumes = resume or self.recovers or bool(self.origin and not attempt)
+        self.is_timed = bool(about.get("recover") or about.get("default_checkpoints"))
+        self.restarts_used = int(os.environ.get(RESTARTS_USED, attempt))
+        self.restarted = attempt > 0
+        needs_all = self.is_timed and not registry.tolerated(config)
+        self.rolls_back = self.recovers and len(config["processes"]) > 1
+        self.rolls_back &= needs_all or registry.rolls_back(with_defaults(config["conf"]))

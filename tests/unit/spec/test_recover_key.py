@@ -11,7 +11,7 @@ from kuiper.cluster.prepare.compose import spec_hash
 from kuiper.config.compose import compose
 from kuiper.config.load import load
 from kuiper.identity.configuration import configuration_key
-from kuiper.runtime.start_plan import plan_start
+from kuiper.runtime.start_plan import StartPlan
 from kuiper.spec.job import Worker
 from kuiper.spec.schema import InvalidSpec
 
@@ -43,7 +43,7 @@ def test_it_is_no_part_of_the_identity() -> None:
 def test_an_option_of_the_spec_wins(options: list[str], every: float | None, restarts: int, rolls_back: bool) -> None:
     config = stored("recover=true", *options)
     assert (config["job"]["recover"]["every"], registry.restarts(config)) == (every, restarts)
-    assert plan_start(config, False, 0).rolls_back == rolls_back
+    assert StartPlan(config, False, 0).rolls_back == rolls_back
 
 
 @pytest.mark.parametrize(("options", "message"), [
