@@ -24,13 +24,11 @@ from kuiper.learner.saved import ModelWriter
 from kuiper.record import Recorder
 from kuiper.record.atomic import write_json
 from kuiper.record.labels import LABELS
-from kuiper.results.caveats import BYPASSED, OTHER_MODEL
 from kuiper.results.corrections.tensor_rule import SENDS_REWRITTEN
 from kuiper.runtime.build.inferred import used_settings, warn_of_unowned_validation
 from kuiper.runtime.build.label_counts import label_counts
 from kuiper.runtime.build.settings import Settings
 from kuiper.runtime.build_steps import LocalParts
-from kuiper.runtime.checks.bypassed_scores import bypassed_scores, unfilled_state
 from kuiper.runtime.checks.data_use import report_data_use
 from kuiper.runtime.conditions import initial_conditions
 from kuiper.runtime.run_data import RunData
@@ -95,15 +93,6 @@ def warn_of_space(saved: ModelWriter, learner: Learner, folder: Path, recorder: 
     size = saved.expected_bytes(learner.model.module)
     if warning := space_warning(size, str(folder), shutil.disk_usage(folder).free):
         recorder.log.warning("%s", warning)
-
-
-def report_bypassed_scores(conf: registry.Conf, learner: Learner, recorder: Recorder) -> None:
-    """Log the warning of `bypassed_scores`, if there is one, and record it as a caveat."""
-    if warning := bypassed_scores(conf, learner):
-        recorder.log.warning("%s", warning)
-        recorder.set_caveats({BYPASSED: warning})
-    if caveat := unfilled_state(conf, learner):
-        recorder.set_caveats({OTHER_MODEL: caveat})
 
 
 def write_start(

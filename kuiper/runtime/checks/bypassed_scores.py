@@ -7,25 +7,24 @@ from typing import Any
 
 from kuiper._base.score import ATTACK_SUCCESS
 from kuiper.learner import Learner
+from kuiper.record import Recorder
+from kuiper.results.caveats import BYPASSED, OTHER_MODEL
 
 
-def unfilled_state(conf: Mapping[str, Any], learner: Learner) -> str:
-    """Return the caveat of a job whose step keeps a `state` that `evaluate` names but never gets; '' for others."""
-    evaluate = getattr(getattr(learner.model.task, "_user_metrics", None), "evaluate", None)
-    if not (evaluate and evaluate.lacks_state and "state" in learner.model.step.facts.takes) or conf["personal_model"]:
-        return ""
-    return (
-        "evaluate keeps its default for `state`, so no score describes a model that clients keep there; "
-        "remove the default, or load that model in a `personal_model`"
-    )
-
-
-def bypassed_scores(conf: Mapping[str, Any], learner: Learner) -> str:
-    """Return the caveat of a job with an `evaluate` and scores that need a prediction per sample; '' for others."""
+def report_bypassed_scores(conf: Mapping[str, Any], learner: Learner, recorder: Recorder) -> None:
+    """Record caveats for scores that need a prediction per sample, and for a `state` that `evaluate` never gets."""
     names = [*([] if learner.batches.poisoning is None else [ATTACK_SUCCESS.name]), *learner.by_class]
-    if not (names and conf.get("evaluate")):
-        return ""
-    return (
-        f"{' and '.join(names)} {'use' if names[1:] else 'uses'} the model's largest output and not `evaluate`; "
-        "if your function predicts by another rule, put that rule in the model's `forward`"
-    )
+    if names and conf.get("evaluate"):
+        warning = (
+            f"{' and '.join(names)} {'use' if names[1:] else 'uses'} the model's largest output and not `evaluate`; "
+            "if your function predicts by another rule, put that rule in the model's `forward`"
+        )
+        recorder.log.warning("%s", warning)
+        recorder.set_caveats({BYPASSED: warning})
+    evaluate = getattr(getattr(learner.model.task, "_user_metrics", None), "evaluate", None)
+    if evaluate and evaluate.lacks_state and "state" in learner.model.step.facts.takes and not conf["personal_model"]:
+        caveat = (
+            "evaluate keeps its default for `state`, so no score describes a model that clients keep there; "
+            "remove the default, or load that model in a `personal_model`"
+        )
+        recorder.set_caveats({OTHER_MODEL: caveat})
