@@ -4,10 +4,11 @@ from __future__ import annotations
 
 import gc
 from collections.abc import Iterator
-from contextlib import contextmanager, suppress
+from contextlib import contextmanager
 from pathlib import Path
 
 from kuiper._base.memory.allocator import trim
+from kuiper.agent.survey import memory_sizes
 
 
 class MemoryMeter:
@@ -24,7 +25,7 @@ class MemoryMeter:
         """Return the bytes in use, after the allocator has released free memory; 0 where the kernel does not tell."""
         gc.collect()
         trim()
-        return _status("VmRSS")
+        return memory_sizes("/proc/self/status")["VmRSS"]
 
     @contextmanager
     def peak(self, name: str) -> Iterator[None]:
@@ -36,10 +37,4 @@ class MemoryMeter:
             before = 0
         yield
         if before:
-            self.peaks[name] = max(0, _status("VmHWM") - before)
-
-
-def _status(field: str) -> int:
-    with suppress(OSError, IndexError):
-        return 1024 * int(Path("/proc/self/status").read_text().split(f"{field}:")[1].split()[0])
-    return 0
+            self.peaks[name] = max(0, memory_sizes("/proc/self/status")["VmHWM"] - before)
