@@ -45,7 +45,7 @@ class Rollback:
         before_exit: called before the process ends, which may be for the last time.
     """
 
-    def __init__(self, retry: int, used: int, at_any_loss: bool, folder: Path | None = None) -> None:
+    def __init__(self, retry: int, used: int, at_any_loss: bool, folder: Path) -> None:
         self._folder = folder
         self.restarts: float = retry - used
         self.at_any_loss = at_any_loss
@@ -70,8 +70,7 @@ class Rollback:
             cause = Cause.SERVER_GONE if name == mesh.names[0] else Cause.QUORUM_LOST
             report = {"type": "JobFailed", "message": f"{name} is lost: it {reason}", "cause": cause, "peers": [name]}
             with suppress(OSError):
-                if self._folder:
-                    files.write(str(self._folder / "error.json"), report, sync=False)
+                files.write(str(self._folder / "error.json"), report, sync=False)
             self.before_exit()
             os._exit(FOLLOWS if mesh.rank else os.EX_TEMPFAIL)
 

@@ -319,7 +319,8 @@ class _Trial:
             group = self.conf.get(key)
             target = group.get("_target_", key) if isinstance(group, Mapping) else key
             lines = str(error).strip().splitlines() or [""]
-            message = f"fails: {target} raised {type(error).__name__}: {lines[0][:300]}{self.location(error)}"
+            place = f" ({own[0].filename}:{own[0].lineno})" if (own := user_code.own_frames(error)) else ""
+            message = f"fails: {target} raised {type(error).__name__}: {lines[0][:300]}{place}"
             self.note(key, message + user_code.details(error), missing_file_remedy(error) or user_code.remedy(error))
         return None
 
@@ -327,11 +328,6 @@ class _Trial:
         problem = {"key": key, "message": message, "remedy": remedy}
         if problem not in self.problems:
             self.problems.append(problem)
-
-    def location(self, error: BaseException) -> str:
-        """Return the last line of the user's own code in a traceback; '' without one."""
-        own = user_code.own_frames(error)
-        return f" ({own[0].filename}:{own[0].lineno})" if own else ""
 
     def schedule(self, schedule: Callable[[int, int], float]) -> None:
         steps = self.conf["steps"] or self.conf["rounds"] or 100

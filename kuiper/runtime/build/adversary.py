@@ -45,13 +45,10 @@ def _server_adversary(settings: Settings) -> Adversary | None:
     values, group = settings.values, settings.values.server_attack
     if not values.num_byzantine_servers:
         return None
-    attack = None
-    if group and group.get("_target_"):
-        attack = own_parts.attack("server_attack", settings.conf, settings.allow)
     return Adversary(
         settings.byzantine_servers,
         "none" if group is None else registry.acts_on(group),
-        attack,
+        own_parts.attack("server_attack", settings.conf, settings.allow) if group and group.get("_target_") else None,
         settings.seed,
         nodes=len(settings.servers),
         publishes=True,

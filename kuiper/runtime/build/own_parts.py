@@ -80,7 +80,11 @@ def own_shards(
     states, trial = global_states(), None
 
     def split(function: UserFunction) -> list[np.ndarray]:
-        return checked_shards(function(labels.copy(), nodes, deepcopy(rng)), nodes, len(labels))  # It may sort labels.
+        shards = function(labels.copy(), nodes, deepcopy(rng))  # It may sort labels.
+        if not hasattr(shards, "__len__") or len(shards) != nodes:
+            found = f"{len(shards)} shards" if hasattr(shards, "__len__") else type(shards).__name__
+            raise SpecError(f"gives {found} for {nodes} nodes", "return one array of indices per node", key="partition")
+        return index_arrays(shards, len(labels), "partition")
 
     with suppress(Exception), restoring_globals([name.rpartition(".")[0]], None, set()):
         trial = split(make().copy())
@@ -90,11 +94,3 @@ def own_shards(
         fault = "gives another split in each call, so processes and a resumed run may not get the same one"
         log.warning("partition: %s %s; draw only from its argument `rng`", name, fault)
     return shards
-
-
-def checked_shards(shards: Any, nodes: int, samples: int) -> list[np.ndarray]:
-    """Return the result of a partition as one int64 array of indices per node."""
-    if not hasattr(shards, "__len__") or len(shards) != nodes:
-        found = f"{len(shards)} shards" if hasattr(shards, "__len__") else type(shards).__name__
-        raise SpecError(f"gives {found} for {nodes} nodes", "return one array of indices per node", key="partition")
-    return index_arrays(shards, samples, "partition")

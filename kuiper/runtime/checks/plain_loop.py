@@ -30,7 +30,6 @@ from kuiper.learner.flat import micro_batches
 from kuiper.learner.module.probe import eager
 from kuiper.learner.module.recurrent import keep_out_of_autocast
 from kuiper.learner.module.tensors import TrainingModes
-from kuiper.learner.step import Step
 from kuiper.learner.user_code.given_optimizer import GivenOptimizer
 from kuiper.learner.user_code.global_model import frozen_copy
 from kuiper.learner.user_code.round_batches import RoundBatches
@@ -47,11 +46,6 @@ from kuiper.tasks.calling import call_module
 STEPS = 3
 _NUDGE = 4
 """Units in the last place by which a nudge moves each weight."""
-
-
-def calls_of(own: Step, batches_per_call: int) -> int:
-    """Return the number of steps to compare, or of calls of a `local_update`. Only a second call reads any state."""
-    return max(-(-STEPS // batches_per_call), 2 if own.states is not None else 1)
 
 
 def numbers_of(call: int, batches_per_call: int) -> range:

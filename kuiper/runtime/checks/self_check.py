@@ -19,7 +19,7 @@ from contextlib import contextmanager
 from dataclasses import dataclass, replace
 from functools import partial
 from pathlib import Path
-from typing import Any, NamedTuple
+from typing import Any
 
 import numpy as np
 import torch
@@ -52,7 +52,7 @@ from kuiper.runtime.build.settings import Settings, Site
 from kuiper.runtime.build.torch_objects import is_torch_optimizer
 from kuiper.runtime.build.user_code import UserCode
 from kuiper.runtime.checks import score_check
-from kuiper.runtime.checks.plain_loop import STEPS, calls_of, numbers_of, plain_loop, restoring
+from kuiper.runtime.checks.plain_loop import STEPS, numbers_of, plain_loop, restoring
 from kuiper.runtime.checks.verdict import Verdict, checked_once
 from kuiper.tasks._own_step import has_unshifted_labels
 from kuiper.tasks.calling import _accepts, call_module
@@ -88,27 +88,19 @@ _HELD_BYTES = 1 << 29
 _SKIP = "`self_check: false` skips this check"
 
 
-class Checked(NamedTuple):
-    """The result of the self-check.
-
-    Attributes:
-        learner: the job's own learner if the check has had to build it, or else None.
-    """
-
-    verdict: Verdict = Verdict()
-    learner: Learner | None = None
-
-
-def self_check(settings: Settings, site: Site, code: UserCode, batches: Batches) -> Checked:
+def self_check(settings: Settings, site: Site, code: UserCode, batches: Batches) -> tuple[Verdict, Learner | None]:
     """Compare a job with a plain loop, if it uses the user's objects and trains at this site.
 
     The check of a process that is about to run may use short data, and is recorded in its folder.
+
+    Returns:
+        The verdict, and the job's own learner if the check has had to build it.
 
     Raises:
         SpecError: the job would not train as a plain loop does.
     """
     if not (site.runs_self_check and _is_needed(settings, code) and len(batches.hosted)):
-        return Checked()
+        return Verdict(), None
     takes_local_data = isinstance(code.step, UserUpdate) and "local_data" in code.step.facts.takes
     learner = build_learner(settings, code, batches) if site.folder and takes_local_data else None
 
@@ -131,7 +123,7 @@ def self_check(settings: Settings, site: Site, code: UserCode, batches: Batches)
         )
     if learner is not None:
         learner.model.reattach()  # The user's function may have given the same module to the check.
-    return Checked(verdict, learner)
+    return verdict, learner
 
 
 def _is_needed(settings: Settings, code: UserCode) -> bool:
@@ -361,7 +353,7 @@ class _Trial:
         model, count = self._learner.model, self._learner.trial_batches
         with eager(), exact_kernels(self._clean.device), restoring(model.module):
             self._check_labels(node)
-            steps = calls_of(model.step, count)
+            steps = max(-(-STEPS // count), 2 if model.step.states is not None else 1)  # A second call reads state.
             before, trained, after = self._train(other, 1), self._train(node, steps), self._train(other, 1)
             if _attacks_data(batches):
                 self._check_attack(other, batches, before)
