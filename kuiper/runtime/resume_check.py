@@ -30,6 +30,7 @@ from kuiper.algorithms.parts import JobParts
 from kuiper.boundary.kinds import LIBRARIES
 from kuiper.boundary.seeding import global_states
 from kuiper.boundary.watch import IncidentalName, Watch
+from kuiper.config.targets import mentioned
 from kuiper.learner.pool.isolation import EFFECTS
 from kuiper.learner.task_context import TaskContext
 from kuiper.results.caveats import ATTRIBUTES_LOST, STATE_LOST, UnsavedChange, lost_at, recorded
@@ -239,9 +240,4 @@ class ResumeCheck:
 
 def _has_own_target(conf: Any) -> bool:
     """Return True if a part of a configuration names code other than that of kuiper or a known library."""
-    if isinstance(conf, list):
-        return any(map(_has_own_target, conf))
-    if not isinstance(conf, Mapping):
-        return False
-    package = str(conf.get("_target_", "kuiper")).partition(".")[0]
-    return package not in LIBRARIES or _has_own_target(list(conf.values()))
+    return any(str(target).partition(".")[0] not in LIBRARIES for target in mentioned(conf))
