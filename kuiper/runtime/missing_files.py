@@ -8,7 +8,6 @@ import traceback
 from pathlib import Path, PurePath
 
 from kuiper._base.user_code import is_own, own_frames
-from kuiper.work.lookups import first_entry
 
 _QUOTED = re.compile(r"""["'](\.\.?/[^"'{%]+)""")
 
@@ -25,9 +24,15 @@ def missing_file_remedy(error: BaseException | None) -> str:
         )
     return (
         f"a submitted job works in a copy of the spec's folder (here {os.getcwd()}), which lacks {path}. "
-        f"If the path is right, add `data: [{first_entry(Path(os.path.relpath(path)))}]` to the spec: the copy leaves "
-        "out large folders and hidden files, and on other hosts the files that git does not track"
+        f"If the path is right, add `data: [{_top(path)}]` to the spec: the copy leaves out large folders and hidden "
+        "files, and on other hosts the files that git does not track"
     )
+
+
+def _top(path: str) -> str:
+    """Return the first file or folder of a path, as seen from the working directory."""
+    parts = Path(os.path.relpath(path)).parts
+    return os.path.join(*parts[: parts.count(os.pardir) + 1] or ["."])
 
 
 def _missing_path(error: BaseException) -> str:

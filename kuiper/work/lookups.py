@@ -82,13 +82,13 @@ class Lookups:
             self._note_miss(
                 f"your code looked {'into' if is_listing else 'for'} {name}, and the job's copy of the project lacks "
                 f"{'files there' if is_listing else 'it'}; to read the original, "
-                f"add `data: [{first_entry(name)}]` to the spec"
+                f"add `data: [{_entry(name)}]` to the spec"
             )
         elif not (is_listing or path.endswith(DOCUMENTS)):
             for meant in (top / name for top in self._tops if os.path.isfile(self._work.original / top / name)):
                 self._note_miss(
                     f"your code looked for {name}, and a job starts in the spec's folder; move the spec to the top of "
-                    f"the project, or write {meant} and add `data: [{first_entry(meant)}]` to the spec"
+                    f"the project, or write {meant} and add `data: [{_entry(meant)}]` to the spec"
                 )
 
     def _note_miss(self, text: str) -> None:
@@ -97,7 +97,7 @@ class Lookups:
             self._tell(text)
 
 
-def first_entry(name: Path) -> Path:
+def _entry(name: Path) -> Path:
     """Return the first file or folder of a relative path."""
     return Path(*name.parts[: name.parts.count(os.pardir) + 1])
 
