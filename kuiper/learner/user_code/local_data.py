@@ -9,7 +9,7 @@ import sys
 import traceback
 import weakref
 from collections.abc import Callable, Iterator, Mapping, Sequence
-from contextlib import contextmanager, suppress
+from contextlib import AbstractContextManager, contextmanager, suppress
 from copy import deepcopy
 from dataclasses import dataclass
 from functools import cache, cached_property, partial
@@ -22,6 +22,7 @@ from torch import Tensor
 from torch.utils.data import ConcatDataset, default_collate
 
 from kuiper import random
+from kuiper._base.scoped import pushed
 from kuiper.data import Dataset
 from kuiper.data.label_noise import NoisyShard
 from kuiper.data.silos import ClientData
@@ -177,14 +178,9 @@ def rewinding() -> Iterator[None]:
             reader.reads, reader.next_keys = reads, ()
 
 
-@contextmanager
-def at_most(samples: int) -> Iterator[None]:
+def at_most(samples: int) -> AbstractContextManager[int]:
     """Limit the length of the sets that are made in a block, which is for trial calls."""
-    _LIMITS.append(samples)
-    try:
-        yield
-    finally:
-        _LIMITS.pop()
+    return pushed(_LIMITS, samples)
 
 
 def limit() -> int:
@@ -285,9 +281,8 @@ class _Reader:
 def of_node(batches: Batches, node: int, step: int, reads: int = 0) -> LocalData:
     """Return a node's samples as it trains on them in a step: with random transforms, and after attacks on data."""
     data, poisoning, adversary = batches.data, batches.poisoning, batches.adversary
-    indices = batches.samples[batches.starts[node] :][: batches.sizes[node]]
-    kept = probe_indices(len(indices), min(_LIMITS)) if _LIMITS else slice(None)
-    indices = indices[kept]
+    kept = probe_indices(int(batches.sizes[node]), min(_LIMITS)) if _LIMITS else slice(None)
+    indices = batches.shard(node)[kept]
     source, shard = data.train.unwrapped(indices)
     is_poisoned = np.zeros(len(shard), bool)
     if poisoning is not None and node in poisoning.triggers and step in poisoning.steps:
@@ -393,13 +388,10 @@ def label_counts(batches: Batches, node: int) -> torch.Tensor:
 
 
 def _labels(batches: Batches, node: int) -> Tensor:
-    shard, labels = (
-        torch.from_numpy(batches.samples[batches.starts[node] :][: batches.sizes[node]]),
-        batches.data.labels,
-    )
-    labels = labels[shard.to(labels.device)]
+    shard, labels = batches.shard(node), batches.data.labels
+    labels = labels[torch.from_numpy(shard).to(labels.device)]
     if batches.noise:
-        labels = batches.noise.apply(node, shard.numpy(), labels)
+        labels = batches.noise.apply(node, shard, labels)
     return batches._attack_labels(np.array([node]), labels[None])[0]
 
 
