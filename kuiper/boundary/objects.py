@@ -275,10 +275,7 @@ class Objects:
                 self.places[path] = places.GeneratorState(value)
         elif self._values == "checksum" and len(path) == 2 and path[0] != MODEL and _saves_itself(kind):
             self.places[path] = places.StateDict(value)
-        elif is_described(kind, self.modules) and not (
-            # Nodes have to share such a loader, since each would start processes of its own.
-            issubclass(kind, DataLoader) and getattr(value, "persistent_workers", False)
-        ):
+        elif is_described(kind, self.modules) and not (issubclass(kind, DataLoader) and _keeps_workers(value)):
             return self._visit_instance(path, value)
         else:
             self.opaque[path] = value
@@ -365,6 +362,11 @@ def _size_in_dataset(value: Any) -> int:
     if isinstance(value, Tensor | np.ndarray):
         return 1 + _MOST_IN_DATASET * math.prod(value.shape) * value.itemsize // places.SMALL_BYTES
     return len(value) if isinstance(value, dict | list | set | deque | tuple) else 1
+
+
+def _keeps_workers(loader: Any) -> bool:
+    """Return True for a DataLoader that nodes have to share, since each would start processes of its own."""
+    return bool(getattr(loader, "persistent_workers", False))
 
 
 def _saves_itself(kind: type) -> bool:

@@ -232,11 +232,7 @@ def sparing_created(changes: list[Change], constructed: Objects) -> Iterator[tup
     created = Objects({"": values}, modules=constructed.modules, skipped=constructed.by_path.values())
     names = {id(each): Change(path[1:], None, None).name for path, each in created.opaque.items()}
     iterators = {id(each) for each in created.opaque.values() if is_iterator(each) and not isinstance(each, Lost)}
-    foreign = [
-        each
-        for each in created.opaque.values()
-        if not (id(each) in iterators or type(each).__module__.startswith(("kuiper.", "torch._")))
-    ]
+    foreign = [each for each in created.opaque.values() if not (id(each) in iterators or _is_infrastructure(each))]
     before = [fingerprint(each, set(constructed.paths)) for each in foreign]
     gradients = [(each, each.grad) for each in created.arrays.values() if isinstance(each, Tensor) and each.is_leaf]
     _assign("grad", [(each, gradient.clone()) for each, gradient in gradients if gradient is not None])
@@ -254,3 +250,7 @@ def sparing_created(changes: list[Change], constructed: Objects) -> Iterator[tup
     for each, earlier in zip(foreign, before, strict=True):
         if fingerprint(each, set(constructed.paths)) != earlier:
             lasting.append(names[id(each)])
+
+
+def _is_infrastructure(value: Any) -> bool:
+    return type(value).__module__.startswith(("kuiper.", "torch._"))
