@@ -100,6 +100,16 @@ def parameters(target: Any, folder: Path) -> set[str] | None:
     return None if function is None else {each.arg for each in (*function.args.args, *function.args.kwonlyargs)}
 
 
+def ignores_batches(target: Any, folder: Path) -> bool:
+    """Return True if the files show that a `local_update` never uses its second argument."""
+    _, node = _definition(target, folder)
+    function = _call_method(node) if isinstance(node, ast.ClassDef) else node
+    if function is None or function.decorator_list:
+        return False
+    used = {each.id for each in ast.walk(function) if isinstance(each, ast.Name)}
+    return any(each.arg not in used for each in function.args.args[1 + (function is not node) :][:1])
+
+
 def required_of_rule(choice: Mapping[str, Any], folder: Path, passed: int = 2) -> set[str]:
     """Return the parameters of the user's function, after the first `passed`, with no default or written value."""
     node = None if choice["_target_"].startswith("kuiper.") else _definition(choice["_target_"], folder)[1]

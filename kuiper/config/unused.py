@@ -86,7 +86,8 @@ def unused_values(spec: Spec, jobs: Sequence[tuple[Spec, Mapping[str, Any]]]) ->
         jobs: the spec and the resolved configuration of every job of `spec`.
 
     Raises:
-        InvalidSpec: an override sets a parameter that another one in the file excludes.
+        InvalidSpec: an override sets a parameter that another one in the file excludes, or the choices of a study
+            replace a written value with their defaults.
     """
     if spec.variants:
         parts = (
@@ -177,16 +178,10 @@ def _dropped(leaf: _Leaf, jobs: Sequence[_Job], known: Catalogue) -> Problem | N
     if is_inherited and any((other := job.overwriting(leaf)) and job.is_merged_after(other, leaf) for job in jobs):
         return None  # The grid gives this parameter values of its own.
     if defaulting:
-        value = _yaml(leaf.value)
-        if leaf.group not in known.groups or len(defaulting) < len(jobs):
-            name = defaulting[0].choice_with(leaf)["_name_"]
-            return leaf.problem(reason, f"add it to the choice there: `{{{name}: {{{leaf.name}: {value}}}}}`")
-        if _COMMAND_LINE in map(first.precedence, (location, leaf.location)):
-            form = "the trailing argument" if first.spec.cell else "-o"
-            return leaf.problem(reason, f"to keep it, add {form} {shlex.quote(f'{leaf.key}={value}')}")
-        if not (first.spec.cell and leaf.group in first.spec.cell.settings):
-            return leaf.problem(reason, f"to keep it, add `{leaf.key}: {value}` there")
-        return leaf.problem(reason, f"to keep it, add `{leaf.key}: [{value}]` to study.grid")
+        problem = leaf.problem(reason, _how_to_keep(leaf, defaulting, jobs, known))
+        if first.spec.cell and leaf.group in first.spec.cell.settings and not first.spec.is_of_stored_run:
+            raise InvalidSpec([problem])  # A table would show the choice's default as if it were this value.
+        return problem
     if other := next(filter(None, (job.overwriting(leaf) for job in jobs)), None):
         if first.spec.cell and first.precedence(leaf.location) == first.precedence(other.location) == _COMMAND_LINE:
             argument = shlex.quote(f"{leaf.key}={_yaml(leaf.value)}")
@@ -198,6 +193,22 @@ def _dropped(leaf: _Leaf, jobs: Sequence[_Job], known: Catalogue) -> Problem | N
     is_deliberate = first.precedence(location) > first.precedence(leaf.location)
     is_deliberate |= first.is_merged_after(replace(leaf, location=location), leaf)
     return None if is_deliberate else leaf.problem(reason, "remove it")
+
+
+def _how_to_keep(leaf: _Leaf, defaulting: Sequence[_Job], jobs: Sequence[_Job], known: Catalogue) -> str:
+    """Return the remedy for a value in whose place some jobs get a default."""
+    value, first = _yaml(leaf.value), jobs[0]
+    if leaf.group not in known.groups or len(defaulting) < len(jobs):
+        return (
+            f"add it to the choice there: `{{{defaulting[0].choice_with(leaf)['_name_']}: {{{leaf.name}: {value}}}}}`"
+        )
+    if _COMMAND_LINE in map(first.precedence, (first.spec.location("job_conf", leaf.group), leaf.location)):
+        form = "the trailing argument" if first.spec.cell else "-o"
+        return f"to keep it, add {form} {shlex.quote(f'{leaf.key}={value}')}"
+    is_axis = first.spec.cell and leaf.group in first.spec.cell.settings
+    return "to keep it, add " + (
+        f"`{leaf.key}: [{value}]` to study.grid" if is_axis else f"`{leaf.key}: {value}` there"
+    )
 
 
 def switched_off(group: str, choice: Mapping[str, Any]) -> list[str]:

@@ -195,6 +195,13 @@ def _sampled(loader: torch_data.DataLoader[Any], name: str) -> Any:
     )
 
 
+def loader_batch_size(given: Any) -> int:
+    """Return the batch size of the training DataLoader that a function has returned; 1 if it has not chosen one."""
+    while isinstance(given, list | tuple | Mapping) and given:
+        given = given.get("train") if isinstance(given, Mapping) else given[0]
+    return getattr(given.batch_sampler, "batch_size", 1) if isinstance(given, torch_data.DataLoader) else 1
+
+
 def _sampler(loader: torch_data.DataLoader[Any]) -> Any:
     return getattr(loader.batch_sampler, "sampler", loader.batch_sampler)
 

@@ -87,6 +87,9 @@ def read_scores(path: Path, settings: Collection[str] = ()) -> ScoreTable:
     in_fractions = _has_fractions(table, columns, labels.get("method") or [""] * len(table))
     rounds = table.integers(counters[0], minimum=0)
     readings = [f"{counters[0]} as the round"] * (fold(counters[0]) != "round")
+    is_of_trainer = "step" in table or ("loss" in table and "val_loss" in table)  # Lightning or Keras
+    if counters[0] == "epoch" and is_of_trainer and 0 in rounds:  # They call the first trained epoch 0.
+        rounds, readings = [each + 1 for each in rounds], ["epoch + 1 as the round"]
     rows_of: dict[tuple[str, ...], list[int]] = {}
     for row in range(len(table)):
         rows_of.setdefault(tuple(each[row] for each in labels.values()), []).append(row)

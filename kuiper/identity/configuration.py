@@ -22,6 +22,7 @@ _REMARKS = (
     "weights_origin",
     "default_partition",
     "lacks_buffers",
+    "lacks_batch_size",
     SEED_REFERENCES,
     "work",
     "runs_alone",

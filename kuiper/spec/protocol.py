@@ -1,4 +1,4 @@
-"""The cohort and the local work, which a federated algorithm keeps from the one that it replaces."""
+"""The cohort, the local work and the weighting, which a federated algorithm keeps from the one that it replaces."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ from kuiper.spec.problems import InvalidSpec
 
 COHORT = "clients_per_round"
 LOCAL_WORK = ("local_steps", "local_epochs")
-_SETTINGS = ((COHORT,), ("overcommit",), LOCAL_WORK)
+_SETTINGS = ((COHORT,), ("overcommit",), ("weighting",), LOCAL_WORK)
 """Parameters in the same tuple are one setting: an algorithm that writes one of them keeps none."""
 
 

@@ -12,6 +12,7 @@ from kuiper.files.yaml_text import parse
 
 _ALIE = "kuiper.attacks.alie.alie"
 _SIGN_MAJORITY = "kuiper.aggregation.clusters.sign_majority"
+_SCHEDULES = ("kuiper.optim.schedules.", "torch.optim.lr_scheduler.", "timm.scheduler.")
 _COMPRESSION = {"bfloat16": 2, "float16": 2, "qsgd": 4, "random_k": 9.5, "sign_norm": 32, "top_k": 50, "power_sgd": 1}
 """The ratio that each compressor is sure to reach with its defaults. That of PowerSGD depends on the layers."""
 
@@ -69,9 +70,24 @@ def ask_for_values(draft: Draft, conf: dict[str, Any]) -> None:
             "algorithm.local_steps", message, f"write a value, such as {fewer}", f"algorithm.local_steps={fewer}"
         )
         algorithm["local_steps"] = None
+    if conf["epochs"] and "schedule" in draft.good and not draft.spec.is_of_stored_run:
+        _ask_for_schedule_unit(draft, conf)
     is_bare = "compressor" in draft.good and not draft.choice("compressor").parameters
     if algorithm.get("_reduces_") and is_bare and not draft.spec.is_of_stored_run:
         _ask_for_less_traffic(draft, conf)
+
+
+def _ask_for_schedule_unit(draft: Draft, conf: dict[str, Any]) -> None:
+    """Ask for `step_every` if the numbers of a schedule are small enough to mean epochs."""
+    schedule, epochs = conf["schedule"], conf["epochs"]
+    values = [each for key, value in schedule.items() if key[0] != "_" for each in registry.as_list(value)]
+    longest = max((each for each in values if isinstance(each, int | float)), default=0)
+    follows_length = schedule["_target_"].endswith(("constant", "cosine", "polynomial")) and not schedule.get("warmup")
+    is_open = not schedule.get("step_every") and "step_every" not in draft.choice("schedule").parameters
+    counts = schedule["_target_"].startswith(_SCHEDULES) and "Plateau" not in schedule["_target_"]
+    if is_open and counts and longest <= epochs and not follows_length:
+        message = f"is missing, and in a job of {epochs:g} epochs the schedule's numbers may mean epochs or steps"
+        draft.report("schedule.step_every", message, "write epoch, or 1 for steps", "schedule.step_every=epoch")
 
 
 def _ask_for_less_traffic(draft: Draft, conf: dict[str, Any]) -> None:

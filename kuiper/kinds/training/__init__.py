@@ -15,12 +15,12 @@ from kuiper import registry
 from kuiper._base.roles import WORKER
 from kuiper.kinds.base import JobKind, Rows
 from kuiper.spec.hostnames import LOCAL
+from kuiper.spec.problems import InvalidSpec, Problem
 
 if TYPE_CHECKING:
     from kuiper.config.memory.sizes import Sizes
     from kuiper.spec.job import Spec
     from kuiper.spec.placement import PlacedProcess
-    from kuiper.spec.problems import Problem
 
 KEEP_MEMORY = {  # bytes; else glibc returns activations to the kernel after each step and faults them in again
     "MALLOC_MMAP_THRESHOLD_": str(16 << 20),
@@ -101,9 +101,12 @@ class TrainingJob(JobKind):
 
     @classmethod
     def remarks(cls, spec: Spec, jobs: Sequence[tuple[Spec, dict[str, Any]]]) -> list[str]:
+        from kuiper.config.bounds.comparisons import comparison_problems
         from kuiper.config.bounds.own_step import unused_optimizers
         from kuiper.config.unused import unused_values
 
+        if not spec.is_of_stored_run and (problems := [*comparison_problems(spec, [job["conf"] for _, job in jobs])]):
+            raise InvalidSpec(problems)
         return [f"warning: {line}" for line in (*unused_optimizers(jobs), *unused_values(spec, jobs))]
 
     @classmethod

@@ -110,10 +110,10 @@ def test_check_shows_the_rates():
 
 @pytest.mark.parametrize("schedule, length, warns", [
     ({"multistep": {"milestones": [4, 6]}}, {"steps": 400}, True),
-    ({"multistep": {"milestones": [4, 6]}}, {"epochs": 80}, True),
-    (of_torch("MultiStepLR", milestones=[4, 6]), {"epochs": 80}, True),
-    (of_torch("StepLR", step_size=3), {"epochs": 80}, True),
-    (of_torch("CosineAnnealingLR", T_max=8), {"epochs": 80}, True),
+    ({"multistep": {"milestones": [4, 6], "step_every": None}}, {"epochs": 80}, True),
+    (of_torch("MultiStepLR", milestones=[4, 6], step_every=1), {"epochs": 80}, True),
+    (of_torch("StepLR", step_size=3, step_every=1), {"epochs": 80}, True),
+    (of_torch("CosineAnnealingLR", T_max=8, step_every=1), {"epochs": 80}, True),
     (of_torch("MultiStepLR", milestones=[40, 60], step_every="epoch"), {"epochs": 80}, False),
     (of_torch("CosineAnnealingWarmRestarts", T_0=10), {"steps": 400}, False),
     ({"constant": {"warmup": 5}}, {"steps": 400}, False), ("cosine", {"epochs": 80}, False),
@@ -144,6 +144,7 @@ def test_a_function_is_reported_by_the_run(tmp_path, caplog):
 @pytest.mark.parametrize("schedule, conf, error", [
     (of_torch("CosineAnnealingLR", T_max="${steps}"), {"epochs": 2}, "does not set `steps`"),
     ({"step": {"every": "${epochs}"}}, {"steps": 2}, "does not set `epochs`"),
+    (of_torch("CosineAnnealingLR", T_max="${epochs}"), {"epochs": 8}, "epochs or steps"),
     ({"cosine": {"step_every": "epoch"}}, fedavg(), "counts in rounds"),
     ({"cosine": {"step_every": 0}}, {"steps": 2}, "at least 1"), ({"cosine": {"step_every": "epochs"}}, {"steps": 2}, "step_every"),
 ])

@@ -249,7 +249,7 @@ def test_the_bare_columns_of_a_keras_log_are_training_scores(tmp_path):
 
 def test_a_lightning_log_is_led_by_its_validation_score(tmp_path):
     [run] = kuiper.load(write(tmp_path, "epoch,step,train_loss,val_acc\n0,49,0.9,\n0,99,0.7,\n0,99,,0.6\n1,149,0.5,\n1,199,,0.8\n"))
-    assert (run.score.name, list(run.values)) == ("validation_top_1", [60, 80])
+    assert (run.score.name, list(run.values), list(run.rounds)) == ("validation_top_1", [60, 80], [1, 2])
 
 
 def test_a_log_with_fractions_of_epochs_is_counted_by_its_steps(tmp_path):

@@ -61,7 +61,6 @@ def lines(found):
 STUDIES = {
     "BatchNorm": ({}, SERVERS, []),
     "fedbn": ({"client_holdout": 0.25}, {"algorithm": ["fedavg", "fedbn"]}, []),
-    "own test sets": ({"model": "mlp", "partition": "natural"}, {"algorithm": ["fedavg", "fedper"]}, ["primary_metric: nodes_mean"]),
     "buffers as an axis": ({}, SERVERS | {"buffers": ["reestimate", "aggregate"]}, []),
     "written for all": ({"buffers": "reestimate"}, SERVERS, []),
     "unequal clients": ({}, MEANS, [WEIGHTING]),

@@ -15,7 +15,8 @@ from kuiper.cluster.prepare.compose import composed
 from kuiper.config.load import load
 
 FOUR = "algorithm: {fedavg: {clients_per_round: 4}}"
-UNIFORM = "algorithm: {fedavg: {weighting: uniform}}"
+FAST = "optimizer: {sgd: {lr: 0.5}}"
+OPTIMIZERS = "optimizer: [sgd, adam]"
 BOTH = "algorithm: {fedavg: {local_steps: 5, local_epochs: 1}}"
 METHODS = "algorithm: [fedavg, fedprox]"
 
@@ -38,11 +39,7 @@ def check(arguments=""):
 
 
 @pytest.mark.parametrize("setting, grid, arguments, start, remedy", [
-    (UNIFORM, METHODS, "", "conf.yml:2: algorithm.weighting is uniform", "`algorithm.weighting: [uniform]`"),
-    (UNIFORM, "algorithm: [fedavg, qfedavg]", "", "conf.yml:2: algorithm.weighting", "`{fedavg: {weighting: uniform}}`"),
-    ("optimizer.lr: 0.5", "optimizer: [sgd, adam]", "", "conf.yml:2: optimizer.lr is 0.5", "`optimizer.lr: [0.5]`"),
     ("optimizer.momentum: 0.5", "optimizer: [adam, adamw]", "", "conf.yml:2: optimizer.momentum", "remove it"),
-    ("pre_aggregator: [{bucketing: {s: 3}}]", "pre_aggregator: [bucketing, nnm]", "", "conf.yml:2: pre_aggregator.s", "`{bucketing: {s: 3}}`"),
     (BOTH, "", "", "conf.yml:2: algorithm.local_steps is 5", "-o algorithm.local_epochs=null"),
     ("algorithm.local_epochs: 1", "algorithm.local_steps: [1, 5]", "", "conf.yml:10: algorithm.local_steps", "-o algorithm.local_epochs=null"),
     (FOUR, "optimizer.lr: [1, 2]", "-o optimizer.sgd.lr=3", "-o optimizer.sgd.lr=3", "as that axis does"),
@@ -55,19 +52,30 @@ def test_an_unused_value_is_reported(setting, grid, arguments, start, remedy):
     assert result["ok"] and note.startswith(f"warning: {start}") and remedy in note
 
 
+@pytest.mark.parametrize("setting, grid, key, remedy", [
+    ("partition: {dirichlet: {alpha: 0.05}}", "partition: [iid, dirichlet]", "partition.alpha", "`{dirichlet: {alpha: 0.05}}`"),
+    ("optimizer.lr: 0.5", OPTIMIZERS, "optimizer.lr", "`optimizer.lr: [0.5]`"),
+    ("pre_aggregator: [{bucketing: {s: 3}}]", "pre_aggregator: [bucketing, nnm]", "pre_aggregator.s", "`{bucketing: {s: 3}}`"),
+])
+def test_a_study_that_would_run_a_default_in_place_of_a_written_value_is_refused(setting, grid, key, remedy):
+    write(setting, grid)
+    [problem] = check()["problems"]
+    assert (problem["where"], problem["key"]) == ("conf.yml:2", key) and remedy in problem["remedy"]
+
+
 @pytest.mark.parametrize("setting, grid, arguments", [
-    (UNIFORM, METHODS, ""), (UNIFORM, "", "-o algorithm=fedprox"), (UNIFORM, "", "-m algorithm=fedavg,fedprox"),
-    ("seed: 1", METHODS, "-o algorithm.weighting=uniform"),
+    (FAST, OPTIMIZERS, ""), (FAST, "", "-o optimizer=adam"), (FAST, "", "-m optimizer=sgd,adam"), ("seed: 1", OPTIMIZERS, "-o optimizer.lr=0.5"),
 ])
 def test_the_remedy_can_be_pasted(setting, grid, arguments):
     write(setting, grid)
-    [note] = check(arguments)["notes"]
+    result = check(arguments)
+    [note] = [problem["remedy"] for problem in result["problems"]] or result["notes"]
     if axis := re.search("add `(.*)` to study.grid", note):
         write(setting, f"{grid}, {axis[1]}")
     else:
         arguments += note.rpartition(", add")[2].removeprefix(" the trailing argument")
     result = check(arguments)
-    assert not result["notes"] and result["config"]["conf"]["algorithm"]["weighting"] == "uniform"
+    assert not result["notes"] and result["config"]["conf"]["optimizer"]["lr"] == 0.5
 
 
 @pytest.mark.parametrize("setting, grid, arguments", [
@@ -83,12 +91,12 @@ def test_a_deliberate_or_harmless_change_draws_no_warning(setting, grid, argumen
 
 
 def test_inherited_values():
-    write("algorithm: {fedavg: {local_steps: 5, weighting: uniform}}", name="base.yml")
+    write(f"algorithm: {{fedavg: {{local_steps: 5}}}}\n  {FAST}", name="base.yml")
     Path("conf.yml").write_text("defaults: [base]\njob_conf: {algorithm.local_epochs: 1}")
     assert not check()["notes"]
-    Path("conf.yml").write_text(f"defaults: [base]\nstudy: {{grid: {{{METHODS}}}}}")
-    [note] = check()["notes"]
-    assert "base.yml:2: algorithm.weighting" in note
+    Path("conf.yml").write_text(f"defaults: [base]\nstudy: {{grid: {{{OPTIMIZERS}}}}}")
+    [problem] = check()["problems"]
+    assert (problem["where"], problem["key"]) == ("base.yml:3", "optimizer.lr")
 
 
 @pytest.mark.parametrize("setting, grid", [
@@ -113,12 +121,12 @@ def test_a_file_that_is_merged_after_the_spec_counts_as_the_later_value():
 
 
 def test_a_value_that_one_swept_file_drops_is_not_called_unused():
-    write(UNIFORM)
+    write(FAST)
     Path("experiment").mkdir()
     Path("experiment/a.yml").write_text("job_conf: {batch_size: 8}")
-    Path("experiment/b.yml").write_text("job_conf: {algorithm: fedprox}")
+    Path("experiment/b.yml").write_text("job_conf: {optimizer: adam}")
     [note] = check("-m +experiment=a,b")["notes"]
-    assert "is uniform, but some jobs do not use it: experiment/b.yml" in note
+    assert "is 0.5, but some jobs do not use it: experiment/b.yml" in note
 
 
 def test_an_override_that_the_file_excludes_is_refused():
@@ -143,16 +151,16 @@ def test_every_algorithm_with_steps_and_epochs_declares_which_applies():
             assert conf["_only_with_"]["local_steps"] == {"local_epochs": None}, name
 
 
-@pytest.mark.parametrize("setting", [UNIFORM, "algorithm.weighting: uniform"])
-@pytest.mark.parametrize("choice", ["fedprox", "{fedprox: {proximal_mu: 0}}"])
+@pytest.mark.parametrize("setting", [FAST, "optimizer.lr: 0.5\n  optimizer: sgd"])
+@pytest.mark.parametrize("choice", ["adam", "{adam: {beta1: 0.8}}"])
 def test_an_inheriting_spec_that_names_another_choice_is_warned_like_an_override(setting, choice):
     write(setting, name="base.yml")
-    Path("conf.yml").write_text(f"defaults: [base]\njob_conf:\n  algorithm: {choice}\n")
+    Path("conf.yml").write_text(f"defaults: [base]\njob_conf:\n  optimizer: {choice}\n")
     [note] = check()["notes"]
-    assert "base.yml:2: algorithm.weighting is uniform" in note and "conf.yml:3" in note
+    assert "base.yml:2: optimizer.lr is 0.5" in note and "conf.yml:3" in note
     Path("conf.yml").write_text(Path("conf.yml").read_text() + "  " + re.search("`(.*)`", note)[1])
     result = check()
-    assert not result["notes"] and result["config"]["conf"]["algorithm"]["weighting"] == "uniform"
+    assert not result["notes"] and result["config"]["conf"]["optimizer"]["lr"] == 0.5
 
 
 def test_a_file_may_replace_an_inherited_choice_that_has_other_parameters():

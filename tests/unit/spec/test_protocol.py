@@ -59,11 +59,17 @@ def test_a_later_option_replaces_the_local_work(tmp_path):
     assert used(path, [*options, "algorithm.local_steps=3"], [])[:4] == [5, 1.2, 3, None]
 
 
-def test_a_dotted_key_is_kept_and_no_other_parameter(tmp_path):
-    conf = CONF | {"algorithm": {"fedavg": {"weighting": "uniform"}}, "algorithm.local_epochs": 2}
+def test_a_dotted_key_is_kept(tmp_path):
+    conf = CONF | {"algorithm": "fedavg", "algorithm.local_epochs": 2}
     assert used(*choosing(tmp_path, "grid", "fedprox", conf)) == [10, 1, 20, 2, "samples"]
 
 
 def test_the_steps_of_another_family_are_not_kept(tmp_path):
     conf = CONF | {"algorithm": {"d_psgd": {"local_steps": 3}}}
     assert used(*choosing(tmp_path, "option", "fedprox", conf))[2] == 20
+
+
+@pytest.mark.parametrize("way", WAYS)
+@pytest.mark.parametrize("choice, written", [("fedprox", "uniform"), ("scaffold", "samples")])
+def test_a_written_weighting_is_kept(way, choice, written, tmp_path):
+    assert used(*choosing(tmp_path, way, choice, CONF | {"algorithm": {"fedavg": {"weighting": written}}}))[-1] == written

@@ -106,8 +106,8 @@ def test_an_interrupted_job_continues_after_what_cannot_change_its_result(event:
         monkeypatch.chdir(project.rename(tmp_path / "moved"))
     elif event == "metadata":  # An earlier release gave a parameter of a built-in choice another bound.
         [stored] = project.glob("logs/rules/*/2*/config.yaml")
-        assert "momentum: [1.0e-06," in (text := stored.read_text())
-        stored.write_text(text.replace("momentum: [1.0e-06,", "momentum: [1.0e-07,"))
+        stored.write_text(stored.read_text().replace("momentum: [1.0e-06,", "momentum: [1.0e-07,"))
+        assert "1.0e-07" in stored.read_text()
     else:
         (project / ("second_helper.py" if event == "late import" else "figures.py")).write_text("EDITED = True\n")
     for purged in ("spec/fails.py", "kuiper/run.py", "files.json") if event == "purge" else ():
