@@ -47,7 +47,7 @@ def seeds(tmp_path: Path) -> list[Path]:
 
 
 def test_the_manual_explains_every_caveat_in_one_table() -> None:
-    section = (ROOT / "docs" / "results.md").read_text().partition("### Caveats")[2].partition("\n#")[0]
+    section = (ROOT / "docs" / "record.md").read_text().partition("## Caveats")[2].partition("\n#")[0]
     labels = {value for name, value in vars(caveats).items() if name.isupper() and isinstance(value, str)} - {caveats.FILE}
     assert sorted(re.findall(r"(?m)^\| `([^`]+)` \| \S", section)) == sorted(caveats.LABELS) == sorted(labels)
 
