@@ -1,4 +1,4 @@
-"""The command-line options that a script's sources declare with argparse or click."""
+"""The command-line options that a script's sources declare with argparse, click or absl."""
 
 from __future__ import annotations
 
@@ -22,14 +22,26 @@ class Options:
     def __init__(self, sources: Iterable[str]) -> None:
         self.declared = {name: arguments for text in sources for name, arguments in _declarations(text)}
 
+    def value_for(self, option: str, value: bool) -> list[str]:
+        """Return the word that follows an option for true or false; [] unless its `type` reads such a word."""
+        kind = self.declared.get(option, {}).get("type", "str")
+        if kind == "str" or "is_flag" in self.declared[option] or (value and "const" in self.declared[option]):
+            return []
+        return [str(int(value)) if kind in ("int", "float") else "" if kind == "bool" and not value else str(value)]
+
     def words_for_false(self, option: str) -> list[str] | None:
         """Return the words that turn an option off; None if the sources show no way to do that."""
         name, own = option.lstrip("-"), self.declared.get(option, {})
+        opposite = {"action": "'store_false'", "dest": own.get("dest")}.items()
         negations = [own.get("negation"), *(f"--no{gap}{name}" for gap in "-_" if f"--no{gap}{name}" in self.declared)]
+        if own.get("action") == "'store_true'":
+            negations += [other for other, arguments in self.declared.items() if opposite <= arguments.items()]
         if any(negations):
             return [next(filter(None, negations))]
+        if value := self.value_for(option, False):
+            return [option, *value]
         is_switch = own.get("action") == "'store_true'" or own.get("is_flag") == "True"
-        is_switch_of_other = own.get("action") == "'store_false'" and "dest" in own  # such as --no-cuda
+        is_switch_of_other = own.get("action") == "'store_false'" and own["dest"] != _destination(option)  # --no-cuda
         return [] if (is_switch and own.get("default") != "True") or is_switch_of_other else None
 
     def default(self, option: str) -> str:
@@ -38,17 +50,28 @@ class Options:
         return "" if text.strip("'").lower() in ("none", "false", "[]", "0", "0.0", "") else text
 
 
+def _destination(option: str) -> str:
+    return repr(option.lstrip("-").replace("-", "_"))
+
+
 def _declarations(source: str) -> Iterator[tuple[str, dict[str, str]]]:
-    nodes: list[ast.AST] = []
-    if any(word in source for word in ("add_argument", "option(")):
+    calls: list[ast.Call] = []
+    if any(word in source for word in ("add_argument", "option(", "DEFINE_bool")):
         with warnings.catch_warnings(action="ignore"), suppress(SyntaxError, ValueError):
-            nodes = list(ast.walk(ast.parse(source)))
-    for call in (node for node in nodes if isinstance(node, ast.Call)):
+            calls = [node for node in ast.walk(ast.parse(source)) if isinstance(node, ast.Call)]
+    settings = (each for call in calls if getattr(call.func, "attr", "") == "set_defaults" for each in call.keywords)
+    defaults = {repr(each.arg): {"default": ast.unparse(each.value)} for each in settings}
+    for call in calls:
         texts = [each.value for each in call.args if isinstance(each, ast.Constant) and isinstance(each.value, str)]
         arguments = {str(each.arg): ast.unparse(each.value) for each in call.keywords}
         function = getattr(call.func, "attr", getattr(call.func, "id", ""))
+        if function.startswith("DEFINE_bool"):
+            yield from ((f"--{name}", {"negation": f"--no{name}"}) for name in texts[:1])
         for text in texts if function.endswith(("add_argument", "option")) else ():
             option, _, negation = text.partition("/")
             if "BooleanOptionalAction" in arguments.get("action", ""):
                 negation = f"--no-{option.lstrip('-')}"
-            yield option, arguments | {"negation": negation}
+            if function.endswith("option") and arguments.get("type") == "bool":  # Unlike `bool`, click reads "False".
+                arguments["type"] = "click.BOOL"
+            dest = arguments.get("dest", _destination(max(texts, key=len)))
+            yield option, arguments | defaults.get(dest, {}) | {"negation": negation, "dest": dest}

@@ -19,13 +19,14 @@ _READS_ARGUMENTS = re.compile(r"\$\{?[1-9@*#]|getopts|\bfor \w+\s*(;|do)")
 
 
 def complete_flags(spec: Spec, config: dict[str, Any], sources: Sources) -> list[Problem]:
-    """Append the words of the flags that are false. Return a problem for each flag that the script would not get."""
+    """Add the words of the flags that are true or false. Return a problem for each that the script would not get."""
     script, line = config["conf"]["script"], config["job"]["command_line"]
     problems, words = [], list(line["words"])
     for name, value in script["flags"].items():
         option, reference, fault = option_of(name), f"${{{FLAGS}{name}}}", None
+        own = sources.options.declared.get(option, {})
         if reference in script["command"]:
-            if option in sources.options.declared and not _is_passed(option, reference, script["command"]):
+            if own and not _is_passed(option, reference, script["command"]):
                 message = f"is only part of a name in script.command, so the script's own {option} does not get it"
                 fault = message, f"add `{option} {reference}` to the command"
         elif value is None:
@@ -37,10 +38,13 @@ def complete_flags(spec: Spec, config: dict[str, Any], sources: Sources) -> list
         elif value is False and (negation := sources.options.words_for_false(option)) is not None:
             words += negation
         elif value is False:
-            is_bool = sources.options.declared.get(option, {}).get("type") == "bool"
-            text = '"", since `type=bool` reads any other text as true' if is_bool else '"False" or "0"'
             message = f"is false, and the script's sources show no way to turn {option} off"
-            fault = message, f"write null to leave the flag out, or pass a value in quotes: {text}"
+            fault = message, 'write null to leave the flag out, or pass a value in quotes: "False" or "0"'
+        elif value is True:
+            end = len(words) - words[::-1].index(option.replace("$", "$$"))
+            words[end:end] = sources.options.value_for(option, True)
+        elif str(value).lower() in ("false", "0") and (own.get("type") == "bool" or own.get("negation")):
+            fault = f"is {value!r}, and any value turns the script's {option} on", "write false, without quotes"
         if fault:
             problems.append(Problem(location_of(spec, FLAGS + name), f"job_conf.{FLAGS}{name}", *fault))
     config["job"]["command_line"] = line_of(line["variables"], words)

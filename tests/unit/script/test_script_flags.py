@@ -87,11 +87,25 @@ def test_an_override_takes_any_name_of_a_flag(tmp_path):
     'parser.add_argument("-c", "--clip", action="store_true")',
     'parser.add_argument("--clip", action="store_true", default=True)\nparser.add_argument("--no-clip", dest="clip", action="store_false")',
     'parser.add_argument("--clip", action="store_true")\nparser.add_argument("--no_clip", dest="clip", action="store_false")\nparser.set_defaults(clip=True)',
+    'parser.add_argument("--clip", action="store_true")\nparser.add_argument("--keep", dest="clip", action="store_false")\nparser.set_defaults(clip=True)',
+    'parser.add_argument("--clip", type=lambda text: text.lower() == "true", default=True)',
+    'parser.add_argument("--clip", type=eval, nargs="?", const=True)',
+    'parser.add_argument("--clip", type=bool, default=True)',
 ])
 def test_true_and_false_reach_the_script(tmp_path, declaration):
     spec = load(project(tmp_path, PARSER.format(declaration), study={"grid": {"script.flags.clip": [True, False]}}))
     printed = [subprocess.check_output([sys.executable, "-S", "main.py", *words], cwd=tmp_path, text=True) for words in arguments(spec)]
     assert printed == ["True\n", "False\n"]
+
+
+@pytest.mark.parametrize(("declaration", "expected"), [
+    ('parser.add_argument("--clip", type=int)', ["--clip 1 --n 2", "--n 2 --clip 0"]),
+    ('click.option("--clip", type=bool)', ["--clip True --n 2", "--n 2 --clip False"]),
+    ('flags.DEFINE_boolean("clip", True, "")', ["--clip --n 2", "--n 2 --noclip"]),
+])
+def test_true_and_false_are_spelled_for_the_declaration(tmp_path, declaration, expected):
+    spec = project(tmp_path, declaration, {"flags": {"clip": True, "n": 2}}, study={"grid": {"script.flags.clip": [True, False]}})
+    assert arguments(load(spec)) == list(map(shlex.split, expected))
 
 
 def test_false_follows_the_options_of_the_script_that_runs(tmp_path):
@@ -106,7 +120,10 @@ def test_false_follows_the_options_of_the_script_that_runs(tmp_path):
     ("", "python main.py", [True, False], '"False"'),
     ('parser.add_argument("--clip", action="store_true", default=True)', "python main.py", [True, False], "false"),
     ('parser.add_argument("--clip", action="store_false")', "python main.py", [True, False], "false"),
-    ('parser.add_argument("--clip", type=bool, default=True)', "python main.py", [True, False], "type=bool"),
+    ('parser.add_argument("--clip", dest="clip", action="store_false")', "python main.py", [True, False], "false"),
+    ('parser.add_argument("--clip", action="store_true")\nparser.set_defaults(clip=True)', "python main.py", [True, False], "false"),
+    ('parser.add_argument("--clip", type=bool, default=True)', "python main.py", [True, 0], "write false"),
+    ('flags.DEFINE_bool("clip", True, "")', "python main.py", [True, "False"], "write false"),
     ('parser.add_argument("--clip", default="norm")', "python main.py", [None, "value"], "'norm'"),
     ('parser.add_argument("--clip")', "python main.py --out runs/c${script.flags.clip}", [1, 2], "--clip ${script.flags.clip}"),
     ('parser.add_argument("--clip")', "python main.py --out runs/c=${script.flags.clip}", [1, 2], "--clip ${script.flags.clip}"),
