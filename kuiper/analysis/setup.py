@@ -43,7 +43,6 @@ _KEYS = {
 _WRITTEN = ("dataset", "model", "partition", "nodes", "attackers", "selector", "fine-tuning steps", "gradient clipping")
 """Conditions that are copied from the spec. They need no column if their key is an axis of the table."""
 _REPORTS = "reports before training"
-_LISTING = ("condition", "shared by all")
 _SAMPLED = ("samples", "steps", "epochs", "batch_size", "nodes", "bytes_in", "bytes_out")
 """Means that depend on the clients that were drawn."""
 _SAMPLING_ERROR = 0.05
@@ -56,6 +55,7 @@ class SetupTable(Table):
 
     def __init__(self, runs: Runs) -> None:
         lacks = {runs.axis(run, METHOD): names for run in runs if (names := run.config["job"].get(NOT_GIVEN))}
+        has_scripts = not all(run.has_settings for run in runs)
         runs = _trainings(runs).without_chosen()
         axes = [axis for axis, values in runs.axes.items() if axis != SEED and len(values) > 1]
         rows = _rows(runs, axes)
@@ -68,8 +68,9 @@ class SetupTable(Table):
         super().__init__(",".join(keys), "", [*map(", ".join, names)], [*different], SETUP, runs[0].score)
         self.notes = [*_notes(shared), *(note for note in notes_on(runs) if note.level != ADVICE)]
         scripts = [f"{method} is a script, and does not get {', '.join(names)}." for method, names in lacks.items()]
-        caption = " ".join([*_caption(shared, different, unit), *scripts])
-        self._grid = replace(_grid(keys, names, shared, different), caption=caption, notes=[*self.notes])
+        scope = "kuiper's own methods" if has_scripts else "all"
+        caption = " ".join([*_caption(shared, different, unit, scope), *[_NO_SCRIPTS] * has_scripts, *scripts])
+        self._grid = replace(_grid(keys, names, shared, different, scope), caption=caption, notes=[*self.notes])
         self._records = _records(axes, rows, means)
 
     @property
@@ -173,10 +174,12 @@ def _split(columns: dict[str, list[str]]) -> tuple[dict[str, str], dict[str, lis
     return shared, different
 
 
-def _grid(keys: list[str], names: list[list[str]], shared: dict[str, str], different: dict[str, list[str]]) -> Grid:
+def _grid(
+    keys: list[str], names: list[list[str]], shared: dict[str, str], different: dict[str, list[str]], scope: str
+) -> Grid:
     """Return a column for each condition that differs, and a list of the others; only that list if none differs."""
     known = {name: text for name, text in shared.items() if text != _UNKNOWN and name not in _DIGESTS.values()}
-    listing = Grid.plain(_LISTING, known.items(), "")
+    listing = Grid.plain(("condition", f"shared by {scope}"), known.items(), "")
     if not different:
         return listing
     rows = [[*name, *texts] for name, *texts in zip(names, *different.values(), strict=True)]
@@ -321,10 +324,10 @@ def _transform_name(entry: Any) -> str:
     return str(entry.get("_target_", entry) if isinstance(entry, dict) else entry).rpartition(".")[2]
 
 
-def _caption(shared: Mapping[str, str], different: Collection[str], unit: str) -> Iterator[str]:
+def _caption(shared: Mapping[str, str], different: Collection[str], unit: str, scope: str) -> Iterator[str]:
     yield "Measured set-up, as means over seeds."
     if same := [name for name in _DIGESTS.values() if shared.get(name, _UNKNOWN) != _UNKNOWN]:
-        yield f"Identical within each seed: {', '.join(same)}."
+        yield f"Identical within each seed{f' for {scope}' * (scope != 'all')}: {', '.join(same)}."
     if any(name in different for name in _DIGESTS.values()):
         yield "Equal letters mean identical samples or weights."
     yield f"Local work is per honest node and {unit}. Samples held: a node's median (range)."

@@ -56,7 +56,9 @@ def test_a_script_shares_the_table_the_reuse_and_the_artifact_of_a_study(tmp_pat
     found = means()
     assert list(found) == [(method, attack) for method in ("Theirs", "Median", "Mine") for attack in ("none", "sign_flip")]
     assert [found["Theirs", "none"], found["Theirs", "sign_flip"]] == pytest.approx([accuracy(0.1, 1, 2), accuracy(0.1, 1, 2) - 5])
-    assert "Theirs is a script, and does not get algorithm, dataset, model" in output("report", "s", "--setup")
+    setup = output("report", "s", "--setup")
+    assert "Theirs is a script, and does not get algorithm, dataset, model" in setup
+    assert "shared by kuiper's own" in setup and "shared by all" not in setup and "within each seed:" not in setup
     output("report", "s", "-o", "r.md")
     assert "does not get" in Path("r.md").read_text() and "different environments" not in Path("r.md").read_text()
 
