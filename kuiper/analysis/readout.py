@@ -6,6 +6,7 @@ import math
 import re
 from collections.abc import Hashable, Mapping, Sequence
 from dataclasses import dataclass, field, replace
+from itertools import repeat
 
 from kuiper._base.score import CLIENT_MEANS, Score
 from kuiper._base.score.names import TRAINING_LOSS, VALIDATION
@@ -61,24 +62,25 @@ def read_at(runs: Runs, metric: str, at: str | Budget) -> Readout:
     if isinstance(at, Budget):
         return _within(runs, metric, at)
     complete, notes = [run for run in runs if is_counted(run)], list[str]()
+    curves = [_curve(run, metric) for run in complete]
     if at == BEST:
-        chosen = [_best(run, run.score) for run in complete]
+        chosen = [_best(run, run.score, curve) for run, curve in zip(complete, curves, strict=True)]
         text = (
             f"Scores are from each run's evaluation with the best {runs.score.label}, "
             "which is chosen on the test set and therefore optimistic."
         )
     elif at == BEST_VALIDATION:
         criteria = [_validation_score(run) for run in complete]
-        chosen = [*map(_best, complete, criteria)]
+        chosen = [*map(_best, complete, criteria, curves)]
         labels = " or ".join(dict.fromkeys(each.label for each in criteria))
         text = f"Scores are from each run's evaluation with the best {labels}."
         notes += unowned_validation(complete)
     else:
         count = int(at.partition(":")[2])
-        chosen = [_last(run, count) for run in complete]
-        windows = {(run.rounds[own[0]], run.rounds[own[-1]]) for run, own in zip(complete, chosen, strict=True)}
+        chosen = [_last(curve, count) for curve in curves]
+        windows = {(run.rounds[own[0]], run.rounds[own[-1]]) for run, own in zip(curves, chosen, strict=True)}
         text, notes = _describe_windows(sorted(windows), count, runs[0].unit)
-    read = {run.key: _with_mean(run, metric, indices) for run, indices in zip(complete, chosen, strict=True)}
+    read = {run.key: run for run in map(_with_mean, complete, repeat(metric), curves, chosen)}
     return Readout(runs.having([read.get(run.key, run) for run in runs], runs.gaps), text, notes)
 
 
@@ -104,7 +106,8 @@ def _within(runs: Runs, metric: str, budget: Budget) -> Readout:
     for run in runs:
         if run.has_ended_early and max(run.along(budget.x), default=0) >= budget.amount:
             run = replace(run, early_end=None)  # It used the whole budget, so it can be ranked.
-        read.append(_with_mean(run, metric, budget.select(run)) if is_counted(run) else run)
+        curve = _curve(run, metric)
+        read.append(_with_mean(run, metric, curve, budget.select(curve)) if is_counted(run) else run)
     text = f"Scores are from each run's last evaluation within {budget}."
     return Readout(runs.having(read, runs.gaps), text, budget.notes(complete), budget, unspent)
 
@@ -122,6 +125,14 @@ def _describe_windows(windows: Sequence[tuple[int, int]], count: int, unit: str)
     return f"Scores are means of each run's last {count} evaluations ({unit}s {spans}).", notes
 
 
+def _curve(run: Run, name: str) -> Run:
+    """Return the run at the rounds that have a score. A script may print each score in other rounds."""
+    if not (run.prints_scores and name in run._last_values) or (name == run.score.name and run.is_primary):
+        return run
+    run = run.measuring(name, run._primary)
+    return replace(run, evaluations=tuple({name: value} for value in run.values))
+
+
 def _last(run: Run, count: int) -> list[int]:
     trained = [index for index in run._own if run.rounds[index] > 0]
     if len(trained) < count:
@@ -132,11 +143,15 @@ def _last(run: Run, count: int) -> list[int]:
     return trained[-count:]
 
 
-def _best(run: Run, by: Score) -> list[int]:
-    """Return the index of the first evaluation with the best value of a score; no index if it is never defined."""
-    values = {index: run.evaluations[index].get(by.name, math.nan) for index in run._own}
-    best = by.best(values.values())
-    return [index for index, value in values.items() if value == best][:1]
+def _best(run: Run, by: Score, curve: Run) -> list[int]:
+    """Return the index of the first round of `curve` with the best value of a score; no index if it is never defined.
+
+    A curve of one round, such as a script's final test, leaves no choice. It counts only if no other round is better.
+    """
+    run = _curve(run, by.name)
+    values = {run.rounds[index]: run.evaluations[index].get(by.name, math.nan) for index in run._own}
+    best = by.best(values.get(step, math.nan) for step in (curve.rounds if curve.rounds[1:] else values))
+    return [index for index, step in enumerate(curve.rounds) if values.get(step, math.nan) == best][:1]
 
 
 def _validation_score(run: Run) -> Score:
@@ -148,7 +163,7 @@ def _validation_score(run: Run) -> Score:
         from kuiper.config.bounds.metrics import primary_name
 
         name = VALIDATION + primary_name(run.config["conf"])
-    if any(name in each for each in run.evaluations):
+    if any(name in each for each in (*run.evaluations, run._last_values)):
         return replace(primary, name=name, label=f"validation {label}")
     if f"{VALIDATION}loss" in last:  # The task is the user's, and only the job knew its metric.
         return Score(f"{VALIDATION}loss", "validation loss", lower_is_better=True)
@@ -159,9 +174,9 @@ def _validation_score(run: Run) -> Score:
     )
 
 
-def _with_mean(run: Run, metric: str, indices: Sequence[int]) -> Run:
-    if any(metric in each for each in run.evaluations):
-        values = [run.evaluations[index].get(metric, math.nan) for index in indices]
+def _with_mean(run: Run, metric: str, curve: Run, indices: Sequence[int]) -> Run:
+    if any(metric in each for each in curve.evaluations):
+        values = [curve.evaluations[index].get(metric, math.nan) for index in indices]
     else:
         name = "loss" if metric == TRAINING_LOSS else metric
         by_step = {each["step"]: each[name] for each in step_events(run) if isinstance(each.get(name), int | float)}

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import math
 import re
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from typing import Any, NamedTuple
 
 from kuiper._base.score import ACCURACY, Score
@@ -220,7 +220,7 @@ class Curve:
             position.step = step
         self.current, self.early_end, self._endings = min(self.current, step - 1), None, self._new_endings()
         for earlier in self.rounds() if self._endings else ():
-            self._judge(earlier, self.score.name)
+            self._judge(earlier, self.names)
 
     def _take(self, position: _Position, name: str, value: _Value) -> None:
         if self._awaits_round:  # This is the end of the last round, unless a round follows.
@@ -247,10 +247,11 @@ class Curve:
     def _add(self, name: str, value: _Value) -> None:
         step, series = value.step, self._series[name]
         if self.early_end and step > self.early_end["step"]:
-            self.is_over |= name == self.score.name
+            self.is_over |= name == self.score.name or name.startswith(VALIDATION)
         elif step in series.points:  # The first value stays, since scripts repeat their best score at the end.
             first = series.points[step][0]
-            if first != value.number and not (math.isnan(first) and math.isnan(value.number)):
+            is_of_batch = name.startswith(TRAINING) and name != self.score.name
+            if first != value.number and not (is_of_batch or (math.isnan(first) and math.isnan(value.number))):
                 lines = [series.last_line, value.line] if step == next(reversed(series.points)) else [value.line]
                 self._doubt("twice", f"{name} has two values in round {step}, and {first:g} counts:", *lines)
         else:
@@ -258,14 +259,14 @@ class Curve:
             series.last_line = value.line
             self.current = max(self.current, step) if name == self.score.name else self.current
             if self._endings:
-                self._judge(step, name)
+                self._judge(step, [name])
 
-    def _judge(self, step: int, added: str) -> None:
-        """Apply each condition to a round once, when it has both the primary metric and the watched one."""
+    def _judge(self, step: int, added: Sequence[str]) -> None:
+        """Apply each condition to a round once: at a watched validation score, or else with the primary metric too."""
         scores = self.scores_at(step)
         for ending in () if self.early_end else self._endings:
-            needed = {self.score.name, *ending.watched}
-            if added in needed and needed <= scores.keys():
+            needed = {*ending.watched, *(self.score.name for name in ending.watched if not name.startswith(VALIDATION))}
+            if needed.intersection(added) and needed <= scores.keys():
                 ending.judge(step, scores)
                 if end := ending.early_end():
                     self.early_end = end | {"steps": None}

@@ -201,3 +201,15 @@ def test_counted_rounds_give_no_cost_in_rounds() -> None:
     assert None not in means(kuiper.table(runs, value="time_to_target", target=60)).values()
     output("report", "counted", "--target", "60", "--format", "md", "-o", "counted.md")
     assert re.search(r"\| 2 of 2 +\| +– +\| +[\d.]+", Path("counted.md").read_text())
+
+
+def test_rounds_that_have_only_a_validation_score_are_evaluations() -> None:
+    source = """import sys
+for epoch, value in enumerate([60, 90, 70, 50, 40, 30], 1):
+    print(f"epoch {epoch} val {value}", f"acc {value - 1}" * (epoch % int(sys.argv[2]) == 0))
+"""
+    submit("grid", {"grid": {"seed": [3, 6]}}, source=source, scores=["epoch {step} val {validation_top_1}", "acc {top_1}"])
+    runs = kuiper.load("grid")
+    for at, expected in (("best_validation", 90), ("last:3", 40), ("last", 30), ("time:1h", 30)):
+        assert [*means(kuiper.table(runs, "seed", "", "validation_top_1", at=at)).values()] == [expected] * 2
+    assert means(kuiper.table(runs, "seed", "", at="best_validation")) == {"3": 69, "6": None}

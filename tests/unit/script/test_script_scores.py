@@ -253,3 +253,16 @@ def test_the_lines_with_scores_are_kept_beyond_the_limit_and_after_a_torn_block(
     for seconds, source, text in kept_blocks(tmp_path):
         curve.read(text, seconds, source)
     assert not kept.is_complete and scores_of(curve) == {value: {"top_1": value} for value in range(1, 11)}
+
+
+@pytest.mark.parametrize("pattern", ["epoch {step} val {validation_top_1}", "val {validation_top_1}"])
+@pytest.mark.parametrize(("condition", "last"), [({"patience": 1}, 3), ({"stop_at": {"validation_top_1": 80}}, 2)])
+def test_a_validation_score_ends_a_script_that_tests_only_at_its_end(pattern, condition, last):
+    output = "".join(f"epoch {step} val {value}\n" for step, value in enumerate([60, 90, 70, 50, 40], 1))
+    curve = read([pattern, "acc {top_1}"], output, **condition)
+    assert curve.is_over and curve.early_end["step"] == last == curve.rounds()[-1]
+
+
+def test_the_training_losses_of_batches_cast_no_doubt_on_the_accuracy():
+    curve = read(["Round {step}", "loss {training_loss}", "acc {top_1}"], "Round 1\nloss 3\nloss 2\nacc 50\n")
+    assert curve.scores_at(1)["top_1"] == 50 and not curve.caveats(is_complete=True)
