@@ -301,9 +301,13 @@ def _private_files(project: ProjectFiles, spec: Spec, privacy: Privacy) -> dict[
 
 
 def _refuse_missing(project: ProjectFiles, spec: Spec, private: Mapping[Path, str]) -> None:
-    """Raise InvalidSpec if the job's sources import a private file, or spell its whole path."""
+    """Raise InvalidSpec if the job's sources import a private file, choose it with Hydra, or spell its whole path."""
     search = NeededFiles({path for _, path in _originals(project)}, _folder(spec), private)
     needed = search.of(_settings(spec) if spec.is_script else "", spec.allow)
+    if settings := [path for path in private if path.suffix in (".yaml", ".yml")]:  # Hydra's `defaults` name them.
+        text = "\n".join((project.root / name).read_text(errors="replace") for name in project.named_by(spec))
+        chosen = re.findall(r"(?m)^\s*- (?:optional |override )*\S*?([\w-]+): *([\w-]+)", text)
+        needed |= {path for path in settings if (path.parent.name, path.stem) in chosen}
     missing = sorted(path for path in needed & private.keys() if not (path.name.endswith(DOCUMENTS) or _is_spec(path)))
     if missing:
         reasons = first_few([f"{_from_spec(path, spec)} ({private[path]})" for path in missing])

@@ -193,3 +193,16 @@ def test_ignore_takes_no_wildcard_and_not_the_project_itself(tmp_path, entry):
     with pytest.raises(SpecError) as caught:
         selected_files(load(project(tmp_path), [f"ignore=[{entry}]"]))
     assert [problem.key for problem in caught.value.problems] == ["ignore"]
+
+
+@pytest.mark.parametrize("option", ["default", "null"])
+def test_a_private_config_that_hydra_would_choose_is_refused_for_other_hosts(tmp_path, option):
+    git(tmp_path)
+    configs = {"configs/train.yaml": f"defaults:\n  - _self_\n  - optional local: {option}", "configs/local/default.yaml": "bonus: 5"}
+    fill(tmp_path, configs | {".gitignore": "configs/local/"})
+    spec = load(project(tmp_path, "hydra.main(config_path='configs', config_name='train')", ps_ip="node1"))
+    if option == "null":
+        assert "configs/local/default.yaml" not in projects.project_of(spec).sizes
+    else:
+        with pytest.raises(SpecError, match=r"configs/local/default.yaml \(git ignores it"):
+            projects.project_of(spec)
