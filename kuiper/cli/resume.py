@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from contextlib import suppress
 from dataclasses import replace
 from typing import Annotated
 
@@ -21,7 +22,7 @@ from kuiper.cli.options import (
     Workers,
 )
 from kuiper.display.output import note
-from kuiper.errors import UsageError
+from kuiper.errors import SpecError, UsageError
 
 
 def resume(
@@ -53,7 +54,7 @@ def resume(
     from kuiper.cluster.paths import is_submit_folder
     from kuiper.cluster.restart.changes import UNCHANGED, read_changes
     from kuiper.cluster.restart.resume import resume as resume_job
-    from kuiper.cluster.restart.stored_spec import edited_files
+    from kuiper.cluster.restart.stored_spec import edited_files, setup_of
     from kuiper.cluster.runs.ledger import find, name_of
     from kuiper.cluster.runs.start import cancelled_by_signals
     from kuiper.cluster.runs.watch import observe
@@ -63,8 +64,10 @@ def resume(
     from kuiper.cluster.study.search.state import record_of
     from kuiper.cluster.watch.background import needs_new_watcher
     from kuiper.config.artifact_manifest import refuse_unneeded
+    from kuiper.config.load import load
     from kuiper.display.log_warnings import LogWarnings
     from kuiper.display.progress import progress
+    from kuiper.kinds.script.flags import resume_words
 
     require_follow(checkpoints, follow)
     key, override = name_of(as_name(job)), [*override, *(arguments or ())]
@@ -88,13 +91,20 @@ def resume(
         elif record_of(key, found):
             resumed = resume_search(key, changes != UNCHANGED)
         else:
+            if any(one.kind.prints_scores and edited_files(one) for one in found):
+                with suppress(SpecError):  # The spec may be complete only with the options of its submit.
+                    changes = replace(changes, resume_words=resume_words(load(setup_of(found[0])["path"])))
             resumed = resume_job(found, display, changes)
             if found[0].series and found[0].run_id == key:
                 return_to_study(found[0], display)
     if resumed and not quiet and (edited := edited_files(resumed[0])):
-        note(
-            f"warning: {edited[0]} has changed since {job} was submitted, and the run keeps its earlier settings; "
+        remedy = (
             f"`resume -o` changes its length or hosts, and `kuiper fork {resumed[0].run_id} -o KEY=VALUE` any other"
+        )
+        but = " apart from script.resume" if changes.resume_words.get(resumed[0].job_name) else ""
+        note(
+            f"warning: {edited[0]} has changed since {job} was submitted, and the run keeps its earlier settings{but}; "
+            + ("`kuiper submit` applies all of them" if resumed[0].kind.prints_scores else remedy)
         )
     Balancer().observe(found)
     show(resumed, follow, as_json, quiet, warnings, checkpoints)

@@ -111,7 +111,7 @@ class Curve:
     Attributes:
         names: those of the scores.
         score: the primary metric.
-        first_round: the first number that `{step}` has read; None before that.
+        first_round: the first number above 0 that `{step}` has read; None before that.
         current: the latest round that has begun. Rounds before it get no more scores, as a rule.
         matched: the first line that each pattern has matched.
         early_end: why the run ends, see `kuiper.results.early_end`; None while it goes on.
@@ -190,8 +190,9 @@ class Curve:
         if not (number.is_integer() and 0 <= number <= MAX_ROUND):
             self._doubt("fraction", "the round is not a whole number from 0 in", line)
             return False
-        if self.first_round is None:
-            self.first_round = int(number)
+        if self._awaits_round and not number:  # It evaluates the model that it has loaded.
+            return False
+        self.first_round = self.first_round or int(number) or None
         if self._awaits_round:
             self._continue_at(int(number))
         elif number != position.step:

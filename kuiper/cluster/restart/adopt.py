@@ -43,7 +43,7 @@ def adopt(jobs: Sequence[Job], progress: Progress, dead: Collection[str] = ()) -
         if job.scheduled and job.host_runs[0].address.host != LOCAL:
             raise ConflictError(
                 f"{job.job_name} was submitted from {job.origin}, and its folder on the cluster belongs to that copy",
-                f"continue it as a new run with `kuiper fork {job.run_id}`, or resume it from there",
+                "resume it from there" + f", or continue it with `kuiper fork {job.run_id}`" * job.kind.has_checkpoints,
             )
     if relocated and relocated[0].origin:
         progress(f"{relocated[0].job_name} was submitted from {relocated[0].origin}: it continues here")

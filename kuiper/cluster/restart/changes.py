@@ -29,6 +29,7 @@ class Changes:
         attempts: by run id, the attempts of `recover` that are used once this one has started.
         is_automatic: a watcher asks for the attempt, so a `stop` prevents it.
         launcher: the scheduler's new options, as in `Spec.launcher`; empty keeps the stored ones.
+        resume_words: by job name, the new words of `script.resume`.
     """
 
     conf: Mapping[str, Any] = field(default_factory=dict)
@@ -42,6 +43,7 @@ class Changes:
     attempts: Mapping[str, int] = field(default_factory=dict)
     is_automatic: bool = False
     launcher: Mapping[str, Any] = field(default_factory=dict)
+    resume_words: Mapping[str, list[str]] = field(default_factory=dict)
 
 
 UNCHANGED = Changes()
@@ -76,6 +78,8 @@ def changed_config(config: dict[str, Any], changes: Changes) -> dict[str, Any]:
     """
     if changes.launcher:
         config = {**config, "job": {**config["job"], "launcher": changes.launcher}}
+    if words := changes.resume_words.get(config["job"]["job_name"]):
+        config = {**config, "job": {**config["job"], "resume_words": words}}
     if changes.of_search and config["job"].get("pause_at"):  # A stored search may have paused it.
         config = {**config, "job": {**config["job"], "pause_at": None}}
     if not changes.conf.items() <= config["conf"].items():  # It no longer has the length of its study's other runs.

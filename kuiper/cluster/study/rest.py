@@ -25,6 +25,7 @@ from kuiper.cluster.runs.watch import observe
 from kuiper.cluster.study.finding import SHOWN, Finding
 from kuiper.cluster.submit import submit
 from kuiper.errors import SpecError
+from kuiper.kinds.script.flags import resume_words
 from kuiper.results.notes import first_few
 from kuiper.spec.address import Address
 from kuiper.spec.hostnames import LOCAL
@@ -72,7 +73,7 @@ def submit_rest(
                 if setup := read_json(job.paths.setup):
                     setup["spec"]["launcher"] = spec.document.data["launcher"]
                     write_json(job.paths.setup, setup)
-            jobs += resume(continued, progress, Changes(launcher=spec.launcher))
+            jobs += resume(continued, progress, Changes(launcher=spec.launcher, resume_words=resume_words(spec)))
     return jobs
 
 

@@ -1,4 +1,4 @@
-"""Make sure that every value of `script.flags` reaches the script."""
+"""Make sure that every value of `script.flags`, and `script.resume`, reaches the script."""
 
 from __future__ import annotations
 
@@ -8,7 +8,7 @@ from collections.abc import Sequence
 from typing import Any
 
 from kuiper.config.script.command_line import line_of
-from kuiper.config.script.compose import location_of
+from kuiper.config.script.compose import compose_script, location_of
 from kuiper.config.script.references import FLAGS
 from kuiper.kinds.script.sources import Sources
 from kuiper.results.script_options import option_of
@@ -61,3 +61,8 @@ def _script_without_arguments(words: Sequence[str], sources: Sources) -> str:
     """Return the shell script that a command runs if it never reads its arguments, and otherwise ""."""
     path = os.path.normpath(words[1] if words[0] in ("bash", "sh") and words[1:] else words[0])
     return path if path.endswith(".sh") and not _READS_ARGUMENTS.search(sources.texts.get(path, "$@")) else ""
+
+
+def resume_words(spec: Spec) -> dict[str, list[str]]:
+    """Return `script.resume` of each job of a spec. It is no part of a run's identity, so it may be added later."""
+    return {one.job_name: compose_script(one).job.get("resume_words", []) for one in spec.each() if one.is_script}

@@ -190,3 +190,21 @@ def test_lightnings_progress_bar_counts_as_last_shown(tmp_path):
     """
     [job] = submitted(project(tmp_path, source, {"command": f"{sys.executable} main.py", "scores": ["Epoch {step+1}{} val_acc={top_1*100}"]}))
     assert curve(job) == {1: 50, 2: 60, 3: 70, 4: 80} and not job["caveats"]
+
+
+@pytest.mark.parametrize("kind", ["resumes", "weights"])
+def test_an_evaluation_before_the_first_round_decides_nothing(tmp_path, gates, kind):
+    source = SOURCE.replace("for step in range(first", "print(f'Round 0 accuracy {50 + trained}')\nfor step in range(first")
+    stopped_in(gates, project(tmp_path, source, SCRIPT | {"flags": {"kind": kind}}), 7)
+    output("resume", "job", "--follow")
+    job = status()
+    assert curve(job) == {0: 50} | ROUNDS and not job["caveats"] and (log_of(job).count("Round 3 ") == 1) == (kind == "resumes")
+
+
+@pytest.mark.parametrize("command", ["resume", "submit"])
+def test_script_resume_may_be_added_after_a_stop(tmp_path, gates, command):
+    script, study = SCRIPT | {"flags": {"kind": "flag"}}, {"grid": {"seed": [1]}}
+    stopped_in(gates, project(tmp_path, SOURCE, script, study=study), 7)
+    shown = output(command, project(tmp_path, SOURCE, script | {"resume": "--resume flag"}, study=study), "--follow")
+    assert_whole(status())
+    assert log_of(status()).count("Round 3 ") == 1 and "fork" not in shown

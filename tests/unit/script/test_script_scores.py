@@ -222,6 +222,7 @@ def continued(attempts, scores=("Round {step}", "acc {top_1}", "val {validation_
     ("Round 5\nacc 5", [10, 50, 70, 90, 5]),
     ("Round 3\nacc 3", [10, 50, 3]),
     ("acc 50\nRound 3\nacc 3\nRound 4\nacc 4", [10, 50, 3, 4]),
+    ("Round 0\nacc 50\nRound 3\nacc 3", [10, 50, 3]),
     ("loaded Round 2\nRound 3\nacc 3\nRound 4\nacc 4", [10, 50, 3, 4]),
 ])
 def test_a_continued_curve_keeps_the_earlier_rounds_and_replaces_the_repeated_ones(second, expected):
