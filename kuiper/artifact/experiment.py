@@ -16,7 +16,7 @@ from kuiper.results.display_names import METHOD
 from kuiper.spec import source
 from kuiper.spec.job_conf import LENGTHS
 from kuiper.spec.protocol import passes_on
-from kuiper.spec.study import Axis, Study, laid, matches, short_values
+from kuiper.spec.study import Axis, Study, laid, matches, sets_parameters, short_values
 
 ENVIRONMENT = "${oc.env:"
 _VARIABLE = re.compile(r"\$\{oc\.env:[^${}]*\}")
@@ -60,7 +60,8 @@ def experiment_of(runs: Sequence[RunRecords], record: StudyRecord | None) -> dic
         if _shared(runs, key, ...) == conf[key]:  # A choice in the grid drops a parameter, unless that was an argument.
             study.setdefault("grid", {})[key] = [conf.pop(key)]
     for key in (key for key in axes if "." not in key or ENVIRONMENT in str(conf)):  # No run used these values.
-        if key == "algorithm" and passes_on(conf, groups):
+        needs_choice = any(sets_parameters(key, known.get((key, label)), conf, groups) for label in axes[key])
+        if needs_choice or (key == "algorithm" and passes_on(conf, groups)):
             continue
         conf = laid(conf, {key: None}, groups)
         del conf[key]

@@ -285,14 +285,15 @@ def without_attack(labels: Mapping[str, str]) -> dict[str, str]:
 def laid(job_conf: Mapping[str, Any], settings: Mapping[str, Any], folder: Path | None = None) -> dict[str, Any]:
     """Return job_conf with other values for some keys.
 
-    A choice replaces the one that was there with all its parameters, but see `with_protocol`. `optimizer.lr` and
-    `optimizer.sgd.lr` replace that parameter, wherever job_conf or another of the settings does. `folder` holds the
-    user's group files.
+    A choice replaces the one that was there with all its parameters, but see `with_protocol`. `optimizer.lr`,
+    `optimizer.sgd.lr` and `optimizer: {lr: ...}` replace that parameter, wherever job_conf or another of the settings
+    does. `folder` holds the user's group files.
     """
     conf = dict(job_conf)
-    if isinstance(flags := settings.get("script.flags"), dict):  # Each is a setting of its own.
-        others = {key: value for key, value in settings.items() if key != "script.flags"}
-        settings = {f"script.flags.{name}": value for name, value in flags.items()} | others
+    for key in [key for key in settings if key == "script.flags" or sets_parameters(key, settings[key], conf, folder)]:
+        if isinstance(settings[key], dict):  # Each entry is a setting of its own.
+            others = {name: value for name, value in settings.items() if name != key}
+            settings = {f"{key}.{name}": value for name, value in settings[key].items()} | others
     for key, value in sorted(settings.items(), key=lambda pair: "." in pair[0]):
         group, _, below = key.partition(".")
         is_inline = f"{group}._target_" in conf or (isinstance(conf.get(group), dict) and "_target_" in conf[group])
@@ -310,6 +311,16 @@ def laid(job_conf: Mapping[str, Any], settings: Mapping[str, Any], folder: Path 
                 del conf[group]
         conf[key] = value
     return with_protocol(job_conf, conf, folder) if "algorithm" in settings else conf
+
+
+def sets_parameters(key: str, value: Any, job_conf: Mapping[str, Any], folder: Path | None = None) -> bool:
+    """Return True for a setting such as `optimizer: {lr: 0.1}`, which leaves the choice as it is."""
+    if not isinstance(value, dict) or not value or "_target_" in value:
+        return False
+    name, inner = next(iter(value.items()))
+    is_choice = len(value) == 1 and (isinstance(inner, dict) or _split(f"{key}.{name}.any", folder)[0])
+    is_object = isinstance(job_conf.get(key), dict) and "_target_" in job_conf[key]
+    return not is_choice and (is_object or bool(registry.table(key)))
 
 
 def _split(key: str, folder: Path | None) -> tuple[str, str]:
