@@ -116,7 +116,7 @@ def test_a_new_key_reaches_an_algorithm(copy, tmp_path):
     attribute, argument = re.findall(r"`(warm_up[:=][^`]+)`", (ROOT / "CONTRIBUTING.md").read_text())
     declare_in(copy / "kuiper/algorithms/parts.py", "peer_code", attribute)
     assembly = copy / "kuiper/runtime/build/job.py"
-    assembly.write_text(assembly.read_text().replace("return Messaging(", f"return Messaging({argument},"))
+    assembly.write_text(assembly.read_text().replace("return JobParts(", f"return JobParts({argument},"))
     (tmp_path / "mine.py").write_text(ALGORITHM)
     (tmp_path / "groups/algorithm").mkdir(parents=True)
     (tmp_path / "groups/algorithm/mine.yaml").write_text("defaults: [parameter_server, _self_]\n_target_: mine.Mine\n")
