@@ -140,16 +140,16 @@ def _space_warnings(
 
 
 def _mention_checkpoint(spec: Spec, config: Mapping[str, Any], progress: Progress) -> None:
-    """Say so if a single job is about to repeat an interrupted run that has a checkpoint."""
+    """Say so if a single job is about to repeat an interrupted run that may continue."""
     same = [job for job in ledger.of_names([spec.job_name], Project.of_spec(spec)) if not job.smoke]
     wanted = spec_hash(spec, config)
     last = next((job for job in reversed(same) if job.spec_hash == wanted), None)
     if last is None or (last.final or {}).get("state") == State.SUCCEEDED:
         return
     [status] = watch.observe([last], detailed=True)
-    if (step := saved_step(status)) and status.diverged is None:
+    if (step := saved_step(status) or status.processes[0].script_round) and status.diverged is None:
         progress(
-            f"note: {spec.job_name} starts from the beginning, although {last.run_id} has a checkpoint of "
+            f"note: {spec.job_name} starts from the beginning, although {last.run_id} got as far as "
             f"{ledger.unit_of(last)} {step}; to continue that run instead, run `kuiper stop {spec.job_name}`, "
             f"then `kuiper resume {last.run_id}`"
         )

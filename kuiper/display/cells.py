@@ -17,7 +17,7 @@ from kuiper.cluster.runs.submits import as_word, selecting, word_for
 from kuiper.display.devices import device_warnings
 from kuiper.display.once import Told, once_each
 from kuiper.display.output import COLOURS, LINE_INTERVAL, dated_score_text, marks_text, number, score_text, span
-from kuiper.errors import KuiperError
+from kuiper.errors import Cause, KuiperError
 from kuiper.results.early_end import is_held, is_paused
 
 if TYPE_CHECKING:
@@ -201,6 +201,8 @@ def _remedy(jobs: Sequence[Job], statuses: Sequence[JobStatus]) -> str:
     gaps = [job for job, status in zip(jobs, statuses, strict=True) if status.state.value != "SUCCEEDED"]
     if jobs[0].found or not gaps or not all(status.state.final for status in statuses):
         return ""
+    if any(Cause.DIFFERENT_DATA in status.causes for status in statuses):
+        return f"submit its spec again to run the {len(gaps)} that have not succeeded"
     if (word := word_for(jobs)) == jobs[0].run_id:
         return f"`kuiper resume {gaps[0].run_id}` runs the first of the {len(gaps)} that have not succeeded"
     return f"`kuiper resume {word}` runs the {len(gaps)} that have not succeeded"

@@ -14,7 +14,7 @@ from kuiper.cluster.runs.states import State
 from kuiper.cluster.runs.submits import word_for
 from kuiper.display.cells import is_study
 from kuiper.display.output import span
-from kuiper.errors import KuiperError
+from kuiper.errors import Cause, KuiperError
 from kuiper.results.caveats import lost_at
 from kuiper.results.early_end import is_paused
 
@@ -126,4 +126,5 @@ def _was_interrupted(status: JobStatus) -> bool:
     """Return True if a job has ended during training, and only the user would continue it."""
     has_ended = status.over and status.state is not State.SUCCEEDED and not status.awaits_recovery
     has_trained = any(first.step and first.reached for first in status.processes[:1])
-    return has_ended and has_trained and status.diverged is None and not is_paused(status.early_end)
+    is_refused = Cause.DIFFERENT_DATA in status.causes
+    return has_ended and has_trained and status.diverged is None and not (is_refused or is_paused(status.early_end))

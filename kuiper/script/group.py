@@ -6,6 +6,7 @@ Each keeps a connection to rank 0, on which they exchange a few lines of JSON. T
 from __future__ import annotations
 
 import json
+import math
 import os
 import select
 import socket
@@ -77,7 +78,12 @@ class _Connection:
 
 
 class Group:
-    """One process's view of the others."""
+    """One process's view of the others.
+
+    Attributes:
+        cut_off_at: the monotonic time at which this process must end its script, once that of rank 0 has finished.
+        is_cut_short: True if kuiper ends the script of rank 0 at a target, so that the other scripts may fail.
+    """
 
     def __init__(self, config: Mapping[str, Any], run_dir: Path, rank: int) -> None:
         self._config, self._rank = config, rank
@@ -86,6 +92,7 @@ class Group:
         self._patience: float = config["conf"]["join_timeout"]
         self._peers: dict[int, _Connection] = {}
         self._ended: dict[int, dict[str, Any]] = {}
+        self.cut_off_at, self.is_cut_short = math.inf, False
         self._listener = int(os.environ.pop(LISTENER, -1))
         self._hello = {
             "run_id": config["job"]["run_id"],
@@ -96,7 +103,7 @@ class Group:
 
     def meet(self, earlier: Sequence[Any]) -> Meeting:
         """Wait for all processes, and agree on the address of rank 0's script."""
-        self._peers, self._ended = {}, {}
+        self._peers, self._ended, self.cut_off_at, self.is_cut_short = {}, {}, math.inf, False
         if self._rank:
             self._connect(self._patience).send(**self._hello)
             return Meeting(*self._expect(0, "meeting"))
@@ -170,21 +177,36 @@ class Group:
     def _expect(self, rank: int, key: str) -> Any:
         message = self._peers[rank].receive(2 * self._patience) or {}
         if key not in message:
-            raise self._failure(rank, "has ended before the scripts started")
+            self._ended[rank] = message
+            raise self._failure(rank, "has ended before the scripts started", message.get("final"))
         return message[key]
 
-    def has_finished(self) -> bool:
-        """Return True if the script of rank 0 has finished. Does not wait.
+    def read_messages(self) -> None:
+        """Take note of the messages that have arrived."""
+        for rank, peer in self._peers.items():
+            while rank not in self._ended and (message := peer.receive()) is not None:
+                if "cut_short" in message:
+                    self.cut_off_at = min(self.cut_off_at, time.monotonic() + timeouts.script_follows())
+                    self.is_cut_short |= message["cut_short"]
+                else:
+                    self._ended[rank] = message
+
+    def have_succeeded(self) -> bool:
+        """Return True if all other scripts have succeeded. Does not wait.
 
         Raises:
             PeerFailed: another process has failed or is gone.
         """
-        for rank, peer in self._peers.items():
-            if rank not in self._ended and (message := peer.receive()) is not None:
-                self._ended[rank] = message
-                if not message.get("succeeded"):
-                    raise self._failure(rank, "is gone" if "gone" in message else "has failed", message.get("final"))
-        return 0 in self._ended
+        self.read_messages()
+        for rank, message in self._ended.items():
+            if not message.get("succeeded"):
+                raise self._failure(rank, "is gone" if "gone" in message else "has failed", message.get("final"))
+        return len(self._ended) == len(self._peers)
+
+    def announce_finish(self, is_cut_short: bool) -> None:
+        """Tell the others that the script of rank 0 has finished, or is about to be ended at a target."""
+        for peer in self._peers.values():
+            peer.send(cut_short=is_cut_short)
 
     def announce_end(self, has_succeeded: bool, is_final: bool, was_killed: bool = False) -> None:
         """Tell the others how this process's script has ended. `is_final` rules out another attempt."""

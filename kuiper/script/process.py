@@ -18,6 +18,7 @@ from kuiper.record.atomic import write_json
 from kuiper.results import caveats
 from kuiper.script import command, provenance
 from kuiper.script.checkout import add_repository
+from kuiper.script.data_record import DataRecord
 from kuiper.script.failure import ScriptFailed, script_failure
 from kuiper.script.running import RunningScript
 from kuiper.script.scoring import EarlierAttempts, Scoring
@@ -91,6 +92,7 @@ class ScriptProcess:
     def _try(self, may_continue: bool) -> None:
         self._work = WorkFolder(self.folder.parent, self._snapshot, self._config["job"]["work"])
         self._scoring: Scoring | None = None
+        self._data: DataRecord | None = None
         self._caveats: dict[str, str] = {}
         self._must_continue = self._begins_again = False
         has_succeeded, was_killed, words, began = False, False, list[str](), time.time()
@@ -101,7 +103,8 @@ class ScriptProcess:
         except BaseException as error:
             was_killed = error.code in _KILLED if isinstance(error, ScriptFailed) else not isinstance(error, JobFailed)
             if self.group:
-                self.group.announce_end(False, getattr(error, "is_final", False), was_killed)
+                is_final = getattr(error, "is_final", isinstance(error, JobFailed))
+                self.group.announce_end(False, is_final, was_killed)
             raise
         finally:
             self._is_closing = True
@@ -110,9 +113,13 @@ class ScriptProcess:
                 self._script.end(0.0)
             if self._scoring:
                 self._scoring.close(has_succeeded, self._caveats)
-                self._begins_again = self._must_continue and self._scoring.record is None and not was_killed
+                self._begins_again = self._must_continue and not (
+                    has_succeeded or was_killed or self._scoring.has_rounds
+                )
             if self.group:
                 self._begins_again = self.group.leave(self._begins_again)
+            if self._data:
+                self._data.close()
             provenance.record(self.folder, self._config, self._rank, self._work, words, self._python, began)
 
     def _start(self, may_continue: bool) -> list[str]:
@@ -123,6 +130,7 @@ class ScriptProcess:
         if earlier.number:  # The rest of that file describes how the last attempt has ended.
             write_json(self.folder / SCRIPT_STATE, {"reached": earlier.reached})
         continues = may_continue and earlier.first_round is not None
+        self._data = DataRecord(self.folder, self._config, self._rank, continues)
         self._work.create(meeting.attempt if meeting else os.urandom(8).hex(), earlier.number, continues)
         added = self._config["job"].get("resume_words", []) if continues else []
         self._must_continue = continues and bool(added or self.group or self._work.kept(earlier.number).exists())
@@ -158,28 +166,42 @@ class ScriptProcess:
             raise interruption
         if self._scoring and self._scoring.is_rejected:
             raise ScriptFailed("the script has not continued from a checkpoint", "resume the job")
-        has_reached_target = self._scoring and self._scoring.curve.early_end
+        if self.group:
+            self.group.read_messages()  # Its script may have failed because that of rank 0 has ended.
+        has_reached_target = (self._scoring and self._scoring.curve.early_end) or (
+            self.group and self.group.is_cut_short
+        )
         if code and not (was_ended or has_reached_target):
             step = self._scoring.curve.current if self._scoring else 0
             known, left_out = None if self._must_continue and not step else step, self._work.layout["left_out"]
             raise script_failure(code, script.tail, known, self.folder, self._config, left_out)
-        if self._rank and was_ended:
+        if self._rank and was_ended and not has_reached_target:
             text = f"{self.folder.name} was cut off {timeouts.script_follows():g} s after rank 0 had ended"
             write_json(self.folder / caveats.FILE, {"caveats": {caveats.PROCESSES_LEFT: text}})
         if self.group:
-            self.group.has_finished()  # A failure that came first counts, however short the time between them.
-            self.group.announce_end(True, False)
-            while self._rank and not self.group.has_finished():  # If another script fails, all begin again.
-                if self._is_stopped:
-                    raise _Stopped
-                time.sleep(TICK / 5)
+            self._await_others(self.group)
+
+    def _await_others(self, group: Group) -> None:
+        """Wait until all scripts have succeeded. Rank 0 hears that from the others, and then tells them."""
+        if self._rank:
+            group.announce_end(True, False)
+        else:
+            group.announce_finish(is_cut_short=False)
+        while not group.have_succeeded():
+            if self._is_stopped:
+                raise _Stopped
+            time.sleep(TICK / 5)
+        if self._rank == 0:
+            group.announce_end(True, False)
 
     def _follow(self, script: RunningScript) -> KuiperError | None:
         """Read the script's output until it has ended. Return the failure of another process, if that has ended it."""
-        interruption, due, overdue = None, 0.0, float("inf")
+        interruption, due = None, 0.0
         while script.code is None:
             self._read(script, TICK)
             if self._scoring and (self._scoring.curve.is_over or self._scoring.is_rejected):
+                if self.group and self._scoring.curve.is_over and not script.is_ending:
+                    self.group.announce_finish(is_cut_short=True)
                 script.end(END_SECONDS)
             if time.monotonic() < due:
                 continue
@@ -187,11 +209,11 @@ class ScriptProcess:
             if self._scoring:
                 self._scoring.update(script)
             try:
-                if self.group and not interruption and self.group.has_finished():
-                    overdue = min(overdue, time.monotonic() + timeouts.script_follows())
+                if self.group and not interruption:
+                    self.group.have_succeeded()
             except KuiperError as error:
                 interruption = error
-            if interruption or time.monotonic() > overdue:
+            if interruption or (self.group and time.monotonic() > self.group.cut_off_at):
                 script.end(END_SECONDS)
         return interruption
 

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import json
 import os
 import re
 import shutil
@@ -12,12 +11,12 @@ from itertools import islice
 from pathlib import Path
 from typing import Any
 
-from kuiper.agent import files, inputs
+from kuiper.agent import files
 from kuiper.identity.code_digest import file_digest
 from kuiper.identity.environment import environment_of
 from kuiper.script.checkout import remove_repository
 from kuiper.script.command import project_python
-from kuiper.work.folder import DOCUMENTS, IN_SNAPSHOT, LARGE_BYTES, MAX_FILES, WorkFolder, data_sources
+from kuiper.work.folder import DOCUMENTS, IN_SNAPSHOT, LARGE_BYTES, MAX_FILES, WorkFolder
 
 _SOURCES = (".py", ".sh", ".yaml", ".yml", ".json", ".toml")
 _UNKNOWN: dict[str, Any] = {"python": None, "executable": None, "packages": {}}
@@ -34,7 +33,7 @@ def record(
     python: str,
     began: float,
 ) -> None:
-    """Write used.json, written.json, inputs.json and environment.json, and clear the work folder."""
+    """Write used.json, written.json and environment.json, and clear the work folder."""
     if work.is_owner:
         if (read := work.files_read()) is None:
             specs = {f"{IN_SNAPSHOT}/{name}" for name in work.layout["specs"]}
@@ -49,10 +48,6 @@ def record(
         files.write(str(folder / "used.json"), used, sync=False)
         remove_repository(work)
         work.keep_written(folder)
-    hosts = [process["host"] for process in config["processes"]]
-    if hosts.index(hosts[rank]) == rank and (sources := data_sources(config)):
-        found = {key: inputs.fingerprint(source, "") for key, source in sources.items()}
-        files.write_bytes(str(folder / inputs.RECORD), json.dumps(found, indent=2).encode(), sync=False)
     if rank == 0:
         program = words[0] if words else ""  # Another program, such as a shell script, may choose any interpreter.
         is_beside = os.path.dirname(shutil.which(program, path=os.path.dirname(python)) or "") == os.path.dirname(

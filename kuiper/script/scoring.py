@@ -60,6 +60,7 @@ class Scoring:
 
     Attributes:
         record: None until it is known which curve the lines belong to.
+        has_rounds: True once this attempt has continued an earlier one's curve with a round, or has replaced it.
     """
 
     def __init__(
@@ -70,6 +71,7 @@ class Scoring:
         self._data = SharedData(config["job"]["work"]["data"])
         self.curve = Curve(config["conf"])
         self.record: ScoreRecord | None = None
+        self.has_rounds = False
         self._trackers: Trackers | None = None
         self._waiting: list[tuple[str, float, str]] = []
         self._seconds_before = 0.0
@@ -144,6 +146,7 @@ class Scoring:
             continues = self.curve.first_round > (self._earlier.first_round or 0)
             if continues or not self._must_continue:
                 self._open(continues)
+                self.has_rounds = True
 
 
 def _start_trackers(folder: Path, config: Mapping[str, Any]) -> Trackers | None:

@@ -111,7 +111,8 @@ class TrainingFolder:
         first, sources = self._folders[0], data_sources(self._config)
         read = {key: inputs.fingerprint(sources[key], "") for key in (f"data.{name}" for name in self.work.data_read())}
         if read:
-            files.write(str(first / inputs.RECORD), (files.read(str(first), inputs.RECORD) or {}) | read, sync=False)
+            earlier = files.read(str(first), inputs.RECORD) or {}  # A run on edited data must not pass for a new one.
+            files.write(str(first / inputs.RECORD), read | earlier, sync=False)
         for kept, compiled in self._bytecode():
             with suppress(OSError):
                 if os.path.exists(compiled):  # It has the time of its source, so no job takes that of an edited one.

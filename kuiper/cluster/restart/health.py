@@ -56,7 +56,7 @@ def training_hosts(run: Run) -> set[str]:
 def note_progress(run: Run, memory: Memory) -> bool:
     """Return True if a run has a newer checkpoint than ever before, and forget its failures if so."""
     run_id, first = run.job.run_id, run.status.processes[0]
-    newest = first.checkpoint or first.script.get("reached", 0)
+    newest = first.checkpoint or first.script_round or 0
     if run_id in memory.suspicions and newest > memory.suspicions[run_id].step:
         del memory.suspicions[run_id]
     if not run.status.reached or run.disk_problem or newest <= memory.checkpoints.setdefault(run_id, newest):

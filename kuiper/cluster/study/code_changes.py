@@ -38,21 +38,25 @@ class CodeChanges:
         used = UsedCode(run.run_dir)
         if used.files != self._compared:  # The runs of a study usually share their snapshot.
             self._compared, self._differing = used.files, changes({"files": used.files}, self._now.record)
+        read = {name: self._now.contents[name] for name in used.read & self._now.contents.keys()}
+        unread = (name for name in self._differing if not (name in read or name.startswith(NOT_THE_USERS)))
+        others = {name: self._differing[name] for name in unread}
         found = used.changes(self._now, self._differing)
         if not is_finished:
+            if not run.kind.records_lookups:  # Its record has only the modules that it has imported so far.
+                found |= {
+                    name: how for name, how in others.items() if how != "added" and name.endswith(MODULE_SUFFIXES)
+                }
             reachable = (name for name in used.reachable_changes(self._now, found) if name not in self._no_code)
             found = {name: found[name] for name in reachable if name in used.read or not name.endswith(DOCUMENTS)}
         ignored = "kuiper/" if found and self._is_release and used.is_of_release else VERSION_FILE
         found = {name: how for name, how in found.items() if not name.startswith(ignored)}
 
-        read = {name: self._now.contents[name] for name in used.read & self._now.contents.keys()}
         sources = {name: mentions_in(name, content) for name, content in read.items()}
-        unread = (name for name in self._differing if not (name in read or name.startswith(NOT_THE_USERS)))
-        others = {name: self._differing[name] for name in unread}
         found |= dict.fromkeys(self._importable([name for name in others if others[name] == "added"], sources), "added")
         if not run.kind.records_lookups:
             command = mentions_in_text(" ".join(config["job"]["command_line"]["words"]))
-            found |= self._named(used, others, sources | {str(self._start / "command"): command})
+            found |= self._named(used, others, sources | {str(self._start / "command"): command}, is_finished)
         for variable in changed_variables(run.run_dir, self._variables, self._secrets):
             if any(variable in source.words for source in sources.values()):
                 found[f"${variable}"] = "changed"
@@ -69,12 +73,15 @@ class CodeChanges:
             if is_imported or f"{module}.py" in sources:
                 yield str(path)
 
-    def _named(self, used: UsedCode, others: Mapping[str, str], sources: Mapping[str, Mentions]) -> dict[str, str]:
+    def _named(
+        self, used: UsedCode, others: Mapping[str, str], sources: Mapping[str, Mentions], is_finished: bool
+    ) -> dict[str, str]:
         """Select the unread files that a script's sources name, unless the run itself wrote under that name.
 
-        A change of content matters only for documents, whose reads are not recorded on every file system.
+        After its end, a change of content matters only for documents, whose reads not every file system records.
         """
-        names = frozenset(name for name, how in others.items() if how != "changed" or name.endswith(DOCUMENTS))
+        harmless = {name for name, how in others.items() if how == "changed" and not name.endswith(DOCUMENTS)}
+        names = frozenset(others.keys() - harmless if is_finished else others)
         if not names:
             return {}
         found = {name for name in names if name.endswith(".py") and f"{os.path.dirname(name)}/__init__.py" in sources}

@@ -45,7 +45,7 @@ class Finding:
         superseded: a newer run has its name, for example one on data that has since been restored.
         degraded: the run lost nodes or their state, so it is never reused.
         missing: why the results of the run are neither here nor can be fetched; "" if they are here.
-        wrong: a fault of its release may have made its scores wrong, so it is never reused.
+        wrong: a fault of its release or a loss of state may have made its scores wrong, so it is never reused.
         fault: the description of that fault.
         interrupted: a run of this job that has ended early and has a checkpoint: the newest one that can be continued,
             or else the job's newest run.

@@ -70,7 +70,8 @@ class InputFiles:
                 is_unknown = recorded is None or not (job.kind.records_lookups or key in recorded)
                 before = (recorded or {}).get(key)
                 if before and key in shared and now["digest"] != before["digest"] and self._study_has(job, key, now):
-                    now = self._now(address, {**source, "until": before["modified"]}) or now
+                    older = self._now(address, {**source, "until": before["modified"]})
+                    now = older if older and older["digest"] == before["digest"] else now
                 if how := UNCHECKED if is_unknown else _difference(before, now, job.created):
                     found[now["name"] + ("" if address.host == LOCAL else f" on {address.host}")] = how
 

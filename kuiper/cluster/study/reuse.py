@@ -39,7 +39,7 @@ from kuiper.identity.configuration import differing, placement
 from kuiper.identity.environment import drift, environment_of
 from kuiper.kinds import kind_of
 from kuiper.kinds.project import has_work_folder
-from kuiper.results.caveats import DATA_REWRITTEN, FILE_MISSED
+from kuiper.results.caveats import ATTRIBUTES_LOST, DATA_REWRITTEN, FILE_MISSED, STATE_LOST
 from kuiper.results.corrections import MEASURED_WORK, StoredRun, faults_of
 from kuiper.results.corrections.work_rule import WORK_RULE
 from kuiper.work.folder import data_sources
@@ -114,10 +114,12 @@ class _Judge:
         )
 
     def _flaw(self, job: WantedJob, run: Job) -> Finding | None:
-        """Return AGAIN for a run that is degraded, that had other data, or that a later release has corrected."""
+        """Return AGAIN for a run that is degraded, lost state or had other data, or that a release has corrected."""
         if self._index.status(run).degraded:
             return Finding(job.spec, Need.AGAIN, run, degraded=True)
         caveats = self._index.status(run).caveats
+        if lost := _lost_state(self._index.status(run)):
+            return Finding(job.spec, Need.AGAIN, run, wrong=True, fault=lost)
         shares_more = FILE_MISSED in caveats and data_sources(job.config).keys() - data_sources(config_of(run)).keys()
         if DATA_REWRITTEN in caveats or shares_more:
             return Finding(job.spec, Need.AGAIN, run, inputs={"data": CHANGED})
@@ -154,6 +156,8 @@ class _Judge:
             return ["the project's folder"]
         if status.degraded:
             return ["its nodes"]
+        if _lost_state(status):
+            return ["the state of your code"]
         if not status.reached or run.stranded:
             return ["the availability of its hosts"]
         files = self.edits_since(job, run)
@@ -198,6 +202,11 @@ def _add_interrupted(
     return found
 
 
+def _lost_state(status: JobStatus) -> str:
+    """Return what a run has lost when it continued from a checkpoint; "" if nothing."""
+    return status.caveats.get(STATE_LOST) or status.caveats.get(ATTRIBUTES_LOST, "")
+
+
 def _doubt(job: Job) -> str:
     """Return why a run's own code may keep state outside its default checkpoints; "" if all processes rule that out."""
 
@@ -208,7 +217,7 @@ def _doubt(job: Job) -> str:
             return f"{process.name} has not checked your code"
 
     about = config_of(job)["job"]
-    is_checked = about.get("default_checkpoints") and about["allow"]
+    is_checked = about.get("default_checkpoints") and about["allow"] and job.kind.records_lookups
     return next(filter(None, in_parallel(of_process, job.processes)), "") if is_checked else ""
 
 

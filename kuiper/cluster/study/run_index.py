@@ -106,14 +106,12 @@ class RunIndex:
         return self._last_success.get(job.name)
 
     def interrupted(self, jobs: Sequence[WantedJob]) -> list[watch.Seen]:
-        """Return the runs of some jobs that have ended early and have a checkpoint, the newest first."""
+        """Return the runs of some jobs that have ended early and may continue, the newest first."""
         by_name = {job.name: job for job in jobs}
         named = [run for run in reversed(self._runs) if run.job_name in by_name and _is_interrupted(self.status(run))]
         runs = [run for run in named if self.is_newest(run) or self._may_return(run, by_name[run.job_name])]
         seen = zip(runs, watch.observe(runs, detailed=True), strict=True)
-        return [
-            (run, status) for run, status in seen if status.processes[0].checkpoint and not is_paused(status.early_end)
-        ]
+        return [(run, status) for run, status in seen if _may_continue(status)]
 
     def _may_return(self, run: Job, job: WantedJob) -> bool:
         """Return True if an older run of a study may be continued. A mistaken submit after it then loses no work."""
@@ -137,6 +135,11 @@ def hashes_today(runs: Sequence[Job], jobs: Sequence[WantedJob]) -> dict[str, st
 def _is_interrupted(status: JobStatus) -> bool:
     """Return True if a run has ended before its last step, and only a user's command would continue it."""
     return (status.phase is Phase.DEFUNCT or not status.phase.is_active) and status.state is not State.SUCCEEDED
+
+
+def _may_continue(status: JobStatus) -> bool:
+    first = status.processes[0]
+    return bool(first.checkpoint or first.script_round) and not is_paused(status.early_end)
 
 
 def _is_partial(job: Job, status: JobStatus, hosts: set[str]) -> bool:

@@ -222,6 +222,9 @@ def test_an_unverified_run_begins_again_and_returns_to_its_study_if_resumed(chan
     assert only(manager("status", "job", "--json"))["run_id"] == (second if change else first)["run_id"]
     assert "mine.COUNT" in Path(first["run_dir"], "ps", "resume_check.json").read_text()
     assert list(caveats_in(Path(first["run_dir"]))) == [STATE_LOST]
+    if not change:
+        done = manager("submit", spec, "--follow", "--json")
+        assert only(done)["run_id"] != first["run_id"] and not only(done)["caveats"] and "mine.COUNT" in done.stderr
 
 
 def test_a_single_job_names_its_checkpoint_before_it_begins_again(tmp_path: Path) -> None:

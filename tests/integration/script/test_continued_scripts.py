@@ -8,8 +8,10 @@ from pathlib import Path
 
 import pytest
 
+from kuiper.agent import processes
 from kuiper.record.metrics import read_metrics
 from tests.support.continuing_script import ROUNDS, SCRIPT, SOURCE, make_gates  # noqa: F401 - the fixture `gates`
+from tests.support.faults import kill_together, wait_for
 from tests.support.jobs import manager, only, wait_over
 from tests.support.scripts import WAITS, curve, log_of, output, project, submitted, write_files
 from tests.wandb_server import log_in, serve  # noqa: F401 - the fixture `server`
@@ -80,6 +82,108 @@ def test_an_interruption_before_the_first_new_round_loses_nothing(tmp_path, gate
     output("resume", "job", "--follow")
     assert_whole(status())
     assert log_of(status()).count("Round 1 ") == 1
+
+
+STUDY = {"grid": {"seed": [1]}}
+READS_DATA = SOURCE.replace("50 + trained", "int(open('data/base').read()) + trained")
+
+
+def kill_everything(job):
+    kill_together([who["pid"] for who in processes.marked(KUIPER_RUN=job["run_id"])])
+    wait_for(lambda: not processes.marked(KUIPER_RUN=job["run_id"]))
+
+
+def test_submit_continues_a_stopped_script_of_a_study(tmp_path, gates):
+    spec = project(tmp_path, SOURCE, SCRIPT | {"flags": {"kind": "flag"}, "resume": "--resume flag"}, study=STUDY)
+    stopped_in(gates, spec, 7)
+    first = status()
+    [job] = submitted(spec)
+    assert_whole(job)
+    assert job["run_id"] == first["run_id"] and log_of(job).count("Round 3 ") == 1
+
+
+@pytest.mark.parametrize(("name", "value"), [("last.txt", "open('last.txt').read()[4:]"), ("last.py", "__import__('last').x")])
+def test_submit_starts_afresh_after_an_edit_of_a_file_that_the_script_has_yet_to_read(tmp_path, gates, name, value):
+    write_files(tmp_path, {name: "x = 70"})
+    spec = project(tmp_path, SOURCE + f"print('Round 13 accuracy', {value})", SCRIPT, study=STUDY)
+    stopped_in(gates, spec, 7)
+    write_files(tmp_path, {name: "x = 80"})
+    assert f"from the beginning, since spec/{name}" in output("submit", spec, "--follow")
+    assert curve(status())[13] == 80
+
+
+@pytest.mark.parametrize("how", ["stop", "power cut"])
+def test_resume_refuses_edited_data_and_submit_starts_afresh(tmp_path, gates, how):
+    write_files(tmp_path, {"data/base": "10"})
+    spec = project(tmp_path, READS_DATA, SCRIPT, data=["data"], study=STUDY)
+    gates.close(7)
+    output("submit", spec)
+    gates.await_arrival(7)
+    wait_for(lambda: status()["processes"][0]["step"])
+    first = status()
+    output("stop", "job") if how == "stop" else kill_everything(first)
+    gates.open(7)
+    write_files(tmp_path, {"data/base": "50"})
+    assert "DifferentData" in output("resume", "job", "--follow", code=100)
+    assert "kuiper resume" not in output("status", "job")
+    [job] = submitted(spec)
+    assert job["run_id"] != first["run_id"] and curve(job) == ROUNDS
+
+
+def test_a_run_that_continued_with_more_data_is_not_reused(tmp_path, gates):
+    write_files(tmp_path, {"data/base": "50"})
+    spec = project(tmp_path, READS_DATA, SCRIPT, data=["data"], study=STUDY)
+    stopped_in(gates, spec, 7)
+    write_files(tmp_path, {"data/more": "1"})
+    output("resume", "job", "--follow")
+    assert "data (changed)" in output("plan", spec)
+
+
+def test_data_that_another_seed_has_seen_edited_is_changed_and_not_missing(tmp_path, gates):
+    write_files(tmp_path, {"data/base": "10"})
+    source = READS_DATA.replace("for step in", "args.seed == 1 or gate(0)\nfor step in")
+    spec = project(tmp_path, source, SCRIPT | {"flags": {"seed": "${seed}"}}, data=["data"], study={"grid": {"seed": [1, 2]}, "parallel": 1})
+    gates.close(0)
+    output("submit", spec)
+    gates.await_arrival(0)
+    write_files(tmp_path, {"data/base": "50"})
+    gates.open(0)
+    assert wait_over("job") == 0 and "data (changed)" in output("plan", spec)
+
+
+def test_a_checkpoint_under_data_is_no_edit_after_power_cuts_and_the_watcher_says_that_it_may_continue(tmp_path, gates):
+    gates.close(4, 8)
+    output("submit", project(tmp_path, SOURCE, SCRIPT, data=["saved"], recover=True))
+    for step in (4, 8):
+        gates.await_arrival(step)
+        wait_for(lambda step=step: (status()["processes"][0]["step"] or 0) >= step - 2)
+        kill_everything(status())
+        gates.open(step)
+    assert wait_over("job") == 0 and curve(job := status()) == ROUNDS and log_of(job).count("Round 2 ") == 1
+    said = Path(job["run_dir"], "watcher.log").read_text()
+    assert "own checkpoint" in said and "from the beginning" not in said
+
+
+def test_ranks_that_continue_from_different_rounds_fail_and_then_begin_again(tmp_path, gates):
+    """Only rank 0 has a checkpoint, as on hosts without a shared disk. The other outlasts it."""
+    source = SOURCE + """
+import pathlib
+ended = pathlib.Path(args.gates, "ended")
+if rank == 0:
+    ended.with_name("first").write_text(str(first)), ended.touch()
+else:
+    while not ended.exists():
+        time.sleep(0.02)
+    ended.unlink()
+    assert ended.with_name("first").read_text() == "1", "out of step"
+"""
+    spec = project(tmp_path, source, SCRIPT, study=STUDY, **TWO)
+    stopped_in(gates, spec, 7)
+    assert "out of step" in output("resume", "job", "--follow", code=100) and wait_over("job") == 100
+    first = status()
+    [job] = submitted(spec)
+    assert_whole(job)
+    assert job["run_id"] == first["run_id"]
 
 
 def test_a_script_that_had_finished_its_last_round_keeps_its_curve(tmp_path, gates):

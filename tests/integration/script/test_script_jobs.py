@@ -330,6 +330,31 @@ def test_when_one_script_fails_all_are_stopped(tmp_path, rank):
     assert wait_over("job") == 100 and not processes.marked(KUIPER_RUN=job["run_id"])
 
 
+LAST_WORDS = WAITS + """
+import time
+if os.environ["RANK"] == "0":
+    open("pid", "w").write(str(os.getpid())), os.rename("pid", "first")
+elif os.environ["RANK"] == "2":
+    wait_for("first")
+    while os.path.exists("/proc/" + open("first").read()):
+        time.sleep(0.02)
+    raise ValueError("rank 0 has gone")
+"""
+
+
+def test_a_rank_that_fails_after_rank_0_has_finished_fails_the_job(tmp_path):
+    spec = project(tmp_path, LAST_WORDS + TRAIN, study={"grid": {"seed": [1]}}, **THREE)
+    [job] = submitted(spec, code=100)
+    assert job["state"] == "FAILED" and "worker_2: exit code 1" in job["reason"] and "rank 0 has gone" in job["reason"]
+    assert wait_over("job") == 100 and "1 done" not in output("plan", spec)
+
+
+def test_a_rank_may_fail_when_rank_0_is_ended_at_its_target(tmp_path):
+    source = LAST_WORDS + "if os.environ['RANK'] == '0':\n    print('Round 0 accuracy 50\\nRound 1 accuracy 60', flush=True)\n    wait_for('never')"
+    submitted(project(tmp_path, source, {"scores": ["Round {step+1} accuracy {top_1}"]}, {"stop_at": {"top_1": 50}}, **THREE))
+    assert wait_over("job") == 0 and curve(job := status()) == {1: 50} and not (job["reason"] or job["degraded"] or job["caveats"])
+
+
 def test_workers_that_never_end_follow_rank_0(tmp_path):
     [job] = submitted(project(tmp_path, WAITS + "if os.environ['RANK'] != '0':\n    wait_for('never')\n" + TRAIN, **THREE))
     assert len(curve(job)) == 3
