@@ -217,13 +217,13 @@ def code_folders(job: Job, orders: Orders, lease: Lease) -> dict[str, Path]:
 
     keys = {name: (addresses[name], folders[name], pythons[name], digest) for name in folders}
     if unchecked := [name for name in folders if keys[name] not in lease.checked]:
-        _restore_here(job)
+        restore_here(job)
         in_parallel(check, unchecked)
     lease.checked.update(keys.values())
     return folders
 
 
-def _restore_here(job: Job) -> None:
+def restore_here(job: Job) -> None:
     """Replace the files that this machine's copy of a run's code has lost, if their originals are unchanged."""
     record = record_of(job)
     folder, names = code_folder(job.paths.log_path) / record.get("digest", ""), record.get("files", {})

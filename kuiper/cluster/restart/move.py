@@ -7,12 +7,8 @@ certificates, so they cannot disturb the new ones, even through a shared file sy
 
 from __future__ import annotations
 
-import base64
-import io
-import tarfile
 from collections import Counter
 from collections.abc import Callable, Collection, Mapping, Sequence
-from contextlib import suppress
 from dataclasses import dataclass, replace
 from typing import Any
 
@@ -23,14 +19,14 @@ from kuiper.cluster.hosts.connect import connect
 from kuiper.cluster.hosts.parallel import try_each
 from kuiper.cluster.paths import code_folder
 from kuiper.cluster.prepare.attempt import attempt_files
-from kuiper.cluster.prepare.code import SPEC, Lease, Snapshot, pack_again
+from kuiper.cluster.prepare.code import SPEC, Lease, Snapshot
 from kuiper.cluster.prepare.hosts import PreparedHost, prepare
 from kuiper.cluster.prepare.run_files import agent_orders, setup_file, write_files
 from kuiper.cluster.prepare.used_code import UsedCode
 from kuiper.cluster.progress import Progress, silent
 from kuiper.cluster.restart.adopt import adopt
 from kuiper.cluster.restart.carry import TIMEOUT, Carrier
-from kuiper.cluster.restart.earlier_run import REMEDY, record_of
+from kuiper.cluster.restart.earlier_run import REMEDY, record_of, restore_here
 from kuiper.cluster.restart.stored_spec import setup_of
 from kuiper.cluster.runs import ledger
 from kuiper.cluster.runs.ledger import HostRun, Job, config_of
@@ -49,7 +45,6 @@ from kuiper.work.folder import WORK
 
 Choice = Callable[[Job, Carrier], tuple[float, list[int]]]
 """Returns the step that a job continues from, and the ranks that have lost their state."""
-PACK = 'cd -- "$1" && tar -czf - --exclude=__pycache__ . | base64'
 COPY_WORK = f'test ! -d "$1/{WORK}" || {{ mkdir -p "$2" && rm -rf "$2/{WORK}" && cp -RPp "$1/{WORK}" "$2/"; }}'
 
 
@@ -157,7 +152,7 @@ def move(moves: Sequence[Move], choose: Choice, dead: Collection[str], progress:
     with Lease() as lease:
         for group in groups.values():
             log_path = group[0].job.paths.log_path  # the spec's may be relative to another working directory
-            spec, snapshot = replace(group[0].spec, log_path=str(log_path)), _snapshot(group[0], dead)
+            spec, snapshot = replace(group[0].spec, log_path=str(log_path)), _snapshot(group[0].job)
             configs = [_placed(config_of(one.job), one) for one in group]
             if any(slot.host != LOCAL for one in group for slot in one.slots):
                 snapshot = _without_private(snapshot, record_of(group[0].job).get("private", ()))
@@ -233,30 +228,14 @@ def _without_private(snapshot: Snapshot, private: Collection[str]) -> Snapshot:
     return replace(snapshot, contents={name: data for name, data in snapshot.contents.items() if name not in names})
 
 
-def _snapshot(move: Move, dead: Collection[str]) -> Snapshot:
+def _snapshot(job: Job) -> Snapshot:
     """Return the code of a run, which this machine keeps.
 
-    Releases before 0.5.0 kept none. Today's files serve if they are unchanged, or else the copy on a host of the study.
-
     Raises:
-        SpecError: there is none.
+        SpecError: it is gone, and its originals have changed.
     """
-    job, spec, record = move.job, move.spec, record_of(move.job)
-    kept = code_folder(job.paths.log_path) / record["digest"]
-    if (found := Snapshot(contents_of(kept), kept / SPEC)).digest == record["digest"]:
-        return found
-    with suppress(KuiperError, OSError):  # the spec's folder may be gone
-        today = pack_again(record, spec.path.parent if spec.allow else None, spec.allow, job.paths.log_path)
-        if today.digest == record["digest"]:
-            return today
-    runs = (run for one in (job, *ledger.of_names([job.lock])) for run in one.host_runs)
-    for address in dict.fromkeys(run.address for run in runs if run.address.host not in dead):
-        folder = PreparedHost.at(address, record["digest"], str(job.paths.log_path)).code
-        with suppress(KuiperError, tarfile.TarError, ValueError, KeyError, EOFError):
-            packed = base64.b64decode(connect(address).run(["sh", "-c", PACK, "sh", str(folder)], TIMEOUT).out)
-            with tarfile.open(fileobj=io.BytesIO(packed)) as archive:
-                files = {member.name: file.read() for member in archive if (file := archive.extractfile(member))}
-            found = Snapshot({name: files[f"./{name}"] for name in record["files"]})
-            if found.digest == record["digest"]:
-                return found
-    raise SpecError(f"the code that {job.run_id} ran has changed here, and no host that answers has a copy", REMEDY)
+    restore_here(job)
+    kept = code_folder(job.paths.log_path) / record_of(job)["digest"]
+    if (found := Snapshot(contents_of(kept), kept / SPEC)).digest != kept.name:
+        raise SpecError(f"the code that {job.run_id} ran is gone from {kept}", REMEDY)
+    return found
