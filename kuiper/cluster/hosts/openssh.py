@@ -18,7 +18,6 @@ import subprocess
 import tempfile
 from collections.abc import Iterable, Mapping, Sequence
 from pathlib import Path
-from typing import Protocol
 
 import paramiko
 
@@ -53,6 +52,8 @@ LOGIN_OPTIONS = {
 """Override the user's configuration: no prompts, no unknown host keys, no forwardings."""
 KEY_TYPES = ["ssh-ed25519", *(f"ecdsa-sha2-nistp{bits}" for bits in (256, 384, 521)), "rsa-sha2-512", "ssh-rsa"]
 SESSION_REFUSED = b"mux_client_request_session: session request failed"
+
+CHUNK = 1 << 18
 
 
 class Master:
@@ -137,7 +138,11 @@ class Master:
 
 
 class MasterSession:
-    """A `Session` over a master connection, carried by one ssh process."""
+    """A command that runs on a host, carried by one ssh process over a master connection.
+
+    Attributes:
+        silence_remedy: advice for a session that never prints anything; "" for none.
+    """
 
     def __init__(self, master: Master, command: str) -> None:
         self._master = master
@@ -161,6 +166,7 @@ class MasterSession:
 
     @property
     def usable(self) -> bool:
+        """True unless the connection or the command is known to have ended."""
         return self._stream.fileno() in self._unfinished and self._process.poll() is None
 
     def send(self, data: bytes) -> None:
@@ -169,6 +175,7 @@ class MasterSession:
             left = left[self._stream.send(left[:CHUNK]) :]
 
     def receive(self, out: bytearray, err: bytearray, seconds: float) -> bool:
+        """Wait up to `seconds` for output and append it. Return True if no more can follow."""
         for descriptor, _ in self._readable.poll(1000 * seconds) if self._unfinished else ():
             source = self._unfinished.get(descriptor)
             try:
@@ -192,6 +199,7 @@ class MasterSession:
         self._process.wait()
 
     def abandon(self) -> None:
+        """End a session that has stopped responding, together with the connection that carries it."""
         hangs = self.usable
         self.close()
         if hangs and self._master.own:
@@ -308,45 +316,8 @@ def _file_list(paths: Iterable[Path]) -> str:
     return " ".join(f'"{path}"' for path in escaped)
 
 
-CHUNK = 1 << 18
-
-
-class Session(Protocol):
-    """A command that runs on a host.
-
-    Attributes:
-        silence_remedy: advice, specific to the connection, for a session that never prints anything; "" for none.
-    """
-
-    silence_remedy: str
-
-    @property
-    def usable(self) -> bool:
-        """True unless the connection or the command is known to have ended."""
-
-    def send(self, data: bytes) -> None:
-        """Write to the command's standard input.
-
-        Raises:
-            OSError, EOFError: the session has ended, or takes no data for too long.
-        """
-
-    def receive(self, out: bytearray, err: bytearray, seconds: float) -> bool:
-        """Wait up to `seconds` for output and append it; returns True if no more can follow.
-
-        Raises:
-            paramiko.ChannelException: the host has refused the session.
-        """
-
-    def close(self) -> None:
-        """End the session."""
-
-    def abandon(self) -> None:
-        """End a session that has stopped responding, together with the connection that carries it."""
-
-
 class ChannelSession:
-    """A `Session` on a Paramiko channel.
+    """The counterpart of `MasterSession` on a Paramiko channel.
 
     Args:
         channel: the channel on which the command was started.
