@@ -102,12 +102,13 @@ def submit(
 
         # 4. Stage the jobs: record them in the ledger, and write their files on every host.
         jobs = draft_jobs(spec, configs, hosts)
+        experiment = studies.experiment_of(spec)
         with run_directories(
             jobs, configs[0], progress, record or studies.of_spec(spec, reused or {}), skipped, project
         ):
             files = queue_files(jobs, hosts)
             for one, config, job in zip(spec.each(), configs, jobs, strict=True):
-                files += job_files(one, config, job, *code[job.job_name], {} if hold else secrets)
+                files += job_files(one, config, job, *code[job.job_name], {} if hold else secrets, experiment)
             write_files(files, progress)
         for warning in filter(None, _space_warnings(jobs, configs, hosts)):
             progress(f"warning: {warning}")

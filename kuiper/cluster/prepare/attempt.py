@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import json
 import os
-import pickle
 from collections.abc import Mapping
 from dataclasses import replace
 from pathlib import Path
@@ -38,8 +37,6 @@ from kuiper.spec.placement import PlacedProcess
 
 if TYPE_CHECKING:
     from kuiper.spec.job import Spec
-
-_EXPERIMENTS: dict[bytes, str] = {}
 
 
 def attempt_files(
@@ -94,14 +91,6 @@ def _placed(order: Order, kind: JobKind, job: Job, process: PlacedProcess, resum
     return kind.order({**order, "run_id": job.run_id, "argv": argv, "server": server})
 
 
-def _experiment(spec: Spec) -> str:
-    """Return `study` and `job_conf` as YAML. All jobs of a study store the same text, so it is written once."""
-    data = {key: spec.document.data.get(key) for key in ("study", "job_conf")}
-    if (key := pickle.dumps(data)) not in _EXPERIMENTS:  # Unlike repr, it keeps the spelling of numbers.
-        _EXPERIMENTS[key] = source.dump(data)
-    return _EXPERIMENTS[key]
-
-
 def job_files(
     spec: Spec,
     config: Mapping[str, Any],
@@ -109,17 +98,18 @@ def job_files(
     hosts: Mapping[str, PreparedHost],
     snapshot: Snapshot,
     secrets: Mapping[str, str],
+    experiment: str = "",
 ) -> list[File]:
     """List every file that a new job needs on any host.
 
     Args:
         spec: the spec of this one job.
+        experiment: `studies.experiment_of` the whole spec, which is slow to write for each job.
     """
     orders = agent_orders(spec, job, config, hosts)
     written = {job.paths.spec: spec.document.with_options().encode()}
     written |= {job.paths.host_file(name): content for name, content in spec.host_files.items()}
-    about = {"parallel": (spec.document.data.get("study") or {}).get("parallel")}
-    about["experiment"] = _experiment(spec)
+    about = {"parallel": (spec.document.data.get("study") or {}).get("parallel"), "experiment": experiment}
     about["files"] = {os.path.relpath(path, spec.path.parent): each for path, each in spec.document.digests.items()}
     if registry.keeps_checkpoints(config) or config["job"].get("default_checkpoints"):
         about["job_conf"] = source.dump(spec.job_conf)  # as YAML, because JSON would turn numeric keys into text

@@ -65,10 +65,15 @@ class StudyRecord:
         write_json(folder / FILE, content | {"reused": reused})
 
 
-def of_spec(spec: Spec, reused: Mapping[str, str]) -> StudyRecord | None:
-    """Return the record of a spec's study; None where it has none."""
+def experiment_of(spec: Spec) -> str:
+    """Return the blocks `study` and `job_conf` of a spec as YAML."""
     from kuiper.spec.source import dump  # which brings YAML
 
+    return dump({key: spec.document.data.get(key) for key in ("study", "job_conf")})
+
+
+def of_spec(spec: Spec, reused: Mapping[str, str]) -> StudyRecord | None:
+    """Return the record of a spec's study; None where it has none."""
     study = spec.study
     if study is None:
         return None
@@ -76,7 +81,7 @@ def of_spec(spec: Spec, reused: Mapping[str, str]) -> StudyRecord | None:
     tune, search = dict(study.tune) if study.tune else None, asdict(study.search) if study.search else None
     skipped, merged = study.labels_of(study.skipped), study.labels_of(study.unattacked)
     record = StudyRecord(spec.job_name, study.labels(), tune, cells, dict(reused), search)
-    experiment = dump({key: spec.document.data.get(key) for key in ("study", "job_conf")}) if study.methods else ""
+    experiment = experiment_of(spec) if study.methods else ""
     return replace(record, skipped=skipped, merged=merged, experiment=experiment)
 
 
