@@ -33,7 +33,7 @@ def _tell(jobs: Sequence[Job], done: threading.Event) -> None:
         for address in {address for address, _ in servers}:
             with suppress(KuiperError):  # The stop itself reports a host that fails.
                 report = agent_report(connect(address), [folder for one, folder in servers if one == address])
-                for folder, facts in () if isinstance(report, str) else report["folders"].items():
+                for folder, facts in report["folders"].items():
                     if not facts["exit.json"] and (waits := facts.get("checkpoint_plan", {}).get("waits")):
                         lines.append(f"{servers[address, folder].job_name} waits for {waits}")
     for line in () if done.is_set() else lines[:_SHOWN]:

@@ -190,10 +190,8 @@ class Batch(Direct):
                 found |= {name: said[name] for name in missing if name in said}
         return found
 
-    def look(self, host: Host, folders: Sequence[str]) -> Observed | str:
+    def look(self, host: Host, folders: Sequence[str]) -> Observed:
         report = agent_report(host, folders)
-        if isinstance(report, str):
-            return report
         runs = {
             folder: PurePosixPath(folder).parent.name
             for folder, facts in report["folders"].items() if not facts["exit.json"]
@@ -202,11 +200,9 @@ class Batch(Direct):
             signs = {folder: _signs(report["folders"][folder], report["time"]) for folder in runs}
             found = self._recent(host, set(runs.values()), signs)
             over = [folder for folder, run_id in runs.items() if run_id not in found or not found[run_id].is_active]
-            again = agent_report(host, over) if over else report  # they may have ended between the two questions
-            if isinstance(again, str):
-                return again
         except HostError as error:
             return {**report, "folders": {**report["folders"], **dict.fromkeys(runs, error.message)}}
+        again = agent_report(host, over) if over else report  # they may have ended between the two questions
         each = (report["folders"] | again["folders"]).items()
         now = report["time"]
         return {**report, "folders": {at: self.facts(one, found.get(runs.get(at, "")), now) for at, one in each}}
@@ -289,8 +285,6 @@ class Batch(Direct):
         deadline = time.monotonic() + grace + GONE
         while folders:
             report = agent_report(host, folders)
-            if isinstance(report, str):
-                raise HostError(report)
             each, since = report["folders"], report["time"] - 2 * timeouts.HEARTBEAT
             folders = [
                 folder for folder in folders
@@ -314,8 +308,6 @@ class Batch(Direct):
             stopped: jobs as they were before, by run id. What ran on a node that was lost by then stays LOST.
         """
         report = agent_report(host, list(folders))
-        if isinstance(report, str):
-            raise HostError(report)
         own = {
             folder: folders[folder] for folder, facts in report["folders"].items()
             if not facts["exit.json"] and (not facts["agent"] or _ran_in(stopped.get(folders[folder]), facts["agent"]))

@@ -22,25 +22,20 @@ def run_stop(host: Host, words: Sequence[str], timeout: float) -> Result:
     return result
 
 
-def agent_report(host: Host, folders: Sequence[str]) -> Report | str:
-    """Return the agent's report on these folders, or an error text."""
+def agent_report(host: Host, folders: Sequence[str]) -> Report:
+    """Return the agent's report on these folders, or raise HostError."""
     if host.name == LOCAL:  # starting the agent would take longer than its work
         try:
             return look.report(folders)
         except (OSError, KeyError, TypeError, ValueError) as error:  # a damaged file of one job
-            return f"{host.name}: the agent cannot look: {error!r}"
+            raise HostError(f"{host.name}: the agent cannot look: {error!r}") from error
     facts: dict[str, ProcessFacts] = {}
     for some in in_batches(folders) if folders else ([],):
+        result = host.run([host.python, "-I", host.agent, "look", *some], timeouts.ANSWER)
         try:
-            result = host.run([host.python, "-I", host.agent, "look", *some], timeouts.ANSWER)
-        except HostError as error:
-            return error.message
-        if result.code:
-            return f"{host.name}: the agent cannot look: {result.err.strip()}"
-        try:
-            report: Report = result.json()
+            report: Report = result.checked(f"{host.name}: the agent cannot look").json()
         except ValueError:
-            return f"{host.name}: the agent's answer cannot be read: {result.out.strip()[-200:]!r}"
+            raise HostError(f"{host.name}: the agent's answer cannot be read: {result.out.strip()[-200:]!r}") from None
         facts |= report["folders"]
     return {**report, "folders": facts}
 
@@ -51,7 +46,7 @@ class Direct:
     This class runs them on that host itself. The launchers for batch schedulers are its subclasses.
 
     `config` is the resolved configuration of a run. Methods that take a host raise HostError if the host or its
-    scheduler does not answer, except for `look`.
+    scheduler does not answer.
 
     Attributes:
         whole: True if all processes of a run start at once and then find each other. Otherwise the first process
@@ -85,8 +80,8 @@ class Direct:
                 break
         return done
 
-    def look(self, host: Host, folders: Sequence[str]) -> Observed | str:
-        """Return the state of the processes in these folders, or an error text."""
+    def look(self, host: Host, folders: Sequence[str]) -> Observed:
+        """Return the state of the processes in these folders."""
         return agent_report(host, folders)
 
     def stop(self, host: Host, folders: Mapping[str, str], grace: float) -> None:

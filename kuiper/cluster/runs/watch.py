@@ -103,7 +103,7 @@ def look(address: Address, folders: Sequence[str]) -> Observed | str:
     """Return a host's report on process folders, or a string that says why there is none."""
     try:
         return launcher_of(address).look(connect(address), folders)
-    except HostError as error:  # its launcher is not known here
+    except HostError as error:
         return error.message
 
 
