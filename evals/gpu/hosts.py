@@ -18,9 +18,9 @@ import yaml
 
 from evals.gpu import own_objects, plain_loop
 from evals.gpu.session import Session
+from kuiper.agent.files import expanded, user_name
 from kuiper.config.load import load
 from kuiper.errors import UsageError
-from kuiper.files.user_paths import expanded, user_name
 from kuiper.spec.hostnames import LOCAL
 from kuiper.spec.job import Spec, Worker
 

@@ -8,7 +8,6 @@ holder, and there is no file that another account could own or replace. Memory i
 from __future__ import annotations
 
 import os
-import pwd
 import re
 import socket
 import zlib
@@ -17,6 +16,7 @@ from contextlib import suppress
 from itertools import takewhile
 from typing import NamedTuple
 
+from .files import user_name
 from .processes import environ
 from .protocol import PROCESS_MARKER, RUN_MARKER, Card, GpuOrder
 
@@ -160,14 +160,6 @@ def _owner(pid: str) -> tuple[int | None, int | None]:
     except (OSError, ValueError):
         return None, None
     return user, key_of(dict(variable.partition("=")[::2] for variable in variables))
-
-
-def user_name(user: int) -> str:
-    """Return the name of an account, or its number if it has none, as may happen in a container."""
-    try:
-        return pwd.getpwuid(user).pw_name
-    except (KeyError, OverflowError):
-        return str(user)
 
 
 def visible(mask: str) -> list[str]:

@@ -21,7 +21,7 @@ import time
 from collections.abc import Mapping, Sequence
 from typing import Any, BinaryIO
 
-from .files import write_bytes
+from .files import link_or_copy, write_bytes
 from .fingerprint import BLOCK, OURS, block_hashes, version_of, versions, versions_digest
 from .protocol import CopyListing
 from .survey import in_full
@@ -235,24 +235,16 @@ def _link(source: str, path: str, digest: str) -> bool:
         with open(source, "rb") as file:
             if not hashlib.sha256(file.read()).hexdigest().startswith(digest):
                 return False
-        _link_or_copy(source, path)
+        link_or_copy(source, path)
         if source.endswith(".py"):
             compiled = f"__pycache__/{os.path.basename(source)[:-3]}.{sys.implementation.cache_tag}.pyc"
             if os.path.exists(os.path.join(os.path.dirname(source), compiled)):
-                _link_or_copy(*(os.path.join(os.path.dirname(each), compiled) for each in (source, path)))
+                link_or_copy(*(os.path.join(os.path.dirname(each), compiled) for each in (source, path)))
     except OSError:
         with contextlib.suppress(FileNotFoundError):
             os.unlink(path)
         return False
     return True
-
-
-def _link_or_copy(source: str, path: str) -> None:
-    os.makedirs(os.path.dirname(path), exist_ok=True)
-    try:
-        os.link(source, path)
-    except OSError:  # Some file systems have no hard links.
-        shutil.copy2(source, path)
 
 
 def put_in_place(made: str, folder: str) -> None:

@@ -12,7 +12,7 @@ import zlib
 from contextlib import suppress
 from typing import Any, BinaryIO
 
-from .files import answer, has, read
+from .files import answer, has, link_or_copy, read
 from .look import checkpoint_steps
 from .protocol import CHECKPOINTS, PRIVATE
 
@@ -117,7 +117,6 @@ def hold_command(folders: list[str]) -> int:
         shutil.rmtree(os.path.join(folder, HELD), ignore_errors=True)
         names = sorted(name for name in os.listdir(folder) if name == "model.json" or name.endswith(".safetensors"))
         if has(folder, CHECKPOINTS):
-            os.makedirs(os.path.join(folder, HELD, CHECKPOINTS))
             for is_state in (False, True):  # The second listing has all state files of the checkpoints in the first.
                 listed = os.listdir(os.path.join(folder, CHECKPOINTS))
                 names += [os.path.join(CHECKPOINTS, name) for name in listed if name.endswith(".state") == is_state]
@@ -125,18 +124,11 @@ def hold_command(folders: list[str]) -> int:
         for name in names:
             with suppress(FileNotFoundError, IsADirectoryError):
                 if not os.path.basename(name).startswith("."):  # else it is being written
-                    _link_or_copy(os.path.join(folder, name), os.path.join(folder, HELD, name))
+                    link_or_copy(os.path.join(folder, name), os.path.join(folder, HELD, name))
                     held.append(name)
         found[folder] = {"names": held, "shared": _is_shared(folder)}
     answer(found)
     return 0
-
-
-def _link_or_copy(source: str, target: str) -> None:
-    try:
-        os.link(source, target)
-    except OSError:  # Some file systems, such as AFS, have no hard links across folders.
-        shutil.copyfile(source, target)
 
 
 def verify_command(folders: list[str]) -> int:

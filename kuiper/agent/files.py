@@ -4,6 +4,8 @@ from __future__ import annotations
 
 import json
 import os
+import pwd
+import re
 import sys
 import time
 from collections.abc import Iterable, Iterator
@@ -119,6 +121,33 @@ def remove(*path: str) -> None:
     """Remove the file at the joined path, if it exists."""
     if has(*path):  # on a read-only disk, unlink fails even for a missing file
         os.unlink(os.path.join(*path))
+
+
+def link_or_copy(source: str, path: str) -> None:
+    """Make a hard link and its folder. Some file systems have none, and AFS has none across folders."""
+    import shutil  # slow to import, and rarely needed
+
+    os.makedirs(os.path.dirname(path), exist_ok=True)
+    try:
+        os.link(source, path)
+    except OSError:
+        shutil.copy2(source, path)
+
+
+def user_name(user: int | None = None) -> str:
+    """Return the name of an account, by default this one, or its number: a container may not list it."""
+    user = os.getuid() if user is None else user
+    try:
+        return pwd.getpwuid(user).pw_name
+    except (KeyError, OverflowError):
+        return str(user)
+
+
+def expanded(path: str) -> str:
+    """Replace `~`, $HOME and $USER in a path by their values on this machine."""
+    values = {"HOME": os.path.expanduser("~"), "USER": os.environ.get("USER") or user_name()}
+    variable = re.compile(r"\$(?:(HOME|USER)\b|\{(HOME|USER)\})")
+    return os.path.expanduser(variable.sub(lambda found: values[found[1] or found[2]], path))
 
 
 def tail(path: str, size: int = 65536, since: int = 0) -> str:

@@ -8,14 +8,13 @@ from __future__ import annotations
 
 import json
 import os
-import pwd
-import re
 import stat
 import time
 from collections.abc import Mapping, Sequence
 from contextlib import suppress
 from typing import Any
 
+from .files import expanded
 from .fingerprint import File, Late, content_digest, dataset_files, input_digest, input_files, is_data
 from .protocol import Dataset, DatasetOrder, Fingerprint
 
@@ -29,17 +28,6 @@ IN_CONFIG = ("init_from", "topology.path")
 PATH_STARTS = ("/", "~/", "$HOME", "${HOME}")
 EACH = "/*"
 """End of a path in `_files_` that stands for every folder in a folder, such as one per class."""
-
-
-def expanded(path: str) -> str:
-    """Expand ~, $HOME and $USER as kuiper.files.user_paths does for processes on this host."""
-    try:
-        name = pwd.getpwuid(os.getuid()).pw_name
-    except KeyError:  # a container's user may be missing from /etc/passwd
-        name = str(os.getuid())
-    values = {"HOME": os.path.expanduser("~"), "USER": os.environ.get("USER") or name}
-    variable = re.compile(r"\$(?:(HOME|USER)\b|\{(HOME|USER)\})")
-    return os.path.expanduser(variable.sub(lambda found: values[found.group(1) or found.group(2)], path))
 
 
 def paths_of(entry: str | Sequence[str]) -> Sequence[str]:

@@ -13,8 +13,8 @@ from contextlib import suppress
 from importlib.util import find_spec
 from typing import Any
 
-from .cards import Reading, claims, user_name
-from .files import answer, has, read, remove
+from .cards import Reading, claims
+from .files import answer, expanded, has, read, remove, user_name
 from .processes import marked_runs
 from .protocol import DESCRIPTION, Survey, SurveyOrder
 
@@ -96,7 +96,7 @@ def probe(python: str, folder: str, depth: str, *files: str) -> Survey:
         "place": problem,
         "ram": memory_limit(),
         "there": [name for name in files if has(base, name)],
-        "user": user_name(os.getuid()),
+        "user": user_name(),
         "machine": os.uname().machine,
         "cores": os.cpu_count(),
         "runs": sorted(run for run in marked_runs() if not run.startswith(SURVEY)) if thorough else [],
@@ -272,13 +272,7 @@ def _text(path: str) -> str:
 
 def in_full(folder: str) -> str:
     """Expand ~, $HOME and $USER in a path, and resolve links. A relative path starts at the home folder."""
-    home = os.path.expanduser("~")
-    if folder == "~" or folder.startswith("~/"):
-        folder = home + folder[1:]
-    values = {"HOME": home, "USER": os.environ.get("USER") or user_name(os.getuid())}
-    variable = re.compile(r"\$(?:(HOME|USER)\b|\{(HOME|USER)\})")
-    folder = variable.sub(lambda found: values[found.group(1) or found.group(2)], folder)
-    return os.path.realpath(os.path.join(home, folder))
+    return os.path.realpath(os.path.join(os.path.expanduser("~"), expanded(folder)))
 
 
 def _check_folder(folder: str) -> tuple[int, str]:

@@ -12,11 +12,11 @@ from pathlib import Path, PurePosixPath
 from typing import Any
 
 from kuiper._base.secrets import is_secret
+from kuiper.agent.files import user_name
 from kuiper.artifact.aliases import Aliases
 from kuiper.artifact.records import Files, RunRecords
 from kuiper.cluster.files import read_json
 from kuiper.cluster.runs.ledger import read_kept
-from kuiper.files.user_paths import user_name
 
 SECRET = "a secret"
 _ANYONES = {"localhost", "127.0.0.1", "0.0.0.0", "root", "user", "admin", "default", "main", "test", "/tmp"}

@@ -3,33 +3,17 @@
 from __future__ import annotations
 
 import os
-import pwd
-import re
 from pathlib import Path
 
+from kuiper.agent.files import expanded as expanded
 from kuiper.errors import SpecError
 
 DEFAULT_ROOT = "~/.cache/kuiper/data"
-_VARIABLE = re.compile(r"\$(?:(HOME|USER)\b|\{(HOME|USER)\})")
-
-
-def expanded(path: str) -> str:
-    """Replace `~`, $HOME and $USER in a path by their values on this machine."""
-    values = {"HOME": os.path.expanduser("~"), "USER": os.environ.get("USER") or user_name()}
-    return os.path.expanduser(_VARIABLE.sub(lambda found: values[found[1] or found[2]], path))
 
 
 def is_path(name: str) -> bool:
     """Tell a path from the name of a repository on the Hugging Face Hub."""
     return name.startswith(("/", "~", "$", "."))
-
-
-def user_name() -> str:
-    """Return the name of the current user, or the number: /etc/passwd of a container may not list the user."""
-    try:
-        return pwd.getpwuid(os.getuid()).pw_name
-    except KeyError:
-        return str(os.getuid())
 
 
 def data_folder(root: str | None) -> Path:

@@ -9,8 +9,8 @@ import time
 from collections.abc import Mapping
 from contextlib import suppress
 
+from kuiper.agent.files import expanded
 from kuiper.agent.fingerprint import Late, input_files
-from kuiper.agent.inputs import expanded
 from kuiper.results.caveats import DATA_REWRITTEN
 
 _SHARE = 0.01

@@ -16,8 +16,8 @@ from pathlib import Path
 import paramiko
 
 from kuiper.agent import timeouts
+from kuiper.agent.files import user_name
 from kuiper.errors import Unreachable
-from kuiper.files.user_paths import user_name
 from kuiper.spec.address import Address
 
 ASKING = 15.0

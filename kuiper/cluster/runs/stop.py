@@ -10,6 +10,7 @@ from contextlib import suppress
 from dataclasses import replace
 
 from kuiper.agent import timeouts
+from kuiper.agent.files import user_name
 from kuiper.agent.grace import DefaultGrace
 from kuiper.agent.protocol import STOPPED_ELSEWHERE
 from kuiper.cluster.hosts.connect import connect
@@ -94,9 +95,7 @@ def stop_all(jobs: Sequence[Job], grace: float | None = None, deliberate: bool =
 
 def _signed_mark() -> str:
     """Return the script that marks runs as stopped by this user. A run that has already ended gets no name."""
-    from kuiper.agent.cards import user_name
-
-    who = json.dumps({"by": f"{user_name(os.getuid())}@{os.uname().nodename}:{os.getcwd()}"})
+    who = json.dumps({"by": f"{user_name()}@{os.uname().nodename}:{os.getcwd()}"})
     return f"who={shlex.quote(who)}; {MARK}"
 
 
