@@ -108,7 +108,8 @@ def submit(
         ):
             files = queue_files(jobs, hosts)
             for one, config, job in zip(spec.each(), configs, jobs, strict=True):
-                files += job_files(one, config, job, *code[job.job_name], {} if hold else secrets, experiment)
+                text = experiment if one.document.data is spec.document.data else studies.experiment_of(one)
+                files += job_files(one, config, job, *code[job.job_name], {} if hold else secrets, text)
             write_files(files, progress)
         for warning in filter(None, _space_warnings(jobs, configs, hosts)):
             progress(f"warning: {warning}")

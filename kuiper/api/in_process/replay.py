@@ -12,6 +12,7 @@ from typing import Any
 
 from kuiper import registry
 from kuiper.agent import inputs
+from kuiper.agent.files import expanded
 from kuiper.api.in_process import interpreter
 from kuiper.api.in_process.comparison import Comparison, PastTheRecord, Replayed, Tell
 from kuiper.api.in_process.job import module_names, run_here, simulation
@@ -172,7 +173,7 @@ def _announce(result: Replayed, unreachable: Sequence[str], tell: Tell) -> None:
 
 def _missing_input(conf: Mapping[str, Any], error: BaseException) -> SpecError | None:
     """Explain a failure by the files that are absent. This is no check in advance, since a loader may download them."""
-    paths = [inputs.expanded(each["path"]) for each in inputs.sources(conf).values() if each["path"]]
+    paths = [expanded(each["path"]) for each in inputs.sources(conf).values() if each["path"]]
     opened = [str(each.filename) for each in causes(error) if isinstance(each, FileNotFoundError) and each.filename]
     missing = opened[:1] or [path for path in paths if not os.path.exists(path)]
     if not missing or not isinstance(error, Exception) or isinstance(error, KuiperError | BdbQuit):
