@@ -10,7 +10,7 @@ from collections import defaultdict
 from collections.abc import Collection, Iterable, Iterator
 from pathlib import Path
 
-from kuiper.config.modules import parsed
+from kuiper.config.modules import imported_names, parsed
 from kuiper.kinds.private_files import spelled_paths
 
 _TEXTS = (".sh", ".yaml", ".yml")
@@ -61,13 +61,8 @@ class NeededFiles:
             if isinstance(node, ast.Constant) and isinstance(node.value, str):
                 starts = () if os.path.isabs(node.value) else (self._folder, path.parent)  # No copy could serve it.
                 yield from (Path(os.path.normpath(start / node.value)) for start in starts)
-            elif isinstance(node, ast.Import):
-                for alias in node.names:
-                    yield from self._imported(tuple(alias.name.split(".")), path.parent)
-            elif isinstance(node, ast.ImportFrom):
-                package = path.parts[: -node.level] + tuple(node.module.split(".") if node.module else ())
-                for alias in node.names:
-                    yield from self._imported((*package, alias.name), path.parent)
+            for name in imported_names(node, path.parent.parts):
+                yield from self._imported(name, path.parent)
 
     def _imported(self, name: _Parts, beside: Path) -> Iterator[Path]:
         """Yield the files of a module and of the packages above it."""

@@ -16,7 +16,7 @@ from importlib.util import find_spec
 from pathlib import Path
 
 from kuiper._base.user_code import is_own
-from kuiper.config.modules import on_own_path, parsed
+from kuiper.config.modules import imported_names, on_own_path, parsed
 from kuiper.kinds.needed_files import file_names_in
 from kuiper.kinds.project import refuse_large_code
 from kuiper.work.folder import MODULE_SUFFIXES, is_environment
@@ -150,9 +150,5 @@ def imports_in(file: Path, package: Sequence[str] = ()) -> Iterator[tuple[str, i
     except (SyntaxError, ValueError):  # reported by the check of the spec, or by the job
         return
     for node in ast.walk(tree):
-        if isinstance(node, ast.Import):
-            yield from ((alias.name, node.lineno, node in tree.body) for alias in node.names)
-        elif isinstance(node, ast.ImportFrom) and node.level <= len(package):
-            start = [*package[: len(package) + 1 - node.level]] if node.level else []
-            start += [node.module] if node.module else []
-            yield from ((".".join([*start, alias.name]), node.lineno, node in tree.body) for alias in node.names)
+        if isinstance(node, ast.Import) or (isinstance(node, ast.ImportFrom) and node.level <= len(package)):
+            yield from ((".".join(name), node.lineno, node in tree.body) for name in imported_names(node, package))

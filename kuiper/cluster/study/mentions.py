@@ -12,6 +12,8 @@ from functools import lru_cache
 from pathlib import PurePosixPath
 from typing import NamedTuple
 
+from kuiper.config.modules import imported_names
+
 _TEXTS = (".sh", ".yaml", ".yml", ".json", ".toml", ".ini", ".cfg")
 _MAX_TEXT = 1 << 16
 """A longer text is data, such as a vocabulary."""
@@ -40,7 +42,8 @@ def mentions_in(name: str, content: bytes) -> Mentions:
         with suppress(SyntaxError, ValueError):
             nodes = list(_nodes(ast.parse(content)))
             words = frozenset(path for node in nodes for path in _paths(node))
-            return Mentions(words, frozenset(module for node in nodes for module in _imports(node)))
+            names = (name for node in nodes for name in imported_names(node))
+            return Mentions(words, frozenset("/".join(name[: end + 1]) for name in names for end in range(len(name))))
     elif len(content) <= _MAX_TEXT and (name.endswith(_TEXTS) or content.startswith(b"#!")):
         return mentions_in_text(re.sub(r"(?m)(^|\s)#.*", "", content.decode(errors="replace")))
     return Mentions()
@@ -75,14 +78,6 @@ def _paths(node: ast.AST) -> list[str]:
 def _as_path(text: str) -> list[str]:
     """Return the globs that a text may stand for. An unknown first folder may be the project's."""
     return [text, text.removeprefix("*/")] if len(text) < 256 and _MAY_BE_PATH.fullmatch(text) else []
-
-
-def _imports(node: ast.AST) -> Iterator[str]:
-    if isinstance(node, ast.Import | ast.ImportFrom):
-        package = (getattr(node, "module", None) or "").split(".")
-        for alias in node.names:
-            path = PurePosixPath(*package, *alias.name.split("."))
-            yield from map(str, (path, *path.parents[:-1]))
 
 
 @lru_cache(maxsize=4096)
