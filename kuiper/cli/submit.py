@@ -144,8 +144,8 @@ def _start(
     """Start or continue the remaining jobs, and show the progress. Ctrl-C cancels them meanwhile."""
     from kuiper.cluster.runs.start import cancelled_by_signals
     from kuiper.cluster.runs.submits import record_submit
+    from kuiper.cluster.study.rest import submit_rest
     from kuiper.cluster.study.search.submit import submit_search
-    from kuiper.cluster.submit import submit as submit_jobs
     from kuiper.cluster.watch.trial_guard import guarded
     from kuiper.display.progress import progress
 
@@ -159,12 +159,8 @@ def _start(
         try:
             if _is_search(spec):
                 jobs = submit_search(spec, shown, accept_code)
-            elif any(one.interrupted for one in work.found):
-                from kuiper.cluster.study.rest import submit_rest
-
-                jobs = submit_rest(spec, work.found, work.reused, shown)
             else:
-                jobs = submit_jobs(spec, spec.mode == "simulate", shown, work.reused)
+                jobs = submit_rest(spec, work.found, work.reused, shown)
         except KeyboardInterrupt:
             note("the submit was cancelled")
             raise

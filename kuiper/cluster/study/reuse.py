@@ -14,7 +14,6 @@ from typing import TYPE_CHECKING, Any
 
 from kuiper.agent.protocol import RESUME_CHECK
 from kuiper.cluster.files import read_json
-from kuiper.cluster.hosts.parallel import in_parallel
 from kuiper.cluster.launchers.choice import request_of
 from kuiper.cluster.prepare.code import snapshot_of
 from kuiper.cluster.prepare.compose import composed
@@ -22,8 +21,9 @@ from kuiper.cluster.prepare.run_files import setup_keys
 from kuiper.cluster.prepare.used_code import UsedCode
 from kuiper.cluster.runs import ledger, watch
 from kuiper.cluster.runs.fetch import fetch_records, is_remote, missing_results
-from kuiper.cluster.runs.ledger import Job, PlacedProcess, config_of
+from kuiper.cluster.runs.ledger import Job, config_of
 from kuiper.cluster.runs.project import Project
+from kuiper.cluster.runs.run_state import RunState
 from kuiper.cluster.runs.states import JobStatus
 from kuiper.cluster.runs.submits import Reader, readers
 from kuiper.cluster.study.code_changes import CodeChanges
@@ -33,7 +33,6 @@ from kuiper.cluster.study.new_scores import apply_scores, can_read_again, has_ot
 from kuiper.cluster.study.run_index import RunIndex, WantedJob, hashes_today
 from kuiper.compat.changed_defaults import changed_default
 from kuiper.compat.keys import comparable
-from kuiper.errors import HostError
 from kuiper.identity.code_digest import NOT_THE_USERS
 from kuiper.identity.configuration import differing, placement
 from kuiper.identity.environment import drift, environment_of
@@ -209,16 +208,16 @@ def _lost_state(status: JobStatus) -> str:
 
 def _doubt(job: Job) -> str:
     """Return why a run's own code may keep state outside its default checkpoints; "" if all processes rule that out."""
-
-    def of_process(process: PlacedProcess) -> str:
-        try:
-            return str(json.loads(job.host(process).get(job.at(process).folder / RESUME_CHECK))["doubt"])
-        except (HostError, ValueError, KeyError, TypeError):
-            return f"{process.name} has not checked your code"
-
     about = config_of(job)["job"]
     is_checked = about.get("default_checkpoints") and about["allow"] and job.kind.records_lookups
-    return next(filter(None, in_parallel(of_process, job.processes)), "") if is_checked else ""
+    if not is_checked:
+        return ""
+    state = RunState(job.run_dir, job)
+    doubts = (
+        state.json(RESUME_CHECK, one.name).get("doubt", f"{one.name} has not checked your code")
+        for one in job.processes
+    )
+    return next(filter(None, doubts), "")
 
 
 def _other_settings(job: Job, spec: Spec, config: Mapping[str, Any]) -> list[str]:
