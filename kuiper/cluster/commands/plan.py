@@ -26,6 +26,7 @@ from kuiper.cluster.progress import Progress, silent
 from kuiper.cluster.runs import ledger
 from kuiper.cluster.runs.ledger import Job
 from kuiper.cluster.runs.project import Project
+from kuiper.cluster.runs.studies import experiment_of
 from kuiper.config.bounds.privacy import budget
 from kuiper.errors import SpecError
 from kuiper.kinds import kind_of
@@ -108,7 +109,7 @@ def plan(
             "limits": {"duration": spec.limits.duration, "grace": spec.limits.grace},
         })  # fmt: skip
         if not (is_brief and job.position):
-            files = job_files(one, config, job, prepared_hosts, snapshot, values)
+            files = job_files(one, config, job, prepared_hosts, snapshot, values, experiment_of(one))
             hosts = (here | prepared_hosts).items()
             made[-1]["hosts"] = [_on_host(job, prepared, files, there[name]) for name, prepared in hosts]
         if spent := budget(config["conf"]):

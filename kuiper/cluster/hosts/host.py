@@ -30,6 +30,13 @@ class Result:
             raise HostError(f"{failure}: {self.err.strip()[-500:]}", remedy)
         return self
 
+    def answer(self, failure: str, remedy: str = "") -> Any:
+        """Return `json`, or raise HostError with the end of the output if the command has failed or printed none."""
+        with contextlib.suppress(ValueError):
+            if not self.code:
+                return self.json()
+        raise HostError(f"{failure}: {(self.err or self.out).strip()[-300:]}", remedy)
+
     def json(self) -> Any:
         """Parse the last output line that is a JSON object; start-up files may print other lines.
 

@@ -32,10 +32,7 @@ def agent_report(host: Host, folders: Sequence[str]) -> Report:
     facts: dict[str, ProcessFacts] = {}
     for some in in_batches(folders) if folders else ([],):
         result = host.run([host.python, "-I", host.agent, "look", *some], timeouts.ANSWER)
-        try:
-            report: Report = result.checked(f"{host.name}: the agent cannot look").json()
-        except ValueError:
-            raise HostError(f"{host.name}: the agent's answer cannot be read: {result.out.strip()[-200:]!r}") from None
+        report: Report = result.answer(f"{host.name}: the agent cannot look")
         facts |= report["folders"]
     return {**report, "folders": facts}
 

@@ -98,7 +98,7 @@ def job_files(
     hosts: Mapping[str, PreparedHost],
     snapshot: Snapshot,
     secrets: Mapping[str, str],
-    experiment: str = "",
+    experiment: str,
 ) -> list[File]:
     """List every file that a new job needs on any host.
 

@@ -361,11 +361,9 @@ def _ask_dataset(spec: Spec, order: DatasetOrder, host: tuple[str, str]) -> Data
         done = ask_after_setup(
             spec, connect(spec.address(name, python=python)), ["datasets", json.dumps(order)], SECONDS
         )
-        said: Dataset = done.json()
+        said: Dataset = done.answer("the search for it failed")
     except HostError as error:
         return error.message.removeprefix(f"{name}: ")
-    except ValueError:
-        return f"the search for it failed: {(done.err or done.out).strip()[-300:]}"
     return said
 
 

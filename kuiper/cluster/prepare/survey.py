@@ -12,7 +12,6 @@ import secrets
 import sys
 import time
 from collections.abc import Iterable, Sequence
-from contextlib import suppress
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
@@ -236,11 +235,7 @@ def ask(host: Host, words: Sequence[str], doing: str, timeout: float = ASK_TIMEO
         HostError: it failed.
     """
     done = host.run([host.python, "-I", *carried(words)], timeout, **more)
-    with suppress(ValueError):
-        if not done.code:
-            return done.json()
-    said = (done.err or done.out).strip()[-300:]
-    raise HostError(f"{host.name}: cannot {doing}: {said}", "check that path, its permissions and its free space there")
+    return done.answer(f"{host.name}: cannot {doing}", "check that path, its permissions and its free space there")
 
 
 def ask_after_setup(spec: Spec, host: Host, words: Sequence[str], seconds: float) -> Result:

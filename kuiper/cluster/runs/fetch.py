@@ -6,7 +6,7 @@ import base64
 import json
 import zlib
 from collections.abc import Iterator, Mapping, Sequence
-from contextlib import contextmanager, suppress
+from contextlib import contextmanager
 from pathlib import Path
 from typing import Any, NamedTuple
 
@@ -21,7 +21,7 @@ from kuiper.cluster.runs import ledger
 from kuiper.cluster.runs.ledger import Job, folders_by_address
 from kuiper.cluster.runs.states import JobStatus, State
 from kuiper.cluster.runs.watch import Seen, copied_evaluation, has_only_copy, has_results, is_complete_copy, observe
-from kuiper.errors import HostError, KuiperError
+from kuiper.errors import KuiperError
 from kuiper.spec.address import Address
 from kuiper.spec.hostnames import LOCAL
 
@@ -66,10 +66,7 @@ def ask_agent(address: Address, command: str, words: Sequence[str]) -> dict[str,
     """
     host = connect(address)
     done = host.run([host.python, "-I", host.agent, command, *words], timeouts.FETCH)
-    with suppress(ValueError):
-        if not done.code:
-            return dict(done.json())
-    raise HostError(f"{host.name}: the agent cannot read the run: {(done.err or done.out).strip()[-300:]}", "")
+    return dict(done.answer(f"{host.name}: the agent cannot read the run"))
 
 
 def is_remote(job: Job) -> bool:

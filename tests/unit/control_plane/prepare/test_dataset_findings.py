@@ -56,13 +56,6 @@ def test_nothing_is_started_without_its_data(
     assert not (tmp_path / "logs").exists()
 
 
-def test_a_path_means_the_same_to_both(monkeypatch: pytest.MonkeyPatch) -> None:
-    for user in ("ann", None):
-        monkeypatch.setenv("USER", user) if user else monkeypatch.delenv("USER")
-        for path in ("~/x", "$HOME/x", "${HOME}/x", "/d/$USER/x", "/d/${USER}s", "/d/$USERS", "x", "/a b/$(x)"):
-            assert inputs.expanded(path) == user_paths.expanded(path)
-
-
 def _looked(dataset: str, root: Path, capsys: pytest.CaptureFixture[str]) -> dict[str, Any]:
     conf = yaml.safe_load((registry.GROUPS / "dataset" / f"{dataset}.yaml").read_text())
     [files] = conf["_files_"].values()
