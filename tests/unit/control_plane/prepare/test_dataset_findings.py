@@ -19,7 +19,6 @@ from kuiper.config.load import load
 from kuiper.data.datasets.image_folder import IMAGES, image_folder
 from kuiper.data.digest import digests
 from kuiper.errors import HostError
-from kuiper.files import user_paths
 
 CONF = {"algorithm": "parameter_server", "num_workers": 2, "model": "softmax", "steps": 1}
 
