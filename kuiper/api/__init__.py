@@ -183,7 +183,6 @@ def submit(spec: Spec, simulate: bool = False) -> Submitted:
     from kuiper.cluster.study.rest import submit_rest
     from kuiper.cluster.study.search.submit import submit_search
     from kuiper.cluster.study.wandb_group import record_missing_runs
-    from kuiper.cluster.submit import submit as submit_jobs
     from kuiper.cluster.watch.background import start_watcher
     from kuiper.cluster.watch.trial_guard import await_cancelled, guarded
     from kuiper.display.dashboards import missing_run_lines
@@ -193,7 +192,7 @@ def submit(spec: Spec, simulate: bool = False) -> Submitted:
     await_cancelled(whole, trial)
     with guarded(whole, trial), cancelled_by_signals():
         if whole.study is None and not reuse.has_edited_scores(whole):
-            jobs = submit_jobs(whole, simulate, _warn)
+            jobs = submit_rest(whole, (), {}, _warn)
         elif whole.study and whole.study.search:
             jobs = submit_search(whole, _warn)
         else:

@@ -12,11 +12,11 @@ from kuiper.cluster.files import read_json
 from kuiper.cluster.runs.fetch import is_remote
 from kuiper.cluster.runs.ledger import Job, config_of
 from kuiper.cluster.runs.states import JobStatus, State
-from kuiper.cluster.runs.written import WORK, WRITTEN
 from kuiper.display.called import program
 from kuiper.display.output import short
 from kuiper.errors import Cause
 from kuiper.results.notes import first_few
+from kuiper.work.folder import WORK, WRITTEN
 
 OUTPUT_INTERVAL = 10.0
 """Seconds between two last lines of output in `--follow`."""

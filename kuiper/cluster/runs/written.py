@@ -13,8 +13,7 @@ from kuiper.cluster.files import make_folder
 from kuiper.cluster.runs.fetch import ask_agent
 from kuiper.cluster.runs.ledger import HostRun, Job
 from kuiper.errors import HostError
-from kuiper.work.folder import WORK as WORK
-from kuiper.work.folder import WRITTEN as WRITTEN
+from kuiper.work.folder import WORK, WRITTEN
 
 if TYPE_CHECKING:
     from kuiper.cluster.hosts.host import Host

@@ -119,6 +119,17 @@ def test_data_is_linked_and_counts_if_the_job_read_it(tmp_path):
     assert read_sum(submitted(spec)[0]) == 5
 
 
+def test_a_run_that_continued_on_edited_data_is_not_reused(tmp_path):
+    write_files(tmp_path, {"data/n": "1"})
+    spec = repository(tmp_path, {"reads": ["data:n"]}, {"rounds": 2, "checkpoint_interval": 1}, data=["data"], study={"grid": {"seed": [1]}})
+    [job] = submitted(spec)
+    before = json.loads(Path(job["run_dir"], "ps/inputs.json").read_text())["data.data"]
+    write_files(tmp_path, {"data/more": "2"})
+    output("resume", "job", "-o", "rounds=3", "--follow")
+    assert json.loads(Path(job["run_dir"], "ps/inputs.json").read_text())["data.data"] == before
+    assert "data (changed)" in output("plan", spec, "-o", "rounds=3")
+
+
 def test_a_path_outside_the_copy_fails_with_the_line_that_shares_it(tmp_path):
     write_files(tmp_path, {"shared/m": "2"})
     spec = repository(tmp_path / "project", {"reads": ["..:shared:m"]})
