@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
+import dis
 from collections.abc import Iterator
+from functools import cache, cached_property
 from typing import Any
 
 import numpy as np
@@ -50,7 +52,28 @@ def refuse_changes() -> None:
 
 def _marks(samples: Located) -> dict[tuple[int, str], Any]:
     layers = _layers(samples.dataset, samples.indices)
-    return {(id(each), name): _mark(value, rows) for each, rows in layers for name, value in contents(each)}
+    return {(id(each), name): _mark(value, rows) for each, rows in layers for name, value in _watched(each)}
+
+
+def _watched(dataset: Any) -> list[tuple[str, Any]]:
+    """Return the usual contents of a Dataset, and its other arrays unless reading may fill them as a cache."""
+    others = {} if _may_store(type(dataset)) else getattr(dataset, "__dict__", {})
+    return [*contents(dataset), *(pair for pair in others.items() if isinstance(pair[1], Tensor | np.ndarray))]
+
+
+@cache
+def _may_store(kind: type) -> bool:
+    """Return True if reading a sample runs a method that assigns an attribute or an item."""
+    names = ["__getitem__", "__getitems__"]
+    for name in names:  # It grows by the names that these methods use.
+        member = getattr(kind, name, None)
+        if isinstance(member, property | cached_property) or hasattr(member, "__wrapped__"):
+            return True
+        if code := getattr(member, "__code__", None):
+            if any(each.opname in ("STORE_ATTR", "STORE_SUBSCR") for each in dis.get_instructions(code)):
+                return True
+            names += set(code.co_names).difference(names)
+    return False
 
 
 def _layers(dataset: Any, rows: np.ndarray | None) -> Iterator[tuple[Any, np.ndarray | None]]:

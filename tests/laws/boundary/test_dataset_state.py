@@ -1,0 +1,59 @@
+"""A call may fill a Dataset's cache, but may keep no state in its other arrays, which trial calls would advance."""
+
+import pytest
+import torch
+from torch.nn.functional import cross_entropy
+
+from kuiper.errors import JobFailed
+from tests.support.jobs import events
+from tests.support.simulating import simulate, ungrouped
+
+
+class Samples(torch.utils.data.Dataset):
+    def __init__(self):
+        self.data, self.targets, self.visits = torch.randn(40, 4), torch.arange(40) % 2, torch.zeros(40)
+
+    def __len__(self):
+        return 40
+
+    def __getitem__(self, index):
+        return self.data[index], self.targets[index]
+
+
+class Caching(Samples):
+    def __getitem__(self, index):
+        return self._load(index), self.targets[index]
+
+    def _load(self, index):
+        self.visits[index] = 1
+        return self.data[index]
+
+
+def data(caches):
+    return (Caching if caches else Samples)(), Samples()
+
+
+def update(model, batches, optimizer, local_data, counts):
+    x, y = next(iter(torch.utils.data.DataLoader(local_data, 8)))
+    optimizer.zero_grad()
+    cross_entropy(model(x), y).backward()
+    optimizer.step()
+    if counts:
+        local_data.dataset.visits[local_data.indices] += 1
+
+
+def run(folder, caches, counts):
+    conf = {"algorithm": "fedavg", "num_workers": 2, "rounds": 2, "model": "softmax", "task": "classification", "batch_size": 8,
+            "dataset": {"_target_": f"{__name__}.data", "caches": caches}, "local_update": {"_target_": f"{__name__}.update", "counts": counts}}
+    with ungrouped():
+        return simulate(folder, conf, allow=[__name__])
+
+
+def test_state_in_an_array_of_the_dataset_stops_the_job(tmp_path):
+    with pytest.raises(JobFailed, match="changes `visits`"):
+        run(tmp_path, caches=False, counts=True)
+
+
+@pytest.mark.parametrize("caches", [False, True])
+def test_reading_may_fill_a_cache(caches, tmp_path):
+    assert events(run(tmp_path, caches, counts=False), "evaluation")[-1]["step"] == 2
