@@ -5,7 +5,7 @@ from __future__ import annotations
 import math
 import os
 import re
-from collections.abc import Collection, Mapping
+from collections.abc import Collection, Iterable, Mapping
 from typing import Any
 
 from kuiper import registry
@@ -47,36 +47,28 @@ def is_kuipers(job_conf: Any) -> bool:
 
 
 def translate(
-    document: Document,
-    names: Mapping[str, Collection[str]],
-    options: Collection[str] = (),
-    dialect: Dialect | None = None,
+    document: Document, names: Mapping[str, Collection[str]], overridden: Mapping[str, Any], dialect: Dialect
 ) -> tuple[list[str], set[str]]:
     """Replace Kuiper's keys in job_conf, which is a mapping by now, by ours.
 
     Args:
         document: its data and locations are changed, and what is wrong is added to its problems.
         names: group -> the choices that there are.
-        options: `key=value` of the command line, which will be laid over the result.
-        dialect: by default that of the document.
+        overridden: our key -> the list of values that the command line will give it in the result.
 
     Returns:
         A line for each key that was renamed and for each remaining difference; and the groups that are missing now
         because what Kuiper's key chose is not there.
     """
-    work = _Translator(
-        document, names, _replaced(options, document.data.get("study")), dialect or dialect_of(document.data)
-    )
+    work = _Translator(document, names, {**_axes(document.data.get("study")), **overridden}, dialect)
     work.run()
     return sorted(work.notes, key=_line), work.unresolved
 
 
-def _replaced(options: Collection[str], study: Any) -> set[str]:
-    """Return the keys of job_conf that options and the axes of a study set."""
-    keys = {option.partition("=")[0].strip().removeprefix("job_conf.") for option in options}
-    for block in ("grid", "together") if isinstance(study, dict) else ():
-        keys |= {key for axes in registry.as_list(study.get(block)) if isinstance(axes, dict) for key in axes}
-    return keys
+def _axes(study: Any) -> dict[str, Any]:
+    """Return the values of each axis of a study."""
+    blocks = [study.get("grid"), *registry.as_list(study.get("together"))] if isinstance(study, dict) else []
+    return {key: values for axes in blocks if isinstance(axes, dict) for key, values in axes.items()}
 
 
 def dialect_of(data: Mapping[str, Any]) -> Dialect:
@@ -87,10 +79,11 @@ def dialect_of(data: Mapping[str, Any]) -> Dialect:
 
 class _Translator:
     def __init__(
-        self, document: Document, names: Mapping[str, Collection[str]], replaced: set[str], dialect: Dialect
+        self, document: Document, names: Mapping[str, Collection[str]], replaced: Mapping[str, Any], dialect: Dialect
     ) -> None:
         self.document = document
         self.names = names
+        self.replaced = {key: registry.as_list(values) for key, values in replaced.items()}
         self.theirs: dict[str, Any] = document.data["job_conf"]
         self.dialect = dialect
         given = self.theirs | document.data
@@ -159,7 +152,7 @@ class _Translator:
             self.choice(name, key, meant)
         elif group == "partition" and self.chosen(group) == "natural" and "partition" not in self.theirs:
             self.note(name, "no effect, the sizes of the clients are not known before the data is read")
-        elif key.of and group not in self.unresolved and self.chosen(group) not in key.of:
+        elif key.of and group not in self.unresolved and not self.has_choice(group, key.of):
             self.note(name, f"no effect, {group} is {self.chosen(group) or registry.default(registry.table(group))}")
         elif group not in self.unresolved:
             self.parameter(name, key, meant)
@@ -212,7 +205,9 @@ class _Translator:
             if other and to != key.to:
                 self.note(name, f"no effect, {other} says when the server steps")
                 return
-        self.set(name, to, self.fraction(key, value) if key.over else value)
+        if to == "schedule.floor":
+            value = self.floor(name, value)
+        self.set(name, to, value)
 
     def set(self, name: str, to: str, value: Any) -> None:
         """Give our key the value and the location of theirs."""
@@ -247,12 +242,25 @@ class _Translator:
             return value.replace("$", "")
         return FEDSCALE_HOME.sub(lambda _: folder, value)
 
-    def fraction(self, key: KuiperKey, value: Any) -> Any:
-        """The value over that of `key.over`; as it is, for others to complain of, if one is no number."""
-        of = self.theirs.get(key.over, self.dialect.parameters["sgd"]["lr"])
-        if any(schema.check(schema.Key("float", above=0), number)[1] for number in (value, of)):
-            return value
-        return value / of
+    def floor(self, name: str, least: Any) -> Any:
+        """Return the least rate as a fraction of the first; unchanged, for others to report, if one is no number."""
+        rate, *others = self.rates() or [self.dialect.parameters["sgd"]["lr"]]
+        if others:
+            remedy = "sweep `learning_rate` on the command line, or write the fraction `schedule.floor` instead"
+            self.problem(name, "is a fraction of optimizer.lr here, which has several values", remedy)
+        if any(schema.check(schema.Key("float", above=0), number)[1] for number in (least, rate)):
+            return least
+        return least / rate
+
+    def rates(self) -> list[Any]:
+        """Return the learning rates that overrides and axes set, or else the file."""
+        written = [self.theirs[name] for name in ("learning_rate", "optimizer.lr") if name in self.theirs]
+        overridden = self.replaced.get("optimizer.lr") or _rates_in(self.replaced.get("optimizer", ()))
+        return overridden or written[:1] or _rates_in([self.theirs.get("optimizer")])
+
+    def has_choice(self, group: str, among: Collection[str]) -> bool:
+        """Return True if the file, an override or an axis makes one of these choices."""
+        return any(choice in among for choice in (self.chosen(group), *self.replaced.get(group, ())))
 
     def chosen(self, group: str) -> str:
         """The choice of a group by now, by default Kuiper's; "" where it says nothing of it."""
@@ -276,7 +284,8 @@ class _Translator:
             found |= {f"{group}.{name}": value for name, value in parameters.items() if name in unset}
         if "clients_per_round" in algorithm:
             found["algorithm.clients_per_round"] = self.processes()
-        rate = self.ours.get("optimizer.lr", found.get("optimizer.lr"))
+        rates = self.rates()
+        rate = rates[0] if len(rates) == 1 else self.ours.get("optimizer.lr", found.get("optimizer.lr"))
         if isinstance(rate, int | float) and rate > self.dialect.min_rate and self.chosen("schedule") == "step":
             found["schedule.floor"] = self.dialect.min_rate / rate
         added = []
@@ -397,6 +406,12 @@ class _Translator:
 
     def problem(self, name: str, message: str, remedy: str) -> None:
         self.document.problems.append(Problem(self.location(name), f"job_conf.{name}", message, remedy))
+
+
+def _rates_in(optimizers: Iterable[Any]) -> list[Any]:
+    """Return the `lr` of each optimizer that is written with one."""
+    mappings = [each for each in optimizers if isinstance(each, dict)]
+    return [each["lr"] for one in mappings for each in (one, *one.values()) if isinstance(each, dict) and "lr" in each]
 
 
 def _line(note: str) -> float:

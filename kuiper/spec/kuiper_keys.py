@@ -20,7 +20,6 @@ class KuiperKey:
             them must be the name of one here.
         only: the values that it can have here; empty: any.
         of: the choices that it is a parameter of; empty: whatever is chosen. With another one it has no effect.
-        over: the key of theirs whose value it is divided by: ours is a fraction of that.
         file_of: the choice of the group `to` that reads the file which it names.
         implies: (group, choice) that a file with this key chooses, unless it names another.
         says: what else the user should know; where `to` is empty, why it changes nothing.
@@ -31,7 +30,6 @@ class KuiperKey:
     values: Mapping[Any, Any] = field(default_factory=dict)
     only: tuple[Any, ...] = ()
     of: tuple[str, ...] = ()
-    over: str = ""
     file_of: str = ""
     implies: tuple[str, str] | None = None
     says: str = ""
@@ -171,7 +169,7 @@ OORT_KEYS: dict[str, KuiperKey] = {
     "decay_factor": KuiperKey("schedule.factor", of=("step",)),
     "decay_epoch": KuiperKey("schedule.every", of=("step",)),
     "decay_round": KuiperKey("schedule.every", of=("step",)),
-    "min_learning_rate": KuiperKey("schedule.floor", of=("step",), over="learning_rate"),
+    "min_learning_rate": KuiperKey("schedule.floor", of=("step",)),
     "sample_seed": KuiperKey("seed"),
     "to_device": KuiperKey("worker_ips", only=("cpu", "cuda"), remedy="write cpu, or cuda"),
     "use_cuda": KuiperKey("worker_ips", only=(*YES, *NO), remedy="write True or False"),

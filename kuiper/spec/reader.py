@@ -174,12 +174,15 @@ class _Reader:
     ) -> list[Edit]:
         """Translate a file of Kuiper's after making the `early` edits in it; return the edits that remain."""
         dialect = kuiper_conf.dialect_of(self.document.data)  # An override does not change whose defaults apply.
-        for edit in early:
+        replaced: dict[str, Any] = {}
+        for edit in edits:
             one = replace(edit, value=selected[edit.key], is_sweep=False) if edit.key in selected else edit
-            with self.collecting():
-                if not one.is_sweep:
+            if edit in early and not one.is_sweep:
+                replaced.pop(dialect.keys[edit.path[-1]].to, None)
+                with self.collecting():
                     kuiper_overrides.write(one, self.document, dialect, choices)
-        replaced = [edit.key for edit in edits if edit.prefix != "~" and edit not in early]
+            elif edit not in early and edit.prefix != "~":
+                replaced[edit.key.removeprefix("job_conf.")] = edit.value if edit.is_sweep else [edit.value]
         notes, self.unresolved = kuiper_conf.translate(self.document, choices(), replaced, dialect)
         self.notes += notes
         self.translation = [line for line in notes if not line.startswith("warning: ")]

@@ -82,3 +82,28 @@ def test_only_warnings_are_kept_beside_the_one_line_on_the_translation():
 def test_the_one_line_on_the_translation_names_the_keys_without_effect():
     [summary] = read(FILE | {"proxy_mu": 0.5}).brief_notes
     assert "no effect: proxy_mu" in summary and "learning_rate" not in summary
+
+
+@pytest.mark.parametrize("word, group, choice, parameter", [
+    ("proxy_mu", "algorithm", "fedprox", "proximal_mu"), ("round_penalty", "selector", "kuiper", "alpha"),
+    ("yogi_eta", "server_optimizer", "fedyogi_oort", "lr"),
+])
+def test_a_choice_in_our_keys_gets_the_parameters_of_the_file(word, group, choice, parameter):
+    file = FILE | {"sample_mode": "random", word: 0.75}
+    [conf] = confs(file, arguments=[f"{group}={choice}"])
+    assert (conf[group]["_name_"], conf[group][parameter]) == (choice, 0.75)
+    assert "no effect" not in read(file, arguments=[f"{group}={choice}"]).brief_notes[0]
+
+
+@pytest.mark.parametrize("arguments", [
+    ["learning_rate=0.5"], ["optimizer.lr=0.5"], ["optimizer={sgd:{lr:0.5}}"], ["optimizer.lr=2", "learning_rate=0.5"],
+])
+@pytest.mark.parametrize("more, least", [({"min_learning_rate": 0.01}, 0.01), ({}, 1e-4)])
+def test_the_least_rate_does_not_follow_an_overridden_rate(arguments, more, least):
+    [conf] = confs(FILE | more, arguments=arguments)
+    assert (conf["optimizer"]["lr"], 0.5 * conf["schedule"]["floor"]) == pytest.approx((0.5, least))
+
+
+def test_a_least_rate_needs_a_sweep_in_their_keys():
+    with pytest.raises(SpecError, match="(?s)min_learning_rate.*optimizer.lr.*`learning_rate`"):
+        read(FILE | {"min_learning_rate": 0.01}, axes=["optimizer.lr=0.1,0.2"])
