@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from pathlib import Path
 from typing import TYPE_CHECKING
 
 from kuiper.cli.options import Allow, AsJson, Follow, JobKey, QuietRun, Verbose
@@ -49,7 +50,7 @@ def _runs_to_retry(word: str) -> list[Job]:
 
     found = ledger.find(key := as_name(word))
     name = select(word).name if is_spec_file(word) else key
-    if "/" in name or found[0].is_from_artifact:
+    if ("/" in name and Path(name).exists()) or found[0].is_from_artifact:
         return found
     reused = [job for job in found if name not in (job.job_name, job.series, job.run_id)]
     replaced = [job for job in reused if ledger.of_names([job.job_name], job.project)[-1].spec_hash != job.spec_hash]

@@ -181,6 +181,8 @@ def test_clean_keeps_the_runs_that_the_same_file_shows_under_another_name(kuiper
     write("c.yml", 0.01, seed=[1, 2])
     kuiper("submit c.yml -o job_name=pilot -o seed=[1,3] --follow")
     kuiper("submit c.yml --follow")
+    assert shown(kuiper, "demo/seed=1")[0]["job_name"] == "pilot/seed=1"
+    assert "reused" in kuiper("clean demo/seed=1 --yes", code=2).err
     assert "demo of c.yml also shows" in kuiper("clean pilot --yes").err
     assert settings(kuiper, "demo") == [(0.01, 1), (0.01, 2)] and len(ledger.jobs()) == 2
 
