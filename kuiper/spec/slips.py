@@ -88,7 +88,8 @@ def _candidates(kind: str, value: Any) -> Iterator[Any]:
     elif isinstance(value, bool):
         yield from (str(value).lower(), None if value is False else value)
     elif isinstance(value, int | float) and abs(value) < 1e18:
-        yield int(value) if value == int(value) else value
+        if value == int(value) != 1:  # 1.0 may be a share, which means all
+            yield int(value)
         if abs(value) > 1:  # a part, in percent
             yield value / 100
         yield from (str(value), f"{value}-{value}", [value])

@@ -136,6 +136,8 @@ def test_ways_to_set_a_parameter(job, form):
         ({"model": ["mlp"]}, "model", "must be a choice"),
         ({"aggregator": "mlti_krum"}, "aggregator", "multi_krum"),
         ({"aggregator": {"medain": {"convention": "lower"}}}, "aggregator", "did you mean 'median'?"),
+        ({"algorithm": "fedavgm"}, "algorithm", "`server_optimizer: fedavgm`"),
+        ({"optimizer": "fedadam"}, "optimizer", "`server_optimizer: fedadam`"),
         ({"aggregator": "../../x"}, "aggregator", "no such aggregator"),
         ({"aggregator": "median,average"}, "aggregator", "no such aggregator"),
         ({"aggregator": {"median": {}, "m": 1}}, "aggregator", "below the choice"),

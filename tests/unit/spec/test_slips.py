@@ -43,7 +43,7 @@ def test_what_was_meant_is_said_and_would_do(key: Key, value: object, says: str)
 
 
 @pytest.mark.parametrize(("key", "value"), [
-    (SEED, "3-1"), (SEED, "1-100000"), (SEED, "a-c"), (SEED, {"a": 1}), (INT, "1-3"), (INT, "ten"), (INT, -1), (INT, 1.5), (FLOAT, "nan"), (FLOAT, "x,y"), (FLOAT, "1/0"), (INT, "9" * 5000),
+    (SEED, "3-1"), (SEED, "1-100000"), (SEED, "a-c"), (SEED, {"a": 1}), (INT, "1-3"), (INT, "ten"), (INT, -1), (INT, 1.5), (INT, 1.0), (FLOAT, "nan"), (FLOAT, "x,y"), (FLOAT, "1/0"), (INT, "9" * 5000),
     (schema.LIMITS["duration"], "soon"), (COUNTS, "a b"), (schema.VALUES["seed"], "-"), (INT, ""), (FLOAT, True),
     (Key("list"), "[a"), (Key("list"), "localhost:0"), (Key("list"), "localhost:two"), (Key("list"), "a, b:0"), (schema.VALUES["validation"], 0.999), (schema.VALUES["validation"], 1.0),
 ])  # fmt: skip
