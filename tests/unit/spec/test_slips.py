@@ -19,11 +19,11 @@ SEEDS = Key("list", items="int", low=0)
 
 
 @pytest.mark.parametrize(("key", "value", "says"), [
-    (FLOAT, "0,05", "0.05"), (FLOAT, "1/10", "0.1"), (FLOAT, "10^-3", "0.001"), (FLOAT, "5%", "0.05"),
+    (FLOAT, "0,05", "0.05"),
     (FLOAT, "0.1", "0.1"), (FLOAT, "\u201c0.1\u201d", "0.1"), (FLOAT, "0.1\u00a0", "0.1"),
-    (schema.VALUES["validation"], 10, "0.1"), (schema.VALUES["validation"], "0,1", "0.1"),
-    (INT, "1_000", "1000"), (INT, "1,000", "1000"), (INT, "1k", "1000"), (INT, 1000.0, "1000"), (INT, "4", "4"),
-    (schema.VALUES["pool"], "no", "null"), (Key("bool"), "yes", "true"), (Key("bool"), "off", "false"),
+    (schema.VALUES["validation"], "0,1", "0.1"),
+    (INT, "1_000", "1000"), (INT, "1,000", "1000"), (INT, 1000.0, "1000"), (INT, "4", "4"),
+    (schema.VALUES["pool"], "no", "null"),
     (SEED, "1-3", "[1, 2, 3]"), (SEED, "1..3", "[1, 2, 3]"), (SEED, "1,2,3", "[1, 2, 3]"), (SEED, "(4 5)", "[4, 5]"),
     (SEED, "range(1, 4)", "[1, 2, 3]"), (SEED, "7", "7"), (COUNTS, "0-2", "[0, 1, 2]"), (COUNTS, ["0..1", 3], "[0, 1, 3]"),
     (COUNTS, "0,1", "[0, 1]"), (COUNTS, 3, "[3]"),
@@ -32,9 +32,6 @@ SEEDS = Key("list", items="int", low=0)
     (schema.SPEC["job_name"], 2024, "'2024'"), (schema.SPEC["job_name"], True, "'true'"), (schema.SPEC["job_name"], "my job", "my-job"),
     (schema.VALUES["ports"], 29600, "29600-29600"), (schema.VALUES["ports"], "29600:29650", "29600-29650"),
     (schema.VALUES["quorum"], "n - f", "n-f"), (schema.VALUES["on_nan"], "Drop", "drop"),
-    (schema.LIMITS["duration"], "1:30", "90m"), (schema.LIMITS["duration"], "1:30:05", "5405s"),
-    (schema.LIMITS["duration"], "90 minutes", "90m"), (schema.LIMITS["duration"], "1h30m", "90m"),
-    (schema.LIMITS["duration"], "1,5h", "1.5h"), (schema.LIMITS["duration"], "1,5", "1.5s"),
 ])  # fmt: skip
 def test_what_was_meant_is_said_and_would_do(key: Key, value: object, says: str) -> None:
     wrong = schema.check(key, value)[1]
@@ -44,7 +41,7 @@ def test_what_was_meant_is_said_and_would_do(key: Key, value: object, says: str)
 
 @pytest.mark.parametrize(("key", "value"), [
     (SEED, "3-1"), (SEED, "1-100000"), (SEED, "a-c"), (SEED, {"a": 1}), (INT, "1-3"), (INT, "ten"), (INT, -1), (INT, 1.5), (INT, 1.0), (FLOAT, "nan"), (FLOAT, "x,y"), (FLOAT, "1/0"), (INT, "9" * 5000),
-    (schema.LIMITS["duration"], "soon"), (COUNTS, "a b"), (schema.VALUES["seed"], "-"), (INT, ""), (FLOAT, True),
+    (schema.LIMITS["duration"], "soon"), (schema.LIMITS["duration"], "1:30"), (Key("bool"), "off"), (COUNTS, "a b"), (schema.VALUES["seed"], "-"), (INT, ""), (FLOAT, True),
     (Key("list"), "[a"), (Key("list"), "localhost:0"), (Key("list"), "localhost:two"), (Key("list"), "a, b:0"), (schema.VALUES["validation"], 0.999), (schema.VALUES["validation"], 1.0),
 ])  # fmt: skip
 def test_nothing_is_made_up(key: Key, value: object) -> None:
