@@ -12,9 +12,9 @@ from pathlib import Path
 from typing import Any
 
 from kuiper.cluster.runs.run_state import RunState
-from kuiper.cluster.runs.states import parse_events
 from kuiper.files import plain_pickle
 from kuiper.record.perf import scores_by_name
+from kuiper.record.trackers.points import GrowingEvents
 
 Tell = Callable[[str], None]
 _NOT_SCORES = {"step", "time", "clock", "train_clock"}
@@ -88,7 +88,7 @@ class Comparison(logging.Handler):
         super().__init__()
         conf = config["conf"]
         has_same_clock = config["job"]["mode"] == "simulate" and conf["clock"] == "virtual"
-        self._metrics, self._result, self._tell, self._offset = metrics, result, tell, 0
+        self._events, self._result, self._tell = GrowingEvents(metrics), result, tell
         self._is_bounded, self._ignored = until is not None, _NOT_SCORES - {"clock"} if has_same_clock else _NOT_SCORES
         self._data = state.events("start")[0].get("data")
         self._last = max((event["step"] for event in state.events("step")), default=0)
@@ -106,10 +106,7 @@ class Comparison(logging.Handler):
     def emit(self, record: logging.LogRecord) -> None:
         if record.levelno >= logging.WARNING:
             self._tell(f"warning: {record.getMessage()}")
-        with open(self._metrics, "rb") as file:
-            file.seek(self._offset)
-            text, self._offset = file.read().decode(errors="replace"), file.tell()
-        for event in parse_events(text):
+        for event in self._events.new():
             if event["event"] == "start" and self._data not in (None, event["data"]):
                 self._result.caveats.append("it read other data")
                 self._tell("equal results cannot be expected: it read other data")

@@ -28,13 +28,13 @@ from kuiper.cluster.prepare.own_modules import imported_packages
 from kuiper.cluster.progress import Progress, silent
 from kuiper.cluster.runs.ledger import Job
 from kuiper.cluster.runs.start import rollback_on_failure
-from kuiper.cluster.runs.states import parse_events
 from kuiper.cluster.submit import submit
 from kuiper.display.follow import Lines
 from kuiper.display.log_warnings import LogWarnings
 from kuiper.errors import UsageError, ungrouped
 from kuiper.identity.used_files import recording_used_files
 from kuiper.record.log import bunyan_handler, messages_to
+from kuiper.record.trackers.points import GrowingEvents
 from kuiper.run import read_config, report_error
 
 if TYPE_CHECKING:
@@ -234,15 +234,11 @@ class _Console(logging.Handler):
 
     def __init__(self, job: Job) -> None:
         super().__init__()
-        self._metrics = job.at(job.processes[0]).metrics
-        self._warnings, self._lines, self._offset = LogWarnings(job), Lines(), 0
+        self._events = GrowingEvents(_folder(job) / "metrics.jsonl")
+        self._warnings, self._lines = LogWarnings(job), Lines()
 
     def emit(self, record: logging.LogRecord) -> None:
         for line in self._warnings.new():
             self._lines.warn(line)
-        if self._metrics.exists():
-            with open(self._metrics, "rb") as file:
-                file.seek(self._offset)
-                text, self._offset = file.read().decode(errors="replace"), file.tell()
-            for event in parse_events(text):
-                self._lines.show(event)
+        for event in self._events.new():
+            self._lines.show(event)

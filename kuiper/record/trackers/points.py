@@ -29,7 +29,7 @@ class Point(NamedTuple):
     time: float
 
 
-class _Events:
+class GrowingEvents:
     """Reads the whole lines of a growing metrics.jsonl. After a rollback has rewritten it, it starts again."""
 
     def __init__(self, path: Path) -> None:
@@ -59,7 +59,7 @@ class _Worker:
 
     def __init__(self, folder: Path) -> None:
         self.folder = folder
-        self._events = _Events(folder / "metrics.jsonl")
+        self._events = GrowingEvents(folder / "metrics.jsonl")
         self._ahead: deque[dict[str, Any]] = deque()
 
     def compute(self, after: int, step: int) -> float:
@@ -88,7 +88,7 @@ class PointReader:
     has_nan = False
 
     def __init__(self, path: Path, eval_interval: int | None, others: Sequence[Path] = ()) -> None:
-        self._events = _Events(path)
+        self._events = GrowingEvents(path)
         self._workers = [_Worker(folder) for folder in others]
         self._has_workers = False
         self._previous_step = 0
