@@ -16,6 +16,7 @@ import threading
 import time
 from collections.abc import Callable, Iterable, Mapping
 from contextlib import suppress
+from functools import partial
 from pathlib import Path
 from typing import Any, Protocol
 
@@ -66,7 +67,7 @@ class Trackers:
             self._save_off()
         for name in names:
             try:  # here: imports in two threads at once can see each other half done
-                self._waiting.append(_TrackerThread(name, _module(name), folder, config, self._turn_off))
+                self._waiting.append(_TrackerThread(name, _module(name), folder, config, partial(self._turn_off, name)))
             except ImportError as error:
                 self._turn_off(name, f"{error}; pip install {name}")
             except Exception as error:  # such as a version of protobuf that does not suit it
@@ -109,18 +110,18 @@ class _TrackerThread(threading.Thread):
 
     Attributes:
         closing: receives whether the run has failed, once it is over. A signal handler may use this kind of queue.
+        turn_off: warns that the tracker gets nothing more, given the reason.
     """
 
     def __init__(
-        self, name: str, module: Any, folder: Path, config: Mapping[str, Any], on_off: Callable[[str, str], None]
+        self, name: str, module: Any, folder: Path, config: Mapping[str, Any], turn_off: Callable[[str], None]
     ) -> None:
         super().__init__(name=f"kuiper-{name}", daemon=True)
         self.closing: queue.SimpleQueue[bool] = queue.SimpleQueue()
-        self._tracker = name
         self._module = module
         self._folder = folder
         self._config = config
-        self._on_off = on_off
+        self.turn_off = turn_off
         self._failed: bool | None = None
         self._points = 0
 
@@ -130,10 +131,6 @@ class _TrackerThread(threading.Thread):
         while self.is_alive() and self._points > before:
             before = self._points
             self.join(_CLOSE_SECONDS)
-
-    def turn_off(self, reason: str) -> None:
-        """Warn that the tracker gets nothing more."""
-        self._on_off(self._tracker, reason)
 
     def run(self) -> None:
         try:
