@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Iterable, Sequence
 from dataclasses import asdict, dataclass
 from typing import Any
 
@@ -23,7 +23,7 @@ def print_choices(group: str, markdown: bool, as_json: bool, verbose: bool) -> N
     found = _named(group) if group else {}
     if as_json:
         records = [asdict(one) for some in found.values() for one in some]
-        print_json(records or [_group_json(name) for name in groups()])
+        print_json(records or _overview())
     elif markdown:
         print("\n\n".join(map(_choices_markdown, found.values())) or groups_markdown())
     elif group in groups():
@@ -72,14 +72,9 @@ class Parameter:
 
 def _as_yaml(value: Any) -> str:
     """Return a default as a spec would say it."""
-    match value:
-        case None:
-            return "null"
-        case bool():
-            return str(value).lower()
-        case float():
-            return f"{value:g}"
-    return str(value)
+    if isinstance(value, bool | None):
+        return "null" if value is None else str(value).lower()
+    return f"{value:g}" if isinstance(value, float) else str(value)
 
 
 @dataclass(frozen=True)
@@ -148,18 +143,19 @@ def _words(acts_on: str) -> str:
     return acts_on.replace("_", " ")
 
 
-def _group_json(group: str) -> dict[str, Any]:
-    table = registry.table(group)
-    return {"group": group, "default": registry.default(table), "choices": list(table)}
+def _overview() -> list[dict[str, Any]]:
+    """Return each group with its default and its choices."""
+    tables = {group: registry.table(group) for group in groups()}
+    return [{"group": name, "default": registry.default(one), "choices": list(one)} for name, one in tables.items()]
 
 
 def _groups_text() -> str:
-    blocks = []
-    for group in groups():
-        table = registry.table(group)
-        names = ", ".join(f"{name} (default)" if name == registry.default(table) else name for name in table)
-        blocks.append(f"{group:<{NAME_WIDTH}}  {names}")
-    return "\n".join([*blocks, "", "`kuiper choices NAME` describes a group or a choice."])
+    lines = [
+        f"{one['group']:<{NAME_WIDTH}}  "
+        + ", ".join(f"{name} (default)" if name == one["default"] else name for name in one["choices"])
+        for one in _overview()
+    ]
+    return "\n".join([*lines, "", "`kuiper choices NAME` describes a group or a choice."])
 
 
 def _group_text(group: str, detailed: bool) -> str:
@@ -178,30 +174,27 @@ def _choice_text(choice: Listed, heading: str) -> str:
 
 def groups_markdown() -> str:
     """Return the table of groups in Markdown."""
-    rows = []
-    for group in groups():
-        table = registry.table(group)
-        default = registry.default(table)
-        rows.append([f"`{group}`", f"`{default}`" if default else "", " ".join(f"`{name}`" for name in table)])
+    rows = [
+        [f"`{one['group']}`", f"`{one['default']}`" if one["default"] else "", f"`{'` `'.join(one['choices'])}`"]
+        for one in _overview()
+    ]
     return _markdown(["group", "default", "choices"], rows)
 
 
 def _choices_markdown(found: Sequence[Listed]) -> str:
     """Return a table of choices in Markdown; a column that would be empty is left out."""
-    columns: dict[str, list[str]] = {}
-    for choice in found:
-        default = " (default)" if choice.is_default else ""
-        row: Mapping[str, str] = {
-            "name": f"`{choice.name}`{default}",
+    rows = [
+        {
+            "name": f"`{choice.name}`" + " (default)" * choice.is_default,
             "what it is": choice.about,
             **choice.facts,
             "parameters": "<br>".join(f"`{one}`: {one.values}" for one in choice.parameters),
             "source": choice.source,
         }
-        for heading, cell in row.items():
-            columns.setdefault(heading, []).append(cell)
-    shown = {heading: cells for heading, cells in columns.items() if any(cells)}
-    return _markdown(list(shown), zip(*shown.values(), strict=True))
+        for choice in found
+    ]
+    headings = [heading for heading in rows[0] if any(row[heading] for row in rows)]
+    return _markdown(headings, ([row[heading] for heading in headings] for row in rows))
 
 
 def _markdown(headings: Sequence[str], rows: Iterable[Sequence[str]]) -> str:
