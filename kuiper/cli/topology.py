@@ -96,17 +96,13 @@ def _algorithms(made: Topology) -> tuple[list[str], dict[str, str]]:
     from kuiper import registry
     from kuiper.topology.needs import missing
 
-    runs, lacks = [], {}
-    for name, algorithm in registry.table("algorithm").items():
-        if registry.uses(algorithm, "topology"):
-            lacks[name] = missing(made, algorithm.get("_graph_") or (), name)[0]
-            if not lacks[name]:
-                runs.append(name)
-                del lacks[name]
+    gossip = {name: conf for name, conf in registry.table("algorithm").items() if registry.uses(conf, "topology")}
+    reasons = {name: missing(made, conf.get("_graph_") or (), name)[0] for name, conf in gossip.items()}
+    runs = [name for name, reason in reasons.items() if not reason]
     if not runs:
-        name, reason = next(iter(lacks.items()))
+        name, reason = next(iter(reasons.items()))
         raise SpecError(f"topology: {reason}", missing(made, (), name)[1] or "choose another graph")
-    return runs, lacks
+    return runs, {name: reason for name, reason in reasons.items() if reason}
 
 
 def _by_reason(lacks: dict[str, str]) -> Iterator[tuple[str, str]]:
