@@ -63,8 +63,6 @@ def trust(
                 for one, done in told.items()
             ]
         )
-    elif refused:
-        print("nothing was accepted: compare the fingerprints, then use --yes", file=sys.stderr)
     for known, wrong, remedy in WRONG:
         failures += [
             HostError(f"the key of {one.entry} {wrong}: {one.where}", remedy) for one in told if one.known == known
@@ -76,13 +74,9 @@ def trust(
                 "trust the jump host first, then ask again",
             )
         )
-    if not failures and refused:
-        failures = [
-            HostError(
-                f"{len(refused)} keys are not trusted",
-                "compare the fingerprints with what the hosts' owners say, then use --yes",
-            )
-        ]
+    if refused:
+        remedy = "compare the fingerprints with what the hosts' owners say, then use --yes"
+        failures.append(HostError(f"nothing was accepted: {len(refused)} keys are not trusted", remedy))
     if failures:
         remedies = dict.fromkeys(filter(None, (one.remedy for one in failures)))
         fail(HostError("\n".join(one.message for one in failures), "; ".join(remedies)), as_json)

@@ -284,13 +284,13 @@ class _Reader:
             data=provision.data(self, top["data"], folder),
             secrets=list(dict.fromkeys([*top["secrets"], *secret_variables(_with_own_choices(str(data), folder))])),
         )
+        if on_workers and not (spec.worker_ips or self.document.data.get("launcher")):
+            self.problem(("worker_ips",), "is missing", "add the hosts of the jobs: `worker_ips: [node1:4]`")
         if spec.is_script:
             return self.script_spec(spec, simulate)
         if spec.by_kind()[1:] and not simulate:
             message = "has scripts beside other methods, which only a simulated study can have"
             self.problem(("study", "methods"), message, "add `mode: simulate`; `study.on_workers` spreads its jobs")
-        elif on_workers and not (spec.worker_ips or self.document.data.get("launcher")):
-            self.problem(("worker_ips",), "is missing", "add the hosts of the simulations: `worker_ips: [node1:4]`")
         elif on_workers or not simulate:
             self.hosts(spec, servers=not on_workers)
         return spec
@@ -298,8 +298,6 @@ class _Reader:
     def script_spec(self, spec: Spec, stays_here: bool) -> Spec:
         """Check the hosts of a script job. Without any, it runs on this machine."""
         if spec.study and spec.study.on_workers:
-            if not (spec.worker_ips or self.document.data.get("launcher")):
-                self.problem(("worker_ips",), "is missing", "add the hosts of the jobs: `worker_ips: [node1:4]`")
             self.hosts(spec, servers=False)
         elif spec.worker_ips and not (spec.ps_ip or stays_here):
             remedy = "add it for a script with several processes; `study.on_workers: true` spreads a study's jobs"
