@@ -13,7 +13,6 @@ from kuiper.display.output import LINE_INTERVAL, console, note
 
 if TYPE_CHECKING:
     from rich.console import Console, ConsoleOptions, RenderResult
-    from rich.live import Live
 
 KEPT_FREE = 3
 """Lines of a terminal that the hosts leave for others."""
@@ -36,9 +35,8 @@ def progress(hidden: bool, brief: bool = False) -> Iterator[Progress]:
         return
     from rich.live import Live
 
-    hosts = Hosts()
-    with Live(hosts, console=display, refresh_per_second=8, transient=brief) as live:
-        hosts.live = live
+    hosts = Hosts(display)
+    with Live(hosts, console=display, refresh_per_second=8, transient=brief):
         yield hosts
 
 
@@ -82,9 +80,9 @@ class Hosts:
     Where they do not fit on the terminal, the hosts with the latest steps are shown.
     """
 
-    def __init__(self) -> None:
+    def __init__(self, display: Console) -> None:
         self._start = time.monotonic()
-        self.live: Live | None = None
+        self._display = display
         self._steps: dict[str, tuple[float, str]] = {}
 
     def __call__(self, line: str, host: str = "") -> None:
@@ -93,8 +91,8 @@ class Hosts:
         elapsed = time.monotonic() - self._start
         if host:
             self._steps[host] = elapsed, line
-        elif self.live is not None:
-            self.live.console.print(Wrapped(f"{elapsed:6.1f} s  {line}"))
+        else:
+            self._display.print(Wrapped(f"{elapsed:6.1f} s  {line}"))
 
     def __rich_console__(self, console: Console, options: ConsoleOptions) -> RenderResult:
         from rich.text import Text

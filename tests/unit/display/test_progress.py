@@ -20,7 +20,7 @@ def shown(hosts: Hosts, height: int) -> list[str]:
 
 
 def test_a_line_per_host_with_the_last_that_was_said_of_it() -> None:
-    hosts = Hosts()
+    hosts = Hosts(Console())
     for step in ("reached", "staged [x]"):
         for name in ("a", "node-10"):
             hosts(step, name)
@@ -31,7 +31,7 @@ def test_a_line_per_host_with_the_last_that_was_said_of_it() -> None:
 
 
 def test_where_hosts_do_not_fit_the_last_to_speak_are_shown() -> None:
-    hosts = Hosts()
+    hosts = Hosts(Console())
     for number in range(30):
         hosts("reached", f"h{number:02}")
     lines = shown(hosts, 13)
