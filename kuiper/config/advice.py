@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import difflib
-from collections.abc import Iterator, Mapping
+from collections.abc import Mapping
 from typing import Any
 
 from kuiper import registry
@@ -106,10 +106,8 @@ def meaning_of(name: str, job_conf: Mapping[str, Any], known: Catalogue, option:
             parameter = rest or ("..." if isinstance(job_conf.get(name), dict) else "")
             return f"{first} is a choice of {group}: write {_written(group, first, parameter, option, taken=False)}"
     for word in filter(None, (ALIASES.get(first), first)):
-        if owners := list(_owners(word, job_conf, known)):
-            choices: dict[str, list[str]] = {}
-            for group, choice, _ in owners:
-                choices.setdefault(group, []).append(choice)
+        if owners := _owners(word, job_conf, known):
+            choices = {group: [choice for owner, choice, _ in owners if owner == group] for group, _, _ in owners}
             whose = ", of ".join(f"{group} {first_few(each, 6)}" for group, each in choices.items())
             group, choice, taken = owners[0]
             return f"{word} is a parameter of {whose}: write {_written(group, choice, word, option, taken)}"
@@ -144,14 +142,15 @@ def for_parameter(
         return f"{first} has no item {rest}, counted from 0: set {group}.{first} as a whole"
     if _PARAMETER_ALIASES.get(first) in own:
         return f"did you mean {_PARAMETER_ALIASES[first]!r}?"
-    if close := difflib.get_close_matches(first.lower(), own, n=1):
-        return f"did you mean {close[0]!r}?"
+    numbered = [one for one in own if f"{one.rstrip('12')}s" == first]  # PyTorch's `betas` are beta1 and beta2
+    if close := numbered or difflib.get_close_matches(first.lower(), own, n=1):
+        return f"did you mean {' and '.join(map(repr, close))}?"
     if first in VALUES or first in GROUPS:
         return f"{first} is a key of job_conf itself: write " + (
             f"-o {name}=..." if option else f"`{first}: ...` beside {group}"
         )
     word = ALIASES.get(first, first)
-    owners = list(_owners(word, job_conf, known))
+    owners = _owners(word, job_conf, known)
     siblings = [other for other in known.files[group] if word in _parameters(group, other, known)]
     is_chosen_elsewhere = any(taken for _, _, taken in owners) and choice != known.defaults.get(group)
     if siblings and choice not in siblings and not is_chosen_elsewhere:
@@ -176,20 +175,19 @@ def chosen(job_conf: Mapping[str, Any], known: Catalogue) -> dict[str, str]:
     return {group: name for group, name in found.items() if name in known.files[group]}
 
 
-def _owners(name: str, job_conf: Mapping[str, Any], known: Catalogue) -> Iterator[tuple[str, str, bool]]:
+def _owners(name: str, job_conf: Mapping[str, Any], known: Catalogue) -> list[tuple[str, str, bool]]:
     """Group, choice and whether it is made, of all that have the parameter: of choices that are made, else of any."""
     made = [
         (group, choice, True)
         for group, choice in chosen(job_conf, known).items()
         if name in _parameters(group, choice, known)
     ]
-    others = (
+    return made or [
         (group, choice, False)
         for group, files in known.files.items()
         for choice in files
         if name in _parameters(group, choice, known)
-    )
-    yield from made or others
+    ]
 
 
 def _parameters(group: str, choice: str, known: Catalogue) -> list[str]:

@@ -54,6 +54,7 @@ def test_options(tmp_path: Path, option: str, remedy: str) -> None:
     ({"optimizer": {"sgd": {"sgd.lr": 1}}}, "write `optimizer: {sgd: {lr: ...}}`"),
     ({"schedule": {"step": {"step_size": 2}}}, "did you mean 'every'?"), ({"eval_every": 2}, "'eval_interval'"),
     ({"schedule": {"step": {"gamma": 0.1}}}, "did you mean 'factor'?"), ({"optimizer": {"adam": {"eta": 1}}}, "'lr'"),
+    ({"optimizer": {"adam": {"betas": [0.9, 0.99]}}}, "'beta1' and 'beta2'"),
     ({"partition": {"dirichlet": {"beta": 0.5}}}, "known: alpha"),
     ({"grace": "3s"}, "write `limits: {grace: ...}` at the top level"),
 ])  # fmt: skip
