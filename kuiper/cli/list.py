@@ -9,12 +9,10 @@ from typing import TYPE_CHECKING, Annotated
 import typer
 
 from kuiper.cli.options import AsJson, Quiet, Verbose
-from kuiper.display.output import COLOURS, age, console, job_json, marks_text, note, print_json, score_text, short
+from kuiper.display.output import age, console, job_json, marks_text, note, print_json, score_text, short
 from kuiper.errors import KuiperError
 
 if TYPE_CHECKING:
-    from rich.text import Text
-
     from kuiper.cluster.runs.ledger import Job
     from kuiper.cluster.runs.states import JobStatus
 
@@ -85,20 +83,18 @@ def _print_table(entries: Sequence[Sequence[Job]], status_of: Mapping[Path, JobS
     console().print(table)
 
 
-def _texts(jobs: Sequence[Job], statuses: Sequence[JobStatus]) -> tuple[str, str, Text, str]:
+def _texts(jobs: Sequence[Job], statuses: Sequence[JobStatus]) -> tuple[str, str, str, str]:
     """Return the name, run id, state and score of a run, or their counterparts for a study."""
-    from rich.text import Text
-
     from kuiper.cluster.runs.ledger import unit_of
     from kuiper.display.cells import counted_marks, states_text, without_held
 
     job, status = jobs[0], statuses[0]
     if jobs[1:]:
         count = f"{len(without_held(jobs, statuses))} jobs"
-        return job.series, count, Text(states_text(jobs, statuses)), ", ".join(counted_marks(statuses))
+        return job.series, count, states_text(jobs, statuses), ", ".join(counted_marks(statuses))
     marks = marks_text(status) and marks_text(status, unit_of(job))  # The unit takes a YAML parser.
     score = ", ".join(filter(None, [score_text(status.evaluation or {}), marks]))
-    return job.job_name, job.run_id, Text(status.state.value, COLOURS.get(status.state.value, "")), score
+    return job.job_name, job.run_id, status.state.value, score
 
 
 def _differences(jobs: Sequence[Job]) -> dict[Path, str]:

@@ -12,7 +12,6 @@ from kuiper.cli.options import AsJson, Checkpoints, OptionalJobs, Quiet, Verbose
 from kuiper.display.notices import leave, tell_copies, tell_old_copies, unreached
 from kuiper.display.once import Told, once_each
 from kuiper.display.output import (
-    COLOURS,
     age,
     console,
     evaluation_text,
@@ -203,7 +202,6 @@ def _watcher_lines(jobs: Sequence[Job]) -> Iterator[str]:
 
 def _view(job: Job, seen: JobStatus) -> Group:
     from rich.console import Group
-    from rich.text import Text
 
     from kuiper.cluster.runs.ledger import unit_of
     from kuiper.display.fitted_table import FittedTable, Wrapped
@@ -216,8 +214,8 @@ def _view(job: Job, seen: JobStatus) -> Group:
         is_restarting = process.step is not None and not process.has_stepped and process.state in RESTART_STATES
         rate = "restarting" if is_restarting else number(process.rate, "{:.3g}", f" {unit}s/s")
         table.add_row(
-            process.name, process.host, Text(process.state.value, COLOURS.get(process.state.value, "")),
-            number(process.pid, "{}"), number(process.step, "{}"), rate,
+            process.name, process.host, process.state.value, number(process.pid, "{}"), number(process.step, "{}"),
+            rate,
             process.non_finite.get("loss") or number(process.loss), number(process.heartbeat_age, "{:.0f}", " s ago"),
         )  # fmt: skip
     return Group(*map(Wrapped, _head(job, seen, unit)), table, *map(Wrapped, [*_reasons(seen), *failure_lines(seen)]))

@@ -41,7 +41,7 @@ class Wrapped:
 
 
 class FittedTable(Table):
-    """A borderless Rich table of text cells that wraps between words where Rich would crop.
+    """A borderless Rich table of text cells that wraps between words where Rich would crop. States have their colours.
 
     If the columns do not fit, a long name in the first column gets a line of its own above its row. If they still do
     not fit, each row is printed as a block of `heading: value` lines.
@@ -54,7 +54,10 @@ class FittedTable(Table):
 
     def __rich_console__(self, console: Console, options: ConsoleOptions) -> RenderResult:
         columns = [
-            [cell if isinstance(cell, Text) else console.render_str(str(cell)) for cell in (one.header, *one.cells)]
+            [
+                cell if isinstance(cell, Text) else Text(str(cell), COLOURS.get(str(cell), ""))
+                for cell in (one.header, *one.cells)
+            ]
             for one in self.columns
         ]
         room = options.max_width - 2 * (len(columns) - 1)
