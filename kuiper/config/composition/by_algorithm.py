@@ -45,7 +45,7 @@ def ask_for_values(draft: Draft, conf: dict[str, Any]) -> None:
 
     Such a setting is left empty, so that a stored run which had the default differs in it, and keeps its value.
     """
-    if not draft.good >= {"algorithm", "num_workers", "num_byzantine", "steps"}:
+    if not draft.good >= {"algorithm", "num_workers", "num_byzantine", "steps", "epochs"}:
         return
     algorithm, name = conf["algorithm"], conf["algorithm"]["_name_"]
     built_in = registry.table("algorithm").get(name, {})
