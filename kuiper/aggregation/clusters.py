@@ -52,8 +52,8 @@ def signguard(view: GramView, f: int) -> Weights:
 
     Usual norms are within [0.1, 3] of their median; usual signs are the larger of two clusters (2-means) of
     the fractions of positive, negative and zero entries of all rows. Of two clusters of one size, that of
-    the lowest row; where no row is both, the rows of usual norm. The paper uses a random part of the
-    entries; Blades clips first, so that no norm is too large.
+    the lowest row; where no row is both, the rows of usual norm. The authors cluster a random part of the
+    entries by mean shift, which may find one cluster and keep more rows. Blades clips first, so no norm is too large.
 
     Args:
         view: rows (n, d), any float dtype.

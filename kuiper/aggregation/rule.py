@@ -49,6 +49,7 @@ class Rule:
         state: what is kept between calls, named tensors; replaced, never changed in place. A part that the user
             wrote is an entry itself, with its own state; see `kuiper.boundary.calling.stored`.
         weights: (n,) float64, what each row counted in the last result; None for a rule without weights.
+        given_weights: (n,) the `samples` or the graph's weights that the last call has taken; None if neither.
         radii: the lengths that the parts derived from the rows in the last call, by their names in `RADII`.
         takes: names of the values of a `Context` that the parts declare in `_context_`.
         context: of the next calls, and of attacks that search against the rule. An algorithm replaces it each step.
@@ -80,6 +81,7 @@ class Rule:
         )
         self.state: dict[str, Any] = {}
         self.weights: np.ndarray | None = None
+        self.given_weights: np.ndarray | None = None
         self.radii: dict[str, float] = {}
         self.takes = tuple(registry.context(pre, rule))
         self.context = Context()
@@ -133,6 +135,8 @@ class Rule:
             rows_nd, model, scale = rows_nd - centre_d, centre_d, 1.0
         view = GramView(rows_nd, f, self.conf["_name_"])
         context = self._context(view, samples, nodes=nodes, model=model, scale=scale, root=root)
+        of_graph = weights if self._takes_weights else None
+        self.given_weights = context["samples"].cpu().numpy() if "samples" in context else of_graph
         view = self._before(view, f, step, context)
         at_node = {name: value for name, value in {"reference": own, "weights": weights}.items() if value is not None}
         result, shares = apply(self._bound(self._rule, "rule", step, at_node=at_node, context=context), view, f)

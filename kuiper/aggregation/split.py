@@ -5,29 +5,34 @@ from __future__ import annotations
 from operator import itemgetter
 from typing import Any
 
+import numpy as np
 import torch
 from torch import Tensor
 
 from kuiper.aggregation.context import Context
+from kuiper.aggregation.gram import combine
 from kuiper.aggregation.median import median
 from kuiper.aggregation.rule import Rule
 
-_MEDIAN = {"_name_": "median", "_needs_": {"f": 0, "plus": 1}}
+_SECOND = {"_name_": "the aggregator of running statistics", "_needs_": {"f": 0, "plus": 1}}
 
 
 class SplitRule:
-    """A rule on the first `parameters` columns, and the coordinate-wise median of the others.
+    """A rule on the first `parameters` columns, and the median or the mean of the others.
 
     The others are changes of BatchNorm's running statistics. Their size has nothing to do with that of gradients, so
     they would decide distances between whole rows, and a rule's noise or rescaling can make a variance negative.
-    The rule's weights are not used for them either, since an attacker may poison only these columns.
+    The rule's own weights are not used for them either, since an attacker may poison only these columns.
     The plain average averages all columns.
+
+    Args:
+        is_robust: True for their coordinate-wise median; False for their mean, with the weights that the rule is given.
     """
 
-    def __init__(self, rule: Rule, parameters: int) -> None:
-        self.parameters = parameters
+    def __init__(self, rule: Rule, parameters: int, is_robust: bool = True) -> None:
+        self.parameters, self.is_robust = parameters, is_robust
         is_average = rule.conf.get("_target_") == "kuiper.aggregation.average.average" and not rule.pre_confs
-        second = rule.copy() if is_average else Rule(_MEDIAN, f=rule.f, build=lambda _: _median)
+        second = rule.copy() if is_average else Rule(_SECOND, f=rule.f, build=lambda _: _median if is_robust else _mean)
         self.rules: tuple[Rule, Rule] = (rule, second)
         self.takes, self.requires = rule.takes, rule.requires
         self.f = rule.f
@@ -49,11 +54,12 @@ class SplitRule:
     def __call__(self, rows_nd: Tensor, f: int | None = None, step: int | None = None, **at_node: Any) -> Tensor:
         """Aggregate both parts; arguments and result as of `Rule`. A model or a root is taken from `context`."""
         parameters, buffers = rows_nd.tensor_split((self.parameters,), dim=1)
-        return torch.cat([self.rules[0](parameters, f, step, **at_node), self.rules[1](buffers, f, step, **at_node)])
+        result = self.rules[0](parameters, f, step, **at_node)
+        return torch.cat([result, self.rules[1](buffers, f, step, weights=self.rules[0].given_weights)])
 
     def copy(self, f: int | None = None, step: int | None = None) -> SplitRule:
         """Return a rule that goes on from the same state; see `Rule.copy`."""
-        other = SplitRule(self.rules[0].copy(f, step), self.parameters)
+        other = SplitRule(self.rules[0].copy(f, step), self.parameters, self.is_robust)
         other._context = self._context
         return other
 
@@ -79,3 +85,8 @@ class SplitRule:
 def _median(rows_nd: Tensor, f: int) -> Tensor:
     """Return the coordinate-wise median, also for rules that tolerate a majority of attackers."""
     return median(rows_nd, (len(rows_nd) - 1) // 2)
+
+
+def _mean(rows_nd: Tensor, f: int, weights: np.ndarray | None = None) -> Tensor:
+    weights = np.ones(len(rows_nd)) if weights is None else weights.astype(float)
+    return combine(rows_nd, weights[None], [weights.sum()])[0]

@@ -18,7 +18,7 @@ CHANGED_IN = (0, 12, 0)
 KEYS = (
     "aggregator", "algorithm", "attack", "buffers", "central_dp", "client_test", "compressor", "engine", "f",
     "local_dp", "own_samples", "partition", "pre_aggregator", "schedule", "scores", "selector", "server_attack",
-    "worker_momentum",
+    "topology", "worker_momentum",
 )  # fmt: skip
 """The keys of job_conf whose default, or a default of whose parameters, is not the same in all releases."""
 _TABLES = {"pre_aggregator": "pre_aggregator", "server_attack": "attack"}

@@ -11,12 +11,6 @@ def warnings(conf: Conf) -> list[str]:
     found = []
     if conf["clock"] == "wall" and conf.get("availability", {}).get("_name_", "always") != "always":
         found.append(f"availability {conf['availability']['_name_']} has no effect: the clock is wall, not virtual")
-    algorithm, momentum = conf["algorithm"], conf["optimizer"].get("momentum")
-    if algorithm["_target_"] == "kuiper.algorithms.gossip.QuasiGlobal" and algorithm.get("beta") and momentum:
-        found.append(
-            f"optimizer.momentum is {momentum}, and acts on top of algorithm.beta, so momentum is applied twice; "
-            "for the paper's QG-DSGDm, use an optimizer without momentum"
-        )
     shard, size = smallest_shard(conf), conf["batch_size"]
     if shard is not None and size > shard:
         found.append(f"batch_size is {size}, and a node has {shard} samples: each batch holds samples more than once")

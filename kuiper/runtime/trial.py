@@ -415,7 +415,7 @@ class _Trial:
         return high - low >= LARGE
 
     def try_algorithm(self, local: LocalParts) -> None:
-        """Finish the build, let the algorithm warm up on zeros, and check that the aggregator returns a vector."""
+        """Finish the build, let the algorithm warm up, and check that the aggregator returns a vector."""
         learner = local.learner
         with Recorder(self.folder, "trial") as recorder:
             build = build_job(self.settings, self.site, local, Outputs(recorder))

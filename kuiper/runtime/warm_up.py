@@ -44,7 +44,7 @@ def warm_up_training(algorithm: Algorithm) -> None:
 
 
 def warm_up_aggregation(algorithm: Algorithm) -> None:
-    """Make a trial call of the aggregators, and undo its changes to global variables."""
+    """Let the algorithm check its aggregators, and undo what a trial call on models does to global variables."""
     model = algorithm.job.learner.model
     with model.node_calls.restoring_globals(model.module):
         algorithm.warm_up()

@@ -136,7 +136,7 @@ class ByzSGD(Algorithm):
         }
 
     def warm_up(self) -> None:
-        self._warm_up(self.quorum or len(self.job.senders), self.job.f)
+        super().warm_up()
         job = self.job
         if job.model_rule is not None and self.gather_period <= job.steps and self.exchanges(self.gather_period):
             count, remedy = self.models_wanted or len(self.active), "write `algorithm.model_rule: median`"

@@ -164,9 +164,6 @@ class DiLoCo(ServerAlgorithm):
             return "the last synchronization came early, because the run ended between two"
         return "the last synchronization had no delay" if self.timetable._delay else ""
 
-    def warm_up(self) -> None:
-        self._warm_up(len(self.job.senders), self.job.f)
-
     def typical_gathers(self, nodes: np.ndarray) -> Iterator[Gather]:
         for request, fragment in zip(self._requests, self.fragments, strict=True):
             if self.hosts_server(nodes) and request.reply:

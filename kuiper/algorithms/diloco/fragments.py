@@ -78,10 +78,10 @@ def split_model(job: JobParts, count: int, optimizer: Optimizer) -> list[Fragmen
     fragments = []
     for start, stop in pairwise([*(parameters * index // count for index in range(count)), size]):
         compressor = None if job.compressor is None else job.compressor.for_span(start, stop)
-        if stop > parameters:
+        if stop > parameters and isinstance(job.rule, SplitRule):
             own = parameters - start
             outer = SplitOptimizer(optimizer, own)
-            fragments.append(Fragment(slice(start, stop), outer, SplitRule(rule.copy(), own), compressor))
+            fragments.append(Fragment(slice(start, stop), outer, SplitRule(rule.copy(), own, job.rule.is_robust), compressor))
         else:
             fragments.append(Fragment(slice(start, stop), optimizer, rule.copy(), compressor))
     return fragments

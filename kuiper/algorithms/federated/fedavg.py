@@ -170,8 +170,7 @@ class FedAvg(Clients):
         return "the noise of central_dp spreads its epsilon over the planned rounds" if has_budget else ""
 
     def warm_up(self) -> None:
-        if self.job.rule is not None and not self.job.averages:
-            self._warm_up(self.wanted, self._declared(self.wanted))
+        super().warm_up()
         if self.job.central_dp is not None:
             PrivateRounds(self.job, self.wanted)  # imports the accountant and calibrates the noise
 

@@ -2,23 +2,30 @@
 
 from __future__ import annotations
 
+from dataclasses import replace
+from functools import cached_property
 from typing import Any
 
 import numpy as np
 import torch
 
 from kuiper.algorithms.federated.fedavg import FedAvg
+from kuiper.algorithms.local_rounds import Updates
 from kuiper.algorithms.parts import JobParts
 from kuiper.errors import SpecError
-from kuiper.link import Gathered
+from kuiper.learner.evaluation.evaluate import put, training_loss
+from kuiper.link import Channel, Gathered
+from kuiper.optim import State
 from kuiper.optim.base import SMALLEST_LR
+
+_RECEIVED_LOSS = "received loss"
 
 
 class QFedAvg(FedAvg):
     """Give clients with high losses F more weight: q-FedAvg (Li, Sanjabi, Beirami & Smith 2020, algorithm 2).
 
     With D_k the update of a client over -lr, w <- w - sum F_k^q D_k / sum(q F_k^(q-1) ||D_k||^2 + F_k^q / lr). F_k is
-    the mean loss over a client's local steps, as in FedScale; the paper's is that at the server's model.
+    the loss of the received model on all training samples of the client, in evaluation mode.
 
     Args:
         q: of fairness; 0 is the uniform mean. Large ones diverge: `check` warns above 1.
@@ -30,22 +37,36 @@ class QFedAvg(FedAvg):
 
     def _check_own_code(self) -> None:
         super()._check_own_code()
-        facts = self.job.learner.model.step.facts
-        if facts.gives_update and not (facts.returns_loss and "optimizer" in facts.takes):
-            raise SpecError(
-                "qfedavg needs each client's loss and learning rate",
-                "take the argument `optimizer`, and return the mean loss",
-                key="local_update",
-            )
+        model = self.job.learner.model
+        if model.step.facts.gives_update and "optimizer" not in model.step.facts.takes:
+            raise SpecError("qfedavg needs its learning rate", "take the argument `optimizer`", key="local_update")
+        if getattr(model.task, "scores_nothing", False):
+            remedy = "write the task that gives it, such as `task: classification`"
+            raise SpecError("is missing, and qfedavg needs each client's loss before training", remedy, key="task")
+
+    @cached_property
+    def update(self) -> Channel:
+        channel = super().update
+        return replace(channel, columns=(*channel.columns, _RECEIVED_LOSS))
+
+    def train(self, row: torch.Tensor, nodes: np.ndarray, step: int, own: State, **terms: Any) -> Updates:
+        learner, losses = self.job.learner, np.empty(len(nodes))
+        for index, node in enumerate(nodes.tolist()):
+            if index == 0 or learner.private:
+                theta = self.personal_model(row, {name: each[index] for name, each in own.items()})
+                put(learner.model, theta, learner.data, learner.trusted)
+            losses[index] = training_loss(learner.model, learner.batches, node)
+        rows, columns = super().train(row, nodes, step, own, **terms)
+        return rows, columns | {_RECEIVED_LOSS: losses}
 
     def weights(self, step: int, updates: Gathered) -> np.ndarray:
-        return np.maximum(updates.columns["loss"], 1e-10) ** self.q
+        return np.maximum(updates.columns[_RECEIVED_LOSS], 1e-10) ** self.q
 
     def mean_update(self, step: int, updates: Gathered, weights: np.ndarray) -> torch.Tensor:
         lr = self.job.optimizer.lr * self.lr_scale(step)
         if lr < SMALLEST_LR:  # The formula tends to the weighted mean.
             return (self.job.learner.weighted_sum(updates.rows, weights) / weights.sum()).to(updates.rows.dtype)
         norms = torch.linalg.vector_norm(updates.rows, dim=1, dtype=torch.float64).cpu().numpy() / lr
-        losses = np.maximum(updates.columns["loss"], 1e-10)
+        losses = np.maximum(updates.columns[_RECEIVED_LOSS], 1e-10)
         total = (self.q * losses ** (self.q - 1) * norms**2 + weights / lr).sum()
         return (self.job.learner.weighted_sum(updates.rows, weights) / (lr * total)).to(updates.rows.dtype)

@@ -83,10 +83,6 @@ class ParameterServer(ServerAlgorithm):
             return "worker_momentum", self.momentum_rows.init(1, self.job.theta)
         return super()._optimizer_state(role)
 
-    def warm_up(self) -> None:
-        if not self.sums:
-            self._warm_up(self.job.quorum or len(self.job.senders), self.job.f)
-
     def typical_gathers(self, nodes: np.ndarray) -> Iterator[Gather]:
         if self.hosts_server(nodes) and self.model.reply and not self.sums:
             yield Gather(self.model.reply, self.job.quorum or len(self.job.senders), self.job.rule, self.job.f)

@@ -53,7 +53,6 @@ def share_text(config: Mapping[str, Any]) -> str:
         f"selector {selector}": selector not in ("random", "round_robin", "stratified"),
         "the deadline": conf["deadline"] is not None,
         "the nodes' speeds": is_race and not (equal_devices or _arrive_first(config)),
-        "the graph": registry.uses(algorithm, "topology"),
     }
     if causes := [cause for cause, applies in shifting.items() if applies]:
         parts.append(f"{' and '.join(causes)} can shift the attackers' share, which the run measures")

@@ -90,6 +90,7 @@ def cross_check(conf: dict[str, Any], good: set[str], spec: Spec, simulate: bool
         ({"init_from"}, run.weights),
         ({"scores", "task"}, run.scores),
         ({"optimizer"}, run.partners),
+        ({"algorithm", "optimizer"}, run.momentum),
         ({"model", "dataset"}, check_pretrained),
         ({"attack", "num_byzantine"}, poisoning.trigger),
         ({"attack", "algorithm", "steps", "rounds"}, poisoning.window),

@@ -86,7 +86,9 @@ def trusted_row(conf: dict[str, Any], spec: Spec, simulate: bool, report: Report
     if conf["algorithm"].get("_cohort_"):
         if arrival(conf).rows < n:
             report(
-                "aggregator", f"{start}, which is not among every round's clients", "choose a rule that trusts no row"
+                "aggregator",
+                f"{start}, which is not among every round's clients",
+                "choose fltrust_root, with which the server trains the trusted update, or a rule that trusts no row",
             )
     elif conf["quorum"] is not None or conf["deadline"] is not None:
         key = "quorum" if conf["quorum"] is not None else "deadline"

@@ -138,6 +138,17 @@ def weights(conf: dict[str, Any], spec: Spec, simulate: bool, report: Report) ->
     report("init_from", f"is {shown(given)}, {unreadable}", remedy)
 
 
+def momentum(conf: dict[str, Any], spec: Spec, simulate: bool, report: Report) -> None:
+    """Refuse the optimizer's momentum on top of that of quasi_global, unless a stored run continues."""
+    algorithm, value = conf["algorithm"], conf["optimizer"].get("momentum")
+    has_own = algorithm["_target_"] == "kuiper.algorithms.gossip.QuasiGlobal" and algorithm.get("beta")
+    if has_own and value and not spec.is_of_stored_run:
+        fixes = ["optimizer.momentum=0"] + ["optimizer.nesterov=false"] * bool(conf["optimizer"].get("nesterov"))
+        message = f"is {value}, and quasi_global has its own, algorithm.beta, so momentum would be applied twice"
+        lines = " and ".join(f"`{fix.replace('=', ': ')}`" for fix in fixes)
+        report("optimizer.momentum", message, f"write {lines} for this algorithm", *fixes)
+
+
 def partners(conf: dict[str, Any], spec: Spec, simulate: bool, report: Report) -> None:
     """Check that choices that need one of another group have it."""
     for group, choice in conf.items():

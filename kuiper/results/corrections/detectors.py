@@ -162,3 +162,7 @@ def unshifted_client_labels(run: StoredRun) -> Affected:
         if math.isclose(math.log(scores["perplexity"]), scores["loss"], rel_tol=1e-4):
             return NO
     return POSSIBLY
+
+
+def mean_local_loss(run: StoredRun) -> Affected:
+    return yes_if(run.mentions("federated.QFedAvg") and run.choice("algorithm").get("q"))

@@ -51,7 +51,8 @@ def _rule(
         rule.layers, rule.reorder = shared_layout(learner)  # It may load a vector into a module.
     if "samples" in rule.requires and algorithm.get("weighting") == "samples":
         rule.node_samples = learner.samples(np.arange(settings.n))
-    return rule if learner.size == learner.parameters else SplitRule(rule, learner.parameters)
+    is_robust = registry.expects_attackers(settings.conf)
+    return rule if learner.size == learner.parameters else SplitRule(rule, learner.parameters, is_robust)
 
 
 def build_compressor(settings: Settings, learner: Learner) -> Compressor | None:

@@ -1,5 +1,5 @@
 _target_: kuiper.aggregation.rlr.rlr
-_doc_: robust learning rate; the mean, negated in coordinates where the vote on signs has a margin below threshold (default f + 1)
+_doc_: robust learning rate; the mean, negated in coordinates where the vote on signs has a margin below threshold (required; the authors use 4 of 10 clients and 8 of 40; null is f + 1)
 _needs_: {f: 1, plus: 1}
 _only_changes_: true
 _breakdown_: none against large updates, unless they are clipped first

@@ -4,6 +4,7 @@ _copies_: {worker: 2, node: 6, edge: 3}
 _message_: sum of whole models
 _source_: Vogels et al. 2021
 _uses_: [topology, compressor]
+_defaults_: {topology: tree}
 _server_: false
 _own_models_: true
 _sends_models_: true

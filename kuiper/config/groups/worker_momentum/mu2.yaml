@@ -3,6 +3,7 @@ _doc_: double momentum; storm with beta = 1/t, used with optimizer anytime; two 
 _copies_: {plus: 2, temporary: 4}
 _source_: Levy 2023; Dahan & Levy 2024
 _with_: {optimizer: [anytime]}
+_defaults_: {optimizer: anytime}
 _bounds_: {beta: [0, 1], floor: [0, 1], clip: [1.0e-6, null]}
 _choices_: {variant: [repo, paper]}
 _types_: {beta: float, floor: float, clip: float}
