@@ -17,14 +17,13 @@ def rounds(run):
 
 
 def train(run, x, client, t, steps=K, extra=lambda y: 0, momentum=0.0):
-    """Return the update and the mean loss of local SGD, with `extra(y)` added to each gradient."""
-    y, velocity, losses = x, 0, []
+    """Return the update of local SGD, with `extra(y)` added to each gradient."""
+    y, velocity = x, 0
     for k in range(1, steps + 1):
-        loss, gradient = run.loss_and_gradient(y, client, (t - 1) * steps + k)
+        gradient = run.gradient(y, client, (t - 1) * steps + k)
         velocity = momentum * velocity + gradient + extra(y)
         y = y - lr(t) * velocity
-        losses.append(loss)
-    return y - x, np.mean(losses)
+    return y - x
 
 
 @case(ROUNDS, **PARTIAL, weighting="samples")
@@ -33,7 +32,7 @@ def fedavg(run, weighting, **_):
     x = run.start
     for t, clients in rounds(run):
         weights = run.samples[clients] if weighting == "samples" else None
-        x = x + np.average([train(run, x, i, t)[0] for i in clients], 0, weights)
+        x = x + np.average([train(run, x, i, t) for i in clients], 0, weights)
         yield x
 
 
@@ -42,7 +41,7 @@ def fedavg__robust_with_server_momentum(run, **_):
     """f = 2 of 7 scales to 1 of 3, so the trimmed mean is the median."""
     x, velocity = run.start, 0
     for t, clients in rounds(run):
-        velocity = 0.5 * velocity + np.median([train(run, x, i, t)[0] * (-1 if i == LIAR else 1) for i in clients], 0)
+        velocity = 0.5 * velocity + np.median([train(run, x, i, t) * (-1 if i == LIAR else 1) for i in clients], 0)
         x = x + 0.7 * velocity
         yield x
 
@@ -51,7 +50,7 @@ def fedavg__robust_with_server_momentum(run, **_):
 def fedprox(run, proximal_mu, **_):
     x = run.start
     for t, clients in rounds(run):
-        updates = [train(run, x, i, t, extra=lambda y, x=x: proximal_mu * (y - x))[0] for i in clients]
+        updates = [train(run, x, i, t, extra=lambda y, x=x: proximal_mu * (y - x)) for i in clients]
         x = x + np.average(updates, 0, run.samples[clients])
         yield x
 
@@ -60,8 +59,8 @@ def fedprox(run, proximal_mu, **_):
 def qfedavg(run, q, **_):
     x = run.start
     for t, clients in rounds(run):
-        updates, losses = map(np.array, zip(*(train(run, x, i, t) for i in clients), strict=True))
-        deltas = -updates / lr(t)
+        losses = np.array([run.loss_and_gradient_on(x, run.learner.batches.shard(i))[0] for i in clients])
+        deltas = -np.stack([train(run, x, i, t) for i in clients]) / lr(t)
         x = x - losses**q @ deltas / (q * losses ** (q - 1) * (deltas**2).sum(1) + losses**q / lr(t)).sum()
         yield x
 
@@ -72,7 +71,7 @@ def fednova(run, **_):
     for t, clients in rounds(run):
         p, tau = run.samples[clients] / run.samples[clients].sum(), np.ceil(run.samples[clients] / BATCH).astype(int)
         a = (tau - rho * (1 - rho**tau) / (1 - rho)) / (1 - rho)
-        updates = np.stack([train(run, x, i, t, int(steps), momentum=rho)[0] for i, steps in zip(clients, tau, strict=True)])
+        updates = np.stack([train(run, x, i, t, int(steps), momentum=rho) for i, steps in zip(clients, tau, strict=True)])
         x = x + (p @ a) * (p / a) @ updates
         yield x
 
@@ -82,7 +81,7 @@ def scaffold(run, momentum=0.0, effective_steps=K, **_):
     x, variates = run.start, 0 * run.starts
     for t, clients in rounds(run):
         c = variates.mean(0)
-        updates = np.stack([train(run, x, i, t, extra=lambda y, shift=c - variates[i]: shift, momentum=momentum)[0] for i in clients])
+        updates = np.stack([train(run, x, i, t, extra=lambda y, shift=c - variates[i]: shift, momentum=momentum) for i in clients])
         variates[clients] += -c - updates / (effective_steps * lr(t))
         x = x + updates.mean(0)
         yield x
@@ -102,7 +101,7 @@ def scaffold__epochs(run, local_epochs, aggregate=np.mean, liar=None, **_):
     for t, clients in rounds(run):
         delta_y, delta_c = [], []
         for i in clients:
-            update = train(run, x, i, t, int(steps[i]), extra=lambda y, shift=c - variates[i]: shift)[0]
+            update = train(run, x, i, t, int(steps[i]), extra=lambda y, shift=c - variates[i]: shift)
             variates[i] += -c - update / (steps[i] * lr(t))
             delta_y.append(-update if i == liar else update)
             delta_c.append(-c - delta_y[-1] / (steps[i] * lr(t)))
@@ -119,7 +118,7 @@ def scaffold__epochs_robust(run, local_epochs, **_):
 def feddyn(run, alpha, **_):
     x, h, last = run.start, 0, 0 * run.starts
     for t, clients in rounds(run):
-        updates = np.stack([train(run, x, i, t, extra=lambda y, x=x, i=i: alpha * (y - x) - last[i])[0] for i in clients])
+        updates = np.stack([train(run, x, i, t, extra=lambda y, x=x, i=i: alpha * (y - x) - last[i]) for i in clients])
         last[clients] -= alpha * updates
         h = h - alpha * updates.sum(0) / N
         x = x + updates.mean(0) - h / alpha
@@ -133,6 +132,6 @@ def fedbuff(run, **_):
     assert any(len(set(line["staleness"])) > 1 for line in lines)
     for t, line in enumerate(lines, 1):
         clients, staleness = line["clients"], np.array(line["staleness"], int)
-        updates = [train(run, models[t - s], i, int(t - s))[0] for i, s in zip(clients, staleness, strict=True)]
+        updates = [train(run, models[t - s], i, int(t - s)) for i, s in zip(clients, staleness, strict=True)]
         models[t + 1] = models[t] + np.average(updates, 0, run.samples[clients] / np.sqrt(1 + staleness))
         yield models[t + 1]

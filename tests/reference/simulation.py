@@ -62,7 +62,9 @@ class Simulation:
 
     def loss_and_gradient(self, x: np.ndarray, node: int, batch: int) -> tuple[float, np.ndarray]:
         """Compute the cross-entropy on one batch of a node, and its gradient in closed form."""
-        index = self.learner.batches.indices(np.array([node]), batch).ravel()
+        return self.loss_and_gradient_on(x, self.learner.batches.indices(np.array([node]), batch).ravel())
+
+    def loss_and_gradient_on(self, x: np.ndarray, index: np.ndarray) -> tuple[float, np.ndarray]:
         inputs = self.learner.data.train_x[index].double().numpy()
         targets = np.eye(CLASSES)[self.learner.data.train_y[index].numpy()]
         logits = inputs @ x[:-CLASSES].reshape(CLASSES, FEATURES).T + x[-CLASSES:]

@@ -13,7 +13,7 @@ from kuiper.algorithms.federated.fedavg import FedAvg
 from kuiper.algorithms.local_rounds import Updates
 from kuiper.algorithms.parts import JobParts
 from kuiper.errors import SpecError
-from kuiper.learner.evaluation.evaluate import put, training_loss
+from kuiper.learner.evaluation.evaluate import training_loss
 from kuiper.link import Channel, Gathered
 from kuiper.optim import State
 from kuiper.optim.base import SMALLEST_LR
@@ -52,10 +52,8 @@ class QFedAvg(FedAvg):
     def train(self, row: torch.Tensor, nodes: np.ndarray, step: int, own: State, **terms: Any) -> Updates:
         learner, losses = self.job.learner, np.empty(len(nodes))
         for index, node in enumerate(nodes.tolist()):
-            if index == 0 or learner.private:
-                theta = self.personal_model(row, {name: each[index] for name, each in own.items()})
-                put(learner.model, theta, learner.data, learner.trusted)
-            losses[index] = training_loss(learner.model, learner.batches, node)
+            theta = FedAvg.personal_model(self, row, {name: each[index] for name, each in own.items()})
+            losses[index] = training_loss(learner.model, theta, learner.batches, learner.trusted, node)
         rows, columns = super().train(row, nodes, step, own, **terms)
         return rows, columns | {_RECEIVED_LOSS: losses}
 

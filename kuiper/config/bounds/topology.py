@@ -52,8 +52,7 @@ def graph(conf: dict[str, Any], spec: Spec, simulate: bool, report: Report) -> N
     except SpecError as error:
         message, remedy = error.message.removeprefix("topology: "), error.remedy
     if message:
-        needs_tree = "tree" in (algorithm.get("_graph_") or ()) and name == "complete"
-        report("topology", f"is {name}, and {message}", remedy, *(["topology=tree"] if needs_tree else []))
+        report("topology", f"is {name}, and {message}", remedy)
 
 
 def f_follows_graph(conf: dict[str, Any]) -> bool:

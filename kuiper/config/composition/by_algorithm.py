@@ -38,6 +38,9 @@ def adapt_defaults(draft: Draft, conf: dict[str, Any], server_attack: Any) -> No
     applies_updates = algorithm.get("_cohort_") or "outer_lr" in algorithm
     if applies_updates and _has_default(draft, conf, "aggregator", _SIGN_MAJORITY, "magnitude"):
         conf["aggregator"]["magnitude"] = None
+    is_private = "central_dp" in draft.good and conf.get("central_dp", {}).get("_name_", "none") != "none"
+    if is_private and _has_default(draft, conf, "algorithm", algorithm["_target_"], "weighting"):
+        algorithm["weighting"] = "uniform"
 
 
 def ask_for_values(draft: Draft, conf: dict[str, Any]) -> None:
@@ -60,6 +63,10 @@ def ask_for_values(draft: Draft, conf: dict[str, Any]) -> None:
         remedy = "add `aggregator: median` or another, or `aggregator: average` for a baseline"
         draft.report("aggregator", message, remedy, "aggregator=median")
         conf["aggregator"] = None
+    is_rlr = "aggregator" in draft.good and (conf.get("aggregator") or {}).get("_name_") == "rlr"
+    if is_rlr and "threshold" not in draft.choice("aggregator").parameters and not draft.spec.is_of_stored_run:
+        remedy = "write a margin of votes: the authors use 4 of 10 clients, and 8 of 40; null is f + 1"
+        draft.report("aggregator.threshold", "is missing, and f + 1 is too low to stop a backdoor", remedy)
     is_open = "fragments" in built_in and "local_steps" not in draft.choice("algorithm").parameters
     steps = conf["steps"] or 0  # The steps of `epochs` depend on the data.
     if is_open and (steps or conf["epochs"]) and steps <= algorithm["local_steps"] and algorithm["fragments"] == 1:

@@ -29,7 +29,7 @@ from kuiper.data.source import Batch, TensorSource, tensors_in, to_device
 from kuiper.data.targets import class_of
 from kuiper.errors import SpecError
 from kuiper.learner.batches import Batches
-from kuiper.learner.evaluation.batch_pass import batch_size, batches_of, forward_all, reduced_batches
+from kuiper.learner.evaluation.batch_pass import batch_size, batches_of, reduced_batches
 from kuiper.learner.evaluation.score_threads import operator_threads, scoring_pool
 from kuiper.learner.evaluation.user_metrics import EvaluationBatches, UserMetrics, leaving_out
 from kuiper.learner.flat import FlatModel
@@ -182,15 +182,18 @@ def evaluate_nodes(
 
 
 @torch.no_grad()
-def training_loss(model: FlatModel, batches: Batches, node: int) -> float:
-    """Return the loss of the module as it is on all samples of a node, with their label noise and augmentation."""
+def training_loss(
+    model: FlatModel, theta: torch.Tensor, batches: Batches, trusted: list[torch.Tensor], node: int
+) -> float:
+    """Return the loss of theta (d,) on all samples of a node, with their label noise and augmentation."""
+    put(model, theta, batches.data, trusted)
     size, total = batches.batch_size, dict[str, Any]()
     remaining = range(batches.sizes[node], 0, -size)
     first_epoch = next(batches.walks(np.array([node]), range(1, len(remaining) + 1)))
-    each_once = (select(batch, slice(count), size) for batch, count in zip(first_epoch, remaining, strict=True))
     with sandbox(model.module if model.step.facts.key == TRAIN_STEP else None):
-        for outputs, targets in forward_all(model, each_once):
-            total = _added(total, model.task.sums(outputs, targets))
+        for batch, count in zip(first_epoch, remaining, strict=True):
+            inputs, targets = select(batch, slice(count), size)  # The last batch continues into the next epoch.
+            total = _added(total, model.task.sums(model.task.forward(model.module, inputs), targets))
     return model.task.scores(total)["loss"]
 
 
