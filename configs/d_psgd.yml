@@ -1,6 +1,6 @@
 # Decentralised SGD on a ring: eight nodes, each of which averages its model with two neighbours in every step.
-# Others on the same graph: -o algorithm=gradient_tracking, exact_diffusion, quasi_global, power_gossip, or choco
-# with -o compressor=top_k.
+# Others on the same graph: -o algorithm=gradient_tracking, exact_diffusion, power_gossip, choco
+# with -o compressor=top_k, or quasi_global with -o optimizer.momentum=0.
 job_name: d-psgd
 ps_ip: localhost
 worker_ips: [localhost:2]

@@ -67,7 +67,7 @@ _SIZES = {"samples": 96, "test_samples": 32}
 _TEXTS = {"length": 8, "words": 20}
 PARAMETERS = {
     "algorithm": {"diloco": {"local_steps": 2}, "fedbuff": {"buffer": 5, "concurrency": 6}},
-    "aggregator": {"fltrust_root": {"root_samples": 16}},
+    "aggregator": {"fltrust_root": {"root_samples": 16}, "rlr": {"threshold": None}},
     "attack": {"backdoor": {"patches": [[0, 0, 2, 2]], "fraction": 0.5}, "corrupt_inputs": {"scale": -2.0},
                "empire": {"eps": 1.5}, "full_gradient_negation": {"eps": 1.5}, "gaussian": {"scale": 0.05},
                "random": {"scale": 0.05}, "reverse": {"c": 2.0},

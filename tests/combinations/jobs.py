@@ -185,6 +185,8 @@ def _with_sizes(job: Job) -> Job:
     name, parameters = registry.split(conf["algorithm"])
     if "optimizer" not in declared.get("_defaults_", ()):
         conf.setdefault("optimizer", {"sgd": {"lr": 0.02}})
+    if name == "quasi_global" and job.has("optimizer=sgd"):
+        conf["optimizer"] = {"sgd": conf["optimizer"]["sgd"] | {"momentum": 0.0}}
     if cohort := declared.get("_cohort_"):
         parameters |= {cohort: n if aggregator.get("_trusts_") or job.has("deadline") else n - 1}
         parameters |= {"concurrency": n} if "concurrency" in declared else {"overcommit": 1.0}
@@ -299,7 +301,8 @@ def _default_optimizer(job: Job) -> str:
 
 def _torch_optimizer(job: Job) -> dict[str, Any]:
     if job.has("optimizer=own"):
-        return {"_target_": "torch.optim.SGD", "lr": 0.01, "momentum": 0.5, "nesterov": True}
+        momentum = {} if job.has("algorithm=quasi_global") else {"momentum": 0.5, "nesterov": True}
+        return {"_target_": "torch.optim.SGD", "lr": 0.01, **momentum}
     conf = registry.chosen("optimizer", job.conf.get("optimizer", _default_optimizer(job)))
     options = registry.target_parameters(conf)
     if "beta1" in options:

@@ -13,7 +13,8 @@ from tests.compat.stored import RELEASES, VERSIONS
 JOBS_PER_ROW = 100
 JOBS = lzma.decompress((RELEASES / VERSIONS[-1] / "covering.jsonl.xz").read_bytes()).decode().splitlines()
 ASKED = ("job_conf.compressor", "job_conf.aggregator", "job_conf.buffers", "job_conf.schedule.milestones", "job_conf.schedule.step_every",
-         "job_conf.algorithm.local_steps")
+         "job_conf.algorithm.local_steps",
+         "job_conf.aggregator.threshold", "job_conf.optimizer.momentum")
 """The keys for which `check` now asks, where a job gave a wrong result."""
 
 

@@ -24,7 +24,7 @@ def with_private(run, private):
     """FedAvg on the values where a mask (d,) is False. Each client keeps the others."""
     x, own = run.start, run.starts.copy()
     for t, clients in rounds(run):
-        updates = np.stack([train(run, np.where(private, own[i], x), i, t)[0] for i in clients])
+        updates = np.stack([train(run, np.where(private, own[i], x), i, t) for i in clients])
         own[clients] += updates
         x = x + np.average(updates, 0, run.samples[clients]) * ~private
         check_scores(run, t, np.where(private, own, x))
@@ -52,7 +52,7 @@ def ditto(run, proximal_mu, **_):
     x, own = run.start, run.starts.copy()
     for (t, clients), averaged in zip(rounds(run), fedavg(run, "samples"), strict=True):
         for i in clients:
-            own[i] += train(run, own[i], i, t, extra=lambda v, x=x: proximal_mu * (v - x))[0]
+            own[i] += train(run, own[i], i, t, extra=lambda v, x=x: proximal_mu * (v - x))
         check_scores(run, t, own)
         x = averaged
         yield x

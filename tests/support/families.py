@@ -59,7 +59,7 @@ FAMILIES = {
         **STEPS, "algorithm": {"exact_diffusion": {"period": 2}}, "num_workers": 4, "topology": "star",
         "row_dtype": "bfloat16"},
     "gradient_tracking": {**STEPS, "algorithm": "gradient_tracking", "num_workers": 4, "topology": "matchings"},
-    "quasi_global": {**STEPS, "algorithm": "quasi_global", "num_workers": 4, "topology": "ring", **NORMALISED, "buffers": "reestimate"},
+    "quasi_global": {**STEPS, "algorithm": "quasi_global", "optimizer": "sgd", "num_workers": 4, "topology": "ring", **NORMALISED, "buffers": "reestimate"},
     "choco": {**STEPS, "algorithm": {"choco": {"gamma": 0.5}}, "num_workers": 4, "topology": "torus", "compressor": "none"},
     "deep_squeeze": {**STEPS, "algorithm": "deep_squeeze", "num_workers": 4, "topology": "chain", "row_dtype": "float16", "compressor": "none"},
     "d_psgd_qsgd": {

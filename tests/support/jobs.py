@@ -149,3 +149,8 @@ def trajectory(run_dir: str | Path) -> dict[str, list[Any]]:
         "losses": [(step["step"], step["loss"]) for step in events(run_dir, "step")],
         "evaluations": [tuple(e.get(key) for key in scores) for e in events(run_dir, "evaluation")],
     }
+
+
+def answered(choice: str) -> Any:
+    """Return a choice with the parameter that `check` asks for."""
+    return {"rlr": {"threshold": None}} if choice == "rlr" else choice

@@ -17,6 +17,7 @@ import torch
 import kuiper
 from kuiper import aggregation, attacks
 from kuiper.errors import JobFailed, KuiperError, SpecError
+from tests.support.jobs import answered
 
 CRIPPLED = 10  # points of accuracy below the plain choice
 RUINED = 40  # accuracy in percent; chance is 10
@@ -155,12 +156,12 @@ def units(aggregator, pre=()):
 
 
 def aggregator(name):
-    yield from defence(aggregator=name)
+    yield from defence(aggregator=answered(name))
     yield from units(name)
     if name in ("clip_noise", "flame", "fltrust_root", "foolsgold", "rlr"):
         boost = {"boost": 5} if name == "clip_noise" else {}  # model replacement is what clipping is meant to stop
         backdoor = {"backdoor": {"target": 2, "patches": [[0, 0, 2, 1]], **boost}}
-        success = train(federated(), num_byzantine=4, attack=backdoor, aggregator=name).success or 0
+        success = train(federated(), num_byzantine=4, attack=backdoor, aggregator=answered(name)).success or 0
         if success > (90 if boost else 50):
             yield "backdoor", f"a {'boosted ' if boost else ''}backdoor succeeds on {success:.0f}%"
     if name in ("clipped_gossip", "cs_plus", "gts"):

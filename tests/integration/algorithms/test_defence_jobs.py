@@ -181,11 +181,11 @@ def test_a_users_aggregator_declares_its_context(tmp_path: Path, monkeypatch: py
 
 
 def test_the_memory_estimate_counts_the_clients_that_foolsgold_can_see() -> None:
-    def server_copies(name: str, rounds: int) -> float:
+    def server_copies(name: Any, rounds: int) -> float:
         counter = CopyCounter(configured(FEDAVG | {"aggregator": name, "num_workers": 12, "rounds": rounds}), 15)
         return sum(each.number for each in counter.of("server", [12]))
 
-    assert [server_copies("foolsgold", rounds) - server_copies("rlr", rounds) for rounds in (2, 9)] == [10 + 5, 12 + 5]
+    assert [server_copies("foolsgold", rounds) - server_copies({"rlr": {"threshold": 2}}, rounds) for rounds in (2, 9)] == [10 + 5, 12 + 5]
 
 
 GOSSIP = {"algorithm": "robust_gossip", "topology": "complete"}

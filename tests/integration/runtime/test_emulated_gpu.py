@@ -14,6 +14,7 @@ from kuiper import registry
 from kuiper.data import Dataset
 from kuiper.data.augment import AUGMENTATIONS
 from kuiper.runtime.build import data
+from tests.support.jobs import answered
 from tests.emulated_gpu import DeviceError, counted, emulated_gpu
 from tests.support import collective, forked, tasks, virtual
 from tests.support.families import FAMILIES, NORMALISED
@@ -52,7 +53,7 @@ def jobs() -> Iterator[tuple[str, Conf]]:
                 if about.get("_averages_factors_"):  # only all_reduce takes it; see FAMILIES
                     continue
                 if conf is GOSSIP or about.get("_acts_on_") != "neighbours":
-                    yield f"{kind}-{group}-{choice}", conf | {group: choice}
+                    yield f"{kind}-{group}-{choice}", conf | {group: answered(choice)}
     for model, about in registry.table("model").items():
         if "_requires_" in about:  # needs an extra, and files
             continue

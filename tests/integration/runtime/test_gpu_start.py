@@ -25,7 +25,7 @@ from tests.emulated_gpu import emulated_gpu
 from tests.support import counting_rules
 from tests.support.building import wrapping_modules
 from tests.support.gpu_jobs import ATTACKED, SERVER, losses, spec_of
-from tests.support.jobs import events
+from tests.support.jobs import answered, events
 from tests.support.simulating import simulate
 
 
@@ -82,7 +82,7 @@ def test_no_aggregator_raises_a_false_alarm(name: str, pre: str, tmp_path: Path,
     pres, rule = [registry.chosen("pre_aggregator", pre)] if pre else [], registry.chosen("aggregator", name)
     if registry.trust_conflict(pres, rule)[0] or registry.sender_conflict(pres, rule)[0]:
         pytest.skip("not a valid job")
-    start(ATTACKED | {"aggregator": name, "pre_aggregator": pre, "num_workers": 14 if pre == "bucketing" else 7}, tmp_path, parameters=10**6)
+    start(ATTACKED | {"aggregator": answered(name), "pre_aggregator": pre, "num_workers": 14 if pre == "bucketing" else 7}, tmp_path, parameters=10**6)
     assert "not checked" not in caplog.text
 
 

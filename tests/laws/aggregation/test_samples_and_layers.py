@@ -19,10 +19,10 @@ JOB = {"algorithm": {"fedavg": COHORT}, "num_workers": 4, "rounds": 3, "batch_si
 STEPS = {"rounds": None, "steps": 4}
 
 
-def trained(folder, **changes):
+def trained(folder, left_out=("running_mean", "running_var"), **changes):
     """Return the parameters that a job ends with. No aggregator but `average` gets the running statistics."""
     simulate(folder, JOB | changes, allow=[layerwise.__name__])
-    return {name: each for name, each in load_file(folder / "ps" / "model.safetensors").items() if "running" not in name}
+    return {name: each for name, each in load_file(folder / "ps" / "model.safetensors").items() if not name.endswith(left_out)}
 
 
 JOBS = {
@@ -41,8 +41,8 @@ JOBS = {
 
 @pytest.mark.parametrize("changes", JOBS.values(), ids=JOBS)
 def test_a_weighted_mean_of_each_layer_equals_average(changes, tmp_path):
-    own = trained(tmp_path / "own", **changes, aggregator=mine("mean"))
-    torch.testing.assert_close(own, trained(tmp_path / "built-in", **changes, aggregator="average"), rtol=1e-4, atol=1e-4)
+    own = trained(tmp_path / "own", (), **changes, aggregator=mine("mean"))
+    torch.testing.assert_close(own, trained(tmp_path / "built-in", (), **changes, aggregator="average"), rtol=1e-4, atol=1e-4)
 
 
 def test_a_class_gets_samples_behind_a_pre_aggregator_that_keeps_the_senders(tmp_path):
@@ -60,7 +60,7 @@ def test_layers_locate_each_value_of_the_model(tmp_path):
 def test_a_searching_attack_sees_all_layers_and_its_own_samples_last(tmp_path, capsys):
     trained(tmp_path, rounds=1, aggregator=mine("mean"), model=mine("net", width=400), attack="optimal_ipm", num_byzantine=1, byzantine=[1])
     calls = [line.split()[1:] for line in capsys.readouterr().out.splitlines() if line.startswith("samples ")]
-    assert {tuple(map(int, each)) for each in calls} - {(1, 1, 1, 1)} == {(8, 16, 24, 32), (8, 24, 32, 16)}  # The warm-up passes ones.
+    assert {tuple(map(int, each)) for each in calls} == {(8, 16, 24, 32), (8, 24, 32, 16)}
 
 
 @pytest.mark.parametrize("aggregator", [mine("inputs_named_samples"), mine("settings_of_those_names", samples=3, layers=3), mine("fixed_sizes")])
@@ -75,3 +75,16 @@ def test_other_parameters_of_these_names_keep_their_meaning(aggregator, tmp_path
 def test_an_aggregator_that_cannot_know_its_inputs_stops_with_the_remedy(changes, words, tmp_path):
     with pytest.raises(SpecError, match=f"(?s){words}"):
         trained(tmp_path, **changes)
+
+
+def without_zeros(updates, f):
+    """Fail on an update of zeros, as the clustering of normalized updates does."""
+    print("aggregated")
+    assert updates.norm(dim=1).all()
+    return updates.mean(0)
+
+
+@pytest.mark.parametrize(("changes", "calls"), [({}, 3), (STEPS | {"algorithm": "parameter_server"}, 4), (JOBS["diloco"], 2), ({"clock": "wall"}, 3)])
+def test_an_aggregator_of_the_user_gets_only_the_real_updates(changes, calls, tmp_path, capsys):
+    simulate(tmp_path, JOB | changes | {"aggregator": {"_target_": f"{__name__}.without_zeros"}}, allow=[__name__, layerwise.__name__])
+    assert capsys.readouterr().out.split().count("aggregated") == calls

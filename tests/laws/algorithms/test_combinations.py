@@ -44,7 +44,7 @@ JOBS = {
     "ditto, privacy": personal("ditto") | PRIVACY | {"compressor": "top_k"},
     "fine-tuning, privacy": personal("fedavg") | PRIVACY | {"fine_tune_steps": 2},
     "fedper, flame, oort": personal("fedper") | {"aggregator": "flame", "selector": "oort"},
-    "fedbn, rlr": personal("fedbn") | {"aggregator": "rlr", "scores": ["client_models"]},
+    "fedbn, rlr": personal("fedbn") | {"aggregator": {"rlr": {"threshold": None}}, "scores": ["client_models"]},
     "ditto, foolsgold": personal("ditto") | {"aggregator": "foolsgold", "client_state_memory": "3kB"},
     "fine-tuning, fltrust_root": personal("fedavg") | {"aggregator": "fltrust_root", "fine_tune_steps": 2},
     "diloco, fltrust_root": DILOCO | {"aggregator": "fltrust_root", "client_holdout": 0.25},

@@ -184,11 +184,14 @@ def test_variants_that_are_fedavg(stage: Staged) -> None:
 
 
 def test_qfedavg_is_its_formula(stage: Staged) -> None:
-    """With one local step, where the loss is that at the server's model, and an update -lr times the gradient."""
+    """With one local step, where an update is -lr times the gradient. The losses are those of whole shards."""
     here, q = stage(3), 0.7
     for step, (before, after) in enumerate(pairwise(here.play(partial(QFedAvg, **ALL, q=q, local_steps=1))), 1):
         gradients = here.gradients(before, step).double()
-        losses = torch.tensor(here.learner.gradients(before, np.arange(3), step)[1])
+        model, data = here.learner.model, here.learner.data
+        model.load(before)
+        shards = map(here.learner.batches.shard, range(3))
+        losses = torch.stack([torch.nn.functional.cross_entropy(model.module(data.train_x[each]), data.train_y[each]) for each in shards]).detach().double()
         down = q * losses ** (q - 1) * gradients.square().sum(1) + losses**q / LR
         close(after, before - ((losses**q) @ gradients / down.sum()).float())
 

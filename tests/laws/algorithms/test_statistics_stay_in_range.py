@@ -12,7 +12,7 @@ from kuiper.results.caveats import NEGATIVE_VARIANCE, caveats_in
 from kuiper.results.corrections import POSSIBLY_WRONG, WRONG, release_faults
 from kuiper.results.corrections.statistics import aggregated_in_second_call
 from kuiper.results.corrections.stored_run import StoredRun
-from tests.support.jobs import events
+from tests.support.jobs import answered, events
 from tests.support.releases import as_made_by
 from tests.support.simulating import simulate
 
@@ -98,7 +98,7 @@ JOBS = {name: job_of(name) for name in registry.table("algorithm")} | {
     "ring": {"algorithm": "d_psgd", "topology": "ring"},
     "elastic rounds": {"algorithm": {"elastic_gossip": {"local_steps": 2}}},
     "elastic scaled": {"algorithm": {"elastic_gossip": {"scaled": True, "alpha": 0.9}}},
-} | {f"aggregator {name}": FEDAVG | {"aggregator": name} for name in registry.table("aggregator")}
+} | {f"aggregator {name}": FEDAVG | {"aggregator": answered(name)} for name in registry.table("aggregator")}
 
 
 @pytest.mark.parametrize("name", JOBS)
@@ -129,13 +129,24 @@ def weighted_mean(updates, f, samples):
     return samples @ updates / samples.sum(), samples
 
 
-@pytest.mark.parametrize("defence", [{"aggregator": "centered_clipping"}, {"aggregator": "cge", "f": 1}, {"pre_aggregator": "nnm"}, {"aggregator": mine("weighted_mean")}])
-def test_statistics_are_the_median_under_another_aggregator(defence, tmp_path):
+DEFENCES = [{"aggregator": "centered_clipping"}, {"aggregator": "cge"}, {"pre_aggregator": "nnm"}, {"aggregator": mine("weighted_mean")}]
+
+
+@pytest.mark.parametrize("threat", [{"f": 1}, {"num_byzantine": 1, "attack": "none"}])
+@pytest.mark.parametrize("defence", DEFENCES)
+def test_statistics_are_the_median_under_another_aggregator(defence, threat, tmp_path):
     expected = np.median([levels(client) for client in range(4)], 0)
+    assert saved_mean(run(tmp_path, FEDAVG | defence | threat)).tolist() == pytest.approx(expected, abs=1e-6)
+
+
+@pytest.mark.parametrize(("defence", "weights"), [*zip(DEFENCES, [None, None, None, SIZES], strict=True)])
+def test_without_attackers_statistics_are_the_mean_with_the_weights_of_the_updates(defence, weights, tmp_path):
+    expected = np.average([levels(client) for client in range(4)], 0, weights)
     assert saved_mean(run(tmp_path, FEDAVG | defence)).tolist() == pytest.approx(expected, abs=1e-6)
 
 
-@pytest.mark.parametrize("job, is_affected", [(JOBS["aggregator cge"], True), (JOBS["aggregator cge"] | {"model": "softmax"}, False), (JOBS["aggregator median"], False), (FEDAVG, False)])
+@pytest.mark.parametrize("job, is_affected", [(JOBS["aggregator cge"], True), (JOBS["aggregator cge"] | {"model": "softmax"}, False), (JOBS["aggregator median"], True),
+                                              (JOBS["aggregator median"] | {"f": 1}, False), (FEDAVG, False)])
 def test_runs_whose_aggregator_got_the_statistics_are_recognised(job, is_affected, tmp_path):
     assert bool(aggregated_in_second_call(StoredRun(run(tmp_path, job)))) == is_affected
 

@@ -210,7 +210,7 @@ ATTACKED = {"num_byzantine": 1}
     ({"central_dp.epsilon": 3}, "central_dp", "both noise and epsilon"),
     ({"central_dp": {"gaussian": {"noise": 1e-4}}}, "central_dp.noise", "no meaningful epsilon"),
     ({"algorithm": {"fedavg": {"clients_per_round": 2, "weighting": "uniform", "overcommit": 1.3}}}, "algorithm.overcommit", "displace"),
-    ({"algorithm": {"fedavg": {"clients_per_round": 2, "overcommit": 1}}}, "algorithm.weighting", "more than clip"),
+    ({"algorithm": {"fedavg": {"clients_per_round": 2, "weighting": "samples"}}}, "algorithm.weighting", "more than clip"),
     *(({"selector": name}, "selector", "independently") for name in registry.table("selector") if name != "random"),
     ({"aggregator": "median"}, "aggregator", "calibrated to a sum"),
     ({"pre_aggregator": "nnm"}, "pre_aggregator", "updates of others"),

@@ -12,6 +12,7 @@ from kuiper.spec.schema import InvalidSpec
 from tests.support.jobs import write_spec
 
 FEDAVG, RING = {"algorithm": "fedavg", "steps": None, "rounds": 2}, {"algorithm": "robust_gossip", "topology": "ring"}
+QUASI_GLOBAL = {"algorithm": "quasi_global", "topology": "ring", "optimizer.momentum": 0.9}
 DILOCO = {"algorithm": {"diloco": {"local_steps": 2}}}
 
 
@@ -62,6 +63,12 @@ def test_f_in_gossip_is_the_most_attackers_beside_an_honest_node(keys, stored, u
 
 @pytest.mark.parametrize(("keys", "key", "word", "answer"), [
     ({"schedule": "multistep"}, "milestones", "missing", {"schedule": {"multistep": {"milestones": [30]}}}),
+    ({"aggregator": "rlr"}, "aggregator.threshold", "4 of 10", {"aggregator": {"rlr": {"threshold": 4}}}),
+    ({"aggregator": "rlr"}, "aggregator.threshold", "8 of 40", {"aggregator.threshold": None}),
+    (QUASI_GLOBAL, "optimizer.momentum", "twice", {"optimizer.momentum": 0}),
+    (QUASI_GLOBAL, "optimizer.momentum", "0.9", {"algorithm.beta": 0}),
+    (QUASI_GLOBAL | {"optimizer.nesterov": True}, "optimizer.momentum", "nesterov: false", {"optimizer.momentum": 0, "optimizer.nesterov": False}),
+    (FEDAVG | {"aggregator": "fltrust"}, "aggregator", "fltrust_root", {"aggregator": "fltrust_root"}),
     ({"algorithm": "diloco"}, "algorithm.local_steps", "500", {"algorithm": {"diloco": {"local_steps": 500}}}),
     ({"algorithm": "diloco", "steps": None, "epochs": 3}, "algorithm.local_steps", "3 epochs", {"algorithm": {"diloco": {"local_steps": 5}}}),
     *(({"steps": None, "epochs": 30, "schedule": schedule}, "schedule.step_every", "30 epochs", {"schedule.step_every": unit})
@@ -90,3 +97,21 @@ def test_a_stored_run_whose_compressor_increases_traffic_can_be_forked(tmp_path)
     with pytest.raises(InvalidSpec, match="row_dtype"):
         compose(spec, True)
     assert compose(replace(spec, is_of_stored_run=True), True)["conf"]["compressor"]["_name_"] == "float16"
+
+
+@pytest.mark.parametrize(("keys", "group", "name", "value"), [(QUASI_GLOBAL, "optimizer", "momentum", 0.9), ({"aggregator": "rlr"}, "aggregator", "threshold", None)])
+def test_a_stored_run_keeps_a_value_for_which_check_asks(keys, group, name, value, tmp_path):
+    job = {"algorithm": "parameter_server", "dataset": "digits", "model": "mlp", "num_workers": 4, "steps": 8} | keys
+    spec = load(write_spec(tmp_path, "job", job, 0), simulate=True)
+    assert compose(replace(spec, is_of_stored_run=True), True)["conf"][group][name] == value
+
+
+@pytest.mark.parametrize(("keys", "group", "expected"), [
+    (FEDAVG | {"central_dp": {"gaussian": {"noise": 1}}}, "algorithm", {"weighting": "uniform"}),
+    (FEDAVG | {"central_dp": "none"}, "algorithm", {"weighting": "samples"}),
+    ({"algorithm": "relay_sgd"}, "topology", {"_name_": "tree"}),
+    ({"algorithm": "relay_sgd", "topology": "chain"}, "topology", {"_name_": "chain"}),
+    ({"optimizer.lr": 0.5, "worker_momentum": "mu2"}, "optimizer", {"_name_": "anytime", "lr": 0.5}),
+], ids=str)
+def test_a_choice_brings_the_defaults_that_it_needs(keys, group, expected, composed):
+    assert composed(keys)[group].items() >= expected.items()

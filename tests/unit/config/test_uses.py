@@ -119,7 +119,7 @@ def test_a_number_stands_for_a_choice(more, options, name, parameters, tmp_path:
     (with_momentum(1.5), "job_conf.worker_momentum.beta is 1.5, and must be a number from 0 to 1"),
     (with_momentum("strom"), "did you mean 'storm'?"),
     (with_momentum(True), "worker_momentum is True, and must be a choice"),
-    ({"worker_momentum": "mu2"}, "worker_momentum is mu2, and optimizer is sgd, which must then be anytime"),
+    ({"worker_momentum": "mu2", "optimizer": "sgd"}, "worker_momentum is mu2, and optimizer is sgd, which must then be anytime"),
     ({"algorithm": "all_reduce", "aggregator": ..., "worker_momentum": 0.5}, "algorithm all_reduce does not use it"),
 ])  # fmt: skip
 def test_worker_momentum_is_checked(more, says, tmp_path: Path) -> None:
