@@ -44,7 +44,9 @@ def check_model_rule(
     rule = rule.rules[0] if isinstance(rule, SplitRule) else rule
     theta_d = job.theta[: job.learner.parameters]
     at_node = {"own": 0, "weights": np.full(count, 1 / count)} if in_gossip else {}
-    if not len(theta_d) or not (distance := _distance(rule, theta_d, count, f, at_node)) > _NEAR:
+    with job.learner.model.node_calls.restoring_globals(job.learner.model.module):
+        distance = _distance(rule, theta_d, count, f, at_node) if len(theta_d) else 0.0
+    if not distance > _NEAR:
         return
     message = (
         f"is {rule}, and is applied to models: given {count} copies of a model, "

@@ -43,13 +43,6 @@ def warm_up_training(algorithm: Algorithm) -> None:
         train()
 
 
-def warm_up_aggregation(algorithm: Algorithm) -> None:
-    """Let the algorithm check its aggregators, and undo what a trial call on models does to global variables."""
-    model = algorithm.job.learner.model
-    with model.node_calls.restoring_globals(model.module):
-        algorithm.warm_up()
-
-
 def rehearse(conf: Mapping[str, Any], algorithm: Algorithm, adversary: Adversary, nodes: np.ndarray) -> None:
     """Warm up the compressor, the attacks and the aggregators that some nodes use. No state of the job changes."""
     job = algorithm.job

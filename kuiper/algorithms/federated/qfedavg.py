@@ -61,10 +61,9 @@ class QFedAvg(FedAvg):
         return np.maximum(updates.columns[_RECEIVED_LOSS], 1e-10) ** self.q
 
     def mean_update(self, step: int, updates: Gathered, weights: np.ndarray) -> torch.Tensor:
-        lr = self.job.optimizer.lr * self.lr_scale(step)
-        if lr < SMALLEST_LR:  # The formula tends to the weighted mean.
-            return (self.job.learner.weighted_sum(updates.rows, weights) / weights.sum()).to(updates.rows.dtype)
-        norms = torch.linalg.vector_norm(updates.rows, dim=1, dtype=torch.float64).cpu().numpy() / lr
+        lr = max(self.job.optimizer.lr * self.lr_scale(step), SMALLEST_LR)  # At 0, the result is the weighted mean.
+        changes = updates.rows[:, : self.job.learner.parameters]  # Running statistics are no steps of size lr.
+        norms = torch.linalg.vector_norm(changes, dim=1, dtype=torch.float64).cpu().numpy() / lr
         losses = np.maximum(updates.columns[_RECEIVED_LOSS], 1e-10)
         total = (self.q * losses ** (self.q - 1) * norms**2 + weights / lr).sum()
         return (self.job.learner.weighted_sum(updates.rows, weights) / (lr * total)).to(updates.rows.dtype)

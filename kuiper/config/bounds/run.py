@@ -145,8 +145,7 @@ def momentum(conf: dict[str, Any], spec: Spec, simulate: bool, report: Report) -
     if has_own and value and not spec.is_of_stored_run:
         fixes = ["optimizer.momentum=0"] + ["optimizer.nesterov=false"] * bool(conf["optimizer"].get("nesterov"))
         message = f"is {value}, and quasi_global has its own, algorithm.beta, so momentum would be applied twice"
-        lines = " and ".join(f"`{fix.replace('=', ': ')}`" for fix in fixes)
-        report("optimizer.momentum", message, f"write {lines} for this algorithm", *fixes)
+        report("optimizer.momentum", message, f"set {' and '.join(fixes)} for this algorithm", *fixes)
 
 
 def partners(conf: dict[str, Any], spec: Spec, simulate: bool, report: Report) -> None:

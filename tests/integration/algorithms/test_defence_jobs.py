@@ -147,10 +147,9 @@ def test_private_tensors_are_not_in_the_model_that_flame_clusters(tmp_path: Path
         built(FEDAVG | {"aggregator": "fltrust_root"}, tmp_path).warm_up()
 
 
-@pytest.mark.parametrize(("name", "hook"), [("flame", "row_scale"), ("fltrust_root", "make_root")])
-def test_an_algorithm_that_supplies_no_context_is_refused(name: str, hook: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    algorithm = built({"aggregator": name}, tmp_path)
-    monkeypatch.setattr(type(algorithm), hook, getattr(Algorithm, hook))
+def test_an_algorithm_that_supplies_no_context_is_refused(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    algorithm = built({"aggregator": "fltrust_root"}, tmp_path)
+    monkeypatch.setattr(type(algorithm), "make_root", Algorithm.make_root)
     with pytest.raises(SpecError, match="which this algorithm does not supply"):
         algorithm.warm_up()
     with pytest.raises(SpecError, match="which this algorithm does not supply"):

@@ -14,11 +14,11 @@ from kuiper import registry
 from kuiper.data import Dataset
 from kuiper.data.augment import AUGMENTATIONS
 from kuiper.runtime.build import data
-from tests.support.jobs import answered
 from tests.emulated_gpu import DeviceError, counted, emulated_gpu
 from tests.support import collective, forked, tasks, virtual
 from tests.support.families import FAMILIES, NORMALISED
 from tests.support.gpu_jobs import ATTACKED, SERVER, Conf, be_on_gpu, losses, spec_of
+from tests.support.jobs import answered
 from tests.support.resuming import forget_last_checkpoint
 from tests.support.simulating import simulate
 

@@ -1,5 +1,6 @@
 """An aggregator that is applied to models must return about the model of which it is given copies."""
 
+from contextlib import nullcontext
 from types import SimpleNamespace
 
 import pytest
@@ -58,7 +59,8 @@ def mine(name):
 
 
 def check(rule, scale=0.05, in_gossip=False):
-    job = SimpleNamespace(theta=torch.full((300,), scale), learner=SimpleNamespace(parameters=300), rule=rule)
+    model = SimpleNamespace(module=None, node_calls=SimpleNamespace(restoring_globals=nullcontext))
+    job = SimpleNamespace(theta=torch.full((300,), scale), learner=SimpleNamespace(parameters=300, model=model), rule=rule)
     check_model_rule(job, rule, 7, 1, remedy="choose another", refuses=True, in_gossip=in_gossip)
 
 

@@ -67,7 +67,7 @@ def test_f_in_gossip_is_the_most_attackers_beside_an_honest_node(keys, stored, u
     ({"aggregator": "rlr"}, "aggregator.threshold", "8 of 40", {"aggregator.threshold": None}),
     (QUASI_GLOBAL, "optimizer.momentum", "twice", {"optimizer.momentum": 0}),
     (QUASI_GLOBAL, "optimizer.momentum", "0.9", {"algorithm.beta": 0}),
-    (QUASI_GLOBAL | {"optimizer.nesterov": True}, "optimizer.momentum", "nesterov: false", {"optimizer.momentum": 0, "optimizer.nesterov": False}),
+    (QUASI_GLOBAL | {"optimizer.nesterov": True}, "optimizer.momentum", "nesterov=false", {"optimizer.momentum": 0, "optimizer.nesterov": False}),
     (FEDAVG | {"aggregator": "fltrust"}, "aggregator", "fltrust_root", {"aggregator": "fltrust_root"}),
     ({"algorithm": "diloco"}, "algorithm.local_steps", "500", {"algorithm": {"diloco": {"local_steps": 500}}}),
     ({"algorithm": "diloco", "steps": None, "epochs": 3}, "algorithm.local_steps", "3 epochs", {"algorithm": {"diloco": {"local_steps": 5}}}),
