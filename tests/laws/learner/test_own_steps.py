@@ -43,6 +43,7 @@ def job(name, **options):
     conf |= {"client_holdout": 0.2} if table.get("_personal_") else {}
     conf |= {"model": own("mlp")} if name == "diloco" else {}  # Dropout is seeded per call, which has several steps here.
     conf |= {"topology": "chain"} if name == "relay_sgd" else {}
+    conf |= {"optimizer": "sgd"} if name == "quasi_global" else {}
     conf |= {"aggregator": "median"} if name == "robust_gossip" else {}
     conf |= {"compressor": "none"} if name in ("choco", "deep_squeeze") else {}
     return conf | (ROUNDS if table.get("_unit_") == "round" else {})
