@@ -225,3 +225,10 @@ def test_a_searching_attack_knows_the_context_and_the_history(spec: Any, d: int)
 
     best = max(moved(honest.mean(0) - z * honest.std(0)) for z in np.linspace(-10, 10, 41))
     assert moved(attacks.make("optimal_alie", 9, 2, rule=rule)(honest)[0]) >= 0.97 * best
+
+
+@pytest.mark.parametrize(("name", "is_weighted"), [("cs_plus", True), ("median", False)])
+def test_unattacked_statistics_take_the_weights_of_the_graph_if_the_aggregator_does(name: str, is_weighted: bool) -> None:
+    rows, weights = torch.randn(3, 10, generator=torch.Generator().manual_seed(0)), np.array([0.5, 0.3, 0.2])
+    found = SplitRule(make(name, f=0), 8, is_robust=False)(rows, own=0, weights=weights)
+    np.testing.assert_allclose(found[8:], np.average(rows[:, 8:].numpy(), 0, weights if is_weighted else None), atol=1e-6)
