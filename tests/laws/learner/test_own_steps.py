@@ -134,7 +134,7 @@ def test_check_refuses_what_would_be_ignored(conf, says, tmp_path):
     (job("fedprox") | {"local_update": own("with_closure")}, "passes a closure"),
     (job("fedavg") | {"local_update": own("by_hand"), "selector": "oort"}, "returns no loss"),
     (job("qfedavg") | {"local_update": own("by_hand")}, "needs its learning rate"),
-    (job("qfedavg") | STEP | EVALUATED, "each client's loss"),
+    (job("qfedavg") | {"train_step": own("step")} | EVALUATED, "each client's loss"),
     *((job(name) | {"train_step": own("remembering")}, "needs a state for each node") for name in ("ditto", "learn", "byzsgd")),
     ({"optimizer": own("Counting", lr=0.1)}, "local_update"),
 ])
