@@ -18,6 +18,7 @@ from tests.emulated_gpu import DeviceError, counted, emulated_gpu
 from tests.support import collective, forked, tasks, virtual
 from tests.support.families import FAMILIES, NORMALISED
 from tests.support.gpu_jobs import ATTACKED, SERVER, Conf, be_on_gpu, losses, spec_of
+from tests.support.jobs import answered
 from tests.support.resuming import forget_last_checkpoint
 from tests.support.simulating import simulate
 
@@ -52,7 +53,7 @@ def jobs() -> Iterator[tuple[str, Conf]]:
                 if about.get("_averages_factors_"):  # only all_reduce takes it; see FAMILIES
                     continue
                 if conf is GOSSIP or about.get("_acts_on_") != "neighbours":
-                    yield f"{kind}-{group}-{choice}", conf | {group: choice}
+                    yield f"{kind}-{group}-{choice}", conf | {group: answered(choice)}
     for model, about in registry.table("model").items():
         if "_requires_" in about:  # needs an extra, and files
             continue
