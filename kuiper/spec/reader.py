@@ -174,12 +174,15 @@ class _Reader:
     ) -> list[Edit]:
         """Translate a file of Kuiper's after making the `early` edits in it; return the edits that remain."""
         dialect = kuiper_conf.dialect_of(self.document.data)  # An override does not change whose defaults apply.
-        for edit in early:
+        replaced: dict[str, Any] = {}
+        for edit in edits:
             one = replace(edit, value=selected[edit.key], is_sweep=False) if edit.key in selected else edit
-            with self.collecting():
-                if not one.is_sweep:
+            if edit in early and not one.is_sweep:
+                replaced.pop(dialect.keys[edit.path[-1]].to, None)
+                with self.collecting():
                     kuiper_overrides.write(one, self.document, dialect, choices)
-        replaced = [edit.key for edit in edits if edit.prefix != "~" and edit not in early]
+            elif edit not in early and edit.prefix != "~":
+                replaced[edit.key.removeprefix("job_conf.")] = edit.value if edit.is_sweep else [edit.value]
         notes, self.unresolved = kuiper_conf.translate(self.document, choices(), replaced, dialect)
         self.notes += notes
         self.translation = [line for line in notes if not line.startswith("warning: ")]
@@ -281,13 +284,13 @@ class _Reader:
             data=provision.data(self, top["data"], folder),
             secrets=list(dict.fromkeys([*top["secrets"], *secret_variables(_with_own_choices(str(data), folder))])),
         )
+        if on_workers and not (spec.worker_ips or self.document.data.get("launcher")):
+            self.problem(("worker_ips",), "is missing", "add the hosts of the jobs: `worker_ips: [node1:4]`")
         if spec.is_script:
             return self.script_spec(spec, simulate)
         if spec.by_kind()[1:] and not simulate:
             message = "has scripts beside other methods, which only a simulated study can have"
             self.problem(("study", "methods"), message, "add `mode: simulate`; `study.on_workers` spreads its jobs")
-        elif on_workers and not (spec.worker_ips or self.document.data.get("launcher")):
-            self.problem(("worker_ips",), "is missing", "add the hosts of the simulations: `worker_ips: [node1:4]`")
         elif on_workers or not simulate:
             self.hosts(spec, servers=not on_workers)
         return spec
@@ -295,8 +298,6 @@ class _Reader:
     def script_spec(self, spec: Spec, stays_here: bool) -> Spec:
         """Check the hosts of a script job. Without any, it runs on this machine."""
         if spec.study and spec.study.on_workers:
-            if not (spec.worker_ips or self.document.data.get("launcher")):
-                self.problem(("worker_ips",), "is missing", "add the hosts of the jobs: `worker_ips: [node1:4]`")
             self.hosts(spec, servers=False)
         elif spec.worker_ips and not (spec.ps_ip or stays_here):
             remedy = "add it for a script with several processes; `study.on_workers: true` spreads a study's jobs"

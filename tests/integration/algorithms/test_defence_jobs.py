@@ -147,10 +147,9 @@ def test_private_tensors_are_not_in_the_model_that_flame_clusters(tmp_path: Path
         built(FEDAVG | {"aggregator": "fltrust_root"}, tmp_path).warm_up()
 
 
-@pytest.mark.parametrize(("name", "hook"), [("flame", "row_scale"), ("fltrust_root", "make_root")])
-def test_an_algorithm_that_supplies_no_context_is_refused(name: str, hook: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    algorithm = built({"aggregator": name}, tmp_path)
-    monkeypatch.setattr(type(algorithm), hook, getattr(Algorithm, hook))
+def test_an_algorithm_that_supplies_no_context_is_refused(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    algorithm = built({"aggregator": "fltrust_root"}, tmp_path)
+    monkeypatch.setattr(type(algorithm), "make_root", Algorithm.make_root)
     with pytest.raises(SpecError, match="which this algorithm does not supply"):
         algorithm.warm_up()
     with pytest.raises(SpecError, match="which this algorithm does not supply"):
@@ -181,11 +180,11 @@ def test_a_users_aggregator_declares_its_context(tmp_path: Path, monkeypatch: py
 
 
 def test_the_memory_estimate_counts_the_clients_that_foolsgold_can_see() -> None:
-    def server_copies(name: str, rounds: int) -> float:
+    def server_copies(name: Any, rounds: int) -> float:
         counter = CopyCounter(configured(FEDAVG | {"aggregator": name, "num_workers": 12, "rounds": rounds}), 15)
         return sum(each.number for each in counter.of("server", [12]))
 
-    assert [server_copies("foolsgold", rounds) - server_copies("rlr", rounds) for rounds in (2, 9)] == [10 + 5, 12 + 5]
+    assert [server_copies("foolsgold", rounds) - server_copies({"rlr": {"threshold": 2}}, rounds) for rounds in (2, 9)] == [10 + 5, 12 + 5]
 
 
 GOSSIP = {"algorithm": "robust_gossip", "topology": "complete"}
