@@ -241,12 +241,15 @@ def show(
     if url and follow and not (quiet or as_json):
         note(f"wandb: {url}")
     detached, watchers = False, []
-    if follow and is_study(jobs):
-        watchers = [Watcher(jobs, tell=note, checkpoints=checkpoints)]
-        detached = not _follow_study(watchers[0], as_json, quiet, told)
-    elif follow:
-        watchers = [Watcher([job], detailed=True, checkpoints=checkpoints) for job in jobs]
-        detached = not _follow(watchers, as_json, quiet, warnings, told)
+    try:
+        if follow and is_study(jobs):
+            watchers = [Watcher(jobs, tell=note, checkpoints=checkpoints)]
+            _follow_study(watchers[0], as_json, quiet, told)
+        elif follow:
+            watchers = [Watcher([job], detailed=True, checkpoints=checkpoints) for job in jobs]
+            _follow(watchers, as_json, quiet, warnings, told)
+    except KeyboardInterrupt:
+        detached = True
     statuses = observe(jobs, detailed=True) if follow or as_json else []
     if as_json:
         urls = [{"wandb_url": wandb.url(job)} if url else {} for job in jobs]
@@ -266,26 +269,22 @@ def _follow(
     quiet: bool,
     warnings: Mapping[str, LogWarnings],
     told: Told,
-) -> bool:
-    """Follow the jobs in turn; return False if the user detached with Ctrl-C."""
+) -> None:
+    """Follow the jobs in turn."""
     from kuiper.display.follow import follow, view
     from kuiper.display.summary import job_summary
 
-    try:
-        for watcher in watchers:
-            job = watcher.jobs[0]
-            if len(watchers) > 1 and not quiet:
-                note(f"{job.job_name}:")
-            status = follow(job, view(quiet), warnings.get(job.run_id), watcher, told)
-            if not as_json:
-                say(*job_summary(job, status, quiet, None if quiet else told))
-    except KeyboardInterrupt:
-        return False
-    return True
+    for watcher in watchers:
+        job = watcher.jobs[0]
+        if len(watchers) > 1 and not quiet:
+            note(f"{job.job_name}:")
+        status = follow(job, view(quiet), warnings.get(job.run_id), watcher, told)
+        if not as_json:
+            say(*job_summary(job, status, quiet, None if quiet else told))
 
 
-def _follow_study(watcher: Watcher, as_json: bool, quiet: bool, told: Told) -> bool:
-    """Follow the cells of a study; return False if the user detached with Ctrl-C."""
+def _follow_study(watcher: Watcher, as_json: bool, quiet: bool, told: Told) -> None:
+    """Follow the cells of a study."""
     from kuiper.cluster.runs.ledger import find, project_of
     from kuiper.cluster.runs.submits import selecting
     from kuiper.cluster.runs.watch import observe
@@ -293,15 +292,11 @@ def _follow_study(watcher: Watcher, as_json: bool, quiet: bool, told: Told) -> b
     from kuiper.display.summary import study_summary
 
     jobs = watcher.jobs
-    try:
-        watch(watcher, console(stderr=True, quiet=quiet), transient=True, told=told)
-    except KeyboardInterrupt:
-        return False
+    watch(watcher, console(stderr=True, quiet=quiet), transient=True, told=told)
     if not as_json:
         key = "" if jobs[0].smoke else selecting(jobs)[0]
         whole = find(key, project_of(jobs)) if key else jobs  # with those that had succeeded
         say(*([job.run_id for job in jobs] if quiet else study_summary(whole, observe(whole), told)))
-    return True
 
 
 def _say_submitted(jobs: Sequence[Job], quiet: bool, wandb_url: str) -> None:

@@ -7,7 +7,7 @@ import time
 from bisect import bisect_right
 from collections import Counter
 from collections.abc import Iterator, Sequence
-from contextlib import suppress
+from contextlib import nullcontext, suppress
 from typing import TYPE_CHECKING
 
 from kuiper.cluster.paths import is_submit_folder
@@ -16,7 +16,7 @@ from kuiper.cluster.runs.ledger import Job, study_of, unit_of
 from kuiper.cluster.runs.submits import as_word, selecting, word_for
 from kuiper.display.devices import device_warnings
 from kuiper.display.once import Told, once_each
-from kuiper.display.output import COLOURS, LINE_INTERVAL, dated_score_text, marks_text, number, score_text, span
+from kuiper.display.output import LINE_INTERVAL, dated_score_text, marks_text, number, score_text, span
 from kuiper.errors import Cause, KuiperError
 from kuiper.results.early_end import is_held, is_paused
 
@@ -170,8 +170,6 @@ def _queue_text(statuses: Sequence[JobStatus]) -> str:
 
 
 def _table(shown: Sequence[tuple[Job, JobStatus]], unit: str, narrow: bool) -> Table:
-    from rich.text import Text
-
     from kuiper.display.fitted_table import FittedTable
 
     table = FittedTable("job", *([] if narrow else ["run id"]), "state", unit, "score", "", box=None, pad_edge=False)
@@ -179,9 +177,8 @@ def _table(shown: Sequence[tuple[Job, JobStatus]], unit: str, narrow: bool) -> T
         step = next((process.step for process in status.processes), None)
         if step is None and status.evaluation:
             step = status.evaluation.get("step")
-        state = Text(status.state.value, COLOURS.get(status.state.value, ""))
         result = number(step, "{}"), dated_score_text(status, unit), marks_text(status, unit)
-        table.add_row(cell_name(job), *([] if narrow else [job.run_id]), state, *result)
+        table.add_row(cell_name(job), *([] if narrow else [job.run_id]), status.state.value, *result)
     return table
 
 
@@ -208,7 +205,7 @@ def _remedy(jobs: Sequence[Job], statuses: Sequence[JobStatus]) -> str:
     return f"`kuiper resume {word}` runs the {len(gaps)} that have not succeeded"
 
 
-def watch(watcher: Watcher, console: Console, transient: bool = False, told: Told | None = None) -> list[JobStatus]:
+def watch(watcher: Watcher, console: Console, transient: bool = False, told: Told | None = None) -> None:
     """Show the cells until all have ended: in place on a terminal, else the headline every `LINE_INTERVAL`.
 
     `transient` clears the display at the end, for a caller that prints a summary.
@@ -220,26 +217,20 @@ def watch(watcher: Watcher, console: Console, transient: bool = False, told: Tol
 
     conditions = ConditionNotices(watcher.jobs)
     jobs, told = watcher.jobs, Told() if told is None else told
-
-    def warn(statuses: Sequence[JobStatus]) -> None:
-        for line in (*device_warnings(jobs, statuses, told), *conditions.new(jobs, statuses, told)):
-            console.print(Wrapped(line))
-
-    if console.is_terminal:
-        with Live(console=console, auto_refresh=False, transient=transient) as live:
-            for statuses in looks(watcher):
-                warn(statuses)
-                live.update(view(jobs, statuses, console), refresh=True)
-        return statuses
     last, due = "", 0.0
-    for statuses in looks(watcher):
-        warn(statuses)
-        counts = states_text(jobs, statuses)
-        ended = all(status.state.final for status in statuses)
-        if counts != last and (not transient if ended else time.monotonic() >= due):
-            last, due = counts, time.monotonic() + LINE_INTERVAL
-            console.print(headline(jobs, statuses))
-    return statuses
+    with (
+        Live(console=console, auto_refresh=False, transient=transient) if console.is_terminal else nullcontext() as live
+    ):
+        for statuses in looks(watcher):
+            for line in (*device_warnings(jobs, statuses, told), *conditions.new(jobs, statuses, told)):
+                console.print(Wrapped(line))
+            counts = states_text(jobs, statuses)
+            ended = all(status.state.final for status in statuses)
+            if live:
+                live.update(view(jobs, statuses, console), refresh=True)
+            elif counts != last and (not transient if ended else time.monotonic() >= due):
+                last, due = counts, time.monotonic() + LINE_INTERVAL
+                console.print(headline(jobs, statuses))
 
 
 def looks(watcher: Watcher) -> Iterator[list[JobStatus]]:
