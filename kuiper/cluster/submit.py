@@ -102,12 +102,14 @@ def submit(
 
         # 4. Stage the jobs: record them in the ledger, and write their files on every host.
         jobs = draft_jobs(spec, configs, hosts)
+        experiment = studies.experiment_of(spec)
         with run_directories(
             jobs, configs[0], progress, record or studies.of_spec(spec, reused or {}), skipped, project
         ):
             files = queue_files(jobs, hosts)
             for one, config, job in zip(spec.each(), configs, jobs, strict=True):
-                files += job_files(one, config, job, *code[job.job_name], {} if hold else secrets)
+                text = experiment if one.document.data is spec.document.data else studies.experiment_of(one)
+                files += job_files(one, config, job, *code[job.job_name], {} if hold else secrets, text)
             write_files(files, progress)
         for warning in filter(None, _space_warnings(jobs, configs, hosts)):
             progress(f"warning: {warning}")
@@ -140,16 +142,16 @@ def _space_warnings(
 
 
 def _mention_checkpoint(spec: Spec, config: Mapping[str, Any], progress: Progress) -> None:
-    """Say so if a single job is about to repeat an interrupted run that has a checkpoint."""
+    """Say so if a single job is about to repeat an interrupted run that may continue."""
     same = [job for job in ledger.of_names([spec.job_name], Project.of_spec(spec)) if not job.smoke]
     wanted = spec_hash(spec, config)
     last = next((job for job in reversed(same) if job.spec_hash == wanted), None)
     if last is None or (last.final or {}).get("state") == State.SUCCEEDED:
         return
     [status] = watch.observe([last], detailed=True)
-    if (step := saved_step(status)) and status.diverged is None:
+    if (step := saved_step(status) or status.processes[0].script_round) and status.diverged is None:
         progress(
-            f"note: {spec.job_name} starts from the beginning, although {last.run_id} has a checkpoint of "
+            f"note: {spec.job_name} starts from the beginning, although {last.run_id} got as far as "
             f"{ledger.unit_of(last)} {step}; to continue that run instead, run `kuiper stop {spec.job_name}`, "
             f"then `kuiper resume {last.run_id}`"
         )

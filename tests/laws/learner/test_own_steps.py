@@ -43,6 +43,7 @@ def job(name, **options):
     conf |= {"client_holdout": 0.2} if table.get("_personal_") else {}
     conf |= {"model": own("mlp")} if name == "diloco" else {}  # Dropout is seeded per call, which has several steps here.
     conf |= {"topology": "chain"} if name == "relay_sgd" else {}
+    conf |= {"optimizer": "sgd"} if name == "quasi_global" else {}
     conf |= {"aggregator": "median"} if name == "robust_gossip" else {}
     conf |= {"compressor": "none"} if name in ("choco", "deep_squeeze") else {}
     return conf | (ROUNDS if table.get("_unit_") == "round" else {})
@@ -132,7 +133,8 @@ def test_check_refuses_what_would_be_ignored(conf, says, tmp_path):
     ({"train_step": own("keeps_module")}, r"state\['old'\]\['model'\] is a Sequential"),
     (job("fedprox") | {"local_update": own("with_closure")}, "passes a closure"),
     (job("fedavg") | {"local_update": own("by_hand"), "selector": "oort"}, "returns no loss"),
-    (job("qfedavg") | {"local_update": own("by_hand")}, "needs each client's loss"),
+    (job("qfedavg") | {"local_update": own("by_hand")}, "needs its learning rate"),
+    (job("qfedavg") | {"train_step": own("step")} | EVALUATED, "each client's loss"),
     *((job(name) | {"train_step": own("remembering")}, "needs a state for each node") for name in ("ditto", "learn", "byzsgd")),
     ({"optimizer": own("Counting", lr=0.1)}, "local_update"),
 ])

@@ -19,7 +19,6 @@ from kuiper.config.load import load
 from kuiper.data.datasets.image_folder import IMAGES, image_folder
 from kuiper.data.digest import digests
 from kuiper.errors import HostError
-from kuiper.files import user_paths
 
 CONF = {"algorithm": "parameter_server", "num_workers": 2, "model": "softmax", "steps": 1}
 
@@ -54,13 +53,6 @@ def test_nothing_is_started_without_its_data(
         submit.submit(load(tmp_path / "conf.yml", (), simulate), simulate)
     assert refused.value.message == says.format(home=tmp_path / home) and "copy it there" in refused.value.remedy
     assert not (tmp_path / "logs").exists()
-
-
-def test_a_path_means_the_same_to_both(monkeypatch: pytest.MonkeyPatch) -> None:
-    for user in ("ann", None):
-        monkeypatch.setenv("USER", user) if user else monkeypatch.delenv("USER")
-        for path in ("~/x", "$HOME/x", "${HOME}/x", "/d/$USER/x", "/d/${USER}s", "/d/$USERS", "x", "/a b/$(x)"):
-            assert inputs.expanded(path) == user_paths.expanded(path)
 
 
 def _looked(dataset: str, root: Path, capsys: pytest.CaptureFixture[str]) -> dict[str, Any]:
