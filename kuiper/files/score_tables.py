@@ -33,6 +33,7 @@ _WORDS = {
 _SAMPLES = dict.fromkeys(("train", "training"), "training")
 _SAMPLES |= dict.fromkeys(("val", "valid", "validation", "eval"), "validation")
 _SEED = re.compile(r"[\s,_-]*seed[\s=_-]?(\d+)", re.IGNORECASE)
+_HELD_OUT = re.compile("test|global|metrics", re.IGNORECASE)
 _ACCURACIES = ("top_1", "top_5")
 _NOT_FINITE = re.compile(r"\s*[+-]?(inf(inity)?|nan)\s*", re.IGNORECASE)
 
@@ -147,10 +148,10 @@ def _labels(table: Table, column: str, key: str) -> list[str]:
 def _score_columns(table: Table, columns: Sequence[str]) -> Iterator[_Column]:
     """Yield each column of scores. Only wandb names runs: `RUN - METRIC`."""
     seen: dict[tuple[str, str], str] = {}
+    titles = [column.rpartition(" - ")[2] for column in columns]
     for column in columns:
         name, _, title = column.rpartition(" - ") if f"{column}__MIN" in table else ("", "", column)
-        is_of_training = f"val_{title}" in table or f"eval_{title}" in table  # as in Keras and Hugging Face
-        metric = _metric(f"train_{title}" if is_of_training else title)
+        metric = _metric(f"train_{title}" if _is_of_training(title, titles) else title)
         if title.startswith("_") or title.endswith(("__MIN", "__MAX")):
             continue
         numbers = _numbers(table, column, is_required=metric.endswith((*_ACCURACIES, "loss")))
@@ -160,6 +161,23 @@ def _score_columns(table: Table, columns: Sequence[str]) -> Iterator[_Column]:
             problem = f"has the columns {quote(other)} and {quote(column)}, which both mean {metric}"
             raise FileError(table.origin.path, problem, "remove or rename one of them")
         yield _Column(column, name, metric, numbers)
+
+
+def _is_of_training(title: str, titles: Sequence[str]) -> bool:
+    """Return True if a column that does not name its samples stands beside held-out scores, as in Keras.
+
+    Beside a training column of its metric, it is a test score.
+    """
+    metric = _metric(title)
+    others = {_metric(other) for other in titles if _names_samples(other)}
+    if _names_samples(title) or TRAINING + metric in others:
+        return False
+    has_validation = any(other.startswith(VALIDATION) for other in others)
+    return metric in others or VALIDATION + metric in others or (has_validation and metric in (*_ACCURACIES, "loss"))
+
+
+def _names_samples(title: str) -> bool:
+    return bool(_HELD_OUT.search(title)) or _metric(title).startswith((TRAINING, VALIDATION))
 
 
 def _metric(title: str) -> str:
@@ -202,16 +220,18 @@ def _has_fractions(table: Table, columns: Sequence[_Column], methods: Sequence[s
     highest: dict[str, float] = {}
     has_sign = False
     for column in (column for column in columns if column.metric.endswith(_ACCURACIES)):
+        # Another accuracy, such as that of a backdoor, may well stay below 1%.
+        names = [quote(column.name)] * (column.metric in ("top_1", f"{TRAINING}top_1", f"{VALIDATION}top_1"))
         has_sign |= "%" in column.name or any("%" in str(cell) for cell in table.columns[column.name])
         for row, number in enumerate(column.numbers):
             if number is None or math.isnan(number):
                 continue
             if not 0 <= number <= 100:
                 raise table.error(row, column.name, "but an accuracy lies between 0 and 100")
-            method = methods[row] or column.run
-            highest[method] = max(highest.get(method, 0), number)
-    low = [] if has_sign else [method for method, number in highest.items() if number <= 1]
-    if low and len(low) < len(highest):
+            for part in (methods[row] or column.run, *names):
+                highest[part] = max(highest.get(part, 0), number)
+    low = [] if has_sign else [part for part, number in highest.items() if 0 < number <= 1]
+    if low and max(highest.values()) > 1:
         problem = f"has accuracies of at most 1 for {low[0]}, but not for others: it may mix fractions and percent"
         raise FileError(table.origin.path, problem, "use one unit; if all are percent, add `(%)` to the column's name")
     return bool(low)

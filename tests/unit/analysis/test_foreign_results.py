@@ -53,7 +53,8 @@ def test_the_forms_of_a_table_give_the_same_runs(tmp_path, text):
 @pytest.mark.parametrize(("text", "words"), [
     ("name,accuracy\na,70\n", "no column for the round"),
     ("round,client,accuracy\n1,a,70\n1,b,80\n", "has round 1 again.*'client'"),
-    ("round,acc,test_acc\n1,70,80\n", "'acc' and 'test_acc'"),
+    ("round,acc,accuracy\n1,70,80\n", "'acc' and 'accuracy'"),
+    ("round,test_acc,train_acc\n1,0.7,99\n", "'test_acc'.*fractions and percent"),
     ("method,round,acc\nA,1,0.7\nB,1,70\n", "fractions and percent"),
     ("round,acc\n1,170\n", "between 0 and 100"),
     ("round,acc\n1,high\n", "theirs.csv:2: acc"),
@@ -245,6 +246,20 @@ def test_the_bare_columns_of_a_keras_log_are_training_scores(tmp_path):
     assert run.evaluations[-1] == {"round": 1, "training_top_1": 99, "training_loss": 0.1, "validation_top_1": 71, "validation_loss": 0.9}
     with pytest.raises(RecordError, match="no accuracy"):
         kuiper.load(own_run(tmp_path, "Ours", 1, 80.0), table)
+
+
+@pytest.mark.parametrize(("header", "metrics"), [
+    ("loss,accuracy,test_loss,test_accuracy", "training_loss training_top_1 loss top_1"),
+    ("loss,val_acc", "training_loss validation_top_1"),
+    ("Loss,acc,Valid/Loss", "training_loss training_top_1 validation_loss"),
+    ("acc,val_acc,train_acc", "top_1 validation_top_1 training_top_1"),
+    ("f1,val_f1,test_acc", "training_f1 validation_f1 top_1"),
+    ("loss,accuracy", "loss top_1"),
+])
+def test_a_column_without_samples_is_read_by_the_columns_beside_it(tmp_path, header, metrics):
+    values = dict(zip(metrics.split(), (10, 20, 30, 40), strict=False))
+    [run] = kuiper.load(write(tmp_path, f"round,{header}\n1,{','.join(map(str, values.values()))}\n"))
+    assert run.evaluations[-1] == {"round": 1, **values}
 
 
 def test_a_lightning_log_is_led_by_its_validation_score(tmp_path):
