@@ -112,7 +112,7 @@ class Dataset:
                         "give one label per sample",
                         key="dataset",
                     )
-                if source.labels is not None:  # negative labels are for the loss to judge: -100, or -1 and +1
+                if source.labels is not None:  # negative labels are for the task to judge
                     _check_range(f"labels of {name}_y", source.labels.clamp(min=0), self.classes, "classes")
         if self.augment:
             check_names(self.augment, self.shape)

@@ -19,6 +19,7 @@ from kuiper.data.source import cloned
 from kuiper.data.whole_batch import model_inputs, whole_batch
 from kuiper.errors import SpecError
 from kuiper.tasks.calling import Substituted, call_module
+from kuiper.tasks.classification import Classification
 from kuiper.tasks.custom import Custom
 from kuiper.tasks.ignored_targets import ClassTask, LossTerms
 from kuiper.tasks.language import Language, counted_targets
@@ -141,7 +142,10 @@ class StepTask(Task):
         if self.scored_as is not None:
             logits, scored = self._predictions(outputs, targets), self.scored_targets(targets)
             if isinstance(self.scored_as, Language):
-                scored = self._counted(outputs, whole_batch(*cloned((outputs.inputs, targets))), scored)
+                ignored = (scored < 0) | torch.isin(scored, scored.new_tensor(list(self._ignored)))
+                scored = self._counted(outputs, targets, scored.masked_fill(ignored, IGNORED))
+            elif isinstance(self.scored_as, Classification) and self.scored_as.unknown_labels(scored, logits.shape[1]):
+                scored = scored.where(scored >= 0, self._counted(outputs, targets, scored))
             sums = self.scored_as.sums(logits, scored)
         if self._test_loss is not None:
             batch = whole_batch(*cloned((outputs.inputs, targets)))
@@ -183,19 +187,18 @@ class StepTask(Task):
         """Return the targets that predictions are compared with."""
         return functional.pad(targets[:, 1:], (0, 1), value=IGNORED) if self._shifts else targets
 
-    def _counted(self, call: _Call, batch: Any, targets: Tensor) -> Tensor:
-        """Return tokens with `IGNORED` where they are negative, or where the step's loss leaves them out."""
-        ignored = (targets < 0) | torch.isin(targets, targets.new_tensor(list(self._ignored)))
-        targets, test_loss = targets.masked_fill(ignored, IGNORED), self._test_loss
+    def _counted(self, call: _Call, targets: Any, scored: Tensor) -> Tensor:
+        """Return the scored targets with `IGNORED` where the step's loss leaves them out."""
+        test_loss, batch = self._test_loss, whole_batch(*cloned((call.inputs, targets)))
         if test_loss is None or self._outputs is not None:
-            return targets
+            return scored
 
         def loss(outputs: Any, _: Tensor) -> Tensor:
             return test_loss(cast(nn.Module, Substituted(call.module, lambda *_, **__: outputs)), batch)
 
         with suppress(RuntimeError, ValueError, IndexError):  # The step calls the model on inputs of another shape.
-            return counted_targets(loss, call.outputs, targets, call.logits)
-        return targets
+            return counted_targets(loss, call.outputs, scored, call.logits)
+        return scored
 
     def _predictions(self, call: _Call, targets: Any) -> Tensor:
         if self._outputs is not None:

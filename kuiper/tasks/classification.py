@@ -14,6 +14,7 @@ from torch import nn
 from torch.nn import functional
 
 from kuiper._base.score import ACCURACY
+from kuiper.data import IGNORED
 from kuiper.data.targets import are_soft_labels, class_of, flat_labels
 from kuiper.errors import SpecError
 from kuiper.tasks.chain import Chain
@@ -29,7 +30,7 @@ class Classification(ClassTask):
     Targets may also be soft labels (B, classes). Accuracy then counts their most likely class as the true one.
 
     Scores: top_1 and top_5, the percentage of samples whose class is the most likely, or among the five most likely
-    ones; and the mean loss. They leave out negative labels, and those that the user's loss ignores.
+    ones; and the mean loss. They leave out the label -100, and those that the user's loss ignores.
 
     Args:
         loss: a name of `LOSSES`: cross_entropy, nll (of log-probabilities), mse or bce (both of one-hot labels).
@@ -46,13 +47,16 @@ class Classification(ClassTask):
         return (classes,)
 
     def ignored(self, classes: int) -> set[int]:
-        return self._ignored_by_loss.get(classes, set())  # Another head may ignore a padding token.
+        return {IGNORED, *self._ignored_by_loss.get(classes, ())}  # Another head may ignore a padding token.
 
     def counted(self, targets: torch.Tensor, classes: int) -> torch.Tensor:
         labels = class_of(targets)
-        if all(label < 0 for label in self.ignored(classes)):
-            return labels >= 0
         return super().counted(labels, classes) & (labels >= 0)
+
+    def unknown_labels(self, targets: torch.Tensor, classes: int) -> set[int]:
+        """Return the negative labels that no `ignore_index` names."""
+        labels = class_of(targets)
+        return set(labels[labels < 0].tolist()) - self.ignored(classes)
 
     def torch_loss_arguments(self, outputs: torch.Tensor, targets: torch.Tensor) -> tuple[torch.Tensor, torch.Tensor]:
         return outputs, flat_labels(targets)
@@ -67,6 +71,9 @@ class Classification(ClassTask):
         return self._functions.vmapped(outputs, flat_labels(targets))
 
     def sums(self, outputs: torch.Tensor, targets: torch.Tensor) -> dict[str, Any]:
+        if unknown := self.unknown_labels(targets, outputs.shape[1]):
+            remedy = f"number the classes from 0; give a sample without a class the label {IGNORED}"
+            raise SpecError(f"has the label {min(unknown)}, which the loss does not ignore", remedy, key="dataset")
         if not (counted := self.counted(targets, outputs.shape[1])).all():
             outputs, targets = outputs[counted], targets[counted]
         classes = class_of(targets)

@@ -18,6 +18,7 @@ from kuiper._base.score import Score
 from kuiper._base.user_code import call_user
 from kuiper.errors import SpecError
 from kuiper.tasks.calling import select
+from kuiper.tasks.classification import Classification
 from kuiper.tasks.ignored_targets import ClassTask, LossCall
 from kuiper.tasks.language import Language, counted_targets
 from kuiper.tasks.segmentation import Segmentation
@@ -110,11 +111,16 @@ class Custom(Task):
         count = len(_first_tensor(targets))
         self._over_batches.learn(self._trial_loss, (outputs, targets), count)
         loss = self.loss(outputs, targets).item()
-        predictions = None if self.scored_as is None else self.predictions_in(outputs)
+        if self.scored_as is None:
+            return self._over_batches.sums(loss, None, targets, count)
+        predictions = self.predictions_in(outputs)
         if isinstance(self.scored_as, Language):
             targets = counted_targets(self.loss, outputs, targets, predictions)
-        others = {} if self.scored_as is None else self.scored_as.sums(self.predictions_in(outputs), targets)
-        return others | self._over_batches.sums(loss, predictions, targets, count)
+        elif isinstance(self.scored_as, Classification) and self.scored_as.unknown_labels(
+            targets, predictions.shape[1]
+        ):
+            targets = targets.where(targets >= 0, counted_targets(self.loss, outputs, targets, predictions))
+        return self.scored_as.sums(predictions, targets) | self._over_batches.sums(loss, predictions, targets, count)
 
     def _trial_loss(self, batch: tuple[Any, Any]) -> Tensor:
         """Call a copy of the loss, because it may keep statistics of its inputs."""

@@ -62,18 +62,21 @@ class Language(PredictionTask):
 def counted_targets(
     loss: Callable[[Any, Any], torch.Tensor], outputs: Any, targets: torch.Tensor, logits: torch.Tensor | None = None
 ) -> torch.Tensor:
-    """Return targets (B, L) with `IGNORED` at the positions that a user's loss ignores.
+    """Return targets (B, L), or one label per sample, with `IGNORED` at the positions that a user's loss ignores.
 
     These are the positions whose logits get no gradient, whether by `ignore_index`, a class weight of 0 or a mask.
     The logits are made up, because the gradient of a confident prediction can round to zero.
     """
     logits = predictions(outputs) if logits is None else logits
-    probe = torch.linspace(0.1, 0.9, logits.shape[2], device=logits.device).to(logits.dtype).expand_as(logits)
+    probe = torch.linspace(0.1, 0.9, logits.shape[-1], device=logits.device).to(logits.dtype).expand_as(logits)
     with torch.enable_grad():
         probe.requires_grad_()
         value = loss(tree_map(lambda each: probe if each is logits else each, outputs), targets)
         [gradient] = torch.autograd.grad(value, probe, allow_unused=True) if value.requires_grad else [None]
-    return targets if gradient is None else targets.masked_fill(~gradient.any(2), IGNORED)
+    if gradient is None:
+        return targets
+    counted = gradient.nan_to_num().any(-1)  # A mean over no positions is NaN.
+    return targets.masked_fill(~counted.view_as(targets), IGNORED)
 
 
 def _by_position(outputs: torch.Tensor, targets: torch.Tensor) -> tuple[torch.Tensor, torch.Tensor]:

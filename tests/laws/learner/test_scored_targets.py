@@ -7,6 +7,7 @@ from torch import nn
 from torch.nn import functional as F
 from torch.utils.data import TensorDataset
 
+from kuiper.errors import SpecError
 from kuiper.results.corrections import StoredRun, faults_of
 from tests.support.jobs import events
 from tests.support.simulating import simulate
@@ -69,6 +70,40 @@ def test_scores_of_the_users_loss(key, void, summed, weighted, tmp_path):
     counted = y != (-100 if void is None else void)
     assert scores["top_1"] == pytest.approx(accuracy(outputs[counted], y[counted]).item())
     assert scores["loss"] == pytest.approx(loss(outputs, y, void, summed, weighted).item() / (len(y) if summed else 1), rel=1e-5)
+
+
+def masked(outputs, targets):
+    counted = targets >= 0
+    return (F.cross_entropy(outputs, targets.clamp(min=0), reduction="none") * counted).sum() / counted.sum()
+
+
+def renumbered(outputs, targets):
+    return F.cross_entropy(outputs, (targets + 1) // 2)
+
+
+def hinge(outputs, targets):
+    return F.relu(1 - targets * (outputs[:, 1] - outputs[:, 0])).mean()
+
+
+def step_with(model, batch, name):
+    return globals()[name](model(batch[0]), batch[1])
+
+
+def with_loss(key, function):
+    return {key: own(function) if key == "loss" else own(step_with, name=function.__name__)}
+
+
+@pytest.mark.parametrize("key", ["loss", "train_step"])
+def test_a_negative_label_that_the_loss_masks_is_left_out(key, tmp_path):
+    scores, outputs, y = last_scores(tmp_path, -1, with_loss(key, masked))
+    assert scores["top_1"] == pytest.approx(accuracy(outputs[y >= 0], y[y >= 0]).item())
+
+
+@pytest.mark.parametrize("key", ["loss", "train_step"])
+@pytest.mark.parametrize("function", [renumbered, hinge])
+def test_a_negative_label_that_the_loss_learns_is_refused(key, function, tmp_path):
+    with pytest.RaisesGroup(pytest.RaisesExc(SpecError, match="(?s)dataset.*label -1.*from 0"), allow_unwrapped=True):
+        last_scores(tmp_path, -1, with_loss(key, function))
 
 
 def test_scores_of_the_built_in_loss(tmp_path):
