@@ -8,6 +8,7 @@ import subprocess
 from dataclasses import dataclass
 from functools import cache
 from pathlib import Path
+from tempfile import TemporaryDirectory
 
 from kuiper.config import artifact_manifest
 from kuiper.errors import SpecError
@@ -22,10 +23,12 @@ class _Checkout:
 
     Attributes:
         visible: the files, links and nested checkouts that git does not ignore.
+        unwatched: the tracked files whose local changes git is told to overlook.
     """
 
     tracked: set[Path]
     visible: set[Path]
+    unwatched: frozenset[Path] = frozenset()
 
 
 class Privacy:
@@ -41,7 +44,7 @@ class Privacy:
     def __init__(self, spec_file: Path) -> None:
         self._folder = Path(os.path.abspath(spec_file.parent))
         self._tops_above, self._checkout = cache(self._find_tops), cache(self._read_checkout)
-        self.top = next(iter(self._tops_above(self._folder)), self._folder)
+        self.top = next(filter(self._is_top, (self._folder, *self._folder.parents)), self._folder)
         self._real_top = self.top.resolve()
         self._spec_readers = readers(spec_file, self.top) if spec_file.is_file() else _READ & ~_umask()
 
@@ -59,6 +62,8 @@ class Privacy:
             is_inside = form.is_relative_to(self.top)
             if self._spec_readers & ~readers(form, self.top if is_inside else form.parent):
                 return "it is less readable than the spec"
+            if any(form in self._checkout(top).unwatched for top in self._tops_above(form.parent)):
+                return "git is told to overlook its changes"
             if self._is_tracked(form):
                 continue
             if self._is_ignored(form):
@@ -80,29 +85,41 @@ class Privacy:
         return any(places.isdisjoint(self._checkout(top).visible) for top in self._tops_above(path.parent))
 
     def _find_tops(self, folder: Path) -> list[Path]:
-        """Return the checkouts that hold a folder, from the innermost to the first that also holds the spec."""
+        """Return the checkouts that hold a folder, from the innermost to the first that also holds the spec.
+
+        If none holds the spec, a folder with a .gitignore counts as a checkout without tracked files.
+        """
         tops = []
         for each in (folder, *folder.parents):
-            has_dotfiles = each == Path.home() != self._folder  # Such a checkout holds no project.
-            if os.path.exists(each / artifact_manifest.FILE) or (os.path.exists(each / ".git") and not has_dotfiles):
+            if self._is_top(each):
                 tops.append(each)
                 if self._folder.is_relative_to(each):
-                    break
-        return tops
+                    return tops
+        return tops + [each for each in (folder, *folder.parents) if self._has(each, ".gitignore")][-1:]
+
+    def _is_top(self, folder: Path) -> bool:
+        return os.path.exists(folder / artifact_manifest.FILE) or self._has(folder, ".git")
+
+    def _has(self, folder: Path, name: str) -> bool:
+        """Return True if a folder has a file of git. Those in the home folder describe dotfiles, not a project."""
+        return os.path.exists(folder / name) and not folder == Path.home() != self._folder
 
     def _read_checkout(self, top: Path) -> _Checkout:
-        if not (top / ".git").exists():
+        if (top / artifact_manifest.FILE).exists() and not (top / ".git").exists():
             return _Checkout({top / name for name in artifact_manifest.listed_files(top)}, {top})
         try:
-            tracked = _list_files(top, "--cached")
-            visible = tracked | _list_files(top, "--others", "--exclude-standard")
+            tags = _list_files(top) if (top / ".git").exists() else _list_without_repository(top)
         except SpecError:
+            if not (top / ".git").exists():  # A .gitignore alone does not require git.
+                return _Checkout(set(), {top})
             if top == self.top:
                 raise
             return _Checkout(set(), set())
-        if top == self.top and not any(path.is_relative_to(self._folder) for path in visible):
+        visible = set(tags)
+        if self._folder.is_relative_to(top) and not any(path.is_relative_to(self._folder) for path in visible):
             visible.add(self._folder)  # Git ignores the whole project, which says nothing about single files.
-        return _Checkout(tracked, visible)
+        unwatched = frozenset(path for path, tag in tags.items() if tag == "S" or tag.islower())
+        return _Checkout({path for path, tag in tags.items() if tag != "?"}, visible, unwatched)
 
 
 def readers(path: Path, start: Path) -> int:
@@ -127,12 +144,26 @@ def _umask() -> int:
     return mask
 
 
-def _list_files(top: Path, *options: str) -> set[Path]:
-    command = ["git", "--no-optional-locks", "-C", str(top), "ls-files", "-z", *options]
+def _list_files(top: Path, *options: str) -> dict[Path, str]:
+    """Return the files that git does not ignore, with their tags.
+
+    The tag is ? for an untracked file, S for skip-worktree, and in lower case for assume-unchanged.
+    """
+    listed = _git(top, *options, "ls-files", "-z", "-v", "--cached", "--others", "--exclude-standard")
+    return {top / entry[2:]: entry[0] for entry in listed.split("\0") if entry}
+
+
+def _list_without_repository(top: Path) -> dict[Path, str]:
+    with TemporaryDirectory() as empty:
+        _git(top, "init", "--bare", "--template=", empty)
+        return _list_files(top, f"--git-dir={empty}", "--work-tree=.")
+
+
+def _git(top: Path, *words: str) -> str:
+    command = ["git", "--no-optional-locks", "-C", str(top), *words]
     try:
-        listed = subprocess.run(command, capture_output=True, errors="surrogateescape", check=True).stdout
+        return subprocess.run(command, capture_output=True, errors="surrogateescape", check=True).stdout
     except (OSError, subprocess.CalledProcessError) as error:
         said = " ".join(str(getattr(error, "stderr", error)).split())
         remedy = "make `git status` work there, since git tells which files are private"
         raise SpecError(f"git fails in {top}: {said}", remedy) from error
-    return {top / name for name in listed.split("\0") if name}

@@ -15,6 +15,7 @@ import yaml
 from tests.support.scripts import git, write_files
 
 SETTINGS = "git", "no git", "umask 077"
+UNWATCHED = "skip-worktree", "assume-unchanged"
 JOBS = "script", "training"
 VARIABLES = {"HF_TOKEN": "made-up-named", "LISTED": "made-up-listed"}
 """The secrets that the spec reads from the environment."""
@@ -54,7 +55,7 @@ class Kind(NamedTuple):
 
     @property
     def marker(self) -> str:
-        return "marker_" + "_".join(self)
+        return "marker_" + "_".join(self).replace("-", "_")
 
     @property
     def path(self) -> str:
@@ -62,9 +63,9 @@ class Kind(NamedTuple):
         return f"{folder}/{'.' * (self.guard == 'hidden')}{self.marker}.{self.suffix}"
 
     def is_always_private(self, setting: str) -> bool:
-        status = "untracked" if setting == "no git" else self.git
+        status = "untracked" if setting == "no git" and self.git != "ignored" else self.git
         is_less_readable = self.guard in ("owner", "closed") and setting != "umask 077"
-        return is_less_readable or status == "ignored" or (self.guard == "hidden" and status != "tracked")
+        return is_less_readable or status in ("ignored", *UNWATCHED) or (self.guard == "hidden" and status != "tracked")
 
     def destinations(self, setting: str) -> set[str]:
         if self.guard == "ignore":
@@ -83,6 +84,7 @@ KINDS = list(itertools.starmap(Kind, itertools.product(
     ("py", "json", "txt"), ("tracked", "untracked", "ignored"),
     ("none", "hidden", "owner", "closed", "ignore", "data"), ("nobody", "sources", "spec"),
 )))
+KINDS += [Kind(suffix, flag, "none", "spec") for suffix in ("py", "json") for flag in UNWATCHED]
 
 
 def expected(destination: str, setting: str, kinds: list[Kind]) -> set[str]:
@@ -127,8 +129,10 @@ def write_project(folder: Path, job: str, setting: str, kinds: list[Kind], job_c
     (folder / "files/closed").chmod(0o700)
     for kind in (kind for kind in kinds if kind.guard == "owner"):
         (folder / kind.path).chmod(0o600)
+    write_files(folder, {".gitignore": "*_ignored_*\n"})
     if setting != "no git":
-        write_files(folder, {".gitignore": "*_ignored_*\n"})
-        git(folder, "mine.py", *(kind.path for kind in kinds if kind.git == "tracked"))
+        git(folder, "mine.py", *(kind.path for kind in kinds if kind.git in ("tracked", *UNWATCHED)))
+        for kind in (kind for kind in kinds if kind.git in UNWATCHED):
+            subprocess.run(["git", "-C", folder, "update-index", f"--{kind.git}", kind.path], check=True)
         subprocess.run(["git", "-C", folder, "remote", "add", "origin", "https://me:made-up-url@example.org/a"], check=True)
     return folder / "conf.yml"
