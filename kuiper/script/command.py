@@ -18,6 +18,7 @@ from kuiper.work.startup import sitecustomize
 if TYPE_CHECKING:
     from kuiper.script.group import Meeting
 
+IMPORT_LOG = ".imports"
 MASK = "CUDA_VISIBLE_DEVICES"
 ALONE = {"RANK": "0", "WORLD_SIZE": "1", "LOCAL_RANK": "0", "LOCAL_WORLD_SIZE": "1", "MASTER_ADDR": "127.0.0.1"}
 """The values of torchrun's variables in the command of a single process. Its environment does not get them."""
@@ -70,6 +71,7 @@ def with_project_copy(env: Mapping[str, str], work: WorkFolder) -> dict[str, str
     """Add the variables with which every Python that a script starts imports the copy of the project."""
     path = os.pathsep.join(filter(None, [os.path.dirname(sitecustomize.__file__), env.get("PYTHONPATH")]))
     added = {"PYTHONPATH": path, sitecustomize.ORIGINAL: str(work.original_root), sitecustomize.COPY: str(work.root)}
+    added[sitecustomize.IMPORTS] = str(work.top / IMPORT_LOG)
     if "UV_PROJECT_ENVIRONMENT" in env or any(link.endswith("/.venv") for link in work.links):
         added["UV_NO_SYNC"] = "1"  # A sync would point the user's environment at this copy.
     return {**env, **added}

@@ -2,6 +2,7 @@
 
 import json
 import subprocess
+import sys
 import textwrap
 from pathlib import Path
 
@@ -91,6 +92,20 @@ def git(folder: Path, *tracked: str) -> None:
     """Make a folder a checkout that tracks some files."""
     subprocess.run(["git", "init", "-q", str(folder)], check=True)
     subprocess.run(["git", "-C", str(folder), "add", "-f", *tracked], check=True)
+
+
+def install_editable(environment: Path, folder: Path, mapped: list[str]) -> None:
+    """Make an environment with the files of `pip install -e`: a path to a folder, or a finder for some of its modules."""
+    subprocess.run([sys.executable, "-m", "venv", "--without-pip", environment], check=True)
+    [packages] = environment.glob("lib/*/site-packages")
+    if not mapped:
+        write_files(packages, {"own.pth": str(folder)})
+        return
+    # In this process, another test may have imported distutils, after which setuptools refuses to load.
+    mapping = {name: str(folder / name) for name in mapped}
+    code = f"from setuptools.command.editable_wheel import _finder_template as t; print(t('own', {mapping}, {{}}))"
+    finder = subprocess.check_output([sys.executable, "-c", code], text=True)
+    write_files(packages, {"__editable___own_finder.py": finder, "own.pth": "import __editable___own_finder as f; f.install()"})
 
 
 def submitted(spec: Path, *arguments: str, code: int = 0) -> list[dict]:

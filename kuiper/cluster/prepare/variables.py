@@ -16,7 +16,7 @@ RECORD = "variables.json"
 _NO_SETTING = re.compile(
     r"(KUIPER|SLURM|SSH|XDG|LC|TERM|TMUX|CONDA|WANDB)(_.*)?|.*_PROXY"
     r"|HOME|USER|LOGNAME|HOSTNAME|SHELL|SHLVL|LANG|DISPLAY|PATH|(OLD)?PWD|TMPDIR|COLUMNS|LINES|_"
-    r"|(LOCAL_)?(RANK|WORLD_SIZE)|MASTER_(ADDR|PORT)|CUDA_VISIBLE_DEVICES",
+    r"|MASTER_(ADDR|PORT)|CUDA_VISIBLE_DEVICES",
     re.IGNORECASE,
 )
 """Proxies, and the variables that kuiper, a login or Slurm sets."""

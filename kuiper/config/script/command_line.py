@@ -16,7 +16,7 @@ from typing import Any, TypedDict
 from kuiper.config.script.references import FLAGS, REFERENCE, References, as_text
 from kuiper.errors import SpecError
 from kuiper.results.script_options import option_of
-from kuiper.script.command import RANK_VARIABLES
+from kuiper.script.command import MASK, RANK_VARIABLES
 
 _VARIABLE = r"\$(?:[A-Za-z_]\w*|\{[A-Z_][A-Z0-9_]*\})"
 _TOKEN = re.compile(
@@ -80,12 +80,12 @@ def line_of(variables: dict[str, str], words: list[str]) -> CommandLine:
     return {"variables": variables, "words": words, "shown": " ".join(shown)}
 
 
-def variable_digests(line: CommandLine, environment: Mapping[str, str], secrets: Collection[str]) -> dict[str, str]:
+def variable_digests(line: CommandLine, environment: Mapping[str, str], exempt: Collection[str]) -> dict[str, str]:
     """Return a digest of each variable of a command that the user has set, so that another value is another job."""
     names = {
         name for word in (*line["words"], *line["variables"].values()) for name in Template(word).get_identifiers()
     }
-    names = (names & environment.keys()) - {"HOME", "USER", "PWD", *RANK_VARIABLES, *secrets}
+    names = (names & environment.keys()) - {"HOME", "USER", "PWD", MASK, *exempt}
     return {name: hashlib.sha256(os.fsencode(environment[name])).hexdigest()[:8] for name in sorted(names)}
 
 

@@ -27,6 +27,7 @@ from kuiper.results.conditions import NOT_GIVEN
 from kuiper.results.script_scores import is_numbered
 from kuiper.results.seed_references import PLACEHOLDER, SEED_REFERENCES, find_references
 from kuiper.results.wandb_run import with_variables
+from kuiper.script.command import RANK_VARIABLES
 from kuiper.script.curve import is_accuracy
 from kuiper.script.patterns import FIELD, STEP, score_names
 from kuiper.spec import schema
@@ -239,7 +240,8 @@ def _resolve(made: ScriptComposition, script: Mapping[str, Any]) -> None:
         made.job["command_line"] = command_line(
             script["command"], made.conf["script"]["flags"], references(made.conf["seed"])
         )
-        if digests := variable_digests(made.job["command_line"], os.environ, made.spec.secrets):
+        set_by_kuiper = () if made.spec.mode == "simulate" else RANK_VARIABLES  # A single process inherits them.
+        if digests := variable_digests(made.job["command_line"], os.environ, [*made.spec.secrets, *set_by_kuiper]):
             made.job["variables"] = digests
     if resume := script.get("resume"):
         with made.reporting("script.resume"):

@@ -3,8 +3,6 @@
 import json
 import os
 import shutil
-import subprocess
-import sys
 from pathlib import Path
 
 import pytest
@@ -12,7 +10,7 @@ import pytest
 from tests.support.faults import wait_for
 from tests.support.jobs import manager, wait_over
 from tests.support.own_folder import read_sum, repository
-from tests.support.scripts import WAITS, curve, log_of, output, project, submitted, write_files
+from tests.support.scripts import WAITS, curve, install_editable, log_of, output, project, submitted, write_files
 
 SCORES = {"scores": ["acc {top_1}"]}
 ONE = {"grid": {"seed": [1]}}
@@ -26,15 +24,7 @@ def write_library(folder, score):
 
 def install(folder, how):
     """Make .venv with the files that `pip install -e .` leaves for a `src` layout (a path) or a flat one (a finder)."""
-    subprocess.run([sys.executable, "-m", "venv", "--without-pip", folder / ".venv"], check=True)
-    [packages] = folder.glob(".venv/lib/*/site-packages")
-    if how == "path":
-        write_files(packages, {"fedlib.pth": str(folder / "src")})
-    else:
-        # In this process, another test may have imported distutils, after which setuptools refuses to load.
-        code = "import sys; from setuptools.command.editable_wheel import _finder_template as t; print(t('fedlib', {'fedlib': sys.argv[1]}, {}))"
-        finder = subprocess.check_output([sys.executable, "-c", code, folder / "src/fedlib"], text=True)
-        write_files(packages, {"__editable___fedlib_finder.py": finder, "fedlib.pth": "import __editable___fedlib_finder as f; f.install()"})
+    install_editable(folder / ".venv", folder / "src", ["fedlib"] * (how == "finder"))
     write_files(folder, {".venv/bin/train": f"#!{folder}/.venv/bin/python\n{MAIN}", "run.sh": "python main.py"})
     (folder / ".venv/bin/train").chmod(0o755)
 

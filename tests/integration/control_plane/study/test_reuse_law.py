@@ -1,6 +1,7 @@
 """After any one edit, a study shows what a fresh run would. An edit that cannot change that reruns nothing."""
 
 import json
+import os
 import shutil
 import subprocess
 import sys
@@ -10,7 +11,7 @@ import pytest
 
 from kuiper.work import folder as work_folder
 from tests.support.jobs import events, write_spec
-from tests.support.scripts import WAITS, curve, git, output, project, submitted, write_files
+from tests.support.scripts import WAITS, curve, git, install_editable, output, project, submitted, write_files
 
 pytestmark = pytest.mark.skipif(not shutil.which("git"), reason="needs git")
 SETTINGS = """
@@ -125,6 +126,55 @@ def test_edits_that_cannot_change_the_result_rerun_nothing(spec, monkeypatch):
     for name, edit in NO_EDITS.items():
         edit(monkeypatch)
         assert result(spec) == first and first[1] == by_hand(), name
+
+
+LIBRARY = {"lablib/__init__.py": "import pathlib, labtools\nX = labtools.X + int(pathlib.Path(__file__).with_name('x.json').read_text())",
+           "lablib/x.json": "10", "labtools.py": "X = 1", "unrelated.py": "X = 1"}
+ROUTES = {
+    "an editable library": ("../lib", "pth", ".venv/bin/python main.py"),
+    "an editable library with a flat layout, and a new PYTHONPATH": ("../lib", "finder", "PYTHONPATH=. .venv/bin/python main.py"),
+    "a library on PYTHONPATH": ("../lib", "variable", "python main.py"),
+    "a library on a new PYTHONPATH": ("../lib", "", "export PYTHONPATH=LIBRARY\npython main.py"),
+    "an editable project, and a new PYTHONPATH": ("src", "pth", "PYTHONPATH=. .venv/bin/python main.py"),
+    "an editable project, and an isolated Python": ("src", "pth", ".venv/bin/python -I main.py"),
+}
+
+
+@pytest.mark.parametrize("route", ROUTES)
+def test_after_an_edit_of_a_library_a_script_shows_a_fresh_result(tmp_path, monkeypatch, route):
+    place, how, command = ROUTES[route]
+    folder = tmp_path / "project"
+    library = (folder / place).resolve()
+    spec = project(folder, "import lablib\nprint('value', lablib.X)", {"command": "bash run.sh", "scores": ["value {value}"]}, study=STUDY)
+    write_files(folder, {"run.sh": command.replace("LIBRARY", str(library))})
+    write_files(library, LIBRARY)
+    if how == "variable":
+        monkeypatch.setenv("PYTHONPATH", str(library), prepend=os.pathsep)
+    elif how:
+        install_editable(folder / ".venv", library, ["lablib", "labtools"] * (how == "finder"))
+    first = result(spec)
+    write_files(library, {"unrelated.py": "X = 2", "labtools.py": "X = 1  # a comment"})
+    assert result(spec) == first and first[1] == 11
+    for edit, value in ({"labtools.py": "X = 5"}, 15), ({"lablib/x.json": "20"}, 25):
+        write_files(library, edit)
+        assert result(spec)[1] == value
+
+
+def test_a_library_that_is_edited_while_a_script_runs_reruns_it(tmp_path, monkeypatch):
+    write_files(tmp_path, {"lib/lablib.py": "X = 1"})
+    monkeypatch.setenv("PYTHONPATH", str(tmp_path / "lib"), prepend=os.pathsep)
+    source = "import lablib\nprint('value', lablib.X)\nopen(lablib.__file__, 'w').write('X = 20')"
+    spec = project(tmp_path / "project", source, {"scores": ["value {value}"]}, study=STUDY)
+    assert [result(spec)[1], result(spec)[1]] == [1, 20]
+
+
+@pytest.mark.parametrize("command", ["python main.py $RANK", "bash run.sh"])
+def test_a_variable_of_torchrun_is_a_setting_of_a_single_process(tmp_path, monkeypatch, command):
+    spec = project(tmp_path, "import sys; print('value', sys.argv[1])", {"command": command, "scores": ["value {value}"]}, study=STUDY)
+    write_files(tmp_path, {"run.sh": "python main.py $RANK"})
+    for rank in (4, 16):
+        monkeypatch.setenv("RANK", str(rank))
+        assert result(spec)[1] == rank
 
 
 def test_an_edit_while_jobs_are_queued_reruns_all_of_them(tmp_path):
