@@ -1,11 +1,9 @@
 """Cheap reads of one sample at a time, as a Dataset that wraps another one makes them.
 
-Both ways give the values, dtypes and strides that collating the sample and splitting that batch would give.
+They give the values, dtypes and strides that collating the sample and splitting that batch would give.
 """
 
 from __future__ import annotations
-
-from typing import Any
 
 import numpy as np
 import torch
@@ -39,32 +37,3 @@ def _as_one_batch(source: Source, indices: np.ndarray) -> tuple[Tensor, ...]:
         return ()
     copies_keep_strides = all(torch.select_copy(each, 0, 0).stride() == each.stride()[1:] for each in items)
     return items if copies_keep_strides else ()
-
-
-def collated_copy(sample: Any) -> Any:
-    """Return a copy of a Dataset's sample in which all items are tensors; None unless it is a simple tuple or dict."""
-    if type(sample) is not tuple and type(sample) is not dict:
-        return None
-    items = []
-    for item in sample.values() if isinstance(sample, dict) else sample:
-        if (tensor := _as_new_tensor(item)) is None:
-            return None
-        items.append(tensor)
-    return tuple(items) if type(sample) is tuple else dict(zip(sample, items, strict=True))
-
-
-def _as_new_tensor(item: Any) -> Tensor | None:
-    kind = type(item)
-    if kind is int:
-        return torch.scalar_tensor(item, dtype=torch.int64)
-    if kind is float:
-        item = torch.scalar_tensor(item)
-    elif kind is not Tensor:
-        if not (isinstance(item, np.ndarray | np.number) and item.dtype.isnative):
-            return None
-        item = torch.from_numpy(np.array(item, order="C"))
-    if item.dtype is torch.float64 or not item.is_cpu or item.layout is not torch.strided:  # Collating converts these.
-        return None
-    if item.ndim >= 3 and item.stride(0) <= item.stride(-1):  # Stacking may keep the channels last.
-        return torch.stack([item])[0]
-    return item.clone(memory_format=torch.contiguous_format)

@@ -6,7 +6,6 @@ import logging
 from bisect import bisect_right
 from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
-from itertools import chain
 from pathlib import PurePath
 from typing import Any, cast
 
@@ -50,7 +49,6 @@ class TorchSource(Source):
         self._in_whole_batches = self._has_getitems = False
         self._cache: list[Any] | None = None
         self._seeds, self._may_draw = SampleSeeds(), False
-        self._are_plain = getattr(self.collate, "_whole", False)
 
     def __len__(self) -> int:
         return len(self.dataset)
@@ -85,11 +83,6 @@ class TorchSource(Source):
             self._may_draw = True
         return None
 
-    @property
-    def has_own_samples(self) -> bool:
-        """True if the user's functions get the Dataset's samples, with nothing but their items turned into tensors."""
-        return self._only_stacks and not self._has_getitems and cast(Collator, self.collate)._whole
-
     def lend_dataset(self, is_per_client: bool) -> None:
         """Let the user's functions get the Dataset itself. Call this after `choose_reading`."""
         probes = probe_indices(len(self), _COMPARED if self._in_whole_batches else 1)
@@ -97,19 +90,6 @@ class TorchSource(Source):
             samples = [self._sample(index) for index in probes.tolist()]
         are_known = self._in_whole_batches and all(list(map(type, each)) == [torch.Tensor, int] for each in samples)
         self._own_dataset = OwnDataset(self.dataset, is_per_client, has_known_images=are_known, example=samples[0])
-
-    def own_sample(self, index: int, key: int) -> Any:
-        """Return one sample as the Dataset gives it with a key. It may share the Dataset's memory."""
-        return self._seeds.read(self._sample, (index,), (key,))[0] if self._cache is None else self._cache[index]
-
-    def take_uncollated(self, indices: np.ndarray, keys: np.ndarray) -> list[Any]:
-        """Return the Dataset's own samples, or [] unless `default_collate` treats them as kuiper does."""
-        is_slower = self._has_getitems or (self._in_whole_batches and type(self.dataset) is not TensorDataset)
-        if is_slower or not (self._are_plain and self._only_stacks):
-            return []
-        samples = self._samples(indices, keys)
-        self._are_plain = _are_plain(samples)
-        return samples if self._are_plain else []
 
     def _samples(self, indices: np.ndarray, keys: np.ndarray) -> list[Any]:
         if self._cache is None:
@@ -277,15 +257,6 @@ def per_sample(dataset: Any, read: Callable[[Any], Any]) -> np.ndarray | None:
         parts = [part for each in dataset.datasets if (part := per_sample(each, read)) is not None]
         return np.concatenate(parts) if len(parts) == len(dataset.datasets) else None
     return None
-
-
-def _are_plain(samples: Sequence[Any]) -> bool:
-    """Return True for tuples or dicts that hold only tensors, integers and contiguous arrays."""
-    if (kinds := set(map(type, samples))) not in ({tuple}, {dict}):
-        return False
-    items = chain.from_iterable(map(dict.values, samples) if dict in kinds else samples)
-    others = [each for each in items if type(each) not in (torch.Tensor, int, np.int64)]
-    return all(type(each) is np.ndarray and each.flags.carray and each.dtype.isnative for each in others)
 
 
 def _are_alike(values: Sequence[Any]) -> bool:

@@ -19,14 +19,14 @@ from typing import Any
 import numpy as np
 import torch
 from torch import Tensor
-from torch.utils.data import ConcatDataset, default_collate
+from torch.utils.data import ConcatDataset
 
 from kuiper import random
 from kuiper._base.scoped import pushed
 from kuiper.data import Dataset
 from kuiper.data.label_noise import NoisyShard
 from kuiper.data.silos import ClientData
-from kuiper.data.single_samples import collated_copy, stacked_samples
+from kuiper.data.single_samples import stacked_samples
 from kuiper.data.source import Batch, Source, cloned, probe_indices, tensors_in, to_device
 from kuiper.data.torch_source import TorchSource
 from kuiper.data.whole_batch import whole_batch
@@ -125,11 +125,6 @@ class LocalData(torch.utils.data.Dataset[Any]):
             return []
         for count in ON_READ:
             count(len(chosen), self._length)
-        # Samples are copies, since the user's code may write to them. A DataLoader's default collation copies them too.
-        caller = sys._getframe(1)
-        fetcher = caller.f_locals.get("self") if caller.f_globals.get("__name__") == _FETCHERS else None
-        if getattr(fetcher, "collate_fn", None) is default_collate and isinstance(self._read, _Reader):
-            return self._read(chosen, copies=False)
         return self._read(chosen)
 
     def __deepcopy__(self, memo: Any) -> LocalData:
@@ -235,13 +230,11 @@ class _Reader:
     next_keys: Any = ()
     example: Any = None
 
-    def __call__(self, positions: Sequence[int], copies: bool = True) -> list[Any]:
+    def __call__(self, positions: Sequence[int]) -> list[Any]:
         source, indices = self.source, self.shard[list(positions)]
         count = 1 if source.independent and not self.one_by_one else len(indices)
         keys = self._take_keys(count)
         if isinstance(source, TorchSource) and not self.one_by_one:
-            if self.is_unchanged and not copies and (samples := source.take_uncollated(indices, keys)):
-                return samples
             batches = source.take_unpadded(indices, keys)
         else:
             batches = list(map(source.take, indices.reshape(count, -1), keys.tolist()))
@@ -257,11 +250,7 @@ class _Reader:
             self._advance(1)
             self.next_keys = ()
             return tuple([torch.select_copy(each, 0, position) for each in stacked])
-        source = self.source
-        if not (isinstance(source, TorchSource) and source.has_own_samples):
-            return self([position])[0]
-        sample = source.own_sample(self.shard.item(position), self._take_keys(1).item())
-        return collated_copy(sample) or uncollated(whole_batch(*source.collate([sample])), 1)[0]
+        return self([position])[0]
 
     def _take_keys(self, count: int) -> np.ndarray:
         if len(self.next_keys) < count:  # Hundreds take hardly longer than one.
