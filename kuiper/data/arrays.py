@@ -16,7 +16,6 @@ from kuiper.data.dataset import Dataset
 from kuiper.data.source import SMALL_BYTES, Batch, Source, are_classes, digest_of, tensors_in
 from kuiper.errors import SpecError
 
-STORAGES = ("auto", "memory", "mmap", "files")
 _PARSED_BYTES = 1 << 24  # files up to this size are parsed in every process instead of cached
 
 
@@ -64,10 +63,8 @@ def held_in_memory(storage: str, size: int) -> bool:
     """Return True if a dataset that takes `size` bytes as tensors is to be loaded whole.
 
     Raises:
-        SpecError: `storage` is unknown, or is `memory` and the machine has too little.
+        SpecError: `storage` is `memory` and the machine has too little.
     """
-    if storage not in STORAGES:
-        raise SpecError(f"{storage!r} is not known", f"choose from {', '.join(STORAGES)}", key="dataset.storage")
     there = os.sysconf("SC_PHYS_PAGES") * os.sysconf("SC_PAGE_SIZE")
     if storage == "memory" and size > there:
         raise SpecError(

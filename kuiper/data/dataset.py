@@ -223,17 +223,6 @@ def _source(x: Any, y: Any) -> Source:
     return x if isinstance(x, Source) else TensorSource(x, y)
 
 
-def as_names(augment: Sequence[str]) -> tuple[str, ...]:
-    """The `augment` parameter of a dataset as a tuple; a lone string is an error, not its letters.
-
-    Raises:
-        SpecError: `augment` is not a list.
-    """
-    if isinstance(augment, str):
-        raise SpecError(f"{augment!r} is not a list", f"write [{augment}]", key="dataset.augment")
-    return tuple(augment)
-
-
 @derived
 def _check_inputs(name: str, x: Tensor, vocabulary: int) -> None:
     tokens = x.dtype == torch.int64 and x.ndim == 2

@@ -1,4 +1,7 @@
-"""Partitions of the training set among nodes: every sample belongs to exactly one node."""
+"""Partitions of the training set among nodes: every sample belongs to exactly one node.
+
+Composition checks the parameters against the `_bounds_` and `_choices_` of their group files.
+"""
 
 from __future__ import annotations
 
@@ -65,16 +68,11 @@ def dirichlet(
         per node its sample indices, int64, ascending.
 
     Raises:
-        SpecError: alpha or min_samples is too small, or there are fewer than
-            nodes * min_samples samples.
+        SpecError: there are fewer than nodes * min_samples samples.
     """
-    if not alpha > 0:
-        raise SpecError(f"{alpha} is not above 0", "0.1 is strong skew, 100 hardly any", key="partition.alpha")
     if sizes in SPLITS:
         _check(len(labels), nodes, min_samples)
         return [np.sort(part) for part in SPLITS[sizes](labels, nodes, rng, alpha, min_samples)]
-    if sizes != "free":
-        raise SpecError(f"{sizes!r} is unknown", f"choose from free, {', '.join(SPLITS)}", key="partition.sizes")
     return _share_out(labels, nodes, rng, min_samples, rounding, lambda _: rng.dirichlet(np.full(nodes, alpha)))
 
 
@@ -97,7 +95,7 @@ def class_ratios(
         per node its sample indices, int64, ascending.
 
     Raises:
-        SpecError: min_samples is below 1, or there are fewer than nodes * min_samples samples.
+        SpecError: there are fewer than nodes * min_samples samples.
     """
 
     def shares(_: int) -> np.ndarray:
@@ -136,11 +134,8 @@ def long_tail(
         per node its sample indices, int64, ascending.
 
     Raises:
-        SpecError: imbalance or min_samples is below 1, or there are fewer than nodes * min_samples
-            samples.
+        SpecError: there are fewer than nodes * min_samples samples.
     """
-    if not imbalance >= 1:
-        raise SpecError(f"{imbalance} is below 1", "1 is none, 100 strong", key="partition.imbalance")
     classes = len(np.unique(labels))
     position_c, first_n = rng.permutation(classes), rng.permutation(nodes) % max(classes, 1)
 
@@ -168,10 +163,8 @@ def shards(labels: np.ndarray, nodes: int, rng: np.random.Generator, *, shards_p
         per node its sample indices, int64, ascending.
 
     Raises:
-        SpecError: shards_per_node is below 1, or there are more shards than samples.
+        SpecError: there are more shards than samples.
     """
-    if shards_per_node < 1:
-        raise SpecError(f"{shards_per_node} is below 1", "choose at least 1", key="partition.shards_per_node")
     _check(len(labels), nodes, shards_per_node)
     shuffled = rng.permutation(len(labels))
     ordered = shuffled[np.argsort(labels[shuffled], kind="stable")]
@@ -198,10 +191,8 @@ def gamma_similarity(
         per node its sample indices, int64, ascending.
 
     Raises:
-        SpecError: gamma is not in [0, 1], or there are more nodes than samples.
+        SpecError: there are more nodes than samples.
     """
-    if not 0 <= gamma <= 1:
-        raise SpecError(f"{gamma} is not in [0, 1]", "0 sorts all by label, 1 none", key="partition.gamma")
     _check(len(labels), nodes, min_samples=1)
     mixed, rest = np.split(rng.permutation(len(labels)), [round(gamma * len(labels))])
     ordered = rest[np.argsort(labels[rest], kind="stable")]
@@ -259,11 +250,8 @@ def zipf(
         per node its sample indices, int64, ascending.
 
     Raises:
-        SpecError: exponent is negative, min_samples is below 1, or there are fewer than
-            nodes * min_samples samples.
+        SpecError: there are fewer than nodes * min_samples samples.
     """
-    if not exponent >= 0:
-        raise SpecError(f"{exponent} is below 0", "0 is none, 1 is Zipf's own", key="partition.exponent")
     _check(len(labels), nodes, min_samples)
     shares_n = (1.0 + rng.permutation(nodes)) ** -float(exponent)
     bounds = np.rint(np.cumsum(shares_n / shares_n.sum()) * len(labels)).astype(np.int64)[:-1]
@@ -285,8 +273,6 @@ def _share_out(
         shares: of the c-th class that occurs, (nodes,), summing to 1.
     """
     _check(len(labels), nodes, min_samples)
-    if rounding not in ("unbiased", "up"):
-        raise SpecError(f"{rounding!r} is unknown", "choose unbiased or up", key="partition.rounding")
     classes = enumerate(class_members(labels))
     cuts = [(rng.permutation(each), np.cumsum(shares(index))[:-1] * len(each)) for index, each in classes]
     shuffled = rng.permutation(len(labels))
@@ -318,10 +304,6 @@ def _fill(parts: list[np.ndarray], min_samples: int) -> list[np.ndarray]:
 
 
 def _check(samples: int, nodes: int, min_samples: int) -> None:
-    if min_samples < 1:
-        raise SpecError(f"{min_samples} is below 1", "choose at least 1", key="partition.min_samples")
-    if nodes < 1:
-        raise SpecError(f"{nodes} is below 1", "choose at least 1", key="num_workers")
     if samples < nodes * min_samples:
         raise SpecError(
             f"{nodes} nodes need {min_samples} sample(s) each, the training set has {samples}",

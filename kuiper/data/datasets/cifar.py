@@ -18,7 +18,7 @@ import numpy as np
 
 from kuiper.data.arrays import ArraySource, assemble, parsed, to_int64
 from kuiper.data.cache import Entry
-from kuiper.data.dataset import Dataset, as_names
+from kuiper.data.dataset import Dataset
 from kuiper.data.datasets.download import download_dataset
 from kuiper.data.kept import kept
 from kuiper.data.normalize import Normalize
@@ -113,7 +113,7 @@ def cifar10(
             ones; `root` is relative; an unknown augmentation.
     """
     given = Normalize.parse(normalize, 3)
-    return _dataset(TEN, 10, data_folder(root), download, as_names(augment), given, storage, preprocess)
+    return _dataset(TEN, 10, data_folder(root), download, tuple(augment), given, storage, preprocess)
 
 
 def cifar100(
@@ -141,7 +141,7 @@ def cifar100(
         SpecError: as for `cifar10`.
     """
     given = Normalize.parse(normalize, 3)
-    return _dataset(HUNDRED, 100, data_folder(root), download, as_names(augment), given, storage, preprocess)
+    return _dataset(HUNDRED, 100, data_folder(root), download, tuple(augment), given, storage, preprocess)
 
 
 @kept

@@ -8,7 +8,7 @@ from typing import Any
 import numpy as np
 from torch import Tensor
 
-from kuiper.data.dataset import Dataset, as_names
+from kuiper.data.dataset import Dataset
 from kuiper.data.datasets.cifar import CIFAR10
 from kuiper.data.readers.images import ImageDecoder, Preprocess, image_dataset
 from kuiper.data.readers.listing import Listing, by_name, by_number, in_folder, listed
@@ -48,7 +48,7 @@ def openimage(
     Raises:
         SpecError: files are missing, cannot be decoded or do not fit in this machine's memory; `root` is relative.
     """
-    names, folder = as_names(augment), in_full("root", root)
+    names, folder = tuple(augment), in_full("root", root)
     train, test = listed(folder, "train"), listed(folder, "test")
     if train is None or test is None:
         with for_key("dataset.root"):
@@ -94,7 +94,7 @@ def femnist(
     Raises:
         SpecError: a file is missing or cannot be read; `root` is relative.
     """
-    names, folder = as_names(augment), in_full("root", root)
+    names, folder = tuple(augment), in_full("root", root)
     train, test = listed(folder, "train"), listed(folder, "test")
     if train is None or test is None:
         raise SpecError(

@@ -13,7 +13,7 @@ from typing import Any
 import numpy as np
 import torch
 
-from kuiper.data.dataset import Dataset, as_names
+from kuiper.data.dataset import Dataset
 from kuiper.data.progress import Progress
 from kuiper.data.readers.images import ImageDecoder, Preprocess, image_dataset
 from kuiper.data.readers.sample_files import FileSet
@@ -60,9 +60,9 @@ def image_folder(
 
     Raises:
         SpecError: a folder is not there or has no images, test has a class that train has not, an
-            image cannot be decoded; `root` is relative; size is below 1; an unknown augmentation.
+            image cannot be decoded; `root` is relative; an unknown augmentation.
     """
-    names, folder = as_names(augment), in_full("root", root)
+    names, folder = tuple(augment), in_full("root", root)
     decoder = ImageDecoder(size, 3, resize, preprocess)
     train, test = _classes(folder / "train"), _classes(folder / "test")
     unknown = sorted(set(test) - set(train))

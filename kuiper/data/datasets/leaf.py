@@ -15,7 +15,7 @@ import torch
 from kuiper.data._scale import Standardizer, check_float32
 from kuiper.data.arrays import ArraySource, assemble, parsed, to_float32, to_int64
 from kuiper.data.cache import Entry
-from kuiper.data.dataset import Dataset, as_names
+from kuiper.data.dataset import Dataset
 from kuiper.data.preprocessing import saved_scaler, scaling_of, vocabulary_of
 from kuiper.data.progress import Progress
 from kuiper.data.tokens import SPECIAL, UNKNOWN, Vocabulary, padded
@@ -59,10 +59,8 @@ def leaf(
         _saved: the preprocessing of the model that the job starts from; its vocabulary or scaling is used.
 
     Raises:
-        SpecError: a file is missing, damaged, or of another data set; an unknown name; `root` is relative.
+        SpecError: a file is missing, damaged, or of another data set; `root` is relative.
     """
-    if name not in _READERS:
-        raise SpecError(f"{name!r} is not known", f"choose from {', '.join(_READERS)}", key="dataset.name")
     folder = in_full("root", root)
     files = {part: _json_files(folder / part) for part in ("train", "test")}
     saved = _saved or {}
@@ -94,7 +92,7 @@ def leaf(
         classes,
         tokens=tokens,
         encode=encode,
-        augment=as_names(augment),
+        augment=tuple(augment),
         _preprocessing=fitted,
         **clients,
     )

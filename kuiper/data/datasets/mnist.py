@@ -15,7 +15,7 @@ import torch
 from torch import Tensor
 
 from kuiper.data.arrays import ArraySource
-from kuiper.data.dataset import Dataset, as_names
+from kuiper.data.dataset import Dataset
 from kuiper.data.datasets.download import download_dataset
 from kuiper.data.kept import kept
 from kuiper.data.normalize import Normalize
@@ -52,7 +52,7 @@ def mnist(
         SpecError: the files are not there, cannot be fetched or cannot be read; `root` is
             relative; an unknown augmentation.
     """
-    return _load("MNIST", 10, data_folder(root), download, as_names(augment), 0.1307, 0.3081, normalize, preprocess)
+    return _load("MNIST", 10, data_folder(root), download, tuple(augment), 0.1307, 0.3081, normalize, preprocess)
 
 
 def fashion_mnist(
@@ -79,9 +79,7 @@ def fashion_mnist(
     Raises:
         SpecError: as for `mnist`.
     """
-    return _load(
-        "FashionMNIST", 30, data_folder(root), download, as_names(augment), 0.2860, 0.3530, normalize, preprocess
-    )
+    return _load("FashionMNIST", 30, data_folder(root), download, tuple(augment), 0.2860, 0.3530, normalize, preprocess)
 
 
 def _load(

@@ -13,7 +13,7 @@ import torch
 from kuiper.data._scale import Standardizer, check_float32
 from kuiper.data.arrays import ArraySource, held_in_memory, to_float32
 from kuiper.data.cache import Entry, array_digest, cached
-from kuiper.data.dataset import Dataset, as_names
+from kuiper.data.dataset import Dataset
 from kuiper.data.normalize import Normalize
 from kuiper.data.preprocessing import saved_scaler, scaling_of
 from kuiper.data.readers.array_files import read_arrays
@@ -120,7 +120,7 @@ def _dataset(
     saved: Mapping[str, Any],
 ) -> Dataset:
     """Read, check and convert the arrays. For large arrays, the checks and statistics are cached."""
-    augment, file = as_names(augment), in_full("path", path)
+    augment, file = tuple(augment), in_full("path", path)
     arrays, state = read_arrays(file, storage)
     inputs = _inputs(arrays, channels_last, file)
     targets, attributes = read_targets(arrays, file)

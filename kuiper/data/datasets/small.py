@@ -12,7 +12,7 @@ import torch
 from torch import Tensor
 
 from kuiper import random
-from kuiper.data.dataset import Dataset, as_names
+from kuiper.data.dataset import Dataset
 from kuiper.errors import SpecError
 
 
@@ -26,9 +26,6 @@ def iris(seed: int, test_samples: int = 30) -> Dataset:
     Args:
         seed: of the job.
         test_samples: how many of the 150 are tested on.
-
-    Raises:
-        SpecError: no sample is left to train or to test on.
     """
     table = _table("iris.csv", skip=1)
     x, y = table[:, :-1], table[:, -1].long()
@@ -49,12 +46,12 @@ def digits(seed: int, test_samples: int = 297, augment: Sequence[str] = ()) -> D
         augment: augmentations of each training batch; a flip turns a digit into something else.
 
     Raises:
-        SpecError: no sample is left to train or to test on; an unknown augmentation.
+        SpecError: an unknown augmentation.
     """
     table = _table("digits.csv.gz")
     x, y = table[:, :-1].reshape(-1, 1, 8, 8), table[:, -1].long()
     train, test = _split(seed, "digits", len(x), test_samples)
-    return _dataset(x, y, train, test, x[train].mean(), x[train].std(), classes=10, augment=as_names(augment))
+    return _dataset(x, y, train, test, x[train].mean(), x[train].std(), classes=10, augment=tuple(augment))
 
 
 @cache
@@ -70,12 +67,6 @@ def _table(name: str, skip: int = 0) -> Tensor:
 
 
 def _split(seed: int, name: str, size: int, test_samples: int) -> tuple[Tensor, Tensor]:
-    if not 1 <= test_samples < size:
-        raise SpecError(
-            f"{test_samples} of {name}'s {size} samples",
-            f"choose 1 to {size - 1}, so that both sets have a sample",
-            key="dataset.test_samples",
-        )
     order = torch.from_numpy(random.permutation(seed, f"split {name}", 0, 0, size))
     return order[test_samples:], order[:test_samples]
 

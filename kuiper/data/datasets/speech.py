@@ -19,7 +19,7 @@ from torch import Tensor
 
 from kuiper.data.arrays import ArraySource
 from kuiper.data.audio_augment import WAVEFORM_AUGMENTATIONS, WaveformAugmenter
-from kuiper.data.dataset import Dataset, as_names
+from kuiper.data.dataset import Dataset
 from kuiper.data.normalize import Normalize
 from kuiper.data.readers.listing import Listing, by_name, in_folder, listed
 from kuiper.data.readers.sample_files import Decoder, FileSet, file_dataset
@@ -61,7 +61,7 @@ def google_speech(
         SpecError: a file is missing, is no wav file or has another rate; test has a word that train has not; `root`
             is relative.
     """
-    names, folder = as_names(augment), in_full("root", root)
+    names, folder = tuple(augment), in_full("root", root)
     train, test = (listed(folder, part) or _spoken(folder / part) for part in ("train", "test"))
     train_y, test_y, words = by_name(train, test)
     sets = (

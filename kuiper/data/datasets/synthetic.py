@@ -7,7 +7,6 @@ import torch
 
 from kuiper import random
 from kuiper.data.dataset import Dataset
-from kuiper.errors import SpecError
 
 
 def synthetic(
@@ -30,12 +29,7 @@ def synthetic(
         features: per sample.
         classes: at least 2.
         noise: deviation within a blob, in units of the deviation between centres.
-
-    Raises:
-        SpecError: a size below 1, fewer than 2 classes, or a negative noise.
     """
-    _check(samples=(samples, 1), test_samples=(test_samples, 1), features=(features, 1), classes=(classes, 2),
-           noise=(noise, 0))  # fmt: skip
     rng = random.numpy_generator(seed, "synthetic")
     centres = rng.standard_normal((classes, features))
 
@@ -67,12 +61,7 @@ def synthetic_text(
         length: positions of a text.
         tokens: of the vocabulary.
         contrast: 0 makes all tokens equally likely; the larger, the more one follows from the last.
-
-    Raises:
-        SpecError: a size below 1, fewer than 2 tokens, or a negative contrast.
     """
-    _check(samples=(samples, 1), test_samples=(test_samples, 1), length=(length, 1), tokens=(tokens, 2),
-           contrast=(contrast, 0))  # fmt: skip
     rng = random.numpy_generator(seed, "synthetic text")
     thresholds = np.cumsum(transitions(rng, tokens, contrast), axis=1)
     texts = np.empty((samples + test_samples, length + 1), np.int64)
@@ -109,12 +98,7 @@ def synthetic_regression(
         features: per sample.
         outputs: numbers to predict per sample.
         noise: deviation of what no model can predict.
-
-    Raises:
-        SpecError: a size below 1, or a negative noise.
     """
-    _check(samples=(samples, 1), test_samples=(test_samples, 1), features=(features, 1), outputs=(outputs, 1),
-           noise=(noise, 0))  # fmt: skip
     x, score, rng = _linear(seed, "synthetic regression", samples + test_samples, features, outputs)
     y = (score + noise * rng.standard_normal(score.shape)).astype(np.float32)
     return _split(x, torch.from_numpy(y), samples, outputs)
@@ -139,11 +123,7 @@ def synthetic_tags(
         features: per sample.
         tags: that there are.
         threshold: the higher, the fewer tags a sample has.
-
-    Raises:
-        SpecError: a size below 1.
     """
-    _check(samples=(samples, 1), test_samples=(test_samples, 1), features=(features, 1), tags=(tags, 1))
     x, score, _ = _linear(seed, "synthetic tags", samples + test_samples, features, tags)
     return _split(x, torch.from_numpy(score > threshold).float(), samples, tags)
 
@@ -160,10 +140,3 @@ def _linear(
 
 def _split(x: torch.Tensor, y: torch.Tensor, samples: int, outputs: int) -> Dataset:
     return Dataset(x[:samples], y[:samples], x[samples:], y[samples:], classes=outputs)
-
-
-def _check(**sizes: tuple[float, float]) -> None:
-    """Raise SpecError for the first parameter that is below its least value."""
-    for key, (value, least) in sizes.items():
-        if value < least:
-            raise SpecError(f"{value} is below {least}", f"choose at least {least}", key=f"dataset.{key}")

@@ -54,11 +54,8 @@ def user_texts(
         _saved: the preprocessing of the model that the job starts from, whose vocabulary is then used.
 
     Raises:
-        SpecError: a folder has no file, a file is no text, or the tokenizer cannot be used; a path is relative; what to
-            predict is unknown.
+        SpecError: a folder has no file, a file is no text, or the tokenizer cannot be used; a path is relative.
     """
-    if predict not in ("masked", "next"):
-        raise SpecError(f"{predict!r} is not known", "choose masked or next", key="dataset.predict")
     folder = in_full("root", root)
     files = {part: _files(folder / part) for part in ("train", "test")}
     given = preprocessor or saved_vocabulary(_saved or {}) or (None if tokenizer is None else Tokenizer(tokenizer))

@@ -90,12 +90,8 @@ class ImageDecoder(Decoder):
     def __init__(
         self, size: int, channels: int = 3, resize: str = "crop", preprocess: Preprocess | None = None
     ) -> None:
-        if size < 1:
-            raise SpecError(f"{size} is below 1", "choose at least 1 pixel", key="dataset.size")
         if channels not in (1, 3):
             raise SpecError(f"{channels!r} is not supported", "choose 1 or 3", key="dataset.channels")
-        if resize not in ("crop", "stretch"):
-            raise SpecError(f"{resize!r} is not known", "choose crop or stretch", key="dataset.resize")
         self.shape, self.resize, self.preprocess = (channels, size, size), resize, preprocess
         self._units: dict[str, object] = {}  # of values, with an image that has it
         self._notes: list[str] | None = None  # collected during a whole pass

@@ -8,7 +8,7 @@ from dataclasses import replace
 from functools import partial
 from typing import Any
 
-from kuiper.data.dataset import Dataset, as_names
+from kuiper.data.dataset import Dataset
 from kuiper.data.table.images import arrow_files, image_column
 from kuiper.data.table.options import Options, numeric_columns
 from kuiper.data.table.samples import targets_of, to_dataset
@@ -83,7 +83,7 @@ def huggingface(
     if not options.image:
         return to_dataset(stores[0], stores[1], options, seed, preprocessor, saved)
     train_y, test_y, attributes = targets_of(stores[0], stores[1], options, saved, preprocessor)
-    attributes |= {"normalize": normalize, "storage": options.storage, "augment": as_names(augment), "saved": saved}
+    attributes |= {"normalize": normalize, "storage": options.storage, "augment": tuple(augment), "saved": saved}
     both, preprocess = (splits[train], splits[test]), preprocessor.image if preprocessor else None
     identity = f"{name} {subset} {train} {test}"
     return image_column(identity, both, (train_y, test_y), options.image, size, preprocess, **attributes)

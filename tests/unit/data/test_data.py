@@ -59,8 +59,6 @@ def test_a_split_drops_nothing_and_shares_nothing(function) -> None:
         return y.bincount().tolist(), len(x.unique(dim=0))
 
     assert label_counts(1) == label_counts(100)
-    with pytest.raises(SpecError, match="test_samples: 0"):
-        function(1, test_samples=0)
 
 
 def test_synthetic_is_learnable_and_noise_makes_it_harder() -> None:
@@ -71,8 +69,6 @@ def test_synthetic_is_learnable_and_noise_makes_it_harder() -> None:
 
     easy, hard = nearest_centre_accuracy(1.0), nearest_centre_accuracy(4.0)
     assert easy > 0.95 and 0.2 < hard < 0.8
-    with pytest.raises(SpecError, match="dataset.features: 0 is below 1"):
-        synthetic(1, features=0)
 
 
 def test_mnist_is_read_whole(data_root: Path) -> None:
@@ -185,8 +181,6 @@ def test_a_dataset_moves_and_is_frozen() -> None:
     assert moved.train_x is data.train_x and moved.augment == ("random_crop",)
     with pytest.raises(dataclasses.FrozenInstanceError):
         data.classes = 3
-    with pytest.raises(SpecError, match="is not a list"):
-        digits(1, augment="random_crop")
 
 
 def images(count: int = 6, channels: int = 2, height: int = 8, width: int = 10) -> torch.Tensor:

@@ -194,24 +194,9 @@ def test_groups_of_nodes_share_no_class() -> None:
     assert [set(labels[part].tolist()) for part in parts] == [{0, 1}] * 3 + [{2, 3}] * 3
 
 
-@pytest.mark.parametrize(
-    ("function", "key", "value"),
-    [
-        (dirichlet, "alpha", 0.0),
-        (dirichlet, "alpha", float("nan")),
-        (dirichlet, "min_samples", 0),
-        (class_ratios, "min_samples", 0),
-        (gamma_similarity, "gamma", 1.5),
-        (label_groups, "groups", 3),
-        (long_tail, "imbalance", 0.5),
-        (shards, "shards_per_node", 0),
-        (zipf, "exponent", -1.0),
-        (zipf, "min_samples", 0),
-    ],
-)
-def test_a_wrong_parameter_is_named(function, key: str, value: float) -> None:
-    with pytest.raises(SpecError, match=f"partition.{key}: {value}"):
-        function(labels_of(10, 2), 2, numpy_generator(1, "partition"), **{key: value})
+def test_more_groups_than_nodes_are_refused() -> None:
+    with pytest.raises(SpecError, match="partition.groups: 3"):
+        label_groups(labels_of(10, 2), 2, numpy_generator(1, "partition"), groups=3)
 
 
 def test_labels_are_not_scanned_once_per_class() -> None:

@@ -15,7 +15,6 @@ from kuiper.compat.keys import comparable
 from kuiper.config.compose import compose
 from kuiper.config.load import load
 from kuiper.data import partition
-from kuiper.errors import SpecError
 from tests.support.building import PartBuilder
 
 NAMES = ("dirichlet", "class_ratios", "long_tail")
@@ -45,11 +44,6 @@ def test_node_0_holds_as_few_classes_as_the_others() -> None:
     labels = np.repeat(np.arange(100), 500)
     held = [len(set(labels[part])) for part in partition.dirichlet(labels, 100, np.random.default_rng(1), alpha=0.01)]
     assert min(held[1:]) <= held[0] <= max(held[1:]) < 20
-
-
-def test_an_unknown_rounding_is_refused() -> None:
-    with pytest.raises(SpecError, match="partition.rounding: 'down'"):
-        partition.dirichlet(np.arange(4), 2, np.random.default_rng(1), rounding="down")
 
 
 def config(folder: Path, choice: Any, **top: Any) -> dict[str, Any]:
