@@ -8,6 +8,7 @@ Letters: n samples, c features of a table or channels of images, p pixels (1 in 
 
 from __future__ import annotations
 
+import logging
 import math
 from collections.abc import Iterator
 from dataclasses import dataclass, fields
@@ -19,10 +20,11 @@ import numpy as np
 import torch
 from torch import Tensor
 
-from kuiper.data._blank import warn_of_blanks
 from kuiper.data.cache import Entry
 from kuiper.data.progress import Progress
 from kuiper.errors import SpecError
+
+log = logging.getLogger(__name__)
 
 _BLOCK = 1 << 22  # values that are converted at once
 _LOOKED_UP = 1 << 16  # bytes at once: their indices stay in the cache
@@ -135,9 +137,9 @@ def check_float32(train: np.ndarray, test: np.ndarray, names: tuple[str, str]) -
 
 
 def _check_values(train: np.ndarray, test: np.ndarray, names: tuple[str, str]) -> None:
-    for name, array, training in zip(names, (train, test), (True, False), strict=True):
-        if len(array):
-            warn_of_blanks(name, array, training)
+    if len(train) > 1 and all((train[block] == train[0]).all() for block in _blocks(train, _LOOKED_UP)):
+        log.warning("%s: every feature has one value in all samples: there is nothing to learn from", names[0])
+    for name, array in zip(names, (train, test), strict=True):
         _check_finite(name, array, "is not finite", "remove or replace such values")
 
 

@@ -18,7 +18,6 @@ import torch
 from torch import Tensor
 
 from kuiper.agent.processes import usable_cores
-from kuiper.data._blank import blank_pictures, warn_of_blank_pictures
 from kuiper.data._scale import Standardizer
 from kuiper.data.arrays import ArraySource, held_in_memory
 from kuiper.data.cache import Entry, cached, file_state
@@ -144,20 +143,16 @@ def _scan(sets: Sequence[FileSet], decoder: Decoder, keep: bool, statistics: boo
     """Decode all files once, to keep the samples, the statistics of the training set, or both."""
     counts, only_bytes = np.zeros((decoder.shape[0], 256), np.int64), True
     first, done = len(sets[0].files), 0
-    blanks: dict[str, list[bool]] = {part: [] for part in _PARTS}
     for block in decoder.whole_pass([*sets[0].files, *sets[1].files]):
         for part, samples in zip(_PARTS, np.split(block, [max(0, first - done)]), strict=True):
             if not len(samples):
                 continue
-            blanks[part] += np.isin(np.arange(len(samples)), blank_pictures(samples)).tolist()
             if keep:
                 entry.append(part, samples)
             if part == "train" and (only_bytes := only_bytes and samples.dtype == np.uint8):
                 for channel, values in enumerate(torch.from_numpy(samples).unbind(1)):
                     counts[channel] += values.flatten().bincount(minlength=256).numpy()
         done += len(block)
-    for part, each in zip(_PARTS, sets, strict=True):
-        warn_of_blank_pictures(each.title, np.flatnonzero(blanks[part]), len(each.files))
     if statistics and only_bytes:
         Standardizer.of_counts(counts).save(entry)
     elif statistics:

@@ -111,11 +111,8 @@ def test_large_values_are_no_overflow_of_their_sum(file: Path) -> None:
     assert data.train_x.isfinite().all()
 
 
-def pictures(*shape: int, blank: int = 0) -> np.ndarray:
-    """Noise, in which the first pictures are black."""
-    made = np.random.default_rng(0).random(shape)
-    made[:blank] = 0
-    return made
+def pictures(*shape: int) -> np.ndarray:
+    return np.random.default_rng(0).random(shape)
 
 
 BYTES = np.random.default_rng(0).integers(0, 256, (250, 3, 8, 8), dtype=np.uint8)
@@ -134,10 +131,6 @@ BYTES = np.random.default_rng(0).integers(0, 256, (250, 3, 8, 8), dtype=np.uint8
     ({"train": BYTES[:200] / 255, "test": BYTES[200:] / 255}, {"normalize": {"mean": 0.5, "std": 0.5}}, None),
     ({"train": pictures(200, 3, 8, 8), "test": pictures(50, 3, 8, 8)}, {}, None),
     ({"train": pictures(200, 8, 8, 3), "test": pictures(50, 8, 8, 3)}, {"channels_last": True}, None),
-    ({"train": pictures(200, 3, 8, 8, blank=7), "test": pictures(50, 3, 8, 8)}, {},
-     r"x_train of .*: 7 of 200 pictures are blank, .* number 0\n\Z"),
-    ({"train": pictures(200, 8, 8), "test": pictures(50, 8, 8, blank=50)}, {"standardise": False},
-     r"x_test of .*: 50 of 50 pictures are blank"),
     ({"train": np.ones((200, 4))}, {}, "x_train of .*: every feature has one value in all samples"),
     ({"test": np.ones((50, 4))}, {}, None),
 ])  # fmt: skip
@@ -354,7 +347,6 @@ def test_pictures_without_anything_in_them_are_told(tmp_path: Path, caplog: pyte
                   d=saved(palette, "PNG", transparency=bytes(256)), e=saved(np.full((9, 9), 700, np.uint16), "PNG"))
     image_folder(1, str(root))
     assert "4 of 10 images are transparent all over, and become mid-grey" in caplog.text
-    assert caplog.text.count(": 4 of 5 pictures are blank") == 2
 
 
 def test_what_systems_leave_in_a_folder_is_no_class_and_no_picture(tmp_path: Path,

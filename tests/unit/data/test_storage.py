@@ -103,7 +103,6 @@ def test_the_cache_is_reused_until_a_file_changes(
     Image.new("RGB", (4, 4), "white").save(tmp_path / "train/a/0.bmp")  # of the same size
     os.utime(tmp_path / "train/a/0.bmp", (1, 1))
     assert load(decodes=True) == load(decodes=False) != before
-    assert "1 of 10 pictures are blank" in caplog.text
     [mean] = cache.rglob("mean_c")
     mean.write_bytes(b"cut")
     load(decodes=True)
