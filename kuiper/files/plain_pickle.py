@@ -6,7 +6,6 @@ import io
 import pickle
 import pickletools
 import re
-import struct
 from collections.abc import Callable, Collection, Mapping
 from typing import Any
 
@@ -19,7 +18,7 @@ def loads(
 ) -> Any:
     """Return the content of a pickle that holds only dicts, lists, tuples, strings and numbers.
 
-    An OrderedDict or a defaultdict is read as a dict, a NumPy number as Python's, and a NumPy vector as a list. No
+    An OrderedDict or a defaultdict is read as a dict, a NumPy number as Python's, and a NumPy array as a list. No
     other class can occur: a pickle would have to name it.
 
     Args:
@@ -65,46 +64,47 @@ class _BuiltinsOnly(pickle.Unpickler):
         raise pickle.UnpicklingError(f"it asks for {module}.{name}")
 
 
-class _Format:
-    """The dtype of a number, in place of numpy's."""
+class _Dtype:
+    """Stands in for NumPy's dtype, so that a file can set only the type and the byte order."""
 
     def __init__(self, code: str, *flags: bool) -> None:
-        self.format = {"f4": "f", "f8": "d", "i2": "h", "i4": "i", "i8": "q", "u2": "H", "u4": "I", "u8": "Q"}[code]
+        self.code = code
 
     def __setstate__(self, state: tuple[Any, ...]) -> None:
-        if state[1] == ">":
-            self.format = ">" + self.format
+        self.code = state[1] + self.code
 
 
-def _number(dtype: _Format, data: bytes) -> Any:
-    return struct.unpack(dtype.format, data)[0]
-
-
-class _Vector(list[Any]):
-    """A one-dimensional array of numbers, in place of NumPy's."""
+class _Array(list[Any]):
+    """Stands in for NumPy's array. One without dimensions becomes a list of its value."""
 
     def __setstate__(self, state: tuple[Any, ...]) -> None:
-        _, shape, dtype, _, data = state
-        self[:] = _numbers(data, dtype, shape)
+        _, shape, dtype, is_fortran, data = state
+        self[:] = array_values(data, dtype.code, shape or (1,), "F" if is_fortran else "C")
 
 
-def _numbers(data: bytes, dtype: _Format, shape: tuple[int, ...], *order: Any) -> list[Any]:
-    if len(shape) != 1:
-        raise pickle.UnpicklingError(f"it has an array of shape {shape}")
-    return [number for (number,) in struct.iter_unpack(dtype.format, data)]
+def array_values(data: bytes | list[Any], code: str, shape: tuple[int, ...], order: Any = "C") -> Any:
+    """Return the bytes of a NumPy array, or the items of one that holds objects, as nested lists."""
+    import numpy as np  # Most pickles need none, and the submitter starts without it.
+
+    if isinstance(data, list):
+        return np.fromiter(data, object).reshape(shape).tolist()
+    return np.frombuffer(data, code).reshape(shape, order=order).tolist()
 
 
+_NUMPY = {
+    ("multiarray", "_reconstruct"): lambda *empty: _Array(),
+    ("multiarray", "scalar"): lambda dtype, data: array_values(data, dtype.code, ()),
+    ("numeric", "_frombuffer"): lambda data, dtype, *layout: array_values(data, dtype.code, *layout),
+}
 _READ_AS: dict[tuple[str, str], Any] = {
     ("collections", "OrderedDict"): dict,
     ("collections", "defaultdict"): lambda *factory: {},
     ("_codecs", "encode"): lambda text, encoding: text.encode("latin1"),  # bytes in protocol 2
     **{(module, name): list for module in ("builtins", "__builtin__") for name in ("list", "set")},
-    **{(f"numpy.{core}.multiarray", "_reconstruct"): lambda *empty: _Vector() for core in ("core", "_core")},
-    **{(f"numpy.{core}.numeric", "_frombuffer"): _numbers for core in ("core", "_core")},
+    **{(f"numpy.{core}.{module}", name): each for (module, name), each in _NUMPY.items() for core in ("core", "_core")},
     ("numpy", "ndarray"): None,
-    ("numpy", "dtype"): _Format,
-    ("numpy.core.multiarray", "scalar"): _number,
-    ("numpy._core.multiarray", "scalar"): _number,
+    ("numpy", "dtype"): _Dtype,
+    ("__builtin__", "bytes"): lambda: b"",  # the data of an empty array in protocol 2
 }
 
 

@@ -37,7 +37,7 @@ def _from_numpy(stream: io.BytesIO) -> Any:
     read_header = npy.read_array_header_1_0 if npy.read_magic(stream) == (1, 0) else npy.read_array_header_2_0
     shape, is_fortran, dtype = read_header(stream)
     if not dtype.hasobject:
-        return _values(stream.read(), _Dtype(dtype.str), shape, "F" if is_fortran else "C")
+        return plain_pickle.array_values(stream.read(), dtype.str, shape, "F" if is_fortran else "C")
     content = plain_pickle.loads(stream.read(), stand_ins=_STAND_INS)
     return content if shape else content[0]  # np.save wraps a dict in an array without dimensions
 
@@ -62,40 +62,7 @@ def _tensor(storage: np.ndarray, offset: int, shape: tuple[int, ...], strides: t
     return np.ndarray(shape, storage.dtype, storage.data, offset * size, [each * size for each in strides]).tolist()
 
 
-class _Dtype:
-    """Stands in for NumPy's dtype, so that a file can set only the type and the byte order."""
-
-    def __init__(self, code: str, *flags: bool) -> None:
-        self.code = code
-
-    def __setstate__(self, state: tuple[Any, ...]) -> None:
-        self.code = state[1] + self.code
-
-
-def _values(data: bytes, dtype: _Dtype, shape: tuple[int, ...], order: Any = "C") -> Any:
-    return np.frombuffer(data, dtype.code).reshape(shape, order=order).tolist()
-
-
-class _Array(list[Any]):
-    """Stands in for NumPy's array. One without dimensions becomes a list of its value."""
-
-    def __setstate__(self, state: tuple[Any, ...]) -> None:
-        _, shape, dtype, is_fortran, data = state
-        if isinstance(data, list):
-            self[:] = np.fromiter(data, object).reshape(shape or 1).tolist()
-        else:
-            self[:] = _values(data, dtype, shape or (1,), "F" if is_fortran else "C")
-
-
-_NUMPY = {
-    ("multiarray", "_reconstruct"): lambda *empty: _Array(),
-    ("multiarray", "scalar"): lambda dtype, data: _values(data, dtype, ()),
-    ("numeric", "_frombuffer"): _values,
-}
 _STAND_INS: dict[tuple[str, str], Any] = {
-    ("numpy", "dtype"): _Dtype,
-    ("__builtin__", "bytes"): lambda: b"",  # the data of an empty array in protocol 2
     ("torch._utils", "_rebuild_tensor_v2"): _tensor,
     **{("torch", f"{name}Storage"): code for name, code in _STORAGES.items()},
-    **{(f"numpy.{core}.{module}", name): each for (module, name), each in _NUMPY.items() for core in ("core", "_core")},
 }
