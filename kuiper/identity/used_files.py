@@ -8,10 +8,8 @@ settings files that the user's code has read.
 
 from __future__ import annotations
 
-import json
 import os
 import sys
-import threading
 import traceback
 from collections.abc import Collection, Iterator, Mapping
 from contextlib import contextmanager, suppress
@@ -20,6 +18,7 @@ from pathlib import Path
 from typing import Any, Protocol
 
 from kuiper._base.user_code import is_own
+from kuiper.agent.files import write
 from kuiper.compat.formats import read_json
 from kuiper.identity.code_digest import NOT_THE_USERS, file_digest, names_in, running, statements_digest
 
@@ -123,9 +122,7 @@ def add_used_files(folder: Path, names: Collection[str]) -> None:
 def _add(path: Path, key: str, entries: Collection[Any]) -> None:
     record = read_json(path) or {"snapshot": [], "outside": []}
     record[key] += [entry for entry in entries if entry not in record[key]]
-    temporary = path.with_name(f".{RECORD}.{os.getpid()}-{threading.get_ident()}")
-    temporary.write_text(json.dumps(record))
-    temporary.replace(path)
+    write(str(path), record, sync=False)
 
 
 def _audit(event: str, arguments: tuple[Any, ...]) -> None:

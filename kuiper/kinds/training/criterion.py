@@ -4,24 +4,23 @@ from __future__ import annotations
 
 from collections.abc import Iterator, Mapping, Sequence
 from pathlib import Path
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 from kuiper._base.score import Score
 from kuiper._base.score.names import TUNING_COSTS, client_mean, deciding_target, named_metric
 from kuiper.compat.keys import with_defaults
+from kuiper.config.bounds.ending import must_fall
+from kuiper.config.bounds.metrics import primary_name, task_metrics, unknown_metric
+from kuiper.config.scoring import expected_plan
+from kuiper.config.targets import returns_validation
+from kuiper.spec.job import Spec
 from kuiper.spec.schema import InvalidSpec, Problem
 from kuiper.spec.study import Study
 from kuiper.spec.study_search import zipped_with
 
-if TYPE_CHECKING:
-    from kuiper.spec.job import Spec
-
 
 def refuse_blind_choice(spec: Spec, configs: Sequence[Mapping[str, Any]]) -> None:
     """Raise InvalidSpec if a value is chosen by a metric or on a validation set that the jobs do not have."""
-    from kuiper.config.bounds.ending import must_fall
-    from kuiper.config.bounds.metrics import task_metrics, unknown_metric
-    from kuiper.config.targets import returns_validation
 
     tune, search = (spec.study.tune, spec.study.search) if spec.study else (None, None)
     if not (named := named_metric(search.by if search else tune and tune["by"])):
@@ -53,9 +52,6 @@ def _cost_faults(
     study: Study, lower: bool | None, configs: Sequence[Mapping[str, Any]], folder: Path
 ) -> Iterator[tuple[str, str]]:
     """Yield each reason why the cost of reaching a target cannot rank a study's candidates, with its remedy."""
-    from kuiper.config.bounds.ending import must_fall
-    from kuiper.config.bounds.metrics import primary_name
-    from kuiper.config.scoring import expected_plan
 
     search, tune = study.search, study.tune or {}
     if lower is False:

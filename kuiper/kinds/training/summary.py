@@ -12,9 +12,21 @@ from kuiper import registry
 from kuiper._base.score import ACCURACY, Score
 from kuiper._base.score.names import label_of
 from kuiper.compat.keys import with_defaults
+from kuiper.config import attacked, inferred, sizes
+from kuiper.config.bounds import privacy, schedule
+from kuiper.config.bounds.attack_share import share_text
+from kuiper.config.bounds.ending import conditions
+from kuiper.config.bounds.metrics import primary_name
+from kuiper.config.bounds.own_step import has_own_optimizer
+from kuiper.config.bounds.rows import arrival, expected
+from kuiper.config.bounds.topology import neighbourhood_f
+from kuiper.config.local_work import work_text
+from kuiper.config.scoring import NO_TEST_SET, expected_plan
+from kuiper.config.sizes import has_client_datasets
+from kuiper.config.unused import switched_off
 from kuiper.results.degraded import nodes_text
 from kuiper.results.settings import Settings
-from kuiper.spec.schema import FOLDERS
+from kuiper.spec.schema import FOLDERS, LENGTHS
 
 _SETTINGS = {
     "algorithm.order": "order",
@@ -32,11 +44,6 @@ def summary_rows(
     score: str | None = None,
 ) -> list[tuple[str, str]]:
     """Return the labels and texts that describe a resolved configuration."""
-    from kuiper.config import inferred
-    from kuiper.config.bounds import privacy, schedule
-    from kuiper.config.bounds.ending import conditions
-    from kuiper.config.unused import switched_off
-    from kuiper.spec.schema import LENGTHS
 
     conf, job = config["conf"], config["job"]
     settings = settings or inferred.settings(config)
@@ -84,8 +91,6 @@ def summary_rows(
 
 
 def _data(conf: dict[str, Any]) -> str:
-    from kuiper.config.scoring import NO_TEST_SET
-    from kuiper.config.sizes import has_client_datasets
 
     if not has_client_datasets(conf):
         tests = f", {chosen} test sets" if (chosen := with_defaults(conf)["client_test"]) else ""
@@ -96,7 +101,6 @@ def _data(conf: dict[str, Any]) -> str:
 
 def _network_note(conf: dict[str, Any], shape: Sequence[int] | None) -> str:
     """Return a remark if torchvision's ResNet gets small images, for which papers use another network of that name."""
-    from kuiper.config import sizes
 
     model, sides = conf["model"], shape or sizes.shape(conf["dataset"]) or ()
     name = model.get("name", model["_target_"].rpartition(".")[2])
@@ -108,8 +112,6 @@ def _network_note(conf: dict[str, Any], shape: Sequence[int] | None) -> str:
 
 def _expected_score(conf: dict[str, Any], folder: Path) -> str:
     """Describe the scoring plan of a job that has not been built."""
-    from kuiper.config.bounds.metrics import primary_name
-    from kuiper.config.scoring import expected_plan
 
     plan, name = expected_plan(conf, folder), primary_name(conf)
     text = plan.describe(ACCURACY if name == ACCURACY.name else Score(name, label_of(name)))
@@ -121,7 +123,6 @@ def _expected_score(conf: dict[str, Any], folder: Path) -> str:
 
 def _sampled_clients(conf: dict[str, Any], folder: Path) -> list[tuple[str, str]]:
     """Return a row of the summary if the scores per client cover only some of the clients."""
-    from kuiper.config.scoring import expected_plan
 
     scored, total = conf["scored_clients"], conf["num_workers"]
     if scored >= total or not expected_plan(conf, folder).scores_clients:
@@ -130,15 +131,12 @@ def _sampled_clients(conf: dict[str, Any], folder: Path) -> list[tuple[str, str]
 
 
 def _optimizer(conf: dict[str, Any], folder: Path) -> str:
-    from kuiper.config.bounds.own_step import has_own_optimizer
 
     text = f"{_call(conf['optimizer'])}, schedule {_call(conf['schedule'])}"
     return f"{text}; not passed to {conf['local_update']['_target_']}" if has_own_optimizer(conf, folder) else text
 
 
 def _robustness_rows(conf: dict[str, Any]) -> Iterator[tuple[str, str]]:
-    from kuiper.config.bounds.rows import arrival, expected
-    from kuiper.config.bounds.topology import neighbourhood_f
 
     f = neighbourhood_f(conf)
     if rule := conf.get("aggregator"):
@@ -177,8 +175,6 @@ def _execution_rows(config: dict[str, Any]) -> Iterator[tuple[str, str]]:
 
 def _attack_rows(config: dict[str, Any]) -> list[tuple[str, str]]:
     """Return what the attacks change, and the attackers' share where it is not their share of the nodes."""
-    from kuiper.config import attacked
-    from kuiper.config.bounds.attack_share import share_text
 
     conf = config["conf"]
     targets = [(conf["attack"], attacked.target(conf))] if conf["num_byzantine"] else []
@@ -199,8 +195,6 @@ def _overcommit(conf: dict[str, Any], clients: int) -> str:
 
 def compared_settings(config: dict[str, Any]) -> dict[str, str]:
     """Return the values that a job uses, by dotted key."""
-    from kuiper.config import inferred
-    from kuiper.config.local_work import work_text
 
     found = {"local work": work_text(config["conf"])}
     for key, value in with_defaults(config["conf"]).items():
