@@ -240,7 +240,8 @@ def _resolve(made: ScriptComposition, script: Mapping[str, Any]) -> None:
         made.job["command_line"] = command_line(
             script["command"], made.conf["script"]["flags"], references(made.conf["seed"])
         )
-        set_by_kuiper = () if made.spec.mode == "simulate" else RANK_VARIABLES  # A single process inherits them.
+        has_ranks = made.spec.mode == "cluster" and made.spec.worker_ips
+        set_by_kuiper = RANK_VARIABLES if has_ranks else ()  # A single process inherits them.
         if digests := variable_digests(made.job["command_line"], os.environ, [*made.spec.secrets, *set_by_kuiper]):
             made.job["variables"] = digests
     if resume := script.get("resume"):

@@ -41,7 +41,8 @@ def test_an_edit_of_an_editable_project_reruns_its_study(tmp_path, monkeypatch, 
         write_library(folder, score)
         [job] = submitted(spec)
         assert curve(job) == {1: score}
-    assert json.loads(Path(job["run_dir"], "environment.json").read_text())["executable"] == f"{folder}/.venv/bin/python"
+    python = None if command == "bash run.sh" else f"{folder}/.venv/bin/python"
+    assert json.loads(Path(job["run_dir"], "environment.json").read_text())["executable"] == python
     assert not Path(job["run_dir"], "work").exists() and (folder / ".venv/pyvenv.cfg").exists()
 
 
