@@ -46,6 +46,7 @@ class ProjectFiles:
         shared: the paths of `data` and of the dataset. A job gets links to them.
         environments: the virtual and conda environments. A job gets links to them too.
         left_out: the files and folders that this job does not get, although the spec does not ignore them.
+        untracked: a script's files, apart from programs, that git does not track. A run by hand may have left them.
         partly_listed: the folders with too many files to list.
         notes: lines for the user about what a job will not find.
     """
@@ -59,6 +60,7 @@ class ProjectFiles:
     shared: list[str] = field(default_factory=list)
     environments: list[str] = field(default_factory=list)
     left_out: list[str] = field(default_factory=list)
+    untracked: list[str] = field(default_factory=list)
     partly_listed: list[str] = field(default_factory=list)
     notes: list[str] = field(default_factory=list)
 
@@ -80,6 +82,7 @@ class ProjectFiles:
             "on_path": dict(sorted(_within(self.on_path, self.root))),
             "datasets": [name for name, is_path in dataset_paths(spec).items() if is_path],
             "environments": self.environments,
+            "untracked": [name for name in self.untracked if name in paths and not _is_spec(paths[name])],
         }
 
     def named_by(self, spec: Spec) -> list[str]:
@@ -124,6 +127,7 @@ def project_of(spec: Spec, on_path: Mapping[str, Path] | None = None) -> Project
     project = _Listing(privacy.top if is_whole_checkout else _folder(spec), spec, on_path or {}, privacy).project()
     if spec.is_script:
         _refuse_too_large(project, spec)
+        project.untracked = sorted(name for name in project.sizes if not privacy.is_input(project.root / name, set()))
     else:
         _limit_training_files(project, spec, privacy)
     private = _private_files(project, spec, privacy)

@@ -20,11 +20,13 @@ from kuiper.script import command, provenance
 from kuiper.script.checkout import add_repository
 from kuiper.script.data_record import DataRecord
 from kuiper.script.failure import ScriptFailed, script_failure
+from kuiper.script.file_versions import FileVersions
+from kuiper.script.record import LINES
 from kuiper.script.running import RunningScript
 from kuiper.script.scoring import EarlierAttempts, Scoring
 from kuiper.script.sources import matching_files
 from kuiper.work.folder import WorkFolder
-from kuiper.work.startup.sitecustomize import SIGNALS
+from kuiper.work.startup.sitecustomize import SIGNALS, VERSIONS
 
 if TYPE_CHECKING:
     from kuiper.script.group import Group
@@ -145,7 +147,8 @@ class ScriptProcess:
         self._python = command.project_python(words[0], self._work.original) or self._python
         if self._rank == 0:
             self._scoring = Scoring(self.folder, self._config, self._work.start, earlier, self._must_continue)
-        env[SIGNALS] = str(self._signals)
+        self._versions = FileVersions(self._work, self._config["job"])
+        env |= {SIGNALS: str(self._signals), VERSIONS: self._versions.setting}
         self._script = RunningScript(words, command.with_project_copy(env, self._work), self._work.start)
         return words
 
@@ -159,13 +162,20 @@ class ScriptProcess:
         handled = self._signals.read_bytes() if self._signals.exists() else b""
         code = -signal.SIGTERM if signal.SIGTERM in handled else script.code or 0  # Its handler may exit with 0.
         if self._scoring:
-            self._scoring.finish(script, was_cut_off=was_ended or code < 0, has_failed=code != 0)
+            self._scoring.finish(
+                script, was_cut_off=was_ended or code < 0, has_failed=code != 0 or self._scoring.has_crashed
+            )
+            code = code or int(self._scoring.has_crashed)
+        if mixed := self._versions.failure():
+            (self.folder.with_name("ps") / LINES).unlink(missing_ok=True)  # No later attempt may continue from this.
         if self._is_stopped and was_ended:
             raise _Stopped
         if interruption:
             raise interruption
         if self._scoring and self._scoring.is_rejected:
             raise ScriptFailed("the script has not continued from a checkpoint", "resume the job")
+        if mixed:
+            raise mixed
         if self.group:
             self.group.read_messages()  # Its script may have failed because that of rank 0 has ended.
         has_reached_target = (self._scoring and self._scoring.curve.early_end) or (
@@ -206,6 +216,7 @@ class ScriptProcess:
             if time.monotonic() < due:
                 continue
             due = time.monotonic() + TICK
+            self._versions.update()
             if self._scoring:
                 self._scoring.update(script)
             try:

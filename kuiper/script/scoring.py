@@ -6,18 +6,18 @@ import os
 import sys
 from collections.abc import Mapping
 from contextlib import suppress
+from itertools import pairwise
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, NamedTuple
 
 from kuiper.agent import files
 from kuiper.agent.protocol import PULSE, SCRIPT_STATE
-from kuiper.results.caveats import DATA_REWRITTEN, recorded
 from kuiper.script.curve import CONTINUES, Curve
 from kuiper.script.failure import last_lines
 from kuiper.script.record import KeptLines, ScoreRecord, kept_blocks
 from kuiper.script.running import RunningScript
-from kuiper.script.shared_data import SharedData
 from kuiper.script.sources import FILES, OUTPUT, LineSplitter, WrittenFiles
+from kuiper.work.startup.sitecustomize import CRASHED
 
 if TYPE_CHECKING:
     from kuiper.record.trackers import Trackers
@@ -32,21 +32,23 @@ class EarlierAttempts(NamedTuple):
         number: that of the last one whose lines were recorded, which names its work folder.
         first_round: that of their curve; None if there is nothing to continue.
         reached: the highest round of any attempt. The agent takes a higher one for progress.
+        furthest: the last round with which they can continue. A later one is from a checkpoint of another run.
     """
 
     number: int
     first_round: int | None
     reached: int
+    furthest: int
 
     @classmethod
     def of(cls, folder: Path, conf: Mapping[str, Any]) -> EarlierAttempts:
         curve = Curve(conf)
         for seconds, source, text in kept_blocks(folder):
             curve.read(text, seconds, source)
-            if curve.first_round is not None:
-                break
         number = (files.read(str(folder), _ATTEMPTS) or {}).get("number", 0)
-        return cls(number, curve.first_round, (files.read(str(folder), SCRIPT_STATE) or {}).get("reached", 0))
+        reached = (files.read(str(folder), SCRIPT_STATE) or {}).get("reached", 0)
+        gap = max((after - before for before, after in pairwise([0, *curve.rounds()])), default=0)
+        return cls(number, curve.first_round, reached, max(reached, curve.current) + 2 * gap)
 
 
 class Scoring:
@@ -68,27 +70,32 @@ class Scoring:
     ) -> None:
         self._folder, self._config, self._earlier, self._must_continue = folder, config, earlier, must_continue
         self._output, self._files = LineSplitter(), WrittenFiles(start, config["conf"]["script"]["files"])
-        self._data = SharedData(config["job"]["work"]["data"])
         self.curve = Curve(config["conf"])
         self.record: ScoreRecord | None = None
         self.has_rounds = False
         self._trackers: Trackers | None = None
         self._waiting: list[tuple[str, float, str]] = []
         self._seconds_before = 0.0
-        self._caveats: dict[str, str] = {}
+        self._crashed_at: Any = None
         if earlier.first_round is None:
             self._open(continues=False)
         _beat()
 
     @property
     def is_rejected(self) -> bool:
-        """True if the script had to continue, and has begun with the first round."""
+        """True if the script had to continue, and has begun with the first round or one that it cannot reach."""
         return self.record is None and self.curve.first_round is not None
+
+    @property
+    def has_crashed(self) -> bool:
+        """True if an exception has ended one of the script's Python processes, and no round has followed."""
+        return bool(self.curve.names and self._crashed_at == self._progress())
+
+    def _progress(self) -> tuple[int, list[int]]:
+        return self.curve.current, self.curve.rounds_with(self.curve.score.name)[-1:] if self.curve.names else []
 
     def _open(self, continues: bool) -> None:
         """Begin the record, and give it the lines so far."""
-        if continues:
-            self._caveats = {label: text for label, text in recorded(self._folder).items() if label == DATA_REWRITTEN}
         self.record = ScoreRecord(self._folder, self._config)
         self.curve = self.record.curve
         self._kept = KeptLines(self._folder, self.curve, continues)
@@ -103,7 +110,12 @@ class Scoring:
         self._trackers = _start_trackers(self._folder, {**self._config, "score": self.curve.score.as_dict()})
 
     def add_output(self, data: bytes, seconds: float) -> None:
-        self._read(self._output.add(data), seconds, OUTPUT)
+        before, crashed, after = data.rpartition(CRASHED)
+        if crashed:
+            self._read(self._output.add(before), seconds, OUTPUT)
+            self._read("\n".join(self._files.new()), seconds, FILES)
+            self._crashed_at = self._progress()
+        self._read(self._output.add(after), seconds, OUTPUT)
 
     def update(self, script: RunningScript) -> None:
         for text in self._files.new():
@@ -112,7 +124,6 @@ class Scoring:
             if not self.curve.matched:
                 self.record.state["last_line"] = "".join(last_lines(script.tail, 1))
             self.record.update()
-        self._data.update()
 
     def finish(self, script: RunningScript, was_cut_off: bool, has_failed: bool) -> None:
         """Read the rest. A last line without an end counts only if the script was not cut off while it wrote."""
@@ -128,7 +139,7 @@ class Scoring:
     def close(self, has_succeeded: bool, caveats: Mapping[str, str]) -> None:
         if self.record:
             self._kept.close()
-            self.record.close(has_succeeded, {**self._caveats, **caveats, **self._data.caveats()})
+            self.record.close(has_succeeded, caveats)
         if self._trackers:
             self._trackers.close(failed=not has_succeeded)
 
@@ -144,7 +155,8 @@ class Scoring:
         self._waiting.append((text, seconds, source))
         if self.curve.first_round is not None:
             continues = self.curve.first_round > (self._earlier.first_round or 0)
-            if continues or not self._must_continue:
+            is_foreign = source == OUTPUT and self.curve.first_round > self._earlier.furthest  # A file may lose lines.
+            if (continues and not is_foreign) or not self._must_continue:
                 self._open(continues)
                 self.has_rounds = True
 

@@ -11,6 +11,7 @@ from typing import Any
 
 from kuiper._base.score.names import (
     TRAINING,
+    TRAINING_LOSS,
     VALIDATION,
     is_maximized,
     is_minimized,
@@ -299,7 +300,8 @@ def _check_metrics(made: ScriptComposition) -> None:
     """Settle the primary metric, and check that a pattern reads every metric that decides something."""
     conf, names = made.conf, score_names(made.conf["script"]["scores"])
     if conf["primary_metric"] is None and names:
-        conf["primary_metric"] = "top_1" if "top_1" in names else names[0]
+        first = "loss" if names[0] == TRAINING_LOSS and "loss" in names else names[0]
+        conf["primary_metric"] = "top_1" if "top_1" in names else first
     primary, lower = named_metric(conf["primary_metric"]) or (conf["primary_metric"], None)
     watched = [("primary_metric", primary)] if primary is not None else []
     watched += [("stop_at", name) for name in conf["stop_at"] or ()]

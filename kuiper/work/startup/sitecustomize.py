@@ -7,9 +7,21 @@ Every Python that a script starts runs this file, so it suits any Python 3 and i
 
 import os
 import sys
+import time
+from _io import open as _open
+
+TYPE_CHECKING = False
+if TYPE_CHECKING:
+    from typing import Any
 
 ORIGINAL, COPY = "KUIPER_ORIGINAL_PROJECT", "KUIPER_PROJECT_COPY"
 SIGNALS, IMPORTS = "KUIPER_SIGNALS_FILE", "KUIPER_IMPORTS_FILE"
+VERSIONS = "KUIPER_VERSION_LOG"
+CRASHED = b"\x1b[?9473l"
+"""An escape sequence that terminals ignore. Its place in the output shows which scores came before it."""
+PATIENCE = 60.0
+"""The seconds for which a job waits until another has written a shared file."""
+_COMPARED, _MOST_READS = 64 << 20, 2000
 
 
 def import_from_copy(original: str, copy: str) -> None:
@@ -72,14 +84,105 @@ def log_imports(log: str, copy: str) -> None:
     log_paths(loaders.ExtensionFileLoader)
 
 
+def announce_crashes() -> None:
+    """Write `CRASHED` to the error stream if an exception ends this process, whose parent may ignore its exit code.
+
+    multiprocessing prints the exception of a child itself, and then exits with 1.
+    """
+
+    def announce(has_crashed: bool) -> None:
+        try:
+            os.write(2, CRASHED * has_crashed)
+        except OSError:  # The script has closed the stream.
+            return
+
+    def announcing(leave: "Any") -> "Any":
+        return lambda status=0: announce(status == 1) or leave(status)  # type: ignore[func-returns-value]
+
+    __import__("atexit").register(lambda: announce(isinstance(getattr(sys, "last_value", None), Exception)))
+    os._exit = announcing(os._exit)
+    if "--multiprocessing-fork" in getattr(sys, "argv", ()):
+        sys.exit = announcing(sys.exit)
+
+
+def checksum(path: str, size: int) -> int:
+    """Return a checksum of the first bytes of a file."""
+    with _open(path, "rb") as file:
+        return int(__import__("zlib").crc32(file.read(size)))
+
+
+def is_being_written(path: str) -> bool:
+    """Return True for a file that has just changed. A size in whole blocks suggests a writer that pauses."""
+    status = os.stat(path) if os.path.isfile(path) else None
+    return status is not None and abs(time.time() - status.st_mtime) < (1 if status.st_size % 1024 else 10)
+
+
+class VersionLog:
+    """Logs the versions of files that a job reads or overwrites, for `kuiper.script.file_versions`.
+
+    A line has the run, `w` for a process's first write and else `r`, a size, the checksum of so many bytes, and the
+    path. Only the old files of the copy and the new versions of shared files matter.
+
+    Args:
+        began: the time at which the job began.
+        copy, shared: real paths that end with a slash.
+    """
+
+    def __init__(self, log: str, run: str, began: str, copy: str, *shared: str) -> None:
+        self._log, self._run, self._began, self._copy, self._shared = log, run, float(began), copy, shared
+        self._read, self._written = set(), set()  # type: tuple[set[tuple[str, float]], set[str]]
+
+    def open(self, file: "Any", mode: str = "r", *args: "Any", **options: "Any") -> "Any":
+        """Stand in for the built-in `open`. An audit hook could not hold the lock until the file is open."""
+        try:
+            path = os.path.realpath(os.fsdecode(file))
+            if "w" in mode and (path + "/").startswith(self._shared):
+                return self._overwrite(path, lambda: _open(file, mode, *args, **options))
+            if "r" in mode:
+                self.note_read(path)
+        except (OSError, TypeError, ValueError):  # The built-in reports what concerns the script.
+            pass
+        return _open(file, mode, *args, **options)
+
+    def note_read(self, path: str) -> None:
+        """Log the present version of a file, if it matters."""
+        is_shared = (path + "/").startswith(self._shared)
+        if (is_shared or path.startswith(self._copy)) and len(self._read) < _MOST_READS and os.path.isfile(path):
+            version = path, os.path.getmtime(path)
+            if version not in self._read and (version[1] >= self._began) == is_shared:
+                self._read.add(version)
+                with _open(self._log, "ab") as log:
+                    log.write(self._line(path, "r", is_whole=False))
+
+    def _overwrite(self, path: str, truncate: "Any") -> "Any":
+        """Log the version that a write destroys. The first write of a process lets another job finish the file."""
+        is_first, deadline = path not in self._written, time.time() + PATIENCE
+        self._written.add(path)
+        while True:
+            with _open(self._log, "ab") as log:
+                os.lockf(log.fileno(), os.F_LOCK, 0)
+                is_whole = not is_being_written(path)
+                if is_whole or not is_first or time.time() > deadline:
+                    log.write(self._line(path, "w" if is_first else "r", is_whole))
+                    return truncate()
+            time.sleep(0.1)
+
+    def _line(self, path: str, kind: str, is_whole: bool) -> bytes:
+        size = os.path.isfile(path) and (_COMPARED if is_whole else min(os.path.getsize(path), _COMPARED))
+        return os.fsencode("%s %s %d %d %s\n" % (self._run, kind, size, size and checksum(path, size), path))
+
+
 if __name__ == "sitecustomize":
     sys.path[:] = [path for path in sys.path if path != os.path.dirname(__file__)]
     if ORIGINAL in os.environ:
         import_from_copy(os.environ[ORIGINAL], os.environ[COPY])
+        announce_crashes()
     if os.path.isdir(os.path.dirname(os.environ.get(SIGNALS, ""))):  # A container may lack the folder.
         log_signals(os.environ.pop(SIGNALS))
     if os.access(os.path.dirname(os.environ.get(IMPORTS, "")), os.W_OK):
         log_imports(os.environ[IMPORTS], os.environ[COPY])
+    if os.environ.get(VERSIONS):
+        __import__("builtins").open = __import__("io").open = VersionLog(*os.environ[VERSIONS].split("\n")).open
     _this = sys.modules.pop(__name__)
     try:
         __import__(__name__)  # the file of that name which this one hides

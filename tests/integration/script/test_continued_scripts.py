@@ -312,3 +312,10 @@ def test_script_resume_may_be_added_after_a_stop(tmp_path, gates, command):
     shown = output(command, project(tmp_path, SOURCE, script | {"resume": "--resume flag"}, study=study), "--follow")
     assert_whole(status())
     assert log_of(status()).count("Round 3 ") == 1 and "fork" not in shown
+
+
+def test_script_resume_does_not_continue_from_the_checkpoint_of_a_run_by_hand(tmp_path, gates):
+    write_files(tmp_path, {"saved/1-0": "9"})
+    stopped_in(gates, project(tmp_path, SOURCE, SCRIPT | {"flags": {"kind": "flag", "every": 9}, "resume": "--resume flag"}), 2)
+    output("resume", "job", "--follow")
+    assert_whole(status())

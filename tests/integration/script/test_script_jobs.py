@@ -119,7 +119,7 @@ def test_a_job_works_in_its_own_copy_and_keeps_only_what_it_wrote(tmp_path):
     (root / "run" / "tool.sh").chmod(0o755)
     (root / "save").mkdir()
     spec = project(root / "run", source, {"scores": []}, data=["../data", "../../outside"])
-    git(root, "lib")
+    git(root, "lib", "run/model.txt")
 
     [job] = submitted(spec)
 
@@ -281,32 +281,6 @@ def test_a_new_entry_of_data_takes_effect(tmp_path):
     for data, expected in (([], 50), (["../splits"], 70)):
         [job] = submitted(project(tmp_path / "code", source, {"scores": ["acc {top_1}"]}, study={"grid": {"seed": [1]}}, data=data))
         assert curve(job) == {1: expected}
-
-
-GENERATES = WAITS + """
-import sys
-seed, meeting = sys.argv[2], os.environ.get("MEETING")
-os.makedirs("data/generated", exist_ok=True)
-open("data/generated/split.txt" if os.environ["REWRITES"] else f"data/download-{seed}", "w").write(seed)
-if meeting:
-    open(meeting + seed, "w").close()
-    wait_for(meeting + "1"), wait_for(meeting + "2")
-print("Round 0 Test accuracy: 0.5")
-"""
-
-
-@pytest.mark.parametrize(("rewrites", "parallel", "is_marked"), [(True, 2, True), (True, 1, False), (False, 2, False)])
-def test_jobs_that_rewrite_their_shared_data_at_once_are_marked_and_run_again(tmp_path, monkeypatch, rewrites, parallel, is_marked):
-    monkeypatch.setenv("REWRITES", "1" * rewrites)
-    monkeypatch.setenv("MEETING", str(tmp_path / "met") * (parallel - 1))
-    folder = tmp_path / "project"
-    write_files(folder, {"data/generated/split.txt": "0"})
-    jobs = submitted(project(folder, GENERATES, SEEDED, study=PAIR | {"parallel": parallel}, data=["data"]))
-    marked = [job["caveats"]["data rewritten"] for job in jobs if job["caveats"]]
-    assert bool(marked) == is_marked and all(text.startswith("data/generated/split.txt was") for text in marked)
-    if is_marked:
-        again = submitted(project(folder, GENERATES, SEEDED, study=PAIR))
-        assert not any(job["caveats"] for job in again) and len(run_ids(folder)) >= 2 + len(marked)
 
 
 def test_a_script_with_rank_and_master_runs_on_three_processes(tmp_path):
