@@ -50,7 +50,9 @@ def read_at(runs: Runs, metric: str, at: str | Budget) -> Readout:
     """
     at = at if isinstance(at, Budget) else _parse(at, runs)
     known = names([run.evaluations[-1] for run in runs if run.evaluations], ())
-    if at in (LAST, f"{LAST}:1") or not known:
+    if at in (LAST, f"{LAST}:1") or not (
+        known or any(run.prints_scores and metric in run._last_values for run in runs)
+    ):
         return Readout(runs, "")
     known += sorted(
         {TRAINING_LOSS, *(name for run in runs for name in (*run.step_numbers, *run._last_values))} - {*known}
@@ -61,10 +63,10 @@ def read_at(runs: Runs, metric: str, at: str | Budget) -> Readout:
         )
     if isinstance(at, Budget):
         return _within(runs, metric, at)
-    complete, notes = [run for run in runs if is_counted(run)], list[str]()
-    curves = [_curve(run, metric) for run in complete]
+    measured = [(run, curve) for run in runs if is_counted(curve := _curve(run, metric))]
+    complete, curves, notes = [run for run, _ in measured], [curve for _, curve in measured], list[str]()
     if at == BEST:
-        chosen = [_best(run, run.score, curve) for run, curve in zip(complete, curves, strict=True)]
+        chosen = [_best(run, run.score, curve) for run, curve in measured]
         text = (
             f"Scores are from each run's evaluation with the best {runs.score.label}, "
             "which is chosen on the test set and therefore optimistic."
@@ -107,7 +109,7 @@ def _within(runs: Runs, metric: str, budget: Budget) -> Readout:
         if run.has_ended_early and max(run.along(budget.x), default=0) >= budget.amount:
             run = replace(run, early_end=None)  # It used the whole budget, so it can be ranked.
         curve = _curve(run, metric)
-        read.append(_with_mean(run, metric, curve, budget.select(curve)) if is_counted(run) else run)
+        read.append(_with_mean(run, metric, curve, budget.select(curve)) if is_counted(curve) else run)
     text = f"Scores are from each run's last evaluation within {budget}."
     return Readout(runs.having(read, runs.gaps), text, budget.notes(complete), budget, unspent)
 
@@ -156,7 +158,7 @@ def _best(run: Run, by: Score, curve: Run) -> list[int]:
 
 def _validation_score(run: Run) -> Score:
     """Return the primary metric on the validation set. For a mean over clients, it is the metric that they average."""
-    last, primary = run.evaluations[-1], run.score
+    last, primary = run.evaluations[-1] if run.evaluations else {}, run.score
     metric = primary._per_model()
     name, label = VALIDATION + metric.name, metric.label
     if metric.name in CLIENT_MEANS and "task" in run.config["conf"]:  # a run before 0.10.0
@@ -182,4 +184,5 @@ def _with_mean(run: Run, metric: str, curve: Run, indices: Sequence[int]) -> Run
         by_step = {each["step"]: each[name] for each in step_events(run) if isinstance(each.get(name), int | float)}
         values = [by_step.get(run.rounds[index], math.nan) for index in indices]
     mean = math.fsum(values) / len(values) if values and all(map(math.isfinite, values)) else UNMEASURED
-    return replace(run, evaluations=(*run.evaluations[:-1], run.evaluations[-1] | {metric: mean}), _last_values={})
+    last = [each | {metric: mean} for each in run.evaluations[-1:]]
+    return replace(run, evaluations=(*run.evaluations[:-1], *last), _last_values={} if last else {metric: mean})

@@ -213,3 +213,6 @@ for epoch, value in enumerate([60, 90, 70, 50, 40, 30], 1):
     for at, expected in (("best_validation", 90), ("last:3", 40), ("last", 30), ("time:1h", 30)):
         assert [*means(kuiper.table(runs, "seed", "", "validation_top_1", at=at)).values()] == [expected] * 2
     assert means(kuiper.table(runs, "seed", "", at="best_validation")) == {"3": 69, "6": None}
+    submit("short", {"grid": {"seed": [6]}}, source=source, scores=["epoch {step} val {validation_top_1}", "acc {top_1}"], patience=1)
+    for at, expected in (("best_validation", 90), ("last:2", 80), ("last", 70)):
+        assert means(kuiper.table(kuiper.load("short"), "seed", "", "validation_top_1", at=at)) == {"6": expected}
