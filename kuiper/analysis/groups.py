@@ -44,7 +44,11 @@ class _Identity:
 
     def is_other_seed(self, other: _Identity) -> bool:
         """Return True if both runs belong in one mean."""
-        if self.seed == other.seed or changed_inputs([self.inputs, other.inputs]):
+        if (
+            self.seed == other.seed
+            or self.run._shown_as != other.run._shown_as
+            or changed_inputs([self.inputs, other.inputs])
+        ):
             return False
         together = self.submitted_as and self.submitted_as == other.submitted_as
         if together and self.extended_to == other.extended_to:  # settings may refer to ${seed}

@@ -87,6 +87,18 @@ def join(sources: Sequence[Source]) -> tuple[list[Source], list[Note]]:
     return joined, [*_unknown_notes(joined), *_difference_notes(joined)]
 
 
+def placed_runs(sources: Sequence[Source]) -> list[tuple[Run, Cell]]:
+    """Return the runs of joined sources with their cells. A run that studies share has each of its cells."""
+    first = {run.key: cell for source in reversed(sources) for run, cell in source.placed}
+    of_studies = [pair for source in sources if len(source.runs) > 1 for pair in source.placed]
+    repeating = {_place(cell) for run, cell in of_studies if cell != first[run.key]}
+    placed: dict[Hashable, tuple[Run, Cell]] = {}
+    for run, cell in (pair for source in sources for pair in source.placed):
+        shown = replace(run, _shown_as=_place(cell)) if _place(cell) in repeating else run
+        placed.setdefault(shown.key, (shown, cell))
+    return list(placed.values())
+
+
 def _with_method(source: Source, is_only_training: bool) -> Source:
     """Name the methods of a source that has no such axis: by their choices, or else by the job."""
     if METHOD in source.axes:

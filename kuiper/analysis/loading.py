@@ -17,13 +17,15 @@ from kuiper.analysis.tuning import at_chosen_values, choose
 from kuiper.cluster.commands.locate import FileKey, as_name, is_spec_file
 from kuiper.cluster.runs import ledger, studies
 from kuiper.cluster.runs.fetch import update_copies
+from kuiper.cluster.runs.project import spec_file_of
 from kuiper.cluster.runs.submits import read_spec
 from kuiper.cluster.runs.watch import observe
+from kuiper.cluster.study.outdated import omitted_notes, unsubmitted_files
 from kuiper.cluster.study.search.state import state_of, study_folders
 from kuiper.errors import RecordError, UsageError
 from kuiper.results.caveats import CaveatWarning
 from kuiper.results.display_names import METHOD, DisplayNames
-from kuiper.results.notes import WARNING
+from kuiper.results.notes import WARNING, Note, first_few
 
 
 def load(*names_or_paths: str | Path, include_degraded: bool = False, axes: Collection[str] = ()) -> Runs:
@@ -104,9 +106,21 @@ def load_one(word: str | Path, include_degraded: bool) -> Runs:
     # The study's labels also hold for the runs that it reuses from other jobs.
     log_paths = dict.fromkeys(job.paths.log_path for job in jobs)
     names = next(filter(None, (recorded_names(log_path / name) for log_path in log_paths)), None)
+    notes = omitted_notes(name, jobs)
     if isinstance(key, FileKey):  # A file gives its current labels.
-        names = DisplayNames(read_spec(key.file, key="labels").labels)
+        spec = read_spec(key.file, key="labels")
+        names = DisplayNames(spec.labels)
+        notes += _edit_notes(key.file, spec.job_name, jobs)
     if names:
         runs = [replace(run, display_names=names) for run in runs]
     study = compared(runs, next(filter(None, map(studies.read, study_folders(name, jobs))), {}))
+    study = study.having(study, study.gaps, notes)
     return at_chosen_values(study, search) if search else study
+
+
+def _edit_notes(file: Path, name: str, jobs: Sequence[ledger.Job]) -> list[Note]:
+    """Return a note if the settings of a spec have been edited since it was last submitted."""
+    own = sorted((job for job in jobs if spec_file_of(job.paths) == file.resolve()), key=lambda job: job.created)
+    edited = unsubmitted_files(name, own[-1], with_labels=False) if own else []
+    fact = "The spec has changed since it was submitted:"
+    return [Note("spec changed", fact, advice=f"{first_few(edited)}.")] if edited else []

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import math
 from collections import Counter
-from collections.abc import Collection, Hashable, Iterator, Mapping, Sequence, Set
+from collections.abc import Collection, Iterator, Mapping, Sequence, Set
 from dataclasses import replace
 from functools import partial
 from itertools import chain
@@ -21,7 +21,7 @@ from kuiper.analysis.curves import one_score_remedy
 from kuiper.analysis.foreign import pickle_runs, table_runs
 from kuiper.analysis.groups import by_configuration, distinctions, length_axes
 from kuiper.analysis.inputs import input_axes
-from kuiper.analysis.joining import Source, column_names, foreign_source, join
+from kuiper.analysis.joining import Source, column_names, foreign_source, join, placed_runs
 from kuiper.analysis.labels import ENGINE, differing_keys, label_on, show
 from kuiper.analysis.mismatches import foreign_notes
 from kuiper.analysis.notes import collect, merged, narrowed
@@ -298,7 +298,7 @@ class Runs(Sequence[Run]):
 
 def notes_on(runs: Runs, shown: Set[str] = NUMBERS) -> list[Note]:
     """Return the notes for an output that shows these quantities of a comparison."""
-    own = [run for run in runs if not run.is_foreign]
+    own = [*{run.folder: run for run in runs if not run.is_foreign}.values()]  # Studies may share runs.
     return [*collect(own, shown, [*map(runs.cell, own)], runs._given_notes), *foreign_notes(runs)]
 
 
@@ -323,12 +323,9 @@ def as_methods(parts: Mapping[str | Path, Runs], tables: Sequence[Path], axes: C
     sources += map(foreign_source, table_runs(tables, column_names(sources, axes)))
     sources += [foreign_source([run]) for run in pickle_runs([*pickles.values()])]
     sources, notes = join(sources)
-    placed: dict[Hashable, tuple[Run, Cell]] = {}
-    for source in sources:
-        for run, cell in source.placed:
-            placed.setdefault(run.key, (run, cell))
-    runs = with_shared_primary([run for run, _ in placed.values()])
-    found = [cell for _, cell in placed.values()]
+    placed = placed_runs(sources)
+    runs = with_shared_primary([run for run, _ in placed])
+    found = [cell for _, cell in placed]
     gaps = [gap for source in sources for gap in source.cells[len(source.runs) :] if gap not in found]
     order = dict.fromkeys([METHOD, *(axis for cell in found for axis in cell if axis != SEED), SEED], ())
     given = merged(note for part in parts.values() for note in selection_notes(part))

@@ -16,8 +16,8 @@ from kuiper.analysis.study import Cell, Runs, Untuned, selection_notes
 from kuiper.analysis.tuning_notes import is_validated, tuning_notes
 from kuiper.cluster.study.search.tuning import COSTS, Goal, Tuning
 from kuiper.errors import UsageError
-from kuiper.results.choice import Choice
-from kuiper.results.seeds import DEGRADED, MISSING, Outcome
+from kuiper.results.choice import PENDING, Choice
+from kuiper.results.seeds import DEGRADED, Outcome
 from kuiper.spec.attack_search import is_attack_key, is_for_attacker
 from kuiper.spec.study import Search
 
@@ -27,7 +27,8 @@ def choose(runs: Runs, tune: Mapping[str, Any] | None = None) -> tuple[Runs, lis
 
     The best mean over the seeds wins; with `worst_over`, of the worst run of each seed along that axis. Of equal means
     the first value wins. A value with a run that failed or diverged wins only where every value has one. An attack
-    under which a method learns at no value does not count. If `stop_at` sets a target, the fewest steps to it win,
+    under which a method learns at no value does not count. A method that lacks a run is not tuned.
+    If `stop_at` sets a target, the fewest steps to it win,
     unless `by` is time_to_target or bytes_to_target.
     If an attack is tuned for the worst score, the value with the most diverged seeds wins.
 
@@ -78,9 +79,8 @@ def at_chosen_values(runs: Runs, tuning: Tuning) -> Runs:
             kept.append(replace(run, conditions=run.conditions | {"candidates": candidates}))
     if not kept:
         keys = " and ".join(plan.space)
-        raise UsageError(
-            f"no value of {keys} has a complete seed yet", f"run the missing jobs, or add {keys} to the rows"
-        )
+        remedy = f"submit the study again, or add {keys} to the rows"
+        raise UsageError(f"no value of {keys} can be chosen, because runs are missing", remedy)
     notes = [*tuning_notes(tuning, runs.display_names), *selection_notes(runs)]
     if len(plan.candidates) > 1:
         notes += unowned_validation(kept) if is_validated(tuning) else []
@@ -93,7 +93,7 @@ def at_chosen_values(runs: Runs, tuning: Tuning) -> Runs:
 
 
 class _AxisTuning(Tuning):
-    """`tune`: a search whose candidates are the values of an axis. It does not wait for missing runs."""
+    """`tune`: a search whose candidates are the values of an axis. It waits only for runs that are gone."""
 
     def __init__(self, runs: Runs, tune: Mapping[str, Any]) -> None:
         self._runs = {str(index): pair for index, pair in enumerate(zip(runs, runs.rows(), strict=True))}
@@ -110,7 +110,7 @@ class _AxisTuning(Tuning):
 
     def outcome(self, cell: str) -> Outcome:
         if cell not in self._runs:
-            return MISSING
+            return PENDING
         run, row = self._runs[cell]
         is_only_seed = len(self.axes.get(SEED, ())) < 2  # Tables show such a run, but it cannot win.
         return DEGRADED if run.degraded and is_only_seed else outcome(run, row.get(self.metric.name))

@@ -41,7 +41,8 @@ def tuning_notes(tuning: Tuning, names: DisplayNames) -> list[Note]:
     plan, metric = tuning.plan, tuning.metric.name
     by, written = named_metric(plan.by) or (metric, None)
     known = lower_is_better(metric, tuning.primary) if has_direction(metric, tuning.primary) else None
-    notes = [_how_chosen(tuning, names)] if tuning.choices and len(plan.candidates) > 1 else []
+    is_chosen = any(choice.chosen for choice in tuning.choices.values())
+    notes = [_how_chosen(tuning, names)] if is_chosen and len(plan.candidates) > 1 else []
     notes += weakest_attack_warnings(plan.space, by, written, known)
     if written is None and known is None:
         advice = f"If lower is better, write `by: {{{metric}: min}}`."
@@ -85,15 +86,16 @@ def _how_chosen(tuning: Tuning, names: DisplayNames) -> Note:
     how = f"by {criterion(tuning)}{shared}" + ("" if SEED in plan.tune_on else ", on the reported seeds")
     if not is_validated(tuning):
         how = f"on the test set, {how}, so these scores are optimistic"
-    verb, each = "were" if len(plan.space) > 1 else "was", " and each ".join(["method", *conditions])
-    text = f"The {keys} {verb} chosen for each {each} {how}"
+    text = f"The {keys} {'were' if len(plan.space) > 1 else 'was'} chosen"
     code = "tuning" if is_validated(tuning) else "tuned on test set"
     parts = [
         _part(tuning, method, names, _values_text(tuning, method, choice.chosen, names) + places[method] * (not shared))
         for method, choice in tuning.choices.items()
         if choice.chosen
     ]
-    return MethodsNote.of(code, text, parts) if 0 < len(parts) <= FEW else Note(code, f"{text}.")
+    if len(parts) <= FEW:
+        return MethodsNote.of(code, f"{text} {how}", parts)
+    return Note(code, f"{text} for each {' and each '.join(['tuned method', *conditions])} {how}.")
 
 
 def _part(tuning: Tuning, method: str, names: DisplayNames, detail: str) -> Part:
@@ -127,7 +129,7 @@ def doubts(tuning: Tuning, names: DisplayNames) -> list[Note]:
 def _doubts_of(tuning: Tuning, method: str, names: DisplayNames, on_failure: str) -> Iterator[Doubt]:
     choice, axis = tuning.choices[method], tuning.plan.worst_over or ""
     if choice.waiting:
-        yield Note("tuning", "The search has not ended"), ""
+        yield Note("tuning", "Tuning has not ended, because runs are missing"), ""
         return
     if failed := sum(bool(result.lacking.get(FAILED)) for result in choice.tried.values()):
         detail = f"{failed} of {len(choice.tried)}"

@@ -24,6 +24,7 @@ from kuiper.cluster.runs import ledger, studies
 from kuiper.cluster.runs.ledger import Job
 from kuiper.cluster.runs.submits import as_word
 from kuiper.cluster.runs.watch import observe
+from kuiper.cluster.study.outdated import omitted_notes, unsubmitted_files
 from kuiper.cluster.study.search.state import state_of
 from kuiper.config import artifact_manifest
 from kuiper.errors import ConflictError, KuiperError, UsageError
@@ -91,7 +92,8 @@ def write_artifact(
         files |= _study_files(specs.name, study, specs.runs, aliases)
         if setup and any(job.kind.has_settings for job in ordered[key]):
             files[f"setup/{specs.name}.md"] = setup(key, aliases.labels).encode()
-        sources.older.update(specs.unsubmitted_files())
+        sources.warnings.update(omitted_notes(key, named[key]))
+        sources.older.update(unsubmitted_files(specs.name, ordered[key][0]))
     files = {sources.from_top(name): content for name, content in (files | sources.files).items()}
     digests = {name: artifact_manifest.digest(name, files[name]) for name in sorted(files)}
     files[artifact_manifest.FILE] = encoded(artifact_manifest.FILE, {"files": digests})
@@ -119,8 +121,7 @@ def _outdated(runs: Sequence[RunRecords], sources: Sources, published: Sequence[
     """Return warnings about the code, names and data that have changed since the runs."""
     warnings: list[str] = [*stale_notes(run.job.run_dir for run in runs)]
     if older := ", ".join(sorted(sources.older)):
-        remedy = "To publish today's, submit again without --accept-code."
-        warnings = [" ".join([*warnings, f"The archive holds an older text in {older}.", remedy])]
+        warnings = [" ".join([*warnings, f"The archive holds an older text in {older}. Submit again for today's."])]
     deleted = {name: run.folder for run in runs for name in deleted_names(run, published)}
     warnings += [f"{folder} still has {name!r}, which you deleted from its spec" for name, folder in deleted.items()]
     edits, included = Edits(), {Path(name).name for name in sources.files}  # `Sources` has warned of these.

@@ -164,14 +164,14 @@ def _study(written: Mapping[str, Any], record: StudyRecord, known: Mapping[tuple
     search = record.search or {}
     keys = [key for key in record.axes if key not in search.get("space", ())]
     zipped = [some(axis, keys) for axis in written.get("together") or ()]
-    cells = [cell for cell in record.cells.values() if all(cell[key] in record.axes[key] for key in keys)]
+    cells = [cell for cell in record.cells.values() if all(cell[key] in record.axes[key] for key in some(cell, keys))]
     cells += [*record.skipped, *record.merged]
     axes = []
     for names in dict.fromkeys(next((tuple(axis) for axis in zipped if key in axis), (key,)) for key in keys):
-        rows = {tuple(cell[key] for key in names): None for cell in cells}
+        rows = {tuple(cell[key] for key in names): None for cell in cells if cell.keys() >= {*names}}
         rows = {row: None for row in zip(*(record.axes[key] for key in names), strict=False) if row in rows} | rows
         axes.append({key: [known.get((key, row[at]), row[at]) for row in rows] for at, key in enumerate(names)})
-    wanted = [{key: known.get((key, cell[key]), cell[key]) for key in keys} for cell in cells]
+    wanted = [{key: known.get((key, cell[key]), cell[key]) for key in keys if key in cell} for cell in cells]
     searched = some(search, ("space", "by", "worst_over"))
     if tune_on := search.get("tune_on"):
         searched["tune_on"] = {key: [known.get((key, text), text) for text in tune_on[key]] for key in tune_on}
@@ -189,9 +189,14 @@ def _study(written: Mapping[str, Any], record: StudyRecord, known: Mapping[tuple
 def _exclusions(
     axes: Sequence[dict[str, list[Any]]], wanted: Sequence[dict[str, Any]], written: Sequence[dict[str, Any]]
 ) -> list[dict[str, Any]]:
-    """Return rules that leave only the wanted cells of a grid. Written rules are kept where they fit."""
-    every = Study(tuple(Axis(axis, dict.fromkeys(axis, ())) for axis in axes)).cells
-    unwanted, exclude = [cell.settings for cell in every if cell.settings not in wanted], []
+    """Return rules that leave only the wanted cells of a grid. Written rules are kept where they fit.
+
+    A cell that lacks a key stands for all its values.
+    """
+    every = [cell.settings for cell in Study(tuple(Axis(axis, dict.fromkeys(axis, ())) for axis in axes)).cells]
+    key_sets = {frozenset(cell) for cell in wanted}
+    wanted = [cell for cell in every if any(some(cell, keys) in wanted for keys in key_sets)]
+    unwanted, exclude = [cell for cell in every if cell not in wanted], []
     for rule in [*written, *unwanted]:
         if any(matches(rule, cell) for cell in unwanted) and not any(matches(rule, cell) for cell in wanted):
             exclude.append(rule)

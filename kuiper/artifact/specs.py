@@ -16,7 +16,6 @@ from kuiper.artifact.records import Files, RunRecords, encoded, some
 from kuiper.artifact.sources import Sources
 from kuiper.cluster.files import read_json
 from kuiper.cluster.paths import ARTIFACT
-from kuiper.cluster.restart.stored_spec import edited_files
 from kuiper.cluster.runs.ledger import read_kept
 from kuiper.cluster.runs.relocation import Relocation, recorded_spec
 from kuiper.cluster.runs.studies import StudyRecord
@@ -52,14 +51,6 @@ class Specs:
         self.sweep = [f"+{key}={','.join(texts)}" for key, texts in folders.items() if len(folders) == 1 and texts[1:]]
         if any(name.partition("/")[0] in folders for name in sources.files):  # Those files describe another study.
             self.sweep = []
-
-    def unsubmitted_files(self) -> list[str]:
-        """Return the spec files whose settings were edited after the last submit, which may have reused all runs."""
-        job = self._newest.job
-        times = [path.stat().st_mtime for path in (job.paths.log_path / self.name).glob(display_names.FILE)]
-        times += [job.paths.config.stat().st_mtime] * job.kind.prints_scores  # An edit of `scores` rewrites it.
-        submitted = max(job.created, self.study.submitted if self.study else 0, *times)
-        return [name for name in edited_files(job) if (job.project.folder / name).stat().st_mtime > submitted]
 
     def of_run(self, run: RunRecords) -> Files:
         """Add the spec of a run. Return the records that describe it, by their names in its folder."""

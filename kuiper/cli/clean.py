@@ -44,8 +44,9 @@ def clean(
 ) -> None:
     """Remove runs, locally and on their hosts.
 
-    With JOB, its runs are removed, except those that it shares with other jobs or files. Without JOB, the old runs
-    in the folder `logs` that no job or study uses any more are removed; see --older-than, --log-path and --everywhere.
+    With JOB, its runs are removed, except those that it shares with other jobs or files. Without JOB, old runs
+    in the folder `logs` are removed if no latest submit uses them, and they did not succeed, are smoke tests, or were
+    repeated with the same settings; see --older-than, --log-path and --everywhere.
 
     The command also removes unused code snapshots from hosts and ends processes left behind by dead jobs. Running jobs
     are not touched.
@@ -70,7 +71,7 @@ def clean(
         )
     if found.current and not (quiet or as_json):
         names = first_few(list(dict.fromkeys(job.lock for job in found.current)))
-        note(f"kept: the runs of {names} that are still in use (`kuiper clean JOB` removes them)")
+        note(f"kept: the current results of {names} (`kuiper clean JOB` removes them)")
     anything = bool(found.runs or found.checkpoints or found.code or found.leftovers)
     if not as_json and not quiet:
         say("\n".join(_text(found)) or _why_nothing(found, checkpoints, older_than))

@@ -355,6 +355,7 @@ class Spec:
             if self.location("job_conf", key).startswith(ARGUMENT)
         }
         job_conf = laid(self.job_conf, kept | cell.settings, self.path.parent / "groups")
+        job_conf = {key: value for key, value in job_conf.items() if key not in cell.omitted}
         job_conf = laid(job_conf, {"attack": "none"}) if cell.unattacked else job_conf
         varied = self._script_methods.get(cell.labels.get(METHOD, ""))
         if self._script_methods and varied is None:  # The flags of an axis or an override are for the scripts.

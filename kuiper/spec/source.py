@@ -252,8 +252,13 @@ def load(path: str | Path) -> Document:
     document = parse(text, name, key=Path(path).parent.name)  # A folder of a defaults list is named after its key.
     if document.data is None:
         raise _invalid(name, "is empty", "`kuiper init --local 2 other.yml` writes a first one")
-    document.digests[os.path.abspath(path)] = hashlib.sha256(repr(document.data).encode()).hexdigest()[:16]
+    document.digests[os.path.abspath(path)] = digest_of(document.data)
     return document
+
+
+def digest_of(data: Any) -> str:
+    """Return the digest of a file's settings."""
+    return hashlib.sha256(repr(data).encode()).hexdigest()[:16]
 
 
 def _beside(path: Path) -> str:

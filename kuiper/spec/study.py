@@ -9,7 +9,7 @@ import os
 import re
 from collections import Counter
 from collections.abc import Mapping, Sequence
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from functools import cached_property
 from pathlib import Path
 from typing import Any
@@ -83,6 +83,7 @@ class Cell:
         origin: key -> path of its value in the spec.
         unattacked: True if it runs without the attack in its settings or in job_conf, because it has no attackers.
         method: its entry of `study.methods`, whose keys are among the settings but have no labels.
+        omitted: the keys of job_conf, apart from axes, that do not apply to it.
     """
 
     name: str
@@ -91,6 +92,7 @@ class Cell:
     origin: dict[str, KeyPath]
     unattacked: bool = False
     method: NamedMethod | None = None
+    omitted: frozenset[str] = frozenset()
 
     @classmethod
     def of(
@@ -119,13 +121,13 @@ class Cell:
         labels = {key: text for key, text in self.labels.items() if key not in keys}
         values = {key: value for key, value in self.values.items() if key in labels}
         origin = {key: path for key, path in self.origin.items() if key in labels}
-        return Cell.of(values, labels, origin, self.method)
+        return replace(Cell.of(values, labels, origin, self.method), omitted=frozenset(keys).difference(self.labels))
 
     def without_attack(self) -> Cell:
         """Return the cell that runs in place of this one, and of all that differ from it only in the attack."""
         labels = without_attack(self.labels)
         settings = self.settings | {key: "none" for key in labels if labels[key] != self.labels[key]}
-        return Cell(_cell_name(labels, self.method), settings, labels, self.origin, unattacked=True, method=self.method)
+        return replace(self, name=_cell_name(labels, self.method), settings=settings, labels=labels, unattacked=True)
 
 
 @dataclass(frozen=True)
@@ -173,7 +175,7 @@ class Study:
         parallel: runs at once on a host; None: as many as fit.
         on_workers: whether each job is a simulation on a host of the workers, instead of on this machine.
         file_values: see `Document`. A value from a file is called by the file's name.
-        omitted: name of a combination -> the searched keys that do not apply to it.
+        omitted: name of a combination -> the keys that do not apply to it.
         skipped: names of the combinations that are beyond their aggregator's bound.
         unattacked: names of the combinations that have an attack and zero attackers.
     """
@@ -241,17 +243,24 @@ class Study:
 
     def labels_of(self, names: frozenset[str]) -> list[dict[str, str]]:
         """Return the labels of the named combinations."""
-        return [cell.labels for cell in self._every if cell.name in names]
+        return [cell.labels for cell in self._chosen if cell.name in names]
 
     def _cells(self) -> list[Cell]:
         if self.size > MAX_CELLS:
             return []
-        chosen = (cell for cell in self._every if matches(self.only, cell.values) and cell.name not in self.skipped)
-        cells = [cell for cell in chosen if not any(matches(rule, cell.values) for rule in self.exclude)]
+        cells = [cell for cell in self._chosen if cell.name not in self.skipped]
         if not self.unattacked:
             return cells
         merged = (cell.without_attack() if cell.name in self.unattacked else cell for cell in cells)
         return list({cell.name: cell for cell in merged}.values())
+
+    @cached_property
+    def _chosen(self) -> list[Cell]:
+        """The combinations that `only` and `exclude` leave, each without its omitted keys."""
+        cells = [cell for cell in self._every if matches(self.only, cell.values)]
+        cells = [cell for cell in cells if not any(matches(rule, cell.values) for rule in self.exclude)]
+        reduced = (cell.without(self.omitted.get(cell.name, ())) for cell in cells)
+        return list({(cell.name, repr(cell.settings)): cell for cell in reduced}.values()) if self.omitted else cells
 
     @cached_property
     def _every(self) -> list[Cell]:
@@ -267,8 +276,7 @@ class Study:
                     method=next((axis.methods[index] for _, axis, index in chosen if axis.methods), None),
                 )
             )
-        reduced = (cell.without(self.omitted.get(cell.name, ())) for cell in found)
-        return list({(cell.name, repr(cell.settings)): cell for cell in reduced}.values()) if self.omitted else found
+        return found
 
 
 def _cell_name(labels: Mapping[str, str], method: NamedMethod | None = None) -> str:

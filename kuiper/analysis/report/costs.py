@@ -44,7 +44,8 @@ def target_grid(runs: Runs, layout: Layout, target: Target) -> Grid:
         ("simulated time" if any(run.virtual and run.clock for run in runs) else "time", time, "s"),
     ]
     if any(run.has_traffic for run in runs):
-        costs += [("wall time", X.WALL, "s"), ("data moved", X.BYTES, "B")]
+        is_real = all(run.config["job"].get("mode") != "simulate" for run in runs)
+        costs += [("wall time", X.WALL, "s")] * is_real + [("data moved", X.BYTES, "B")]
     costs = [cost for cost in costs if cost[1] not in TIMES or len(clocks_of(runs, cost[1])) == 1]
     for _, x, unit in costs:
         columns.append(_cost_texts([cost_entry(group, target, x) for group in groups], steps, unit))

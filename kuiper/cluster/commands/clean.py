@@ -98,7 +98,7 @@ class Removable:
         submitters: the machine and folder of each of these runs, where its host knows them.
         failures: hosts that could not be inspected, and why.
         other_log_paths: log_paths of other runs on record, which were not inspected.
-        current: the runs that are old enough, but that a job or study still uses.
+        current: the runs that are old enough, but that are still in use or have not been replaced.
     """
 
     runs: list[OldRun] = field(default_factory=list)
@@ -118,7 +118,7 @@ def find_removable(older_than: float, log_path: Path | None = None, only: Sequen
     Args:
         older_than: minimum seconds since the end of a run, or since its code was sent.
         log_path: only runs in it, and the hosts that they used; None for all runs.
-        only: just these runs, and the code that only they use. Otherwise the runs in use stay.
+        only: just these runs, and the code that only they use. Otherwise the current runs stay.
 
     Raises:
         ConflictError: one of `only` is active.
@@ -136,7 +136,7 @@ def find_removable(older_than: float, log_path: Path | None = None, only: Sequen
     there = _inventories(jobs, log_paths, found)
     known = Counter(job.run_id for job in everything)
     needed = _needed_by_searches([job for job in everything if job.paths.log_path in log_paths])
-    current = set() if only else _in_use(everything)
+    current = set() if only else _current(everything, zip(jobs, statuses, strict=True))
     for job, status in zip(jobs, statuses, strict=True):
         if not is_removable(status) or any(host_run.address not in there for host_run in job.host_runs):
             continue
@@ -158,9 +158,15 @@ def find_removable(older_than: float, log_path: Path | None = None, only: Sequen
     return found
 
 
-def _in_use(jobs: Sequence[Job]) -> set[Path]:
-    """Return the directories of the runs that a latest submit has, and of those from which they were forked."""
-    used = {run_dir for log_path in {job.paths.log_path for job in jobs} for run_dir in readers(log_path)}
+def _current(jobs: Sequence[Job], seen: Iterable[watch.Seen]) -> set[Path]:
+    """Return the directories of each job's newest result, of the runs of latest submits, and of their parents.
+
+    Runs of one name with other settings are different jobs, because options may have set them.
+    """
+    results = [(job, status) for job, status in seen if status.state is State.SUCCEEDED and not job.smoke]
+    results.sort(key=lambda pair: not pair[1].degraded)  # A degraded run replaces no complete one.
+    used = set({(job.run_dir.parent, job.spec_hash): job.run_dir for job, _ in results}.values())
+    used |= {run_dir for log_path in {job.paths.log_path for job in jobs} for run_dir in readers(log_path)}
     for job in reversed(jobs):  # A fork is newer than its parent.
         if job.run_dir in used and not job.series:
             with suppress(KuiperError, KeyError, TypeError):  # It is no fork, or its config.yaml is damaged.

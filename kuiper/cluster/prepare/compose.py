@@ -111,7 +111,7 @@ def _of_cells(problem: Problem, having: Sequence[Spec], cells: Sequence[Spec]) -
         return problem
 
     def alike(among: Sequence[Spec], key: str) -> set[str]:
-        return {one.job_name for one in among if one.cell and one.cell.values[key] == cell.values[key]}
+        return {one.job_name for one in among if one.cell and one.cell.values.get(key) == cell.values[key]}
 
     chosen = {key: value for key, value in cell.values.items() if len(alike(having, key)) == len(having)}
     exact = len(having) > 1 and chosen and len(set.intersection(*(alike(cells, key) for key in chosen))) == len(having)

@@ -153,11 +153,13 @@ def _list_selected_files(document: source.Document, setup: Mapping[str, Any], ov
             document.data.setdefault("defaults", []).append({key: name})
 
 
-def edited_files(job: Job) -> list[str]:
-    """Return the files of a run's spec whose settings have changed since it was submitted."""
-    edited = []
-    for name, digest in (read_json(job.paths.setup) or {}).get("files", {}).items():
-        path = Path(setup_of(job)["path"]).parent / name
-        with suppress(InvalidSpec):  # It is gone, or is being edited.
-            edited += [name] if digest not in source.load(path).digests.values() else []
+def edited_files(job: Job, with_labels: bool = True) -> list[str]:
+    """Return the files of a run's spec whose settings, or else `labels`, have changed since it was submitted."""
+    edited, setup = [], read_json(job.paths.setup) or {}
+    for name, digest in setup.get("files", {}).items():
+        with suppress(InvalidSpec, AttributeError):  # It is gone, or is being edited.
+            data = source.load(Path(setup_of(job)["path"]).parent / name).data
+            unlabelled = {key: value for key, value in data.items() if key != "labels"}
+            versions = [data] if with_labels else [data, unlabelled, data | {"labels": setup["spec"].get("labels")}]
+            edited += [name] if digest not in map(source.digest_of, versions) else []
     return edited

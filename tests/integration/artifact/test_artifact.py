@@ -490,3 +490,17 @@ def test_an_archived_study_with_skipped_cells_has_the_same_jobs(author):
     said = says("plot", "paper", "--x", "num_byzantine", "--worst-over", "attack", "--json")
     points = json.loads(said.stdout)["points"]
     assert [(point["num_byzantine"], point["worst"] in grid["attack"]) for point in points] == [("0", False), ("1", True)]
+
+
+@pytest.mark.parametrize(("options", "rows"), [(["--set", "aggregator.m=1,2"], 3), (["-o", "aggregator.m=2"], 2)], ids=["axis", "override"])
+def test_a_parameter_of_one_method_is_reported_and_repeated(options, rows, author, tmp_path, monkeypatch):
+    submitted("paper", {"num_workers": 5}, *options, study={"methods": {"Mean": {}, "Krum": {"aggregator": "multi_krum"}}})
+    table = kuiper.table(kuiper.load("paper"))
+    assert len(table.row_values) == len(table.cells) == rows
+    for words in (["report", "paper"], ["plot", "paper"], ["status", "paper"]):
+        says(*words)
+    written("paper", tmp_path / "paper.zip")
+    unpacked(tmp_path / "paper.zip", tmp_path / "reviewer", monkeypatch)
+    shutil.rmtree("logs")
+    says("submit", "paper.yml", "--allow", "mine", "--follow")
+    assert str(kuiper.table(kuiper.load("paper"))) == str(table)

@@ -1,12 +1,15 @@
 """No command destroys or changes a result that a job or study still shows."""
 
 import json
+import shutil
 from pathlib import Path
 
 import pytest
 import yaml
 
-from tests.support.jobs import share_code
+import kuiper
+from kuiper.analysis.loading import load_chosen
+from tests.support.jobs import manager, share_code
 from tests.support.scripts import curve, output, submitted
 
 CONF = {"algorithm": "fedavg", "num_workers": 4, "dataset": "iris", "model": "softmax", "rounds": 3}
@@ -39,7 +42,7 @@ def shown(word):
     return json.loads(output("status", word, "--json"))
 
 
-def test_clean_removes_only_the_runs_that_no_latest_submit_uses():
+def test_clean_removes_only_the_runs_that_were_repeated_and_are_not_in_use():
     tuned = {"grid": {"script.flags.lr": [1, 2]}}
     first = submitted(write("study.yml", {"script": SCRIPT}, study=tuned))
     submitted(write("other.yml", {"script": SCRIPT}, study=STUDY))  # It reuses the run with lr 1.
@@ -48,12 +51,75 @@ def test_clean_removes_only_the_runs_that_no_latest_submit_uses():
     submitted(Path("single.yml"))
     submitted(write("copy.yml", {"script": SCRIPT}, job_name="single"))
     words = "study", "other", "single.yml", "copy.yml"
-    before, unused = list(map(shown, words)), ids([first[1], *old])
+    before, unused = list(map(shown, words)), ids(old)
     assert removable() == unused
     said = output("clean", "--older-than", "0s", "--yes", "--quiet")
     assert all(run_id in said for run_id in unused)
-    assert {path.parent.name for path in Path("logs").rglob("job.json")} == ids(job for jobs in before for job in jobs)
+    assert {path.parent.name for path in Path("logs").rglob("job.json")} == ids(job for jobs in (first, *before) for job in jobs)
     assert [ids(shown(word)) for word in words] == list(map(ids, before))
+
+
+@pytest.mark.parametrize(("options", "omitted"), [
+    ("-o method=B", 2), ("-o seed=3", 4), ("--set seed=2,3", 2), ("-o script.flags.lr=7", 0),
+])
+def test_options_lose_no_result_of_the_file(options, omitted):
+    methods = {"A": {}, "B": {"script.flags.other": 1}}
+    spec = write("s.yml", {"script": SCRIPT}, study={"methods": methods, "grid": {"seed": [1, 2]}})
+    whole = submitted(spec)
+    submitted(spec, *options.split())
+    assert removable() == set()
+    said = f"leaves out {omitted} of" if omitted else "other settings (script"
+    assert said in output("report", "s.yml", "--table", "-o", "t.md")
+    assert not omitted or said in output("collect", "s.yml", "--artifact", "a.zip")
+    submitted(spec)
+    assert ids(shown("s")) == ids(whole)
+
+
+def test_a_report_on_a_file_tells_of_edited_settings_but_not_of_labels():
+    def notes():
+        return [note for note in load_chosen(["s.yml"]).notes if note.code == "spec changed"]
+
+    submitted(write("s.yml", {"script": SCRIPT}, study=STUDY, labels={"seed": "Draw"}))
+    write("s.yml", {"script": SCRIPT}, study=STUDY, labels={"seed": "Trial"})
+    assert not notes()
+    spec = write("s.yml", {"script": SCRIPT | {"flags": {"lr": 2}}}, study=STUDY, labels={"seed": "Trial"})
+    [note] = notes()
+    assert "s.yml" in note and note in output("report", "s.yml", "--table", "-o", "t.md")
+    said = output("collect", "s.yml", "--artifact", "a.zip")
+    assert "older text in s.yml" in said and "--accept-code" not in said
+    submitted(spec)
+    assert not notes()
+
+
+def tuned_beside_pilot(pilot):
+    """Submit a pilot at lr 2, and a study that reuses it. The score is 50 + lr, so that value wins."""
+    conf = {"script": SCRIPT | {"flags": {"lr": 2}}}
+    block = {"methods": {"A": {}, "B": {"script.flags.other": 1}}, "grid": {"seed": [1]}}
+    tuned = {"grid": {"script.flags.lr": [1, 2], "seed": [1]}, "tune": {"over": "script.flags.lr", "by": "top_1"}}
+    submitted(write("pilot.yml", conf, study=block | {"methods": pilot}))
+    submitted(write("tuned.yml", conf, study=block | tuned))
+
+
+def entries(*names):
+    table = kuiper.table(load_chosen(names))
+    return {row: entry.mean or entry.remark for (row, _), entry in table.cells.items()}, " ".join(table.notes)
+
+
+def test_a_method_whose_runs_are_gone_is_not_tuned():
+    tuned_beside_pilot({"A": {}})
+    shutil.rmtree("logs/pilot")
+    found, notes = entries("tuned")
+    assert found == {"A": "not tuned", "B": 52} and "B: lr 2" in notes and "A: lr" not in notes
+
+
+def test_a_run_that_two_studies_share_is_in_both():
+    tuned_beside_pilot({"First": {}, "Other": {"script.flags.other": 2}})
+    for names in (["pilot", "tuned"], ["tuned", "pilot"]):
+        found, notes = entries(*names)
+        assert found == dict.fromkeys(["First", "Other", "A", "B"], 52)
+        assert "A, B: lr 2" in notes and "each method" not in notes
+        drawn = json.loads(manager("plot", *names, "--json").stdout)
+        assert len(drawn) == 4
 
 
 def test_clean_keeps_the_parent_of_a_fork_that_is_in_use():

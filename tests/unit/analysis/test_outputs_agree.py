@@ -172,8 +172,11 @@ def test_an_unset_key_is_named_by_what_takes_its_place():
 
 
 @pytest.mark.parametrize("options", [{"baseline": {"aggregator": "average"}}, {"value": "steps_to_target"}])
-def test_a_report_on_other_costs_keeps_the_wall_time(options, tmp_path):
+def test_a_report_on_other_costs_has_the_wall_time_only_of_real_runs(options, tmp_path):
     runs = synthetic_study(tmp_path, AXES, stop_at=60)
+    assert "wall time" not in grids(compose(runs, "s", **options))["Time and data to a target"].header
+    for run in runs:
+        run.config["job"]["mode"] = "cluster"
     grid = grids(compose(runs, "s", **options))["Time and data to a target"]
     wall = fmean(evaluations(run)[-1]["wall"] for run in runs.where({"aggregator": "average"}))
     assert seconds(grid.rows[0][grid.header.index("wall time")][0]) == pytest.approx(wall, rel=0.005)

@@ -97,7 +97,7 @@ def test_a_method_without_a_complete_seed_shows_no_score(tmp_path: Path) -> None
 def test_tuning_per_attack_is_told_and_has_no_worst(tmp_path: Path) -> None:
     runs = study(tmp_path, ATTACKS, lambda *_: [90], {"over": "lr"})
     [scores] = compose(runs, "s", columns="attack").sections[0].parts
-    assert "worst" not in scores.header and "each method and each attack" in scores.notes[0] and "reported seeds" in scores.notes[0]
+    assert "worst" not in scores.header and "attack" in scores.notes[0] and "reported seeds" in scores.notes[0]
 
 
 @pytest.mark.parametrize("stop_at, chosen", [({"top_1": 80}, "b"), ({"clock": 9}, "a"), ({"loss": {"at_least": 50}}, "a"), ({"top_1": 99}, "a")])

@@ -110,3 +110,36 @@ def test_a_method_selects_a_file_of_the_defaults_list_and_a_child_spec_adds_a_me
     (tmp_path / "base.yml").write_text(yaml.safe_dump(base | {"study": {"methods": {"A": {}, "B": {"optimizer": "fast"}}}}))
     (tmp_path / "more.yml").write_text("defaults: [base]\nstudy: {methods: {C (ours): {aggregator: median}}}\n")
     assert jobs(load(tmp_path / "more.yml")) == [("A", "average", 0.01), ("B", "average", 0.7), ("C (ours)", "median", 0.01)]
+
+
+PROXIMAL = {"FedAvg": {}, "Scaffold": {"algorithm": "scaffold"}, "FedProx": {"algorithm": "fedprox"}}
+MU = "algorithm.proximal_mu"
+
+
+def federated(tmp_path, block, *options):
+    conf = {"algorithm": "fedavg", "num_workers": 4, "dataset": "iris", "model": "softmax", "rounds": 1}
+    path = tmp_path / "s.yml"
+    path.write_text(yaml.safe_dump({"job_name": "s", "mode": "simulate", "study": block, "job_conf": conf}, sort_keys=False))
+    study = load(path, options, simulate=True)
+    return [(one.cell.labels["method"], config["conf"]["algorithm"].get("proximal_mu")) for one, config in composed(study, True)]
+
+
+@pytest.mark.parametrize(("block", "options", "values"), [
+    ({"grid": {MU: [0.1, 0.3]}}, [], [0.1, 0.3]),
+    ({"grid": {MU: [0.1, 0.3]}, "tune": {"over": MU, "by": "top_1"}}, [], [0.1, 0.3]),
+    ({"grid": {MU: [0.1, 0.3]}, "exclude": [{MU: 0.1}]}, [], [0.3]),
+    ({"grid": {MU: [0.1, 0.3]}}, [f"{MU}=0.7"], [0.7]),
+    ({}, [f"{MU}=0.7"], [0.7]),
+])
+def test_a_parameter_applies_to_the_methods_that_have_it(tmp_path, block, options, values):
+    found = federated(tmp_path, {"methods": PROXIMAL, **block}, *options)
+    assert found == [("FedAvg", None), ("Scaffold", None), *(("FedProx", value) for value in values)]
+
+
+def test_a_baseline_can_be_selected_without_the_method_that_has_a_parameter(tmp_path):
+    assert federated(tmp_path, {"methods": PROXIMAL, "grid": {MU: [0.1, 0.3]}}, "method=FedAvg") == [("FedAvg", None)]
+
+
+def test_a_parameter_that_no_method_has_is_refused(tmp_path):
+    with pytest.raises(InvalidSpec, match="proximal_nu"):
+        federated(tmp_path, {"methods": PROXIMAL, "grid": {"algorithm.proximal_nu": [0.1, 0.3]}})
