@@ -119,8 +119,9 @@ def _labelled(whole: Runs, *parts: str | Grid | None) -> list[str | Grid]:
 
 
 def _warnings(whole: Runs, chosen: Runs) -> list[str]:
-    _, warnings = environment_grid(whole)
-    warnings += merged(note for note in (*notes_on(whole), *selection_notes(chosen)) if note.level != REMARK)
+    warnings: list[str] = [
+        *merged(note for note in (*notes_on(whole), *selection_notes(chosen)) if note.level != REMARK)
+    ]
     if degraded := [run for run in whole if run.degraded]:
         excluded = sum(run.is_excluded for run in degraded)
         left_out = f" Left out of the means: {excluded}; --include-degraded includes them." if excluded else ""
@@ -144,9 +145,10 @@ def _record_sections(whole: Runs, chosen: Runs, commands: Sequence[str]) -> Iter
     setup = [SetupTable(begun).grid()] if any(run.conditions["split"] for run in begun) else []
     yield Section("Set-up", [*setup, *partition_parts(chosen)])
     yield Section("Failures and gaps", _labelled(whole, gap_grid(whole)))
-    environments, _ = environment_grid(whole)
     listings = [Listing("Commands", "\n".join(commands)), *spec_listings(whole), shared_settings(whole)]
-    yield Section("Provenance", [*filter(None, [environments]), *listings, *_labelled(whole, runs_grid(whole))])
+    yield Section(
+        "Provenance", [*filter(None, [environment_grid(whole)]), *listings, *_labelled(whole, runs_grid(whole))]
+    )
 
 
 def _breakdown_parts(runs: Runs, value: str | None, **options: Any) -> list[Grid | Picture]:

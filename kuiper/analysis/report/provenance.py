@@ -9,7 +9,6 @@ from functools import cache
 from typing import Any
 
 from kuiper._base.secrets import SHOWN_KEYS, masked
-from kuiper.analysis.groups import code_notes
 from kuiper.analysis.labels import settings, show
 from kuiper.analysis.report.document import Grid, Listing
 from kuiper.analysis.runs import Run, read_json
@@ -66,31 +65,19 @@ def first_error(run: Run) -> str:
     return text if len(text) <= FIRST_LINE else f"{text[:FIRST_LINE]}…"
 
 
-def environment_grid(runs: Runs) -> tuple[Grid | None, list[str]]:
-    """Return the environments that the runs had, and warnings where they are several."""
+def environment_grid(runs: Runs) -> Grid | None:
+    """Return the environments that the runs had; None if none is on record."""
     found: Counter[tuple[str, ...]] = Counter()
     for run in runs:
         if read := read_json(run.folder / "environment.json"):
             project_git = code_record(run.folder).get("project_git") or {}
             found[run.program, *_described(read, run.config["job"], project_git)] += 1
     if not found:
-        return None, []
+        return None
     header = ["runs", "code", "commit", "project commit", "machine", "device", "Python", "torch", "NumPy", "Kuiper"]
     rows = [[str(count), *key[1:]] for key, count in found.items()]
-    differing = [
-        name for index, name in enumerate(header)
-        if name not in ("commit", "project commit", "machine")
-        and any(len({key[index] for key in found if key[0] == run.program} - {"–"}) > 1 for run in runs)
-        and (name != "code" or _used_other_code(runs))
-    ]  # fmt: skip
-    warnings = [f"The runs had different environments ({', '.join(differing)}): see the end."] if differing else []
     caption = "Environments of the runs. Code is the digest of the files that they ran."
-    return Grid.plain(header, rows, caption), warnings
-
-
-def _used_other_code(runs: Runs) -> bool:
-    """Return True if a file of code that several runs used was not the same for all, or where that is not known."""
-    return bool(code_notes(runs)) or not all("files" in code_record(run.folder) for run in runs)
+    return Grid.plain(header, rows, caption)
 
 
 def _commit(git: Mapping[str, Any]) -> str:
