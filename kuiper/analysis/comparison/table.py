@@ -56,10 +56,6 @@ class Table:
     readout_sentence: str = ""
     time_sentence: str = ""
 
-    def __post_init__(self) -> None:
-        if self.arrangement == Arrangement():  # The user has built this table.
-            self.arrangement = Arrangement(self.rows, self.columns)
-
     @property
     def unit(self) -> Unit:
         """The unit in which all entries are shown."""
