@@ -28,7 +28,7 @@ from kuiper.analysis.notes import merged, quantities
 from kuiper.analysis.outcomes import COSTS, parse_target
 from kuiper.analysis.panels import Limits, View, named
 from kuiper.analysis.plot import check_output, for_notebook, save
-from kuiper.analysis.runs import Run, X, read_json
+from kuiper.analysis.runs import X, read_json
 from kuiper.analysis.scored_models import model_notes
 from kuiper.analysis.study import Cell, Runs, notes_on, selection_notes
 from kuiper.analysis.style import SIZES, Width, styled
@@ -397,15 +397,11 @@ def _panels(
 
 def _key(curve: Curve) -> Hashable:
     """Return the key of a curve in `_cells`."""
-    return _resolved(curve.runs[0])
+    return curve.runs[0].key
 
 
 def _cells(runs: Runs) -> dict[Hashable, Cell]:
-    return {_resolved(run): runs.cell(run) for run in runs}
-
-
-def _resolved(run: Run) -> Hashable:
-    return run.key.resolve() if isinstance(run.key, Path) else run.key
+    return {run.key: runs.cell(run) for run in runs}
 
 
 def _best_so_far(curve: Curve) -> Curve:
