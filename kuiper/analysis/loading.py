@@ -15,12 +15,12 @@ from kuiper.analysis.runs import load_runs, recorded_names, with_shared_primary
 from kuiper.analysis.study import Runs, as_methods, compared, is_foreign_pickle, notes_on, selection_notes
 from kuiper.analysis.tuning import at_chosen_values, choose
 from kuiper.cluster.commands.locate import FileKey, as_name, is_spec_file
+from kuiper.cluster.prepare.edits import unsubmitted_files
 from kuiper.cluster.runs import ledger, studies
 from kuiper.cluster.runs.fetch import update_copies
 from kuiper.cluster.runs.project import spec_file_of
-from kuiper.cluster.runs.submits import read_spec
+from kuiper.cluster.runs.submits import omitted_notes, read_spec
 from kuiper.cluster.runs.watch import observe
-from kuiper.cluster.study.outdated import omitted_notes, unsubmitted_files
 from kuiper.cluster.study.search.state import state_of, study_folders
 from kuiper.errors import RecordError, UsageError
 from kuiper.results.caveats import CaveatWarning
@@ -123,4 +123,4 @@ def _edit_notes(file: Path, name: str, jobs: Sequence[ledger.Job]) -> list[Note]
     own = sorted((job for job in jobs if spec_file_of(job.paths) == file.resolve()), key=lambda job: job.created)
     edited = unsubmitted_files(name, own[-1], with_labels=False) if own else []
     fact = "The spec has changed since it was submitted:"
-    return [Note("spec changed", fact, advice=f"{first_few(edited)}.")] if edited else []
+    return [Note("code changed", fact, advice=f"{first_few(edited)}.")] if edited else []

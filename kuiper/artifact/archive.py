@@ -18,13 +18,12 @@ from kuiper.artifact.records import Files, RunRecords, encoded
 from kuiper.artifact.sources import Sources
 from kuiper.artifact.specs import Specs
 from kuiper.cluster.files import read_json
-from kuiper.cluster.prepare.edits import Edits
+from kuiper.cluster.prepare.edits import Edits, unsubmitted_files
 from kuiper.cluster.prepare.used_code import stale_notes
 from kuiper.cluster.runs import ledger, studies
 from kuiper.cluster.runs.ledger import Job
-from kuiper.cluster.runs.submits import as_word
+from kuiper.cluster.runs.submits import as_word, omitted_notes
 from kuiper.cluster.runs.watch import observe
-from kuiper.cluster.study.outdated import omitted_notes, unsubmitted_files
 from kuiper.cluster.study.search.state import state_of
 from kuiper.config import artifact_manifest
 from kuiper.errors import ConflictError, KuiperError, UsageError

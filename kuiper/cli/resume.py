@@ -51,9 +51,9 @@ def resume(
     from kuiper.cli.submit import require_follow, show
     from kuiper.cluster.commands.locate import as_name
     from kuiper.cluster.paths import is_submit_folder
+    from kuiper.cluster.prepare.edits import edited_files
     from kuiper.cluster.restart.changes import UNCHANGED, read_changes
     from kuiper.cluster.restart.resume import resume as resume_job
-    from kuiper.cluster.restart.stored_spec import edited_files
     from kuiper.cluster.runs.ledger import find, name_of
     from kuiper.cluster.runs.start import cancelled_by_signals
     from kuiper.cluster.runs.watch import observe

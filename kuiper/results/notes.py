@@ -60,7 +60,6 @@ KINDS = dict.fromkeys(LABELS, Kind(level=WARNING)) | {
     "disturbed": Kind({TIME}),
     CPU_FALLBACK: Kind({TIME}, WARNING),
     "code changed": Kind(level=WARNING),
-    "spec changed": Kind(level=WARNING),
     "data changed": Kind(level=WARNING),
     "artifact edited": Kind(level=WARNING),
     "earlier runs": Kind(level=ADVICE),

@@ -1,19 +1,25 @@
-"""Finds the data files and the files of an artifact that have been edited since a run."""
+"""Finds the spec files, the data files and the files of an artifact that have been edited since a run."""
 
 from __future__ import annotations
 
 import json
 import time
 from collections.abc import Mapping
+from contextlib import suppress
 from functools import cache
 from pathlib import Path
 from typing import Any
 
 from kuiper.agent.fingerprint import MAX_BYTES, MAX_FILES, SMALL_BYTES, File, Late, input_digest
 from kuiper.agent.inputs import MISSING, RECORD, UNKNOWN, source_files, sources
+from kuiper.cluster.runs import studies
+from kuiper.cluster.runs.ledger import Job
 from kuiper.compat.formats import read_json
 from kuiper.config import artifact_manifest
+from kuiper.errors import SpecError
 from kuiper.files.user_paths import DEFAULT_ROOT
+from kuiper.results import display_names
+from kuiper.spec import source as spec_source
 from kuiper.spec.hostnames import LOCAL
 
 _GROUPS = ("dataset", "client_dataset", "partition", "devices", "availability")
@@ -63,6 +69,28 @@ class Edits:
         )
         # Other digests include modification times, which a copy does not keep.
         return (by_content or ran_here) and self._digest(files) != before["digest"]
+
+
+def edited_files(job: Job, with_labels: bool = True) -> list[str]:
+    """Return the files of a run's spec whose settings, or else `labels`, have changed since it was submitted."""
+    edited, setup = [], read_json(job.paths.setup) or {}
+    for name, digest in setup.get("files", {}).items():
+        with suppress(SpecError, AttributeError):  # It is gone, or is being edited.
+            data = spec_source.load(job.project.folder / name).data
+            unlabelled = {key: value for key, value in data.items() if key != "labels"}
+            versions = [data] if with_labels else [data, unlabelled, data | {"labels": setup["spec"].get("labels")}]
+            edited += [name] if digest not in map(spec_source.digest_of, versions) else []
+    return edited
+
+
+def unsubmitted_files(name: str, newest: Job, with_labels: bool = True) -> list[str]:
+    """Return the spec files that were edited after the last submit of a name, which may have reused all runs."""
+    folder = newest.paths.log_path / name
+    times = [path.stat().st_mtime for path in folder.glob(display_names.FILE)]
+    times += [newest.paths.config.stat().st_mtime] * newest.kind.prints_scores  # An edit of `scores` rewrites it.
+    submitted = max(newest.created, studies.submitted(folder), *times)
+    edited = edited_files(newest, with_labels)
+    return [file for file in edited if (newest.project.folder / file).stat().st_mtime > submitted]
 
 
 def _list_files(source: str) -> tuple[File, ...]:

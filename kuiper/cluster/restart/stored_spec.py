@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import os
 from collections.abc import Mapping, Sequence
-from contextlib import suppress
 from dataclasses import replace
 from pathlib import Path
 from typing import Any
@@ -151,15 +150,3 @@ def _list_selected_files(document: source.Document, setup: Mapping[str, Any], ov
         if key in listed and any(os.path.isfile(folder / key / f"{name}{end}") for end in ("", ".yml", ".yaml")):
             del conf[key]
             document.data.setdefault("defaults", []).append({key: name})
-
-
-def edited_files(job: Job, with_labels: bool = True) -> list[str]:
-    """Return the files of a run's spec whose settings, or else `labels`, have changed since it was submitted."""
-    edited, setup = [], read_json(job.paths.setup) or {}
-    for name, digest in setup.get("files", {}).items():
-        with suppress(InvalidSpec, AttributeError):  # It is gone, or is being edited.
-            data = source.load(Path(setup_of(job)["path"]).parent / name).data
-            unlabelled = {key: value for key, value in data.items() if key != "labels"}
-            versions = [data] if with_labels else [data, unlabelled, data | {"labels": setup["spec"].get("labels")}]
-            edited += [name] if digest not in map(source.digest_of, versions) else []
-    return edited

@@ -23,9 +23,11 @@ from kuiper.cluster.paths import SUBMITS, is_submit_folder
 from kuiper.cluster.runs import ledger, studies
 from kuiper.cluster.runs.ledger import Job
 from kuiper.cluster.runs.project import Project, spec_file_of
+from kuiper.cluster.runs.states import State
 from kuiper.cluster.runs.studies import StudyRecord
 from kuiper.errors import SpecError, UnknownJob
 from kuiper.results import display_names
+from kuiper.results.notes import Note
 
 if TYPE_CHECKING:
     from kuiper.spec.job import Spec
@@ -219,6 +221,18 @@ def _run_dirs_of(key: str, project: Project) -> set[Path]:
         return {job.run_dir for job in ledger.find(key, project)}
     except UnknownJob:
         return set()
+
+
+def omitted_notes(name: str, jobs: Sequence[Job]) -> list[Note]:
+    """Return a note if a study has results for other jobs than those of its latest submit, as after `-o seed=3`."""
+    names, hashes = {job.job_name for job in jobs}, {job.spec_hash for job in jobs}
+    own = [job for job in ledger.of_names([name], ledger.project_of(jobs)) if job.series and not job.smoke]
+    others = [job for job in own if job.job_name not in names and job.spec_hash not in hashes]
+    omitted = sorted({job.job_name for job in others if job.final and job.final["state"] == State.SUCCEEDED})
+    if not omitted:
+        return []
+    fact = f"The latest submit of {name} leaves out {len(omitted)} of its earlier jobs, such as {omitted[0]}."
+    return [Note("earlier runs", fact, advice="If its spec has them, submit it again without options to include them.")]
 
 
 def as_word(key: str) -> str:

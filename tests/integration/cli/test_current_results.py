@@ -77,7 +77,7 @@ def test_options_lose_no_result_of_the_file(options, omitted):
 
 def test_a_report_on_a_file_tells_of_edited_settings_but_not_of_labels():
     def notes():
-        return [note for note in load_chosen(["s.yml"]).notes if note.code == "spec changed"]
+        return [note for note in load_chosen(["s.yml"]).notes if note.code == "code changed"]
 
     submitted(write("s.yml", {"script": SCRIPT}, study=STUDY, labels={"seed": "Draw"}))
     write("s.yml", {"script": SCRIPT}, study=STUDY, labels={"seed": "Trial"})

@@ -111,7 +111,7 @@ def test_each_column_of_costs_has_one_unit(tmp_path):
     _, _, _, *columns = zip(*grids(compose(runs, "s"))["Time and data to a target"].rows)
     times = [seconds(shown) for shown, _ in columns[0]]
     assert min(times) < 120 < max(times)
-    assert [len({shown.split()[1] for shown, _ in column}) for column in columns] == [1, 1, 1]
+    assert [len({shown.split()[1] for shown, _ in column}) for column in columns] == [1, 1]
 
 
 @pytest.mark.parametrize(("interval", "is_coarse"), [(1, False), (2, False), (20, True)])

@@ -212,7 +212,7 @@ def test_other_code_is_told_where_runs_used_it(changed: str, warned: bool, tmp_p
         (run / "code.json").write_text(json.dumps({"files": files}))
         (run / "ps" / "code.json").write_text(json.dumps({"files": ["used.py"]}))
         (run / "environment.json").write_text(json.dumps({"code": f"digest {number}"}))
-    assert compose(load(*made), "study").warnings == ["The runs had different environments (code): see the end."] * warned
+    assert ("different code: used.py" in page(compose(load(*made), "study"))) == warned
 
 
 def test_jobs_without_any_evaluation_have_a_report_too(tmp_path: Path) -> None:
