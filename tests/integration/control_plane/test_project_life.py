@@ -22,13 +22,13 @@ ACTIONS = ["submit", "edit", "revert", "comment", "add_seed", "move", "copy", "s
 
 @dataclass
 class Copy:
-    """The expected state of one copy. `runs` holds the (factor, seed) of each run that it has."""
+    """The expected state of one copy. `runs` has the folder of submission by (factor, seed), the oldest first."""
 
     folder: Path
     factor: int = 1
     submitted: int = 1
     seeds: int = 2
-    runs: set[tuple[int, int]] = field(default_factory=set)
+    runs: dict[tuple[int, int], Path] = field(default_factory=dict)
 
 
 class Life:
@@ -51,7 +51,7 @@ class Life:
     def submit(self) -> None:
         now, seeds = self.now, range(1, self.now.seeds + 1)
         says(f"submit conf.yml --follow --set seed={','.join(map(str, seeds))}")
-        now.submitted, now.runs = now.factor, now.runs | {(now.factor, seed) for seed in seeds}
+        now.submitted, now.runs = now.factor, now.runs | {(now.factor, seed): now.folder for seed in seeds if (now.factor, seed) not in now.runs}
         assert len(list(Path("logs").glob("s/*/*/job.json"))) == len(now.runs), "only new experiments run"
 
     def edit(self, factor: int = 0) -> None:
@@ -90,11 +90,12 @@ class Life:
     def lose_run(self) -> None:
         if (self.now.submitted, 1) in self.now.runs:
             shutil.rmtree(says("status s")[0]["run_dir"])
-            self.now.runs = self.now.runs - {(self.now.submitted, 1)}
+            self.now.runs = {run: folder for run, folder in self.now.runs.items() if run != (self.now.submitted, 1)}
 
     def clean(self) -> None:
         says("clean --older-than 0s --yes")
-        self.now.runs = {(factor, seed) for factor, seed in self.now.runs if factor == self.now.submitted}
+        newest = {(run[1], folder): run for run, folder in self.now.runs.items()}.values()  # The folder is part of a job.
+        self.now.runs = {run: folder for run, folder in self.now.runs.items() if run[0] == self.now.submitted or run in newest}
 
     def check(self) -> None:
         now, said = self.now, []
