@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import os
 from collections.abc import Mapping, Sequence
-from contextlib import suppress
 from dataclasses import replace
 from pathlib import Path
 from typing import Any
@@ -151,13 +150,3 @@ def _list_selected_files(document: source.Document, setup: Mapping[str, Any], ov
         if key in listed and any(os.path.isfile(folder / key / f"{name}{end}") for end in ("", ".yml", ".yaml")):
             del conf[key]
             document.data.setdefault("defaults", []).append({key: name})
-
-
-def edited_files(job: Job) -> list[str]:
-    """Return the files of a run's spec whose settings have changed since it was submitted."""
-    edited = []
-    for name, digest in (read_json(job.paths.setup) or {}).get("files", {}).items():
-        path = Path(setup_of(job)["path"]).parent / name
-        with suppress(InvalidSpec):  # It is gone, or is being edited.
-            edited += [name] if digest not in source.load(path).digests.values() else []
-    return edited
