@@ -3,9 +3,9 @@
 from __future__ import annotations
 
 import dis
-from collections.abc import Iterator
+from collections.abc import Hashable, Iterator
 from functools import cache, cached_property
-from typing import Any
+from typing import Any, cast
 
 import numpy as np
 from torch import Tensor
@@ -57,7 +57,7 @@ def _marks(samples: Located) -> dict[tuple[int, str], Any]:
 
 def _watched(dataset: Any) -> list[tuple[str, Any]]:
     """Return the usual contents of a Dataset, and its other arrays unless reading may fill them as a cache."""
-    others = {} if _may_store(type(dataset)) else getattr(dataset, "__dict__", {})
+    others = {} if _may_store(cast(Hashable, type(dataset))) else getattr(dataset, "__dict__", {})
     return [*contents(dataset), *(pair for pair in others.items() if isinstance(pair[1], Tensor | np.ndarray))]
 
 

@@ -159,7 +159,9 @@ def test_a_checkpoint_under_data_is_no_edit_after_power_cuts_and_the_watcher_say
         wait_for(lambda step=step: (status()["processes"][0]["step"] or 0) >= step - 2)
         kill_everything(status())
         gates.open(step)
-    assert wait_over("job") == 0 and curve(job := status()) == ROUNDS and log_of(job).count("Round 2 ") == 1
+    assert wait_over("job") == 0
+    job = status()
+    assert curve(job) == ROUNDS and log_of(job).count("Round 2 ") == 1
     said = Path(job["run_dir"], "watcher.log").read_text()
     assert "own checkpoint" in said and "from the beginning" not in said
 
