@@ -125,11 +125,6 @@ def servers(conf: Mapping[str, Any]) -> int:
     return (conf.get("num_servers") or 1) if has_server(conf["algorithm"]) else 0
 
 
-def expects_attackers(conf: Mapping[str, Any]) -> bool:
-    """Return True if a job has Byzantine workers or servers, or declares some."""
-    return any(conf.get(key) for key in ("num_byzantine", "f", "num_byzantine_servers", "f_servers"))
-
-
 def f_servers(conf: Mapping[str, Any]) -> int:
     """Return the number of Byzantine servers that a job tolerates."""
     declared = conf.get("f_servers")

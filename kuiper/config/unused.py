@@ -154,13 +154,18 @@ def _overridden_by_axis(key: str, leaf: _Leaf, axis: _Leaf) -> Problem:
 
 def _dropped_by_method(leaf: _Leaf, jobs: Sequence[_Job]) -> Problem | None:
     """Return the problem of a value that some jobs use, and that the choice of a named method resets to its default."""
+    found = None
     for job in jobs:
         method, used = job.spec.cell and job.spec.cell.method, job.choice_with(leaf).get(leaf.name, leaf.value)
         if method and leaf.group in method.settings and used != leaf.value and not job.overwriting(leaf):
             message = f"is {_yaml(leaf.value)}, but {method.name} replaces {leaf.group} and gets {_yaml(used)}"
             remedy = f"set it in that method, or for all with `{leaf.key}: [{_yaml(leaf.value)}]` in study.grid"
-            return Problem(leaf.location, leaf.key, message, remedy)
-    return None
+            problem, name = Problem(leaf.location, leaf.key, message, remedy), job.choice_with(leaf).get("_name_")
+            users = (one.choice_with(leaf).get("_name_") for one in jobs if one.written.get(leaf.key) == leaf)
+            if name in users and not job.spec.is_of_stored_run:  # The same choice would differ unseen.
+                raise InvalidSpec([problem])
+            found = found or problem
+    return found
 
 
 def _dropped(leaf: _Leaf, jobs: Sequence[_Job], known: Catalogue) -> Problem | None:

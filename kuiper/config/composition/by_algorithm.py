@@ -85,14 +85,12 @@ def ask_for_values(draft: Draft, conf: dict[str, Any]) -> None:
 
 
 def _ask_for_schedule_unit(draft: Draft, conf: dict[str, Any]) -> None:
-    """Ask for `step_every` if the numbers of a schedule are small enough to mean epochs."""
+    """Ask for `step_every` unless a schedule only depends on the length of the job, or reacts to scores."""
     schedule, epochs = conf["schedule"], conf["epochs"]
-    values = [each for key, value in schedule.items() if key[0] != "_" for each in registry.as_list(value)]
-    longest = max((each for each in values if isinstance(each, int | float)), default=0)
     follows_length = schedule["_target_"].endswith(("constant", "cosine", "polynomial")) and not schedule.get("warmup")
     is_open = not schedule.get("step_every") and "step_every" not in draft.choice("schedule").parameters
     counts = schedule["_target_"].startswith(_SCHEDULES) and "Plateau" not in schedule["_target_"]
-    if is_open and counts and longest <= epochs and not follows_length:
+    if is_open and counts and not follows_length:
         message = f"is missing, and in a job of {epochs:g} epochs the schedule's numbers may mean epochs or steps"
         draft.report("schedule.step_every", message, "write epoch, or 1 for steps", "schedule.step_every=epoch")
 

@@ -6,7 +6,7 @@ import math
 import re
 from fnmatch import fnmatchcase
 
-from kuiper import registry
+from kuiper._base.attackers import expects_attackers
 from kuiper.results.corrections.detectors import NO, POSSIBLY, YES, Affected, declares_batch_norm, yes_if
 from kuiper.results.corrections.own_models import may_take
 from kuiper.results.corrections.stored_run import StoredRun
@@ -74,7 +74,7 @@ def aggregated_in_second_call(run: StoredRun) -> Affected:
     averages = aggregator.get("_name_", "average") == "average" and not run.conf.get("pre_aggregator")
     is_median = aggregator.get("_name_") == "median" and not run.conf.get("pre_aggregator")
     took_median = is_median or aggregator.get("_only_changes_")
-    if averages or (took_median and registry.expects_attackers(run.conf)) or run.conf.get("buffers") == "local":
+    if averages or (took_median and expects_attackers(run.conf)) or run.conf.get("buffers") == "local":
         return NO
     return yes_if(run.conf.get("running_buffers")) or _aggregates_batch_norm(run)
 

@@ -8,6 +8,7 @@ from functools import partial
 import numpy as np
 
 from kuiper import registry
+from kuiper._base.attackers import expects_attackers
 from kuiper.aggregation.layers import Layout, consecutive_layers
 from kuiper.aggregation.rule import Rule
 from kuiper.aggregation.split import SplitRule
@@ -51,7 +52,7 @@ def _rule(
         rule.layers, rule.reorder = shared_layout(learner)  # It may load a vector into a module.
     if "samples" in rule.requires and algorithm.get("weighting") == "samples":
         rule.node_samples = learner.samples(np.arange(settings.n))
-    is_robust = registry.expects_attackers(settings.conf)
+    is_robust = expects_attackers(settings.conf)
     return rule if learner.size == learner.parameters else SplitRule(rule, learner.parameters, is_robust)
 
 

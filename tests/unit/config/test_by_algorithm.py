@@ -72,8 +72,8 @@ def test_f_in_gossip_is_the_most_attackers_beside_an_honest_node(keys, stored, u
     ({"algorithm": "diloco"}, "algorithm.local_steps", "500", {"algorithm": {"diloco": {"local_steps": 500}}}),
     ({"algorithm": "diloco", "steps": None, "epochs": 3}, "algorithm.local_steps", "3 epochs", {"algorithm": {"diloco": {"local_steps": 5}}}),
     *(({"steps": None, "epochs": 30, "schedule": schedule}, "schedule.step_every", "30 epochs", {"schedule.step_every": unit})
-      for unit in ("epoch", None) for schedule in ({"multistep": {"milestones": [15, 22]}}, "exponential", {"cosine": {"warmup": 5}})),
-    ({"steps": None, "epochs": 30, "schedule": "step"}, "schedule.step_every", "30 epochs", {"schedule.every": 500}),
+      for unit in ("epoch", None) for schedule in ({"multistep": {"milestones": [15, 22, 60]}}, "exponential", {"cosine": {"warmup": 5}})),
+    ({"train_step": "lightning", "optimizer.lr": 0.1}, "optimizer", "configure_optimizers", {"optimizer": "sgd"}),
     ({"steps": None, "epochs": 30, "schedule": "step"}, "schedule.step_every", "30 epochs", {"schedule": "cosine"}),
     ({"algorithm": "diloco", "steps": 500}, "algorithm.local_steps", "500", {"steps": 501}),
     *(({"algorithm": name}, "compressor", name, {"compressor": "none"}) for name in ("choco", "deep_squeeze")),

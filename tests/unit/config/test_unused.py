@@ -90,6 +90,15 @@ def test_a_deliberate_or_harmless_change_draws_no_warning(setting, grid, argumen
     assert result["ok"] and not result["notes"]
 
 
+@pytest.mark.parametrize("choice, is_refused", [("{sgd: {weight_decay: 0.1}}", True), ("adam", False)])
+def test_a_method_that_names_the_same_choice_again_must_say_which_value_it_wants(choice, is_refused):
+    write(FAST)
+    Path("conf.yml").write_text(Path("conf.yml").read_text() + f"study: {{methods: {{A: {{}}, B: {{optimizer: {choice}}}}}}}")
+    result = check()
+    [text] = [problem["message"] for problem in result["problems"]] or result["notes"]
+    assert result["ok"] is not is_refused and "0.5, but B replaces optimizer" in text
+
+
 def test_inherited_values():
     write(f"algorithm: {{fedavg: {{local_steps: 5}}}}\n  {FAST}", name="base.yml")
     Path("conf.yml").write_text("defaults: [base]\njob_conf: {algorithm.local_epochs: 1}")
