@@ -77,15 +77,13 @@ def squared_norms_each(rows_bnd: Tensor, centres_b: np.ndarray) -> np.ndarray:
 
 def finite_means(rows_nd: Tensor) -> Tensor:
     """Mean of the finite values of every column, (d,) in the rows' dtype; 0 where there is none."""
-    from kuiper.aggregation.kernels import compiled
-
     if (mean := combine(rows_nd, np.ones((1, len(rows_nd))), np.array([float(len(rows_nd))]))[0]).isfinite().all():
         return mean
-    result = torch.empty(rows_nd.shape[1], dtype=rows_nd.dtype)
-    for part in parts(rows_nd):
-        with written(result, part) as out:
-            part.share(compiled.finite_means, part.values, out)
-    return result
+    total_d, count_d = torch.zeros(2, rows_nd.shape[1], dtype=torch.float64)
+    for row_d in rows_nd.detach():
+        total_d += row_d.nan_to_num(0.0, 0.0, 0.0)
+        count_d += row_d.isfinite()
+    return (total_d / count_d.clamp_min(1)).to(rows_nd.dtype)
 
 
 def majorities(rows_nd: Tensor, left_out: Sequence[int], margin: int = 1) -> Tensor:

@@ -212,29 +212,6 @@ def _signs(chunk, start, stop, rows, counts):
 
 
 @njit(**OPTIONS)
-def finite_means(threads, done, cut, *arguments):
-    share(_finite_means, arguments, threads, done, cut)
-
-
-@njit(**ALLOCATES)
-def _finite_means(chunk, start, stop, rows, out):
-    """out[k] = mean of the finite values of rows[:, k], float64 row by row; 0 where none is."""
-    total, count = np.empty(BLOCK), np.empty(BLOCK)
-    for column in range(start, stop, BLOCK):
-        width = min(BLOCK, stop - column)
-        total[:] = 0
-        count[:] = 0
-        for i in range(len(rows)):
-            row = rows[i, column : column + width]
-            for k in range(width):
-                finite = row[k] - row[k] == 0
-                total[k] += np.float64(row[k]) if finite else 0.0
-                count[k] += 1.0 if finite else 0.0
-        for k in range(width):
-            out[column + k] = total[k] / max(count[k], 1.0)
-
-
-@njit(**OPTIONS)
 def majorities(threads, done, cut, *arguments):
     share(_majorities, arguments, threads, done, cut)
 
