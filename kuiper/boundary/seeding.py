@@ -2,12 +2,9 @@
 
 from __future__ import annotations
 
-import ctypes
 import random
-import sys
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager
-from functools import cache
 from typing import Any
 
 import numpy as np
@@ -15,8 +12,6 @@ import torch
 
 _BLOCKS = 1 << 14
 """A Mersenne Twister that has moved by more than so many blocks, about 10 million draws, counts as reseeded."""
-_Twister = ctypes.c_char * (4 * 625)
-"""The words of a Mersenne Twister and its position."""
 
 
 def seed_globals(key: int) -> None:
@@ -69,17 +64,16 @@ class SampleSeeds:
 
     def __init__(self) -> None:
         self._seeded = 0  # items of `global_states`
-        self._memory, self._of_others = b"", tuple[Any, ...]()
 
     def read(self, read: Callable[[int], Any], indices: Sequence[int], keys: Sequence[int]) -> list[Any]:
-        before, samples = self._states(), []
+        before, samples = global_states(), []
         for index, key in zip(indices, keys, strict=True):
             if self._seeded > 1:
                 seed_globals(key)
             elif self._seeded:
                 torch.default_generator.manual_seed(key & 0x7FFFFFFFFFFFFFFF)
             samples.append(read(index))
-        after = () if self._seeded > 1 else self._states()
+        after = () if self._seeded > 1 else global_states()
         if after == before:
             return samples
         used = len(before) if after[1:] != before[1:] else int(after[0] != before[0])
@@ -88,36 +82,6 @@ class SampleSeeds:
             return samples
         self._seeded = used
         return self.read(read, indices, keys)
-
-    def _states(self) -> tuple[object, ...]:
-        """Return `global_states`. Those of NumPy and `random` are slow to get, and are reused until they change."""
-        memory = _twister_memory()
-        if self._seeded > 1 or not memory or memory != self._memory:
-            self._of_others = global_states()[1:]
-            _, (_, numpy_has_spare, _), (_, _, python_spare) = self._of_others
-            has_spare_normal = numpy_has_spare or python_spare is not None  # Drawing it leaves the memory as it is.
-            self._memory = b"" if has_spare_normal else memory
-        of_torch = torch.default_generator.get_state()
-        return ctypes.string_at(of_torch.data_ptr(), of_torch.nbytes), *self._of_others
-
-
-def _twister_memory() -> bytes:
-    """Return the memory of the global generators of NumPy and `random`; b"" if that of either cannot be read."""
-    generator, of_python = np.random.get_bit_generator(), _python_twister()  # type: ignore[attr-defined]
-    if of_python is None or not isinstance(generator, np.random.MT19937):
-        return b""
-    return _Twister.from_address(generator.ctypes.state_address).raw + of_python.raw
-
-
-@cache
-def _python_twister() -> ctypes.Array[ctypes.c_char] | None:
-    """Return a view of the memory of `random`'s generator, if that is laid out as in CPython 3.11."""
-    generator, header = getattr(random.getstate, "__self__", None), object.__basicsize__
-    is_known = sys.implementation.name == "cpython" and type(generator) is random.Random
-    if not is_known or random.Random.__basicsize__ < header + ctypes.sizeof(_Twister):
-        return None
-    memory, (*words, position) = _Twister.from_address(id(generator) + header), random.getstate()[1]
-    return memory if memory.raw == np.array([position, *words], np.uint32).tobytes() else None
 
 
 def seed_with_gpu(key: int) -> None:

@@ -2,14 +2,12 @@
 
 import random
 import sys
-from functools import partial
 
 import numpy as np
 import pytest
 import torch
 from torch.utils.data import DataLoader, Subset, TensorDataset, default_collate
 
-from kuiper.boundary import seeding
 from kuiper.boundary.seeding import SampleSeeds, global_states, seeded
 from kuiper.config.compose import compose
 from kuiper.config.load import load
@@ -146,13 +144,8 @@ def test_a_call_that_follows_sees_a_changed_dataset(tmp_path):
     assert [int(own[0][1]) for _ in range(3)] == [70 % 3 + 1] * 3
 
 
-@pytest.mark.parametrize("is_patched", [False, True])
 @pytest.mark.parametrize("draw", [random.random, lambda: random.gauss(0, 1), np.random.randn, lambda: float(torch.rand(()))])
-def test_a_draw_that_only_a_late_sample_makes_is_keyed(draw, is_patched, monkeypatch):
-    if is_patched:  # The generator's memory cannot be found then.
-        monkeypatch.setattr(random, "getstate", partial(random.getstate))
-    monkeypatch.setattr(seeding, "_python_twister", seeding._python_twister.__wrapped__)
-    assert (seeding._python_twister() is None) == is_patched
+def test_a_draw_that_only_a_late_sample_makes_is_keyed(draw):
     seeds = SampleSeeds()
     draw()  # A normal draw leaves a second one outside the generator.
     before = global_states()
