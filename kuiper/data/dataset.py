@@ -112,7 +112,7 @@ class Dataset:
                         "give one label per sample",
                         key="dataset",
                     )
-                if source.labels is not None:  # negative labels are for the loss to judge: -100, or -1 and +1
+                if source.labels is not None:  # negative labels are for the task to judge
                     _check_range(f"labels of {name}_y", source.labels.clamp(min=0), self.classes, "classes")
         if self.augment:
             check_names(self.augment, self.shape)
@@ -221,17 +221,6 @@ class Dataset:
 
 def _source(x: Any, y: Any) -> Source:
     return x if isinstance(x, Source) else TensorSource(x, y)
-
-
-def as_names(augment: Sequence[str]) -> tuple[str, ...]:
-    """The `augment` parameter of a dataset as a tuple; a lone string is an error, not its letters.
-
-    Raises:
-        SpecError: `augment` is not a list.
-    """
-    if isinstance(augment, str):
-        raise SpecError(f"{augment!r} is not a list", f"write [{augment}]", key="dataset.augment")
-    return tuple(augment)
 
 
 @derived
