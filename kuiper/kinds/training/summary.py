@@ -14,7 +14,6 @@ from kuiper._base.score.names import label_of
 from kuiper.compat.keys import with_defaults
 from kuiper.config import attacked, inferred, sizes
 from kuiper.config.bounds import privacy, schedule
-from kuiper.config.bounds.attack_share import share_text
 from kuiper.config.bounds.ending import conditions
 from kuiper.config.bounds.metrics import primary_name
 from kuiper.config.bounds.own_step import has_own_optimizer
@@ -174,14 +173,12 @@ def _execution_rows(config: dict[str, Any]) -> Iterator[tuple[str, str]]:
 
 
 def _attack_rows(config: dict[str, Any]) -> list[tuple[str, str]]:
-    """Return what the attacks change, and the attackers' share where it is not their share of the nodes."""
-
+    """Return what the attacks change."""
     conf = config["conf"]
     targets = [(conf["attack"], attacked.target(conf))] if conf["num_byzantine"] else []
     if at_servers := conf.get("server_attack"):
         targets.append((at_servers, attacked.server_target(at_servers)))
-    rows = [("attack", f"{attack['_name_']} {text}") for attack, text in targets if text]
-    return [*rows, ("share", share)] if (share := share_text(config)) else rows
+    return [("attack", f"{attack['_name_']} {text}") for attack, text in targets if text]
 
 
 def _overcommit(conf: dict[str, Any], clients: int) -> str:

@@ -1,16 +1,12 @@
-"""The attackers' share of the accepted messages: expected by `check`, measured by the run, and noted in tables."""
+"""The attackers' share of the accepted messages: measured by the run, and noted in tables."""
 
 
 import pytest
-from scipy.stats import hypergeom
 
 import kuiper
-from kuiper.config.bounds.attack_share import share_text
-from kuiper.config.compose import compose
-from kuiper.config.load import load
 from kuiper.record import load_perf
 from kuiper.results.attack_shares import share_lines
-from tests.support.jobs import events, write_spec
+from tests.support.jobs import events
 from tests.support.simulating import simulate
 
 BASE = {"dataset": {"synthetic": {"samples": 400, "test_samples": 20, "features": 4}}, "model": "softmax", "batch_size": 2,
@@ -19,49 +15,8 @@ FEDAVG = BASE | {"algorithm": "fedavg", "selector": "random", "num_workers": 100
 SERVER = BASE | {"algorithm": "parameter_server", "num_workers": 10, "num_byzantine": 2, "steps": 3}
 
 
-def checked(folder, conf, options=(), simulated=True):
-    spec = load(write_spec(folder, "a", conf, 0 if simulated else 1), options, simulate=simulated)
-    config = compose(spec, simulated, "run")
-    return share_text(config)
-
-
 def shares(run_dir):
     return load_perf(run_dir / "ps" / "training_perf").get("attack_shares")
-
-
-def first_ten_of(asked, attackers=20):
-    return hypergeom(100, attackers, asked).expect(lambda drawn: drawn.clip(max=10)) / 10
-
-
-@pytest.mark.parametrize(("conf", "share"), [
-    (FEDAVG, None),
-    (FEDAVG | {"selector": "stratified", "algorithm.overcommit": 1.3}, 13 * 0.2 / 10),
-    (FEDAVG | {"byzantine_timing": "first", "algorithm.overcommit": 1.3}, first_ten_of(13)),
-    (FEDAVG | {"algorithm.overcommit": 1.3}, first_ten_of(13)),
-    (FEDAVG | {"algorithm": {"fedavg": {"overcommit": 3}}, "num_byzantine": 30}, first_ten_of(30, 30)),
-    (FEDAVG | {"algorithm.clients_per_round": 100, "algorithm.overcommit": 1.3}, None),
-    (FEDAVG | {"algorithm": "fedbuff"}, None),
-    (FEDAVG | {"attack": "label_flip"}, None),
-    (FEDAVG | {"attack": "crash"}, None),
-    (FEDAVG | {"dataset": "digits", "algorithm.overcommit": 1, "attack": {"backdoor": {"forced": 3}}}, 0.3),
-    (SERVER, None),
-    (SERVER | {"quorum": 5}, 2 / 5),
-    (SERVER | {"algorithm": "byzsgd", "aggregator": "average"}, 2 / 8),
-])
-def test_check_shows_the_expected_share(conf, share, tmp_path):
-    text = checked(tmp_path, conf)
-    assert f"{share:.1%}" in text if share else not text
-
-
-@pytest.mark.parametrize(("conf", "simulated", "cause"), [
-    (SERVER | {"deadline": 5}, True, "deadline"),
-    (FEDAVG | {"selector": "oort", "algorithm.overcommit": 1}, True, "selector oort"),
-    (FEDAVG | {"devices": "phones", "byzantine_timing": "device", "algorithm.overcommit": 1.3}, True, "speeds"),
-    (SERVER | {"quorum": 5}, False, "speeds"),
-])
-def test_check_names_what_shifts_the_share_by_an_unknown_amount(conf, simulated, cause, tmp_path):
-    text = checked(tmp_path, conf, simulated=simulated)
-    assert cause in text and "%" not in text
 
 
 def test_the_record_has_the_share_of_the_listed_clients_and_only_a_real_shift_is_noted(tmp_path):
