@@ -46,6 +46,7 @@ class ProjectFiles:
         shared: the paths of `data` and of the dataset. A job gets links to them.
         environments: the virtual and conda environments. A job gets links to them too.
         left_out: the files and folders that this job does not get, although the spec does not ignore them.
+        untracked: a script's files, apart from programs, that git does not track. A run by hand may have left them.
         partly_listed: the folders with too many files to list.
         notes: lines for the user about what a job will not find.
     """
@@ -59,6 +60,7 @@ class ProjectFiles:
     shared: list[str] = field(default_factory=list)
     environments: list[str] = field(default_factory=list)
     left_out: list[str] = field(default_factory=list)
+    untracked: list[str] = field(default_factory=list)
     partly_listed: list[str] = field(default_factory=list)
     notes: list[str] = field(default_factory=list)
 
@@ -80,6 +82,7 @@ class ProjectFiles:
             "on_path": dict(sorted(_within(self.on_path, self.root))),
             "datasets": [name for name, is_path in dataset_paths(spec).items() if is_path],
             "environments": self.environments,
+            "untracked": [name for name in self.untracked if name in paths and not _is_spec(paths[name])],
         }
 
     def named_by(self, spec: Spec) -> list[str]:
@@ -124,6 +127,7 @@ def project_of(spec: Spec, on_path: Mapping[str, Path] | None = None) -> Project
     project = _Listing(privacy.top if is_whole_checkout else _folder(spec), spec, on_path or {}, privacy).project()
     if spec.is_script:
         _refuse_too_large(project, spec)
+        project.untracked = sorted(name for name in project.sizes if not privacy.is_input(project.root / name, set()))
     else:
         _limit_training_files(project, spec, privacy)
     private = _private_files(project, spec, privacy)
@@ -301,9 +305,13 @@ def _private_files(project: ProjectFiles, spec: Spec, privacy: Privacy) -> dict[
 
 
 def _refuse_missing(project: ProjectFiles, spec: Spec, private: Mapping[Path, str]) -> None:
-    """Raise InvalidSpec if the job's sources import a private file, or spell its whole path."""
+    """Raise InvalidSpec if the job's sources import a private file, choose it with Hydra, or spell its whole path."""
     search = NeededFiles({path for _, path in _originals(project)}, _folder(spec), private)
     needed = search.of(_settings(spec) if spec.is_script else "", spec.allow)
+    if settings := [path for path in private if path.suffix in (".yaml", ".yml")]:  # Hydra's `defaults` name them.
+        text = "\n".join((project.root / name).read_text(errors="replace") for name in project.named_by(spec))
+        chosen = re.findall(r"(?m)^\s*- (?:optional |override )*\S*?([\w-]+): *([\w-]+)", text)
+        needed |= {path for path in settings if (path.parent.name, path.stem) in chosen}
     missing = sorted(path for path in needed & private.keys() if not (path.name.endswith(DOCUMENTS) or _is_spec(path)))
     if missing:
         reasons = first_few([f"{_from_spec(path, spec)} ({private[path]})" for path in missing])
