@@ -8,6 +8,7 @@ import os
 import sys
 import tempfile
 import weakref
+from collections import Counter
 from collections.abc import Iterator, Mapping, Sequence
 from contextlib import contextmanager, redirect_stderr, suppress
 from pathlib import Path
@@ -18,9 +19,12 @@ import torch
 
 from kuiper import registry
 from kuiper.agent.survey import has_driver
+from kuiper.compat.keys import data_seed
 from kuiper.data import kept
 from kuiper.identity.code_digest import names_in
 from kuiper.run import read_config
+from kuiper.runtime.build.data import load_data
+from kuiper.runtime.build.settings import Settings, Site
 from kuiper.runtime.process import Process
 from kuiper.runtime.trial_run import compute_limit
 from kuiper.work import training  # noqa: F401 - for jobs with their own code
@@ -36,11 +40,16 @@ for _finalizer in vars(weakref.finalize)["_registry"]:  # Each job would unregis
     _finalizer.atexit = False
 _seen: set[str] = set()
 """Choices of the jobs that were tried."""
+_split_bytes: dict[str, int] = {}
+"""Size of the training samples without the validation set, for each dataset of which they can be kept."""
+_splits: Counter[tuple[str, float, int]] = Counter()
+"""Number of jobs so far, by dataset, validation fraction and seed."""
 
 
 def prepare(words: Sequence[str]) -> None:
     """Try the first steps of a job that chooses what none before it did: all that it imports and compiles stays here.
 
+    A validation split is made here when a second job needs it, so that later jobs do not each copy the training set.
     Nothing is tried that may use a GPU, for no fork could use it then. The user's code never runs here.
 
     Args:
@@ -51,11 +60,17 @@ def prepare(words: Sequence[str]) -> None:
         return
     if config["job"]["allow"]:
         config |= {"job": config["job"] | {"allow": []}, "conf": _stand_in(config["conf"])}
-    chosen = set(_choices(config["conf"]))
-    if not chosen <= _seen:
-        _seen.update(chosen)
-        with suppress(Exception), _without_own_modules():  # the job itself will say what is wrong with it
+    conf = config["conf"]
+    chosen, dataset, room = set(_choices(conf)), repr(conf.get("dataset")), kept.room()
+    split = dataset, conf.get("validation"), data_seed(conf)
+    _splits[split] += 1
+    with suppress(Exception), _without_own_modules():  # the job itself will say what is wrong with it
+        if not chosen <= _seen:
+            _seen.update(chosen)
             _try(config)
+        elif _splits[split] == 2 and 0 < _split_bytes.get(dataset, 0) <= room:
+            load_data(Settings.of(config), Site())
+    _split_bytes[dataset] = max(_split_bytes.get(dataset, 0), room - kept.room())
 
 
 def after_fork() -> None:

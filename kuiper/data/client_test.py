@@ -14,6 +14,7 @@ from torch.utils.data import ConcatDataset
 from kuiper import random
 from kuiper.data.class_labels import labels_of_test_set
 from kuiper.data.dataset import Dataset
+from kuiper.data.kept import derived
 from kuiper.data.own_dataset import OwnDataset
 from kuiper.data.source import Batch, Source, digest_of, probe_indices, shapes_in
 from kuiper.errors import SpecError
@@ -98,6 +99,7 @@ def _obstacle(data: Dataset, by_client: bool) -> str:
     return ""
 
 
+@derived
 def _cat(first: Tensor | None, second: Tensor | None) -> Any:
     return None if first is None or second is None else torch.cat([first, second])
 

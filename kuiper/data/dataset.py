@@ -12,6 +12,7 @@ import torch
 from torch import Tensor
 
 from kuiper.data.augment import check_names
+from kuiper.data.kept import derived
 from kuiper.data.source import Batch, Source, TensorSource, probe_indices, shapes_in, tensors_in
 from kuiper.data.targets import KINDS, kind_of
 from kuiper.errors import SpecError
@@ -222,6 +223,7 @@ def _source(x: Any, y: Any) -> Source:
     return x if isinstance(x, Source) else TensorSource(x, y)
 
 
+@derived
 def _check_inputs(name: str, x: Tensor, vocabulary: int) -> None:
     tokens = x.dtype == torch.int64 and x.ndim == 2
     if not tokens and (x.dtype != torch.float32 or x.ndim not in (2, 4)):

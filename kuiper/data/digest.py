@@ -10,6 +10,7 @@ from torch import Tensor
 
 from kuiper import random
 from kuiper.data.dataset import Dataset
+from kuiper.data.kept import derived
 from kuiper.data.source import digest_of
 from kuiper.data.targets import UNITS, kind_of
 
@@ -55,6 +56,7 @@ def form(data: Dataset) -> str:
     return f"{data.classes} {UNITS[kind_of(data.targets)]}{names}, {samples}"
 
 
+@derived
 def _digest(classes: int, x: Tensor, y: Tensor, clients: Tensor | None = None) -> str:
     digest = hashlib.blake2b(f"{x.dtype} {tuple(x.shape)} {y.dtype} {classes}".encode(), digest_size=_BYTES)
     for tensor in (x, y) if clients is None else (x, y, clients):

@@ -6,8 +6,10 @@ from dataclasses import fields, replace
 from typing import Any
 
 import numpy as np
+from torch import Tensor
 
 from kuiper.data.dataset import Dataset
+from kuiper.data.kept import derived
 from kuiper.data.masking import FixedMasks
 from kuiper.data.sampling import stratified_order
 from kuiper.data.source import Source
@@ -81,4 +83,12 @@ def _can_spare(clients: np.ndarray, least: int, most: int | None) -> np.ndarray:
 def _select(values: Any, indices: np.ndarray) -> Any:
     if values is None:
         return None
+    if isinstance(values, Tensor):
+        return _rows(values, indices.astype(np.int64).tobytes())
     return values.subset(indices) if isinstance(values, Source) else values[indices]
+
+
+@derived
+def _rows(values: Tensor, indices: bytes) -> Tensor:
+    """Copy the rows at int64 indices. The jobs of a study with the same split share one copy."""
+    return values[np.frombuffer(indices, np.int64).copy()]
