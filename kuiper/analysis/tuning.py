@@ -17,7 +17,8 @@ from kuiper.analysis.tuning_notes import is_validated, tuning_notes
 from kuiper.cluster.study.search.tuning import COSTS, Goal, Tuning
 from kuiper.errors import UsageError
 from kuiper.results.choice import PENDING, Choice
-from kuiper.results.seeds import DEGRADED, Outcome
+from kuiper.results.early_end import is_paused
+from kuiper.results.seeds import DEGRADED, MISSING, STOPPED, Outcome
 from kuiper.spec.attack_search import is_attack_key, is_for_attacker
 from kuiper.spec.study import Search
 
@@ -27,8 +28,8 @@ def choose(runs: Runs, tune: Mapping[str, Any] | None = None) -> tuple[Runs, lis
 
     The best mean over the seeds wins; with `worst_over`, of the worst run of each seed along that axis. Of equal means
     the first value wins. A value with a run that failed or diverged wins only where every value has one. An attack
-    under which a method learns at no value does not count. A method that lacks a run is not tuned.
-    If `stop_at` sets a target, the fewest steps to it win,
+    under which a method learns at no value does not count. A method with a missing or unfinished run is not
+    tuned. If `stop_at` sets a target, the fewest steps to it win,
     unless `by` is time_to_target or bytes_to_target.
     If an attack is tuned for the worst score, the value with the most diverged seeds wins.
 
@@ -93,7 +94,7 @@ def at_chosen_values(runs: Runs, tuning: Tuning) -> Runs:
 
 
 class _AxisTuning(Tuning):
-    """`tune`: a search whose candidates are the values of an axis. It waits only for runs that are gone."""
+    """`tune`: a search whose candidates are the values of an axis. It waits for missing and unfinished runs."""
 
     def __init__(self, runs: Runs, tune: Mapping[str, Any]) -> None:
         self._runs = {str(index): pair for index, pair in enumerate(zip(runs, runs.rows(), strict=True))}
@@ -112,6 +113,8 @@ class _AxisTuning(Tuning):
         if cell not in self._runs:
             return PENDING
         run, row = self._runs[cell]
+        if run.state and outcome(run, 0.0) in (MISSING, STOPPED) and not is_paused(run.early_end):
+            return PENDING
         is_only_seed = len(self.axes.get(SEED, ())) < 2  # Tables show such a run, but it cannot win.
         return DEGRADED if run.degraded and is_only_seed else outcome(run, row.get(self.metric.name))
 

@@ -4,7 +4,7 @@ import itertools
 import math
 import random
 import re
-from dataclasses import asdict
+from dataclasses import asdict, replace
 from pathlib import Path
 from statistics import fmean
 
@@ -12,6 +12,7 @@ import pytest
 import yaml
 
 import kuiper
+from kuiper.analysis.study import Runs
 from kuiper.analysis.tables import text
 from kuiper.cluster.runs import ledger
 from kuiper.cluster.runs.studies import StudyRecord
@@ -123,6 +124,17 @@ def test_tune_and_search_show_the_table_of_a_plain_loop(draw, worst_over, monkey
         assert lines and len(set(statements)) == len(statements)
         shown.append((lines, text(table, "md")))
     assert shown[0] == shown[1]
+
+
+@pytest.mark.parametrize("state", ["RUNNING", "STOPPED"])
+@pytest.mark.parametrize("worst_over", ["attack", None])
+def test_tune_chooses_nothing_while_a_candidate_is_unfinished(state, worst_over):
+    scores = dict.fromkeys(itertools.product(["median", "krum"], *AXES.values()), (50.0, 60.0))
+    write_study("tune", "tune", scores, worst_over)
+    runs = kuiper.load("tune")
+    unfinished = [replace(run, state=state) if {"krum", "1"} <= {runs.cell(run)[key] for key in ("aggregator", LR)} else run for run in runs]
+    shown = means(Runs(unfinished, [*map(runs.cell, runs)], runs.tune).in_grid_of(runs))
+    assert shown == {(rule, attack): 60.0 if rule == "median" else None for rule, attack in shown} and len(shown) == 4
 
 
 REQUESTS = [
