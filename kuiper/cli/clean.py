@@ -46,7 +46,7 @@ def clean(
 
     With JOB, its runs are removed, except those that it shares with other jobs or files. Without JOB, old runs
     in the folder `logs` are removed if no latest submit uses them, and they did not succeed, are smoke tests, or were
-    repeated with the same settings; see --older-than, --log-path and --everywhere.
+    repeated with the same settings and code; see --older-than, --log-path and --everywhere.
 
     The command also removes unused code snapshots from hosts and ends processes left behind by dead jobs. Running jobs
     are not touched.

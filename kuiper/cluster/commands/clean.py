@@ -28,6 +28,7 @@ from kuiper.cluster.runs.stop import end_old_processes, on_nodes, stop, sweep
 from kuiper.cluster.runs.studies import remove_empty, remove_reusing
 from kuiper.cluster.runs.submits import readers, remove_without_runs
 from kuiper.cluster.study.search.state import record_of
+from kuiper.compat.formats import read_json
 from kuiper.errors import ConflictError, KuiperError
 from kuiper.spec.address import Address
 from kuiper.spec.hostnames import LOCAL
@@ -161,11 +162,12 @@ def find_removable(older_than: float, log_path: Path | None = None, only: Sequen
 def _current(jobs: Sequence[Job], seen: Iterable[watch.Seen]) -> set[Path]:
     """Return the directories of each job's newest result, of the runs of latest submits, and of their parents.
 
-    Runs of one name with other settings are different jobs, because options may have set them.
+    Runs of one name with other settings or code are different jobs: options may have set them, or an edit be undone.
     """
     results = [(job, status) for job, status in seen if status.state is State.SUCCEEDED and not job.smoke]
     results.sort(key=lambda pair: not pair[1].degraded)  # A degraded run replaces no complete one.
-    used = set({(job.run_dir.parent, job.spec_hash): job.run_dir for job, _ in results}.values())
+    code = {job.run_dir: (read_json(job.paths.code) or {}).get("digest") for job, _ in results}
+    used = set({(job.run_dir.parent, job.spec_hash, code[job.run_dir]): job.run_dir for job, _ in results}.values())
     used |= {run_dir for log_path in {job.paths.log_path for job in jobs} for run_dir in readers(log_path)}
     for job in reversed(jobs):  # A fork is newer than its parent.
         if job.run_dir in used and not job.series:

@@ -59,6 +59,16 @@ def test_clean_removes_only_the_runs_that_were_repeated_and_are_not_in_use():
     assert [ids(shown(word)) for word in words] == list(map(ids, before))
 
 
+def test_clean_keeps_the_runs_of_code_to_which_the_project_has_returned():
+    spec, program = write("s.yml", {"script": SCRIPT}, study=STUDY), Path("main.py").read_text()
+    first = submitted(spec)
+    Path("main.py").write_text(program.replace("50", "60"))
+    assert ids(submitted(spec)) != ids(first)
+    Path("main.py").write_text(program)
+    submitted(spec, "-o", "seed=3")
+    assert not removable() & ids(first)
+
+
 @pytest.mark.parametrize(("options", "omitted"), [
     ("-o method=B", 2), ("-o seed=3", 4), ("--set seed=2,3", 2), ("-o script.flags.lr=7", 0),
 ])
