@@ -33,6 +33,13 @@ def fltrust(updates: np.ndarray, root: np.ndarray) -> np.ndarray:
     return np.linalg.norm(root) * trust @ units / trust.sum() if trust.any() else 0 * root
 
 
+def running_statistics(rows: np.ndarray, f: int, accepted: list[int], trusted: np.ndarray | None = None) -> np.ndarray:
+    """The median of all rows needs an honest majority."""
+    if 2 * f < len(rows):
+        return np.median(rows, 0)
+    return np.median(rows[accepted], 0) if trusted is None else trusted
+
+
 class FoolsGold:
     def __init__(self) -> None:
         self.sums: dict[int, np.ndarray] = {}

@@ -81,9 +81,8 @@ def split_model(job: JobParts, count: int, optimizer: Optimizer) -> list[Fragmen
         if stop > parameters and isinstance(job.rule, SplitRule):
             own = parameters - start
             outer = SplitOptimizer(optimizer, own)
-            fragments.append(
-                Fragment(slice(start, stop), outer, SplitRule(rule.copy(), own, job.rule.is_robust), compressor)
-            )
+            split = SplitRule(rule.copy(), own, job.rule.is_robust, job.rule.is_outnumbered)
+            fragments.append(Fragment(slice(start, stop), outer, split, compressor))
         else:
             fragments.append(Fragment(slice(start, stop), optimizer, rule.copy(), compressor))
     return fragments

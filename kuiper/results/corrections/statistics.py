@@ -73,8 +73,10 @@ def aggregated_in_second_call(run: StoredRun) -> Affected:
     aggregator = run.choice("aggregator")
     averages = aggregator.get("_name_", "average") == "average" and not run.conf.get("pre_aggregator")
     is_median = aggregator.get("_name_") == "median" and not run.conf.get("pre_aggregator")
-    took_median = is_median or aggregator.get("_only_changes_")
-    if averages or (took_median and expects_attackers(run.conf)) or run.conf.get("buffers") == "local":
+    is_outnumbered = 2 * (run.conf.get("f") or 0) >= run.conf.get("num_workers", 1)
+    now_selects = is_outnumbered and aggregator.get("_name_") in ("fltrust_root", "foolsgold")
+    keeps_median = is_median or (aggregator.get("_only_changes_") and not now_selects)
+    if averages or (keeps_median and expects_attackers(run.conf)) or run.conf.get("buffers") == "local":
         return NO
     return yes_if(run.conf.get("running_buffers")) or _aggregates_batch_norm(run)
 

@@ -52,8 +52,9 @@ def _rule(
         rule.layers, rule.reorder = shared_layout(learner)  # It may load a vector into a module.
     if "samples" in rule.requires and algorithm.get("weighting") == "samples":
         rule.node_samples = learner.samples(np.arange(settings.n))
-    is_robust = expects_attackers(settings.conf)
-    return rule if learner.size == learner.parameters else SplitRule(rule, learner.parameters, is_robust)
+    if learner.size == learner.parameters:
+        return rule
+    return SplitRule(rule, learner.parameters, expects_attackers(settings.conf), 2 * settings.f >= settings.n)
 
 
 def build_compressor(settings: Settings, learner: Learner) -> Compressor | None:

@@ -173,6 +173,30 @@ def test_batch_norm_statistics_get_the_median(name: str) -> None:
     assert torch.equal(statistics, rows[:, 8:].median(0).values)
 
 
+@pytest.mark.parametrize("f", [4, 5, 6])
+@pytest.mark.parametrize("name", ["fltrust_root", "foolsgold", "gts"])
+def test_statistics_of_a_majority_come_from_the_rows_that_the_rule_trusts(name: str, f: int) -> None:
+    """Attackers send equal parameters. One honest-looking row poisons only its statistics."""
+    rows, root = torch.cat([torch.eye(10, dtype=torch.float64), normal(0, 10, 4)], 1), normal(1, 14)
+    rows[11 - f :, :10], rows[10 - f :, 10:] = rows[9, :10].clone(), -1e6
+    rule = SplitRule(make({"gts": {"reference": 2}} if name == "gts" else name, f=f), 10, is_outnumbered=True)
+    rule.context = Context(root=root if name == "fltrust_root" else None)
+    trusted = {"fltrust_root": root[10:].numpy(), "gts": rows[2, 10:].numpy()}.get(name)
+    expected = defences.running_statistics(rows[:, 10:].numpy(), f, list(range(11 - f)), trusted)
+    np.testing.assert_allclose(rule.copy()(rows)[10:], expected)
+    assert abs(expected).max() < 10
+
+
+def test_statistics_stay_if_a_majority_leaves_no_row_with_weight() -> None:
+    assert not SplitRule(make("foolsgold", f=2), 3, is_outnumbered=True)(torch.ones(4, 5)).any()
+
+
+def test_an_unlucky_sample_of_a_minority_keeps_the_median() -> None:
+    rows, rule = normal(0, 4, 12), SplitRule(make("fltrust_root", f=4), 8)
+    rule.context = Context(root=normal(1, 12))
+    np.testing.assert_allclose(rule(rows, f=2)[8:], np.median(rows[:, 8:].numpy(), 0))
+
+
 def test_in_gossip_the_updates_are_the_differences_from_the_own_model() -> None:
     models = normal(0, 20) + 0.1 * normal(1, 7, 20)
     own, differences = models[2].numpy(), (models - models[2]).numpy()

@@ -139,6 +139,39 @@ def test_statistics_are_the_median_under_another_aggregator(defence, threat, tmp
     assert saved_mean(run(tmp_path, FEDAVG | defence | threat)).tolist() == pytest.approx(expected, abs=1e-6)
 
 
+def one_level():
+    samples = TensorDataset(torch.cat([levels(0).expand(64, -1), torch.randn(64, 1)], 1), torch.arange(64) % 2)
+    return samples, samples
+
+
+@pytest.mark.parametrize("aggregator", [{"fltrust_root": {"root_samples": 16}}, "gts"], ids=str)
+@pytest.mark.parametrize(
+    "job",
+    [
+        {"algorithm": {"fedavg": {"clients_per_round": 5, "overcommit": 1, "local_steps": 2}}, "rounds": 3},
+        {"algorithm": "parameter_server", "steps": 6, "worker_momentum": 0.9},
+        {"algorithm": {"diloco": {"local_steps": 2}}, "steps": 6},
+    ],
+    ids=["fedavg", "parameter_server", "diloco"],
+)
+def test_statistics_follow_a_plain_loop_under_a_majority_of_attackers(job, aggregator, tmp_path):
+    conf = {
+        "num_workers": 5,
+        "num_byzantine": 3,
+        "byzantine": [2, 3, 4],
+        "attack": "sign_flip",
+        "aggregator": aggregator,
+        "batch_size": 8,
+        "dataset": mine("one_level"),
+        "partition": "iid",
+        "model": mine("Network", momentum=0.1, checks=False),
+    }
+    norm = nn.BatchNorm1d(4, momentum=0.1)
+    for _ in range(6):
+        norm(levels(0).expand(8, -1))
+    torch.testing.assert_close(saved_mean(simulate(tmp_path, conf | job, allow=[__name__])), norm.running_mean)
+
+
 @pytest.mark.parametrize(("defence", "weights"), [*zip(DEFENCES, [None, None, None, SIZES], strict=True)])
 def test_without_attackers_statistics_are_the_mean_with_the_weights_of_the_updates(defence, weights, tmp_path):
     expected = np.average([levels(client) for client in range(4)], 0, weights)
@@ -146,7 +179,8 @@ def test_without_attackers_statistics_are_the_mean_with_the_weights_of_the_updat
 
 
 @pytest.mark.parametrize("job, is_affected", [(JOBS["aggregator cge"], True), (JOBS["aggregator cge"] | {"model": "softmax"}, False), (JOBS["aggregator median"], True),
-                                              (JOBS["aggregator median"] | {"f": 1}, False), (FEDAVG, False)])
+                                              (JOBS["aggregator median"] | {"f": 1}, False), (FEDAVG, False),
+                                              *((JOBS["aggregator foolsgold"] | {"f": f}, f == 2) for f in (1, 2))])
 def test_runs_whose_aggregator_got_the_statistics_are_recognised(job, is_affected, tmp_path):
     assert bool(aggregated_in_second_call(StoredRun(run(tmp_path, job)))) == is_affected
 
