@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections import Counter, defaultdict
 from collections.abc import Hashable, Iterable, Mapping, Sequence
+from dataclasses import replace
 from functools import cached_property
 from itertools import combinations
 from typing import Any
@@ -133,18 +134,24 @@ def fork_notes(runs: Iterable[Run]) -> list[Note]:
     return [Note("fork", text, (run.folder for run in forks))] if forks else []
 
 
+def _short_seeds(runs: Iterable[Run]) -> list[tuple[Run, Run]]:
+    """Return each script that has exited with 0 after fewer rounds than another of its seeds, and the longest seed."""
+    scripts = (run for run in runs if run.prints_scores and run.rounds and not run.early_end)
+    whole = [run for run in scripts if run.state == "SUCCEEDED" or run._crashes]
+    groups = by_configuration(whole) if len({run.rounds[-1] for run in whole}) > 1 else []
+    pairs = ((run, max(seeds, key=lambda run: (run.rounds[-1], -run._crashes))) for seeds in groups for run in seeds)
+    return [(run, longest) for run, longest in pairs if run.rounds[-1] < longest.rounds[-1]]
+
+
+def with_crashes_failed(runs: Sequence[Run]) -> list[Run]:
+    """Mark the short seeds that ended with a crash as failed. A crash that the longest has too explains nothing."""
+    failed = {run.key for run, longest in _short_seeds(runs) if run._crashes > longest._crashes}
+    return [replace(run, state="FAILED") if run.key in failed else run for run in runs]
+
+
 def length_notes(runs: Iterable[Run]) -> list[Note]:
-    """Return a sentence that names the scripts which have succeeded after fewer rounds than another of their seeds."""
-    whole = [run for run in runs if run.prints_scores and run.state == "SUCCEEDED" and run.rounds and not run.early_end]
-    if len({run.rounds[-1] for run in whole}) < 2:
-        return []
-    short = {
-        run.folder: f"{run.config['job']['job_name']} at round {run.rounds[-1]} of {last}"
-        for seeds in by_configuration(whole)
-        for last in [max(run.rounds[-1] for run in seeds)]
-        for run in seeds
-        if run.rounds[-1] < last
-    }
+    """Return a sentence that names the scripts which have ended after fewer rounds than another of their seeds."""
+    short = {run.folder: f"{run.name} at round {run.rounds[-1]} of {to.rounds[-1]}" for run, to in _short_seeds(runs)}
     fact = f"Some scripts ended before their other seeds: {first_few(list(short.values()))}."
     advice = "See their `logs`; a shell script hides a failure unless it has `set -eo pipefail`."
     return [Note("different rounds", fact, short, advice=advice)] if short else []

@@ -19,7 +19,7 @@ from kuiper.analysis.choice_names import with_choices
 from kuiper.analysis.clocks import phase_times, time_marks
 from kuiper.analysis.curves import one_score_remedy
 from kuiper.analysis.foreign import pickle_runs, table_runs
-from kuiper.analysis.groups import by_configuration, distinctions, length_axes
+from kuiper.analysis.groups import by_configuration, distinctions, length_axes, with_crashes_failed
 from kuiper.analysis.inputs import input_axes
 from kuiper.analysis.joining import Source, column_names, foreign_source, join, placed_runs
 from kuiper.analysis.labels import ENGINE, differing_keys, label_on, show
@@ -336,8 +336,7 @@ def as_methods(parts: Mapping[str | Path, Runs], tables: Sequence[Path], axes: C
 
 def _source_name(name: str | Path, runs: Runs) -> str:
     """Return the name of a study or job that was given by its name, run id or path."""
-    job_name = str(runs[0].config["job"]["job_name"])
-    return str(name) if len(runs) > 1 else job_name.partition("/")[0]
+    return str(name) if len(runs) > 1 else runs[0].name.partition("/")[0]
 
 
 def compared(
@@ -351,7 +350,7 @@ def compared(
         study: the record of the study that all of them belong to.
         tuned: the keys whose values were chosen, by run directory, for runs of several studies.
     """
-    recorded = _recorded(runs, study)
+    runs, recorded = with_crashes_failed(runs), _recorded(runs, study)
     if not (recorded and study):  # else the submit has checked that each run is what its cell says
         if tuned or not recorded or _told_apart(runs, recorded) != recorded or any(length_axes(runs, recorded[0])):
             return _by_settings(runs, tuned)

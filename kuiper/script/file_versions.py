@@ -6,11 +6,13 @@ of the jobs, and all of them share it.
 
 from __future__ import annotations
 
+import filecmp
 import os
 import re
 import time
 from collections.abc import Mapping, Sequence
 from contextlib import suppress
+from pathlib import Path
 from typing import Any, NamedTuple
 
 from kuiper._base.grouping import grouped
@@ -27,6 +29,8 @@ _SECONDS = 1.0
 """Data that takes longer to list is not listed again."""
 _AT_REST = 0.1
 """A listed file that has changed within so many seconds may be half written."""
+_CHECKPOINT = re.compile(r"(?i)\.(pth?|pth?\.tar|safetensors|keras|weights\.h5)$|ch?kpt|checkpoint|\bck\b")
+_NO_CHECKPOINT = re.compile(r"(?i)cache|(result|metric|history|counter|log\b)[^/]*$|\.(txt|csv|jsonl)$")
 
 
 class _Version(NamedTuple):
@@ -54,7 +58,8 @@ class FileVersions:
         self._listed = [
             os.path.realpath(work.links[os.path.normpath(work.start / name)]) for name in job["work"]["data"]
         ]
-        copies = (str(work.root / name) for name in work.layout.get("untracked", ()))
+        names = filter(_CHECKPOINT.search, work.layout.get("untracked", ()))
+        copies = (str(work.root / name) for name in names if not _NO_CHECKPOINT.search(name))
         copies = (path for path in copies if path in work.copies and os.path.isfile(path) and work.is_unchanged(path))
         self._untracked = {os.path.realpath(path): path for path in copies}
         self._offset = self._log.stat().st_size if self._log.exists() else 0
@@ -78,11 +83,11 @@ class FileVersions:
     def failure(self) -> JobFailed | None:
         """Return the reason why the result of the script must not count, once it has ended."""
         for path, versions in grouped(self._logged(), lambda version: version.path).items():
-            if path in self._untracked and self._has_overwritten(versions[0]):
-                name = os.path.relpath(self._untracked[path], self._work.start)
+            if path in self._untracked and self._has_continued(copy := Path(self._untracked[path])):
+                name = os.path.relpath(copy, self._work.start)
                 return JobFailed(
-                    f"the script has read {name} and overwritten it; if a run by hand left it, add `ignore: [{name}]`",
-                    "if every job should begin with that file, add it to git",
+                    f"the script has continued from {name}; if a run by hand left it, add `ignore: [{name}]`",
+                    "ignore the folder of numbered checkpoints; if every job should begin with it, add it to git",
                 )
             if self._was_rewritten(versions):
                 return JobFailed(
@@ -97,10 +102,12 @@ class FileVersions:
         lines = re.findall(r"(?m)^(\S+) ([rw]) (\d+) (\d+) (/.*)\n", text)
         return [_Version(run, kind == "w", int(size), int(crc), path) for run, kind, size, crc, path in lines]
 
-    def _has_overwritten(self, read: _Version) -> bool:
-        """Return True if a copy has been written to, other than by appending."""
-        is_written = os.path.isfile(read.path) and not self._work.is_unchanged(self._untracked[read.path])
-        return is_written and (os.path.getsize(read.path) <= read.size or read.is_lost())
+    def _has_continued(self, read: Path) -> bool:
+        """Return True if a checkpoint, or one whose name differs only in digits, is new or has other content."""
+        series = re.sub(r"\d+", r"\\d+", re.escape(read.name))
+        paths = (str(path) for path in read.parent.glob("*") if re.fullmatch(series, path.name))
+        given, names = self._work.snapshot, self._work.copies
+        return not all(path in names and filecmp.cmp(path, given / names[path], shallow=False) for path in paths)
 
     def _was_rewritten(self, versions: Sequence[_Version]) -> bool:
         """Return True if this job and another have used a file that has had several contents since this one's write."""

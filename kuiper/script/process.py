@@ -162,10 +162,7 @@ class ScriptProcess:
         handled = self._signals.read_bytes() if self._signals.exists() else b""
         code = -signal.SIGTERM if signal.SIGTERM in handled else script.code or 0  # Its handler may exit with 0.
         if self._scoring:
-            self._scoring.finish(
-                script, was_cut_off=was_ended or code < 0, has_failed=code != 0 or self._scoring.has_crashed
-            )
-            code = code or int(self._scoring.has_crashed)
+            self._scoring.finish(script, was_cut_off=was_ended or code < 0, has_failed=code != 0)
         if mixed := self._versions.failure():
             (self.folder.with_name("ps") / LINES).unlink(missing_ok=True)  # No later attempt may continue from this.
         if self._is_stopped and was_ended:

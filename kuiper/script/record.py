@@ -86,8 +86,10 @@ class ScoreRecord:
         self._write_perf()
         self._write_state()
         if has_succeeded:
-            early_end = {"early_end": self.curve.early_end} if self.curve.early_end else {}
-            self._metrics.event("end", step=max(self._next_step - 1, 0), **early_end)
+            marks = {"early_end": self.curve.early_end, "crashes": self.state.get("crashes")}
+            self._metrics.event(
+                "end", step=max(self._next_step - 1, 0), **{key: marks[key] for key in marks if marks[key]}
+            )
         self._metrics.close()
 
     def _write_events(self, is_last: bool) -> None:
@@ -204,7 +206,7 @@ def read_again(
         state, earlier: the run's script.json and its caveats.
     """
     record = ScoreRecord(folder, config)
-    record.state |= {"last_line": state["last_line"], "began": state["began"]}
+    record.state |= {"last_line": state["last_line"], "began": state["began"], "crashes": state.get("crashes", 0)}
     for block in lines.splitlines():
         seconds, source, text = json.loads(block)
         record.curve.read(text, seconds, source)

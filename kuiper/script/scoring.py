@@ -76,7 +76,7 @@ class Scoring:
         self._trackers: Trackers | None = None
         self._waiting: list[tuple[str, float, str]] = []
         self._seconds_before = 0.0
-        self._crashed_at: Any = None
+        self._crashed_at: list[tuple[int, list[int]]] = []
         if earlier.first_round is None:
             self._open(continues=False)
         _beat()
@@ -85,11 +85,6 @@ class Scoring:
     def is_rejected(self) -> bool:
         """True if the script had to continue, and has begun with the first round or one that it cannot reach."""
         return self.record is None and self.curve.first_round is not None
-
-    @property
-    def has_crashed(self) -> bool:
-        """True if an exception has ended one of the script's Python processes, and no round has followed."""
-        return bool(self.curve.names and self._crashed_at == self._progress())
 
     def _progress(self) -> tuple[int, list[int]]:
         return self.curve.current, self.curve.rounds_with(self.curve.score.name)[-1:] if self.curve.names else []
@@ -110,11 +105,11 @@ class Scoring:
         self._trackers = _start_trackers(self._folder, {**self._config, "score": self.curve.score.as_dict()})
 
     def add_output(self, data: bytes, seconds: float) -> None:
-        before, crashed, after = data.rpartition(CRASHED)
-        if crashed:
+        *before_crashes, after = data.split(CRASHED)
+        for before in before_crashes:
             self._read(self._output.add(before), seconds, OUTPUT)
             self._read("\n".join(self._files.new()), seconds, FILES)
-            self._crashed_at = self._progress()
+            self._crashed_at.append(self._progress())
         self._read(self._output.add(after), seconds, OUTPUT)
 
     def update(self, script: RunningScript) -> None:
@@ -134,6 +129,7 @@ class Scoring:
             self._open(continues=True)  # It had finished its last round before.
         if self.record:
             self.record.state["last_line"] = "".join(last_lines(script.tail, 1))
+            self.record.state["crashes"] = self._crashed_at.count(self._progress())
             self.record.state["has_lines"] = self._kept.is_complete
 
     def close(self, has_succeeded: bool, caveats: Mapping[str, str]) -> None:

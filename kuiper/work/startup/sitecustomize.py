@@ -84,25 +84,36 @@ def log_imports(log: str, copy: str) -> None:
     log_paths(loaders.ExtensionFileLoader)
 
 
-def announce_crashes() -> None:
-    """Write `CRASHED` to the error stream if an exception ends this process, whose parent may ignore its exit code.
+class _StandIn:
+    """Replaces a built-in function. Like that, it is pickled by its name, and does not become a method of a class."""
 
-    multiprocessing prints the exception of a child itself, and then exits with 1.
-    """
+    def __init__(self, module: str, name: str, call: "Any") -> None:
+        self.__module__, self.__name__, self.__qualname__, self._call = module, name, name, call
+
+    def __call__(self, *args: "Any", **options: "Any") -> "Any":
+        return self._call(*args, **options)
+
+    def __reduce__(self) -> str:
+        return self.__name__
+
+
+def announce_crashes() -> None:
+    """Write `CRASHED` to the error stream if an exception ends this process, or if a child of it crashes."""
+    waitpid, write = os.waitpid, os.write
 
     def announce(has_crashed: bool) -> None:
         try:
-            os.write(2, CRASHED * has_crashed)
+            write(2, CRASHED * has_crashed)
         except OSError:  # The script has closed the stream.
             return
 
-    def announcing(leave: "Any") -> "Any":
-        return lambda status=0: announce(status == 1) or leave(status)  # type: ignore[func-returns-value]
+    def wait(pid: int, options: int) -> "tuple[int, int]":
+        pid, status = waitpid(pid, options)
+        announce(status == 1 << 8 or status & 127 not in (0, 15))  # Exit code 1, or a signal other than SIGTERM.
+        return pid, status
 
     __import__("atexit").register(lambda: announce(isinstance(getattr(sys, "last_value", None), Exception)))
-    os._exit = announcing(os._exit)
-    if "--multiprocessing-fork" in getattr(sys, "argv", ()):
-        sys.exit = announcing(sys.exit)
+    os.waitpid = _StandIn("os", "waitpid", wait)
 
 
 def checksum(path: str, size: int) -> int:
@@ -182,7 +193,8 @@ if __name__ == "sitecustomize":
     if os.access(os.path.dirname(os.environ.get(IMPORTS, "")), os.W_OK):
         log_imports(os.environ[IMPORTS], os.environ[COPY])
     if os.environ.get(VERSIONS):
-        __import__("builtins").open = __import__("io").open = VersionLog(*os.environ[VERSIONS].split("\n")).open
+        _log = VersionLog(*os.environ[VERSIONS].split("\n"))
+        __import__("builtins").open = __import__("io").open = _StandIn("io", "open", _log.open)
     _this = sys.modules.pop(__name__)
     try:
         __import__(__name__)  # the file of that name which this one hides

@@ -71,62 +71,91 @@ wait_for(meeting + "read20"), wait_for(meeting + "read80")
 
 
 CRASHES = """
-import multiprocessing, subprocess, sys
+import multiprocessing, os, subprocess, sys
 def train(seed):
     for step in range(1, 11):
         if step == 3 and seed == 80:
-            raise RuntimeError("out of memory")
-        if step == 5:  # It stops early on purpose.
+            CRASH
+        if step == 5 and seed == 20:  # It stops early on purpose.
             sys.exit()
         print(f"Round {step} acc {seed + step}")
 if __name__ == "__main__":
     subprocess.run([sys.executable, "-c", "import absent"])  # Rounds follow this crash.
     if METHOD == "shell":
-        train(int(sys.argv[2]))
+        sys.exit(train(int(sys.argv[2])))
     child = multiprocessing.get_context(METHOD).Process(target=train, args=(int(sys.argv[2]),))
     child.start()
     child.join()
 """
 
 
-@pytest.mark.parametrize("method", ["fork", "spawn", "shell"])
-def test_a_seed_whose_child_has_crashed_fails(tmp_path, method):
-    write_files(tmp_path, {"run.sh": 'python main.py "$@" 2>&1 | cat'})
-    spec = project(tmp_path, CRASHES.replace("METHOD", repr(method)), SCRIPT | {"command": "bash run.sh"}, study=PAIR)
-    whole, short = submitted(spec, code=100)
-    assert whole["state"] == "SUCCEEDED" and curve(whole)[4] == 24 and not whole["caveats"]
-    assert short["state"] == "FAILED" and "RuntimeError: out of memory" in short["reason"]
+@pytest.mark.parametrize(("method", "crash", "helper"), [
+    ("fork", "raise MemoryError", ""),
+    ("spawn", "raise MemoryError", ""),
+    ("shell", "raise MemoryError", ""),
+    ("fork", "os.kill(os.getpid(), 9)", ""),
+    ("fork", "raise MemoryError", "python -c 'import absent'; true"),
+], ids=["fork", "spawn", "shell", "killed", "late helper"])
+def test_only_a_seed_that_a_crash_has_cut_short_is_left_out(tmp_path, method, crash, helper):
+    write_files(tmp_path, {"run.sh": f'python main.py "$@" 2>&1 | cat\n{helper}'})
+    source = CRASHES.replace("METHOD", repr(method)).replace("CRASH", crash)
+    jobs = submitted(project(tmp_path, source, SCRIPT | {"command": "bash run.sh"}, study={"grid": {"seed": [20, 40, 80]}}))
+    assert not any(job["caveats"] for job in jobs)
+    shown = output("report", "job", "--table")
+    assert "37.00" in shown and "1 of 3 failed" in shown and "round 2 of 10" in shown  # The mean of 24 and 50.
 
 
 CONTINUES = """
-import os
-done = int(open("last.txt").read()) if os.path.exists("last.txt") else 0
+import glob, os
+os.makedirs("ck", exist_ok=True)
+done = max([int(open(path).read()) for path in glob.glob("ck/*") + glob.glob("*.pt")], default=0)
 for step in range(done + 1, 4):
     print(f"Round {step} acc {10 * (step - done)}")
-    open("last.txt", "w").write(str(step))
+    open(f"NAME", "w").write(str(step))
 """
 
 
-def test_a_checkpoint_of_a_run_by_hand_fails_the_job_until_it_is_ignored(tmp_path):
-    write_files(tmp_path, {"last.txt": "2"})
-    study = {"grid": {"seed": [1]}}
-    shown = output("submit", project(tmp_path, CONTINUES, SCRIPT, study=study), "--follow", code=100)
-    assert "ignore: [last.txt]" in shown
-    [job] = submitted(project(tmp_path, CONTINUES, SCRIPT, study=study, ignore=["last.txt"]))
+@pytest.mark.parametrize(("name", "ignored"), [("last.pt", "last.pt"), ("ck/epoch_{step}.json", "ck")])
+def test_a_checkpoint_of_a_run_by_hand_fails_the_job_until_it_is_ignored(tmp_path, name, ignored):
+    write_files(tmp_path, {name.format(step=step): str(step) for step in (1, 2)})
+    source, study = CONTINUES.replace("NAME", name), {"grid": {"seed": [1]}}
+    [job] = submitted(project(tmp_path, source, SCRIPT, study=study), code=100)
+    assert "ignore: [" + ignored in job["reason"]
+    [job] = submitted(project(tmp_path, source, SCRIPT, study=study, ignore=[ignored]))
     assert curve(job) == {1: 10, 2: 20, 3: 30}
+
+
+@pytest.mark.parametrize(("name", "is_replaced"), [("pretrained.pt", True), ("results.json", False)])
+def test_open_is_replaced_only_where_needed_and_behaves_like_the_built_in(tmp_path, name, is_replaced):
+    source = """
+        import inspect, io, os, pickle
+        class Reader:
+            opener = open
+        assert Reader().opener("main.py").read()
+        assert pickle.loads(pickle.dumps([open, os.waitpid])) == [io.open, os.waitpid]
+        print("Round 1 acc", 10 if inspect.isbuiltin(open) else 20)
+    """
+    write_files(tmp_path, {name: "7"})
+    [job] = submitted(project(tmp_path, source, SCRIPT))
+    assert curve(job) == {1: 20 if is_replaced else 10}
 
 
 @pytest.mark.skipif(not shutil.which("git"), reason="needs git")
 def test_other_uses_of_old_files_are_harmless(tmp_path):
     source = """
-        open("settings.txt").read(), open("old.log").read(), open("tracked.txt").read()
-        open("old.log", "a").write("more"), open("tracked.txt", "w").write("new")
+        for name in UPDATED:
+            old = int(open(name).read())
+            open(name, "w").write(str(old + 1))
+        open("resnet18.pt").read(), open("same.pt").read(), open("ckpt/notes.txt").read()
+        open("same.pt", "w").write("7"), open("ckpt/notes.txt", "a").write("more")
         for _ in range(2):
-            open("best.txt", "w").write("50")
-            best = open("best.txt").read()
+            open("best.pt", "w").write("50")
+            best = open("best.pt").read()
         print("Round 1 acc", best)
     """
-    write_files(tmp_path, dict.fromkeys(["settings.txt", "old.log", "tracked.txt", "best.txt"], "7"))
-    git(tmp_path, "tracked.txt")
+    updated = ["results.json", "runs.txt", "cache/features.pt", "ckpt/results.json", "tracked.pt"]
+    source = source.replace("UPDATED", repr(updated))
+    write_files(tmp_path, dict.fromkeys([*updated, "resnet18.pt", "resnet50.pt", "same.pt", "ckpt/notes.txt", "best.pt"], "7"))
+    git(tmp_path, "tracked.pt")
     [job] = submitted(project(tmp_path, source, SCRIPT))
     assert curve(job) == {1: 50} and not job["caveats"]
