@@ -194,7 +194,7 @@ if __name__ == "sitecustomize":
         log_imports(os.environ[IMPORTS], os.environ[COPY])
     if os.environ.get(VERSIONS):
         _log = VersionLog(*os.environ[VERSIONS].split("\n"))
-        __import__("builtins").open = __import__("io").open = _StandIn("io", "open", _log.open)
+        vars(__import__("builtins"))["open"] = vars(__import__("io"))["open"] = _StandIn("io", "open", _log.open)
     _this = sys.modules.pop(__name__)
     try:
         __import__(__name__)  # the file of that name which this one hides
