@@ -7,6 +7,7 @@ import re
 from collections.abc import Hashable, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from itertools import repeat
+from typing import Any
 
 from kuiper._base.score import CLIENT_MEANS, Score
 from kuiper._base.score.names import TRAINING_LOSS, VALIDATION
@@ -184,5 +185,6 @@ def _with_mean(run: Run, metric: str, curve: Run, indices: Sequence[int]) -> Run
         by_step = {each["step"]: each[name] for each in step_events(run) if isinstance(each.get(name), int | float)}
         values = [by_step.get(run.rounds[index], math.nan) for index in indices]
     mean = math.fsum(values) / len(values) if values and all(map(math.isfinite, values)) else UNMEASURED
-    last = [each | {metric: mean} for each in run.evaluations[-1:]]
-    return replace(run, evaluations=(*run.evaluations[:-1], *last), _last_values={} if last else {metric: mean})
+    value: dict[str, Any] = {metric: mean}
+    last = [each | value for each in run.evaluations[-1:]]
+    return replace(run, evaluations=(*run.evaluations[:-1], *last), _last_values={} if last else value)
