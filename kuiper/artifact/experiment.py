@@ -12,11 +12,11 @@ from typing import Any
 from kuiper.artifact.records import RunRecords, some
 from kuiper.cluster.files import read_json
 from kuiper.cluster.runs.studies import StudyRecord
+from kuiper.compat.changed_defaults import has_old_defaults
 from kuiper.results.display_names import METHOD
 from kuiper.spec import source
 from kuiper.spec.job_conf import LENGTHS
-from kuiper.spec.protocol import passes_on
-from kuiper.spec.study import Axis, Study, laid, matches, sets_parameters, short_values
+from kuiper.spec.study import Axis, Study, laid, matches, merged, short_values
 
 ENVIRONMENT = "${oc.env:"
 _VARIABLE = re.compile(r"\$\{oc\.env:[^${}]*\}")
@@ -36,6 +36,7 @@ def experiment_of(runs: Sequence[RunRecords], record: StudyRecord | None) -> dic
         written, former_axes = dict(source.parse(record.experiment, record.name).data), []
     methods = (written["study"] or {}).get("methods") or {}
     known, groups = axis_values(runs, record), newest.project.folder / "groups"
+    lay = laid if has_old_defaults(runs[0].config) else merged
     conf: dict[str, Any] = {}
     for key, value in without_variables(written["job_conf"], runs).items():
         conf = laid(conf, {key: value}, groups) if "." in key else conf | {key: value}  # Only options may repeat a key.
@@ -45,7 +46,7 @@ def experiment_of(runs: Sequence[RunRecords], record: StudyRecord | None) -> dic
         conf.pop(METHOD, None)  # An override has selected some.
     for key in former_axes:
         label = newest.cell[key]
-        conf = laid(conf, methods[label] if key == METHOD and methods else {key: known[key, label]}, groups)
+        conf = lay(conf, methods[label] if key == METHOD and methods else {key: known[key, label]}, groups)
     conf = _with_later_edits(conf, runs)
     study = _study(written["study"] or {}, record or StudyRecord("", axes, cells={"": newest.cell}), known)
     if methods and METHOD in axes:
@@ -59,12 +60,11 @@ def experiment_of(runs: Sequence[RunRecords], record: StudyRecord | None) -> dic
     for key in [key for key in conf if key not in axes and key.partition(".")[0] in axes]:
         if _shared(runs, key, ...) == conf[key]:  # A choice in the grid drops a parameter, unless that was an argument.
             study.setdefault("grid", {})[key] = [conf.pop(key)]
-    for key in (key for key in axes if "." not in key or ENVIRONMENT in str(conf)):  # No run used these values.
-        needs_choice = any(sets_parameters(key, known.get((key, label)), conf, groups) for label in axes[key])
-        if needs_choice or (key == "algorithm" and passes_on(conf, groups)):
-            continue
-        conf = laid(conf, {key: None}, groups)
-        del conf[key]
+    for key in (key for key in axes if "." not in key or ENVIRONMENT in str(conf)):
+        without = {name: value for name, value in laid(conf, {key: None}, groups).items() if name != key}
+        settings = [{key: known.get((key, label))} for label in axes[key]]
+        if all(lay(conf, each, groups) == lay(without, each, groups) for each in settings):  # No run used the value.
+            conf = without
     return {"study": study if axes else None, "job_conf": conf}
 
 

@@ -6,7 +6,7 @@ import re
 import shlex
 from collections.abc import Collection, Iterable
 from dataclasses import dataclass, field, replace
-from functools import cached_property
+from functools import cached_property, partial
 from pathlib import Path
 from typing import Any, Literal
 
@@ -17,7 +17,7 @@ from kuiper.spec.hostnames import LOCAL
 from kuiper.spec.job_conf import LENGTHS
 from kuiper.spec.key import A_PATH, IDENTIFIER, PATH, WORD, Key, Seconds, declare
 from kuiper.spec.source import ARGUMENT, Document
-from kuiper.spec.study import Cell, Study, laid
+from kuiper.spec.study import Cell, Study, laid, merged
 
 
 @dataclass(frozen=True)
@@ -354,7 +354,9 @@ class Spec:
             if any(f"{key}.".startswith(f"{axis}.") for axis in cell.settings)
             if self.location("job_conf", key).startswith(ARGUMENT)
         }
-        job_conf = laid(self.job_conf, kept | cell.settings, self.path.parent / "groups")
+        files = [key for key, named in self.document.file_values.items() if cell.settings.get(key) in named.values()]
+        lay = laid if self.is_of_stored_run else partial(merged, whole=files)  # Stored studies ran without merging.
+        job_conf = lay(self.job_conf, kept | cell.settings, self.path.parent / "groups")
         job_conf = {key: value for key, value in job_conf.items() if key not in cell.omitted}
         job_conf = laid(job_conf, {"attack": "none"}) if cell.unattacked else job_conf
         varied = self._script_methods.get(cell.labels.get(METHOD, ""))

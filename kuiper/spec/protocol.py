@@ -32,11 +32,10 @@ def with_protocol(old: Mapping[str, Any], new: Mapping[str, Any], groups: Path |
     return {**new, "algorithm": {name: kept | own}} if kept else dict(new)
 
 
-def passes_on(conf: Mapping[str, Any], groups: Path | None) -> bool:
-    """Return True if a job_conf writes a setting that another federated algorithm would keep."""
-    takes_all = {key for setting in _SETTINGS for key in setting}
-    heir = next(name for name in registry.table("algorithm") if takes_all <= _open_parameters(name, None))
-    return bool(with_protocol(conf, {"algorithm": heir}, groups)["algorithm"] != heir)
+def replaced_work(settings: Mapping[str, Any]) -> list[str]:
+    """Return the key of local_epochs if the settings have a number of local_steps, and the reverse."""
+    given = _parameters(settings)
+    return [f"algorithm.{other}" for name, other in (LOCAL_WORK, LOCAL_WORK[::-1]) if given.get(name)]
 
 
 def _choice(conf: Mapping[str, Any]) -> tuple[str, dict[str, Any]]:

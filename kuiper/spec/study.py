@@ -16,8 +16,9 @@ from typing import Any
 
 from kuiper import registry
 from kuiper.results.display_names import METHOD
-from kuiper.spec.protocol import with_protocol
-from kuiper.spec.source import KeyPath
+from kuiper.spec.merge import REPLACED, Node, choice_of, merge, name_choices, remove
+from kuiper.spec.protocol import replaced_work, with_protocol
+from kuiper.spec.source import Document, KeyPath
 
 MAX_CELLS = 10_000
 MAX_NAME = 150
@@ -288,6 +289,27 @@ def _cell_name(labels: Mapping[str, str], method: NamedMethod | None = None) -> 
 def without_attack(labels: Mapping[str, str]) -> dict[str, str]:
     """Return the labels of a cell with `none` for the attack and its parameters."""
     return {key: "none" if key.partition(".")[0] == "attack" else text for key, text in labels.items()}
+
+
+def merged(
+    job_conf: Mapping[str, Any], settings: Mapping[str, Any], folder: Path, whole: Sequence[str] = ()
+) -> dict[str, Any]:
+    """Like `laid`, but the same choice or `_target_`, or a plain mapping, is merged unless its key is in `whole`."""
+    groups = {key: key for key in (*settings, "algorithm", "aggregator") if key.isidentifier()}
+    groups |= {"server_attack": "attack"}
+    files = {key: [file.stem for file in (folder / group).glob("*.yaml")] for key, group in groups.items()}
+    names = {key: choices for key, group in groups.items() if (choices := [*registry.table(group), *files[key]])}
+    old, new = (Node.of(Document("", {"job_conf": dict(each)})) for each in (job_conf, settings))
+    name_choices(old.children["job_conf"], names)
+    for key in replaced_work(settings):
+        remove(old.children["job_conf"], key, names)
+    others = {}
+    for key, value in settings.items():
+        name = choice_of(new, key, names)
+        is_whole = not value or "." in key or key in (*whole, *REPLACED, "tracker", "script")
+        if is_whole or name != choice_of(old, key, names) or (key in names and not name):
+            others[key] = new.children["job_conf"].children.pop(key).plain({})
+    return laid(merge(old, new, names).plain({})["job_conf"], others, folder)
 
 
 def laid(job_conf: Mapping[str, Any], settings: Mapping[str, Any], folder: Path | None = None) -> dict[str, Any]:

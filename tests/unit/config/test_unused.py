@@ -41,7 +41,6 @@ def check(arguments=""):
 @pytest.mark.parametrize("setting, grid, arguments, start, remedy", [
     ("optimizer.momentum: 0.5", "optimizer: [adam, adamw]", "", "conf.yml:2: optimizer.momentum", "remove it"),
     (BOTH, "", "", "conf.yml:2: algorithm.local_steps is 5", "-o algorithm.local_epochs=null"),
-    ("algorithm.local_epochs: 1", "algorithm.local_steps: [1, 5]", "", "conf.yml:10: algorithm.local_steps", "-o algorithm.local_epochs=null"),
     (FOUR, "optimizer.lr: [1, 2]", "-o optimizer.sgd.lr=3", "-o optimizer.sgd.lr=3", "as that axis does"),
     (FOUR, "", "-o algorithm.local_epoch=null", "-o algorithm.local_epoch=null", "did you mean 'local_epochs'?"),
 ])
@@ -53,7 +52,7 @@ def test_an_unused_value_is_reported(setting, grid, arguments, start, remedy):
 
 
 @pytest.mark.parametrize("setting, grid, key, remedy", [
-    ("partition: {dirichlet: {alpha: 0.05}}", "partition: [iid, dirichlet]", "partition.alpha", "`{dirichlet: {alpha: 0.05}}`"),
+    ("partition.alpha: 0.05", "partition: [iid, dirichlet]", "partition.alpha", "`{dirichlet: {alpha: 0.05}}`"),
     ("optimizer.lr: 0.5", OPTIMIZERS, "optimizer.lr", "`optimizer.lr: [0.5]`"),
     ("pre_aggregator: [{bucketing: {s: 3}}]", "pre_aggregator: [bucketing, nnm]", "pre_aggregator.s", "`{bucketing: {s: 3}}`"),
 ])
@@ -64,7 +63,7 @@ def test_a_study_that_would_run_a_default_in_place_of_a_written_value_is_refused
 
 
 @pytest.mark.parametrize("setting, grid, arguments", [
-    (FAST, OPTIMIZERS, ""), (FAST, "", "-o optimizer=adam"), (FAST, "", "-m optimizer=sgd,adam"), ("seed: 1", OPTIMIZERS, "-o optimizer.lr=0.5"),
+    (FAST, "optimizer: [adam, adamw]", ""), (FAST, "", "-o optimizer=adam"), (FAST, "", "-m optimizer=adam,adamw"), ("seed: 1", OPTIMIZERS, "-o optimizer.lr=0.5"),
 ])
 def test_the_remedy_can_be_pasted(setting, grid, arguments):
     write(setting, grid)
@@ -82,6 +81,8 @@ def test_the_remedy_can_be_pasted(setting, grid, arguments):
     (FOUR, "", "-o algorithm.clients_per_round=5"), (FOUR, "", "~algorithm.clients_per_round"), (FOUR, "", "algorithm.clients_per_round=null"),
     (FOUR, "algorithm.clients_per_round: [2, 3]", ""), (FOUR, "", "algorithm=fedbuff"), (FOUR, "", "-o 'algorithm={fedprox: {}}'"),
     ("algorithm.clients_per_round: 10", METHODS, ""), (BOTH, "algorithm.local_epochs: [1, null]", ""),
+    ("algorithm.local_epochs: 1", "algorithm.local_steps: [1, 5]", ""), ("partition: {dirichlet: {alpha: 0.05}}", "partition: [iid, dirichlet]", ""),
+    ("server_optimizer: {fedadam: {lr: 0.03}}", "", "-m server_optimizer=average,fedadam"),
     ("algorithm.local_steps: 5", "", "-o algorithm.local_epochs=2"), ("optimizer.momentum: 0.5", "", "optimizer=adam optimizer.momentum=null"),
 ])
 def test_a_deliberate_or_harmless_change_draws_no_warning(setting, grid, arguments):
@@ -91,8 +92,8 @@ def test_a_deliberate_or_harmless_change_draws_no_warning(setting, grid, argumen
 
 
 @pytest.mark.parametrize("choice, is_refused", [("{sgd: {weight_decay: 0.1}}", True), ("adam", False)])
-def test_a_method_that_names_the_same_choice_again_must_say_which_value_it_wants(choice, is_refused):
-    write(FAST)
+def test_a_method_that_names_a_choice_where_job_conf_names_none_must_say_which_value_it_wants(choice, is_refused):
+    write("optimizer.lr: 0.5")
     Path("conf.yml").write_text(Path("conf.yml").read_text() + f"study: {{methods: {{A: {{}}, B: {{optimizer: {choice}}}}}}}")
     result = check()
     [text] = [problem["message"] for problem in result["problems"]] or result["notes"]
@@ -103,7 +104,7 @@ def test_inherited_values():
     write(f"algorithm: {{fedavg: {{local_steps: 5}}}}\n  {FAST}", name="base.yml")
     Path("conf.yml").write_text("defaults: [base]\njob_conf: {algorithm.local_epochs: 1}")
     assert not check()["notes"]
-    Path("conf.yml").write_text(f"defaults: [base]\nstudy: {{grid: {{{OPTIMIZERS}}}}}")
+    Path("conf.yml").write_text("defaults: [base]\nstudy: {grid: {optimizer: [adam, adamw]}}")
     [problem] = check()["problems"]
     assert (problem["where"], problem["key"]) == ("base.yml:3", "optimizer.lr")
 
