@@ -102,13 +102,12 @@ def submit(
 
         # 4. Stage the jobs: record them in the ledger, and write their files on every host.
         jobs = draft_jobs(spec, configs, hosts)
-        experiment = studies.experiment_of(spec)
+        experiments = studies.experiments_of(spec.each())
         with run_directories(
             jobs, configs[0], progress, record or studies.of_spec(spec, reused or {}), skipped, project
         ):
             files = queue_files(jobs, hosts)
-            for one, config, job in zip(spec.each(), configs, jobs, strict=True):
-                text = experiment if one.document.data is spec.document.data else studies.experiment_of(one)
+            for one, config, job, text in zip(spec.each(), configs, jobs, experiments, strict=True):
                 files += job_files(one, config, job, *code[job.job_name], {} if hold else secrets, text)
             write_files(files, progress)
         for warning in filter(None, _space_warnings(jobs, configs, hosts)):

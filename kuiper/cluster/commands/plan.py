@@ -26,7 +26,7 @@ from kuiper.cluster.progress import Progress, silent
 from kuiper.cluster.runs import ledger
 from kuiper.cluster.runs.ledger import Job
 from kuiper.cluster.runs.project import Project
-from kuiper.cluster.runs.studies import experiment_of
+from kuiper.cluster.runs.studies import experiments_of
 from kuiper.config.bounds.privacy import budget
 from kuiper.errors import SpecError
 from kuiper.kinds import kind_of
@@ -100,7 +100,8 @@ def plan(
     earlier = ledger.of_names([one.job_name for one in spec.each()], Project.of_spec(spec))
     unfinished = [run for run in earlier if run.final is None]
     made, built = [], dict[str, dict[str, Any]]()
-    for one, config, job in zip(spec.each(), configs, draft_jobs(spec, configs, prepared_hosts), strict=True):
+    jobs, experiments = draft_jobs(spec, configs, prepared_hosts), experiments_of(spec.each())
+    for one, config, job, experiment in zip(spec.each(), configs, jobs, experiments, strict=True):
         made.append({
             "job_name": job.job_name, "run_dir": str(job.run_dir), "mode": job.mode,
             "position": job.position, "at_once": job.at_once,
@@ -109,7 +110,7 @@ def plan(
             "limits": {"duration": spec.limits.duration, "grace": spec.limits.grace},
         })  # fmt: skip
         if not (is_brief and job.position):
-            files = job_files(one, config, job, prepared_hosts, snapshot, values, experiment_of(one))
+            files = job_files(one, config, job, prepared_hosts, snapshot, values, experiment)
             hosts = (here | prepared_hosts).items()
             made[-1]["hosts"] = [_on_host(job, prepared, files, there[name]) for name, prepared in hosts]
         if spent := budget(config["conf"]):

@@ -104,7 +104,7 @@ def job_files(
 
     Args:
         spec: the spec of this one job.
-        experiment: `studies.experiment_of` that spec. It is slow to write, and most jobs of a study share it.
+        experiment: that spec's text from `studies.experiments_of`.
     """
     orders = agent_orders(spec, job, config, hosts)
     written = {job.paths.spec: spec.document.with_options().encode()}

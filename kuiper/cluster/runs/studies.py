@@ -5,9 +5,10 @@ from __future__ import annotations
 import os
 import shlex
 import shutil
-from collections.abc import Mapping
+from collections.abc import Iterable, Iterator, Mapping
 from contextlib import suppress
 from dataclasses import asdict, dataclass, field, replace
+from itertools import groupby, repeat
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
@@ -65,11 +66,13 @@ class StudyRecord:
         write_json(folder / FILE, content | {"reused": reused})
 
 
-def experiment_of(spec: Spec) -> str:
-    """Return the blocks `study` and `job_conf` of a spec as YAML."""
+def experiments_of(specs: Iterable[Spec]) -> Iterator[str]:
+    """Yield the blocks `study` and `job_conf` of each spec as YAML, which is slow to write and mostly the same."""
     from kuiper.spec.source import dump  # which brings YAML
 
-    return dump({key: spec.document.data.get(key) for key in ("study", "job_conf")})
+    blocks = ({key: spec.document.data.get(key) for key in ("study", "job_conf")} for spec in specs)
+    for data, equal in groupby(blocks):
+        yield from repeat(dump(data), len(list(equal)))
 
 
 def of_spec(spec: Spec, reused: Mapping[str, str]) -> StudyRecord | None:
@@ -81,7 +84,7 @@ def of_spec(spec: Spec, reused: Mapping[str, str]) -> StudyRecord | None:
     tune, search = dict(study.tune) if study.tune else None, asdict(study.search) if study.search else None
     skipped, merged = study.labels_of(study.skipped), study.labels_of(study.unattacked)
     record = StudyRecord(spec.job_name, study.labels(), tune, cells, dict(reused), search)
-    experiment = experiment_of(spec) if study.methods else ""
+    experiment = next(experiments_of([spec])) if study.methods else ""
     return replace(record, skipped=skipped, merged=merged, experiment=experiment)
 
 

@@ -207,7 +207,7 @@ def test_check_refuses(conf, message):
     ("conf", "message"),
     [
         (diloco(local_steps=16, fragments=16) | {"steps": 16}, "has 15 trainable parameters"),
-        (diloco(local_steps=16, fragments=2) | {"steps": None, "epochs": 1}, "too few to train each fragment"),
+        (diloco(local_steps=16, fragments=2) | {"steps": None, "epochs": 1, "schedule.step_every": 1}, "too few to train each fragment"),
     ],
 )
 def test_building_refuses_what_depends_on_the_model_or_the_data(conf, message, tmp_path):

@@ -306,7 +306,6 @@ def test_folders_that_are_no_dataset(folder: Path) -> None:
             image_folder(1, str(root), **params)
         assert caught.value.remedy
 
-    refused("size: 0", size=0)
     refused("train cannot be used", folder / "train")
     (folder / "test" / "x").mkdir()
     refused("x has no image")

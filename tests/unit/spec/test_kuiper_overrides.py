@@ -70,7 +70,7 @@ def test_an_override_does_not_change_whose_defaults_apply():
 
 def test_epochs_are_ours_for_an_algorithm_without_rounds():
     file = {key.replace("total_worker", "num_workers"): value for key, value in FILE.items()}
-    [conf] = confs(file, overrides=["algorithm=parameter_server", "rounds=null", "epochs=2", "selector=null"])
+    [conf] = confs(file, overrides=["algorithm=parameter_server", "rounds=null", "epochs=2", "selector=null", "schedule.step_every=1"])
     assert (conf["rounds"], conf["epochs"]) == (None, 2)
 
 
