@@ -100,8 +100,8 @@ def plan(
     earlier = ledger.of_names([one.job_name for one in spec.each()], Project.of_spec(spec))
     unfinished = [run for run in earlier if run.final is None]
     made, built = [], dict[str, dict[str, Any]]()
-    jobs, experiments = draft_jobs(spec, configs, prepared_hosts), experiments_of(spec.each())
-    for one, config, job, experiment in zip(spec.each(), configs, jobs, experiments, strict=True):
+    drafts, experiments = draft_jobs(spec, configs, prepared_hosts), experiments_of(spec.each())
+    for one, config, job, experiment in zip(spec.each(), configs, drafts, experiments, strict=True):
         made.append({
             "job_name": job.job_name, "run_dir": str(job.run_dir), "mode": job.mode,
             "position": job.position, "at_once": job.at_once,
