@@ -117,7 +117,7 @@ class Privacy:
             return _Checkout(set(), set())
         visible = set(tags)
         if self._folder.is_relative_to(top) and not any(path.is_relative_to(self._folder) for path in visible):
-            visible.add(self._folder)  # Git ignores the whole project, which says nothing about single files.
+            visible.update(_list_without_repository(self._folder))  # Git ignores the project: its own rules decide.
         unwatched = frozenset(path for path, tag in tags.items() if tag == "S" or tag.islower())
         return _Checkout({path for path, tag in tags.items() if tag != "?"}, visible, unwatched)
 

@@ -310,8 +310,9 @@ def _refuse_missing(project: ProjectFiles, spec: Spec, private: Mapping[Path, st
     needed = search.of(_settings(spec) if spec.is_script else "", spec.allow)
     if settings := [path for path in private if path.suffix in (".yaml", ".yml")]:  # Hydra's `defaults` name them.
         text = "\n".join((project.root / name).read_text(errors="replace") for name in project.named_by(spec))
-        chosen = re.findall(r"(?m)^\s*- (?:optional |override )*\S*?([\w-]+): *([\w-]+)", text)
-        needed |= {path for path in settings if (path.parent.name, path.stem) in chosen}
+        for entry in re.findall(r"(?m)^\s*- ([^#\n]*)", text):
+            words = set(re.findall(r"[\w$-]+", entry))  # An interpolation may choose any file of its group.
+            needed |= {path for path in settings if path.parent.name in words and words & {path.stem, "$"}}
     missing = sorted(path for path in needed & private.keys() if not (path.name.endswith(DOCUMENTS) or _is_spec(path)))
     if missing:
         reasons = first_few([f"{_from_spec(path, spec)} ({private[path]})" for path in missing])

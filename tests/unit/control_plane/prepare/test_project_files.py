@@ -79,6 +79,8 @@ def test_what_git_ignores(tmp_path: Path) -> None:
     assert code_of(folder, ["mine.", "own.deep."]) == {"mine.py", "own/deep.py", "kept.py"}
     (tmp_path / ".gitignore").write_text("job/\n")
     assert code_of(folder, ["mine."]) == {"mine.py", "scratch.py", "own/deep.py", "kept.py"}
+    (folder / ".gitignore").write_text("scratch.py\n")
+    assert code_of(folder, ["mine."]) == {"mine.py", "own/deep.py", "kept.py"}
     (tmp_path / ".gitignore").write_text("")
     git(fill(folder / "library", {"inner.py": ""}))
     (folder / "linked").symlink_to(fill(tmp_path / "far", {"away.py": ""}))
@@ -195,13 +197,17 @@ def test_ignore_takes_no_wildcard_and_not_the_project_itself(tmp_path, entry):
     assert [problem.key for problem in caught.value.problems] == ["ignore"]
 
 
-@pytest.mark.parametrize("option", ["default", "null"])
-def test_a_private_config_that_hydra_would_choose_is_refused_for_other_hosts(tmp_path, option):
+@pytest.mark.parametrize("entry, is_chosen", [
+    ("optional local: default", True), ("optional local@_global_: default", True), ('local: "default"', True),
+    ("local: [default]", True), ("local: ${machine}", True), ("local/default", True),
+    ("optional local: null  # or default", False), ("local: other", False), ("model: default", False),
+])
+def test_a_private_config_that_hydra_would_choose_is_refused_for_other_hosts(tmp_path, entry, is_chosen):
     git(tmp_path)
-    configs = {"configs/train.yaml": f"defaults:\n  - _self_\n  - optional local: {option}", "configs/local/default.yaml": "bonus: 5"}
+    configs = {"configs/train.yaml": f"defaults:\n  - _self_\n  - {entry}", "configs/local/default.yaml": "bonus: 5"}
     fill(tmp_path, configs | {".gitignore": "configs/local/"})
     spec = load(project(tmp_path, "hydra.main(config_path='configs', config_name='train')", ps_ip="node1"))
-    if option == "null":
+    if not is_chosen:
         assert "configs/local/default.yaml" not in projects.project_of(spec).sizes
     else:
         with pytest.raises(SpecError, match=r"configs/local/default.yaml \(git ignores it"):
