@@ -306,7 +306,8 @@ def merged(
     others = {}
     for key, value in settings.items():
         name = choice_of(new, key, names)
-        is_whole = not value or "." in key or key in (*whole, *REPLACED, "tracker", "script")
+        is_scalar = "." in key and not isinstance(value, dict)
+        is_whole = not value or is_scalar or key.partition(".")[0] in (*whole, *REPLACED, "tracker", "script")
         if is_whole or name != choice_of(old, key, names) or (key in names and not name):
             others[key] = new.children["job_conf"].children.pop(key).plain({})
     return laid(merge(old, new, names).plain({})["job_conf"], others, folder)

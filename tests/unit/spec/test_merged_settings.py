@@ -75,3 +75,13 @@ def test_a_file_takes_nothing_from_the_file_that_it_replaces(study):
 def test_a_stored_study_keeps_the_settings_that_it_ran_with():
     stored = replace(spec(NOISE, {"methods": {"A": {"label_noise": {"rate": 0.9}}}}), is_of_stored_run=True)
     assert confs(stored) == confs(spec({"label_noise": {"rate": 0.9}}))
+
+
+@pytest.mark.parametrize("base", [
+    {"model": {"_target_": "torch.nn.Identity", "opts": {"width": 64, "p": 0.1}}},
+    {"model": {"_target_": "torch.nn.Identity"}, "model.opts": {"width": 64, "p": 0.1}},
+    {"model": {"_target_": "torch.nn.Identity"}, "model.opts.width": 64, "model.opts.p": 0.1},
+])
+def test_a_mapping_under_a_dotted_key_is_merged(base):
+    jobs = confs(spec(base, {"methods": {"A": {}, "B": {"model.opts": {"p": 0.2}}}}))
+    assert [job["model"]["opts"] for job in jobs] == [{"width": 64, "p": 0.1}, {"width": 64, "p": 0.2}]
