@@ -172,8 +172,8 @@ def _is_of_training(title: str, titles: Sequence[str]) -> bool:
     others = {_metric(other) for other in titles if _names_samples(other)}
     if _names_samples(title) or TRAINING + metric in others:
         return False
-    has_validation = any(other.startswith(VALIDATION) for other in others)
-    return metric in others or VALIDATION + metric in others or (has_validation and metric in (*_ACCURACIES, "loss"))
+    like_keras = {each for each in (TRAINING, VALIDATION) for other in others if other.startswith(each)} == {VALIDATION}
+    return metric in others or VALIDATION + metric in others or (like_keras and metric in (*_ACCURACIES, "loss"))
 
 
 def _names_samples(title: str) -> bool:

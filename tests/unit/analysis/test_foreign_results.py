@@ -254,6 +254,7 @@ def test_the_bare_columns_of_a_keras_log_are_training_scores(tmp_path):
     ("Loss,acc,Valid/Loss", "training_loss training_top_1 validation_loss"),
     ("acc,val_acc,train_acc", "top_1 validation_top_1 training_top_1"),
     ("f1,val_f1,test_acc", "training_f1 validation_f1 top_1"),
+    ("train_loss,valid_loss,accuracy", "training_loss validation_loss top_1"),
     ("loss,accuracy", "loss top_1"),
 ])
 def test_a_column_without_samples_is_read_by_the_columns_beside_it(tmp_path, header, metrics):
