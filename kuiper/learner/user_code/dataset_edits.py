@@ -66,13 +66,13 @@ def _may_store(kind: type) -> bool:
     """Return True if reading a sample runs a method that assigns an attribute or an item."""
     names = ["__getitem__", "__getitems__"]
     for name in names:  # It grows by the names that these methods use.
-        member = getattr(kind, name, None)
-        if isinstance(member, property | cached_property) or hasattr(member, "__wrapped__"):
-            return True
-        if code := getattr(member, "__code__", None):
-            if any(each.opname in ("STORE_ATTR", "STORE_SUBSCR") for each in dis.get_instructions(code)):
+        for member in (getattr(base, name, None) for base in kind.__mro__):  # `super()` reaches overridden ones.
+            if isinstance(member, property | cached_property) or hasattr(member, "__wrapped__"):
                 return True
-            names += set(code.co_names).difference(names)
+            if code := getattr(member, "__code__", None):
+                if any(each.opname in ("STORE_ATTR", "STORE_SUBSCR") for each in dis.get_instructions(code)):
+                    return True
+                names += set(code.co_names).difference(names)
     return False
 
 

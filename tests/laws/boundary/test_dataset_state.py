@@ -29,8 +29,13 @@ class Caching(Samples):
         return self.data[index]
 
 
-def data(caches):
-    return (Caching if caches else Samples)(), Samples()
+class Inheriting(Caching):
+    def __getitem__(self, index):
+        return super().__getitem__(index)
+
+
+def data(kind):
+    return globals()[kind](), Samples()
 
 
 def update(model, batches, optimizer, local_data, counts):
@@ -42,18 +47,18 @@ def update(model, batches, optimizer, local_data, counts):
         local_data.dataset.visits[local_data.indices] += 1
 
 
-def run(folder, caches, counts):
+def run(folder, kind, counts):
     conf = {"algorithm": "fedavg", "num_workers": 2, "rounds": 2, "model": "softmax", "task": "classification", "batch_size": 8,
-            "dataset": {"_target_": f"{__name__}.data", "caches": caches}, "local_update": {"_target_": f"{__name__}.update", "counts": counts}}
+            "dataset": {"_target_": f"{__name__}.data", "kind": kind}, "local_update": {"_target_": f"{__name__}.update", "counts": counts}}
     with ungrouped():
         return simulate(folder, conf, allow=[__name__])
 
 
 def test_state_in_an_array_of_the_dataset_stops_the_job(tmp_path):
     with pytest.raises(JobFailed, match="changes `visits`"):
-        run(tmp_path, caches=False, counts=True)
+        run(tmp_path, "Samples", counts=True)
 
 
-@pytest.mark.parametrize("caches", [False, True])
-def test_reading_may_fill_a_cache(caches, tmp_path):
-    assert events(run(tmp_path, caches, counts=False), "evaluation")[-1]["step"] == 2
+@pytest.mark.parametrize("kind", ["Samples", "Caching", "Inheriting"])
+def test_reading_may_fill_a_cache(kind, tmp_path):
+    assert events(run(tmp_path, kind, counts=False), "evaluation")[-1]["step"] == 2
