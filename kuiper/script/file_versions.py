@@ -68,16 +68,18 @@ class FileVersions:
         self.setting = "\n".join([str(self._log), self._run, *scope]) if self._listed or self._untracked else ""
 
     def update(self) -> None:
-        """Log the new versions of shared files from time to time. Not every program writes with Python's `open`."""
+        """Log new shared files and read checkpoints from time to time. Not every program uses Python's `open`."""
         if (began := time.monotonic()) < self._due:
             return
         try:
             files = [file for path in self._listed for file in input_files(path, "", began + _SECONDS)]
         except Late:
             self._listed, files = [], []
-        for file in (file for file in files if file.status.st_mtime < time.time() - _AT_REST):
+        paths = [file.path for file in files if file.status.st_mtime < time.time() - _AT_REST]
+        read = (self._untracked and self._work.files_read()) or {}
+        for path in (*paths, *(path for path, copy in self._untracked.items() if copy in read)):
             with suppress(OSError):
-                self._observer.note_read(file.path)
+                self._observer.note_read(path)
         self._due = began + (time.monotonic() - began) / _SHARE
 
     def failure(self) -> JobFailed | None:

@@ -22,6 +22,7 @@ CRASHED = b"\x1b[?9473l"
 PATIENCE = 60.0
 """The seconds for which a job waits until another has written a shared file."""
 _COMPARED, _MOST_READS = 64 << 20, 2000
+_INSTALLED = {"site-packages", "dist-packages"}
 
 
 def import_from_copy(original: str, copy: str) -> None:
@@ -71,7 +72,7 @@ def log_imports(log: str, copy: str) -> None:
             initialize(self, *args, **kwargs)
             path = vars(self)["path"]
             try:
-                if "-packages/" not in str(path) and not os.path.realpath(path).startswith(known):
+                if _INSTALLED.isdisjoint(str(path).split("/")) and not os.path.realpath(path).startswith(known):
                     with open(log, "ab") as file:
                         file.write(os.fsencode("%r %s\n" % (os.path.getmtime(path), os.path.realpath(path))))
             except (OSError, TypeError):  # The script's own import must not fail here.

@@ -125,6 +125,21 @@ def test_a_checkpoint_of_a_run_by_hand_fails_the_job_until_it_is_ignored(tmp_pat
     assert curve(job) == {1: 10, 2: 20, 3: 30}
 
 
+def test_a_checkpoint_that_is_read_without_open_is_noticed(tmp_path, monkeypatch):
+    source = """
+        import glob, os, time
+        done = int(os.read(os.open("model.safetensors", os.O_RDONLY), 9))
+        while not any("model.safetensors" in open(log).read() for log in glob.glob(os.environ["LOG"])):
+            time.sleep(0.02)
+        os.system(f"echo {done + 10} > model.safetensors")
+        print("Round 1 acc", done + 10)
+    """
+    monkeypatch.setenv("LOG", str(tmp_path / "logs/.file-versions-*"))
+    write_files(tmp_path, {"model.safetensors": "30"})
+    [job] = submitted(project(tmp_path, source, SCRIPT, study={"grid": {"seed": [1]}}), code=100)
+    assert "ignore: [model.safetensors]" in job["reason"]
+
+
 @pytest.mark.parametrize(("name", "is_replaced"), [("pretrained.pt", True), ("results.json", False)])
 def test_open_is_replaced_only_where_needed_and_behaves_like_the_built_in(tmp_path, name, is_replaced):
     source = """

@@ -243,7 +243,7 @@ def test_evaluate_gets_the_clients_id_and_state_and_a_fresh_message(run, name, e
     ({"server_update": fn("faulty_server", fault="object")}, "server_update: state['head'] is a Linear"),
     ({"server_message": fn("counting_message")}, "it changed `state`"),
     (METHOD | {"aggregator": "centered_clipping", "f": 1}, "keeps state"),
-    (METHOD | {"aggregator": "rlr", "f": 1}, "only to changes"),
+    (METHOD | {"aggregator": {"rlr": {"threshold": 2}}, "f": 1}, "only to changes"),
     ({"local_update": fn("constant_upload"), "local_dp": "gaussian"}, "not the `upload`"),
     ({"local_update": fn("constant_upload"), "algorithm": {"diloco": {"local_steps": 2}}, "rounds": None, "steps": 2}, "takes `upload`, and algorithm diloco"),
 ])

@@ -122,7 +122,7 @@ def test_the_study_is_written_as_yaml_once_for_all_its_jobs(spec, monkeypatch):
     study, dumped, dump = spec({"s": "${seed}"}, grid={"seed": [9101, 9102, 9103]}), [], source.dump
     monkeypatch.setattr(source, "dump", lambda data: dumped.append(data) or dump(data))
     assert len(plan(study, True)) == 6
-    assert sum("study" in data for data in dumped) == 1
+    assert sum("study" in data for data in dumped) == 2  # for the scripts, and for the training jobs
 
 
 def test_a_study_of_both_kinds_must_be_simulated(spec):

@@ -132,6 +132,7 @@ LIBRARY = {"lablib/__init__.py": "import pathlib, labtools\nX = labtools.X + int
            "lablib/x.json": "10", "labtools.py": "X = 1", "unrelated.py": "X = 1"}
 ROUTES = {
     "an editable library": ("../lib", "pth", ".venv/bin/python main.py"),
+    "an editable library in a folder of packages": ("../my-packages/lib", "pth", ".venv/bin/python main.py"),
     "an editable library with a flat layout, and a new PYTHONPATH": ("../lib", "finder", "PYTHONPATH=. .venv/bin/python main.py"),
     "a library on PYTHONPATH": ("../lib", "variable", "python main.py"),
     "a library on a new PYTHONPATH": ("../lib", "", "export PYTHONPATH=LIBRARY\npython main.py"),
