@@ -23,6 +23,8 @@ PATIENCE = 3.0
 """Seconds for which a stop waits in any case, if a step may end that soon."""
 _OVERDUE = 3
 """A stop gives up on a step that has taken so many times as long as any before it."""
+_DEFAULT_PERIODS = 3
+"""The default grace periods for which `stop` waits rather than lose finished steps."""
 _LONGEST_WRITE = 600.0
 """Seconds beyond the default grace period for which rank 0 waits for the write of another process."""
 _EXIT_SECONDS, _POLL = 2.0, 0.05
@@ -84,9 +86,15 @@ class Stopping:
     def _time_allowed(self) -> tuple[float, bool]:
         """Return the seconds for reaching a checkpoint, and True if they include its write."""
         grace, is_firm = grace_of(str(self._timer.folder))
+        if not is_firm:
+            return grace * (_DEFAULT_PERIODS if self._is_from_stop() else 1), False
         with self._timer.lock:
             reserve = min(grace / 2, _EXIT_SECONDS + self._timer.policy.cost)  # for the model and the trackers
-        return grace - reserve if is_firm else grace, is_firm
+        return grace - reserve, True
+
+    def _is_from_stop(self) -> bool:
+        """Return False if a time limit, a scheduler or a shutdown has sent the signal."""
+        return "grace" in (files.read(str(self._timer.folder), "stop") or {})
 
     def _decide(self) -> bool:
         """On rank 0, choose what to wait for. Return False if no checkpoint can be reached."""
@@ -105,8 +113,7 @@ class Stopping:
                 return False
             timer.publish({"waits": f"its {self._unit} to end, in about {max(seconds, 1):.0f} s, and for a checkpoint"})
         # A scheduler or a shutdown may leave less time than the grace period, and a busy disk may outlast a firm one.
-        may_be_killed = is_firm or "grace" not in (files.read(str(timer.folder), "stop") or {})
-        if may_be_killed and max(seconds, timer.policy.latest_seconds) > PATIENCE:
+        if (is_firm or not self._is_from_stop()) and max(seconds, timer.policy.latest_seconds) > PATIENCE:
             self._save_model()
         return True
 

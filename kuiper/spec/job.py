@@ -43,7 +43,7 @@ class Limits:
 
     duration: Seconds | None = declare("stop the run after this time", above=0, identity=False)
     grace: Seconds = declare(
-        "time between asking a process to end and killing it; unless it is set, a write in progress may take longer",
+        "time between asking a process to end and killing it; unless it is set, saving finished rounds may take longer",
         default=30.0,
         low=0,
         identity=False,

@@ -8,7 +8,7 @@ from kuiper.identity.code_digest import digest_of
 
 RELEASES = {
     "0.11.0": "659f881caec0e655d18e",
-    "0.12.0": "2bc399502bb2f2d8a99b",
+    "0.12.0": "913e774e9482aa0348ed",
 }
 """The `package_digest` of each release."""
 VERSION_FILE = "kuiper/__init__.py"

@@ -11,6 +11,9 @@ from safetensors.torch import load_file
 
 import kuiper
 from kuiper.agent.files import read
+from kuiper.agent.grace import DefaultGrace
+from kuiper.cluster.runs import ledger
+from kuiper.cluster.runs.stop import stop_all
 from kuiper.errors import RecordError
 from kuiper.learner import saved
 from kuiper.results.caveats import CaveatWarning
@@ -62,6 +65,17 @@ def test_a_stop_waits_for_a_round_and_saves_a_model_that_was_never_evaluated(pro
     assert "waits for its round" in stopped.result() and "from round 2" in stopped.result()
     expected = simulate(tmp_path / "alone", SMALL | {"schedule": "constant", "rounds": 2}) / "ps" / "model.safetensors"
     torch.testing.assert_close(load_file(ps / "model.safetensors"), load_file(expected), rtol=0, atol=0)
+
+
+@pytest.mark.parametrize("processes", [0, 1])
+def test_a_stop_outlasts_the_default_grace_period_rather_than_lose_rounds(processes, tmp_path):
+    ps = in_second_round(tmp_path, SMALL | {"rounds": 10**6}, processes)
+    with ThreadPoolExecutor(1) as pool:
+        stopped = pool.submit(stop_all, ledger.find("job"), DefaultGrace(6))
+        wait_for((ps / "stop").exists)
+        wait_for(lambda: stopped.done() or read(ps / "heartbeat")["time"] > (ps / "stop").stat().st_mtime + 7)
+        (tmp_path / "gate").unlink()
+    assert "from round 2" in succeed("status", "job")
 
 
 @pytest.mark.parametrize(("family", "processes", "interval", "keys"), [
