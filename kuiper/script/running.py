@@ -14,6 +14,7 @@ from pathlib import Path
 
 from kuiper.errors import Cause, JobFailed
 from kuiper.script.sources import BLOCK
+from kuiper.work.startup.sitecustomize import CRASHED
 
 _TAIL_BYTES = 1 << 13
 _PAUSE = 0.005
@@ -78,7 +79,7 @@ class RunningScript:
         self._is_busy = not 0 < len(data) < _BUSY_BYTES
         self.tail = (self.tail + data[-_TAIL_BYTES:])[-_TAIL_BYTES:]
         with suppress(OSError):  # A full disk is reported with a file that matters.
-            os.write(1, data)
+            os.write(1, data.replace(CRASHED, b""))
         return data
 
     @property

@@ -8,7 +8,7 @@ from kuiper.identity.code_digest import digest_of
 
 RELEASES = {
     "0.11.0": "659f881caec0e655d18e",
-    "0.12.0": "913e774e9482aa0348ed",
+    "0.12.0": "c475508d362fffb3709a",
 }
 """The `package_digest` of each release."""
 VERSION_FILE = "kuiper/__init__.py"

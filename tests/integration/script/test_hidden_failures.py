@@ -101,6 +101,7 @@ def test_only_a_seed_that_a_crash_has_cut_short_is_left_out(tmp_path, method, cr
     source = CRASHES.replace("METHOD", repr(method)).replace("CRASH", crash)
     jobs = submitted(project(tmp_path, source, SCRIPT | {"command": "bash run.sh"}, study={"grid": {"seed": [20, 40, 80]}}))
     assert not any(job["caveats"] for job in jobs)
+    assert "\x1b" not in output("logs", jobs[-1]["run_id"])
     shown = output("report", "job", "--table")
     assert "37.00" in shown and "1 of 3 failed" in shown and "round 2 of 10" in shown  # The mean of 24 and 50.
 
