@@ -41,7 +41,7 @@ def test_small_clients_take_the_steps_of_a_data_loader(tmp_path):
     run = Simulation(tmp_path, fedavg(local_epochs=5) | {"batch_size": 24})
     assert run.samples.min() < 19 and run.samples.max() > 24
     steps = [5 * len(DataLoader(range(int(n)), 24)) if n < 24 else math.ceil(5 * n / 24) for n in run.samples]
-    updates = [train(run, run.start, client, 1, count)[0] for client, count in enumerate(steps)]
+    updates = [train(run, run.start, client, 1, count) for client, count in enumerate(steps)]
     np.testing.assert_allclose(run.evaluated[-1], run.start + np.average(updates, 0, run.samples), atol=1e-5)
 
 

@@ -84,7 +84,7 @@ def test_rounds_follow_the_reference(tmp_path: Path, algorithm: str, attack: str
         assert line["clients"] == [i for i in cohorts[-1] if i != liar or attack != "crash"]
         total = noise * clip * ndtri(uniforms("central dp noise", t, len(x)))
         for i in cohorts[-1]:
-            update = train(run, x, i, t, STEPS, lambda y, x=x: mu * (y - x))[0]
+            update = train(run, x, i, t, STEPS, lambda y, x=x: mu * (y - x))
             norms.append(np.linalg.norm(update))
             total += update * min(1, clip / norms[-1]) * (1 if i != liar else -1 if attack == "sign_flip" else 0)
         velocity = 0.5 * velocity + total / 2
