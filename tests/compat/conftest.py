@@ -39,8 +39,9 @@ def command(home: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureF
         out, call.stderr = capsys.readouterr()
         if "--from-step" in line and line.startswith("run ") and end.value.code == 100:
             replays = json.loads(out)  # Only another processor may round differently from the one that made the record.
-            fails = all(may_round_differently(each["caveats"]) for each in replays)
-            assert all(score["difference"] < 1e-5 for each in replays for score in each["largest"].values())
+            corrected = {"clock"} if all("corrected the work that the virtual clock" in str(each["caveats"]) for each in replays) else set()
+            fails = bool(corrected) or all(may_round_differently(each["caveats"]) for each in replays)
+            assert {key for each in replays for key, score in each["largest"].items() if score["difference"] >= 1e-5} == corrected
         assert bool(end.value.code) == fails, (line, out, call.stderr)
         return json.JSONDecoder().raw_decode(out)[0]
 

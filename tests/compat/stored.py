@@ -19,7 +19,6 @@ FORMER_HOST = "former-host.invalid"
 """The host that the moved run has left. `clean` would try to reach it, so tests only use `clean --dry-run`."""
 RUN_ID = re.compile(rb"\d{8}(-\d{6}-[0-9a-f]{4})")
 QUERIES = {
-    "0.1.0": ["rules", "attacks"],  # the answers of its other commands are superseded by those of 0.2.0
     "0.2.0": [
         "check specs/finished.yml", "check nothing.yml", "plan specs/finished.yml", "plan specs/study.yml", "list --all",
         "status finished", "status study", "status nothing", "logs finished", "wait finished", "stop finished",
@@ -28,7 +27,7 @@ QUERIES = {
         "choices aggregator", "topology ring", "doctor specs/gossip.yml",
     ],
 }
-"""Commands whose `--json` answers are pinned."""
+"""Commands whose `--json` answers are pinned. Those of 0.1.0 are superseded by those of 0.2.0."""
 QUERIES["0.3.0"] = [*QUERIES["0.2.0"], "check specs/personalised.yml --build", "status personalised", "show table"]
 QUERIES["0.4.0"] = [
     *QUERIES["0.2.0"], "check specs/local_update.yml --build", "check specs/search.yml", "plan specs/search.yml",

@@ -44,9 +44,8 @@ def test_runs_and_studies_are_found_by_name_with_their_results(version: str, com
         assert command(line)
 
 
-@pytest.mark.parametrize(("version", "asks_hosts"), [
-    *((version, False) for version in VERSIONS),
-    *((version, True) for version in VERSIONS[1:])])
+@pytest.mark.parametrize("version", QUERIES)
+@pytest.mark.parametrize("asks_hosts", [False, True])
 def test_json_answers_keep_their_keys(version: str, asks_hosts: bool, command: Any, monkeypatch: Any) -> None:
     monkeypatch.setattr("sys.executable", str(fork_server.python()))  # for the processes of `check --build` and `plan`
     lines = [line for line in QUERIES[version] if line.startswith("doctor") == asks_hosts]

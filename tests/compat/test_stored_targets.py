@@ -40,8 +40,9 @@ def test_a_stored_choice_equals_todays():
 
 
 @pytest.mark.parametrize("version", ["0.11.0"])
-def test_a_run_with_a_moved_target_is_grouped_and_reused(home):
+def test_a_run_with_a_moved_target_is_grouped_and_reused(home, monkeypatch):
     """Only the configuration matters here, so one finished run stands for a run with each target."""
+    monkeypatch.delenv("KUIPER_DATA", raising=False)  # That run has no record of the files of other datasets.
     ledger.register(home / "logs")
     [job], [(spec, config)] = ledger.find("default_alie"), composed(load(home / "specs/finished.yml"))
     moved = [target for target in TARGETS if current_target(target) != target]
