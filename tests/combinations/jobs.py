@@ -202,6 +202,8 @@ def _with_sizes(job: Job) -> Job:
     conf["algorithm"] = {name: parameters}
     if not job.has("steps", "epochs", "rounds"):
         conf |= {"rounds": ROUNDS} if declared.get("_unit_") == "round" else {"steps": 2 if job.has(*LARGE) else STEPS}
+    if job.has("schedule=multistep", "schedule=step"):
+        conf["schedule"] = {name: given | _unit_of_schedule(job) for name, given in conf["schedule"].items()}
     if declared.get("_personal_") or job.has("scores=client_models"):
         conf.setdefault("client_holdout", 0.25)
     if job.has("client_test=matched") and not job.has("client_holdout"):
@@ -229,6 +231,11 @@ def _with_sizes(job: Job) -> Job:
     return job
 
 
+def _unit_of_schedule(job: Job) -> dict[str, int]:
+    """Return the parameter for which `check` asks in a job of epochs."""
+    return {"step_every": 1} if job.has("epochs") else {}
+
+
 def _derived(job: Job, key: str, name: str) -> Job:
     conf = job.conf
     match key:
@@ -245,7 +252,7 @@ def _derived(job: Job, key: str, name: str) -> Job:
         case "model":
             return job
         case "schedule":
-            return job.changed(schedule={"_target_": "torch.optim.lr_scheduler.StepLR", "step_size": 2, "gamma": 0.5})
+            return job.changed(schedule={"_target_": "torch.optim.lr_scheduler.StepLR", "step_size": 2, "gamma": 0.5} | _unit_of_schedule(job))
     return with_own(job, key, name)
 
 
