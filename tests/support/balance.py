@@ -52,7 +52,8 @@ def submitted(folder: Path, hosts: dict[str, PreparedHost]) -> list[Job]:
             [PlacedProcess("ps", host.address.host)], [HostRun(host.address, host.run_dir(run_dir))], "study", number, at_once=1,
         ))  # fmt: skip
     configs: list[dict[str, Any]] = [
-        {"job": {"mode": "simulate", "allow": []}, "conf": {"ports": None}, "processes": [job.processes[0].record()]} for job in jobs
+        {"job": {"job_name": job.job_name, "mode": "simulate", "allow": []}, "conf": {"ports": None}, "processes": [job.processes[0].record()]}
+        for job in jobs
     ]
     series = {job.processes[0].host: f"{job.host_runs[0].run_dir}/series.json" for job in reversed(jobs)}
 
