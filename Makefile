@@ -20,7 +20,8 @@
 #
 # ROTATE=1 restricts a target to the part that CI runs. SELECTION=WORD chooses that part.
 
-PYTHON ?= python3
+# Some libraries have no wheels yet for a newer Python than that of .python-version.
+PYTHON ?= $(or $(shell command -v python$$(cat .python-version)),python3)
 BIN := .venv/bin
 PACKAGE := setup.cfg setup.py pyproject.toml constraints.txt
 # Options for pip install, such as --no-compile.
@@ -55,8 +56,8 @@ install: .venv/installed
 
 # Create the environment $(1), with pip options $(2). torch comes first: another package could pull in a different build.
 define environment
-@$(PYTHON) -c 'import sys; sys.exit(sys.version_info < (3, 11))' \
-  || { echo "kuiper needs Python 3.11 or newer; choose one: make PYTHON=/path/to/python3 $(MAKECMDGOALS)"; exit 1; }
+@$(PYTHON) -c 'import sys; sys.exit(sys.version_info < (3, 14))' \
+  || { echo "kuiper needs Python 3.14 or newer; choose one: make PYTHON=/path/to/python3 $(MAKECMDGOALS)"; exit 1; }
 @$(PYTHON) -c 'import ensurepip, venv' 2>/dev/null \
   || { echo "$(PYTHON) cannot create a virtual environment; on Debian and Ubuntu, install python3-venv:"; \
        $(PYTHON) -c 'import sys; print("sudo apt install python3.%d-venv" % sys.version_info[1])'; exit 1; }

@@ -1,7 +1,5 @@
 """The list of public Python names. docs/api.md and the pins of a new release (tests/compat) are both made from it."""
 
-from __future__ import annotations
-
 import importlib
 import inspect
 import pkgutil

@@ -1,7 +1,5 @@
 """The table of which algorithm accepts which feature. Each cell is the answer of `check` to a small spec."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from contextlib import chdir
 from pathlib import Path

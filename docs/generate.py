@@ -6,8 +6,6 @@ The keys of job_conf get one table per entry of `TOPICS`.
 The JSON Schema for editors, kuiper/spec/schema.json, is written too.
 """
 
-from __future__ import annotations
-
 import re
 from collections import Counter
 from collections.abc import Iterable, Mapping, Sequence

@@ -4,8 +4,6 @@ Pages link to each other by their repository paths. The site also includes some 
 links need new targets. API directives are written as comments, which plain Markdown viewers hide.
 """
 
-from __future__ import annotations
-
 import os
 import re
 from pathlib import Path

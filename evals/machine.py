@@ -1,7 +1,5 @@
 """The versions and the hardware that a benchmark records with its results."""
 
-from __future__ import annotations
-
 from importlib.metadata import version
 
 from kuiper.identity.environment import environment

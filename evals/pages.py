@@ -1,7 +1,5 @@
 """Write a benchmark's result into the page that describes it."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 ROOT = Path(__file__).parents[1]

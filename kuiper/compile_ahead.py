@@ -4,8 +4,6 @@ What is not there yet is compiled at its first call; both happen once a machine,
 networks are compiled for each number of rows, half a second each: those for other numbers than here follow when needed.
 """
 
-from __future__ import annotations
-
 import compileall
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """The errors of kuiper: each class has an exit code, and each message has a remedy."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from enum import StrEnum
 from typing import Self

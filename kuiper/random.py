@@ -5,8 +5,6 @@ whatever other nodes drew before it. The mixer is SplitMix64's finaliser (Steele
 Flood 2014), applied once per counter and vectorised over nodes.
 """
 
-from __future__ import annotations
-
 import zlib
 
 import numpy as np

@@ -4,8 +4,6 @@ The table gives the names that a spec and a library call accept, the bounds on n
 anything starts, and the output of `manager.py choices`.
 """
 
-from __future__ import annotations
-
 import difflib
 import importlib
 import math

@@ -5,8 +5,6 @@ while it still loads. With `ended` it only tells the server, on another host, th
 that rank has failed for good (see agent/supervisor.py).
 """
 
-from __future__ import annotations
-
 import json
 import os
 import signal

@@ -1,7 +1,5 @@
 """Imports and first steps that simulations share: they are forked from a process that has done them."""
 
-from __future__ import annotations
-
 import copy
 import io
 import os

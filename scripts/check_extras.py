@@ -4,8 +4,6 @@ Run it in an environment that has kuiper's requirements and none of its extras. 
 a user, without constraints, and installs nothing.
 """
 
-from __future__ import annotations
-
 import json
 import subprocess
 import sys

@@ -12,8 +12,6 @@ Only torch and torchvision come from these. Their dependencies are left to the i
 `--check` changes nothing, and exits with 1 if the build or the choice has to change. Other arguments go to pip.
 """
 
-from __future__ import annotations
-
 import os
 import platform
 import re

@@ -3,8 +3,6 @@
 torch and torchvision keep their pins from constraints.txt, because another release can cost gigabytes of downloads.
 """
 
-from __future__ import annotations
-
 import re
 import sys
 from configparser import ConfigParser

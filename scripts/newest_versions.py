@@ -1,7 +1,5 @@
 """Print the requirements in setup.cfg without their upper bounds: newest_versions.py EXTRA,EXTRA."""
 
-from __future__ import annotations
-
 import sys
 
 from install_torch import PINNED

@@ -6,8 +6,6 @@ Of CUDA's rounding, TF32 in matrix products and truncating division are emulated
 gradients nondeterministic. Its kernels and random numbers are not emulated, and all streams run at once.
 """
 
-from __future__ import annotations
-
 import importlib
 import random
 import threading

@@ -6,8 +6,6 @@ of jobs are affected too. Only psutil may still read /proc: its Linux backend st
     python -m tests.emulated_macos FOLDER    then: PATH=FOLDER/bin python manager.py ...
 """
 
-from __future__ import annotations
-
 import ctypes
 import errno
 import os

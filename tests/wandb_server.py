@@ -4,8 +4,6 @@ A run's history is a file of lines. The client sends each batch with the offset 
 sent twice is stored once. The server removes no duplicate steps: whatever a client appends is there to be counted.
 """
 
-from __future__ import annotations
-
 import base64
 import gzip
 import json

@@ -23,8 +23,7 @@ jobs:
           persist-credentials: false
       - uses: actions/setup-python@v6
         with:
-          # Libraries drop old versions of Python, so their newest releases need a recent one.
-          python-version: "3.14"
+          python-version-file: .python-version
       - name: Install sshd
         run: |
           sudo apt-get update -qq

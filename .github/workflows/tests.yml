@@ -1,4 +1,4 @@
-# The checks that need only Python and make, on the oldest and the newest supported Python. `.ci/run` has the others.
+# The checks that need only Python and make. `.ci/run` has the others.
 name: tests
 
 on:
@@ -15,14 +15,8 @@ concurrency:
 
 jobs:
   test:
-    name: Python ${{ matrix.python }}
     runs-on: ubuntu-24.04
     timeout-minutes: 45
-    strategy:
-      fail-fast: false
-      matrix:
-        # The newest is the last one for which every library in constraints.txt has a wheel.
-        python: ["3.11", "3.14"]
     env:
       # Fail if the CPU build is unavailable, instead of installing several GB of CUDA libraries.
       TORCH: cpu
@@ -33,7 +27,7 @@ jobs:
           persist-credentials: false
       - uses: actions/setup-python@v6
         with:
-          python-version: ${{ matrix.python }}
+          python-version-file: .python-version
           cache: pip
           cache-dependency-path: constraints.txt
       - id: install

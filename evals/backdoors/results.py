@@ -1,7 +1,5 @@
 """Draw the figure of the backdoor study from its records: `python -m evals.backdoors.results`."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import numpy as np

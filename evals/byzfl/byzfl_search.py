@@ -1,7 +1,5 @@
 """ByzFL's two optimised attacks. Its search tries only positive factors and has no upper limit, unlike kuiper's."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 from torch import Tensor

@@ -3,8 +3,6 @@
 `validation: 0.2` would leave as many samples, but scoring the held-out fifth takes longer than scoring the test set.
 """
 
-from __future__ import annotations
-
 import numpy as np
 
 from kuiper.data.partition import gamma_similarity

@@ -1,7 +1,5 @@
 """Generate the inputs of the memory benchmark. Existing ones are kept."""
 
-from __future__ import annotations
-
 import os
 from pathlib import Path
 

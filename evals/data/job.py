@@ -1,7 +1,5 @@
 """Run a simulation in a new process, and measure its memory (Linux only)."""
 
-from __future__ import annotations
-
 import json
 import os
 import re

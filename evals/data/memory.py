@@ -1,7 +1,5 @@
 """Private memory as datasets grow: `python -m evals.data.memory FOLDER`."""
 
-from __future__ import annotations
-
 import argparse
 import tempfile
 from pathlib import Path

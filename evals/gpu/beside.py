@@ -1,7 +1,5 @@
 """Time each rule beside its counterpart in ByzFL, on the same rows on the device."""
 
-from __future__ import annotations
-
 from functools import partial
 from importlib.util import find_spec
 

@@ -1,7 +1,5 @@
 """Rounds of federated averaging with 1,300 clients each, simulated on the device."""
 
-from __future__ import annotations
-
 import statistics
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """The hosts of the checks: those of a user's spec, or this machine. Jobs reach them through `submit`."""
 
-from __future__ import annotations
-
 import json
 import os
 import re
@@ -111,7 +109,7 @@ class Hosts:
         path.write_text(yaml.safe_dump({"job_name": name, **self._keys, **keys, "job_conf": job_conf}))
         try:
             done = self._manager("submit", str(path), "--follow", "--json")
-        except (subprocess.TimeoutExpired, TimeoutError, KeyboardInterrupt):  # the job outlives its submit
+        except subprocess.TimeoutExpired, TimeoutError, KeyboardInterrupt:  # the job outlives its submit
             self._manager("stop", name, seconds=STOP_SECONDS)
             raise
         answer = json.loads(done.stdout or "{}")

@@ -1,7 +1,5 @@
 """Short jobs on the hosts. Each must run on GPUs, and give the losses of a simulation on this machine's CPU."""
 
-from __future__ import annotations
-
 import json
 import re
 import statistics

@@ -1,7 +1,5 @@
 """Count the operators of a built-in local step and of a plain loop. Each launches at least one kernel on a GPU."""
 
-from __future__ import annotations
-
 from functools import partial
 from pathlib import Path
 from typing import Any

@@ -1,7 +1,5 @@
 """A model and a server step as a user writes them. Jobs take this file to their hosts."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import torch

@@ -1,7 +1,5 @@
 """A training step in plain PyTorch. Jobs take this file to their hosts, so it imports nothing from evals."""
 
-from __future__ import annotations
-
 import copy
 import json
 import time

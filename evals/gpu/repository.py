@@ -1,7 +1,5 @@
 """FedAvg as research repositories write it, and its port. No kuiper here."""
 
-from __future__ import annotations
-
 import copy
 from collections.abc import Iterable, Iterator, Sequence
 from typing import Any

@@ -1,7 +1,5 @@
 """Compare every rule, pre-aggregator and attack with its CPU value, and its time with that of a copy on the card."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator
 from functools import partial
 from typing import Any

@@ -3,8 +3,6 @@
 python -m evals.gpu.run [CONF.YML]
 """
 
-from __future__ import annotations
-
 import argparse
 import platform
 import signal

@@ -1,7 +1,5 @@
 """Repeat the self-check of a correct job, which the GPU's rounding must never refuse."""
 
-from __future__ import annotations
-
 from collections import Counter
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """What all parts of the study share: the device, its clock, the time that is left, and what failed."""
 
-from __future__ import annotations
-
 import gc
 import re
 import signal

@@ -5,8 +5,6 @@
 It writes stand_in.md beside this file. The counts are the same on every machine.
 """
 
-from __future__ import annotations
-
 import gc
 import os
 import shutil

@@ -1,7 +1,5 @@
 """A simulation of 25 workers on the device against one plain loop of the same total batch."""
 
-from __future__ import annotations
-
 import json
 import shutil
 import statistics

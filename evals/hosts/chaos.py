@@ -6,8 +6,6 @@ It needs root: the hosts are namespaces of this machine. Each result is compared
 what a stand-in for wandb has received. As in the tests, processes are forked from one that has imported PyTorch.
 """
 
-from __future__ import annotations
-
 import json
 import os
 import random

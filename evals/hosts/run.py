@@ -5,8 +5,6 @@
 Hosts are sshds on 127.0.0.2 and on, which share this machine's cores with the submitter; processes do nothing.
 """
 
-from __future__ import annotations
-
 import json
 import os
 import resource

@@ -5,8 +5,6 @@
 Simulates each job once, and writes the tables in README.md.
 """
 
-from __future__ import annotations
-
 import tempfile
 from collections.abc import Iterator
 from pathlib import Path

@@ -1,7 +1,5 @@
 """The CNN and the partition by few labels of NIID-Bench (Li, Diao, Chen & He 2022)."""
 
-from __future__ import annotations
-
 import numpy as np
 import torch
 from torch import nn

@@ -3,8 +3,6 @@
 python -m evals.privacy.plot
 """
 
-from __future__ import annotations
-
 from pathlib import Path
 
 from matplotlib.figure import Figure

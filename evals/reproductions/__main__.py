@@ -8,8 +8,6 @@ python -m evals.reproductions page               # write the tables of all pages
 To repeat a cell, delete its line and its run in logs/reproductions.
 """
 
-from __future__ import annotations
-
 import argparse
 import re
 import signal

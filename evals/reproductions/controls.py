@@ -1,7 +1,5 @@
 """The tables of the runs that look for the cause of a result: the authors' CTMA code, and repeated dropout masks."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Callable, Mapping
 from statistics import mean, stdev

@@ -1,7 +1,5 @@
 """The tables of `report --target --baseline` for the Oort study, from its recorded evaluations."""
 
-from __future__ import annotations
-
 import pickle
 import tempfile
 from collections.abc import Iterator, Mapping, Sequence

@@ -1,7 +1,5 @@
 """Repeats of each study's cheapest run, which show whether the recorded results hold with a later version of kuiper."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 from evals.reproductions.results import EVALS, Study

@@ -1,7 +1,5 @@
 """The summary lines of finished runs, kept in a .jsonl file beside each study."""
 
-from __future__ import annotations
-
 import json
 import math
 from collections.abc import Iterator, Mapping, Sequence

@@ -1,7 +1,5 @@
 """Run the cells that have no line yet, a few at a time, and continue interrupted runs from their checkpoints."""
 
-from __future__ import annotations
-
 import time
 from collections.abc import Sequence
 from dataclasses import replace

@@ -1,7 +1,5 @@
 """The tables of kuiper's own studies, on the pages beside their study files."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass
 from math import fsum

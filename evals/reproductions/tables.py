@@ -1,7 +1,5 @@
 """The tables of docs/reproductions.md. A row has a result once all its runs have a summary line."""
 
-from __future__ import annotations
-
 import math
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field

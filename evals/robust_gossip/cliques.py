@@ -4,8 +4,6 @@ Their code ends an epoch after 30 batches of 32 and does not reshuffle, so a nod
 share no digit. `label_groups` cuts at the middle sample instead, which gives the second clique some fours.
 """
 
-from __future__ import annotations
-
 import numpy as np
 
 

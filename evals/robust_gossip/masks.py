@@ -7,8 +7,6 @@ The loop follows the protocol of He, Karimireddy & Jaggi (2022): every edge has 
 in every epoch. The two runs of a seed differ in nothing else. Images are pooled to 14 x 14 pixels to save time.
 """
 
-from __future__ import annotations
-
 import argparse
 import copy
 import json

@@ -1,7 +1,5 @@
 """What kuiper and ByzFL 0.0.11 compute of the same rows: python -m evals.rules.agree writes agreement.md."""
 
-from __future__ import annotations
-
 import math
 from pathlib import Path
 

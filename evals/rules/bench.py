@@ -5,8 +5,6 @@
 A full run writes results.json and results.md.
 """
 
-from __future__ import annotations
-
 import argparse
 import json
 from concurrent.futures import ProcessPoolExecutor

@@ -1,7 +1,5 @@
 """Time one aggregator at one size."""
 
-from __future__ import annotations
-
 import math
 import time
 from statistics import median

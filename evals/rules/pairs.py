@@ -1,7 +1,5 @@
 """What is timed: every rule and pre-aggregator of kuiper, with its counterpart in ByzFL 0.0.11 where it has one."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from dataclasses import dataclass
 from functools import partial

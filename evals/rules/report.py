@@ -1,7 +1,5 @@
 """The tables of results.md."""
 
-from __future__ import annotations
-
 import math
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Replay the race on recorded scores, against a full search: `python -m evals.search.replay`."""
 
-from __future__ import annotations
-
 from pathlib import Path
 from typing import NamedTuple
 

@@ -3,8 +3,6 @@
 Linux only: this process adopts the detached agents and jobs, so that their CPU time is counted when they end.
 """
 
-from __future__ import annotations
-
 import argparse
 import json
 import os

@@ -6,8 +6,6 @@ a process, channels_last convolutions, results through shared memory.
 runs a round for every line that it reads, and says when one is done.
 """
 
-from __future__ import annotations
-
 import sys
 
 import torch

@@ -7,8 +7,6 @@ they seldom compete for a core. The cost is the `checkpoint` phase in the record
 slowest worker. Writes the table in scaling.md.
 """
 
-from __future__ import annotations
-
 import argparse
 import json
 import subprocess

@@ -6,8 +6,6 @@ Times are CPU seconds of the whole process tree, with start-up and detached proc
 A full run writes the table in docs/speed.md.
 """
 
-from __future__ import annotations
-
 import argparse
 import ctypes
 import json

@@ -1,7 +1,5 @@
 """The cases of `evals.speed.features`: an input, and the work on it as a command, as a Python call and by hand."""
 
-from __future__ import annotations
-
 import json
 import os
 import subprocess

@@ -1,7 +1,5 @@
 """The inputs of `evals.speed.features`. Each function writes an input of size n to the working directory."""
 
-from __future__ import annotations
-
 import json
 import os
 import pickle

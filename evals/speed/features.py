@@ -7,8 +7,6 @@ imported the libraries. A third, tiny input measures the rest of the start-up. O
 A case that fails prints its error and gets a row that says so; the others still run.
 """
 
-from __future__ import annotations
-
 import argparse
 import gc
 import multiprocessing

@@ -6,8 +6,6 @@ Softmax on tables of 64 features (d = 650), batch 10. Each simulation has a proc
 other work on the machine matters little. Prints the table and writes it to scaling.md.
 """
 
-from __future__ import annotations
-
 import argparse
 import json
 import statistics

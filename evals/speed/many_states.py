@@ -7,8 +7,6 @@ It is then resumed, and compared with an undisturbed run. With `--every-tenth`, 
 of the clients has trained. The temporary folder needs up to three times the size of all states. Linux only.
 """
 
-from __future__ import annotations
-
 import argparse
 import json
 import shutil

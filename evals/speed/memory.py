@@ -5,8 +5,6 @@
 Jobs run one at a time, and need at most 6 GB. A full run writes the table in scaling.md.
 """
 
-from __future__ import annotations
-
 import argparse
 import json
 import subprocess

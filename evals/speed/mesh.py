@@ -9,8 +9,6 @@ A second table has rows only, for a model of one float: bytes into the server. T
 Prints tables, writes them to README.md, and draws mesh.png.
 """
 
-from __future__ import annotations
-
 import argparse
 import asyncio
 import gc

@@ -1,7 +1,5 @@
 """What mesh.py measured, as tables and as a picture."""
 
-from __future__ import annotations
-
 import ssl
 import statistics
 from pathlib import Path

@@ -3,8 +3,6 @@
 PEER_PYTHON -m evals.speed.peer_rounds {pfl,flower} {mlp,cnn} CLIENTS PER_ROUND SAMPLES BATCH PROCESSES
 """
 
-from __future__ import annotations
-
 import os
 import sys
 import traceback

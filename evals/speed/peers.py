@@ -10,8 +10,6 @@ table. A run of the default workloads beside the peers writes it to README.md.
 CPU time is that of all processes of a contender.
 """
 
-from __future__ import annotations
-
 import argparse
 import json
 import os
@@ -77,7 +75,7 @@ def play(name: str, python: str | None, rounds: int) -> dict[str, tuple[float, f
                 before = processor_seconds(pid)
                 try:
                     seconds = contender.round()
-                except (BrokenPipeError, SystemExit):
+                except BrokenPipeError, SystemExit:
                     print(f"{label} has ended too early, and is left out", file=sys.stderr)
                     del contenders[label]
                     continue

@@ -1,7 +1,5 @@
 """Noise in the shape of MNIST: all that a benchmark of speed needs of a dataset."""
 
-from __future__ import annotations
-
 import torch
 
 from kuiper.data import Dataset

@@ -6,8 +6,6 @@ Each simulation runs in a process of its own: a softmax on a million samples, wh
 and writes it to scaling.md.
 """
 
-from __future__ import annotations
-
 import argparse
 import json
 import resource

@@ -3,8 +3,6 @@
 python -m evals.speed.scripts [--only study|output] [--turns 3]
 """
 
-from __future__ import annotations
-
 import argparse
 import json
 import os

@@ -6,8 +6,6 @@ The contenders live side by side and take turns, a round each, so that whatever 
 Prints a table. The recorded results are those of peers.py, which uses the same workloads.
 """
 
-from __future__ import annotations
-
 import argparse
 import json
 import os

@@ -1,7 +1,5 @@
 """A model whose batches, evaluations and checkpoints sleep for known times, for `train_clock.py`."""
 
-from __future__ import annotations
-
 import os
 import signal
 import time

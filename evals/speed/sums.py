@@ -6,8 +6,6 @@ Each simulation runs in a process of its own. Prints a table and writes it to sc
 sums of most clients take more than 100 MiB above those of fewest.
 """
 
-from __future__ import annotations
-
 import argparse
 import json
 import os

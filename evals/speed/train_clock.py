@@ -5,8 +5,6 @@
 Runs one job of each family on real processes, prints a table, and fails if a time changes by 10% or more.
 """
 
-from __future__ import annotations
-
 import argparse
 import json
 import os

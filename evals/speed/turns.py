@@ -1,7 +1,5 @@
 """A selector that waits for its turn, so that a benchmark can time contenders round by round."""
 
-from __future__ import annotations
-
 import numpy as np
 
 from kuiper.selection import Random

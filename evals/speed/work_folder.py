@@ -3,8 +3,6 @@
 python -m evals.speed.work_folder [--turns 9]
 """
 
-from __future__ import annotations
-
 import argparse
 import subprocess
 import sys

@@ -1,7 +1,5 @@
 """Observe which files the user's code reads and writes, apart from imports, samples and cached functions."""
 
-from __future__ import annotations
-
 import os
 import sys
 import traceback

@@ -1,7 +1,5 @@
 """Temporary changes to torch's global settings for TF32, cuDNN and determinism."""
 
-from __future__ import annotations
-
 import warnings
 from collections.abc import Callable, Iterator
 from contextlib import ExitStack, contextmanager, suppress

@@ -1,7 +1,5 @@
 """Operations on arrays of node ids. On a few ids, NumPy's set functions take longer than a small model's gradient."""
 
-from __future__ import annotations
-
 from functools import lru_cache
 from itertools import pairwise
 

@@ -1,12 +1,7 @@
 """The time that this process spends reading batches. The recorder shows it as the phase `read`."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator
 from time import perf_counter
-from typing import TypeVar
-
-_Item = TypeVar("_Item")
 
 
 class Stopwatch:
@@ -20,7 +15,7 @@ class Stopwatch:
     def __exit__(self, *_: object) -> None:
         self.seconds += perf_counter() - self._began
 
-    def timed(self, items: Iterable[_Item]) -> Iterator[_Item]:
+    def timed[Item](self, items: Iterable[Item]) -> Iterator[Item]:
         """Iterate, and add the time that it takes to produce each item."""
         began = perf_counter()
         for item in items:

@@ -1,7 +1,5 @@
 """Changes that last for a `with` block."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from contextlib import contextmanager
 from typing import Any

@@ -1,7 +1,5 @@
 """Keep secrets out of records: a variable stays a reference, and a literal is masked wherever a spec is shown."""
 
-from __future__ import annotations
-
 import os
 import re
 from collections.abc import Callable, Collection

@@ -1,7 +1,5 @@
 """The tensors of a module by name, and their memory and values."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import Any
 

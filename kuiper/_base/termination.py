@@ -1,7 +1,5 @@
 """SIGTERM from any thread to the main thread."""
 
-from __future__ import annotations
-
 import signal
 import threading
 import time

@@ -1,7 +1,5 @@
 """Calls of the user's functions, and the report of an exception that one of them raises. Imports no torch."""
 
-from __future__ import annotations
-
 import sys
 import sysconfig
 import traceback
@@ -9,7 +7,7 @@ from collections.abc import Callable, Iterator, Mapping
 from contextlib import AbstractContextManager, contextmanager, nullcontext, suppress
 from functools import partial
 from pathlib import Path
-from typing import Any, TypeVar
+from typing import Any
 
 REMEDY = "check that the spec and your code agree; `kuiper run SPEC --pdb` opens a debugger at the exception"
 _CALLED, _KEY = "kuiper called ", "kuiper_key"
@@ -18,12 +16,11 @@ _TRIAL = "in a trial call"
 _LIBRARIES = Path(__file__).parents[1], Path(sysconfig.get_path("stdlib"))
 _FRAMES, _ITEMS, _WIDTH = 5, 6, 500
 """Limits of a report: frames, items of a container, and characters of a line."""
-T = TypeVar("T")
 write_guards: list[Callable[[bool], AbstractContextManager[None]]] = []
 """A process that runs in a work folder puts its context for `undoing_writes` here."""
 
 
-def call_user(key: str, function: Callable[..., T], /, *args: Any, **kwargs: Any) -> T:
+def call_user[T](key: str, function: Callable[..., T], /, *args: Any, **kwargs: Any) -> T:
     """Call a function. If it raises, add a note with the shapes of its arguments to the exception and re-raise it.
 
     Args:

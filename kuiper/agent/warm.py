@@ -38,7 +38,7 @@ ARG_START, ENV_START = 45, 47
 """Indices of two addresses in /proc/PID/stat, counted after the name. The end address follows each of them."""
 _PARENT = """
 import sys, types
-if sys.version_info < (3, 11):
+if sys.version_info < (3, 14):
     sys.exit()
 sys.modules["remote"] = types.ModuleType("remote")
 sys.modules["remote"].__path__ = [sys.argv[1]]

@@ -3,17 +3,12 @@
 The threads of a BLAS keep spinning after each product and would take the cores of torch's threads.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from functools import lru_cache, wraps
-from typing import Any, ParamSpec, TypeVar
-
-Arguments = ParamSpec("Arguments")
-Result = TypeVar("Result")
+from typing import Any
 
 
-def on_one_thread(function: Callable[Arguments, Result]) -> Callable[Arguments, Result]:
+def on_one_thread[**Arguments, Result](function: Callable[Arguments, Result]) -> Callable[Arguments, Result]:
     """Return the function with NumPy's and SciPy's linear algebra in it limited to one thread."""
 
     @wraps(function)

@@ -1,7 +1,5 @@
 """The bound on f of a rule; each rule's yaml states the same bound as `_needs_`."""
 
-from __future__ import annotations
-
 from kuiper.errors import SpecError, TooManyByzantine
 
 

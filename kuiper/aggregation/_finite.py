@@ -1,7 +1,5 @@
 """Rows with a NaN or an infinity: they count among the f Byzantine rows, and more than f are an error."""
 
-from __future__ import annotations
-
 import torch
 from torch import Tensor
 

@@ -3,8 +3,6 @@
 Dimension letters: n rows, d parameters.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 from torch import Tensor

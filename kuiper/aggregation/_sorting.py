@@ -5,8 +5,6 @@ mixtures of the same rows the same distance, and clipped rows the same norm. The
 between processors, and the order must not.
 """
 
-from __future__ import annotations
-
 import numpy as np
 
 BITS = 40

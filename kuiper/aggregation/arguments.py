@@ -1,7 +1,5 @@
 """Checks of the arguments of rules and attacks: an unclear argument is an error that says what to pass instead."""
 
-from __future__ import annotations
-
 import operator
 from collections.abc import Collection, Sequence
 from typing import Any
@@ -53,7 +51,7 @@ def as_count(value: Any, name: str, minimum: int = 0) -> int:
         try:
             is_whole = isinstance(value, float | np.floating) and value == int(value)
             whole = int(value) if is_whole else operator.index(value)
-        except (TypeError, ValueError, OverflowError):
+        except TypeError, ValueError, OverflowError:
             whole = None
     if whole is None:
         near = f"{name}={round(value)}" if isinstance(value, float) and abs(value) < 1e9 else f"{name}=2, say"

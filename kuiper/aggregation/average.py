@@ -1,7 +1,5 @@
 """The mean of all rows, which one Byzantine row can break, and the mean of the finite values."""
 
-from __future__ import annotations
-
 import numpy as np
 from torch import Tensor
 

@@ -5,8 +5,6 @@ Only results whose size does not depend on d are copied to the host.
 Dimension letters: n rows, d parameters, w columns of a block, m vectors, p = n + 1 points, s segments of a block.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 import numpy as np

@@ -1,7 +1,5 @@
 """Rules that drop or down-weight rows along the direction of largest variance: CAF and DnC."""
 
-from __future__ import annotations
-
 import numpy as np
 import torch
 

@@ -1,7 +1,5 @@
 """Rules and pre-aggregators that scale rows down: centred clipping, clip, ARC."""
 
-from __future__ import annotations
-
 import math
 
 import numpy as np

@@ -1,7 +1,5 @@
 """Rules that cluster rows or weigh them by angles, as in the benchmark Blades."""
 
-from __future__ import annotations
-
 import math
 
 import numpy as np

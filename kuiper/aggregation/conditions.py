@@ -1,7 +1,5 @@
 """Published conditions under which a rule is known to converge."""
 
-from __future__ import annotations
-
 import math
 
 from kuiper.errors import SpecError

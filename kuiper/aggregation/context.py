@@ -1,7 +1,5 @@
 """The context of an aggregation: what the receiver knows besides the updates."""
 
-from __future__ import annotations
-
 import math
 from collections.abc import Callable, Collection
 from dataclasses import dataclass, replace

@@ -1,7 +1,5 @@
 """FLAME: cluster the clients' models, clip their updates to the median norm, and add noise."""
 
-from __future__ import annotations
-
 import numpy as np
 from torch import Tensor
 

@@ -1,7 +1,5 @@
 """FLTrust with a reference update that the server computes on its own root data."""
 
-from __future__ import annotations
-
 import numpy as np
 from torch import Tensor
 

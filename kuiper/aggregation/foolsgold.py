@@ -1,7 +1,5 @@
 """FoolsGold: lower the weight of clients whose updates have pointed the same way over time."""
 
-from __future__ import annotations
-
 import numpy as np
 import torch
 from torch import Tensor

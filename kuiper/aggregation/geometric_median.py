@@ -1,7 +1,5 @@
 """The geometric median by Weiszfeld's iteration in n-space, its auto-weighted form, and the medoid."""
 
-from __future__ import annotations
-
 import numpy as np
 
 from kuiper.aggregation._sorting import stable_argsort

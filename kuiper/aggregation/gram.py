@@ -8,8 +8,6 @@ Dimension letters: n rows, d parameters, m vectors (what a rule sees: the rows, 
 p = n + 1 points (the rows, then the origin).
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator, Sequence
 from functools import cached_property, partial, wraps
 from typing import Any, Protocol, cast

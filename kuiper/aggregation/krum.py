@@ -1,7 +1,5 @@
 """Krum, Multi-Krum and Bulyan: keep the rows whose nearest neighbours are nearest."""
 
-from __future__ import annotations
-
 from functools import lru_cache
 from typing import NamedTuple
 

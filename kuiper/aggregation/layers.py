@@ -1,7 +1,5 @@
 """The `layers` argument of the user's aggregators."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping
 from typing import NamedTuple
 

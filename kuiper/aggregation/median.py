@@ -1,7 +1,5 @@
 """The coordinate-wise median, and means of the values near it."""
 
-from __future__ import annotations
-
 import numpy as np
 import torch
 from torch import Tensor

@@ -1,7 +1,5 @@
 """Means of the n - f rows nearest to a point: zero, the median, a row, or the result of another rule."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 import numpy as np

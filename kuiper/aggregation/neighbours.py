@@ -6,8 +6,6 @@ row, and W_ij are the weights of the graph; elsewhere it is the trusted row, and
 Dimension letters: b neighbourhoods of n rows each; a rule by itself has one.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Any
 

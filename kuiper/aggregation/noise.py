@@ -1,7 +1,5 @@
 """Aggregators that add Gaussian noise to a weighted sum of the rows."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from functools import wraps
 from typing import Any

@@ -1,7 +1,5 @@
 """The robust learning rate: reverse the step in coordinates where too few clients agree."""
 
-from __future__ import annotations
-
 import numpy as np
 import torch
 from torch import Tensor

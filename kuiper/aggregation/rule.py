@@ -1,7 +1,5 @@
 """Compositions: pre-aggregators one after the other, then a rule, with their f, state and draws."""
 
-from __future__ import annotations
-
 import inspect
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import replace
@@ -14,6 +12,7 @@ import torch
 from torch import Tensor
 
 from kuiper import random, registry
+from kuiper._base.signatures import signature
 from kuiper.aggregation.arguments import as_count, as_mixed, as_returned, as_rows
 from kuiper.aggregation.context import Context
 from kuiper.aggregation.gram import GramView, RuleFunction, apply, unwrapped
@@ -339,7 +338,7 @@ def _taken(function: Callable[..., Any]) -> frozenset[str]:
 def _parameters(function: Callable[..., Any]) -> frozenset[str]:
     """Return the names of a function's parameters."""
     try:
-        return frozenset(inspect.signature(function).parameters)
+        return frozenset(signature(function).parameters)
     except ValueError:  # Functions written in C, such as torch.dist, have no signature.
         return frozenset()
 

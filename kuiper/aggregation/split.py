@@ -1,7 +1,5 @@
 """A rule for rows that hold BatchNorm statistics behind the parameters."""
 
-from __future__ import annotations
-
 from operator import itemgetter
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Rules that search for the best n - f rows: MDA, MVA and SMEA, by branch and bound in n-space."""
 
-from __future__ import annotations
-
 import math
 from collections.abc import Callable, Sequence
 from functools import partial

@@ -1,7 +1,5 @@
 """Sums whose bits depend neither on where rows were computed nor on how many columns are summed at once."""
 
-from __future__ import annotations
-
 import math
 from collections.abc import Sequence
 

@@ -1,7 +1,5 @@
 """The coordinate-wise trimmed mean, and the mean of the values near it."""
 
-from __future__ import annotations
-
 from torch import Tensor
 
 from kuiper.aggregation._bounds import require

@@ -1,7 +1,5 @@
 """The bytes beside a client's update: its `upload`, and the numbers for which the channel has no column."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 from dataclasses import replace
 from typing import Any

@@ -1,7 +1,5 @@
 """Evaluation at given amounts of time or traffic (`eval_at_time`, `eval_at_bytes`)."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import Any
 

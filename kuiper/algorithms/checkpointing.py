@@ -1,7 +1,5 @@
 """The part of a checkpoint that belongs to one role: its own state, and that of aggregators, selectors and attacks."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Collection, Iterable, Iterator, Mapping
 from typing import Any, Protocol
 

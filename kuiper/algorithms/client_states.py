@@ -1,7 +1,5 @@
 """State of clients between their rounds, at the process that trains them."""
 
-from __future__ import annotations
-
 from collections.abc import Collection
 
 import numpy as np

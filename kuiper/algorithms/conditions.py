@@ -4,8 +4,6 @@ A built-in algorithm does exactly the steps that it plans. Where the user's code
 and sends the counts beside its update or report. `kuiper.results.conditions` reads the record.
 """
 
-from __future__ import annotations
-
 import math
 import struct
 from collections.abc import Mapping

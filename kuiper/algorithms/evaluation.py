@@ -1,7 +1,5 @@
 """Evaluation of one model, or of the models of several peers or servers."""
 
-from __future__ import annotations
-
 import hashlib
 from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass

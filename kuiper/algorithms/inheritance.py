@@ -3,8 +3,6 @@
 That run had the same processes as this one, or this one is a simulation, which joins the state of all of them.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
 from fnmatch import filter as matching

@@ -1,7 +1,5 @@
 """One round of local training, as federated clients and peers with `local_steps` or `local_epochs` take it."""
 
-from __future__ import annotations
-
 import math
 from functools import partial
 from typing import Any

@@ -1,7 +1,5 @@
 """The work of the user's `local_update` on the virtual clock, in passes over the batches of a call."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 
 import numpy as np

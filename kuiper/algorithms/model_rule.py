@@ -1,7 +1,5 @@
 """The check that an aggregator which is applied to models returns a model."""
 
-from __future__ import annotations
-
 import logging
 import math
 import warnings

@@ -3,8 +3,6 @@
 It looks at what single nodes send. What has become of the run is `kuiper.record.divergence`'s.
 """
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 import numpy as np

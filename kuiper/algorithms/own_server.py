@@ -1,7 +1,5 @@
 """The user's server step and messages, as a part that a federated algorithm calls in each round."""
 
-from __future__ import annotations
-
 import math
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import replace

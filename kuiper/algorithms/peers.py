@@ -3,8 +3,6 @@
 The traffic of the observer is not charged, and attacks do not act on it.
 """
 
-from __future__ import annotations
-
 import math
 from collections import deque
 from collections.abc import AsyncIterator

@@ -1,7 +1,5 @@
 """Measure whom an aggregator rejects, from the weights that it gives to its inputs, and the radii that it uses."""
 
-from __future__ import annotations
-
 import numpy as np
 
 from kuiper._base.score import REJECTED

@@ -1,7 +1,5 @@
 """The report of a step that peers, or several servers, send to the recording process."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 
 import numpy as np

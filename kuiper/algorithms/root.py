@@ -1,7 +1,5 @@
 """Root data: a small clean set on which the server computes an update of its own, for its aggregator."""
 
-from __future__ import annotations
-
 from typing import Protocol
 
 import numpy as np

@@ -4,8 +4,6 @@ The weights are then left out of the row that all clients share. They lead each 
 values, padded to a multiple of 8 bytes, and its message follows.
 """
 
-from __future__ import annotations
-
 from dataclasses import dataclass, replace
 
 import numpy as np

@@ -1,7 +1,5 @@
 """The skeleton of algorithms with one server. It records, evaluates and checkpoints around the loop of a method."""
 
-from __future__ import annotations
-
 from abc import abstractmethod
 from collections.abc import AsyncIterator, Iterator
 from contextlib import contextmanager, suppress

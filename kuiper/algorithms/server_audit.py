@@ -1,7 +1,5 @@
 """Find out what the user's `server_update` does with the algorithm's step, so that the record describes the run."""
 
-from __future__ import annotations
-
 import logging
 from collections.abc import Callable, Sequence
 from contextlib import AbstractContextManager, suppress

@@ -1,7 +1,5 @@
 """What the user's subclass of an algorithm keeps on `self`, as a part of its checkpoints."""
 
-from __future__ import annotations
-
 import sys
 from dataclasses import dataclass, field
 from types import SimpleNamespace

@@ -1,7 +1,5 @@
 """The note on configurations whose attackers supplied another share of the messages than their share of the nodes."""
 
-from __future__ import annotations
-
 import math
 from collections import defaultdict
 from collections.abc import Sequence

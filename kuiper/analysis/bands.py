@@ -1,7 +1,5 @@
 """The band around a curve, which shows how much its seeds differ."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 import numpy as np

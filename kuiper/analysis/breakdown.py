@@ -1,7 +1,5 @@
 """The final score against a numeric setting, such as the attackers' share. The points are the entries of a table."""
 
-from __future__ import annotations
-
 import math
 import re
 import textwrap

@@ -1,7 +1,5 @@
 """A budget of steps, time or bytes, and the evaluation that gives a run's score within it."""
 
-from __future__ import annotations
-
 import math
 from bisect import bisect_right
 from collections.abc import Callable, Mapping, Sequence

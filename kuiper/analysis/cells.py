@@ -1,7 +1,5 @@
 """Settings that tell runs apart, as the axes of a comparison."""
 
-from __future__ import annotations
-
 from collections.abc import Collection, Mapping, Sequence
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Readable names for the values of an axis that are choices with parameters: `alie (z = 1.5)` for `alie.1.5`."""
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Iterable, Mapping, Sequence
 from typing import Any

@@ -1,7 +1,5 @@
 """The results at the chosen values of a tuned study or a search, as short texts for a terminal."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 from kuiper.analysis.study import Runs

@@ -1,7 +1,5 @@
 """The clock on which runs are compared, and what a reader must know about their times."""
 
-from __future__ import annotations
-
 import math
 from collections.abc import Iterable, Sequence
 

@@ -1,12 +1,10 @@
 """Scores of runs over their seeds: the entries of tables."""
 
-from __future__ import annotations
-
 import math
 from collections.abc import Callable, Hashable, Iterable, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from statistics import fmean, stdev
-from typing import Any, TypeVar
+from typing import Any
 
 from kuiper._base.grouping import grouped
 from kuiper._base.score import REJECTED, Score
@@ -37,7 +35,6 @@ from kuiper.results.seeds import (
     over_seeds,
 )
 
-Key = TypeVar("Key", bound=Hashable)
 LIKE_BEST = "†"
 UNITS = {"clock": "s", "train_clock": "s", "wall": "s", "bytes": "B"} | dict.fromkeys(PHASE_TIMES, "s")
 """Of what a run spends."""
@@ -196,7 +193,7 @@ def axis_of(name: str, runs: Iterable[Run]) -> X:
     return (COSTS | times | dict.fromkeys(PHASE_TIMES, X.WALL)).get(name, X.ROUND)
 
 
-def entries(
+def entries[Key: Hashable](
     runs: Runs, key_of: Callable[[Cell], Key], score: Score, worst_over: str | None = None,
     target: Target | None = None, x: X | None = None,
 ) -> dict[Key, Entry]:  # fmt: skip
@@ -231,7 +228,7 @@ def require_score(runs: Runs, name: str) -> None:
         raise UsageError(f"no run has a score {name!r}", f"there are {', '.join([*known, *COSTS])}")
 
 
-def _grouped(
+def _grouped[Key: Hashable](
     runs: Runs, outcomes: Iterable[tuple[Cell, Any, Outcome]], key_of: Callable[[Cell], Key], worst_over: str | None
 ) -> dict[Key, dict[Any, dict[str | None, Outcome]]]:
     """Return outcomes by key, seed, and value of `worst_over`. Two runs in one place must have equal settings."""

@@ -1,7 +1,5 @@
 """Differences between the environments of runs that are compared."""
 
-from __future__ import annotations
-
 from collections import defaultdict
 from collections.abc import Sequence
 

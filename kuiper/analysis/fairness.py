@@ -1,7 +1,5 @@
 """Notes on the conditions that differ between methods, although the spec does not ask for that."""
 
-from __future__ import annotations
-
 import math
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from dataclasses import dataclass

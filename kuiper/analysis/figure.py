@@ -1,7 +1,5 @@
 """The figure of a comparison: which curves it has, their names and their panels."""
 
-from __future__ import annotations
-
 import math
 import os
 import sys

@@ -1,7 +1,5 @@
 """Results that another program wrote to a table or a pickle, as runs whose settings are unknown."""
 
-from __future__ import annotations
-
 import math
 import os
 import re

@@ -1,7 +1,5 @@
 """Pictures of the graphs of gossip."""
 
-from __future__ import annotations
-
 from pathlib import Path
 from typing import Any
 

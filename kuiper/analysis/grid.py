@@ -1,7 +1,5 @@
 """Panels in a fixed width, with the names of the lines below: for a paper, a report, or several numbers at once."""
 
-from __future__ import annotations
-
 import textwrap
 from collections.abc import Sequence
 from dataclasses import dataclass, replace

@@ -1,7 +1,5 @@
 """Groups of runs that are seeds of one configuration, and names for groups whose settings look alike."""
 
-from __future__ import annotations
-
 from collections import Counter, defaultdict
 from collections.abc import Hashable, Iterable, Mapping, Sequence
 from dataclasses import replace

@@ -1,7 +1,5 @@
 """Texts of a picture: title, subtitle and caption."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Mapping, Sequence
 from typing import Any
 

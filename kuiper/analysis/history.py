@@ -1,7 +1,5 @@
 """Notes on what happened before and after some runs: earlier runs of their name, and edits to their files."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 from contextlib import suppress
 from pathlib import Path

@@ -1,7 +1,5 @@
 """The versions of the datasets, traces and client maps that runs have read. A graph is part of the configuration."""
 
-from __future__ import annotations
-
 import hashlib
 import json
 from collections.abc import Mapping, Sequence

@@ -1,7 +1,5 @@
 """Studies, jobs, scripts and other programs' results as one comparison of named methods."""
 
-from __future__ import annotations
-
 import os
 from collections.abc import Collection, Hashable, Iterable, Mapping, Sequence
 from dataclasses import dataclass, replace

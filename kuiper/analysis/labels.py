@@ -1,7 +1,5 @@
 """Short names for runs: what differs between their configurations, and nothing else."""
 
-from __future__ import annotations
-
 import hashlib
 from collections.abc import Collection, Mapping, Sequence
 from typing import Any, NamedTuple

@@ -1,7 +1,5 @@
 """The layout of a picture for a screen: a title above, and each line named at its end."""
 
-from __future__ import annotations
-
 import math
 import textwrap
 from collections.abc import Sequence

@@ -1,7 +1,5 @@
 """The legend below the panels of a figure, made small enough to leave the figure to its curves."""
 
-from __future__ import annotations
-
 import re
 import textwrap
 from collections.abc import Sequence

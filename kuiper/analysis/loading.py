@@ -1,7 +1,5 @@
 """The loader of jobs, studies and files, for the commands and for `kuiper.load`."""
 
-from __future__ import annotations
-
 import warnings
 from collections.abc import Collection, Sequence
 from dataclasses import replace

@@ -1,7 +1,5 @@
 """Any number that a run records, as its values over the run: scores of evaluations, and numbers of steps."""
 
-from __future__ import annotations
-
 import difflib
 import math
 from collections.abc import Mapping, Sequence

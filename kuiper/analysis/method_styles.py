@@ -1,7 +1,5 @@
 """The colour and marker of each method, which are the same in every figure of a study."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 
 from kuiper.analysis.cells import axis_names, joined

@@ -1,7 +1,5 @@
 """The collector from which every table, plot, report and summary takes its notes."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Mapping, Sequence, Set
 from typing import NamedTuple
 

@@ -1,7 +1,5 @@
 """The outcome of one run in a comparison: its last score, or its cost of reaching a target."""
 
-from __future__ import annotations
-
 import math
 from collections.abc import Hashable, Iterable, Mapping, Sequence
 from dataclasses import dataclass, field, replace
@@ -202,7 +200,7 @@ def parse_target(given: float | str, score: Score, option: str = "--target ") ->
     has_sign = score.unit == "%" and str(given).endswith("%")
     try:
         value = float(str(given)[:-1] if has_sign else given)
-    except (TypeError, ValueError):
+    except TypeError, ValueError:
         value = math.nan
     if score.unit != "%":
         if not math.isfinite(value):

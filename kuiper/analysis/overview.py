@@ -1,7 +1,5 @@
 """A run as plain data: its configuration, code, environment and result; and what differs between two."""
 
-from __future__ import annotations
-
 import math
 from collections.abc import Mapping
 from pathlib import Path

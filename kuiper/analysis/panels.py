@@ -1,7 +1,5 @@
 """The panels of a picture: lines, bands, marks and axes, whatever their size and whoever names the lines."""
 
-from __future__ import annotations
-
 import math
 from collections.abc import Iterable, Sequence
 from dataclasses import dataclass, replace

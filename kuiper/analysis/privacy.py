@@ -1,7 +1,5 @@
 """The privacy that runs have spent, for tables and plots."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 from pathlib import Path
 from typing import Any

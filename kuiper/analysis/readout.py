@@ -1,7 +1,5 @@
 """The evaluations from which a table takes each run's score: the option `at`."""
 
-from __future__ import annotations
-
 import math
 import re
 from collections.abc import Hashable, Mapping, Sequence

@@ -3,8 +3,6 @@
 Nothing in its files is run. `load` builds only what is in a known module, or in one that the caller allows.
 """
 
-from __future__ import annotations
-
 import re
 import warnings
 from collections.abc import Mapping, Sequence

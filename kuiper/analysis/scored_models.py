@@ -1,7 +1,5 @@
 """Notes on the models and the clients that the scores of runs describe."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 from kuiper._base.grouping import grouped

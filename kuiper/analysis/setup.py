@@ -1,7 +1,5 @@
 """The set-up table: a column for each condition that differs between the rows, and a list of the shared ones."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
 from dataclasses import replace
 from statistics import fmean

@@ -1,7 +1,5 @@
 """Tests of differences between the seeds of methods."""
 
-from __future__ import annotations
-
 import math
 from collections.abc import Sequence
 

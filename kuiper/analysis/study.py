@@ -1,7 +1,5 @@
 """Runs of a study, or of any jobs, as one sequence with axes, and as pandas DataFrames."""
 
-from __future__ import annotations
-
 import math
 from collections import Counter
 from collections.abc import Collection, Iterator, Mapping, Sequence, Set

@@ -1,7 +1,5 @@
 """Looks of a picture: fonts, colours, dashes, markers, and the widths that a paper takes."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from contextlib import contextmanager
 from dataclasses import dataclass

@@ -1,7 +1,5 @@
 """One row per configuration, for a table."""
 
-from __future__ import annotations
-
 import math
 from collections.abc import Sequence
 from dataclasses import replace

@@ -1,7 +1,5 @@
 """Tables of two axes: mean and 95 % interval over seeds, the best marked."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 from pathlib import Path
 from typing import TYPE_CHECKING, Any

@@ -1,7 +1,5 @@
 """The target whose cost a comparison shows if the user names none."""
 
-from __future__ import annotations
-
 from collections.abc import Hashable
 
 from kuiper._base.grouping import grouped

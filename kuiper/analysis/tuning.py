@@ -1,7 +1,5 @@
 """The runs of a study at the values that `tune` or `search` chooses."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from dataclasses import replace
 from typing import Any

@@ -1,7 +1,5 @@
 """The notes on a choice of values. Each says one fact, for all the methods that it concerns."""
 
-from __future__ import annotations
-
 import math
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import suppress

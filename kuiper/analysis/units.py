@@ -1,7 +1,5 @@
 """Numbers with their units, as people say them."""
 
-from __future__ import annotations
-
 import math
 from collections.abc import Iterable
 from dataclasses import dataclass

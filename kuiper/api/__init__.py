@@ -1,7 +1,5 @@
 """Jobs from Python: check, submit, simulate and load them, in a script or a notebook."""
 
-from __future__ import annotations
-
 import time
 from collections.abc import Mapping, Sequence
 from contextlib import AbstractContextManager, nullcontext

@@ -1,7 +1,5 @@
 """Watch jobs as a trial of `wandb agent`: stop them if the trial is pruned, and report the mean over their seeds."""
 
-from __future__ import annotations
-
 import fcntl
 import math
 import os

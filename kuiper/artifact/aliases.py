@@ -1,7 +1,5 @@
 """The names that an artifact uses in place of the author's hosts and paths."""
 
-from __future__ import annotations
-
 import os
 import re
 from collections.abc import Mapping

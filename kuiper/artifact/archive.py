@@ -1,7 +1,5 @@
 """Write the artifact of some jobs or studies as a zip file."""
 
-from __future__ import annotations
-
 import io
 import os
 import shutil

@@ -1,7 +1,5 @@
 """Search an artifact for the strings that identify its author. The user's own files and words may contain them."""
 
-from __future__ import annotations
-
 import os
 import platform
 import re

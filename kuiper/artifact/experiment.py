@@ -3,8 +3,6 @@
 A run records both as they were submitted. Later, `resume` may extend it, or another grid may reuse it.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Mapping, Sequence
 from typing import Any

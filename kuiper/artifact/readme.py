@@ -1,7 +1,5 @@
 """The README of an artifact."""
 
-from __future__ import annotations
-
 import re
 import shlex
 from collections.abc import Sequence

@@ -1,7 +1,5 @@
 """The files of one run in an artifact. Numbers are kept, and text only in the fields that are listed here."""
 
-from __future__ import annotations
-
 import json
 import pickle
 import re

@@ -1,7 +1,5 @@
 """`retry` and `resume` for the runs of an artifact. They have no hosts and no copy of kuiper, and never change."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from dataclasses import replace
 from pathlib import Path

@@ -1,7 +1,5 @@
 """The part of a script's project that an artifact holds."""
 
-from __future__ import annotations
-
 import os
 from pathlib import Path, PurePosixPath
 

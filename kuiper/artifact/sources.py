@@ -1,7 +1,5 @@
 """The user's own files in an artifact: the code that the runs used, own choices, and small input files."""
 
-from __future__ import annotations
-
 import os
 import re
 from collections import Counter
@@ -230,5 +228,5 @@ def _choice_in(path: Path) -> object:
     try:
         data = source.load(path).data
         return some(data, data.keys() - {"_doc_", "_source_"})
-    except (SpecError, AttributeError):
+    except SpecError, AttributeError:
         return path.is_file() and path.read_bytes()

@@ -1,7 +1,5 @@
 """The spec of one job or study in an artifact. It is written from the records, and has no comments."""
 
-from __future__ import annotations
-
 import re
 from collections import Counter
 from collections.abc import Mapping, Sequence

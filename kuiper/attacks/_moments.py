@@ -3,8 +3,6 @@
 Dimension letters: h honest rows, d parameters.
 """
 
-from __future__ import annotations
-
 import torch
 from torch import Tensor
 

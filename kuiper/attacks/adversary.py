@@ -6,9 +6,6 @@ computes them.
 Letters: b attackers, k batches of each, d parameters.
 """
 
-from __future__ import annotations
-
-import inspect
 import logging
 from collections.abc import Callable
 from contextlib import nullcontext
@@ -23,6 +20,7 @@ from kuiper import random, registry
 from kuiper._base.memory.buffers import empty_like
 from kuiper._base.node_sets import among
 from kuiper._base.roles import SERVER
+from kuiper._base.signatures import signature
 from kuiper.aggregation import kernels
 from kuiper.aggregation.arguments import as_returned
 from kuiper.aggregation.context import Context
@@ -140,7 +138,7 @@ class Adversary:
         """Parameters of the attack's function."""
         if isinstance(self.attack, UserFunction):
             return self.attack.takes
-        return frozenset(inspect.signature(self.attack).parameters) if self.attack else frozenset()
+        return frozenset(signature(self.attack).parameters) if self.attack else frozenset()
 
     def _call(self, node: int, step: int, /, *args: Any, **given: Any) -> Any:
         """Call the attack's function. The user's gets global generators that are keyed by this node and step."""

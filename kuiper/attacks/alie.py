@@ -1,7 +1,5 @@
 """A little is enough (ALIE): shifts small enough to hide among the honest rows."""
 
-from __future__ import annotations
-
 import warnings
 from statistics import NormalDist
 

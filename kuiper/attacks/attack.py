@@ -1,7 +1,5 @@
 """Attacks from choices as a spec writes them, for use without a job."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import numpy as np

@@ -1,7 +1,5 @@
 """Backdoors: train on samples that carry a trigger and the label of a target class."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from itertools import cycle
 

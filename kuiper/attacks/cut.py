@@ -1,7 +1,5 @@
 """Attackers at a cut of a graph, which keep its two sides apart."""
 
-from __future__ import annotations
-
 import numpy as np
 from torch import Tensor
 

@@ -1,7 +1,5 @@
 """Honest computation on false data."""
 
-from __future__ import annotations
-
 import numpy as np
 import torch
 from torch import Tensor

@@ -1,7 +1,5 @@
 """Attacks on gossip: neighbours are pushed away from each other, or hear nothing of each other."""
 
-from __future__ import annotations
-
 from torch import Tensor
 
 from kuiper.errors import JobFailed

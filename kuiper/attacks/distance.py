@@ -1,7 +1,5 @@
 """Attackers as far from the honest mean as honest rows are from each other (Shejwalkar & Houmansadr 2021)."""
 
-from __future__ import annotations
-
 import math
 from collections.abc import Callable
 

@@ -1,7 +1,5 @@
 """Local model poisoning: rows that turn the result of Krum, or of the trimmed mean, around (Fang et al. 2020)."""
 
-from __future__ import annotations
-
 import math
 
 import numpy as np

@@ -1,7 +1,5 @@
 """Inner product manipulation: the honest mean, turned around."""
 
-from __future__ import annotations
-
 from torch import Tensor
 
 from kuiper.attacks._moments import mean

@@ -6,8 +6,6 @@ needs distances only is then n x n arithmetic. Others see a sample of the column
 Letters: h honest rows, n rows (honest and attackers), p = n + 1 points (the rows, then the origin), w sampled columns.
 """
 
-from __future__ import annotations
-
 import math
 from functools import cached_property
 

@@ -1,7 +1,5 @@
 """Attackers that pass for an honest node."""
 
-from __future__ import annotations
-
 import torch
 from torch import Tensor
 

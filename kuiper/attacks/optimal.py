@@ -1,7 +1,5 @@
 """Attackers that know the rule and search for the factor that moves its result farthest."""
 
-from __future__ import annotations
-
 import math
 from collections.abc import Callable
 

@@ -1,7 +1,5 @@
 """Attacks that use only the attacker's own row; on a published model they are a Byzantine server's attacks."""
 
-from __future__ import annotations
-
 import math
 
 import numpy as np

@@ -1,7 +1,5 @@
 """A small change of the honest mean, as large as the rule still selects."""
 
-from __future__ import annotations
-
 import math
 from functools import cache
 

@@ -1,7 +1,5 @@
 """The plan of an attack on samples, which the learner carries out."""
 
-from __future__ import annotations
-
 import sys
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass

@@ -1,7 +1,5 @@
 """Attackers in gossip that pass a neighbour's model off as theirs."""
 
-from __future__ import annotations
-
 from torch import Tensor
 
 from kuiper.attacks.dissensus import echo

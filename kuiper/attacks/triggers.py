@@ -3,8 +3,6 @@
 Letters: b samples, c channels, h height, w width, l tokens.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Attacks on updates, applied to the values that clients upload beside their updates."""
 
-from __future__ import annotations
-
 import copy
 import logging
 from collections import defaultdict

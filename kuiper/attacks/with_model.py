@@ -1,7 +1,5 @@
 """Calls of a user's attack that takes `model`. All its vectors have the order of `parameters_to_vector`."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from dataclasses import dataclass
 from typing import Any

@@ -1,7 +1,5 @@
 """Calls of the user's functions and classes, with the arguments that their signatures name."""
 
-from __future__ import annotations
-
 import copy
 import inspect
 import logging
@@ -15,6 +13,7 @@ from torch import Tensor, nn
 
 from kuiper import random
 from kuiper._base.scoped import pushed
+from kuiper._base.signatures import signature
 from kuiper._base.tensors import storage_of
 from kuiper._base.user_code import call_user
 from kuiper.boundary.fingerprints import Attributes, attributes_of
@@ -84,7 +83,7 @@ class UserFunction:
         else:
             self.function, self._args, given = partial(target.func, **target.keywords), target.args, target.keywords
         called = self.function.forward if isinstance(self.function, nn.Module) else self.function
-        named = dict(inspect.signature(called).parameters) if offered or if_required else {}
+        named = dict(signature(called).parameters) if offered or if_required else {}
         required = [name for name in if_required if name in named and named[name].default is inspect.Parameter.empty]
         self.takes = frozenset(
             name for name in (*offered, *required) if name in named and (overrides or name not in given)
@@ -115,7 +114,7 @@ class UserFunction:
     def required_after(self, positional: int) -> set[str]:
         """Return the parameters that have no default or value in the spec, except for the first `positional` ones."""
         called = self.function.forward if isinstance(self.function, nn.Module) else self.function
-        later = list(inspect.signature(called).parameters.values())[positional:]
+        later = list(signature(called).parameters.values())[positional:]
         return {each.name for each in later if each.default is each.empty}
 
     def changed_attributes(self) -> list[str]:

@@ -1,7 +1,5 @@
 """A client's weights as `server_update` gets them, and the rest of its state dict."""
 
-from __future__ import annotations
-
 import copy
 from collections import OrderedDict
 from collections.abc import Iterator, Mapping

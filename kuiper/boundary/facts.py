@@ -1,7 +1,5 @@
 """The findings of the trial calls of a training step. Imports no torch."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 
 from kuiper.boundary.functions import LOCAL_UPDATE

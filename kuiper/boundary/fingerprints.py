@@ -1,7 +1,5 @@
 """Detects changes to any object, including those that kuiper can neither undo nor store."""
 
-from __future__ import annotations
-
 import zlib
 from collections.abc import Callable, Mapping
 from types import ModuleType

@@ -1,7 +1,5 @@
 """The table of the functions that define a user's method, and of their arguments. Imports no torch."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from dataclasses import dataclass, field
 

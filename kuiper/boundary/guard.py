@@ -1,7 +1,5 @@
 """Checks during training that real calls behave as the trial calls did."""
 
-from __future__ import annotations
-
 from collections.abc import Collection, Mapping
 from functools import partial
 

@@ -1,7 +1,5 @@
 """The kinds of objects that kuiper can read and write. Undoing, copying and storing all use this description."""
 
-from __future__ import annotations
-
 import random
 import sys
 from argparse import Namespace

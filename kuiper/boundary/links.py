@@ -4,8 +4,6 @@ A `state` is copied after each call, which would separate the two. A *link* is a
 and whose key is the part's path in `state`. It is stored with the owner's other changes, and so keeps its aliases.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Hooks for the modules into which the user's code loads the weights of other nodes."""
 
-from __future__ import annotations
-
 from collections.abc import Collection, Mapping, Sequence
 from functools import partial
 from typing import Any

@@ -4,8 +4,6 @@ A message is a dict of named parts, such as `upload`, and each part is a dict. E
 without any has no bytes.
 """
 
-from __future__ import annotations
-
 import json
 import math
 from collections.abc import Mapping

@@ -1,7 +1,5 @@
 """A snapshot of the Python objects that the user's code can change: attributes, containers, tensors and globals."""
 
-from __future__ import annotations
-
 import logging
 import math
 import operator
@@ -259,7 +257,7 @@ class Objects:
         if form is Form.ARRAY:
             try:
                 self._visit_array(path, value)
-            except (RuntimeError, ValueError):  # A tensor that is lazy, or was made under `vmap`, has no values.
+            except RuntimeError, ValueError:  # A tensor that is lazy, or was made under `vmap`, has no values.
                 return ()
             return self._visit_hooks(path, value) if issubclass(kind, Tensor) else ()
         if form is Form.DEFINITION:

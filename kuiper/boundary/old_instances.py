@@ -1,7 +1,5 @@
 """Reads the attributes of servers, aggregators and algorithms as releases up to 0.8.0 stored them."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import torch

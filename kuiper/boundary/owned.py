@@ -1,7 +1,5 @@
 """Objects that have one owner, such as a server's. They stay in place between calls, and extra calls get copies."""
 
-from __future__ import annotations
-
 import copy
 import gc
 from collections.abc import Collection, Iterable, Mapping

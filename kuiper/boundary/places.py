@@ -1,7 +1,5 @@
 """Snapshots of single mutable objects. Each can list the changes since it was taken, undo them and redo them."""
 
-from __future__ import annotations
-
 import gc
 import math
 import operator

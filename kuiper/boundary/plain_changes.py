@@ -1,7 +1,5 @@
 """Changes to a module as plain data, which a peer can send to the observer. They name no class or function."""
 
-from __future__ import annotations
-
 import copy
 from collections.abc import Callable, Iterable
 from typing import Any

@@ -1,7 +1,5 @@
 """Tells whether the user's code has kept a module that kuiper lends to it."""
 
-from __future__ import annotations
-
 import sys
 from collections.abc import Iterable
 

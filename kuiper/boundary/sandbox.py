@@ -1,7 +1,5 @@
 """The one way to undo a trial, an evaluation or any other call that must leave no trace."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Collection, Iterator
 from contextlib import ExitStack, contextmanager
 from functools import partial

@@ -1,7 +1,5 @@
 """Seeding of the global generators that the user's code draws from: torch, NumPy and `random`."""
 
-from __future__ import annotations
-
 import random
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager

@@ -12,8 +12,6 @@ kind. Tensors are taken from the list in the order in which the outline names th
     ["namedtuple", [name, field, ...], item, ...]
 """
 
-from __future__ import annotations
-
 import json
 import math
 from collections import Counter, OrderedDict, defaultdict, deque, namedtuple

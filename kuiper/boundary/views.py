@@ -1,7 +1,5 @@
 """Long lists of samples such as `list(zip(x, y))`. A search visits `x` and `y` instead of each of their rows."""
 
-from __future__ import annotations
-
 from collections.abc import Collection
 from itertools import chain
 from operator import attrgetter

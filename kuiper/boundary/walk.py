@@ -1,7 +1,5 @@
 """The one walk over the user's objects. Its callers decide what they note about each object, and where they stop."""
 
-from __future__ import annotations
-
 import gc
 import sys
 from collections import deque
@@ -9,14 +7,12 @@ from collections.abc import Callable, Iterable
 from enum import Enum, auto
 from functools import lru_cache, partial
 from types import CellType, FunctionType, MappingProxyType, MethodType, ModuleType
-from typing import Any, TypeVar
+from typing import Any
 
 import numpy as np
 from torch import Tensor
 
 from kuiper.boundary.kinds import CONTAINERS, GENERATORS, TENSOR_HOOKS, VALUES, read_fields, slots_of
-
-_Found = TypeVar("_Found")
 
 
 class Form(Enum):
@@ -52,7 +48,7 @@ def _form_of_class(kind: type) -> Form:
     return next((form for form, classes in _CLASSES.items() if issubclass(kind, classes)), Form.INSTANCE)
 
 
-def walk(roots: Iterable[_Found], visit: Callable[[_Found], Iterable[_Found]]) -> None:
+def walk[Found](roots: Iterable[Found], visit: Callable[[Found], Iterable[Found]]) -> None:
     """Visit some objects, and then those that the visits return. Each is first reached by its shortest path."""
     waiting = deque(roots)
     while waiting:

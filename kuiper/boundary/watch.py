@@ -4,8 +4,6 @@ A forked worker has its own copy of these objects. Its results equal those of on
 worker nor its parent changes them.
 """
 
-from __future__ import annotations
-
 import builtins
 import copyreg
 import gc

@@ -1,7 +1,5 @@
 """The command line: one file per subcommand, which imports what it needs when it runs."""
 
-from __future__ import annotations
-
 import gc
 
 GC_THRESHOLD = 100_000

@@ -1,7 +1,5 @@
 """kuiper check: list every problem of a job spec, or print a summary; start nothing."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from itertools import chain
 from pathlib import Path

@@ -1,7 +1,5 @@
 """The tables of what a spec can choose, read from the yamls of config/groups."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Sequence
 from dataclasses import asdict, dataclass
 from typing import Any

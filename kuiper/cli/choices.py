@@ -1,7 +1,5 @@
 """kuiper choices: list what a spec can choose."""
 
-from __future__ import annotations
-
 from typing import Annotated
 
 import typer

@@ -1,7 +1,5 @@
 """kuiper clean: remove runs and code that finished jobs have left."""
 
-from __future__ import annotations
-
 import sys
 from collections.abc import Iterator, Sequence
 from pathlib import Path

@@ -1,7 +1,5 @@
 """kuiper collect: copy a job's results to this machine."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Sequence
 from dataclasses import asdict
 from pathlib import Path

@@ -1,7 +1,5 @@
 """kuiper completion: complete verbs, options and job names with Tab."""
 
-from __future__ import annotations
-
 import json
 from enum import StrEnum
 from typing import Annotated

@@ -3,8 +3,6 @@
 The state folder has a mark for the content of each file that they wrote. An edited file therefore counts as the user's.
 """
 
-from __future__ import annotations
-
 import hashlib
 from collections.abc import Iterable
 from contextlib import suppress

@@ -1,7 +1,5 @@
 """kuiper doctor: problems of the hosts of a spec, found before a submit."""
 
-from __future__ import annotations
-
 from dataclasses import asdict
 from typing import Annotated
 

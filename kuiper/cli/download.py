@@ -1,7 +1,5 @@
 """kuiper download: fetch a public dataset."""
 
-from __future__ import annotations
-
 import os
 import sys
 from contextlib import redirect_stdout

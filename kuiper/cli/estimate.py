@@ -1,7 +1,5 @@
 """Time and bytes of the jobs that a submit would run, from earlier runs and from some steps on this machine."""
 
-from __future__ import annotations
-
 import json
 import random
 from collections.abc import Mapping, Sequence

@@ -1,7 +1,5 @@
 """The end of a subcommand: an error becomes a message, a remedy and an exit code."""
 
-from __future__ import annotations
-
 import os
 import sys
 import traceback

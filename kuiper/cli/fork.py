@@ -1,7 +1,5 @@
 """kuiper fork: start a new run from a checkpoint of another."""
 
-from __future__ import annotations
-
 from typing import Annotated
 
 import typer

@@ -1,7 +1,5 @@
 """kuiper init: start a project with a job spec and the Python files that it needs."""
 
-from __future__ import annotations
-
 import shlex
 from pathlib import Path
 from typing import Annotated

@@ -1,7 +1,5 @@
 """kuiper list: show the jobs on record."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence, Set
 from pathlib import Path
 from typing import TYPE_CHECKING, Annotated
@@ -122,5 +120,5 @@ def _differing_settings(jobs: Sequence[Job]) -> list[dict[str, str]]:
 
     try:
         return cells([config_of(job) for job in jobs])
-    except (KuiperError, KeyError, TypeError, AttributeError):  # A configuration is missing or damaged.
+    except KuiperError, KeyError, TypeError, AttributeError:  # A configuration is missing or damaged.
         return [{} for _ in jobs]

@@ -1,7 +1,5 @@
 """kuiper logs: show the logs of a job's processes."""
 
-from __future__ import annotations
-
 import re
 import sys
 import time

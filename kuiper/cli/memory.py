@@ -1,7 +1,5 @@
 """The memory estimate of a plan, as text."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Mapping
 from itertools import groupby
 from typing import Any

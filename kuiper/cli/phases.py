@@ -1,7 +1,5 @@
 """Times of steps and their phases, as text, table and JSON."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import TYPE_CHECKING, Any
 

@@ -1,7 +1,5 @@
 """kuiper plan: show the actions of a submit, host by host."""
 
-from __future__ import annotations
-
 import shlex
 from collections import Counter
 from collections.abc import Iterator, Mapping, Sequence

@@ -1,7 +1,5 @@
 """The curves that `plot` draws, from jobs that may still be running and from training_perf files."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 from pathlib import Path

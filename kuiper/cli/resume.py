@@ -1,7 +1,5 @@
 """kuiper resume: continue a job that did not reach its end."""
 
-from __future__ import annotations
-
 from contextlib import suppress
 from dataclasses import replace
 from typing import Annotated

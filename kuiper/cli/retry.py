@@ -1,7 +1,5 @@
 """kuiper retry: run a job again from the beginning."""
 
-from __future__ import annotations
-
 from pathlib import Path
 from typing import TYPE_CHECKING
 

@@ -1,7 +1,5 @@
 """The part of `kuiper submit` that leaves out the jobs that have already succeeded, and says why others run again."""
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Iterator, Sequence
 from typing import NamedTuple

@@ -1,7 +1,5 @@
 """kuiper run: run one simulation in this process."""
 
-from __future__ import annotations
-
 import gc
 import sys
 import time
@@ -125,7 +123,7 @@ def _run_script(spec: Spec, pdb: bool, as_json: bool, quiet: bool) -> Job:
                 for line in () if quiet else merge_new(logs, whole=is_over):
                     with _own_output(as_json):
                         print(line.text, flush=True)
-        except (KeyboardInterrupt, SystemExit):
+        except KeyboardInterrupt, SystemExit:
             stop_all([job])
     return job
 

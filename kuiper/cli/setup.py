@@ -1,7 +1,5 @@
 """kuiper setup: build environments on the hosts of a spec, and copy its data."""
 
-from __future__ import annotations
-
 from kuiper.cli.options import Arguments, AsJson, Multirun, Override, Quiet, Servers, SpecFile, Verbose, Workers
 from kuiper.display.output import note, print_json
 from kuiper.display.wrapping import say

@@ -1,7 +1,5 @@
 """The specs of configs/, examples/ and evals/configs/, which `init --from` copies."""
 
-from __future__ import annotations
-
 import re
 import shlex
 from pathlib import Path

@@ -1,7 +1,5 @@
 """kuiper show: show a run, or the differences between two."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Mapping
 from typing import TYPE_CHECKING, Annotated, Any
 

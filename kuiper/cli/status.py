@@ -1,7 +1,5 @@
 """kuiper status: show every process of a job."""
 
-from __future__ import annotations
-
 import time
 from collections.abc import Iterator, Mapping, Sequence
 from typing import TYPE_CHECKING, Annotated, Any

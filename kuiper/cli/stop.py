@@ -1,7 +1,5 @@
 """kuiper stop: end a job and every process that it left."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Sequence
 from typing import TYPE_CHECKING, Annotated
 

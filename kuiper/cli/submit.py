@@ -1,7 +1,5 @@
 """kuiper submit: start a job, and follow it if asked to."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from types import MappingProxyType

@@ -1,7 +1,5 @@
 """kuiper testers: choose the clients on whose data a model is tested."""
 
-from __future__ import annotations
-
 from collections import Counter
 from pathlib import Path
 from typing import Annotated

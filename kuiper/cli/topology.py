@@ -1,7 +1,5 @@
 """kuiper topology: draw a graph of gossip, and tell how fast nodes agree on it."""
 
-from __future__ import annotations
-
 import math
 from collections.abc import Iterator, Sequence
 from pathlib import Path

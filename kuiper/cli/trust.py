@@ -1,7 +1,5 @@
 """kuiper trust: show the keys of hosts, and accept new ones."""
 
-from __future__ import annotations
-
 import sys
 from typing import Annotated
 

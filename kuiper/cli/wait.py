@@ -1,7 +1,5 @@
 """kuiper wait: wait until jobs have ended."""
 
-from __future__ import annotations
-
 import time
 from typing import Annotated
 

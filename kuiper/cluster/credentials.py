@@ -1,7 +1,5 @@
 """Read the secrets of a spec from the environment, and the login and settings that wandb has stored on this machine."""
 
-from __future__ import annotations
-
 import configparser
 import netrc
 import os
@@ -54,7 +52,7 @@ def _setting(name: str, folder: Path | None = None) -> str:
     path = Path(folder or os.environ.get("WANDB_CONFIG_DIR") or "~/.config/wandb", "settings").expanduser()
     try:
         settings.read_string(path.read_text("utf-8-sig", errors="replace"))
-    except (OSError, configparser.Error):  # wandb ignores such a file too
+    except OSError, configparser.Error:  # wandb ignores such a file too
         return ""
     return settings.get("default", name, fallback="")
 
@@ -68,7 +66,7 @@ def stored_login() -> Login | None:
             entry = machines.get(urlsplit(server).netloc)  # never the `default` entry, which is another service's
             if entry and entry[2]:
                 return Login(server, entry[2])
-    except (OSError, ValueError, netrc.NetrcParseError):
+    except OSError, ValueError, netrc.NetrcParseError:
         pass
     return None
 

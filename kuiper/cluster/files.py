@@ -1,7 +1,5 @@
 """Atomic writes and locks, for small files that several commands use at the same time."""
 
-from __future__ import annotations
-
 import contextlib
 import fcntl
 import json

@@ -4,8 +4,6 @@
 therefore imports nothing from kuiper. It is never sent to a host.
 """
 
-from __future__ import annotations
-
 import ctypes
 import os
 import site

@@ -1,12 +1,9 @@
 """Paths of a run: the only file of the control plane that builds them."""
 
-from __future__ import annotations
-
 import os
 import re
 from dataclasses import dataclass
 from pathlib import Path, PurePath
-from typing import TypeVar
 
 from kuiper.errors import SpecError
 
@@ -133,16 +130,13 @@ class RunPaths:
         return ProcessPaths(self.folder / name)
 
 
-P = TypeVar("P", bound=PurePath)
-
-
-def log_path_of(run_dir: P) -> P:
+def log_path_of[P: PurePath](run_dir: P) -> P:
     """Return the folder of runs in which a run directory is: RUNS/JOB/RUN_ID, or RUNS/STUDY/CELL/RUN_ID."""
     job = run_dir.parent
     return job.parent.parent if CELL in job.name else job.parent
 
 
-def pack_folder(run_dir: P) -> P:
+def pack_folder[P: PurePath](run_dir: P) -> P:
     """Return the folder of tickets and logs that the allocations of a run's packed study share."""
     job = run_dir.parent
     return (job.parent if CELL in job.name else job) / PACK

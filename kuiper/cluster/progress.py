@@ -1,7 +1,5 @@
 """Progress messages of a submit, resume or retry."""
 
-from __future__ import annotations
-
 from typing import Protocol
 
 

@@ -1,7 +1,5 @@
 """Submit the jobs of a spec in five stages: compose, inspect, prepare, stage and start."""
 
-from __future__ import annotations
-
 import shutil
 from collections import Counter
 from collections.abc import Iterator, Mapping, Sequence

@@ -1,7 +1,5 @@
 """Reads the attributes of nodes as releases up to 0.8.0 stored them."""
 
-from __future__ import annotations
-
 import copy
 from collections.abc import Iterable
 from typing import Any

@@ -4,8 +4,6 @@
 compose its spec again, and add the settings of `stored_settings`.
 """
 
-from __future__ import annotations
-
 import json
 from collections.abc import Iterator, Mapping
 from typing import Any

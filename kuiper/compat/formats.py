@@ -4,8 +4,6 @@ A file without a version is older than this table, and is read as version 1. The
 process (proc.json, exit.json, heartbeat, ...) are covered by job.json, which every reader opens first.
 """
 
-from __future__ import annotations
-
 import json
 from pathlib import Path, PurePath
 from typing import Any
@@ -70,6 +68,6 @@ def read_json(path: Path) -> dict[str, Any] | None:
     """Read the JSON object in a file; None when it is missing, unreadable or not an object."""
     try:
         value = json.loads(path.read_bytes())
-    except (OSError, ValueError):
+    except OSError, ValueError:
         return None
     return unstamped(path, value) if isinstance(value, dict) else None

@@ -1,7 +1,5 @@
 """The spellings that only stored specs still have. `fork` and the `retry` of an artifact compose those specs again."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from typing import Any
 

@@ -4,8 +4,6 @@ A channel has a compressor (`kuiper.link.Channel`): its link encodes the rows th
 decodes them where they are gathered.
 """
 
-from __future__ import annotations
-
 from kuiper.compression.base import Compressor
 from kuiper.compression.feedback import ERROR, ErrorFeedback
 from kuiper.compression.power_sgd import PowerSGD

@@ -3,8 +3,6 @@
 Dimension letters: k nodes of a block, d parameters, b bytes of a row on the wire.
 """
 
-from __future__ import annotations
-
 import math
 from abc import ABC, abstractmethod
 from collections.abc import Iterator, Sequence

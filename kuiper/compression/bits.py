@@ -1,7 +1,5 @@
 """Codes of 1, 2, 4 or 8 bits in bytes, the first one lowest, with torch operations."""
 
-from __future__ import annotations
-
 import torch
 from torch import Tensor
 from torch.nn.functional import pad

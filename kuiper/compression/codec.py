@@ -1,7 +1,5 @@
 """A compressor that the user writes in plain PyTorch."""
 
-from __future__ import annotations
-
 import logging
 from collections.abc import Callable
 from functools import partial

@@ -1,7 +1,5 @@
 """Error feedback: what compression left out of a row is added to the next one."""
 
-from __future__ import annotations
-
 import math
 from collections.abc import Callable, Mapping
 

@@ -1,7 +1,5 @@
 """The mean of compressed rows, computed piece by piece so that no row is ever decoded as a whole."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 
 import numpy as np

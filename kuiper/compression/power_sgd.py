@@ -1,7 +1,5 @@
 """PowerSGD: matrices of low rank."""
 
-from __future__ import annotations
-
 import copy
 from collections.abc import Iterator, Sequence
 

@@ -3,8 +3,6 @@
 Dimension letters: k nodes of a block, d parameters, (n, m) shape of a matrix, r rank.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from typing import NamedTuple
 

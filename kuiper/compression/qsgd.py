@@ -1,7 +1,5 @@
 """QSGD: values rounded at random to a few levels."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 import numpy as np

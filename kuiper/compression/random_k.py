@@ -1,7 +1,5 @@
 """Random-k: values at random indices, which both ends draw."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 import numpy as np

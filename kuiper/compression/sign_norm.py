@@ -1,7 +1,5 @@
 """Sign and norm: one bit for each value."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 import numpy as np

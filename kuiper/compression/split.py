@@ -1,7 +1,5 @@
 """A compressor for rows that hold BatchNorm statistics behind the parameters, which travel as they are."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 import numpy as np

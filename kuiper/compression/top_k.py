@@ -1,7 +1,5 @@
 """Top-k: the values with the largest magnitudes."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 import numpy as np

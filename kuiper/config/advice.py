@@ -1,7 +1,5 @@
 """Advice for a misplaced key: the location where it belongs."""
 
-from __future__ import annotations
-
 import difflib
 from collections.abc import Mapping
 from typing import Any

@@ -1,7 +1,5 @@
 """The arguments of the user's functions that belong to a node or carry a message. Imports no torch."""
 
-from __future__ import annotations
-
 from collections.abc import Collection, Mapping
 from pathlib import Path
 

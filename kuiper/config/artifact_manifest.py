@@ -1,7 +1,5 @@
 """The manifest that marks a folder as an unpacked artifact, and the consent that running its code needs."""
 
-from __future__ import annotations
-
 import hashlib
 import json
 import os

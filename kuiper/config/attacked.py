@@ -1,7 +1,5 @@
 """The quantity that an attack acts on. An attack on messages changes whatever the algorithm's nodes send."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from typing import Any
 

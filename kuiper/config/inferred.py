@@ -4,8 +4,6 @@ Composition takes its defaults from here. `settings` returns what a composed job
 records it outside its identity.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from dataclasses import dataclass
 from pathlib import Path

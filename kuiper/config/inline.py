@@ -1,7 +1,5 @@
 """Objects that a spec names inline, as Hydra does: `model: {_target_: mine.Net, width: 32}`. Imports no torch."""
 
-from __future__ import annotations
-
 import os
 from collections.abc import Iterator, Mapping
 from pathlib import Path

@@ -1,7 +1,5 @@
 """The local work that a configuration plans. Imports no torch."""
 
-from __future__ import annotations
-
 from kuiper import registry
 from kuiper.registry import Conf
 

@@ -1,7 +1,5 @@
 """Tells whether checks on this machine hold for a job's processes."""
 
-from __future__ import annotations
-
 from kuiper.spec.job import Spec
 
 

@@ -1,7 +1,5 @@
 """Files that the parameters of a choice name, such as `_files_: {root: [["{train}", "{test}"]]}` of a dataset."""
 
-from __future__ import annotations
-
 import os
 import re
 from collections.abc import Iterator, Mapping, Sequence

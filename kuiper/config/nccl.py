@@ -1,7 +1,5 @@
 """The note of `check` that a job could use NCCL."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from dataclasses import replace
 from typing import Any

@@ -1,7 +1,5 @@
 """Choices within a choice: the rule that CTMA wraps, and a list of pre-aggregators."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from dataclasses import dataclass
 from typing import Any

@@ -1,7 +1,5 @@
 """Checks of `model: pretrained` that need neither torch nor the model."""
 
-from __future__ import annotations
-
 import os
 import re
 from typing import TYPE_CHECKING

@@ -1,7 +1,5 @@
 """The public datasets that `kuiper download` fetches, and which of them a job uses."""
 
-from __future__ import annotations
-
 import shlex
 from collections.abc import Mapping
 from pathlib import PurePath

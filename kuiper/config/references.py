@@ -4,8 +4,6 @@ In the tree, `dataset: digits` has become the content of a group file. So such r
 resolves the others.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Mapping
 from dataclasses import dataclass

@@ -1,7 +1,5 @@
 """Calls of the targets of each group, checked against functions that were parsed and not imported."""
 
-from __future__ import annotations
-
 import ast
 import difflib
 from collections.abc import Mapping, Sequence

@@ -1,7 +1,5 @@
 """Numbers of samples and shapes that are known before anything is loaded, and what they must satisfy."""
 
-from __future__ import annotations
-
 import math
 import re
 from collections.abc import Mapping

@@ -1,7 +1,5 @@
 """Find the cells of a study that have no attackers, or more than their aggregator tolerates."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from dataclasses import replace
 

@@ -5,8 +5,6 @@ A target is a dotted path: a module below an allowed prefix, and one name that i
 checks again, on the object itself.
 """
 
-from __future__ import annotations
-
 import ast
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from dataclasses import replace
@@ -161,7 +159,7 @@ def _definition(target: Any, folder: Path, hops: int = 3) -> tuple[str, ast.Func
         return target, None
     try:
         tree = modules.parsed(module)
-    except (SyntaxError, OSError, ValueError):
+    except SyntaxError, OSError, ValueError:
         return target, None
     for node in reversed(list(modules.statements(tree.body))):
         if isinstance(node, ast.FunctionDef | ast.ClassDef) and node.name == rest[0]:

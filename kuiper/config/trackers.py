@@ -1,7 +1,5 @@
 """The forms of `tracker`: a name, {name: options}, a list of those, and dotted keys such as `tracker.wandb.mode`."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from typing import Any
 

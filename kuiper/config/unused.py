@@ -1,7 +1,5 @@
 """Finds values that a spec or its command line sets, and that none of its jobs uses."""
 
-from __future__ import annotations
-
 import math
 import shlex
 from collections.abc import Iterator, Mapping, Sequence

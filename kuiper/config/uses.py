@@ -1,7 +1,5 @@
 """`_uses_` of an algorithm's yaml against what there is, and what a spec sets; see `kuiper.config.metadata`."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from typing import Any
 

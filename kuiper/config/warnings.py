@@ -1,7 +1,5 @@
 """Warnings about settings that are valid but probably not what the user wants."""
 
-from __future__ import annotations
-
 from kuiper.config.bounds import attackers, client_data, ending, guarantees, own_server, privacy, schedule
 from kuiper.config.sizes import Conf, smallest_shard
 

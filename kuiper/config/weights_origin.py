@@ -1,7 +1,5 @@
 """Describe the run that `init_from` names, for processes that get only its weights."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Mapping
 from contextlib import suppress

@@ -6,8 +6,6 @@ square. Arrays are read in blocks, so that no copy of a whole set is made in flo
 Letters: n samples, c features of a table or channels of images, p pixels (1 in a table).
 """
 
-from __future__ import annotations
-
 import logging
 import math
 from collections.abc import Iterator

@@ -1,7 +1,5 @@
 """Samples in compact or memory-mapped arrays, and the choice between these and tensors in memory."""
 
-from __future__ import annotations
-
 import os
 from collections.abc import Callable, Sequence
 from pathlib import Path

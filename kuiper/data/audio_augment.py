@@ -1,7 +1,5 @@
 """Random changes to waveforms, with the probabilities and ranges of Oort's and FedScale's speech task."""
 
-from __future__ import annotations
-
 from collections.abc import Collection
 from dataclasses import dataclass
 

@@ -7,8 +7,6 @@ another unchanged.
 Letters: k nodes of a block, b samples, c channels, h height, w width, u draws.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from difflib import get_close_matches
 from typing import Any

@@ -3,8 +3,6 @@
 Nothing is copied or planned ahead: each batch looks at the Dataset's attributes as `__getitem__` would.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from typing import Any
 

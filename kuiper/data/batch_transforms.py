@@ -4,8 +4,6 @@ Transforms are recognised by the name of their exact type, so torchvision is not
 Images are (b, c, h, w) here, also at a stage where torchvision has a PIL image.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator
 from functools import partial
 from typing import Any

@@ -1,7 +1,5 @@
 """A disk cache for the results of passes over a dataset: statistics, and decoded samples that are memory-mapped."""
 
-from __future__ import annotations
-
 import fcntl
 import json
 import logging
@@ -189,7 +187,7 @@ def array_digest(array: np.ndarray) -> str:
 def _reuse(folder: Path) -> Entry | None:
     try:
         entry = Entry.load(folder)
-    except (OSError, ValueError, KeyError):  # missing or damaged
+    except OSError, ValueError, KeyError:  # missing or damaged
         return None
     with suppress(OSError):  # the cache may be read-only
         os.utime(folder)

@@ -1,7 +1,5 @@
 """Class labels of samples whose targets are binary, soft labels or a column (N, 1). Partitions go by these labels."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from dataclasses import replace
 from typing import Any

@@ -3,8 +3,6 @@
 A wrapper or a `target_transform` may renumber the classes, so only numbers that reach a batch unchanged are compared.
 """
 
-from __future__ import annotations
-
 import logging
 from collections.abc import Iterator, Mapping, Sequence
 from contextlib import contextmanager

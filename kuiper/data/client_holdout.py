@@ -1,7 +1,5 @@
 """Samples that each client holds out of its training, so that its model can be scored on its own distribution."""
 
-from __future__ import annotations
-
 import numpy as np
 
 from kuiper import random

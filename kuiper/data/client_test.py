@@ -1,7 +1,5 @@
 """Test sets for clients that are made from the dataset's test set: the key `client_test`."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 from typing import Any
 

@@ -3,8 +3,6 @@
 Letters: N training samples, n nodes, C clients.
 """
 
-from __future__ import annotations
-
 import logging
 import unicodedata
 from collections import Counter

@@ -1,7 +1,5 @@
 """Turn the samples of a torch Dataset into a batch of inputs and targets."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass
 from functools import partial

@@ -1,7 +1,5 @@
 """The value of every dataset function: training and test samples, checked once."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, fields, replace
 from functools import cached_property

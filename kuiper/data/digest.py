@@ -1,7 +1,5 @@
 """Digests of a data set, and the form of its samples, by which processes see that they hold the same one."""
 
-from __future__ import annotations
-
 import hashlib
 from dataclasses import replace
 

@@ -3,8 +3,6 @@
 Letters: n nodes, c classes.
 """
 
-from __future__ import annotations
-
 import numpy as np
 
 from kuiper.errors import SpecError

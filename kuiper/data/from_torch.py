@@ -1,8 +1,5 @@
 """Build a `Dataset` from the torch Datasets or DataLoaders that a user's function returns."""
 
-from __future__ import annotations
-
-import inspect
 from collections.abc import Callable, Mapping, Sequence
 from typing import Any
 
@@ -11,6 +8,7 @@ import torch
 from torch import Tensor
 from torch.utils import data as torch_data
 
+from kuiper._base.signatures import signature
 from kuiper.data.class_numbers import check_sources
 from kuiper.data.collate import Collator, Keys
 from kuiper.data.dataset import Dataset
@@ -48,7 +46,7 @@ def as_dataset(result: Any, **defaults: Any) -> Dataset:
     if not isinstance(result, Mapping):
         length = f" of {len(result)} items" if isinstance(result, tuple | list) else ""
         raise SpecError(f"the function returns {type(result).__name__}{length}", _RETURN, key="dataset")
-    known = [name for name in inspect.signature(from_torch).parameters if not name.startswith("_")]
+    known = [name for name in signature(from_torch).parameters if not name.startswith("_")]
     if not {"train", "test"} <= set(result) <= set(known):
         raise SpecError(
             f"the function returns a dict with the keys {list(result)}",

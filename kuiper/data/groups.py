@@ -1,7 +1,5 @@
 """Splits that the user's code returns: the result of a partition, and the third item of (train, test, groups)."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Mapping, Sequence, Set
 from dataclasses import replace

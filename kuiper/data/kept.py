@@ -1,16 +1,12 @@
 """Files of data sets that are read once: a process that others are forked from keeps them for all."""
 
-from __future__ import annotations
-
 import os
 from collections.abc import Callable
 from functools import wraps
-from typing import Any, ParamSpec, TypeVar
+from typing import Any
 
 from torch import Tensor
 
-P = ParamSpec("P")
-R = TypeVar("R")
 _kept: dict[Any, Any] | None = None
 _tensors: set[int] = set()
 """Ids of the tensors that were read or derived. They are never freed, so no other tensor gets their ids."""
@@ -37,7 +33,7 @@ def _set_room(size: int) -> None:
     _room = size
 
 
-def kept(read: Callable[P, R]) -> Callable[P, R]:
+def kept[**P, R](read: Callable[P, R]) -> Callable[P, R]:
     """Decorate a function that reads files and returns tensors, which nobody may change in place.
 
     It is called as it is, unless `keep` was called: then once for the same arguments.
@@ -57,7 +53,7 @@ def kept(read: Callable[P, R]) -> Callable[P, R]:
     return remembered
 
 
-def derived(compute: Callable[..., R]) -> Callable[..., R]:
+def derived[R](compute: Callable[..., R]) -> Callable[..., R]:
     """Decorate a pure function that takes a pass over tensors. It is called once for tensors that are kept.
 
     A tensor that it returns is kept too, if there is room. Nobody may change it in place.

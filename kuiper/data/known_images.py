@@ -1,7 +1,5 @@
 """The samples of torchvision's in-memory image Datasets, with their own values and types, from batch operations."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from contextlib import suppress
 from typing import Any

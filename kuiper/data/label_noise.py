@@ -1,7 +1,5 @@
 """Wrong training labels at some clients: the key `label_noise`."""
 
-from __future__ import annotations
-
 import math
 from collections.abc import Mapping, Sequence
 from typing import Any

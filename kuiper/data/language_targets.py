@@ -1,7 +1,5 @@
 """Targets for language models, made from each batch of tokens."""
 
-from __future__ import annotations
-
 import numpy as np
 import torch
 

@@ -1,7 +1,5 @@
 """The structure, dtypes and shapes of a batch as JSON, and a synthetic batch of that layout."""
 
-from __future__ import annotations
-
 from collections import namedtuple
 from collections.abc import Mapping
 from typing import Any

@@ -1,7 +1,5 @@
 """The parts of a DataLoader's interface that training and evaluation loops use."""
 
-from __future__ import annotations
-
 from abc import ABC, abstractmethod
 from collections.abc import Iterator, Sized
 from dataclasses import dataclass

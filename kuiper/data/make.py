@@ -3,8 +3,6 @@
 They show what files of one's own must look like. Their classes are easy to tell apart: the job learns in seconds.
 """
 
-from __future__ import annotations
-
 import argparse
 import csv
 import importlib

@@ -3,8 +3,6 @@
 Letters: k nodes, b samples of a batch, l tokens of a sample.
 """
 
-from __future__ import annotations
-
 import numpy as np
 import torch
 from torch import Tensor

@@ -1,7 +1,5 @@
 """Normalization with a given mean and standard deviation: the `normalize` parameter of datasets."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 from typing import Any

@@ -1,7 +1,5 @@
 """The Dataset that the user's function has returned. With `own_samples`, the user's code reads it directly."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
 from functools import cached_property

@@ -3,8 +3,6 @@
 Composition checks the parameters against the `_bounds_` and `_choices_` of their group files.
 """
 
-from __future__ import annotations
-
 import heapq
 from collections.abc import Callable
 

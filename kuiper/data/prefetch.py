@@ -1,7 +1,5 @@
 """Read batches ahead of their use, in threads or worker processes. Results do not depend on it."""
 
-from __future__ import annotations
-
 import fcntl
 import logging
 import multiprocessing

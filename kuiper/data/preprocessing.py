@@ -10,8 +10,6 @@ docs/saving.md lists the keys. A job with `init_from` reuses the saved values in
 Runs of release 0.3.0 and earlier saved no preprocessing.
 """
 
-from __future__ import annotations
-
 import json
 import logging
 from collections.abc import Callable, Mapping

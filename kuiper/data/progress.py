@@ -1,7 +1,5 @@
 """Progress messages for long passes over a dataset."""
 
-from __future__ import annotations
-
 import logging
 import time
 

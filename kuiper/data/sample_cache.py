@@ -1,7 +1,5 @@
 """Samples that the user declares free of randomness, which are read once and kept in memory."""
 
-from __future__ import annotations
-
 import copy
 import logging
 import sys

@@ -1,7 +1,5 @@
 """Draw samples that stand for a whole set, whatever order the set is stored in."""
 
-from __future__ import annotations
-
 import numpy as np
 
 from kuiper import random

@@ -4,8 +4,6 @@ All processes share one report per client: its sizes, its classes, the layout of
 each process builds the same `ClientData`, in which only the samples of its own clients can be read.
 """
 
-from __future__ import annotations
-
 import os
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass, field

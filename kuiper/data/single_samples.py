@@ -3,8 +3,6 @@
 They give the values, dtypes and strides that collating the sample and splitting that batch would give.
 """
 
-from __future__ import annotations
-
 import numpy as np
 import torch
 from torch import Tensor

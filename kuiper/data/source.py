@@ -1,7 +1,5 @@
 """The interface through which training and evaluation read samples, and its implementation for tensors."""
 
-from __future__ import annotations
-
 import hashlib
 from abc import ABC, abstractmethod
 from collections.abc import Iterator, Sequence

@@ -1,7 +1,5 @@
 """Kinds of targets that a dataset can have, told from the tensor."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from torch import Tensor

@@ -1,7 +1,5 @@
 """Words and punctuation as numbers: a vocabulary built from the data, or a tokenizer.json of Hugging Face's."""
 
-from __future__ import annotations
-
 import importlib
 import json
 import re

@@ -1,7 +1,5 @@
 """A source that reads a map-style torch Dataset, with its transforms."""
 
-from __future__ import annotations
-
 import logging
 from bisect import bisect_right
 from collections.abc import Callable, Mapping, Sequence

@@ -1,7 +1,5 @@
 """A validation set: training samples that are neither trained on nor part of the test score."""
 
-from __future__ import annotations
-
 from dataclasses import fields, replace
 from typing import Any
 

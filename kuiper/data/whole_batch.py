@@ -4,8 +4,6 @@ kuiper splits a batch into inputs and targets, on which attacks and metrics act.
 piece again, as a DataLoader would yield it.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Mapping
 from dataclasses import dataclass, replace
 from typing import Any

@@ -1,7 +1,5 @@
 """Times at which simulated nodes are available, looked up without state: a function of the node and the time."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 from functools import cached_property
 from itertools import chain

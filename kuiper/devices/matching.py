@@ -1,7 +1,5 @@
 """Matches the entries of a trace to the clients of a client map."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from functools import partial
 from typing import Any

@@ -4,8 +4,6 @@ Times follow FedScale's model of a client: 3 (forward and backward) x samples x 
 for compute, 8 x bytes / (1000 x kbit_per_s) for a transfer, in seconds.
 """
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 
 import numpy as np

@@ -1,7 +1,5 @@
 """The command as the user called it, for messages that name one."""
 
-from __future__ import annotations
-
 import re
 import shlex
 import shutil

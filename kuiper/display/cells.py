@@ -1,7 +1,5 @@
 """The jobs of a study at a glance: how many are in each state, those that run, and those that failed."""
 
-from __future__ import annotations
-
 import math
 import time
 from bisect import bisect_right

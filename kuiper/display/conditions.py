@@ -1,7 +1,5 @@
 """Report the unexplained differences between the jobs of a study while it runs."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from contextlib import suppress
 

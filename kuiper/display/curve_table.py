@@ -1,7 +1,5 @@
 """The table that `plot` prints beside its figure."""
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Callable, Mapping, Sequence
 from typing import Any

@@ -1,7 +1,5 @@
 """Lines about the trackers of jobs, for `status`, `collect` and the final summary."""
 
-from __future__ import annotations
-
 import shlex
 import sys
 from collections.abc import Iterator, Mapping, Sequence

@@ -1,7 +1,5 @@
 """The devices of processes, and their warnings about falling back to the CPU."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import TYPE_CHECKING
 

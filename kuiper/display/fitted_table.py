@@ -1,7 +1,5 @@
 """A table and a text for Rich that never crop a cell, or split a name, a number or a command."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Mapping, Sequence
 from types import MappingProxyType

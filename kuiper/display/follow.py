@@ -1,7 +1,5 @@
 """Progress of a running job for submit --follow, read from rank 0's metrics.jsonl by byte offset."""
 
-from __future__ import annotations
-
 import math
 import time
 from collections import deque

@@ -1,7 +1,5 @@
 """The line of a study's summary about configurations with identical results."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from pathlib import Path
 

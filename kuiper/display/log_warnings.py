@@ -1,7 +1,5 @@
 """Warnings, inferences and the progress of preparing data in the logs of a job that is followed."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterator, Sequence
 from typing import Any

@@ -1,7 +1,5 @@
 """Progress of jobs in a notebook: one line, updated in place."""
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING, Any
 
 from kuiper.display.cells import headline, looks

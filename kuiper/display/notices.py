@@ -1,7 +1,5 @@
 """Notices of a verb that keeps running about hosts that it cannot reach."""
 
-from __future__ import annotations
-
 import sys
 from collections.abc import Iterable, Mapping, Sequence
 from pathlib import Path

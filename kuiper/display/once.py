@@ -1,7 +1,5 @@
 """Say each fact once per command: for all the jobs that it concerns, and only when it is first found."""
 
-from __future__ import annotations
-
 from collections.abc import Hashable, Iterable
 
 from kuiper.results.notes import Note, first_few

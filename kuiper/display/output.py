@@ -1,7 +1,5 @@
 """Output that verbs share: JSON, ages, numbers, and the status of a job as data."""
 
-from __future__ import annotations
-
 import json
 import os
 import sys

@@ -1,7 +1,5 @@
 """Progress of submit and resume: a line per host, updated in place on a terminal."""
 
-from __future__ import annotations
-
 import contextlib
 import threading
 import time

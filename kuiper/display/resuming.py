@@ -1,7 +1,5 @@
 """What a crash would cost a running job, and what `resume` would do with one that has ended early."""
 
-from __future__ import annotations
-
 import math
 from collections.abc import Iterator, Sequence
 from contextlib import suppress

@@ -1,7 +1,5 @@
 """What `status` and `--follow` show of a script's output."""
 
-from __future__ import annotations
-
 import os
 import time
 from collections import Counter

@@ -1,7 +1,5 @@
 """The outcome of a search or of `tune` in a terminal: the chosen values, their scores, the cost and the exit code."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Sequence
 from contextlib import suppress
 

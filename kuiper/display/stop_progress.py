@@ -1,7 +1,5 @@
 """Tell the user what a `stop` waits for."""
 
-from __future__ import annotations
-
 import threading
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager, suppress

@@ -1,7 +1,5 @@
 """The summary that ends a followed run, in at most ten lines: state, result, files and the next command."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Sequence
 from contextlib import suppress
 from itertools import islice

@@ -1,7 +1,5 @@
 """Wrap text between words. A terminal would wrap it anywhere, also within a name or a number."""
 
-from __future__ import annotations
-
 import re
 import shutil
 import sys

@@ -1,7 +1,5 @@
 """Rows of a table in memory, and the conversion of their cells to text, labels and numbers."""
 
-from __future__ import annotations
-
 import math
 import re
 import unicodedata

@@ -1,7 +1,5 @@
 """Files that assign samples to clients: client maps, sample listings and counts per class."""
 
-from __future__ import annotations
-
 import math
 import pickle
 import re

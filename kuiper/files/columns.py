@@ -1,7 +1,5 @@
 """Matching of the columns that a reader needs to those that a file has."""
 
-from __future__ import annotations
-
 import re
 import unicodedata
 from collections.abc import Collection, Mapping, Sequence

@@ -1,7 +1,5 @@
 """Tables in delimited text: CSV, TSV, and their variants."""
 
-from __future__ import annotations
-
 import math
 import re
 from collections.abc import Iterable, Iterator, Sequence

@@ -1,7 +1,5 @@
 """Splitting of delimited text into rows with the `csv` module, and detection of its separator and header."""
 
-from __future__ import annotations
-
 import csv
 import re
 from collections import Counter

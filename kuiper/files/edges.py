@@ -1,7 +1,5 @@
 """The edges of a graph, from a table or from an array of numbers."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Sequence
 from typing import Any, NamedTuple
 

@@ -1,7 +1,5 @@
 """Graphs in plain text: edge lists, adjacency lists and adjacency matrices."""
 
-from __future__ import annotations
-
 import io
 import re
 from collections import Counter

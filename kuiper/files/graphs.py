@@ -1,7 +1,5 @@
 """The reader for graph files, in the formats that NetworkX, NumPy, SciPy, pandas and decentralizepy write."""
 
-from __future__ import annotations
-
 import io
 import math
 from pathlib import Path

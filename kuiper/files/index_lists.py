@@ -1,7 +1,5 @@
 """Client maps of the form {client: [sample indices]}, or a list of such lists. Nothing is executed."""
 
-from __future__ import annotations
-
 import ast
 import re
 from collections import Counter

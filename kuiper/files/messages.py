@@ -1,7 +1,5 @@
 """Errors and warnings about a user's file."""
 
-from __future__ import annotations
-
 import logging
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager

@@ -1,7 +1,5 @@
 """Numbers written with a decimal point or a decimal comma, with or without thousands separators."""
 
-from __future__ import annotations
-
 import re
 import unicodedata
 from collections.abc import Sequence

@@ -1,7 +1,5 @@
 """Pickles of plain values, the format of the traces and client maps of Oort and FedScale."""
 
-from __future__ import annotations
-
 import pickle
 import re
 from pathlib import Path

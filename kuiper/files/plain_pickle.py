@@ -1,7 +1,5 @@
 """Pickles of plain values, read without running anything: those of other programs, whose files users bring along."""
 
-from __future__ import annotations
-
 import io
 import pickle
 import pickletools

@@ -1,7 +1,5 @@
 """JSON documents, and tables whose values have types: JSON records, JSON Lines and Parquet."""
 
-from __future__ import annotations
-
 import json
 from collections import Counter
 from collections.abc import Callable, Iterable, Iterator

@@ -1,7 +1,5 @@
 """Files of `np.save`, `torch.save` and `pickle.dump`, read as plain values without torch. Nothing is executed."""
 
-from __future__ import annotations
-
 import io
 import math
 import pickle

@@ -1,7 +1,5 @@
 """Scores by round that another program has written to a table, such as a paper's log or a chart exported by wandb."""
 
-from __future__ import annotations
-
 import math
 import re
 from collections.abc import Collection, Iterator, Sequence

@@ -5,8 +5,6 @@ Example:
     texts, classes = table.texts("text"), table.labels("category")
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Sequence
 from pathlib import Path
 from typing import Any

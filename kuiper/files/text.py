@@ -1,7 +1,5 @@
 """Reading of the files that users provide. Text is UTF-8, with or without a byte order mark."""
 
-from __future__ import annotations
-
 import importlib
 import io
 import unicodedata

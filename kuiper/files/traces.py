@@ -4,8 +4,6 @@ A trace is a table, a JSON document or a pickle, which is read without running a
 numpy: the submitter reads traces too, so that a malformed one is found before anything starts.
 """
 
-from __future__ import annotations
-
 import math
 import re
 from collections.abc import Callable, Mapping, Sequence
@@ -129,7 +127,7 @@ def _timeline(entry: Mapping[str, Any]) -> Timeline:
 def _number(value: Any) -> float:
     try:
         number = float(value)
-    except (ValueError, TypeError, OverflowError):
+    except ValueError, TypeError, OverflowError:
         number = math.nan
     if not math.isfinite(number):
         raise ValueError(f"has {value!r}, and needs numbers")

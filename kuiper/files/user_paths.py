@@ -1,7 +1,5 @@
 """Paths of the files of datasets, which the submitter looks for and processes read."""
 
-from __future__ import annotations
-
 import os
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """YAML that kuiper itself wrote or ships, without lines and columns: what users write is read by spec.source."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import yaml

@@ -1,7 +1,5 @@
 """Certificates of a run: one per process, signed by a key that is never stored."""
 
-from __future__ import annotations
-
 import datetime
 from collections.abc import Sequence
 from urllib.parse import quote

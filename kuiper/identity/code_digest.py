@@ -1,7 +1,5 @@
 """The digest of code: the submitter computes it of the files that it packs, processes of those that they run."""
 
-from __future__ import annotations
-
 import hashlib
 import io
 import json
@@ -36,7 +34,7 @@ def statements_digest(source: bytes) -> str | None:
         encoding, _ = tokenize.detect_encoding(io.BytesIO(source).readline)
         lines = io.StringIO(source.decode(encoding) + "\n", newline=None).readlines()
         tokens = list(tokenize.generate_tokens(iter(lines).__next__))
-    except (SyntaxError, ValueError, tokenize.TokenError):
+    except SyntaxError, ValueError, tokenize.TokenError:
         return None
     for token in tokens:
         row, column = token.start
@@ -58,7 +56,7 @@ def names_in(folder: Path) -> list[str]:
     """Return the names in the manifest of a snapshot; [] without one."""
     try:
         return list(json.loads((folder / MANIFEST).read_bytes()))
-    except (OSError, ValueError):
+    except OSError, ValueError:
         return []
 
 

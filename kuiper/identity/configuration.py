@@ -3,8 +3,6 @@
 Every spec key is part of it unless its declaration says `identity=False`.
 """
 
-from __future__ import annotations
-
 import json
 from collections.abc import Mapping
 from typing import Any

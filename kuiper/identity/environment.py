@@ -1,7 +1,5 @@
 """The environment of a run: enough to understand a number months later."""
 
-from __future__ import annotations
-
 import os
 import platform
 import re

@@ -1,7 +1,5 @@
 """Spread processes over the GPUs where no queue has chosen their cards, as under Slurm or without nvidia-smi."""
 
-from __future__ import annotations
-
 import socket
 from collections.abc import Mapping, Sequence
 from typing import Any

@@ -6,8 +6,6 @@ other module that is not part of an installed release, of the small files that w
 settings files that the user's code has read.
 """
 
-from __future__ import annotations
-
 import os
 import sys
 import traceback

@@ -1,7 +1,5 @@
 """The kinds of job. The manager learns what it needs to know about a job from `kind_of(config)`."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from typing import Any
 

@@ -1,7 +1,5 @@
 """The questions that the manager asks about a job."""
 
-from __future__ import annotations
-
 from abc import ABC, abstractmethod
 from collections.abc import Iterable, Mapping, Sequence
 from pathlib import Path

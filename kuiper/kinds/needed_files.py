@@ -1,7 +1,5 @@
 """Follow a job's imports and spelled paths, without running it, to the files that it needs."""
 
-from __future__ import annotations
-
 import ast
 import os
 import re
@@ -76,7 +74,7 @@ def nodes_of(module: Path) -> Iterator[ast.AST]:
     """Return all nodes of a module's syntax tree; none if it is not valid Python, which the job then reports."""
     try:
         return ast.walk(parsed(module))
-    except (SyntaxError, ValueError):
+    except SyntaxError, ValueError:
         return iter(())
 
 

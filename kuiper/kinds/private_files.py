@@ -1,7 +1,5 @@
 """Decide which of the user's files may leave this machine, from git and from their permissions."""
 
-from __future__ import annotations
-
 import os
 import re
 import subprocess

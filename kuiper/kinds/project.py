@@ -1,7 +1,5 @@
 """Select the files of the project that a job gets a copy of, and decide which of them stay on this machine."""
 
-from __future__ import annotations
-
 import os
 import re
 from collections import Counter

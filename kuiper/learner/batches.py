@@ -3,8 +3,6 @@
 Letters: k nodes of a block, b samples of a batch.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from functools import cached_property
 from operator import itemgetter

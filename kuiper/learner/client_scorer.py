@@ -1,7 +1,5 @@
 """Scores per node, where each client's data stays in its own process."""
 
-from __future__ import annotations
-
 from itertools import repeat
 from typing import Any, cast
 

@@ -1,7 +1,5 @@
 """The device of a process, of those that its host has."""
 
-from __future__ import annotations
-
 import os
 from collections.abc import Mapping, Sequence
 from typing import Any

@@ -1,7 +1,5 @@
 """All metrics of each node's model on that node's own test and validation samples."""
 
-from __future__ import annotations
-
 import logging
 import math
 from collections.abc import Callable, Iterable, Iterator, Mapping

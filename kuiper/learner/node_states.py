@@ -1,7 +1,5 @@
 """The `state` dicts and optimizer states that the user's functions keep for each node."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Iterable
 from typing import Any

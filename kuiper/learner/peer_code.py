@@ -1,7 +1,5 @@
 """Calls of the user's functions that need a peer's own model: `peer_update`, and an `evaluate` with its `state`."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from contextlib import suppress
 from dataclasses import dataclass

@@ -3,8 +3,6 @@
 Letters: k clients, d shared values of a model, p private values.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Collection, Iterator
 from dataclasses import replace
 from typing import Any

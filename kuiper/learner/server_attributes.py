@@ -1,7 +1,5 @@
 """Scores with the attributes that `server_update` has set on the server's model, such as a temperature."""
 
-from __future__ import annotations
-
 import base64
 from collections.abc import Callable, Iterable, Iterator
 from contextlib import AbstractContextManager, ExitStack, contextmanager, nullcontext
@@ -73,7 +71,7 @@ def packed_attributes(model: FlatModel, objects: Objects) -> list[np.ndarray]:
     for change in objects.changes():
         try:
             data = pack({MODEL: {"change": to_plain([change], objects)[0]}}, SERVER_UPDATE)
-        except (JobFailed, RecursionError):
+        except JobFailed, RecursionError:
             data = None
         if data is None or len(data) > room:
             reason = f"client_dataset and budgets allow only {_MAX_BYTES >> 20} MiB of tensors, numbers and strings"

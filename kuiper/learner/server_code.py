@@ -1,7 +1,5 @@
 """Calls of the user's functions on the server, with a copy of the module that only the server uses."""
 
-from __future__ import annotations
-
 import copy
 import logging
 import traceback

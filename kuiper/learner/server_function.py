@@ -1,7 +1,5 @@
 """One of the user's functions on the server, with the objects that it owns."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from functools import cached_property, partial

@@ -1,7 +1,5 @@
 """The interface of a training step, as implemented for the task's loss. The user's steps are in `user_code`."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from contextlib import AbstractContextManager, nullcontext
 from dataclasses import dataclass

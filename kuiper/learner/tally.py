@@ -1,7 +1,5 @@
 """Count what each node trains on, and with which optimizer, where the user's code decides that."""
 
-from __future__ import annotations
-
 import math
 from collections.abc import Iterator, Mapping, Sequence
 from contextlib import AbstractContextManager

@@ -1,7 +1,5 @@
 """The state of a learner that a pool's tasks read and change, besides their arguments."""
 
-from __future__ import annotations
-
 import os
 import pickle
 import sys

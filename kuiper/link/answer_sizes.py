@@ -1,7 +1,5 @@
 """The sizes and the work that the virtual clock assumes for answers that have not been computed yet."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import numpy as np

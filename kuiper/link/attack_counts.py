@@ -1,7 +1,5 @@
 """Counts of the attackers' messages that honest nodes accept, and of those that the attack has altered."""
 
-from __future__ import annotations
-
 import numpy as np
 
 from kuiper._base.roles import ATTACK_COUNTS, SERVER, SHARE_COUNTS, WORKER

@@ -1,7 +1,5 @@
 """Pair a transport with the schedule that a job's clock calls for."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from dataclasses import replace
 

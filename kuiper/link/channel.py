@@ -1,7 +1,5 @@
 """Channels: the kinds of messages that an algorithm sends, declared before it runs."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from dataclasses import dataclass, field, replace
 from functools import cached_property

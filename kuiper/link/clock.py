@@ -1,7 +1,5 @@
 """The wall clock and the virtual clock of a job."""
 
-from __future__ import annotations
-
 import asyncio
 import time
 from collections.abc import Callable

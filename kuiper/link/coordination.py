@@ -1,7 +1,5 @@
 """Operations of all processes together, built from plain messages: agreement and barrier."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from dataclasses import replace
 

@@ -1,7 +1,5 @@
 """The open requests of an asynchronous server."""
 
-from __future__ import annotations
-
 from abc import ABC, abstractmethod
 
 import numpy as np

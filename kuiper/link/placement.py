@@ -1,7 +1,5 @@
 """The nodes that the processes of a job host, as the data plane sees them."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 from functools import cached_property

@@ -5,8 +5,6 @@ Large rows travel in buckets, so that the receive buffers stay small and transfe
 Dimension letters: k nodes of a block, d parameters, P processes.
 """
 
-from __future__ import annotations
-
 import math
 from collections.abc import Sequence
 from dataclasses import replace

@@ -1,7 +1,5 @@
 """Parts that several networks share: the check of the sample shape, and normalization layers."""
 
-from __future__ import annotations
-
 import torch
 from torch import Tensor, nn
 

@@ -7,8 +7,6 @@ classifiers call none of them, so declaring the schemas of the missing operators
 import it. Calling such an operator (box suppression in detection models) still fails.
 """
 
-from __future__ import annotations
-
 import importlib
 from types import ModuleType
 

@@ -1,7 +1,5 @@
 """Logistic regression on the words of a text, in any order."""
 
-from __future__ import annotations
-
 import torch
 from torch import Tensor, nn
 from torch.nn import functional

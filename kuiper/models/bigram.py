@@ -1,7 +1,5 @@
 """Bigram language model."""
 
-from __future__ import annotations
-
 from torch import nn
 
 

@@ -1,7 +1,5 @@
 """The convolutional network of the bucketing and clipped gossip papers."""
 
-from __future__ import annotations
-
 from torch import nn
 
 from kuiper.models._shapes import image_shape

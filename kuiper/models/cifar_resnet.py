@@ -1,7 +1,5 @@
 """ResNets for small images: a 3 x 3 stem with stride 1, and no max-pooling."""
 
-from __future__ import annotations
-
 from collections import OrderedDict
 from collections.abc import Callable
 from functools import partial

@@ -1,7 +1,5 @@
 """VGG for small images."""
 
-from __future__ import annotations
-
 from collections import OrderedDict
 
 from torch import nn

@@ -1,7 +1,5 @@
 """Garfield's small network for CIFAR-10."""
 
-from __future__ import annotations
-
 from torch import nn
 
 from kuiper.models._shapes import image_shape

@@ -1,7 +1,5 @@
 """Garfield's larger convolutional network for CIFAR-10."""
 
-from __future__ import annotations
-
 from itertools import pairwise
 
 from torch import nn

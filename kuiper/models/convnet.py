@@ -1,7 +1,5 @@
 """Garfield's small convolutional network."""
 
-from __future__ import annotations
-
 from torch import nn
 
 from kuiper.errors import SpecError

@@ -1,7 +1,5 @@
 """The convolutional network of the FedAvg paper."""
 
-from __future__ import annotations
-
 from collections import OrderedDict
 
 from torch import nn

@@ -1,7 +1,5 @@
 """Long short-term memory for texts."""
 
-from __future__ import annotations
-
 import torch
 from torch import Tensor, nn
 

@@ -1,7 +1,5 @@
 """ByzFL's convolutional network for MNIST."""
 
-from __future__ import annotations
-
 from torch import nn
 
 from kuiper.models._shapes import image_shape

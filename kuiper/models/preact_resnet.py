@@ -1,7 +1,5 @@
 """ResNet with pre-activation, for small images."""
 
-from __future__ import annotations
-
 from torch import Tensor, nn
 from torch.nn import functional
 

@@ -1,7 +1,5 @@
 """The small convolutional network of the CTMA study, for MNIST and CIFAR-10."""
 
-from __future__ import annotations
-
 from torch import nn
 
 from kuiper.models._shapes import batch_norm, image_shape

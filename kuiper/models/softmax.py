@@ -1,7 +1,5 @@
 """Multinomial logistic regression."""
 
-from __future__ import annotations
-
 import math
 
 from torch import nn

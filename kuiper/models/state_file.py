@@ -4,8 +4,6 @@ A sparse tensor or a module's extra state is described as JSON in the file's met
 are stored as `NAME/0`, `NAME/1` and so on.
 """
 
-from __future__ import annotations
-
 import json
 from collections.abc import Mapping
 from pathlib import Path
@@ -63,7 +61,7 @@ def is_storable(value: Any) -> bool:
     """Return True if `save_state` can write a value."""
     try:
         _encode(value, "", {})
-    except (SpecError, RecursionError):
+    except SpecError, RecursionError:
         return False
     return True
 

@@ -1,7 +1,5 @@
 """The elastic-gossip thesis' network for MNIST."""
 
-from __future__ import annotations
-
 import math
 from collections.abc import Sequence
 from itertools import pairwise

@@ -1,7 +1,5 @@
 """Any of torchvision's image classifiers, by name."""
 
-from __future__ import annotations
-
 from difflib import get_close_matches
 
 import torch

@@ -3,8 +3,6 @@
 Letters: b texts, l tokens of a text, w width.
 """
 
-from __future__ import annotations
-
 import torch
 from torch import Tensor, nn
 from torch.nn import functional

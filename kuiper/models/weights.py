@@ -1,7 +1,5 @@
 """Weights that a model starts from, read from a local file; nothing in it is run."""
 
-from __future__ import annotations
-
 import logging
 from collections.abc import Mapping
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Torch optimizers that wrap others, as SAM, LARC and Lookahead do, and their whole state."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import torch

@@ -1,7 +1,5 @@
 """Adagrad, as torch.optim.Adagrad computes it."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 
 import torch

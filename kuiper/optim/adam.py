@@ -1,7 +1,5 @@
 """Adam and AdamW, as torch.optim computes them."""
 
-from __future__ import annotations
-
 import math
 from dataclasses import dataclass
 

@@ -4,8 +4,6 @@ Their gradient is the mean update of the clients, negated: D = -g. Unlike Adam t
 root that begins at tau, and is much larger than eps.
 """
 
-from __future__ import annotations
-
 from abc import ABC, abstractmethod
 from dataclasses import dataclass
 

@@ -1,7 +1,5 @@
 """Stochastic gradient descent whose gradients are taken at an average of the iterates."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 
 import torch

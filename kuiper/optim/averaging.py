@@ -1,7 +1,5 @@
 """Weights of averages over the steps so far, of iterates and of gradients."""
 
-from __future__ import annotations
-
 from kuiper.errors import SpecError
 
 VARIANTS = ("repo", "paper")

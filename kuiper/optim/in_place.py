@@ -7,8 +7,6 @@ An optimizer class opts in, and its subclasses do not inherit the choice:
 - `step_` is a `step` that may overwrite its `state` argument.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from dataclasses import replace
 from typing import Any

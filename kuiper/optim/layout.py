@@ -4,8 +4,6 @@ Tensors follow each other in the module's order. Four-dimensional tensors are st
 is torch's channels_last. Messages and checkpoints use this layout, whatever memory format the module computes in.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 
 import torch

@@ -1,7 +1,5 @@
 """Local differential privacy: clients clip their updates and add noise before they send them."""
 
-from __future__ import annotations
-
 import math
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass

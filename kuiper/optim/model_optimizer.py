@@ -1,7 +1,5 @@
 """The optimizer step on a whole model: gradient clipping, parameters without a gradient, and running buffers."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 from functools import partial

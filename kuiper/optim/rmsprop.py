@@ -1,7 +1,5 @@
 """RMSprop, as torch.optim.RMSprop computes it."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 
 import torch

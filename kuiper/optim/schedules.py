@@ -5,8 +5,6 @@ Every schedule can warm up (Goyal et al. 2017): over the first `warmup` steps it
 by 1/warmup, 2/warmup, ..., 1. The schedule itself runs on beneath, so milestones do not move.
 """
 
-from __future__ import annotations
-
 import math
 from collections.abc import Sequence
 

@@ -5,8 +5,6 @@ multiply-add in one pass, which rounds alike in the vectorised part and the tail
 builds (a test compares every length of tail); the others are separate products and sums.
 """
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 
 import torch

@@ -1,7 +1,5 @@
 """An optimiser for vectors that hold BatchNorm statistics behind the parameters."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 
 import torch

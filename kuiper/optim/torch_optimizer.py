@@ -1,9 +1,6 @@
 """Any `torch.optim` optimizer behind kuiper's functional interface."""
 
-from __future__ import annotations
-
 import copy
-import inspect
 import logging
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
@@ -16,6 +13,7 @@ from torch import Tensor, nn
 from torch.utils._pytree import tree_leaves
 
 from kuiper._base.memory.transfer import on_host
+from kuiper._base.signatures import signature
 from kuiper._base.user_code import call_user
 from kuiper.errors import SpecError
 from kuiper.optim._nested import nested, snapshot
@@ -256,7 +254,7 @@ class TorchOptimizer:
             self._set_gradient(parameter, torch.ones_like(parameter))
         before = self._shared_numbers()
         for optimizer in self._optimizers:
-            closure = inspect.signature(optimizer.step).parameters.get("closure")
+            closure = signature(optimizer.step).parameters.get("closure")
             if closure is not None and closure.default is closure.empty:
                 raise _unsupported(f"{type(optimizer).__name__} needs a closure that computes the loss again")
             if getattr(optimizer, "is_second_order", False):  # timm's mark

@@ -1,8 +1,5 @@
 """Any `torch.optim.lr_scheduler` as a function of the step."""
 
-from __future__ import annotations
-
-import inspect
 import itertools
 import math
 from collections.abc import Callable, Sequence
@@ -14,6 +11,7 @@ from torch.optim.lr_scheduler import ReduceLROnPlateau
 
 from kuiper._base.score import ACCURACY, Score
 from kuiper._base.score.names import VALIDATION
+from kuiper._base.signatures import signature
 from kuiper.errors import SpecError
 
 _MOMENTUM = 0.123
@@ -120,7 +118,7 @@ def stepper(scheduler: Any) -> Callable[[int], None]:
         raise SpecError(
             f"its target returns {name}, which has no `step` method", "return the scheduler alone", key="schedule"
         )
-    parameters = inspect.signature(scheduler.step).parameters.values()
+    parameters = signature(scheduler.step).parameters.values()
     needed = [each.name for each in parameters if each.default is each.empty and each.kind < each.VAR_POSITIONAL]
     if any(isinstance(each, ReduceLROnPlateau) for each in (scheduler, *getattr(scheduler, "__dict__", {}).values())):
         needed = ["a metric"]

@@ -4,8 +4,6 @@ Dimension letters: k nodes of a block, m of them that compute now, d parameters.
 block, and is changed in place at the m nodes: a node that is left out of a step keeps what it had.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from dataclasses import dataclass, field
 

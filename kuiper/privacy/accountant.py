@@ -3,8 +3,6 @@
 That library takes a second to import, so only the functions that need it do.
 """
 
-from __future__ import annotations
-
 import logging
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager

@@ -3,8 +3,6 @@
 Letters: n clients, m updates, d values of each.
 """
 
-from __future__ import annotations
-
 import math
 import os
 from dataclasses import dataclass

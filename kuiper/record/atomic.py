@@ -1,7 +1,5 @@
 """Atomic, durable writes of a run's record. They use the agent's writer, and raise `RecordError`."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Iterator
 from contextlib import contextmanager

@@ -1,7 +1,5 @@
 """Totals of the attackers' messages over a run, and the caveats that follow from them."""
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Mapping
 from itertools import chain

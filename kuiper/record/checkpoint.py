@@ -13,8 +13,6 @@ Nothing is ever unpickled, and sizes in the header are checked before memory is 
 in pieces, so a checkpoint may be larger than the memory.
 """
 
-from __future__ import annotations
-
 import hashlib
 import json
 import math

@@ -4,8 +4,6 @@ Each checkpoint appends the new evaluations, and stores only the length and chec
 bytes written grow linearly with the steps. Any checkpoint can be used with a later copy of the file.
 """
 
-from __future__ import annotations
-
 import json
 import os
 import zlib

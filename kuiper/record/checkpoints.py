@@ -6,8 +6,6 @@ server gathers step t + 1 only from workers that have kept step t, and peers mee
 So all have the newest or the one before it, and still have the one before that, should it be damaged.
 """
 
-from __future__ import annotations
-
 import shutil
 from collections.abc import Callable, Mapping
 from contextlib import AbstractContextManager, nullcontext, suppress

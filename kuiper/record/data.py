@@ -1,7 +1,5 @@
 """data.json of a run: digests of the data set that each process held when it first joined."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Mapping
 from pathlib import Path

@@ -4,8 +4,6 @@
 none the worse for it. `on_divergence` is about the run: what is left after that has failed to train.
 """
 
-from __future__ import annotations
-
 import math
 from collections.abc import Mapping
 from typing import Any

@@ -1,7 +1,5 @@
 """The last step of an attempt: that of the run, a pause, or the evaluation that meets `stop_at` or `patience`."""
 
-from __future__ import annotations
-
 import copy
 import math
 from collections.abc import Mapping

@@ -1,7 +1,5 @@
 """inputs.json of a process: fingerprints of the files that its job reads on this host."""
 
-from __future__ import annotations
-
 import json
 import logging
 from collections.abc import Iterator, Mapping

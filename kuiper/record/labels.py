@@ -1,7 +1,5 @@
 """labels.json of a run: the number of training samples of each class that each node holds."""
 
-from __future__ import annotations
-
 import json
 from pathlib import Path
 from typing import Any

@@ -1,7 +1,5 @@
 """Log lines in Bunyan's format: one JSON object per record, which the `bunyan` viewer reads."""
 
-from __future__ import annotations
-
 import json
 import logging
 import socket

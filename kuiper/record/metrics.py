@@ -1,7 +1,5 @@
 """metrics.jsonl: one JSON object per line, written at once."""
 
-from __future__ import annotations
-
 import errno
 import json
 import os
@@ -56,7 +54,7 @@ class MetricsLog:
             content[formats.KEY] = formats.VERSIONS["metrics.jsonl"]
         try:
             line = _encode(content).encode() + b"\n"
-        except (TypeError, ValueError):  # Few lines have arrays or NaN.
+        except TypeError, ValueError:  # Few lines have arrays or NaN.
             line = _encode(finite(plain(content))).encode() + b"\n"
         try:
             written = self._file.write(line)

@@ -4,8 +4,6 @@ Reading a pickle can run anything, so `load_perf` refuses every global. The one 
 `collections.OrderedDict`, which older files hold; it is read as a dict.
 """
 
-from __future__ import annotations
-
 import pickle
 from dataclasses import dataclass, field, fields
 from pathlib import Path

@@ -7,8 +7,6 @@ concurrent reader sees the old content or the new one. The file's size changes o
 it. The end of a run leaves a compact pickle.
 """
 
-from __future__ import annotations
-
 import io
 import os
 import pickle

@@ -1,7 +1,5 @@
 """Plain builtins, the only values in a record, and the conversion of other numbers to them."""
 
-from __future__ import annotations
-
 import math
 import reprlib
 from collections.abc import Mapping

@@ -1,7 +1,5 @@
 """The scope of the recorded privacy guarantee, and the count of noised models that a run has released."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Mapping
 from pathlib import Path

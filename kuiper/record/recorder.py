@@ -1,7 +1,5 @@
 """The object through which a process writes all its records."""
 
-from __future__ import annotations
-
 import sys
 import time
 from collections.abc import Callable, Iterable, Iterator, Mapping

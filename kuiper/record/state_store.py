@@ -4,8 +4,6 @@ A file is written once and never changed, and its name ends with its checksum. I
 checkpoint lists it. A large state has a file of its own, and small ones share files.
 """
 
-from __future__ import annotations
-
 import math
 import os
 import zlib

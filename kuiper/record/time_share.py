@@ -1,7 +1,5 @@
 """The warnings of a process that spends most of its time on evaluation, or on reading data."""
 
-from __future__ import annotations
-
 _LEAST_SECONDS = 30.0
 """A phase that has taken less than this is not worth a warning."""
 SLOW_EVALUATION = (

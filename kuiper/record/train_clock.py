@@ -1,7 +1,5 @@
 """`train_clock`: the job's clock without the time in which training stood still for an evaluation or a checkpoint."""
 
-from __future__ import annotations
-
 import threading
 import time
 from collections.abc import Iterable, Iterator

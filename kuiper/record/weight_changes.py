@@ -1,7 +1,5 @@
 """Detects a run whose trainable parameters never change."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Mapping
 from typing import Any
 

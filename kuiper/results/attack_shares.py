@@ -1,7 +1,5 @@
 """The attackers' measured share of the messages that honest nodes accepted, as `training_perf` stores it."""
 
-from __future__ import annotations
-
 import pickle
 from pathlib import Path
 from typing import Any
@@ -17,7 +15,7 @@ def share_lines(training_perf: Path, unit: str) -> list[str]:
     """Return a line for each role with attackers, if the file is readable."""
     try:
         shares: AttackShares = plain_pickle.loads(training_perf.read_bytes()).get("attack_shares", {})
-    except (OSError, pickle.UnpicklingError):
+    except OSError, pickle.UnpicklingError:
         return []
     return [
         f"Byzantine {role}s: {each['nominal']:.1%} of the {role}s, {each['share']:.1%} of the accepted messages"

@@ -1,7 +1,5 @@
 """Caveats: reasons to doubt the result of a run. Unlike a degraded run, a run with caveats counts in means."""
 
-from __future__ import annotations
-
 import json
 from collections import Counter
 from collections.abc import Iterable, Mapping
@@ -92,6 +90,6 @@ def counted_labels(by_run: Iterable[Iterable[str]], total: int) -> list[str]:
 def _read(path: Path) -> dict[str, Any]:
     try:
         content = json.loads(path.read_bytes())
-    except (OSError, ValueError):
+    except OSError, ValueError:
         return {}
     return content if isinstance(content, dict) else {}

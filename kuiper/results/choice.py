@@ -1,7 +1,5 @@
 """The choice among the candidates of one method, as a pure function of their finished runs."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Collection, Mapping, Sequence
 from dataclasses import dataclass, field
 

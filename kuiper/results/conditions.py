@@ -1,7 +1,5 @@
 """Conditions: what a run has measured of itself, whichever way its code was written."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 from typing import Any
 

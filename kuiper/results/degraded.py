@@ -1,7 +1,5 @@
 """Absences of nodes that make a run degraded, derived from the events of metrics.jsonl of any release."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Iterable, Mapping, Sequence
 from contextlib import suppress

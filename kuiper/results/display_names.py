@@ -1,7 +1,5 @@
 """The `labels` of a spec: the names under which keys and values appear in tables and figures."""
 
-from __future__ import annotations
-
 from collections.abc import Collection, Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import Any

@@ -1,7 +1,5 @@
 """Rollbacks, resumes, moves and stalls of a run, derived from rank 0's metrics.jsonl. They affect times, not scores."""
 
-from __future__ import annotations
-
 import math
 import pickle
 from collections.abc import Iterable, Mapping, Sequence
@@ -64,7 +62,7 @@ def disturbance_lines(training_perf: Path, unit: str) -> list[str]:
     """Return a line about the stalls and moves in a training_perf, if it is readable and has any."""
     try:
         found = affecting(plain_pickle.loads(training_perf.read_bytes()).get("disturbances", ()), math.inf)
-    except (OSError, pickle.UnpicklingError):
+    except OSError, pickle.UnpicklingError:
         return []
     return [f"disturbed time: {disturbances_text(found, unit)}"] if found else []
 

@@ -1,7 +1,5 @@
 """The record of a run that ended before its last step, in the `end` event of rank 0 and in training_perf."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Finds the configurations of a study that differ in one setting and have identical results."""
 
-from __future__ import annotations
-
 from collections import defaultdict
 from collections.abc import Iterable, Mapping
 from typing import Any

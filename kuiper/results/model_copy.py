@@ -1,7 +1,5 @@
 """Records are fetched from hosts without the model, so they can be newer than its copy."""
 
-from __future__ import annotations
-
 import json
 from pathlib import Path
 
@@ -14,5 +12,5 @@ def replaced_at(folder: Path) -> int | None:
         newest: int = ended["model_step"]
         is_same = ended.get("model_identity") in (None, here.get("checksum"), here.get("scores"))
         return newest if newest > here["step"] or not is_same else None
-    except (OSError, ValueError, KeyError, TypeError, AttributeError):
+    except OSError, ValueError, KeyError, TypeError, AttributeError:
         return None

@@ -1,7 +1,5 @@
 """Notes: sentences that a reader of results needs to know. `kuiper.analysis.notes` collects them for each output."""
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Collection, Iterable, Mapping, Sequence, Set
 from pathlib import Path

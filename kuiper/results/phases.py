@@ -1,7 +1,5 @@
 """Phases of a step, and the mean time of each according to a metrics.jsonl."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Mapping
 from dataclasses import dataclass
 from typing import Any

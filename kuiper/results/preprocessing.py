@@ -1,7 +1,5 @@
 """The file beside a saved model that says how raw samples become its inputs."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 PREPROCESSING = "preprocessing.json"

@@ -1,7 +1,5 @@
 """The scoring plan of a job: which model is scored on which samples. `kuiper.config.scoring` makes it."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, fields, replace
 from typing import Any

@@ -1,7 +1,5 @@
 """The command-line options that a script's sources declare with argparse, click or absl."""
 
-from __future__ import annotations
-
 import ast
 import warnings
 from collections.abc import Iterable, Iterator

@@ -1,7 +1,5 @@
 """The scores in a script's metrics.jsonl. Only a round with the primary metric has an evaluation."""
 
-from __future__ import annotations
-
 import math
 import re
 from collections.abc import Iterable, Mapping

@@ -4,8 +4,6 @@
 `{"dataset.path": ["2.npz", "${seed}.npz"]}`. The beginning is left out, because it changes when a project moves.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Mapping
 from typing import Any
 

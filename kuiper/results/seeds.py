@@ -1,7 +1,5 @@
 """The result of one configuration over its seeds. Tables, plots, tuning and searches all use this definition."""
 
-from __future__ import annotations
-
 import math
 from collections import Counter
 from collections.abc import Iterable, Mapping

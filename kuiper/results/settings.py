@@ -1,7 +1,5 @@
 """Inferred settings, and the hidden differences between jobs that are compared."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 from dataclasses import asdict, dataclass, fields
 from typing import Any

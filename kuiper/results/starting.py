@@ -1,7 +1,5 @@
 """starting.json: the activity of a process that has not begun to train, for `status`."""
 
-from __future__ import annotations
-
 import json
 import time
 from contextlib import suppress

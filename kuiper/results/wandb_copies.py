@@ -4,8 +4,6 @@ A wandb run belongs to one group, so the study's group gets a copy. `submit` lis
 `kuiper.record.trackers.upload` uploads the copies from their records.
 """
 
-from __future__ import annotations
-
 import hashlib
 import json
 import os
@@ -45,7 +43,7 @@ def pending_copies(study_folder: Path) -> list[Copy]:
     """Return the copies that a study's group still lacks."""
     try:
         listed = json.loads((study_folder / FILE).read_bytes())["copies"]
-    except (OSError, ValueError):  # The next submit writes it again.
+    except OSError, ValueError:  # The next submit writes it again.
         return []
     copies = [Copy(Path(os.path.normpath(study_folder / each["folder"])), each["job"]) for each in listed]
     return [copy for copy in copies if copy.folder.is_dir() and not copy.receipt.exists()]

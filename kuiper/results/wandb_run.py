@@ -1,7 +1,5 @@
 """The settings of a job's wandb run, as the submitter predicts them and the job applies them."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Mapping
 from pathlib import Path
@@ -103,7 +101,7 @@ def forwarded_bytes(folder: Path) -> int | None:
     """Return the size that metrics.jsonl in rank 0's folder had when all of it was forwarded; None before that."""
     try:
         return int(json.loads((folder / STATE).read_bytes())["forwarded"])
-    except (OSError, ValueError, KeyError):
+    except OSError, ValueError, KeyError:
         return None
 
 

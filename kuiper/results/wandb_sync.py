@@ -3,8 +3,6 @@
 `wandb sync` cannot complete such a run. It skips the log, or else it uploads the first steps a second time.
 """
 
-from __future__ import annotations
-
 from pathlib import Path
 
 from kuiper.results.wandb_run import OFFLINE_RUNS

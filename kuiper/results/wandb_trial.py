@@ -1,7 +1,5 @@
 """The trial of a sweep that `wandb agent` has started this process for."""
 
-from __future__ import annotations
-
 import os
 import sys
 from collections.abc import Mapping

@@ -1,7 +1,5 @@
 """The processes of a job agree on the checkpoint from which they continue."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping
 from typing import Any
 

@@ -6,8 +6,6 @@ the first result before the second half begins. The steps are in `kuiper.runtime
 Results depend on the order in which the user's objects are created and called, so that order must not change.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from dataclasses import dataclass, replace
 from typing import Any

@@ -1,7 +1,5 @@
 """Measure the costs that the virtual clock charges, on this machine's CPU."""
 
-from __future__ import annotations
-
 import time
 from collections.abc import Callable
 

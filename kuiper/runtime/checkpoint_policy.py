@@ -1,7 +1,5 @@
 """Decides when a checkpoint is due, from the measured times of steps and writes."""
 
-from __future__ import annotations
-
 import time
 from collections import deque
 from statistics import median_low

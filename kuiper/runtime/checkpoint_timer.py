@@ -9,8 +9,6 @@ other servers may run ahead of rank 0, which therefore announces a step before i
   Rank 0 keeps that a few seconds ahead of them.
 """
 
-from __future__ import annotations
-
 import math
 import resource
 import shutil

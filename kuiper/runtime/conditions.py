@@ -1,7 +1,5 @@
 """Measure the conditions that are fixed before the first step: the split, the scored samples and the initial model."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from typing import Any
 

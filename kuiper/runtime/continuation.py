@@ -1,7 +1,5 @@
 """Continue a process from a checkpoint: its own, or that of the run that it forks or replays."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping
 from typing import Any
 

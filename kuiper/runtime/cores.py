@@ -1,7 +1,5 @@
 """The share of this machine's cores and memory that a simulation may use. Imports no torch."""
 
-from __future__ import annotations
-
 import math
 import os
 import socket

@@ -1,7 +1,5 @@
 """Recognize the exceptions that a device or a lack of memory causes. Another host may not raise them."""
 
-from __future__ import annotations
-
 import errno
 import sys
 import traceback

@@ -1,7 +1,5 @@
 """Connect a process to the other processes of its job."""
 
-from __future__ import annotations
-
 import json
 import socket
 from collections.abc import Mapping
@@ -184,7 +182,7 @@ class Joining:
         """Describe how a process has ended for good; '' if it has not, or runs on another host."""
         try:
             end = json.loads((self._run_dir / self._names[rank] / "exit.json").read_bytes())
-        except (OSError, ValueError):
+        except OSError, ValueError:
             return ""
         return f"ended by signal {end['signal']}" if end["signal"] else f"ended with exit code {end['code']}"
 

@@ -5,8 +5,6 @@ Instead, it notes each host that it loses beside series.json, where rank 0 of th
 is intact has started the next process at the time of the loss.
 """
 
-from __future__ import annotations
-
 import threading
 import time
 from collections.abc import Iterable, Mapping

@@ -1,7 +1,5 @@
 """The remedy for code that looks for a file in the spec's folder, although its job runs in a copy of that folder."""
 
-from __future__ import annotations
-
 import os
 import re
 import traceback

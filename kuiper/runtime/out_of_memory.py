@@ -1,7 +1,5 @@
 """The settings that help when a GPU runs out of memory, by the phase in which that happens."""
 
-from __future__ import annotations
-
 import sys
 import traceback
 

@@ -1,7 +1,5 @@
 """The record of processes that are lost or return."""
 
-from __future__ import annotations
-
 import threading
 from typing import Any
 

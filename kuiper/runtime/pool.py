@@ -1,7 +1,5 @@
 """Gives the learner of a simulation its pool, and logs how many processes compute."""
 
-from __future__ import annotations
-
 import ctypes
 import logging
 from collections.abc import Collection, Iterator

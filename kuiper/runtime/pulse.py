@@ -4,8 +4,6 @@ A process waits for others in its event loop, and computes by blocking that loop
 has a turn, and so does each change of phase within a step. A process that is suspended or stuck does neither.
 """
 
-from __future__ import annotations
-
 import asyncio
 import json
 import math

@@ -1,7 +1,5 @@
 """Under `recover`, an exception in the user's code that recurs at the same step ends the job: a restart cannot help."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Iterator
 from contextlib import contextmanager, suppress

@@ -5,8 +5,6 @@ left nothing on disk. Each process keeps its verdict in a file, which it updates
 Any doubt keeps a study from continuing by itself. Only an observed change gives a run that continues a caveat.
 """
 
-from __future__ import annotations
-
 import json
 import math
 import mmap

@@ -5,8 +5,6 @@ join (see `registry.rolls_back`) does so at any loss. A rollback uses a restart 
 Under `recover`, every job rolls back at any loss, and the agents decide how often (see kuiper/agent/budget.py).
 """
 
-from __future__ import annotations
-
 import json
 import logging
 import os

@@ -1,7 +1,5 @@
 """The data set of a run: the same for all its processes, from its beginning to its end."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from pathlib import Path
 from typing import Any

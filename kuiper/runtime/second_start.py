@@ -4,8 +4,6 @@ Such tensors are left out of the vectors that nodes exchange, and the length of 
 The second start sends all of them, as releases before 0.9.0 did from the beginning.
 """
 
-from __future__ import annotations
-
 import logging
 import shutil
 import threading

@@ -1,7 +1,5 @@
 """The end of a job's process. It skips Python's own shutdown, which is slow and waits for threads."""
 
-from __future__ import annotations
-
 import atexit
 import gc
 import io

@@ -5,8 +5,6 @@ Later, rank 0 uses the same connections to have a model scored and to move the c
 answer between two operations of their role, so this works with every algorithm. It counts as no traffic.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import socket

@@ -1,7 +1,5 @@
 """The plan for the start of a process, from its configuration and its agent."""
 
-from __future__ import annotations
-
 import os
 from collections.abc import Mapping
 from typing import Any

@@ -1,7 +1,5 @@
 """The files, warnings and first line of the record that a process writes before its first step."""
 
-from __future__ import annotations
-
 import shutil
 from collections.abc import Mapping
 from dataclasses import asdict

@@ -7,8 +7,6 @@ A file holds state if the code reads it before it has written it in that step, a
 and a temporary file do not.
 """
 
-from __future__ import annotations
-
 import math
 import os
 from collections.abc import Callable

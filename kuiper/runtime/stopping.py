@@ -4,8 +4,6 @@ Rank 0 decides whether to wait for a checkpoint, and the other processes follow 
 process stops the job. Otherwise, it ends only the process that gets it.
 """
 
-from __future__ import annotations
-
 import math
 import threading
 import time

@@ -5,8 +5,6 @@ once: a gradient, a score, the rule and the attack on rows of noise. A build end
 do not depend on each other are first tried one by one.
 """
 
-from __future__ import annotations
-
 import gc
 import json
 import logging

@@ -1,7 +1,5 @@
 """Measure the resident memory of parts of a trial build."""
 
-from __future__ import annotations
-
 import gc
 from collections.abc import Iterator
 from contextlib import contextmanager

@@ -1,7 +1,5 @@
 """Simulations of the first steps of a job, for its time, its bytes and the sizes of its messages."""
 
-from __future__ import annotations
-
 import math
 import tempfile
 import time

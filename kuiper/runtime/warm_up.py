@@ -4,8 +4,6 @@ The choice of a kernel depends on shapes and dtypes, so these are the real ones:
 gather, as a step does. `rehearse` leaves out the user's own functions, because they may keep state.
 """
 
-from __future__ import annotations
-
 import sys
 import warnings
 from collections.abc import Iterator, Mapping

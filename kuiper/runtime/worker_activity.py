@@ -1,7 +1,5 @@
 """Reports from workers to the first server, which needs them to know when training stands still."""
 
-from __future__ import annotations
-
 import threading
 import time
 

@@ -4,8 +4,6 @@ The work folder usually lies within the user's checkout. Without a `.git` of its
 its project would run the original files, and its git commands would change the user's branch and index.
 """
 
-from __future__ import annotations
-
 import os
 import re
 import shutil

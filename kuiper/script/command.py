@@ -1,7 +1,5 @@
 """The words and the environment of a script's command on its host."""
 
-from __future__ import annotations
-
 import os
 import shutil
 from collections.abc import Mapping

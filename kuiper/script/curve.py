@@ -1,7 +1,5 @@
 """The scores of a script by round, read from its lines as they arrive."""
 
-from __future__ import annotations
-
 import math
 import re
 from collections.abc import Mapping, Sequence

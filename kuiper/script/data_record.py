@@ -1,7 +1,5 @@
 """inputs.json of a script: the version of `data` that its result stands for."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from pathlib import Path
 from typing import Any

@@ -1,7 +1,5 @@
 """The error of a script that has ended without success."""
 
-from __future__ import annotations
-
 import signal
 from collections.abc import Mapping, Sequence
 from pathlib import Path

@@ -4,8 +4,6 @@ Each Python of a job logs the versions that it reads and destroys, see `VersionL
 of the jobs, and all of them share it.
 """
 
-from __future__ import annotations
-
 import filecmp
 import os
 import re

@@ -3,8 +3,6 @@
 Each keeps a connection to rank 0, on which they exchange a few lines of JSON. The scripts communicate by themselves.
 """
 
-from __future__ import annotations
-
 import json
 import math
 import os

@@ -1,7 +1,5 @@
 """Find the files outside its copy of the project on which a script has depended."""
 
-from __future__ import annotations
-
 import os
 import re
 from collections.abc import Iterable, Iterator, Sequence

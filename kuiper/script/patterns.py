@@ -1,7 +1,5 @@
 """The patterns of `script.scores`: pieces of a line, with `{name}` for a number and `{}` for any text."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterator, Sequence
 

@@ -1,7 +1,5 @@
 """One process of a script job: it makes the work folder, runs the command, and records what that writes."""
 
-from __future__ import annotations
-
 import os
 import signal
 import sys

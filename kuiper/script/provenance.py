@@ -1,7 +1,5 @@
 """The record of what a script has depended on and what it has left, written when it ends."""
 
-from __future__ import annotations
-
 import os
 import shutil
 from collections.abc import Mapping, Sequence

@@ -1,7 +1,5 @@
 """The record of a script's scores: metrics.jsonl, training_perf, caveats.json and script.json."""
 
-from __future__ import annotations
-
 import json
 import math
 import time

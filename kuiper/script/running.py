@@ -1,7 +1,5 @@
 """A user's command while it runs: its output, and the end of all its processes."""
 
-from __future__ import annotations
-
 import fcntl
 import os
 import select

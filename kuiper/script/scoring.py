@@ -1,7 +1,5 @@
 """The scoring of a running script, whose first round decides whether it continues an earlier attempt's curve."""
 
-from __future__ import annotations
-
 import os
 import sys
 from collections.abc import Mapping

@@ -1,7 +1,5 @@
 """The sources of a script's lines: its output, and the files that it writes."""
 
-from __future__ import annotations
-
 import glob
 import os
 import re

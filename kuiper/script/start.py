@@ -10,20 +10,20 @@ import os
 import sys
 
 JOB_PYTHON, AGENT_PYTHON = "KUIPER_JOB_PYTHON", "KUIPER_AGENT_PYTHON"
-OLDEST = (3, 11)
+OLDEST = (3, 14)
 
 
 def _continue_in_newer_python() -> None:
     import shutil
     import subprocess
 
-    names = [os.environ.get(AGENT_PYTHON, "python3"), *["python3.%d" % minor for minor in range(20, 10, -1)]]
+    names = [os.environ.get(AGENT_PYTHON, "python3"), *["python3.%d" % minor for minor in range(20, 13, -1)]]
     test = "import sys; sys.exit(sys.version_info < %r)" % (OLDEST,)
     for python in filter(None, map(shutil.which, [*names, "/usr/bin/python3"])):
         if subprocess.call([python, "-I", "-c", test], stderr=subprocess.DEVNULL) == 0:
             os.environ[JOB_PYTHON] = sys.executable
             os.execv(python, [python, "-E", *sys.argv])
-    sys.exit("kuiper needs a Python 3.11 or newer on this host, beside the script's own: put one on PATH")
+    sys.exit("kuiper needs a Python 3.14 or newer on this host, beside the script's own: put one on PATH")
 
 
 if __name__ in ("__main__", "<run_path>"):

@@ -1,7 +1,5 @@
 """Selection with some clients forced into chosen rounds, as studies of backdoors do with their attackers."""
 
-from __future__ import annotations
-
 import numpy as np
 
 from kuiper.selection.selector import Selector, State

@@ -1,7 +1,5 @@
 """A selector that the user writes as one function."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from functools import partial
 from typing import Any

@@ -1,7 +1,5 @@
 """Guided selection (Lai, Zhu, Madhyastha & Chowdhury 2021, "Oort"), algorithm 1."""
 
-from __future__ import annotations
-
 import math
 
 import numpy as np

@@ -1,7 +1,5 @@
 """Power-of-choice selection (Cho, Wang & Joshi 2020)."""
 
-from __future__ import annotations
-
 import math
 
 import numpy as np

@@ -1,7 +1,5 @@
 """Selection in turn."""
 
-from __future__ import annotations
-
 import numpy as np
 
 from kuiper.selection.selector import Selector, registered

@@ -1,7 +1,5 @@
 """Weighted sampling without replacement, with a draw of its own for every client."""
 
-from __future__ import annotations
-
 import numpy as np
 
 from kuiper.random import uniforms

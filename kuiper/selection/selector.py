@@ -1,9 +1,7 @@
 """The interface of all selectors."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
-from typing import TYPE_CHECKING, TypeVar
+from typing import TYPE_CHECKING
 
 import numpy as np
 
@@ -15,10 +13,9 @@ if TYPE_CHECKING:
 State = dict[str, "Tensor"]
 _LARGEST = 1e30
 """Of a utility or a duration that can be true; sums of some of them are still finite in float32."""
-_Update = TypeVar("_Update", bound=Callable[..., None])
 
 
-def needs_no_feedback(update: _Update) -> _Update:
+def needs_no_feedback[Update: Callable[..., None]](update: Update) -> Update:
     """Declare that a selector's `update` need not be called, so clients neither compute nor send utilities."""
     vars(update)["needs_feedback"] = False
     return update

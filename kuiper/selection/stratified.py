@@ -1,7 +1,5 @@
 """Uniform selection in which the attackers have their share of each round."""
 
-from __future__ import annotations
-
 import numpy as np
 
 from kuiper.random import numpy_generator

@@ -1,7 +1,5 @@
 """Clients on whose data a model is tested (Lai et al. 2021, "Oort", section 5): how many, or which and with what."""
 
-from __future__ import annotations
-
 import math
 from collections.abc import Mapping
 from dataclasses import dataclass

@@ -1,7 +1,5 @@
 """Address of a host: ssh settings, interpreter and folder there."""
 
-from __future__ import annotations
-
 import sys
 from dataclasses import dataclass
 

@@ -1,7 +1,5 @@
 """Tell whether tuning an attack's parameters serves the attacker or the defence."""
 
-from __future__ import annotations
-
 from collections.abc import Collection
 
 from kuiper._base.score.names import TUNING_COSTS

@@ -1,7 +1,5 @@
 """Number of clients that a file of Oort or FedScale names, for files of theirs that do not say it."""
 
-from __future__ import annotations
-
 from collections import Counter
 from pathlib import Path
 from typing import Any

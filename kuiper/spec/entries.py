@@ -1,7 +1,5 @@
 """Entries of worker_ips and ps_ip, in each of the ways to write one."""
 
-from __future__ import annotations
-
 import re
 from typing import Any
 

@@ -12,8 +12,6 @@
 A host on several lines has that many times its processes, as in a list of the cores of a cluster's scheduler.
 """
 
-from __future__ import annotations
-
 import re
 from pathlib import Path
 from typing import Any

@@ -1,7 +1,5 @@
 """Names and addresses of hosts, as people write them: in worker_ips, ps_ip and host files."""
 
-from __future__ import annotations
-
 import ipaddress
 import re
 

@@ -1,7 +1,5 @@
 """`Spec`: the declarations of the top-level keys, and a spec after it has been read."""
 
-from __future__ import annotations
-
 import re
 import shlex
 from collections.abc import Collection, Iterable

@@ -1,7 +1,5 @@
 """Declarations of the plain values of `job_conf`. Its groups are the folders of `kuiper/config/groups`."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 from typing import Any, Literal
 

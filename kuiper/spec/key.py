@@ -4,8 +4,6 @@ A key is a dataclass field whose value is a call of `declare`. `keys_of` turns s
 which validation, composition, the reference in docs/spec.md and the identity of runs all read.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from dataclasses import dataclass, field, fields, is_dataclass
 from types import NoneType, UnionType

@@ -1,7 +1,5 @@
 """Kuiper's own conf.yml read as ours: key by key, each with a line that says so, each at its location."""
 
-from __future__ import annotations
-
 import math
 import os
 import re

@@ -1,7 +1,5 @@
 """The ways in which a translated job still differs from the same file under Oort or FedScale."""
 
-from __future__ import annotations
-
 import os
 from collections.abc import Callable, Iterator, Mapping
 

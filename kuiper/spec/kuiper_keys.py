@@ -3,8 +3,6 @@
 A key that is in no table here means the same in both, or is not known in either.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from dataclasses import dataclass, field
 from typing import Any

@@ -1,7 +1,5 @@
 """Overrides of a file in Kuiper's format, which may use Kuiper's keys as well as ours."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 
 from kuiper import registry

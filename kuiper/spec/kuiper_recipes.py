@@ -4,8 +4,6 @@ Sources: training/{flLibs,learner,utils/utils_data}.py of Oort 05a3aa1, and
 fedscale/{cloud/fllibs,cloud/execution/torch_client,dataloaders/utils_data}.py of FedScale 7ec441c.
 """
 
-from __future__ import annotations
-
 import json
 import os
 from collections.abc import Collection, Mapping

@@ -1,7 +1,5 @@
 """The scripts that a FedScale file names. A custom script is a custom algorithm, which kuiper cannot run."""
 
-from __future__ import annotations
-
 import posixpath
 import re
 

@@ -3,8 +3,6 @@
 The latter is described by groups/launcher/NAME.yaml beside the spec: `_target_: module.Class`, and its options.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Mapping, Sequence
 from pathlib import Path

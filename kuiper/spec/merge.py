@@ -4,8 +4,6 @@ Mappings merge and other values replace, as in OmegaConf. OmegaConf cannot do it
 `${...}` in shell commands, and would merge `{sgd: ...}` and `{adam: ...}` into two choices.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection, Iterator, Mapping
 from dataclasses import dataclass
 from typing import Any

@@ -1,7 +1,5 @@
 """Placement of a job: which process runs where, and which nodes it hosts."""
 
-from __future__ import annotations
-
 import sys
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field, replace

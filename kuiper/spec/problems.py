@@ -1,7 +1,5 @@
 """Problems of a spec, and the error that reports all of them at once."""
 
-from __future__ import annotations
-
 import re
 import shlex
 from collections.abc import Iterable

@@ -1,7 +1,5 @@
 """The cohort, the local work and the weighting, which a federated algorithm keeps from the one that it replaces."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from contextlib import suppress
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Readers of the keys that prepare hosts: `environment`, `requirements` and `data`."""
 
-from __future__ import annotations
-
 import os
 import re
 from collections.abc import Iterator, Sequence

@@ -1,7 +1,5 @@
 """conf.yml and the options laid over it, read into a Spec with the line of every key."""
 
-from __future__ import annotations
-
 import itertools
 import math
 from collections.abc import Callable, Hashable, Iterator, Mapping, Sequence

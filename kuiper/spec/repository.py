@@ -4,8 +4,6 @@
 there is one. It also spends 0.1 s per call on Hydra's logging and launcher configuration, which kuiper does not use.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager
 from typing import Any

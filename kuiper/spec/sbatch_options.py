@@ -1,7 +1,5 @@
 """The entries of `launcher.slurm.extra`, read as options of sbatch."""
 
-from __future__ import annotations
-
 import re
 import shlex
 from collections.abc import Iterable

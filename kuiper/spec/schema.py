@@ -4,8 +4,6 @@ Top-level keys are declared in `job.Spec`, and the values of job_conf in `job_co
 blocks that have a reader of their own: host entries, `study` and `launcher`.
 """
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 from kuiper import registry

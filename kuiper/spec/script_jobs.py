@@ -1,7 +1,5 @@
 """Decide where a script job runs."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 from typing import Any
 

@@ -1,7 +1,5 @@
 """The cells of a search, grouped by method and candidate."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 

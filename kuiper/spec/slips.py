@@ -1,7 +1,5 @@
 """Guess of the value that a user meant, from common slips in YAML."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Callable, Iterator
 from contextlib import suppress

@@ -4,8 +4,6 @@ Scalars follow YAML 1.2's core schema: `1e-3` is a number; `no`, `on`, `1:30` an
 are text. Tags, duplicate keys and documents that expand without bound are refused.
 """
 
-from __future__ import annotations
-
 import difflib
 import hashlib
 import math
@@ -483,7 +481,7 @@ class _Builder:
                     case "float":
                         number = float(text.lower().replace(".inf", "inf").replace(".nan", "nan"))
                         return as_typed(number, text, (self.key, *path))
-        except (ValueError, KeyError):
+        except ValueError, KeyError:
             message = f"is {text!r}, which is not what its tag says"
         else:
             message = f"has the tag {node.tag!r}, and tags are not read"

@@ -1,7 +1,5 @@
 """Numbers in `script.flags` keep their spelling, because a script gets its flags as text."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Sequence
 

@@ -1,7 +1,5 @@
 """Studies: the `study:` block of a spec as a list of cells, each of which is a job."""
 
-from __future__ import annotations
-
 import hashlib
 import itertools
 import math

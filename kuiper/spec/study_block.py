@@ -1,7 +1,5 @@
 """Reader of the `study:` block, and of a list of seeds, which is the smallest study."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from dataclasses import replace
 from functools import partial

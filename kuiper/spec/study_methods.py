@@ -1,7 +1,5 @@
 """Reader of `study.methods`, which names the methods that a study compares."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 from typing import Any
 

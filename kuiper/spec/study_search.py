@@ -1,7 +1,5 @@
 """Reader of `study.search`: the ranges, and the candidates that are drawn from them."""
 
-from __future__ import annotations
-
 import math
 import sys
 from collections.abc import Callable, Mapping

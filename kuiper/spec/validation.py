@@ -1,7 +1,5 @@
 """Check and convert a value against the declaration of its key, and word the message if it is invalid."""
 
-from __future__ import annotations
-
 import difflib
 import math
 import re

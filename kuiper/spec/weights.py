@@ -1,7 +1,5 @@
 """The file of weights that a job starts from. It travels to every host with the code, named by its content."""
 
-from __future__ import annotations
-
 import hashlib
 import os
 from collections.abc import Mapping, Sequence

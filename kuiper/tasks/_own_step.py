@@ -1,7 +1,5 @@
 """The scores of a job whose loss is computed by the user's own function."""
 
-from __future__ import annotations
-
 import logging
 from collections.abc import Callable, Iterator, Mapping
 from contextlib import AbstractContextManager, contextmanager, nullcontext, suppress

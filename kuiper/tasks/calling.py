@@ -1,8 +1,5 @@
 """Calls of a module on nested inputs, and the predictions within its nested outputs."""
 
-from __future__ import annotations
-
-import inspect
 from collections.abc import Callable, Mapping
 from functools import lru_cache
 from numbers import Real
@@ -12,6 +9,7 @@ import numpy as np
 from torch import Tensor, nn
 from torch.utils._pytree import tree_map_only
 
+from kuiper._base.signatures import signature
 from kuiper._base.user_code import call_user
 from kuiper.data.whole_batch import model_inputs
 from kuiper.errors import SpecError
@@ -86,7 +84,7 @@ def select(batch: Any, samples: slice | Tensor, count: int) -> Any:
 @lru_cache(maxsize=4)
 def _accepts(forward: Callable[..., Any], positional: int, keywords: tuple[str, ...]) -> bool:
     try:
-        inspect.signature(forward).bind(*range(positional), **dict.fromkeys(keywords))
+        signature(forward).bind(*range(positional), **dict.fromkeys(keywords))
     except TypeError:
         return False
     except ValueError:  # TorchScript methods have no signature.

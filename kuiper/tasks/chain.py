@@ -3,8 +3,6 @@
 Letters: b samples, i inputs and o outputs of a layer.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from typing import NamedTuple
 

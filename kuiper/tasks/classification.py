@@ -3,8 +3,6 @@
 Letters: B samples of a batch.
 """
 
-from __future__ import annotations
-
 import math
 from collections.abc import Callable, Mapping
 from typing import Any, NamedTuple

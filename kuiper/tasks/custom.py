@@ -1,7 +1,5 @@
 """Tasks that train on a loss function of the user's."""
 
-from __future__ import annotations
-
 import logging
 from collections.abc import Callable, Mapping
 from contextlib import suppress

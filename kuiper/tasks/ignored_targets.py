@@ -1,7 +1,5 @@
 """Find the targets that the user's loss leaves out."""
 
-from __future__ import annotations
-
 import warnings
 from collections import defaultdict
 from collections.abc import Iterator, Mapping

@@ -3,8 +3,6 @@
 Letters: B texts of a batch, L positions, V tokens of the vocabulary.
 """
 
-from __future__ import annotations
-
 import math
 from collections.abc import Callable, Mapping
 from typing import Any

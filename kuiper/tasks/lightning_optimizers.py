@@ -1,7 +1,5 @@
 """The optimizer and the schedulers of a LightningModule's `configure_optimizers`."""
 
-from __future__ import annotations
-
 import math
 from collections.abc import Mapping
 from dataclasses import dataclass

@@ -1,8 +1,5 @@
 """`train_step: lightning`: the training and validation steps of a LightningModule."""
 
-from __future__ import annotations
-
-import inspect
 import logging
 import re
 import sys
@@ -13,6 +10,7 @@ from typing import Any
 import torch
 from torch import Tensor
 
+from kuiper._base.signatures import signature
 from kuiper.errors import SpecError
 from kuiper.tasks.calling import is_number
 from kuiper.tasks.notices import announce_once, warn_once
@@ -113,7 +111,7 @@ def _hook_results(model: Any, hook: Any, batch: Any, index: int) -> Iterator[tup
     vars(model)["log_dict"] = lambda dictionary, *args, **options: logged.update(dictionary.items())
     try:
         with without_trainer(model, _REMEDY):
-            result = hook(batch, index) if len(inspect.signature(hook).parameters) > 1 else hook(batch)
+            result = hook(batch, index) if len(signature(hook).parameters) > 1 else hook(batch)
         yield logged, dict(result) if isinstance(result, Mapping) else None if result is None else {"loss": result}
     finally:
         del vars(model)["log"], vars(model)["log_dict"]

@@ -1,7 +1,5 @@
 """The loss of a model that returns a dict of scalars, which may hold a total, its parts and other numbers."""
 
-from __future__ import annotations
-
 import math
 import re
 from collections.abc import Callable, Mapping, Sequence

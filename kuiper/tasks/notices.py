@@ -1,7 +1,5 @@
 """Messages about a model that every step would repeat."""
 
-from __future__ import annotations
-
 import logging
 from weakref import WeakKeyDictionary
 

@@ -1,7 +1,5 @@
 """Find the predictions in the output of a model that returns several items, such as `(features, logits)`."""
 
-from __future__ import annotations
-
 import logging
 from collections.abc import Collection, Mapping
 from typing import Any

@@ -1,8 +1,5 @@
 """The ready-made values of `train_step`: `model_loss`, and the names under which runs find `lightning`."""
 
-from __future__ import annotations
-
-import inspect
 from collections.abc import Mapping
 from typing import Any
 
@@ -10,6 +7,7 @@ import torch
 from torch import Tensor, nn
 from torch.nn.modules.batchnorm import _NormBase
 
+from kuiper._base.signatures import signature
 from kuiper.errors import SpecError
 from kuiper.tasks.lightning_optimizers import lightning_optimizer as lightning_optimizer
 from kuiper.tasks.lightning_optimizers import lightning_scheduler as lightning_scheduler
@@ -42,7 +40,7 @@ def model_outputs(model: nn.Module, batch: Any) -> Any:
         return model(*batch)
     if not isinstance(batch, Mapping):
         return model(batch)
-    parameters = inspect.signature(getattr(model, "_orig_mod", model).forward).parameters
+    parameters = signature(getattr(model, "_orig_mod", model).forward).parameters
     items = {"labels" if key == "label" and key not in parameters else key: value for key, value in batch.items()}
     if any(each.kind is each.VAR_KEYWORD for each in parameters.values()):
         return model(**{key: value for key, value in items.items() if key in parameters or torch.is_tensor(value)})

@@ -1,7 +1,5 @@
 """One class for each pixel, voxel or time step."""
 
-from __future__ import annotations
-
 import math
 from collections.abc import Mapping
 from typing import Any

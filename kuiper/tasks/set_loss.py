@@ -1,7 +1,5 @@
 """Combine the losses of evaluation batches, so that the result does not depend on the size of the batches."""
 
-from __future__ import annotations
-
 import math
 from collections.abc import Callable, Mapping
 from contextlib import suppress

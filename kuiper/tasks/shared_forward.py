@@ -1,7 +1,5 @@
 """One forward pass for both the test loss of the user's step and the task's metrics, where two would be the same."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from contextlib import nullcontext
 from typing import Any

@@ -1,7 +1,5 @@
 """Calls of a LightningModule's methods without a Trainer."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from contextlib import contextmanager
 from functools import partial

@@ -1,7 +1,5 @@
 """Graphs that change from step to step: functions of n and the step, which begins at 1."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import Any
 

@@ -1,7 +1,5 @@
 """The senders and receivers of one tick: a pure function of (seed, step) that every process computes."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from dataclasses import dataclass
 from functools import cached_property

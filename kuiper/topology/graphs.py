@@ -3,8 +3,6 @@
 A graph whose edges have one direction only says so; in all others rows travel both ways.
 """
 
-from __future__ import annotations
-
 import math
 
 import numpy as np

@@ -1,7 +1,5 @@
 """Graphs of the literature, and those of files."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from pathlib import Path
 from typing import TYPE_CHECKING

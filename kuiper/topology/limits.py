@@ -1,7 +1,5 @@
 """Size limits of graphs, checked before any edge is allocated."""
 
-from __future__ import annotations
-
 from kuiper.errors import SpecError
 
 MAX_NODES = 1_000_000

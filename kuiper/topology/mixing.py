@@ -4,8 +4,6 @@ W is the (n, n) mixing matrix of x_i <- sum over j of W_ij x_j. Only the weights
 is left of 1 for its own row. Of P, the matrix of push-sum, the columns sum to 1: a sender keeps what it does not send.
 """
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 from functools import cached_property
 from typing import TYPE_CHECKING

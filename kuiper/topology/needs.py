@@ -1,7 +1,5 @@
 """Properties of a topology that methods need, and what to do where one is missing."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 import numpy as np

@@ -1,11 +1,9 @@
 """The call of a graph's function, which takes the seed and the step only if it has parameters for them."""
 
-from __future__ import annotations
-
-import inspect
 from collections.abc import Callable
 from typing import Any
 
+from kuiper._base.signatures import signature
 from kuiper.topology.exchange import Exchange
 from kuiper.topology.mixing import Mixing
 from kuiper.topology.random_graphs import random_regular
@@ -16,13 +14,13 @@ Graph = Callable[..., Exchange | Mixing]
 
 def takes(graph: Graph, parameter: str) -> bool:
     """Return True if a graph's function has a parameter that is still open."""
-    return parameter in inspect.signature(graph).parameters
+    return parameter in signature(graph).parameters
 
 
 def changes(graph: Graph) -> bool:
     """Return True if a graph depends on the step."""
     if getattr(graph, "func", graph) is random_regular:
-        return bool(inspect.signature(graph).parameters["redraw"].default)
+        return bool(signature(graph).parameters["redraw"].default)
     return takes(graph, "step")
 
 

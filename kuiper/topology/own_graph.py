@@ -1,7 +1,5 @@
 """A topology that a spec names inline: the user's function returns a weight matrix or a NetworkX graph."""
 
-from __future__ import annotations
-
 from functools import partial
 from typing import Any
 

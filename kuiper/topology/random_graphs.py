@@ -1,7 +1,5 @@
 """Graphs that are drawn by the seed of the job."""
 
-from __future__ import annotations
-
 import numpy as np
 
 from kuiper import random

@@ -1,7 +1,5 @@
 """Directed graphs in which every node draws new neighbours at each step."""
 
-from __future__ import annotations
-
 import numpy as np
 
 from kuiper import random

@@ -1,7 +1,5 @@
 """Random peers (arXiv 1812.02407): at each step a node exchanges with one neighbour that it draws."""
 
-from __future__ import annotations
-
 import numpy as np
 
 from kuiper import random

@@ -1,7 +1,5 @@
 """Speed of agreement on a topology: how much one exchange shrinks the distance of the nodes from their mean."""
 
-from __future__ import annotations
-
 import math
 from typing import Any
 

@@ -1,7 +1,5 @@
 """The topology of a job of peers: the exchange of each step with its weights, a pure function of (seed, step)."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from functools import lru_cache
 

@@ -4,8 +4,6 @@ Research code often loads a file if it exists, and otherwise makes its own, or r
 then depends on files that it has never opened.
 """
 
-from __future__ import annotations
-
 import os
 import sys
 import sysconfig

@@ -1,7 +1,5 @@
 """The work folder of a training job with the user's code. Its processes on one host share it, across attempts."""
 
-from __future__ import annotations
-
 import os
 import shutil
 import sys

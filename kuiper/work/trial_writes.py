@@ -7,8 +7,6 @@ exclusive lock. If a process is killed in between, the next attempt puts them ba
 All processes try the same client, and so would overwrite each other's files. They therefore take turns.
 """
 
-from __future__ import annotations
-
 import fcntl
 import os
 import shutil

@@ -1,7 +1,5 @@
 """Labs for the tests of a folder, and a submitter of its own for each test."""
 
-from __future__ import annotations
-
 import json
 import os
 import shutil

@@ -1,7 +1,5 @@
 """For jobs on very many hosts: processes that cost nothing, and a count of the connections to the hosts."""
 
-from __future__ import annotations
-
 import threading
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager

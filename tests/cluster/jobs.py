@@ -1,7 +1,5 @@
 """Jobs over ssh for these tests: written for a lab, submitted and asked about as a user would."""
 
-from __future__ import annotations
-
 import json
 import subprocess
 from pathlib import Path

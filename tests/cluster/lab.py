@@ -14,8 +14,6 @@ With namespaces also, HOST as in the inventory:
     python -m tests.cluster.lab reboot FOLDER HOST           a power cut, and another boot
 """
 
-from __future__ import annotations
-
 import getpass
 import json
 import os

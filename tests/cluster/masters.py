@@ -3,8 +3,6 @@
 The second factor is a key that no configuration names: only the command that opens the master connection is given it.
 """
 
-from __future__ import annotations
-
 import os
 import shutil
 import subprocess

@@ -7,8 +7,6 @@ The hosts are named node1, node2, ... and know each other by these names. As on 
 resolves to 127.0.1.1. This machine knows them by their addresses only.
 """
 
-from __future__ import annotations
-
 import json
 import os
 import random

@@ -4,8 +4,6 @@
     tests/cluster/with_slurm.sh trixie python -m tests.cluster.record_slurm
 """
 
-from __future__ import annotations
-
 import json
 import subprocess
 from collections.abc import Sequence

@@ -1,7 +1,5 @@
 """Where the jobs of the table of laws run: one class for each launcher, all with the same methods."""
 
-from __future__ import annotations
-
 import json
 import os
 import signal

@@ -6,8 +6,6 @@ fail with all that runs on it. Nodes are addressed by name, and a node's own nam
 By hand: `python -m tests.cluster.slurm_lab up 5`, which says how to use it.
 """
 
-from __future__ import annotations
-
 import os
 import re
 import shutil

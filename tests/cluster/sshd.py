@@ -1,7 +1,5 @@
 """A host of a lab: an sshd of its own, with its own address, port, host key, home and authorized key."""
 
-from __future__ import annotations
-
 import os
 import shutil
 import signal

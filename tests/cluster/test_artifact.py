@@ -1,7 +1,5 @@
 """The artifact of a job on other hosts names none of them, and is read and replayed without them."""
 
-from __future__ import annotations
-
 import json
 import platform
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Jobs with `recover`: the background watcher, sick hosts, damaged checkpoints and edited files."""
 
-from __future__ import annotations
-
 import json
 import os
 import shutil

@@ -1,7 +1,5 @@
 """What is wrong with a host: `doctor` says it before, `submit` says it too, and nothing is left there."""
 
-from __future__ import annotations
-
 import contextlib
 import json
 import os

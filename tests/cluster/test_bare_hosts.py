@@ -1,7 +1,5 @@
 """A new user's first job on hosts that have only python3 and sshd. This is the one test that installs the real torch."""
 
-from __future__ import annotations
-
 import json
 import os
 from collections.abc import Callable, Iterator

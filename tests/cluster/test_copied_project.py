@@ -1,7 +1,5 @@
 """A copy of a project leaves the original's folders on other hosts alone."""
 
-from __future__ import annotations
-
 import re
 import shutil
 from pathlib import Path

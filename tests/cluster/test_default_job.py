@@ -1,7 +1,5 @@
 """A job without options on real hosts: it is controlled from other machines, loses hosts, and its results come home."""
 
-from __future__ import annotations
-
 import json
 import os
 import shutil

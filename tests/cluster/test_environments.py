@@ -1,7 +1,5 @@
 """Hosts whose torch is in an environment that setup_commands activate, and whose SFTP is of no use."""
 
-from __future__ import annotations
-
 import contextlib
 import json
 import os

@@ -1,7 +1,5 @@
 """A watcher brings the results of a job over ssh to the submitter, and forwards its metrics to wandb from there."""
 
-from __future__ import annotations
-
 import json
 import shutil
 import subprocess

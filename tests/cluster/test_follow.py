@@ -1,7 +1,5 @@
 """What follows a job goes on over a host that is gone for a while and over rotated logs."""
 
-from __future__ import annotations
-
 import json
 import os
 from pathlib import Path

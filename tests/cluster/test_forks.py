@@ -1,7 +1,5 @@
 """A run on other hosts is replayed here, forked and trained longer."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

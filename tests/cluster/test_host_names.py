@@ -1,7 +1,5 @@
 """Jobs on hosts that are given by name, where each host resolves its own name to 127.0.1.1."""
 
-from __future__ import annotations
-
 import json
 import subprocess
 from pathlib import Path

@@ -1,7 +1,5 @@
 """The law of a host, for this machine and for one over ssh; and who is let in where."""
 
-from __future__ import annotations
-
 import json
 import os
 import shutil

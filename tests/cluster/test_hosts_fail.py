@@ -1,7 +1,5 @@
 """Hosts that are rebooted, and disks that fill up or are read-only: real boots and mounts, as root."""
 
-from __future__ import annotations
-
 import contextlib
 import os
 from pathlib import Path

@@ -1,7 +1,5 @@
 """A submit that a signal ends between the start of the server and that of the workers, on hosts that purge files."""
 
-from __future__ import annotations
-
 import os
 import signal
 import sys

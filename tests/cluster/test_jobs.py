@@ -1,7 +1,5 @@
 """Jobs over ssh, as a user runs them: `manager.py` in a process of its own, real training, real faults."""
 
-from __future__ import annotations
-
 import contextlib
 import json
 import os

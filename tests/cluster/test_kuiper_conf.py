@@ -1,7 +1,5 @@
 """A conf.yml in Kuiper's own words, with data, a client map and traces, from `submit` to what is left of it."""
 
-from __future__ import annotations
-
 import pickle
 import subprocess
 import sys

@@ -1,7 +1,5 @@
 """The laws of a job, one table over every launcher: whatever happens to it, states, exit codes and files are the same."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from dataclasses import dataclass, field
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Links that are cut, for a while and for good: what the mesh makes of it, and what one sees over ssh."""
 
-from __future__ import annotations
-
 import signal
 import subprocess
 import time

@@ -1,7 +1,5 @@
 """More hosts, and more logins at once, than there may be connections."""
 
-from __future__ import annotations
-
 from collections import Counter
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path

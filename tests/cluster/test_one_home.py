@@ -1,7 +1,5 @@
 """Hosts that share a home folder, so that all of them have the same exp_path."""
 
-from __future__ import annotations
-
 import json
 import subprocess
 from collections.abc import Callable, Iterator

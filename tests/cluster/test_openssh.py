@@ -1,7 +1,5 @@
 """Logins that Paramiko cannot make go through the system's ssh, against real sshds, with host keys checked as ever."""
 
-from __future__ import annotations
-
 import shutil
 import signal
 import subprocess

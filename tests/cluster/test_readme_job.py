@@ -1,7 +1,5 @@
 """The README's main job, with the spec and the commands that the README shows, on three SSH hosts and on Slurm."""
 
-from __future__ import annotations
-
 import shlex
 from pathlib import Path
 from typing import Any

@@ -1,7 +1,5 @@
 """Hosts that die: `stop --give-up`, `resume` on other hosts, and `wait --recover`."""
 
-from __future__ import annotations
-
 import json
 import shutil
 import subprocess

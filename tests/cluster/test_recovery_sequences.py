@@ -4,8 +4,6 @@ There is one sequence for each kind of observation and action that tests/support
 are tested in that model, by tests/laws/control_plane/test_recovery_model.py.
 """
 
-from __future__ import annotations
-
 import json
 import os
 import signal

@@ -1,7 +1,5 @@
 """A job that release 0.1.0 started over ssh is resumed after the submitter's checkout has been upgraded."""
 
-from __future__ import annotations
-
 import os
 import shutil
 import subprocess

@@ -4,8 +4,6 @@ Random sequences on hosts whose processes can be counted from outside: when ever
 nothing may run there at all. KUIPER_SEQUENCE=<seed>[,<seconds>] chooses another than the one of every run.
 """
 
-from __future__ import annotations
-
 import json
 import os
 import random

@@ -1,7 +1,5 @@
 """The address of the server that other hosts get, and the check that they reach it."""
 
-from __future__ import annotations
-
 import json
 import socket
 import sys

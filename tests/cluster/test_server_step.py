@@ -1,7 +1,5 @@
 """A method with its own server step and messages runs over SSH, is stopped and resumed, and equals its simulation."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

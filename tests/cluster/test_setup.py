@@ -1,7 +1,5 @@
 """Hosts set themselves up: real ssh, pip and uv, against an index of small wheels."""
 
-from __future__ import annotations
-
 import json
 import os
 import shlex

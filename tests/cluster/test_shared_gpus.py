@@ -1,7 +1,5 @@
 """Real queues and agents wait for the cards of a stand-in nvidia-smi, under two accounts and on two hosts."""
 
-from __future__ import annotations
-
 import json
 import os
 import pwd

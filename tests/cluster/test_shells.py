@@ -1,7 +1,5 @@
 """Login shells and start-up files that are the user's: whatever they are and say, a host does what it is told."""
 
-from __future__ import annotations
-
 import os
 import shutil
 import signal

@@ -1,7 +1,5 @@
 """What only Slurm has: a queue, a time limit, `scancel`, nodes without a login. The rest is in test_launchers."""
 
-from __future__ import annotations
-
 import json
 import os
 import re

@@ -1,7 +1,5 @@
 """`transport: collective` under Slurm, with gloo between nodes that each have a network of their own."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

@@ -1,7 +1,5 @@
 """Faults on Slurm that come together or at a bad moment, each exactly; test_slurm_sequences has random ones."""
 
-from __future__ import annotations
-
 import json
 import os
 import re

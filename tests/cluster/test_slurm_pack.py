@@ -1,7 +1,5 @@
 """Studies whose simulations share a few Slurm jobs: `launcher.slurm.pack`."""
 
-from __future__ import annotations
-
 import json
 import re
 from collections import Counter

@@ -4,8 +4,6 @@ Random sequences of real events. KUIPER_SEQUENCES=<first>-<last> chooses their s
 pauses, but not how far the job has come by then; what they have found is repeated exactly in test_slurm_faults.
 """
 
-from __future__ import annotations
-
 import json
 import os
 import random

@@ -1,7 +1,5 @@
 """Slurm as sites configure it: default time and memory, typed GPUs, and refusals with a reason."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Iterator
 from pathlib import Path

@@ -1,7 +1,5 @@
 """The ways that ssh knows to a host: its configuration, jump hosts, host keys, keys of this machine, addresses."""
 
-from __future__ import annotations
-
 import json
 import os
 import re

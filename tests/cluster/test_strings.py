@@ -1,7 +1,5 @@
 """What comes from people and from other hosts: passed on as it is, or refused; it never runs."""
 
-from __future__ import annotations
-
 import hashlib
 import json
 import pickle

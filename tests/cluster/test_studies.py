@@ -1,7 +1,5 @@
 """Studies whose jobs are simulations on the hosts of the workers."""
 
-from __future__ import annotations
-
 import sys
 from pathlib import Path
 

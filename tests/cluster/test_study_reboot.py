@@ -1,7 +1,5 @@
 """A study without `recover`, one of whose hosts is rebooted or cut off during its first job."""
 
-from __future__ import annotations
-
 import json
 from pathlib import Path
 

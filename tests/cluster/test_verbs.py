@@ -1,7 +1,5 @@
 """Verbs that look at, repeat and clear away jobs over ssh."""
 
-from __future__ import annotations
-
 import json
 import os
 import re

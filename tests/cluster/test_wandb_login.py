@@ -1,7 +1,5 @@
 """The key of `wandb login` reaches a host only through `secrets`, and a run that stayed offline there is uploaded here."""
 
-from __future__ import annotations
-
 import os
 import pickle
 import shlex

@@ -1,7 +1,5 @@
 """A package index on this machine, with small wheels in place of the libraries that an environment needs."""
 
-from __future__ import annotations
-
 import os
 import shutil
 import sys

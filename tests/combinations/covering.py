@@ -7,8 +7,6 @@ That takes minutes, so `jobs.txt` keeps the result. A test fails if it lacks a c
 `python -m tests.combinations.covering` then adds the missing jobs; empty the file first for a new set.
 """
 
-from __future__ import annotations
-
 import random
 import tempfile
 from bisect import bisect_left

@@ -4,8 +4,6 @@ A job is run once as it is and once for each of a few sets of changes. If a set 
 is tried alone, to name the one that does.
 """
 
-from __future__ import annotations
-
 import math
 import random
 from collections.abc import Callable, Iterator

@@ -4,8 +4,6 @@ A feature is a key, one declared value of a key, or the choices of a group that 
 of a group enters by its file, and a key by its declaration if that lists its values. Any other key needs a row below.
 """
 
-from __future__ import annotations
-
 import functools
 import json
 from typing import Any, NamedTuple

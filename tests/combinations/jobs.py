@@ -1,7 +1,5 @@
 """From a few choices to a whole job: the settings that they need beside them, and the reasons to refuse it."""
 
-from __future__ import annotations
-
 import functools
 import json
 import zlib

@@ -1,7 +1,5 @@
 """Score a saved model with plain PyTorch. Of kuiper, this uses only the functions that build its models and load its data."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import torch

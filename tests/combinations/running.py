@@ -1,7 +1,5 @@
 """Run a job in this process or as real processes, and read everything that its user receives."""
 
-from __future__ import annotations
-
 import json
 import math
 import signal

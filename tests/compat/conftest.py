@@ -1,7 +1,5 @@
 """The home folder of a user of each release, and today's command line in it."""
 
-from __future__ import annotations
-
 import json
 import sys
 from collections.abc import Callable, Iterator

@@ -17,8 +17,6 @@ and the folder `former_host` has the files that described the run `moved` on its
 the artifact holds the study `script` too.
 """
 
-from __future__ import annotations
-
 import csv
 import io
 import json

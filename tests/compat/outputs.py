@@ -3,8 +3,6 @@
 After an intended change, `python -m tests.compat.outputs` prints the differences and stores the new texts.
 """
 
-from __future__ import annotations
-
 import difflib
 import io
 import json

@@ -1,7 +1,5 @@
 """Unpack the runs that the releases stored; make_runs.py writes them."""
 
-from __future__ import annotations
-
 import json
 import os
 import re

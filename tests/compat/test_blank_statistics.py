@@ -1,7 +1,5 @@
 """Release 0.4.0 scored BatchNorm models of an own training step with blank statistics. Reading such a run warns."""
 
-from __future__ import annotations
-
 import warnings
 from pathlib import Path
 from typing import Any

@@ -1,7 +1,5 @@
 """Every stored file has a format version, and a file of a newer kuiper is refused with that reason."""
 
-from __future__ import annotations
-
 import json
 import pickle
 from pathlib import Path

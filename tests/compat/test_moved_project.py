@@ -1,7 +1,5 @@
 """The runs of earlier releases give the same tables, and continue, after their project has moved."""
 
-from __future__ import annotations
-
 import json
 import os
 import shutil

@@ -1,7 +1,5 @@
 """Own steps, searches, forks, moves and the files that 0.4.0 introduced. test_stored_runs.py also covers these runs."""
 
-from __future__ import annotations
-
 import csv
 import json
 from collections import Counter

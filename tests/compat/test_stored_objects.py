@@ -3,8 +3,6 @@
 `resume` runs the release's own code, so it cannot show that today's code reads these checkpoints.
 """
 
-from __future__ import annotations
-
 from pathlib import Path
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Runs that a release stored open whole, and continue to the result that the release itself reached."""
 
-from __future__ import annotations
-
 import re
 import shutil
 from pathlib import Path

@@ -5,8 +5,6 @@
 It writes releases/VERSION/verdicts.json. Run it after adding a correction, and check that only affected runs change.
 """
 
-from __future__ import annotations
-
 import hashlib
 import json
 import os

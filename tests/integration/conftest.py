@@ -1,7 +1,5 @@
 """Every test here gets a state folder of its own and leaves no process and no thread behind."""
 
-from __future__ import annotations
-
 import signal
 import threading
 import time

@@ -1,7 +1,5 @@
 """A worker that holds a valid certificate and lies: run in place of `kuiper.run`, one lie per rank."""
 
-from __future__ import annotations
-
 import json
 import sys
 import time

@@ -1,7 +1,5 @@
 """Meshes of one run in one process, and peers that send what they like."""
 
-from __future__ import annotations
-
 import threading
 import time
 from collections.abc import Callable

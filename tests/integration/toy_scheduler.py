@@ -7,8 +7,6 @@
 It runs a script N times at once, with TOY_RANK from 0, as soon as N of its SLOTS are free. Ended jobs are forgotten.
 """
 
-from __future__ import annotations
-
 import json
 import os
 import re

@@ -1,7 +1,5 @@
 """A complete transport between processes that trust each other, over one pipe per pair."""
 
-from __future__ import annotations
-
 import asyncio
 import io
 import threading

@@ -1,7 +1,5 @@
 """The table of rules: which laws each obeys. Adding a rule is a function, a yaml, and a row here."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from dataclasses import dataclass
 from functools import partial

@@ -1,7 +1,5 @@
 """Tiny random models in folders. The optional libraries are imported by fixtures, so collection works without them."""
 
-from __future__ import annotations
-
 from pathlib import Path
 from typing import Any
 

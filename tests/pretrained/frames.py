@@ -1,7 +1,5 @@
 """Random frames with the column types of real tables, and the inputs that scikit-learn computes from them."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import numpy as np

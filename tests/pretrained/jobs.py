@@ -1,7 +1,5 @@
 """Small datasets on disk, and the specs and builders of jobs that read them."""
 
-from __future__ import annotations
-
 import json
 from pathlib import Path
 from typing import Any

@@ -1,7 +1,5 @@
 """A job follows the checkpoint's class order, padding side and end-of-text token."""
 
-from __future__ import annotations
-
 import json
 import logging
 from pathlib import Path

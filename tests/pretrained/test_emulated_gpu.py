@@ -1,7 +1,5 @@
 """Pretrained models train offline on the emulated GPU as on the CPU, and use no kernels from the Hub."""
 
-from __future__ import annotations
-
 import pytest
 
 from kuiper.analysis.saved_model import load

@@ -1,7 +1,5 @@
 """FedIT and FFA-LoRA follow plain peft loops, under a server and under gossip."""
 
-from __future__ import annotations
-
 import pytest
 import torch
 from safetensors.torch import load_file

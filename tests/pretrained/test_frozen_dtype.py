@@ -1,7 +1,5 @@
 """`frozen_dtype: bfloat16`: which tensors are halved, how they train and are saved, and the memory that this takes."""
 
-from __future__ import annotations
-
 import json
 import weakref
 from typing import Any

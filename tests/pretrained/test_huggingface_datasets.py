@@ -1,7 +1,5 @@
 """`dataset: huggingface`, on folders that the library wrote or reads."""
 
-from __future__ import annotations
-
 from pathlib import Path
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Oort's language model job trains the real ALBERT from random weights."""
 
-from __future__ import annotations
-
 import json
 from pathlib import Path
 from typing import Any

@@ -1,7 +1,5 @@
 """Pretrained models train as in a plain loop, and their results score the same in transformers, peft and timm."""
 
-from __future__ import annotations
-
 import json
 import shutil
 import struct

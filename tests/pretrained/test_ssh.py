@@ -1,7 +1,5 @@
 """An adapter that is trained over ssh equals the simulation's, and loads after `collect`."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import torch

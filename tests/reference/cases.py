@@ -1,7 +1,5 @@
 """The table of cases. A reference yields the honest models after each step, and uses no kuiper algorithm."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Any
 

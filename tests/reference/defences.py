@@ -1,7 +1,5 @@
 """The backdoor defences in plain NumPy, written from their definitions. FLAME uses scikit-learn's HDBSCAN."""
 
-from __future__ import annotations
-
 import math
 
 import numpy as np

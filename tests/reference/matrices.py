@@ -1,7 +1,5 @@
 """Dense mixing matrices. Row i holds the weights with which node i averages; an edge j -> i is entry (i, j)."""
 
-from __future__ import annotations
-
 import networkx as nx
 import numpy as np
 

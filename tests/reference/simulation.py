@@ -1,7 +1,5 @@
 """Run a spec in this process, and give references the same data, batches and initial model."""
 
-from __future__ import annotations
-
 from pathlib import Path
 from typing import Any
 from unittest import mock

@@ -1,7 +1,5 @@
 """A hostile string and an address for the tests of hosts."""
 
-from __future__ import annotations
-
 import sys
 from dataclasses import replace
 

@@ -1,7 +1,5 @@
 """Runs of shell commands under a real agent."""
 
-from __future__ import annotations
-
 import json
 import os
 import subprocess

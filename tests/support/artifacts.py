@@ -1,7 +1,5 @@
 """Write an artifact as its author does, and open it as a stranger does."""
 
-from __future__ import annotations
-
 import json
 import zipfile
 from pathlib import Path

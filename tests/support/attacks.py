@@ -1,7 +1,5 @@
 """The table of attacks that the property tests cover."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 from typing import Any
 

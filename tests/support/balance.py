@@ -1,7 +1,5 @@
 """Studies whose jobs are shared out among hosts."""
 
-from __future__ import annotations
-
 import time
 from functools import partial
 from pathlib import Path

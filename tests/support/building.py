@@ -1,7 +1,5 @@
 """Build single parts of a job with the functions of a real build."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator, Mapping
 from contextlib import contextmanager
 from functools import partial

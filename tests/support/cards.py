@@ -1,7 +1,5 @@
 """A stand-in for nvidia-smi, with the output formats of `--format=csv,noheader,nounits`."""
 
-from __future__ import annotations
-
 import os
 import uuid
 from pathlib import Path

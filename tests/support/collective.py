@@ -1,7 +1,5 @@
 """Jobs for the collective transport."""
 
-from __future__ import annotations
-
 COMMON = {"dataset": "digits", "model": {"mlp": {"hidden": [32], "dropout": 0.2}}, "batch_size": 16,
           "steps": 8, "optimizer": {"sgd": {"lr": 0.1, "momentum": 0.9}}, "engine": "sequential",
           "eval_interval": 4}

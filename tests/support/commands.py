@@ -1,7 +1,5 @@
 """Call the CLI in this process, on runs that have ended."""
 
-from __future__ import annotations
-
 import sys
 from pathlib import Path
 from typing import Any

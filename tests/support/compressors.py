@@ -1,7 +1,5 @@
 """The table of compressors that the property tests cover."""
 
-from __future__ import annotations
-
 import numpy as np
 
 from kuiper.compression import (

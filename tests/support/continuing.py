@@ -1,7 +1,5 @@
 """Read a whole run, to compare a continued or forked simulation with an uninterrupted one."""
 
-from __future__ import annotations
-
 from pathlib import Path
 from typing import Any
 

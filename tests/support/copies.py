@@ -1,7 +1,5 @@
 """Copies of this repository for tests, with what is compiled already: each would else be compiled anew, for a minute."""
 
-from __future__ import annotations
-
 import shutil
 import subprocess
 from contextlib import suppress

@@ -1,7 +1,5 @@
 """Stand-ins for data sets, and the builders of the shipped ones."""
 
-from __future__ import annotations
-
 from pathlib import Path
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Small jobs that cover every algorithm, for tests that compare two ways to run a job."""
 
-from __future__ import annotations
-
 COMMON = {"dataset": "digits", "model": {"mlp": {"hidden": [32], "dropout": 0.2}}, "batch_size": 16, "seed": 7,
           "engine": "sequential", "eval_interval": 4}
 STEPS = {"steps": 10, "optimizer": {"sgd": {"lr": 0.1, "momentum": 0.9, "nesterov": True}}}

@@ -1,7 +1,5 @@
 """Start a job, wait for an event in it, and kill one of its processes."""
 
-from __future__ import annotations
-
 import json
 import os
 import signal

@@ -1,7 +1,5 @@
 """Folders of this machine that stand in for hosts; their agents are real."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Iterator, Mapping, Sequence
 from pathlib import Path

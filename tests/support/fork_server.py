@@ -5,8 +5,6 @@ ends the other, with the same code or signal; SIGTERM is passed on. Both have th
 and are on the same host where that has namespaces of its own.
 """
 
-from __future__ import annotations
-
 import atexit
 import ctypes
 import fcntl

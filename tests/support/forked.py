@@ -3,8 +3,6 @@
 What is composed, staged and run is what `submit` composes, stages and runs; a family per mode goes through `submit`.
 """
 
-from __future__ import annotations
-
 import os
 import sys
 import time

@@ -1,7 +1,5 @@
 """Processes forked from one that has imported everything: torch alone takes a second, and the CLI a third of one."""
 
-from __future__ import annotations
-
 import functools
 import multiprocessing
 import os

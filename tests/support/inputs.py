@@ -1,7 +1,5 @@
 """A job that reads a data file, for tests that change the file."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import numpy as np

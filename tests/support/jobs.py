@@ -1,7 +1,5 @@
 """Real jobs for tests: a spec as a dict, submitted as a user would, and what it recorded."""
 
-from __future__ import annotations
-
 import atexit
 import functools
 import json

@@ -1,7 +1,5 @@
 """A small learner and its data."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import numpy as np

@@ -1,7 +1,5 @@
 """Run a command on emulated macOS."""
 
-from __future__ import annotations
-
 import os
 import subprocess
 from pathlib import Path

@@ -4,8 +4,6 @@ The model has only what happens on hosts and the effects of actions. tests/clust
 real SSH servers that each kind of fault is observed as it is modelled here.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from dataclasses import dataclass, field, replace
 from pathlib import Path

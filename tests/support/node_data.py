@@ -1,7 +1,5 @@
 """The samples that each node of a plain loop reads in each round."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 from typing import Any

@@ -1,7 +1,5 @@
 """The primary metric of one model at each node."""
 
-from __future__ import annotations
-
 import numpy as np
 from torch import Tensor
 

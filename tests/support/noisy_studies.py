@@ -1,7 +1,5 @@
 """Studies with noisy learning curves, written without running a job."""
 
-from __future__ import annotations
-
 import io
 import itertools
 import json

@@ -1,7 +1,5 @@
 """A repository whose training code reads and writes files of its folder, as its main script would."""
 
-from __future__ import annotations
-
 import json
 from pathlib import Path
 

@@ -3,8 +3,6 @@
 Every node and the server really have their own model, functions and state. Only the seeds are taken from kuiper.
 """
 
-from __future__ import annotations
-
 import copy
 import inspect
 import pkgutil

@@ -1,7 +1,5 @@
 """Texts and models for the tests of pretrained models."""
 
-from __future__ import annotations
-
 from pathlib import Path
 from typing import Any
 

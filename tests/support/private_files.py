@@ -1,7 +1,5 @@
 """A project with every kind of file and of secret, and the places that each may reach according to the manual."""
 
-from __future__ import annotations
-
 import itertools
 import json
 import os

@@ -1,7 +1,5 @@
 """A small project with a method and data of its own, and commands that run in it."""
 
-from __future__ import annotations
-
 import json
 import os
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Specs with remote hosts, and files, for the tests of packages and of data copies."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from pathlib import Path
 from typing import Any

@@ -1,7 +1,5 @@
 """Federated clients with quadratic losses."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass, replace
 
 import numpy as np

@@ -1,7 +1,5 @@
 """Run an algorithm on a toy learner and read what it records."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable
 from contextlib import nullcontext

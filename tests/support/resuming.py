@@ -1,7 +1,5 @@
 """Simulate a job in this process, kill it, and resume it."""
 
-from __future__ import annotations
-
 import signal
 from pathlib import Path
 from typing import Any

@@ -4,8 +4,6 @@ A test is a function, and a row is one of its parametrized cases. The choice dep
 recent changes, and a word, the selection. It is the same on every machine, however fast.
 """
 
-from __future__ import annotations
-
 import hashlib
 import math
 import re
@@ -13,12 +11,10 @@ from collections import defaultdict
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from itertools import accumulate
 from pathlib import Path
-from typing import TypeVar
 
 from tests.compat.stored import VERSIONS
 from tests.support.changes import Changes
 
-T = TypeVar("T")
 TIMES = Path(__file__).parents[1] / "times.txt"
 QUICK = Path(__file__).parents[1] / "quick.txt"
 UNRECORDED_SECONDS = 1.0
@@ -137,7 +133,7 @@ def choose_for_ci(budget: Budget, rows: Iterable[str], selection: str, changes: 
     budget.take(sorted(prices, key=lambda row: math.sqrt(prices[row]) * draw(selection, "turn", row)))
 
 
-def urgent_first(tests: Sequence[T], is_urgent: Callable[[T], object], workers: int) -> list[T]:
+def urgent_first[T](tests: Sequence[T], is_urgent: Callable[[T], object], workers: int) -> list[T]:
     """Order tests so that each worker of `--dist worksteal`, which gets one slice of them, starts with urgent ones."""
     urgent, others = [test for test in tests if is_urgent(test)], [test for test in tests if not is_urgent(test)]
     ordered: list[T] = []

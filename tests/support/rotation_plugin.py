@@ -1,7 +1,5 @@
 """The pytest options that apply rotation.py."""
 
-from __future__ import annotations
-
 import functools
 
 import pytest

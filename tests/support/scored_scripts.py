@@ -1,7 +1,5 @@
 """A script whose scores follow from its flags by a formula, and specs that run it."""
 
-from __future__ import annotations
-
 from pathlib import Path
 from typing import Any
 

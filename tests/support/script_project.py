@@ -1,7 +1,5 @@
 """A checkout whose spec lies in a subfolder, and whose script uses a library beside that folder."""
 
-from __future__ import annotations
-
 import json
 import shutil
 import subprocess

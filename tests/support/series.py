@@ -1,7 +1,5 @@
 """Read what a series of jobs reports."""
 
-from __future__ import annotations
-
 import json
 from pathlib import Path
 from typing import Any

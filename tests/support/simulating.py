@@ -1,7 +1,5 @@
 """Run a simulation in the calling process."""
 
-from __future__ import annotations
-
 import tempfile
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager

@@ -1,7 +1,5 @@
 """Run an algorithm on in-process nodes and record what they do."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable
 from dataclasses import dataclass, field, replace

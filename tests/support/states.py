@@ -1,7 +1,5 @@
 """What agents report about their processes."""
 
-from __future__ import annotations
-
 from typing import Any
 
 BOOT = "boot-1"

@@ -1,7 +1,5 @@
 """A small job for each task."""
 
-from __future__ import annotations
-
 from typing import Any
 
 LINEAR = {"optimizer": {"sgd": {"lr": 0.5}}}

@@ -1,7 +1,5 @@
 """`pytest --record-times`: write the CPU time of each test, with that of all its processes, to tests/times.txt."""
 
-from __future__ import annotations
-
 import os
 import shlex
 import sys

@@ -1,7 +1,5 @@
 """Send records to trackers and read them back."""
 
-from __future__ import annotations
-
 import struct
 from collections.abc import Callable, Iterator
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Jobs on the virtual clock."""
 
-from __future__ import annotations
-
 from pathlib import Path
 from typing import Any
 

@@ -1,7 +1,5 @@
 """What the CLI and jobs take time for at their start, done once, by the process that others are forked from."""
 
-from __future__ import annotations
-
 import contextlib
 import gc
 import importlib

@@ -1,7 +1,5 @@
 """The warnings that a spec draws, before and while it runs."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Iterator
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Wide matrices that are hard on floating-point arithmetic."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 import numpy as np

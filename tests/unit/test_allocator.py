@@ -1,7 +1,5 @@
 """The allocator's threshold during an evaluation."""
 
-from __future__ import annotations
-
 import os
 import platform
 import subprocess

@@ -1,7 +1,5 @@
 """The operations on node ids agree with NumPy's."""
 
-from __future__ import annotations
-
 import numpy as np
 import pytest
 

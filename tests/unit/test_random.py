@@ -1,7 +1,5 @@
 """Keyed draws depend on their key alone: not on shape, order, placement or what was drawn before."""
 
-from __future__ import annotations
-
 import numpy as np
 import pytest
 import torch

@@ -5,8 +5,6 @@
 The contenders of a comparison take turns, one step each. The table that it prints is in README.md.
 """
 
-from __future__ import annotations
-
 import argparse
 import statistics
 import tempfile

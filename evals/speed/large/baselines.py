@@ -4,8 +4,6 @@ They use PyTorch's fast options: the fused optimizer, channels_last, and DDP's g
 Only the model definitions come from kuiper.
 """
 
-from __future__ import annotations
-
 import copy
 import sys
 from collections.abc import Callable, Iterator

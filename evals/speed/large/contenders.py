@@ -1,7 +1,5 @@
 """Start a kuiper job or a baseline, and let it run one step at a time."""
 
-from __future__ import annotations
-
 import json
 import os
 import socket

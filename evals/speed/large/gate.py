@@ -1,7 +1,5 @@
 """Hold a training process before each step, so that the benchmark can give contenders turns."""
 
-from __future__ import annotations
-
 import os
 import socket
 import sys

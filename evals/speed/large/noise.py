@@ -1,7 +1,5 @@
 """A dataset of random images."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 import torch

@@ -6,8 +6,6 @@ The two jobs take turns, one step each. The table that it prints is in evals/spe
 to slow the link down for `hooks`.
 """
 
-from __future__ import annotations
-
 import argparse
 import statistics
 import tempfile

@@ -1,7 +1,5 @@
 """Metrics whose only purpose is that naming one in a job turns one of kuiper's savings for large models off."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from contextlib import nullcontext
 from importlib import import_module

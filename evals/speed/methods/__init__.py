@@ -1,7 +1,5 @@
 """Time per round with your own functions, against a plain PyTorch loop over the same functions."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator, Mapping
 from typing import Any, NamedTuple
 

@@ -5,8 +5,6 @@
 The job and the loop take turns, one round each. The table that it prints is in README.md beside this file.
 """
 
-from __future__ import annotations
-
 import argparse
 import importlib
 import pkgutil

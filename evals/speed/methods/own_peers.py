@@ -1,7 +1,5 @@
 """Gossip rounds with the user's `local_update` and `peer_update`, against a plain loop with one model per peer."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from types import SimpleNamespace
 

@@ -1,7 +1,5 @@
 """FedProto, FedAMP, FedKD and a clustering server, each against a plain loop over the same three functions."""
 
-from __future__ import annotations
-
 import copy
 import inspect
 from collections.abc import Callable, Iterator

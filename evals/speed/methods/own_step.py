@@ -1,7 +1,5 @@
 """FedAvg with the user's `train_step` or `local_update`, against a plain loop over the same function."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator
 from functools import partial
 

@@ -1,7 +1,5 @@
 """The four jobs, and their CPU time per round. The loops take their turns between kuiper's rounds."""
 
-from __future__ import annotations
-
 import io
 import shutil
 import tempfile

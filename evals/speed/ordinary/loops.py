@@ -1,7 +1,5 @@
 """FedAvg in PyTorch. The plain loop reads one sample at a time, and the tuned loop transforms whole batches by hand."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Any
 

@@ -5,8 +5,6 @@
 It prints a table in Markdown. For the CNN, it adds the memory of a job with one process and with eight.
 """
 
-from __future__ import annotations
-
 import argparse
 import json
 import os

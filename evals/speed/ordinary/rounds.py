@@ -3,8 +3,6 @@
 python -m evals.speed.ordinary.rounds {cnn,resnet} {plain,tuned,flower,flower_one_cpu} ROUNDS
 """
 
-from __future__ import annotations
-
 import os
 import sys
 import time

@@ -5,8 +5,6 @@
 It needs MNIST in KUIPER_DATA, and prints the rows of the table in README.md beside this file.
 """
 
-from __future__ import annotations
-
 import argparse
 import json
 import os

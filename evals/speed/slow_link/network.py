@@ -1,7 +1,5 @@
 """A loopback device of limited bandwidth, in a network namespace of this benchmark's own."""
 
-from __future__ import annotations
-
 import os
 import subprocess
 import sys

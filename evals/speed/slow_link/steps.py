@@ -5,8 +5,6 @@
 The contenders of a group take turns, one step each. The tables that it prints are in README.md.
 """
 
-from __future__ import annotations
-
 import argparse
 import statistics
 import sys

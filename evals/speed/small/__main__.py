@@ -5,8 +5,6 @@
 The contenders take turns. A full run writes the table in docs/speed.md.
 """
 
-from __future__ import annotations
-
 import argparse
 import compileall
 import os

@@ -1,7 +1,5 @@
 """The time of a step of the quickstart on real processes."""
 
-from __future__ import annotations
-
 import subprocess
 import sys
 import tempfile

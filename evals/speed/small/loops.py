@@ -4,8 +4,6 @@ A plain loop calls autograd once per worker. A loop by hand computes all workers
 written out. Run with torchrun and three processes, this file prints the seconds of the quickstart's step on gloo.
 """
 
-from __future__ import annotations
-
 import time
 from collections.abc import Callable
 

@@ -1,7 +1,5 @@
 """The wall time of one simulated step."""
 
-from __future__ import annotations
-
 import io
 import json
 import shutil

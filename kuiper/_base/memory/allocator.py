@@ -1,7 +1,5 @@
 """Hints to glibc and Linux about large blocks of memory."""
 
-from __future__ import annotations
-
 import ctypes
 import mmap
 import re

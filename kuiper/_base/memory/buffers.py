@@ -4,8 +4,6 @@ The system allocator returns large blocks to the kernel, and faulting them in ag
 on them. A block is reused only after the last tensor that refers to it is gone, so callers need no rules of ownership.
 """
 
-from __future__ import annotations
-
 import math
 import threading
 import weakref

@@ -5,8 +5,6 @@ from one operation to the next, and its temporaries are small. Whether a vector 
 alone, so every process of a job takes the same path.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator
 
 import torch

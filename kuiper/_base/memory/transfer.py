@@ -1,7 +1,5 @@
 """Copies between the host and a GPU. A plain `to` or `cpu` makes the host wait for all work that the GPU has queued."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Mapping
 from contextlib import contextmanager
 

@@ -1,7 +1,5 @@
 """A score by which models are compared: its name, its unit, and which direction is better. Without torch."""
 
-from __future__ import annotations
-
 import math
 from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import asdict, dataclass, field, replace

@@ -1,7 +1,5 @@
 """The model that a recorded metric describes. Every output takes its labels from here. Imports no torch."""
 
-from __future__ import annotations
-
 from kuiper._base.score import ATTACK_SUCCESS, CLIENT_MEANS, PEERS, SERVER, Score
 from kuiper._base.score.names import NODES, VALIDATION, name_fault, summarizes_primary
 

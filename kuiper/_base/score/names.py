@@ -1,7 +1,5 @@
 """Names that a user's metric can have, and the direction that a name or a spec gives it. Imports no torch."""
 
-from __future__ import annotations
-
 import logging
 import re
 from collections.abc import Mapping

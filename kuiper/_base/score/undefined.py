@@ -1,7 +1,5 @@
 """Means of scores that can be undefined, such as the AUC of a set with one class. NaN stands for undefined."""
 
-from __future__ import annotations
-
 import logging
 import math
 from collections.abc import Mapping, Sequence

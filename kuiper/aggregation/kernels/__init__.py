@@ -6,8 +6,6 @@ on how many threads share the work (`torch.set_num_threads`) nor on how rows lie
 Dimension letters: n rows, d parameters, m vectors, p points, q chunks.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 
 import numpy as np

@@ -4,8 +4,6 @@ Numba's own cache belongs to one path and ignores the files that a kernel includ
 processes that compile at the same time can overwrite each other's. Here an entry is named by all that it depends on.
 """
 
-from __future__ import annotations
-
 import fcntl
 import hashlib
 import os

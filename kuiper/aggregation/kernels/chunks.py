@@ -3,8 +3,6 @@
 Chunks depend on n and d alone, so that sums over them have the same bits however many threads there are.
 """
 
-from __future__ import annotations
-
 import os
 from collections.abc import Callable, Iterator, Sequence
 from concurrent.futures import ThreadPoolExecutor

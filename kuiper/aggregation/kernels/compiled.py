@@ -7,8 +7,6 @@ They release the interpreter's lock, keep temporaries in the cache, and leave co
 process. Dimension letters: n rows, d parameters, m vectors, p points, q chunks.
 """
 
-from __future__ import annotations
-
 import numpy as np
 
 from kuiper.aggregation.kernels.cache import njit

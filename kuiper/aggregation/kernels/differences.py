@@ -1,7 +1,5 @@
 """The compiled kernel that mixes the models of neighbours."""
 
-from __future__ import annotations
-
 import numpy as np
 
 from kuiper.aggregation.kernels.cache import njit

@@ -7,8 +7,6 @@ unrolled. A long network is cut into stages, each of which loops over a strip of
 Dimension letters: n rows, d parameters.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import Any
 

@@ -3,8 +3,6 @@
 Their codes and values do not depend on the processor: sums are added in a fixed order, and the rest is exact.
 """
 
-from __future__ import annotations
-
 import numpy as np
 
 from kuiper.aggregation.kernels.cache import njit

@@ -7,8 +7,6 @@ fused, and 32 + 32 additions (see `products`). With a = x - c and b = y - c it i
 Dimension letters: n rows, d parameters, p = n + 1 points.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 import numpy as np

@@ -1,7 +1,5 @@
 """Converts large convolution weights on a CPU between the default memory format and channels_last."""
 
-from __future__ import annotations
-
 import sys
 from functools import cache
 

@@ -1,7 +1,5 @@
 """Temporary arrays of compiled kernels; NumPy's functions for it would take Numba longer to compile than a kernel."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from llvmlite import ir

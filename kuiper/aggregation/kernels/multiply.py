@@ -5,8 +5,6 @@ Sums are fused (one rounding per multiply-add) where the machine can, and in the
 Dimension letters: w columns, n rows, m vectors.
 """
 
-from __future__ import annotations
-
 from typing import Any
 
 from llvmlite import ir

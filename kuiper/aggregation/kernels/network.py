@@ -1,7 +1,5 @@
 """Sorting networks: fixed sequences of compare-exchanges that order n values without a branch."""
 
-from __future__ import annotations
-
 from functools import lru_cache
 
 

@@ -4,8 +4,6 @@ Torch's OpenMP threads keep their cores busy for milliseconds after each operati
 compete with them for the cores, so compiled code runs on torch's.
 """
 
-from __future__ import annotations
-
 import ctypes
 from typing import Any
 

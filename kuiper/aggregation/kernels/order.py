@@ -4,8 +4,6 @@ See `compiled` for what the functions of all kernels have in common. Dimension l
 q chunks.
 """
 
-from __future__ import annotations
-
 from functools import lru_cache
 from typing import Any
 

@@ -6,8 +6,6 @@ Vectors are copied and sorted entry by entry: Numba would compile `np.sort`, or 
 `a[:] = b`, for longer than all the rest here.
 """
 
-from __future__ import annotations
-
 import math
 
 import numpy as np

@@ -6,8 +6,6 @@ added before they go into the total in float64. The order is the same for vector
 Dimension letters: n rows, d parameters, p points, w columns of a block, t tiles, q chunks.
 """
 
-from __future__ import annotations
-
 from functools import lru_cache
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Branch and bound, compiled: MDA's vertex covers, and SMEA's sets, cut off once their scatter is too large."""
 
-from __future__ import annotations
-
 import math
 
 import numpy as np

@@ -1,7 +1,5 @@
 """Order statistics of the columns of rows on a CPU: the choice of a kernel, and its call."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from functools import lru_cache
 

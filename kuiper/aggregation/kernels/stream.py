@@ -5,8 +5,6 @@ Left to itself LLVM takes vectors of half the width that AVX-512 has, and keeps 
 Dimension letters: n rows, d parameters, m vectors, w columns.
 """
 
-from __future__ import annotations
-
 from typing import Any
 
 from llvmlite import ir

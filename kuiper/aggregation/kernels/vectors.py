@@ -3,8 +3,6 @@
 Left to itself LLVM takes vectors of half the width that AVX-512 has.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from contextlib import contextmanager
 from copy import copy

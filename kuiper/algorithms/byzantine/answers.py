@@ -1,7 +1,5 @@
 """Gradients that a block of workers computes once, where several servers ask at the same model."""
 
-from __future__ import annotations
-
 from collections import deque
 
 import numpy as np

@@ -1,7 +1,5 @@
 """Byzantine SGD with several servers (El Mhamdi et al. 2020, Genuinely Distributed Byzantine Machine Learning)."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from functools import cached_property
 from typing import Any

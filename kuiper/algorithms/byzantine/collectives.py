@@ -1,7 +1,5 @@
 """All-gather with a robust aggregator (Garfield, Guerraoui et al. 2021)."""
 
-from __future__ import annotations
-
 from functools import cached_property
 
 import numpy as np

@@ -1,7 +1,5 @@
 """Catching up, for nodes that a quorum has left behind."""
 
-from __future__ import annotations
-
 import numpy as np
 
 from kuiper.link import STEP, Gathered

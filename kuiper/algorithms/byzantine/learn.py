@@ -1,7 +1,5 @@
 """LEARN, as in Garfield (Guerraoui et al. 2021)."""
 
-from __future__ import annotations
-
 import asyncio
 import math
 from functools import cached_property

@@ -1,7 +1,5 @@
 """The skeleton of Byzantine-robust training without a server (Garfield, Guerraoui et al. 2021)."""
 
-from __future__ import annotations
-
 import math
 from abc import abstractmethod
 from collections.abc import Iterator, Mapping

@@ -1,7 +1,5 @@
 """DiLoCo (Douillard et al. 2023) and Streaming DiLoCo (Douillard et al. 2025)."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Mapping
 from dataclasses import replace
 from functools import cached_property

@@ -1,7 +1,5 @@
 """Fragments of DiLoCo's global model, each with its own outer optimizer, aggregator and compressor."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass, field
 from itertools import pairwise
 

@@ -1,7 +1,5 @@
 """The models that DiLoCo's workers train, for the k workers of one process."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 import numpy as np

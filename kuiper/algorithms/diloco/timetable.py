@@ -1,7 +1,5 @@
 """The steps at which DiLoCo synchronizes each fragment."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from typing import NamedTuple
 

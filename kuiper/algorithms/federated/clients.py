@@ -4,8 +4,6 @@ Where updates are only ever added, a process sends the sum over its clients, and
 those of single updates, wherever the clients are: see `kuiper.aggregation.sums.partial_sum`.
 """
 
-from __future__ import annotations
-
 import asyncio
 import copy
 import math
@@ -14,7 +12,7 @@ from collections.abc import Callable, Collection, Mapping
 from contextlib import AbstractContextManager, nullcontext
 from dataclasses import replace
 from functools import cached_property, partial
-from typing import Any, TypeVar
+from typing import Any
 
 import numpy as np
 import torch
@@ -45,11 +43,10 @@ from kuiper.link.channel import ATTACHED, PASSES
 from kuiper.optim import SGD, Optimizer, SplitOptimizer, State
 from kuiper.optim.local_dp import LocalPrivacy
 
-_Method = TypeVar("_Method", bound=Callable[..., Any])
 _PUBLIC = LocalPrivacy()
 
 
-def summable(method: _Method) -> _Method:
+def summable[Method: Callable[..., Any]](method: Method) -> Method:
     """Declare that `weights` or `mean_update` works with partial sums. An override without it gets every update.
 
     Such a `weights` computes each weight from that client's columns alone. Such a `mean_update` reads the updates only
@@ -59,7 +56,7 @@ def summable(method: _Method) -> _Method:
     return method
 
 
-def takes_own_rows(method: _Method) -> _Method:
+def takes_own_rows[Method: Callable[..., Any]](method: Method) -> Method:
     """Declare that `train` also accepts one row per client, (k, d). An override without it gets them one by one."""
     vars(method)["takes_own_rows"] = True
     return method

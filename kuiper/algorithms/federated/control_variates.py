@@ -3,8 +3,6 @@
 Statistics of BatchNorm behind the parameters are not corrected.
 """
 
-from __future__ import annotations
-
 from typing import Any
 
 import numpy as np

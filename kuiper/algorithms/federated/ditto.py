@@ -1,7 +1,5 @@
 """Ditto: a personal model on each client, regularised towards the global one."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 from functools import cached_property, partial
 from typing import Any

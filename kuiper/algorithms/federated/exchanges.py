@@ -4,8 +4,6 @@ The weights travel down with the first request, and each client's process holds 
 weights travels up with the last answer. Each exchange has its own pair of channels, by which a client knows its number.
 """
 
-from __future__ import annotations
-
 from collections.abc import AsyncIterator, Callable
 from dataclasses import replace
 

@@ -1,7 +1,5 @@
 """The server of federated averaging (McMahan et al. 2017, algorithm 1): client selection, rounds and their record."""
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import math

@@ -1,7 +1,5 @@
 """Asynchronous federated learning with a buffer: FedBuff (Nguyen et al. 2022)."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from dataclasses import replace
 from functools import cached_property

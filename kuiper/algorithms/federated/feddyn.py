@@ -1,7 +1,5 @@
 """FedDyn: dynamic regularization."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import numpy as np

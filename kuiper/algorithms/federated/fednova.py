@@ -1,7 +1,5 @@
 """FedNova: normalized averaging."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 from typing import Any
 

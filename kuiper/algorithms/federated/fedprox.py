@@ -1,7 +1,5 @@
 """FedProx: federated averaging with a proximal term."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import numpy as np

@@ -1,7 +1,5 @@
 """The part of the self-check that needs the last exchange of a round, and therefore a real message from the server."""
 
-from __future__ import annotations
-
 import logging
 from collections.abc import Callable
 from contextlib import suppress

@@ -1,7 +1,5 @@
 """The cohorts that the user's `server_select` chooses."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Iterator
 from contextlib import contextmanager
 from typing import Any

@@ -1,7 +1,5 @@
 """Methods in which some layers stay on their client: FedPer, FedBN, and training alone."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Collection, Mapping
 from fnmatch import fnmatchcase

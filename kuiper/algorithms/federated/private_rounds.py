@@ -1,7 +1,5 @@
 """The server's rounds under differential privacy: who takes part, what is released, and what it costs."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import numpy as np

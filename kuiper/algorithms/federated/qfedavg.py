@@ -1,7 +1,5 @@
 """q-FedAvg: fair federated averaging."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 from functools import cached_property
 from typing import Any

@@ -3,8 +3,6 @@
 These messages take no virtual time and count as no traffic. Attacks and availability do not affect them.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Awaitable, Callable
 from functools import partial

@@ -1,7 +1,5 @@
 """AD-PSGD (Lian et al. 2018): nodes exchange when they are ready, and none waits for a slow one."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import numpy as np

@@ -3,8 +3,6 @@
 A method is one function, `step`: the models of a block of nodes before a step -> those after it.
 """
 
-from __future__ import annotations
-
 from abc import abstractmethod
 from collections.abc import Iterator
 from functools import cached_property

@@ -1,7 +1,5 @@
 """A block of nodes in one step of a gossip method: its gradients, and what it exchanges with the neighbours."""
 
-from __future__ import annotations
-
 import math
 from collections.abc import Callable, Mapping
 from dataclasses import replace

@@ -1,7 +1,5 @@
 """CHOCO-SGD: gossip with compressed model differences."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import torch

@@ -4,8 +4,6 @@ C is the job's compressor; without one, C(v) = v. One that is unbiased with an e
 1 + c: these methods need a contraction.
 """
 
-from __future__ import annotations
-
 from typing import Any
 
 import numpy as np

@@ -1,7 +1,5 @@
 """The bytes and seconds that each node of a block spends in a step."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from contextlib import contextmanager
 

@@ -1,7 +1,5 @@
 """D2 and exact diffusion, which remove the bias of D-PSGD on non-IID data."""
 
-from __future__ import annotations
-
 import torch
 
 from kuiper.algorithms.gossip.base import GossipMethod

@@ -1,7 +1,5 @@
 """Decentralized SGD: local steps, and a weighted mean of models."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 from typing import Any
 

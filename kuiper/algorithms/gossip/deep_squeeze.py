@@ -1,7 +1,5 @@
 """DeepSqueeze: compressed gossip with error feedback."""
 
-from __future__ import annotations
-
 import torch
 
 from kuiper.algorithms.gossip.block import Block

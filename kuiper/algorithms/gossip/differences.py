@@ -1,7 +1,5 @@
 """Mix models on a CPU in one pass over memory."""
 
-from __future__ import annotations
-
 import numpy as np
 import torch
 from torch import Tensor

@@ -4,8 +4,6 @@ A node computes a gradient, exchanges with a neighbour that it has drawn, and be
 works out the same events, so a run has the same bits wherever its nodes are.
 """
 
-from __future__ import annotations
-
 import heapq
 import threading
 from dataclasses import dataclass

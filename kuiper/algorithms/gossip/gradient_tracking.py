@@ -1,7 +1,5 @@
 """Gradient tracking, for non-IID data."""
 
-from __future__ import annotations
-
 import torch
 
 from kuiper.algorithms.gossip.base import GossipMethod

@@ -1,7 +1,5 @@
 """The baseline without communication."""
 
-from __future__ import annotations
-
 import torch
 
 from kuiper.algorithms.gossip.base import GossipMethod

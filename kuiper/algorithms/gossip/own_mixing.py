@@ -1,7 +1,5 @@
 """The exchange of a job with the user's `peer_update`: models and uploads travel, and the function mixes them."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Mapping
 from dataclasses import replace
 from functools import cached_property, partial

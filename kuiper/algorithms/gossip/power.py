@@ -1,7 +1,5 @@
 """PowerGossip (Vogels et al. 2020): neighbours learn the largest part of the difference of their models."""
 
-from __future__ import annotations
-
 import math
 from functools import cached_property
 

@@ -5,8 +5,6 @@ x / w comes to the mean of all nodes although those with many senders get more. 
 lost it keeps, and what misses a deadline it takes back.
 """
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 import numpy as np

@@ -1,7 +1,5 @@
 """Quasi-global momentum, for non-IID data."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import torch

@@ -1,7 +1,5 @@
 """Gossip with one random neighbour: elastic gossip, and its baseline gossiping SGD."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import numpy as np

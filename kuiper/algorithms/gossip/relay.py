@@ -1,7 +1,5 @@
 """RelaySGD (Vogels et al. 2021): sums that travel along a tree, and reach every node."""
 
-from __future__ import annotations
-
 import numpy as np
 import torch
 

@@ -1,7 +1,5 @@
 """Byzantine-robust gossip: each node applies the rule to its own row and those of its neighbours."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Mapping
 from typing import Any
 

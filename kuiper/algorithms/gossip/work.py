@@ -1,7 +1,5 @@
 """Charge the local training of peers to the virtual clock."""
 
-from __future__ import annotations
-
 import numpy as np
 
 from kuiper._base.roles import WORKER

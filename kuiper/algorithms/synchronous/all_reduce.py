@@ -1,7 +1,5 @@
 """Data-parallel training without a server."""
 
-from __future__ import annotations
-
 import math
 from dataclasses import replace
 from functools import cached_property, partial

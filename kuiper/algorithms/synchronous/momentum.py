@@ -1,7 +1,5 @@
 """Rows of a block of workers: gradients, and the momentum that is kept of them."""
 
-from __future__ import annotations
-
 import numpy as np
 import torch
 

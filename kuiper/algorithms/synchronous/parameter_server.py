@@ -1,7 +1,5 @@
 """The parameter server, with any aggregator and quorum (AggregaThor's protocol)."""
 
-from __future__ import annotations
-
 from collections.abc import Collection, Iterator
 from functools import cached_property
 from typing import Any

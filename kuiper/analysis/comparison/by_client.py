@@ -1,7 +1,5 @@
 """The table with a column for each client, such as the sites of a cross-silo study."""
 
-from __future__ import annotations
-
 import math
 from dataclasses import replace
 

@@ -1,7 +1,5 @@
 """Step 5: the notes under a table."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 from kuiper._base.score import REJECTED

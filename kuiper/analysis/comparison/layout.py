@@ -1,7 +1,5 @@
 """The axes of tables and figures: what stands in rows, what in columns, and what takes a table of its own."""
 
-from __future__ import annotations
-
 import math
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass, replace

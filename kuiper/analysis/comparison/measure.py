@@ -1,7 +1,5 @@
 """Step 3: the number of each run, and the mean and spread of each entry."""
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Mapping
 from dataclasses import dataclass, field

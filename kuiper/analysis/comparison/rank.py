@@ -1,7 +1,5 @@
 """Step 4: the best entry of each column, significance, and speed-ups over the baseline."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from dataclasses import dataclass, replace
 

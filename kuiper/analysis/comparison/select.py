@@ -1,7 +1,5 @@
 """Step 1: the runs that count."""
 
-from __future__ import annotations
-
 from kuiper._base.score import ATTACK_SUCCESS
 from kuiper.analysis.comparison.request import Request
 from kuiper.analysis.study import Runs

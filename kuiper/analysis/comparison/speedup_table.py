@@ -1,7 +1,5 @@
 """The table of all speed-ups: a row of costs and speed-ups for each entry."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator, Sequence
 from dataclasses import dataclass, replace
 from typing import Any

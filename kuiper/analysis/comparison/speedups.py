@@ -1,7 +1,5 @@
 """Speed-ups over a baseline in rounds, in time per round and in time, over paired seeds."""
 
-from __future__ import annotations
-
 import math
 from dataclasses import dataclass, replace
 from statistics import fmean

@@ -1,7 +1,5 @@
 """The table of several values: a group of columns for each dataset or split."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from dataclasses import dataclass, replace
 from typing import Any

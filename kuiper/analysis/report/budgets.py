@@ -1,7 +1,5 @@
 """Scores of runs when each has spent as much: steps, time or bytes."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from dataclasses import replace
 

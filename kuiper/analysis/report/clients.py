@@ -1,7 +1,5 @@
 """Clients that took part in the rounds of federated runs, and the spread of scores over nodes."""
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Sequence
 

@@ -1,7 +1,5 @@
 """The table of the steps, time and traffic that it took to reach a target."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from dataclasses import replace
 

@@ -1,7 +1,5 @@
 """Figures of a report as files, and as SVG that takes its colours from the page."""
 
-from __future__ import annotations
-
 import io
 import re
 from pathlib import Path

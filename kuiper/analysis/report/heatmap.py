@@ -1,7 +1,5 @@
 """A table of scores as colours."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from itertools import product
 from typing import TYPE_CHECKING

@@ -1,7 +1,5 @@
 """The style sheet of a page: for screens, phones, the dark and paper."""
 
-from __future__ import annotations
-
 from kuiper.analysis.report.drawing import THEMED
 
 DARK = (

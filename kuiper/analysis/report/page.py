@@ -1,7 +1,5 @@
 """A report as one HTML file that needs no network and no script."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterator, Sequence
 from html import escape

@@ -1,7 +1,5 @@
 """The figure of labels per node."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from functools import partial
 from typing import TYPE_CHECKING, Any

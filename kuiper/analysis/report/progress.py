@@ -1,7 +1,5 @@
 """Figures of the primary metric against steps, time and traffic."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass, replace
 from functools import partial

@@ -1,7 +1,5 @@
 """Runs that are missing or failed, and everything that is needed to run the others again."""
 
-from __future__ import annotations
-
 import re
 from collections import Counter
 from collections.abc import Mapping

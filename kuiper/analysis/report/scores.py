@@ -1,7 +1,5 @@
 """Tables of final scores, with the worst over attacks, and heat maps of them."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Mapping
 from dataclasses import replace
 from functools import partial

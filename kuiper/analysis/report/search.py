@@ -1,7 +1,5 @@
 """The section of a report on tuning: the chosen values, and the validation scores of all candidates."""
 
-from __future__ import annotations
-
 from kuiper.analysis.report.document import Grid, Row, renamed
 from kuiper.analysis.tuning_notes import FEW, criterion
 from kuiper.analysis.units import Unit

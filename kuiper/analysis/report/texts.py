@@ -1,7 +1,5 @@
 """A report as Markdown or LaTeX, whose figures are files beside it."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterator, Mapping, Sequence
 from pathlib import Path

@@ -1,7 +1,5 @@
 """A report as files."""
 
-from __future__ import annotations
-
 import re
 from pathlib import Path
 from typing import Any

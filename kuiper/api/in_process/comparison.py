@@ -1,7 +1,5 @@
 """Compare the evaluations of a replay with the record of the original run."""
 
-from __future__ import annotations
-
 import logging
 import math
 import pickle

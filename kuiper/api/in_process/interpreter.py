@@ -1,7 +1,5 @@
 """Save and restore the global state of an interpreter in which the user runs a job."""
 
-from __future__ import annotations
-
 import asyncio
 import gc
 import importlib

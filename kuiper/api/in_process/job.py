@@ -3,8 +3,6 @@
 The run is staged as `submit` stages it. This process then takes the place of both the agent and its child.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import os
@@ -167,7 +165,7 @@ def simulation(config: Mapping[str, Any], run_dir: Path) -> Process:
         async def simulate(self, *parts: Any, **named: Any) -> None:
             try:
                 await super().simulate(*parts, **named)
-            except (KeyboardInterrupt, SystemExit):
+            except KeyboardInterrupt, SystemExit:
                 # The exception of a role has already left the loop. A second one would break the loop's shutdown.
                 if (task := asyncio.current_task()) and task.cancelling():
                     raise asyncio.CancelledError from None

@@ -1,7 +1,5 @@
 """Find the user's code behind an exception, and open pdb there."""
 
-from __future__ import annotations
-
 from pathlib import Path
 from types import FrameType, TracebackType
 

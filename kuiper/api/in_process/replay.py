@@ -1,7 +1,5 @@
 """Replay a run as a simulation in the calling process, and compare its digests with the recorded ones."""
 
-from __future__ import annotations
-
 import os
 import tempfile
 from bdb import BdbQuit

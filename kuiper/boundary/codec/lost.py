@@ -1,7 +1,5 @@
 """The placeholder for a value that kuiper could not store."""
 
-from __future__ import annotations
-
 from typing import Any, NoReturn
 
 from kuiper.errors import JobFailed

@@ -1,7 +1,5 @@
 """Stores the memory of tensors so that views of the same values are views again after loading."""
 
-from __future__ import annotations
-
 from bisect import bisect_right
 from collections.abc import Mapping, Sequence
 from contextlib import suppress

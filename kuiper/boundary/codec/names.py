@@ -1,7 +1,5 @@
 """The classes, functions and code that a stored object may refer to by name."""
 
-from __future__ import annotations
-
 import sys
 from collections import Counter
 from collections.abc import Collection

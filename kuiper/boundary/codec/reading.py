@@ -1,7 +1,5 @@
 """Rebuilds the changes that `writing` has stored."""
 
-from __future__ import annotations
-
 import copy
 import json
 import logging

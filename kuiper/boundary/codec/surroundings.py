@@ -1,7 +1,5 @@
 """Objects that an owner may refer to, although they belong to the job or to all nodes."""
 
-from __future__ import annotations
-
 import gc
 import sys
 from collections.abc import Collection

@@ -1,7 +1,5 @@
 """Converts changes to their stored form. Each kind of row is read in `reading`."""
 
-from __future__ import annotations
-
 import gc
 import json
 import logging
@@ -236,7 +234,7 @@ class _Writer:
         try:
             tensor = memory.as_tensor(value)
             within = self._addresses.find(tensor)
-        except (RuntimeError, TypeError, ValueError):  # It is sparse or lazy, or does not hold numbers.
+        except RuntimeError, TypeError, ValueError:  # It is sparse or lazy, or does not hold numbers.
             raise _Unstorable from None
         dtype = str(tensor.dtype).removeprefix("torch.")
         if dtype not in DTYPES or tensor.is_meta or tensor.is_nested:

@@ -1,7 +1,5 @@
 """Remove what finished jobs leave: old runs, code that no run uses, and processes of dead jobs."""
 
-from __future__ import annotations
-
 import json
 import re
 import secrets

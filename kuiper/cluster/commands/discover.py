@@ -3,8 +3,6 @@
 Runs of the same spec go into the project's log_path, where their name finds them. Others go into the state folder.
 """
 
-from __future__ import annotations
-
 import hashlib
 from collections.abc import Collection, Iterable, Mapping, Sequence
 from contextlib import suppress

@@ -1,7 +1,5 @@
 """Check the hosts of a spec: every step that `submit` takes before the start is tried and undone."""
 
-from __future__ import annotations
-
 import secrets
 import tempfile
 from collections.abc import Iterator, Mapping

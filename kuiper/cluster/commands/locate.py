@@ -7,8 +7,6 @@
 Commands that watch or stop jobs also take the other active runs of that name or file.
 """
 
-from __future__ import annotations
-
 import os
 import sys
 from collections.abc import Sequence

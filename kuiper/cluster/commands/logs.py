@@ -1,7 +1,5 @@
 """Read the logs of jobs incrementally, merge them by time, and pick out their errors."""
 
-from __future__ import annotations
-
 import json
 import re
 from collections import deque

@@ -1,7 +1,5 @@
 """Plan of a submit, host by host, made by the functions that submit uses. Changes nothing."""
 
-from __future__ import annotations
-
 import json
 import sys
 from collections.abc import Iterator, Sequence

@@ -1,7 +1,5 @@
 """Set up the hosts of a spec without starting a job."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 from typing import TYPE_CHECKING, Any
 

@@ -1,7 +1,5 @@
 """Host keys: ask hosts for theirs, and accept them."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from contextlib import suppress
 from dataclasses import dataclass

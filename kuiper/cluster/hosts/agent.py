@@ -5,8 +5,6 @@ word is compressed and in base64, which no shell changes. Linux limits its lengt
 out, and a command carries only the modules that it imports.
 """
 
-from __future__ import annotations
-
 import base64
 import hashlib
 import json

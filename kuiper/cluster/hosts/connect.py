@@ -1,7 +1,5 @@
 """Hosts by address; each is connected to once."""
 
-from __future__ import annotations
-
 import os
 import subprocess
 import sys

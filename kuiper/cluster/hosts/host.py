@@ -1,7 +1,5 @@
 """Interface of a host: run commands, read and write files. Local and ssh hosts implement it."""
 
-from __future__ import annotations
-
 import contextlib
 import json
 from collections.abc import Mapping, Sequence

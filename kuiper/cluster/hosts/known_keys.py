@@ -6,8 +6,6 @@ node1,10.0.0.1 ssh-ed25519 AAAA...       names, or |1|salt|hash of one, or patte
 @cert-authority *.example.org ...        host certificates are left to the system's ssh
 """
 
-from __future__ import annotations
-
 import base64
 import hashlib
 import hmac

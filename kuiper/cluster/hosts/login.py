@@ -3,8 +3,6 @@
 Fabric makes the connection (see transport.py). Where it cannot log in, the system's ssh does (see openssh.py).
 """
 
-from __future__ import annotations
-
 import contextlib
 import hashlib
 import logging
@@ -93,7 +91,7 @@ class ReopeningConnection(VerifiedConnection):
             return super().create_session()
         except paramiko.ChannelException:
             raise
-        except (paramiko.SSHException, EOFError, OSError):
+        except paramiko.SSHException, EOFError, OSError:
             self.close()
             self.open()
             return super().create_session()
@@ -319,7 +317,7 @@ class Login:
                 connection.log_in(gateway(connection.route))
                 connection.transport.set_keepalive(KEEPALIVE)
                 return end_when_silent(connection.transport.sock)
-            except (NoConnection, NeedsSsh):
+            except NoConnection, NeedsSsh:
                 raise
             except HostError as error:
                 self._denied(error)

@@ -4,8 +4,6 @@ Every session runs over a master connection (see ControlMaster in ssh_config(5))
 that kuiper opens for the duration of a command. A command therefore logs in to a host at most once.
 """
 
-from __future__ import annotations
-
 import atexit
 import contextlib
 import os

@@ -1,7 +1,5 @@
 """Work on many hosts in parallel, within limits on threads, open connections and the length of commands."""
 
-from __future__ import annotations
-
 import contextlib
 import resource
 import secrets
@@ -9,7 +7,7 @@ import threading
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import PurePosixPath
-from typing import Any, Protocol, TypeVar
+from typing import Any, Protocol
 
 from kuiper.cluster.hosts.host import Host
 from kuiper.cluster.progress import Progress
@@ -29,11 +27,8 @@ CLAIM = 'mkdir -p -- "${1%/*}" && { (set -C; echo "$2" > "$1") 2> /dev/null || c
 COMMAND_BYTES = 100_000
 """Maximum length of the folders in a command: Linux has 128 KiB for a word, and over ssh a command is one."""
 
-Item = TypeVar("Item")
-Value = TypeVar("Value")
 
-
-def in_batches(folders: Sequence[Item]) -> Iterator[list[Item]]:
+def in_batches[Item](folders: Sequence[Item]) -> Iterator[list[Item]]:
     """Yield folders in their order, in lists that are short enough for a command."""
     batch: list[Item] = []
     size = 0
@@ -82,7 +77,7 @@ class ConnectionLimit:
                 self._changed.notify_all()
 
 
-def try_each(work: Callable[[Item], Value], items: Iterable[Item]) -> list[Value | KuiperError]:
+def try_each[Item, Value](work: Callable[[Item], Value], items: Iterable[Item]) -> list[Value | KuiperError]:
     """Call `work` on each item, at most MAX_CONCURRENT at once. Return each call's result or KuiperError, in order."""
 
     def attempt(item: Item) -> Value | KuiperError:
@@ -142,7 +137,7 @@ class Session:
         self._token = secrets.token_hex(8)
         self._turns: dict[tuple[str, PurePosixPath], threading.Lock] = {}
 
-    def each(self, work: Callable[[str], Value], names: Iterable[str]) -> dict[str, Value]:
+    def each[Value](self, work: Callable[[str], Value], names: Iterable[str]) -> dict[str, Value]:
         """Work on hosts in parallel, and return the results by name. After Ctrl-C, wait until each has cleaned up."""
         busy = {name: threading.Lock() for name in names}
 

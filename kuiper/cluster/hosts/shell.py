@@ -6,8 +6,6 @@ enclosed in random marks, so that output of start-up files or of their backgroun
 Start-up files run once per shell, not once per command.
 """
 
-from __future__ import annotations
-
 import contextlib
 import re
 import secrets
@@ -118,7 +116,7 @@ class Shell:
         """True if it still runs commands."""
         try:
             return self.usable and self.run("true", timeouts.CONNECT).code == 0
-        except (TimeoutError, ShellEnded, OSError, paramiko.SSHException):
+        except TimeoutError, ShellEnded, OSError, paramiko.SSHException:
             return False
 
     def run(self, script: str, seconds: float, data: bytes = b"", sink: IO[bytes] | None = None) -> Output:

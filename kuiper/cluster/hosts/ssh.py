@@ -1,7 +1,5 @@
 """A host reached over ssh: commands and files go through a /bin/sh there. Every argument is quoted."""
 
-from __future__ import annotations
-
 import os
 import re
 import secrets

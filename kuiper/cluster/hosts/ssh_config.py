@@ -1,7 +1,5 @@
 """Routes to hosts as ssh would take them: from `ssh -G`, or from Paramiko's parser without an ssh client."""
 
-from __future__ import annotations
-
 import os
 import pwd
 import re

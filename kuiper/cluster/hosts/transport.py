@@ -1,7 +1,5 @@
 """Logins by Fabric's own connection, with strict host keys and without prompts."""
 
-from __future__ import annotations
-
 import os
 import socket
 import time

@@ -1,7 +1,5 @@
 """The reports, checks and resource requests that all launchers share."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 from typing import TYPE_CHECKING, Any, NamedTuple, TypedDict
 
@@ -9,7 +7,7 @@ from kuiper.agent.protocol import ProcessFacts
 from kuiper.errors import HostError
 
 if TYPE_CHECKING:
-    from typing_extensions import ReadOnly
+    from typing import ReadOnly
 
 
 class Observed(TypedDict):

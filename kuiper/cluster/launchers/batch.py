@@ -3,8 +3,6 @@
 A subclass writes the job script, and submits, lists and cancels jobs.
 """
 
-from __future__ import annotations
-
 import json
 import shlex
 import time

@@ -4,8 +4,6 @@ A custom launcher is a class in a file beside a spec. A job's record holds only 
 maps the name to the file. A record that others can write therefore never names code to run.
 """
 
-from __future__ import annotations
-
 import importlib.util
 import sys
 from collections.abc import Mapping

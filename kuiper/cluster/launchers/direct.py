@@ -1,7 +1,5 @@
 """The launcher without a scheduler: it sends the commands of agent/protocol.py to the agent on each host."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 from typing import Any
 

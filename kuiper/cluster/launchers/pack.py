@@ -3,8 +3,6 @@
 An allocation is recognized by the end of its name, and its working directory is its study's folder of tickets and logs.
 """
 
-from __future__ import annotations
-
 import hashlib
 import json
 import shlex

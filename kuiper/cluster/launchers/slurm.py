@@ -1,7 +1,5 @@
 """The Slurm launcher: one Slurm job per run, in folders that the login node shares with the compute nodes."""
 
-from __future__ import annotations
-
 import re
 import secrets
 import shlex

@@ -3,8 +3,6 @@
 A job is found by the run id at the end of its name: job ids are reused, and the answer of `sbatch` may be lost.
 """
 
-from __future__ import annotations
-
 import math
 import re
 from collections.abc import Mapping, Sequence

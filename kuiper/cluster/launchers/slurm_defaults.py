@@ -1,7 +1,5 @@
 """The time and the memory that Slurm gives a job which requests none, and the memory that it allows at most."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Mapping
 from typing import Any, NamedTuple

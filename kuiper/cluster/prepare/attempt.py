@@ -1,7 +1,5 @@
 """The files of one attempt of a job. `submit`, `retry`, `resume`, moves and balancing all make them here."""
 
-from __future__ import annotations
-
 import json
 import os
 from collections.abc import Mapping

@@ -4,8 +4,6 @@ Edits after a submit therefore change no running job. A lease keeps `clean` from
 about to use.
 """
 
-from __future__ import annotations
-
 import gzip
 import importlib.util
 import io
@@ -338,7 +336,7 @@ def _ask_git(folder: Path, *arguments: str) -> str | None:
     command = ["git", "--no-optional-locks", "-C", str(folder), *arguments]
     try:
         answer = subprocess.run(command, capture_output=True, errors="surrogateescape", timeout=10)
-    except (OSError, subprocess.TimeoutExpired):
+    except OSError, subprocess.TimeoutExpired:
         return None
     return answer.stdout.strip() if answer.returncode == 0 else None
 

@@ -1,7 +1,5 @@
 """Composition of the jobs of a spec, with all that is wrong in any of them."""
 
-from __future__ import annotations
-
 import hashlib
 import json
 import math

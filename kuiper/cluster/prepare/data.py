@@ -3,8 +3,6 @@
 A copy sends only the blocks that differ, and continues after an interruption. agent/copies.py is the host's side.
 """
 
-from __future__ import annotations
-
 import json
 import os
 import secrets
@@ -346,7 +344,7 @@ def _program_finding(spec: Spec, program: str, host: tuple[str, str]) -> Finding
     try:
         words = ["which", program, python]
         path = ask_after_setup(spec, connect(spec.address(name, python=python)), words, SECONDS).json()["path"]
-    except (HostError, ValueError):  # The job itself reports a setup command that fails.
+    except HostError, ValueError:  # The job itself reports a setup command that fails.
         return Finding(name, "program", "warning", f"could not look for {program}", "log in by hand and try it")
     if path:
         return Finding(name, "program", "ok", path)

@@ -1,7 +1,5 @@
 """Warnings about hidden differences between the jobs of a study, before it starts."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Sequence
 from dataclasses import replace

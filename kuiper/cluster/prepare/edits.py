@@ -1,7 +1,5 @@
 """Finds the spec files, the data files and the files of an artifact that have been edited since a run."""
 
-from __future__ import annotations
-
 import json
 import time
 from collections.abc import Mapping

@@ -4,8 +4,6 @@ An environment lies beside the snapshots of code, and is leased and cleaned like
 recipe, which has everything that decides its content.
 """
 
-from __future__ import annotations
-
 import hashlib
 import json
 import secrets

@@ -3,8 +3,6 @@
 Each check yields findings. `doctor` prints all of them, and `submit` refuses the wrong ones.
 """
 
-from __future__ import annotations
-
 import math
 import secrets
 from collections import Counter
@@ -39,7 +37,7 @@ from kuiper.spec.hostnames import is_loopback, not_reached
 if TYPE_CHECKING:
     from kuiper.spec.job import Spec
 
-MIN_PYTHON = (3, 11)
+MIN_PYTHON = (3, 14)
 AMPLE_SPACE = 1 << 30
 SHARED_HOST = "your job shares this host with that run, and may be slower"
 SKEW, MAX_SKEW = 2.0, 86400.0

@@ -1,7 +1,5 @@
 """Tell the queues of the hosts which GPUs a job needs (see agent/admission.py), and how many jobs fit at once."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from typing import TYPE_CHECKING, Any
 

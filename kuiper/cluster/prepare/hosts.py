@@ -7,8 +7,6 @@
 5. Install the code. This machine keeps it too, to compare edits with it and to move a job to another host.
 """
 
-from __future__ import annotations
-
 import sys
 from collections.abc import Iterator, Mapping, Sequence
 from contextlib import suppress

@@ -1,7 +1,5 @@
 """Compare the estimated memory of a job with that of its hosts."""
 
-from __future__ import annotations
-
 import json
 import os
 from collections.abc import Iterator, Mapping, Sequence

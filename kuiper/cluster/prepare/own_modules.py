@@ -5,8 +5,6 @@ path, so the snapshot holds these modules beside the package, where Python finds
 packages there too, unless they may depend on their location.
 """
 
-from __future__ import annotations
-
 import ast
 import os
 import re
@@ -104,7 +102,7 @@ def module_location(name: str) -> Path | None:
         return None
     try:
         spec = find_spec(name)
-    except (ValueError, ImportError):
+    except ValueError, ImportError:
         return None
     if spec is None:
         return None
@@ -147,7 +145,7 @@ def imports_in(file: Path, package: Sequence[str] = ()) -> Iterator[tuple[str, i
     """
     try:
         tree = parsed(file)
-    except (SyntaxError, ValueError):  # reported by the check of the spec, or by the job
+    except SyntaxError, ValueError:  # reported by the check of the spec, or by the job
         return
     for node in ast.walk(tree):
         if isinstance(node, ast.Import) or (isinstance(node, ast.ImportFrom) and node.level <= len(package)):

@@ -1,7 +1,5 @@
 """The third-party modules that a job imports, and the packages that provide them. Nothing is imported to find them."""
 
-from __future__ import annotations
-
 import re
 import sys
 from collections import deque

@@ -1,7 +1,5 @@
 """Checks on this machine before any host is contacted: log_path, libraries, data files, ports and cores."""
 
-from __future__ import annotations
-
 import os
 import shutil
 from collections.abc import Iterator, Mapping

@@ -1,7 +1,5 @@
 """Recognise kuiper's unedited releases. Between two of them, only the table of corrections makes a job run again."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 
 from kuiper.identity.code_digest import digest_of

@@ -1,7 +1,5 @@
 """Create the run directories and ledger records of new jobs."""
 
-from __future__ import annotations
-
 import secrets
 import shutil
 import time

@@ -1,7 +1,5 @@
 """Files of a run before its start, on every host, as data."""
 
-from __future__ import annotations
-
 import json
 import os
 from collections.abc import Mapping, Sequence

@@ -3,8 +3,6 @@
 The survey is one command. It reports the interpreter, torch, GPUs, disk space, clock and kuiper's environments.
 """
 
-from __future__ import annotations
-
 import json
 import os
 import re

@@ -3,8 +3,6 @@
 scripts/install_torch.py imports this file before kuiper's dependencies exist, so it uses only the standard library.
 """
 
-from __future__ import annotations
-
 import math
 import os
 import re
@@ -30,7 +28,7 @@ A driver runs every CUDA release of its major version. The capabilities are from
 """
 _DROPPED_IN = {"cu121": "2.6", "cu124": "2.7", "cu118": "2.8", "cu128": "2.12", "cu129": "2.12", "cu126": "2.15"}
 """The first release of torch without each build."""
-_PYTHON_SINCE = {"3.12": "2.4", "3.13": "2.6", "3.14": "2.9"}
+_PYTHON_SINCE = {"3.14": "2.9", "3.15": "2.15"}
 """A release from which on torch has wheels for each Python."""
 _CONFLICTING = {"dp_accounting": "0.7.0"}
 """Releases of other libraries whose requirements contradict those of torch. setup.cfg excludes them too."""

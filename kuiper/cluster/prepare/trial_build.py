@@ -1,7 +1,5 @@
 """Build a job once on this machine, in a process of its own, to find errors that only building shows."""
 
-from __future__ import annotations
-
 import json
 import os
 import subprocess

@@ -1,7 +1,5 @@
 """The code that a run used, and whether it has changed since. Comments and blank lines are not code."""
 
-from __future__ import annotations
-
 import json
 import os
 import re
@@ -60,7 +58,7 @@ def code_record(run_dir: Path) -> Mapping[str, Any]:
     path = RunPaths(run_dir).code
     try:
         record = _parse_once(path.read_bytes())
-    except (OSError, ValueError):
+    except OSError, ValueError:
         return {}
     return formats.unstamped(path, record) if isinstance(record, dict) else {}
 

@@ -1,7 +1,5 @@
 """Record the variables that a job on this machine inherits from the user's shell, and compare them later."""
 
-from __future__ import annotations
-
 import json
 import os
 import re

@@ -4,8 +4,6 @@
 out the CUDA libraries that torch needs on Linux. So pip downloads without dependencies, and this module follows them.
 """
 
-from __future__ import annotations
-
 import os
 import re
 import subprocess
@@ -38,7 +36,7 @@ class Wheels:
 
     Args:
         system: of the host; see agent/survey.py.
-        python: its version, such as "3.11".
+        python: its version, such as "3.14".
         report: called with each line of progress.
     """
 

@@ -4,8 +4,6 @@ A copy cannot be told from a move, so the original may still need the run's fold
 copies of them, and its processes get markers of their own.
 """
 
-from __future__ import annotations
-
 import json
 import secrets
 from collections.abc import Collection, Sequence

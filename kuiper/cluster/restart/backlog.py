@@ -1,7 +1,5 @@
 """Submit the jobs that a scheduler's submit limit has left over, as places become free."""
 
-from __future__ import annotations
-
 import time
 from collections.abc import Callable, Sequence
 

@@ -1,7 +1,5 @@
 """Choose the step from which a run continues after a loss, and copy each process's files to where it runs next."""
 
-from __future__ import annotations
-
 import math
 from collections.abc import Collection, Iterable, Mapping
 from dataclasses import dataclass, replace

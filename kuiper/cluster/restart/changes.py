@@ -1,7 +1,5 @@
 """The changes that `resume` makes to a stored run for its next attempt."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from difflib import get_close_matches

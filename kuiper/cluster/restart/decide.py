@@ -1,7 +1,5 @@
 """Decide what a watcher does next. The functions here do no I/O and read no clock."""
 
-from __future__ import annotations
-
 from collections.abc import Collection, Sequence
 from copy import copy
 

@@ -4,8 +4,6 @@ Release 0.1.0 copied its code to other hosts only. On the submitter's machine it
 upgrade replaces. Such a run gets a snapshot now: of its own code if that is still in place, and else of today's.
 """
 
-from __future__ import annotations
-
 import json
 import os
 import sys

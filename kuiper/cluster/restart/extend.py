@@ -1,7 +1,5 @@
 """Check that finished runs can be trained longer, with the result of a run that had that length from the start."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 from dataclasses import replace
 from typing import Any

@@ -3,8 +3,6 @@
 These functions are part of `decide`. They do no I/O, and change only the memory that they are given.
 """
 
-from __future__ import annotations
-
 import math
 from collections.abc import Collection
 from dataclasses import replace

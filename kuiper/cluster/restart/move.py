@@ -5,8 +5,6 @@ so an interrupted move can be repeated. Processes that survive on a lost host ke
 certificates, so they cannot disturb the new ones, even through a shared file system.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Callable, Collection, Mapping, Sequence
 from dataclasses import dataclass, replace

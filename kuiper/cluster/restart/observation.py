@@ -1,7 +1,5 @@
 """The inputs and outputs of `decide`: what a watcher sees, what it remembers, and what it can do."""
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field

@@ -1,7 +1,5 @@
 """Gather an `Observation` for `decide`: ask the hosts about runs, and probe spares and links where that matters."""
 
-from __future__ import annotations
-
 import time
 from collections.abc import Sequence
 from dataclasses import replace

@@ -1,7 +1,5 @@
 """Resume a job: a new attempt in the same run directory, with the same code."""
 
-from __future__ import annotations
-
 import time
 from collections.abc import Collection, Mapping, Sequence
 from dataclasses import dataclass, replace

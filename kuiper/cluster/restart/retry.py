@@ -1,7 +1,5 @@
 """Retry a job: a new run from the beginning, with the configuration and code of an earlier run."""
 
-from __future__ import annotations
-
 import json
 import time
 from collections.abc import Mapping, Sequence

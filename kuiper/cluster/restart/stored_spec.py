@@ -1,7 +1,5 @@
 """The spec of an earlier run, read again from its setup.json with other options."""
 
-from __future__ import annotations
-
 import os
 from collections.abc import Mapping, Sequence
 from dataclasses import replace

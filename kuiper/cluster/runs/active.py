@@ -1,7 +1,5 @@
 """The phase of a run, and what each command may do in it. The functions here do no I/O."""
 
-from __future__ import annotations
-
 from collections.abc import Collection, Sequence
 from dataclasses import dataclass, replace
 

@@ -1,7 +1,5 @@
 """The cause of a process's end, from its exit.json. Decisions about a run read causes, never the text of an error."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Mapping
 from typing import Any

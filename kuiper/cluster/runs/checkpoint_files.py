@@ -1,7 +1,5 @@
 """Name, list and verify checkpoint files without torch. kuiper/record/checkpoint.py defines their format."""
 
-from __future__ import annotations
-
 import hashlib
 import io
 import json

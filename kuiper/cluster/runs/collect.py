@@ -1,7 +1,5 @@
 """Copy the files of a job's processes to the submitter's run directory, and verify them."""
 
-from __future__ import annotations
-
 import hashlib
 import shutil
 from collections.abc import Collection, Mapping
@@ -91,7 +89,7 @@ def _copy_from(job: Job, host_run: HostRun) -> Collected:
         found.bytes += sum(copied.values())
     except HostError as error:
         found.failure = error.message
-    except (ValueError, AttributeError, TypeError):
+    except ValueError, AttributeError, TypeError:
         found.failure = f"{host.name}: the agent's answer cannot be read: {done.out.strip()[-200:]!r}"
     return found
 

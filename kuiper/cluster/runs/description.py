@@ -4,8 +4,6 @@ Its reader does not trust it. It holds no command, login or path, and a host in 
 names that host.
 """
 
-from __future__ import annotations
-
 import json
 import os
 import re
@@ -97,7 +95,7 @@ def parse(name: str, path: str, entry: Any) -> Description | None:
             config=str(entry["config"]),
             is_open=bool(entry["open"]),
         )
-    except (KeyError, TypeError, ValueError, AttributeError, OverflowError, SpecError):
+    except KeyError, TypeError, ValueError, AttributeError, OverflowError, SpecError:
         return None
 
 

@@ -1,7 +1,5 @@
 """Keep the submitter's copies of records up to date, with one request per host that carries only what has changed."""
 
-from __future__ import annotations
-
 import base64
 import json
 import zlib

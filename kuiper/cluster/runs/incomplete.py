@@ -1,7 +1,5 @@
 """Jobs of a study that have lost a process before their first step, as when a reboot empties the queue of a host."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 from kuiper.cluster.runs.ledger import Job

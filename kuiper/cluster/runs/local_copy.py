@@ -1,7 +1,5 @@
 """Show a process that has ended from this machine's copy of its folder, once its host is gone or has lost the files."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from dataclasses import replace
 

@@ -1,7 +1,5 @@
 """The phases of a run. `active.phase_of` derives one from each observation, and commands decide from it."""
 
-from __future__ import annotations
-
 from enum import Enum, auto
 
 

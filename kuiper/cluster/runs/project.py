@@ -1,7 +1,5 @@
 """The project of a run. A job name means a job of one project, so that two projects can use the same names."""
 
-from __future__ import annotations
-
 import os
 import re
 import stat

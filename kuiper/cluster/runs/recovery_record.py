@@ -1,7 +1,5 @@
 """recovery.json in a run directory: what a watcher has concluded about the run, for `status` and the next watcher."""
 
-from __future__ import annotations
-
 from dataclasses import asdict, dataclass, field, fields
 from typing import Any
 

@@ -4,8 +4,6 @@ The records keep the paths of the place where the run was submitted, and readers
 rewrites them (see restart/adopt.py).
 """
 
-from __future__ import annotations
-
 import os
 import re
 from collections.abc import Mapping
@@ -38,7 +36,7 @@ class Relocation:
         run = RunPaths(absolute(run_dir))
         try:
             origin = origin_of(run.folder, read_json(run.job) or {})
-        except (KeyError, TypeError):  # The results of a run with a damaged job.json can still be read.
+        except KeyError, TypeError:  # The results of a run with a damaged job.json can still be read.
             origin = None
         if origin is None:
             return cls()

@@ -1,7 +1,5 @@
 """Read the records and checkpoints of a run from its hosts, or from a run directory, without changing them."""
 
-from __future__ import annotations
-
 import json
 from contextlib import suppress
 from functools import cached_property

@@ -1,7 +1,5 @@
 """Start the agents of staged jobs: all of them, or none after a rollback."""
 
-from __future__ import annotations
-
 import contextlib
 import json
 import signal

@@ -1,7 +1,5 @@
 """Stop a job: its agents send TERM, wait `grace`, send KILL, then end every process with the run's marker."""
 
-from __future__ import annotations
-
 import json
 import os
 import shlex

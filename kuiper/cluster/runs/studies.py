@@ -1,7 +1,5 @@
 """Record of a study, study.json in the folder of its cells: what is compared, and which runs belong to it."""
 
-from __future__ import annotations
-
 import os
 import shlex
 import shutil

@@ -5,8 +5,6 @@ in LOG_PATH/.submits/NAME/FILE. It has the form of a study that reuses all its r
 key that `ledger.find` and the analysis accept like the name of a study.
 """
 
-from __future__ import annotations
-
 import os
 import shlex
 import shutil

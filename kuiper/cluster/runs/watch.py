@@ -1,7 +1,5 @@
 """Ask the hosts for the state of jobs, and update the ledger with their answers."""
 
-from __future__ import annotations
-
 import os
 from collections.abc import Sequence
 from contextlib import suppress

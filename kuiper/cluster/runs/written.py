@@ -1,7 +1,5 @@
 """Copy the files that a job has written in its work folder from another host."""
 
-from __future__ import annotations
-
 import os
 import shutil
 import stat

@@ -7,8 +7,6 @@ the mover and the new host, withdraws the job from the old queue, writes its fil
 and starts the job. If the mover dies in between, the next status request starts the job on the recorded host.
 """
 
-from __future__ import annotations
-
 import json
 import time
 from collections.abc import Callable, Mapping, Sequence

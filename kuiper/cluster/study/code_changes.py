@@ -4,8 +4,6 @@ A run records the files that it has read. It leaves no trace of a file that it l
 new file would shadow, or of a variable that it has read. These are found by the names in its sources.
 """
 
-from __future__ import annotations
-
 import json
 import os
 from collections.abc import Iterator, Mapping

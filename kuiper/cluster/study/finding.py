@@ -1,7 +1,5 @@
 """The result of the search for earlier runs of one job."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Mapping
 from dataclasses import dataclass, field
 from enum import StrEnum

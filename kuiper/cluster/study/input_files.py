@@ -1,7 +1,5 @@
 """Compare the input files that an earlier run read with those that a new run would read."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Mapping
 from pathlib import Path
@@ -123,7 +121,7 @@ class InputFiles:
         if key not in self._known and address.host not in self._failed:
             try:
                 self._known[key] = self._ask(address, source)
-            except (HostError, ValueError):
+            except HostError, ValueError:
                 self._failed.add(address.host)
         return self._known.get(key)
 

@@ -1,7 +1,5 @@
 """Find the paths, variables and modules that a source file spells out."""
 
-from __future__ import annotations
-
 import ast
 import posixpath
 import re

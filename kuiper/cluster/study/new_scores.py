@@ -1,7 +1,5 @@
 """Apply edited `script.scores` to the lines that finished runs have kept, instead of running them again."""
 
-from __future__ import annotations
-
 import json
 import tempfile
 from collections.abc import Collection, Mapping

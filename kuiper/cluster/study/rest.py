@@ -1,7 +1,5 @@
 """Start the jobs of a spec that have not succeeded yet. Interrupted runs continue from their checkpoints."""
 
-from __future__ import annotations
-
 import time
 from collections.abc import Mapping, Sequence
 from dataclasses import replace

@@ -4,8 +4,6 @@ Two runs are the same experiment if their resolved configurations are equal, and
 earlier one used are still the same, whatever their names are and however they were started.
 """
 
-from __future__ import annotations
-
 import json
 from collections.abc import Mapping, Sequence
 from dataclasses import replace

@@ -1,7 +1,5 @@
 """An index of the runs of a project, for the jobs of one submit."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass

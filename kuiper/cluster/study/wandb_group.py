@@ -1,7 +1,5 @@
 """Find the finished runs of a study that its wandb group lacks."""
 
-from __future__ import annotations
-
 import os
 from collections.abc import Iterator, Mapping
 from pathlib import Path

@@ -4,8 +4,6 @@ watcher.json in each run directory names the newest watcher of the job and its l
 names it, and until then the locks of recovery keep both from acting on the same fault.
 """
 
-from __future__ import annotations
-
 import errno
 import json
 import os

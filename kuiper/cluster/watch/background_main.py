@@ -3,8 +3,6 @@
 Its input is JSON: a log_path, a file descriptor of that folder, and run directories, among them its own.
 """
 
-from __future__ import annotations
-
 import json
 import os
 import sys

@@ -1,7 +1,5 @@
 """The wandb run of a job as the submitter sees it: its URL, or the offline folders that are still to be uploaded."""
 
-from __future__ import annotations
-
 import json
 import os
 import threading
@@ -47,7 +45,7 @@ def forecast(job: Job) -> Forecast:
         if b"wandb" not in (text := job.paths.config.read_bytes()):  # most jobs need no parser
             return Forecast()
         config, order = parse(text), json.loads(job.host(first).get(job.at(first).agent))
-    except (OSError, HostError):
+    except OSError, HostError:
         return Forecast()
     if "wandb" not in config["conf"]["tracker"]:
         return Forecast()

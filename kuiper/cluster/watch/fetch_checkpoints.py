@@ -1,7 +1,5 @@
 """Copy the latest complete checkpoint of jobs to the submitter, into PROCESS/checkpoint/ of their run directories."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Mapping, Sequence
 from contextlib import suppress

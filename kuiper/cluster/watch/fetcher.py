@@ -1,7 +1,5 @@
 """Decide when a `Watcher` fetches the records and checkpoints of each job."""
 
-from __future__ import annotations
-
 import time
 from collections import Counter
 from collections.abc import Callable, Sequence

@@ -4,8 +4,6 @@ A process of its own talks to wandb (kuiper/record/trackers/forward.py). So a sl
 notebook's own wandb runs are left alone.
 """
 
-from __future__ import annotations
-
 import json
 import os
 import subprocess

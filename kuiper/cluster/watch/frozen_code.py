@@ -1,7 +1,5 @@
 """Keep a long-lived process on the release that it started with, even if kuiper is upgraded or moved meanwhile."""
 
-from __future__ import annotations
-
 import sys
 from importlib.abc import MetaPathFinder, SourceLoader
 from importlib.machinery import ModuleSpec

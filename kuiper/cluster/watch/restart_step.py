@@ -1,7 +1,5 @@
 """Start the waiting jobs of a study again after a reboot has emptied the queue of one of their hosts."""
 
-from __future__ import annotations
-
 import time
 from collections.abc import Callable, Sequence
 

@@ -1,7 +1,5 @@
 """Stop the jobs of a sweep's trial after its process is killed. `wandb agent` cancels a sweep with SIGKILL."""
 
-from __future__ import annotations
-
 import json
 import os
 import subprocess

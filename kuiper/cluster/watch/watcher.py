@@ -1,7 +1,5 @@
 """The work that `wait`, `--follow`, `status -w` and the background watcher do on every refresh."""
 
-from __future__ import annotations
-
 import os
 import time
 from collections.abc import Callable, Sequence

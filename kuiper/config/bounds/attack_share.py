@@ -1,7 +1,5 @@
 """The settings that decide the attackers' share of a step's messages: selection and timing."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from math import ceil, comb
 from typing import Any

@@ -1,7 +1,5 @@
 """Checks of the Byzantine nodes and their attack."""
 
-from __future__ import annotations
-
 from collections.abc import Collection, Iterator
 from math import ceil
 from typing import Any

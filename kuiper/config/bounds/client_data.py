@@ -1,7 +1,5 @@
 """Checks of jobs whose clients load their own data."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from typing import Any
 

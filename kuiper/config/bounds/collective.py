@@ -1,7 +1,5 @@
 """Checks of transport collective."""
 
-from __future__ import annotations
-
 from collections import Counter
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Checks that the jobs of a study can be compared."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Mapping, Sequence
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Checks of the compressor: what it can encode, and what its algorithm sends."""
 
-from __future__ import annotations
-
 import math
 from typing import Any
 

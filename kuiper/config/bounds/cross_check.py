@@ -1,7 +1,5 @@
 """All checks of the values of a job together, each where its keys passed the checks of their own."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from kuiper.boundary.functions import FUNCTIONS, STEPS

@@ -1,7 +1,5 @@
 """Checks of the settings that react to results: `stop_at`, `patience` and ReduceLROnPlateau."""
 
-from __future__ import annotations
-
 import math
 from collections.abc import Iterator, Mapping
 from typing import Any

@@ -1,7 +1,5 @@
 """The check of keys that only some families of algorithms use."""
 
-from __future__ import annotations
-
 import json
 
 from kuiper import registry

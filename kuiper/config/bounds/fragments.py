@@ -1,7 +1,5 @@
 """Checks of an algorithm that synchronizes fragments of the model in turn."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from typing import Any
 

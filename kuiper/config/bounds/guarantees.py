@@ -1,7 +1,5 @@
 """Warnings about settings with which an algorithm runs, but for which its paper gives no guarantee."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 from kuiper import registry

@@ -1,7 +1,5 @@
 """Find the changes that let a job score on samples that its parent, or the run of its `init_from`, has trained on."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Mapping, Sequence
 from fnmatch import fnmatch
 from typing import Any

@@ -1,7 +1,5 @@
 """Check the key `label_noise`."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from kuiper.spec import schema

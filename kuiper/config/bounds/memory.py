@@ -3,8 +3,6 @@
 Sizes that only loading the data reveals count as 1, so each estimate is a lower bound.
 """
 
-from __future__ import annotations
-
 import math
 from itertools import pairwise
 

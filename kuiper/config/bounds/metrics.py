@@ -1,7 +1,5 @@
 """Checks of `metrics` and `primary_metric`, and of the loss of the binary task."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 from copy import deepcopy
 from dataclasses import replace

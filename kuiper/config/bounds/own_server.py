@@ -1,7 +1,5 @@
 """Checks of jobs with the user's functions on the server, `received` or `upload`."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from typing import Any
 

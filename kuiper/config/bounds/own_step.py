@@ -1,7 +1,5 @@
 """Checks of jobs with the user's `train_step` or `local_update`: nothing that the spec asks for is left out."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import replace

@@ -1,7 +1,5 @@
 """Checks of gossip jobs with `local_steps`, `local_epochs` or the user's `peer_update`."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from typing import Any
 

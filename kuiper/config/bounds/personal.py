@@ -1,7 +1,5 @@
 """Checks of personalised jobs, and of scores on the held-out samples of clients."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from kuiper._base.score.names import client_mean

@@ -1,7 +1,5 @@
 """Checks of an attack on samples: its trigger, its rounds, and what else it changes."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from kuiper import registry

@@ -1,7 +1,5 @@
 """Checks of central differential privacy: settings that would void its guarantee are refused."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator
 from importlib.util import find_spec
 from typing import Any

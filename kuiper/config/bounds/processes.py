@@ -1,7 +1,5 @@
 """Checks of the processes: their number, device, pool and ports."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from kuiper import registry

@@ -1,7 +1,5 @@
 """The rows that a rule gets at a step, and f among them."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 from typing import Any
 

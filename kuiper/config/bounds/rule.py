@@ -1,7 +1,5 @@
 """Checks of the rule: its bound on n and f, the row that it trusts, and its context."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from kuiper import registry

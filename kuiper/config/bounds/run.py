@@ -1,7 +1,5 @@
 """Checks of a run: length, clients of a round, clock, BatchNorm's statistics, retries, choices that need others."""
 
-from __future__ import annotations
-
 import math
 from typing import Any
 

@@ -1,7 +1,5 @@
 """The model that a job saves, and the disk space that it needs."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Describe a learning-rate schedule, and warn if it is far shorter than its job. Imports no torch."""
 
-from __future__ import annotations
-
 import runpy
 from collections.abc import Callable, Mapping
 from functools import cache, partial
@@ -59,7 +57,7 @@ def known_factors(conf: Conf) -> Factors:
     schedule = stretched(function, step_every(group))
     try:
         return {step: schedule(step, steps) for step in sampled_steps(steps)}
-    except (ArithmeticError, TypeError):  # A rate may overflow only after the job has met its `stop_at`.
+    except ArithmeticError, TypeError:  # A rate may overflow only after the job has met its `stop_at`.
         return {}
 
 

@@ -1,7 +1,5 @@
 """Checks of a job's servers: how many are Byzantine, their attack, and the rule for models."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from kuiper import registry

@@ -1,7 +1,5 @@
 """The memory and disk space that the states of a process's nodes will take."""
 
-from __future__ import annotations
-
 import math
 from collections.abc import Mapping
 from typing import Any, NamedTuple

@@ -1,7 +1,5 @@
 """What an algorithm needs of the user's step. A subclass inherits the needs of the built-in class that it extends."""
 
-from __future__ import annotations
-
 from collections.abc import Collection, Iterable, Mapping
 from dataclasses import dataclass
 from typing import Any

@@ -1,7 +1,5 @@
 """Checks of the graph of a gossip method: it connects the nodes, and has what the method and its rule need."""
 
-from __future__ import annotations
-
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 

@@ -1,7 +1,5 @@
 """Defaults that depend on the algorithm: set those that follow from it, and ask for those that cannot."""
 
-from __future__ import annotations
-
 from collections.abc import Collection
 from typing import Any
 

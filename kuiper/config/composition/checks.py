@@ -1,7 +1,5 @@
 """The fifth step: check each value and each choice by itself."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from kuiper.config import inline, nested, targets, trackers

@@ -1,7 +1,5 @@
 """The state of one composition: the choices so far, and the problems."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Any
 

@@ -1,7 +1,5 @@
 """The third step: compose the files of the choices with Hydra, and find the groups that the algorithm uses."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from dataclasses import dataclass
 from typing import Any

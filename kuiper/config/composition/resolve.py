@@ -1,7 +1,5 @@
 """The fourth step: lay the spec's values over the composed defaults, and resolve the references."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterator
 from typing import Any

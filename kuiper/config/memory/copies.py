@@ -1,7 +1,5 @@
 """Count the model-sized vectors that a process holds at its peak, from the `_copies_` of the job's choices."""
 
-from __future__ import annotations
-
 import math
 from collections.abc import Iterator, Mapping, Sequence
 from functools import cached_property

@@ -1,7 +1,5 @@
 """The peak memory of each process of a job, as a sum of parts."""
 
-from __future__ import annotations
-
 from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 from typing import Any, NamedTuple
 

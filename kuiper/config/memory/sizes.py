@@ -1,7 +1,5 @@
 """Sizes of a job's model, activations and data, as far as the spec determines them."""
 
-from __future__ import annotations
-
 import math
 from dataclasses import dataclass
 from itertools import pairwise

@@ -3,8 +3,6 @@
 Its words are templates for `string.Template`, since environment variables get their values on the job's host.
 """
 
-from __future__ import annotations
-
 import hashlib
 import os
 import re

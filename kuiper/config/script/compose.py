@@ -1,7 +1,5 @@
 """Check and resolve the job_conf of a script job."""
 
-from __future__ import annotations
-
 import math
 import os
 from collections.abc import Iterator, Mapping

@@ -1,7 +1,5 @@
 """References such as `${seed}` and `${script.flags.lr}` in the settings of a script."""
 
-from __future__ import annotations
-
 import json
 import re
 from collections.abc import Mapping, Sequence

@@ -1,7 +1,5 @@
 """The keys of kuiper's own training, as a script that is a method of a study refers to them."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from typing import Any
 

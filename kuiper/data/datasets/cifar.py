@@ -1,7 +1,5 @@
 """CIFAR-10 and CIFAR-100 (Krizhevsky 2009); torchvision fetches the files, as it does MNIST's."""
 
-from __future__ import annotations
-
 import hashlib
 import logging
 import pickle

@@ -1,7 +1,5 @@
 """Images of many clients: OpenImage as Oort and FedScale hold it, and FEMNIST as a list of images."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Download of public datasets, verified by checksum. torchvision supplies the addresses of the image datasets."""
 
-from __future__ import annotations
-
 import logging
 import os
 import tempfile

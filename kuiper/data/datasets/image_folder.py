@@ -1,7 +1,5 @@
 """Any images in a folder per class."""
 
-from __future__ import annotations
-
 import logging
 import os
 import stat

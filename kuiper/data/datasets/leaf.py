@@ -1,7 +1,5 @@
 """The JSON files of LEAF (Caldas et al. 2018): users with their samples."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from functools import partial

@@ -3,8 +3,6 @@
 torchvision fetches the files. It does not read them: its import takes as long as torch's, and 80 MB, in every process.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 from functools import partial
 from pathlib import Path

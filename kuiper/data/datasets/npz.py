@@ -1,7 +1,5 @@
 """Any dataset as four arrays in one file, in the layout of Keras's mnist.npz."""
 
-from __future__ import annotations
-
 import logging
 from collections.abc import Callable, Mapping, Sequence
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Tiny Shakespeare (Karpathy 2015, char-rnn), regrouped into one text per speaker. The plays are public domain."""
 
-from __future__ import annotations
-
 import re
 from collections import defaultdict
 from pathlib import Path

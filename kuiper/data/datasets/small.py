@@ -1,7 +1,5 @@
 """Two real datasets that ship inside scikit-learn: nothing to download, seconds to train on."""
 
-from __future__ import annotations
-
 import importlib.util
 from collections.abc import Sequence
 from functools import cache

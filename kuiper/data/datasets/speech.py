@@ -3,8 +3,6 @@
 Letters: n clips, t samples of a clip, f frames, m mel bands.
 """
 
-from __future__ import annotations
-
 import math
 import wave
 from collections.abc import Mapping, Sequence

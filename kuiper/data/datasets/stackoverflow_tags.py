@@ -1,7 +1,5 @@
 """Questions of StackOverflow and their tags, in the HDF5 files of TensorFlow Federated."""
 
-from __future__ import annotations
-
 import importlib
 import logging
 import pickle

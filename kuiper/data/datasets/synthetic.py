@@ -1,7 +1,5 @@
 """Datasets of any size and difficulty for every kind of target, made from the seed alone."""
 
-from __future__ import annotations
-
 import numpy as np
 import torch
 

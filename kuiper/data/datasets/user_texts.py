@@ -1,7 +1,5 @@
 """Texts of many users, one file for each: blocks of tokens for language models."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Mapping
 from pathlib import Path
 from typing import Any

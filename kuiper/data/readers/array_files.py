@@ -1,7 +1,5 @@
 """Open the four arrays of an .npz file, or of a folder of .npy files, without loading large ones."""
 
-from __future__ import annotations
-
 import struct
 import zipfile
 import zlib

@@ -3,8 +3,6 @@
 Letters: n images, h height, w width, c channels.
 """
 
-from __future__ import annotations
-
 import io
 import logging
 import struct

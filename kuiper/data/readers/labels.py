@@ -1,7 +1,5 @@
 """Class numbers from labels of any type."""
 
-from __future__ import annotations
-
 import logging
 
 import numpy as np

@@ -1,7 +1,5 @@
 """Files of samples: listed in a CSV as FedScale's data sets are, or found in a folder by their names."""
 
-from __future__ import annotations
-
 import logging
 import os
 import unicodedata

@@ -1,7 +1,5 @@
 """Datasets with one file per sample: loaded whole, decoded once into the cache, or decoded batch by batch."""
 
-from __future__ import annotations
-
 import math
 import unicodedata
 from abc import ABC, abstractmethod

@@ -1,7 +1,5 @@
 """Long texts as one array of tokens, and blocks of it as samples."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Sequence
 
 import numpy as np

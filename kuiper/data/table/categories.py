@@ -1,7 +1,5 @@
 """Class labels and categorical features: their names, their order, and the spellings that mean the same value."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Sequence
 

@@ -1,7 +1,5 @@
 """The feature columns of a table as model inputs: imputed and standardized numbers, then one-hot categories."""
 
-from __future__ import annotations
-
 import logging
 from collections.abc import Callable, Mapping, Sequence
 from functools import partial

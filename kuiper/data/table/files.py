@@ -1,7 +1,5 @@
 """`dataset: table`: a training and a test file in CSV, Parquet or JSON Lines."""
 
-from __future__ import annotations
-
 import logging
 from collections.abc import Mapping
 from functools import partial

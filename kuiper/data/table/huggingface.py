@@ -1,7 +1,5 @@
 """`dataset: huggingface`: two splits of a dataset of the `datasets` library, from the Hub or a folder."""
 
-from __future__ import annotations
-
 import importlib
 from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import replace

@@ -1,7 +1,5 @@
 """An image column of a Hugging Face dataset, decoded as the files of `image_folder` are."""
 
-from __future__ import annotations
-
 import importlib
 from collections.abc import Sequence
 from pathlib import Path

@@ -1,7 +1,5 @@
 """The parameters that `dataset: table` and `dataset: huggingface` share, and the columns that they select."""
 
-from __future__ import annotations
-
 import logging
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, replace

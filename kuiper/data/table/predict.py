@@ -1,7 +1,5 @@
 """The inputs of a saved model for new rows of a table."""
 
-from __future__ import annotations
-
 import os
 from collections.abc import Iterable, Mapping, Sequence
 from pathlib import Path

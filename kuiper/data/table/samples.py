@@ -1,7 +1,5 @@
 """From the stored columns of a training and a test table to a `Dataset`."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping
 from functools import partial
 from typing import Any

@@ -3,8 +3,6 @@
 On disk, a table takes its texts in UTF-8 and 8 bytes per number.
 """
 
-from __future__ import annotations
-
 import json
 from collections import defaultdict
 from collections.abc import Iterable, Iterator, Mapping, Sequence
@@ -151,7 +149,7 @@ def _matrix(batch: Table, column: str, widths: dict[str, int]) -> np.ndarray:
     for row, cell in enumerate(cells):
         try:
             matrix[row] = cell if isinstance(cell, list) and len(cell) == width else np.nan
-        except (TypeError, ValueError, OverflowError):
+        except TypeError, ValueError, OverflowError:
             matrix[row] = np.nan
     if len(invalid := np.flatnonzero(~np.isfinite(matrix).all(1))):
         raise batch.error(int(invalid[0]), column, f"but must be a list of {width} finite numbers")

@@ -1,7 +1,5 @@
 """Checks of a script job on this machine, before anything starts."""
 
-from __future__ import annotations
-
 import os
 import re
 import shutil

@@ -1,7 +1,5 @@
 """Make sure that every value of `script.flags`, and `script.resume`, reaches the script."""
 
-from __future__ import annotations
-
 import os
 import re
 from collections.abc import Sequence

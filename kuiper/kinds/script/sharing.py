@@ -1,7 +1,5 @@
 """Find what would make the scripts on one host collide: a fixed port, or their own choice of a GPU."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterator, Mapping
 from typing import Any

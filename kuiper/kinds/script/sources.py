@@ -1,7 +1,5 @@
 """The sources of a script, as far as they can be found without running it."""
 
-from __future__ import annotations
-
 import os
 import re
 from collections.abc import Iterator

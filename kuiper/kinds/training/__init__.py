@@ -3,8 +3,6 @@
 Commands such as `status` import this module too, so the methods import what only a submit needs.
 """
 
-from __future__ import annotations
-
 import os
 import platform
 from collections.abc import Iterable, Mapping, Sequence

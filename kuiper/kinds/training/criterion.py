@@ -1,7 +1,5 @@
 """Checks of the metric by which a study of training jobs chooses values."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Mapping, Sequence
 from pathlib import Path
 from typing import Any

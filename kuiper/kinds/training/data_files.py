@@ -1,7 +1,5 @@
 """Checks of the data files and traces that a training job reads on this machine."""
 
-from __future__ import annotations
-
 import os
 from collections.abc import Iterator, Mapping
 from functools import cache

@@ -1,7 +1,5 @@
 """The files and folders beside a spec that it passes to its datasets."""
 
-from __future__ import annotations
-
 import os
 from collections.abc import Iterable, Mapping
 from pathlib import Path

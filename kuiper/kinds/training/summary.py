@@ -1,7 +1,5 @@
 """The description of a training job that `check` prints."""
 
-from __future__ import annotations
-
 import math
 from collections.abc import Iterator, Sequence
 from functools import cache

@@ -7,8 +7,6 @@ BatchNorm's statistics, a row of gradients holds old - new for them, and the opt
 `kuiper.optim.SplitOptimizer`.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator
 from contextlib import AbstractContextManager
 from functools import partial

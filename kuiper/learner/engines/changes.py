@@ -1,7 +1,5 @@
 """Loads the module before a `local_update` and reads its change afterwards, in few passes over large weights."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from contextlib import contextmanager
 

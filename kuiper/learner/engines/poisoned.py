@@ -1,7 +1,5 @@
 """An engine whose attackers train on poisoned batches, so that no algorithm needs to know of them."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from copy import copy
 from dataclasses import replace

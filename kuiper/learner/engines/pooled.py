@@ -1,7 +1,5 @@
 """An engine that divides its nodes into tasks, which the model's pool may compute in other processes."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 from functools import partial
 

@@ -7,8 +7,6 @@ not by value. So each size of a block is first tried on random numbers, and is c
 Letters: k nodes, b samples of a batch, d parameters, i inputs and o outputs of a layer.
 """
 
-from __future__ import annotations
-
 import math
 from collections.abc import Callable, Iterator
 from functools import cache

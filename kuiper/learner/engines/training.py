@@ -1,7 +1,5 @@
 """Local training of clients: how they step from the server's model, and how useful they say that they are."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass, replace
 
 import numpy as np

@@ -1,7 +1,5 @@
 """The engines of jobs with the user's `train_step` or `local_update`. See `kuiper.learner.engines.builtin`."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from contextlib import AbstractContextManager
 from typing import Any

@@ -1,7 +1,5 @@
 """One pass of a model over a set of samples, whose batches a pool may divide among its processes."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Iterator
 from functools import partial
 from itertools import chain, pairwise, takewhile

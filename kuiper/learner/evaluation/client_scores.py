@@ -1,7 +1,5 @@
 """Scores of a model on the clients' own data, each computed in the process that holds that data."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from functools import partial
 from typing import Any

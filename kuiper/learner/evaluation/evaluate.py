@@ -1,7 +1,5 @@
 """Scores of a model on the test set, and on the validation set where there is one."""
 
-from __future__ import annotations
-
 import logging
 import math
 import operator

@@ -3,8 +3,6 @@
 Code for one shape often runs on the other too. It then broadcasts, and compares each prediction with every label.
 """
 
-from __future__ import annotations
-
 import math
 import warnings
 from collections.abc import Callable, Sequence

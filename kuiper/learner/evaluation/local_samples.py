@@ -3,8 +3,6 @@
 Letters: n nodes, k of them that are scored.
 """
 
-from __future__ import annotations
-
 from typing import NamedTuple
 
 import numpy as np

@@ -1,7 +1,5 @@
 """Calls of the user's `personal_model`, which says with which weights a client is scored."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from typing import Any

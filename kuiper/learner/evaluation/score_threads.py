@@ -1,7 +1,5 @@
 """Scoring on more cores than `threads`, in a server or observer that has been given some."""
 
-from __future__ import annotations
-
 import os
 from collections import deque
 from collections.abc import Iterable, Iterator

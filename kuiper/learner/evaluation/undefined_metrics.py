@@ -4,8 +4,6 @@ Such a ratio jumps from 0 to a perfect score when the set gains correctly predic
 does not, because the samples that caused it still count.
 """
 
-from __future__ import annotations
-
 import math
 from collections.abc import Callable, Mapping
 from contextlib import suppress

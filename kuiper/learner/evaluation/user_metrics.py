@@ -1,8 +1,5 @@
 """The user's own `evaluate` function and `metrics`, applied to one set of samples."""
 
-from __future__ import annotations
-
-import inspect
 from collections.abc import Callable, Collection, Iterator, Mapping, Sized
 from contextlib import contextmanager, nullcontext, suppress
 from copy import deepcopy
@@ -17,6 +14,7 @@ from torch.utils._pytree import tree_map
 from kuiper._base.scoped import assigned
 from kuiper._base.score.names import is_from, name_fault
 from kuiper._base.score.undefined import warn_once
+from kuiper._base.signatures import signature
 from kuiper.boundary.functions import EVALUATE
 from kuiper.data.loader_like import LoaderLike
 from kuiper.data.source import Batch, Source, cloned, tensors_in, to_device
@@ -118,7 +116,7 @@ class FunctionMetric:
         self._function, self._binary = function, binary
         self._batches: list[Batch] = []
         # scikit-learn's functions take the targets first.
-        self._swapped = next(iter(inspect.signature(function).parameters), "") == "y_true"
+        self._swapped = next(iter(signature(function).parameters), "") == "y_true"
 
     def reset(self) -> None:
         self._batches = []

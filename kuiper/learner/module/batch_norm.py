@@ -1,7 +1,5 @@
 """Re-estimation of BatchNorm statistics, and the detection of training code that reads them."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from contextlib import ExitStack
 from functools import cache, partial

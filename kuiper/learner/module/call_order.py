@@ -1,7 +1,5 @@
 """The order in which a module's layers are called."""
 
-from __future__ import annotations
-
 import warnings
 from collections.abc import Iterator
 from contextlib import contextmanager

@@ -1,7 +1,5 @@
 """Copies between a module's tensors and a flat vector, which holds convolution weights as channels_last."""
 
-from __future__ import annotations
-
 from collections import defaultdict
 from collections.abc import Iterable
 

@@ -1,7 +1,5 @@
 """A trial training step that finds out what a module does besides computing its output."""
 
-from __future__ import annotations
-
 import inspect
 import logging
 import sys

@@ -1,7 +1,5 @@
 """Recurrent layers, whose weights cuDNN would move, and which autocast does not run in bfloat16 everywhere."""
 
-from __future__ import annotations
-
 import warnings
 from functools import partial
 from typing import Any

@@ -1,7 +1,5 @@
 """Forward passes on slices of a batch, with the evidence that they give the outputs of the whole batch."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from typing import Any, NamedTuple
 

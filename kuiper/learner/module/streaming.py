@@ -1,7 +1,5 @@
 """Hand over the gradient of each parameter during the backward pass, as soon as it is complete."""
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Iterator, Mapping
 from contextlib import ExitStack, contextmanager

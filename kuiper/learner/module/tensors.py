@@ -1,7 +1,5 @@
 """The role of each tensor of a module: trainable, frozen, or a buffer that `forward` updates."""
 
-from __future__ import annotations
-
 import hashlib
 from collections.abc import Collection, Iterator, Mapping, Sequence
 from contextlib import contextmanager

@@ -1,7 +1,5 @@
 """Turns tasks and results into bytes. They travel only between a process and its own forks, never over a network."""
 
-from __future__ import annotations
-
 import io
 import pickle
 import sys

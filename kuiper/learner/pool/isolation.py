@@ -1,7 +1,5 @@
 """Keeps a forked worker from acting on anything outside itself, so that its work can be discarded and repeated."""
 
-from __future__ import annotations
-
 import ctypes
 import fcntl
 import gc

@@ -1,7 +1,5 @@
 """Memory that a process shares with its forks: blocks of one file without a name."""
 
-from __future__ import annotations
-
 import ctypes
 import math
 import mmap
@@ -34,7 +32,7 @@ def sharing_obstacle() -> str:
     """Return why this process cannot have a `SharedMemory`, or ""."""
     try:
         os.close(memory_file("kuiper"))
-    except (AttributeError, OSError):
+    except AttributeError, OSError:
         return "this system has no `memfd_create` for shared memory"
     limit, _ = resource.getrlimit(resource.RLIMIT_FSIZE)
     return "`ulimit -f` also limits shared memory" if 0 <= limit < _AMPLE_BYTES else ""

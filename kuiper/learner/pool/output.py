@@ -1,7 +1,5 @@
 """What a task prints and logs. The parent writes it in the order of the tasks, once all of them have succeeded."""
 
-from __future__ import annotations
-
 import io
 import logging
 import sys

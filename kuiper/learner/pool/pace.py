@@ -1,7 +1,5 @@
 """Decides from measured times whether workers pay for one kind of task, and how finely to divide it."""
 
-from __future__ import annotations
-
 import math
 from collections.abc import Iterator
 

@@ -1,7 +1,5 @@
 """A runner that gives tasks to forked workers whenever that is safe and faster."""
 
-from __future__ import annotations
-
 import logging
 import math
 import os

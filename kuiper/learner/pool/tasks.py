@@ -1,7 +1,5 @@
 """The unit of work of a pool, and the interface through which the learner hands out such work."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import AbstractContextManager, nullcontext
 from typing import Any, NamedTuple

@@ -1,7 +1,5 @@
 """Forked processes that each compute one task at a time."""
 
-from __future__ import annotations
-
 import ctypes
 import os
 import pickle
@@ -116,7 +114,7 @@ class Workers:
             for link in [link for link in busy if link in ready]:
                 try:
                     answer = pickle.loads(link.recv_bytes())
-                except (EOFError, OSError):
+                except EOFError, OSError:
                     waiting.appendleft(busy.pop(link))
                     self._end(link)
                     self.lost += 1

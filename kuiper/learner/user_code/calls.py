@@ -1,7 +1,5 @@
 """The context in which the user's functions run on a node. All nodes of a process share one module."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Collection, Iterator, Sequence
 from contextlib import AbstractContextManager, contextmanager, nullcontext
 from functools import partial

@@ -1,7 +1,5 @@
 """Detection of calls that change the user's Dataset. All nodes of a process share it, and no checkpoint holds it."""
 
-from __future__ import annotations
-
 import dis
 from collections.abc import Hashable, Iterator
 from functools import cache, cached_property

@@ -4,8 +4,6 @@ Each call gets a new one. If the node still holds that of an earlier call, both 
 A scheduler of any class then acts on both, and so does the spec's schedule.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Collection, Iterator
 from contextlib import ExitStack, contextmanager
 from typing import Any, NamedTuple

@@ -1,7 +1,5 @@
 """The frozen copy of the module that the user's functions get as `global_model`."""
 
-from __future__ import annotations
-
 import copy
 from typing import Any
 

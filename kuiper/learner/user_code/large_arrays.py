@@ -1,7 +1,5 @@
 """Reports large arrays among the user's objects, of which every node that changes them needs its own copy."""
 
-from __future__ import annotations
-
 from torch import nn
 
 from kuiper.boundary.objects import Change

@@ -1,7 +1,5 @@
 """The spec's schedule on the optimizer of a `local_update`."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import torch

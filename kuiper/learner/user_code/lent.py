@@ -1,7 +1,5 @@
 """The objects of the job that a node may keep between its calls. They are stored by name."""
 
-from __future__ import annotations
-
 from collections.abc import Collection, MutableMapping
 from dataclasses import dataclass
 from typing import Any

@@ -1,7 +1,5 @@
 """A node's training set as a map-style Dataset, which the user's functions get as `local_data`."""
 
-from __future__ import annotations
-
 import math
 import operator
 import pickle

@@ -1,7 +1,5 @@
 """The delivery of the server's messages to the user's functions at a node, and the collection of their uploads."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import AbstractContextManager, contextmanager
 from typing import Any

@@ -1,7 +1,5 @@
 """`local_data` as a Subset of the user's Dataset."""
 
-from __future__ import annotations
-
 import sys
 from collections.abc import Callable, Sequence
 from functools import cached_property

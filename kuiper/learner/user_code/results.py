@@ -1,7 +1,5 @@
 """Reads what the user's functions return."""
 
-from __future__ import annotations
-
 import math
 from collections.abc import Iterator, Mapping, Sequence
 from contextlib import suppress

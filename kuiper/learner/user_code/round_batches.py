@@ -1,7 +1,5 @@
 """The batches of one call of a `local_update`."""
 
-from __future__ import annotations
-
 import copy
 from collections.abc import Callable, Iterator, MutableMapping
 from functools import cached_property, partial

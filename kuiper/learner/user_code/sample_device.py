@@ -1,7 +1,5 @@
 """The remedy for an exception in a function that may have expected its samples on the other device."""
 
-from __future__ import annotations
-
 import torch
 
 from kuiper._base.user_code import REMEDY, suggest

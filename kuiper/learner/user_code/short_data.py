@@ -4,8 +4,6 @@ A function that brings its own loop over `local_data` costs as much in a trial c
 stay whole, and show how few samples its loop can work with.
 """
 
-from __future__ import annotations
-
 import math
 import mmap
 import operator

@@ -1,7 +1,5 @@
 """The number of batches in the trial calls of the user's `local_update`."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from contextlib import suppress
 from dataclasses import replace

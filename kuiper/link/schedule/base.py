@@ -1,7 +1,5 @@
 """The interface of a schedule, and the real wait for rows that every schedule needs."""
 
-from __future__ import annotations
-
 import asyncio
 import time
 from abc import ABC, abstractmethod

@@ -1,7 +1,5 @@
 """The choice of the rows that count, from the device profiles, before anything is computed."""
 
-from __future__ import annotations
-
 import numpy as np
 
 from kuiper import random

@@ -4,8 +4,6 @@ They are data, so that a checkpoint holds them. When one arrives is known as soo
 computed only when it counts.
 """
 
-from __future__ import annotations
-
 import heapq
 from collections.abc import Awaitable, Callable
 from dataclasses import replace

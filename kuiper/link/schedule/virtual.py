@@ -1,7 +1,5 @@
 """The virtual schedule: device profiles decide which rows count, however long the rows really take."""
 
-from __future__ import annotations
-
 import time
 from contextlib import suppress
 from dataclasses import replace

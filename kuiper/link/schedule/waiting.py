@@ -1,7 +1,5 @@
 """Wait in real time for a quorum of rows, while senders are lost and rejoin."""
 
-from __future__ import annotations
-
 import time
 from collections.abc import Awaitable, Callable
 from math import inf

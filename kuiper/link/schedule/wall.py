@@ -1,7 +1,5 @@
 """The wall-clock schedule: the rows that really arrive first count."""
 
-from __future__ import annotations
-
 import time
 from dataclasses import replace
 

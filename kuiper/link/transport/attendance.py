@@ -1,7 +1,5 @@
 """The state of the other processes of a job: connected, lost, restarted."""
 
-from __future__ import annotations
-
 import threading
 import time
 from collections.abc import Callable, Sequence

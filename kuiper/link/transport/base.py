@@ -1,7 +1,5 @@
 """The interface of a transport. It knows nothing of quorums, deadlines, clocks or attacks."""
 
-from __future__ import annotations
-
 import threading
 from abc import ABC, abstractmethod
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterable

@@ -1,7 +1,5 @@
 """Bucketed all-reduce with torch.distributed, which can begin during the backward pass as in DDP."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Sequence
 from functools import partial

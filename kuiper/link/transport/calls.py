@@ -1,7 +1,5 @@
 """Calls that may block in a collective, made by a thread of their own."""
 
-from __future__ import annotations
-
 import queue
 import threading
 from collections.abc import Callable

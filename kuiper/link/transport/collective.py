@@ -7,8 +7,6 @@ The mesh stays open and reports at once which process is gone. That ends the job
 be repaired.
 """
 
-from __future__ import annotations
-
 import asyncio
 import threading
 from collections.abc import AsyncIterator, Callable, Iterable, Sequence

@@ -1,7 +1,5 @@
 """The receiving side of a process: it sorts frames into mailboxes, and handles the loss of peers."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from itertools import cycle
 

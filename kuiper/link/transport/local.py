@@ -1,7 +1,5 @@
 """The local transport: all blocks are in one process, and rows are passed by reference."""
 
-from __future__ import annotations
-
 import asyncio
 from collections import defaultdict
 from collections.abc import AsyncIterator, Iterable

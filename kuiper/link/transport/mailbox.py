@@ -5,8 +5,6 @@ repeated or unexpected frame gets no memory. A peer that is ahead of this proces
 own receiving thread, so that TCP slows it down.
 """
 
-from __future__ import annotations
-
 import threading
 import time
 from abc import ABC, abstractmethod

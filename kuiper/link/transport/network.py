@@ -1,7 +1,5 @@
 """The base of transports between processes: messages leave as frames, and arrive in an inbox."""
 
-from __future__ import annotations
-
 from abc import abstractmethod
 from collections.abc import AsyncIterator, Callable, Iterable, Iterator
 from dataclasses import replace

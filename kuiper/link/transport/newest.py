@@ -4,8 +4,6 @@ No frame waits, so a sender that is far ahead holds back nothing that it sends b
 of at most two rows at a time, the newest one and one that arrives.
 """
 
-from __future__ import annotations
-
 import time
 from typing import NamedTuple
 

@@ -3,8 +3,6 @@
 A batch scheduler chooses hosts and GPUs after the job was composed, so the processes settle these among themselves.
 """
 
-from __future__ import annotations
-
 import fcntl
 import ipaddress
 import logging

@@ -1,7 +1,5 @@
 """The requests that reach a block of nodes, by the node that asks."""
 
-from __future__ import annotations
-
 import threading
 from collections import deque
 from dataclasses import dataclass, field

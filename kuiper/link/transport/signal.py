@@ -1,7 +1,5 @@
 """A wake-up call from receiving threads to a coroutine."""
 
-from __future__ import annotations
-
 import asyncio
 from contextlib import suppress
 from math import inf

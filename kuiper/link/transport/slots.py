@@ -1,7 +1,5 @@
 """Memory for the rows of one channel and step, as they arrive."""
 
-from __future__ import annotations
-
 import time
 
 import numpy as np

@@ -15,8 +15,6 @@ after the header. `flags` is the code of the rows' dtype, or ZEROS if they are a
 arrives is checked against its channel before any memory is taken for it.
 """
 
-from __future__ import annotations
-
 import struct
 from collections.abc import Iterable, Sequence
 from dataclasses import replace

@@ -1,7 +1,5 @@
 """The location of a pretrained model, and loading from it with clear errors."""
 
-from __future__ import annotations
-
 import importlib
 from collections.abc import Iterator
 from contextlib import contextmanager

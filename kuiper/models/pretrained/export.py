@@ -1,7 +1,5 @@
 """A trained model in the format of transformers or peft, which loads without kuiper."""
 
-from __future__ import annotations
-
 import copy
 from collections.abc import Callable, Collection, Mapping, Sequence
 from functools import partial

@@ -1,7 +1,5 @@
 """`model: pretrained`: a model of transformers or timm with the head that the dataset needs."""
 
-from __future__ import annotations
-
 import logging
 from collections.abc import Mapping, Sequence
 from difflib import get_close_matches

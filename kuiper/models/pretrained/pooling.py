@@ -1,7 +1,5 @@
 """A classifier on the mean of the token embeddings, which is how most sentence embedding models were trained."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import torch

@@ -1,7 +1,5 @@
 """The tokenizer or image processor of a pretrained model, as datasets use it."""
 
-from __future__ import annotations
-
 import logging
 from collections.abc import Sequence
 from functools import cached_property

@@ -1,7 +1,5 @@
 """Choice of the parameters that are trained: freezing by name, and LoRA adapters (Hu et al. 2022)."""
 
-from __future__ import annotations
-
 import re
 import warnings
 from collections.abc import Mapping, Sequence

@@ -7,8 +7,6 @@ A tracker must not harm a run: only the end of a run waits for it, for a limited
 the log and an entry in trackers.json, which `status` shows.
 """
 
-from __future__ import annotations
-
 import importlib
 import logging
 import queue

@@ -5,8 +5,6 @@ the bytes of metrics.jsonl to send; `failed`, which is null until the job has en
 input, or with the first error, whose text is its last line.
 """
 
-from __future__ import annotations
-
 import fcntl
 import json
 import sys

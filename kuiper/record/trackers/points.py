@@ -1,7 +1,5 @@
 """The steps and evaluations of a growing metrics.jsonl, under the names that dashboards show."""
 
-from __future__ import annotations
-
 import json
 from collections import deque
 from collections.abc import Iterator, Mapping, Sequence

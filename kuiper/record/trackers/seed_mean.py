@@ -1,7 +1,5 @@
 """The mean over the growing records of jobs that differ only in their seed."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Mapping, Sequence
 from pathlib import Path
 from typing import Any

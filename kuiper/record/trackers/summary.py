@@ -1,7 +1,5 @@
 """The summary of a run, computed from its record. wandb's own would only cover the steps since the last resume."""
 
-from __future__ import annotations
-
 import math
 from collections.abc import Mapping
 from typing import Any

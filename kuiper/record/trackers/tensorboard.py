@@ -4,8 +4,6 @@ Each start of a job writes its whole history to a new file and empties the earli
 step once. It needs no torch, which the host of a script may lack.
 """
 
-from __future__ import annotations
-
 import os
 import time
 from collections.abc import Mapping

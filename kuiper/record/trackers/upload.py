@@ -4,8 +4,6 @@ For a run directory, it completes the run where `wandb sync` would lose or repea
 command. For the folder of a study, it adds the reused runs to the study's group; `kuiper submit` prints that one.
 """
 
-from __future__ import annotations
-
 import os
 import sys
 from collections.abc import Callable, Iterator

@@ -4,8 +4,6 @@ wandb advances its step at every such call, and then drops the tracker's rows as
 wandb. Their numbers go into the next line of metrics.jsonl, and the tracker sends them with that step.
 """
 
-from __future__ import annotations
-
 import logging
 import os
 from collections.abc import Iterator, Mapping

@@ -11,8 +11,6 @@ instead.
 The metrics need only `wandb.init`, `Run.log` and `Run.finish`. Any other call that fails costs only its own feature.
 """
 
-from __future__ import annotations
-
 import json
 import logging
 import math
@@ -35,7 +33,6 @@ from kuiper.agent.protocol import STOPPED_ELSEWHERE
 from kuiper.record.atomic import write_json
 from kuiper.record.metrics import read_metrics
 from kuiper.record.privacy import epsilon_note
-from kuiper.record.trackers.ast_race import retry_interrupted_parses
 from kuiper.record.trackers.points import PointReader, users_name
 from kuiper.record.trackers.summary import Summary
 from kuiper.record.trackers.user_log import UserLog
@@ -58,7 +55,6 @@ from kuiper.results.wandb_sync import OFFLINE_COPY, is_partly_synced, note_parti
 from kuiper.results.wandb_trial import trial_of
 
 log = logging.getLogger(__name__)
-retry_interrupted_parses()
 
 _TIMEOUT = 30.0
 """Seconds for which wandb retries at the start and at the end of a run, unless its own variables say otherwise."""

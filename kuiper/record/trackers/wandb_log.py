@@ -4,8 +4,6 @@
 incomplete. wandb has no public reader of these logs. They hold protocol buffers in LevelDB's log format.
 """
 
-from __future__ import annotations
-
 import json
 import os
 import shutil

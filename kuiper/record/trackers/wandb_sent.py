@@ -1,7 +1,5 @@
 """Checksums of the values that a wandb run was sent, by which a repeated step with other values is recognised."""
 
-from __future__ import annotations
-
 import os
 import zlib
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Detectors for the runs before 0.11.0 in which only `evaluate` or `send` gave clients their own models."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Mapping
 from typing import Any

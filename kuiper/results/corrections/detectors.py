@@ -1,7 +1,5 @@
 """Functions that tell whether a correction affects a run that lacks it. The table in this package describes each."""
 
-from __future__ import annotations
-
 import json
 import math
 import re

@@ -1,7 +1,5 @@
 """Detect segmentation runs whose scores counted the wrong pixels."""
 
-from __future__ import annotations
-
 import re
 
 from kuiper.results.corrections.detectors import NO, POSSIBLY, YES, Affected, own_step, yes_if

@@ -3,8 +3,6 @@
 These runs record no scoring plan, so the detectors read the signatures in the code that a run has kept.
 """
 
-from __future__ import annotations
-
 import ast
 from collections.abc import Mapping
 from contextlib import suppress

@@ -3,8 +3,6 @@
 `job.rules` in config.yaml names the newest release whose corrections the run has. It is not part of a run's identity.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Container, Mapping
 from functools import cache

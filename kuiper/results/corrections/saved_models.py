@@ -3,8 +3,6 @@
 They read the saved files, because a fork keeps the marker of its parent but saves its model with newer code.
 """
 
-from __future__ import annotations
-
 import json
 import re
 from contextlib import suppress

@@ -1,7 +1,5 @@
 """Detectors for the runs before 0.12.0 whose scores described other samples or other models than they should."""
 
-from __future__ import annotations
-
 import re
 
 from kuiper.results.corrections.detectors import NO, POSSIBLY, Affected, own_step, yes_if

@@ -1,7 +1,5 @@
 """Detectors for the runs before 0.10.0 whose aggregated BatchNorm statistics were no mean of the nodes' values."""
 
-from __future__ import annotations
-
 import math
 import re
 from fnmatch import fnmatchcase

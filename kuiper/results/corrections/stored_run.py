@@ -3,8 +3,6 @@
 `list` and `status` look for corrections in every run, so config.yaml is searched as text before it is parsed.
 """
 
-from __future__ import annotations
-
 import json
 import re
 from collections.abc import Collection, Iterator, Mapping
@@ -133,7 +131,7 @@ class StoredRun:
                         begin, end = entry["data_offsets"]
                         file.seek(8 + length + begin)
                         found[name] = file.read(end - begin)
-        except (OSError, ValueError, KeyError):
+        except OSError, ValueError, KeyError:
             return None
         return found
 

@@ -3,8 +3,6 @@
 The batches need the adversary, so it is built before the model and the graph. It is told of those once they exist.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from contextlib import contextmanager
 from functools import partial

@@ -1,7 +1,5 @@
 """Build the aggregators and the compressor of a job, which depend on the layout of its updates."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from functools import partial
 

@@ -1,7 +1,5 @@
 """Build the algorithm of a job, and the parts that its class asks for: private tensors and components."""
 
-from __future__ import annotations
-
 import logging
 from collections.abc import Mapping
 from typing import Any

@@ -4,8 +4,6 @@ Any module announces with `logging.getLogger("kuiper.inferred").info(text)`. The
 and `check --build`, `run` and `--follow` show it once.
 """
 
-from __future__ import annotations
-
 import logging
 from collections.abc import Mapping
 from typing import Any

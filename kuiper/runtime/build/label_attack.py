@@ -4,8 +4,6 @@ It gets the labels of one sample, one batch or several nodes at once, depending 
 user's step. Only a fixed map gives the same result in all of these cases.
 """
 
-from __future__ import annotations
-
 import copy
 import logging
 

@@ -1,7 +1,5 @@
 """Count the training samples of each class at each node, for the figure of a partition."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import numpy as np

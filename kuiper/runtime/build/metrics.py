@@ -1,7 +1,5 @@
 """The `evaluate`, `metrics` and `primary_metric` of a job, attached to its task."""
 
-from __future__ import annotations
-
 import inspect
 from collections.abc import Mapping, Sequence, Sized
 from contextlib import suppress
@@ -23,6 +21,7 @@ from kuiper._base.score.names import (
     server_primary,
     task_primary,
 )
+from kuiper._base.signatures import signature
 from kuiper._base.tensors import in_eval_mode
 from kuiper._base.user_code import trial_calls
 from kuiper.boundary.calling import UserFunction
@@ -140,7 +139,7 @@ def _made(entry: Mapping[str, Any], allow: Sequence[str]) -> Any:
     make = factory({**entry, "_inline_": True}, allow)
     if not inspect.isclass(make.func):
         try:
-            inspect.signature(make).bind()
+            signature(make).bind()
         except TypeError:
             return make
     return make()

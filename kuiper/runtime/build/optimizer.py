@@ -1,7 +1,5 @@
 """Build the optimizer and the learning-rate schedule of a job, and compute its length."""
 
-from __future__ import annotations
-
 import math
 from collections.abc import Callable
 

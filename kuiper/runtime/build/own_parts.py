@@ -1,7 +1,5 @@
 """Build the attack, the selector and the compressor from targets in plain PyTorch, and check partitions."""
 
-from __future__ import annotations
-
 import inspect
 import logging
 from collections.abc import Callable, Sequence

@@ -1,7 +1,5 @@
 """Build the user's training step and the inputs of its trial, and report what the trial has shown."""
 
-from __future__ import annotations
-
 import logging
 import math
 from collections.abc import Mapping, Sequence

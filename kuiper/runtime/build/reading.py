@@ -1,7 +1,5 @@
 """What a job tells the user about the way in which its samples are read."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Build the writer that saves the trained model."""
 
-from __future__ import annotations
-
 import math
 from pathlib import Path
 from typing import Any

@@ -1,7 +1,5 @@
 """Log the learning rates of a schedule that `check` cannot compute."""
 
-from __future__ import annotations
-
 from contextlib import suppress
 
 from kuiper.config.bounds.schedule import BUILT_IN, Schedule, known_factors, rates_text, sampled_steps, warnings

@@ -1,7 +1,5 @@
 """Build the part of a job that runs the user's server step and messages, or the user's code on peers."""
 
-from __future__ import annotations
-
 import logging
 from collections.abc import Iterable
 from functools import partial

@@ -1,7 +1,5 @@
 """The inputs of a build: the settings of the job, and the site at which one process builds it."""
 
-from __future__ import annotations
-
 import sys
 from collections.abc import Callable, Collection, Mapping, Sequence
 from dataclasses import dataclass, replace

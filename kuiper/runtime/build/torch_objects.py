@@ -1,7 +1,5 @@
 """A plain PyTorch loss, step, optimizer or scheduler that the spec names inline, adapted to kuiper's interfaces."""
 
-from __future__ import annotations
-
 import inspect
 import math
 from collections.abc import Callable, Mapping, Sequence
@@ -14,6 +12,7 @@ from torch.optim.lr_scheduler import ReduceLROnPlateau
 
 from kuiper import registry
 from kuiper._base.score import Score
+from kuiper._base.signatures import signature
 from kuiper._base.user_code import call_user
 from kuiper.boundary.calling import is_callable_class
 from kuiper.config.instantiate import factory, offer
@@ -47,7 +46,7 @@ def loss_function(conf: Conf, allow: Sequence[str]) -> LossFunction:
         make = partial(make, **{key: torch.tensor(conf[key], dtype=torch.float32) for key in weights})
     if not inspect.isclass(make.func):
         try:
-            inspect.signature(make).bind()
+            signature(make).bind()
         except TypeError:
             return make
     made: LossFunction = call_user("loss", make)
@@ -109,7 +108,7 @@ def plain_optimizers(conf: Conf, allow: Sequence[str], module: nn.Module) -> lis
 def _maker(conf: Conf, allow: Sequence[str], module: nn.Module | None) -> MakeOptimizer:
     """Return a function of the parameters. A target that names `model` gets the module, instead of them or as well."""
     make = factory({**conf, "_inline_": True}, allow)
-    named = list(inspect.signature(make.func).parameters)
+    named = list(signature(make.func).parameters)
     if module is None and "model" in named:
         raise SpecError(
             "its target takes `model`, and gets only parameters here", "use `param_groups`", key="optimizer"
@@ -204,7 +203,7 @@ def schedule(
     target = factory({"_target_": conf["_target_"]}, allow)
     every = conf.get("step_every", 1)
     every = steps_per_epoch if every == "epoch" else every
-    if "optimizer" not in inspect.signature(target).parameters:
+    if "optimizer" not in signature(target).parameters:
         function = factory(conf, allow)
         return lambda step, steps: offer(function, step=int(step // every), steps=int(-(-steps // every)))
 

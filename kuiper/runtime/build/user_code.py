@@ -1,13 +1,12 @@
 """The task of a job and the user's functions, as objects."""
 
-from __future__ import annotations
-
 import copy
 import inspect
 from functools import cached_property, partial
 from typing import Any
 
 from kuiper import registry
+from kuiper._base.signatures import signature
 from kuiper.boundary.calling import UserFunction
 from kuiper.boundary.functions import (
     EVALUATE,
@@ -144,7 +143,7 @@ class UserCode:
 def _has_optional_state(target: partial[Any]) -> bool:
     """Return True if a function, or the instances of a class, have the parameter `state=None`."""
     called = target.func.__call__ if inspect.isclass(target.func) else target
-    parameter = inspect.signature(called).parameters.get("state")
+    parameter = signature(called).parameters.get("state")
     return parameter is not None and parameter.default is None
 
 

@@ -1,7 +1,5 @@
 """Find out whether the attacks of a run have acted."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Name the scores that are computed without the user's `evaluate`."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from typing import Any
 

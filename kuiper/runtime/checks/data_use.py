@@ -1,7 +1,5 @@
 """Report data that a job uses in another way than the user probably means."""
 
-from __future__ import annotations
-
 import logging
 from collections.abc import Mapping
 from typing import Any

@@ -1,7 +1,5 @@
 """The start of a process on a GPU: record its settings, and check its aggregators and compressor against the CPU."""
 
-from __future__ import annotations
-
 import json
 import logging
 from collections.abc import Callable, Iterable

@@ -1,7 +1,5 @@
 """Find out whether the length of a run has entered its steps, in which case it cannot be trained longer."""
 
-from __future__ import annotations
-
 import inspect
 import re
 from collections.abc import Iterable

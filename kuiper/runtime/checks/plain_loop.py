@@ -1,7 +1,5 @@
 """A plain PyTorch loop over a job's objects, as the reference of the self-check."""
 
-from __future__ import annotations
-
 import copy
 from collections.abc import Mapping
 from contextlib import AbstractContextManager, nullcontext

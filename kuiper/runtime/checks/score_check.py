@@ -1,7 +1,5 @@
 """The part of the self-check that scores one batch with equal weights, through kuiper and on a plain loop's module."""
 
-from __future__ import annotations
-
 import math
 import warnings
 from collections.abc import Iterator, Mapping

@@ -7,8 +7,6 @@ The exception is a `local_update` that takes `local_data`. The job's model is bu
 show how short the check's data can be. A very large model is then freed, and built again after the check.
 """
 
-from __future__ import annotations
-
 import copy
 import gc
 import logging

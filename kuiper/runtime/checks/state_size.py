@@ -1,7 +1,5 @@
 """Tells the user how large the states of a process's nodes will become, and warns if they will not fit."""
 
-from __future__ import annotations
-
 import logging
 import math
 import resource

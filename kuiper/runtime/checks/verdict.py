@@ -1,7 +1,5 @@
 """The outcome of the self-check, and its reuse by a later attempt of the run and by the other jobs of a study."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Callable
 from contextlib import suppress

@@ -1,7 +1,5 @@
 """The agent's `stop` ends every process of a run, and no other."""
 
-from __future__ import annotations
-
 import json
 import os
 import signal

@@ -1,7 +1,5 @@
 """The agent's `trial` leaves no process behind."""
 
-from __future__ import annotations
-
 import os
 import signal
 import subprocess

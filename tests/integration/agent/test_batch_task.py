@@ -1,7 +1,5 @@
 """The agent below a batch scheduler, without a real scheduler."""
 
-from __future__ import annotations
-
 import json
 import os
 import socket

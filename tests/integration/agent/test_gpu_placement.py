@@ -1,7 +1,5 @@
 """The jobs of a submitted study take the right cards. Their processes find stand-ins for GPUs, then train on the CPU."""
 
-from __future__ import annotations
-
 import uuid
 from pathlib import Path
 

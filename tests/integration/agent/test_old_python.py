@@ -1,7 +1,5 @@
 """The folder agent/ under a real Python 3.8, the oldest that hosts may have, from its way there to the end of a job."""
 
-from __future__ import annotations
-
 import json
 import os
 import shutil

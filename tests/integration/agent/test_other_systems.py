@@ -1,7 +1,5 @@
 """macOS, with Linux's interfaces removed (see tests/emulated_macos.py); native Windows; the GPU under WSL2."""
 
-from __future__ import annotations
-
 import json
 import os
 import signal

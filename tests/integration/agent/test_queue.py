@@ -1,7 +1,5 @@
 """The queue of a host: what waits there costs one process, and is started once, in its order, or not at all."""
 
-from __future__ import annotations
-
 import json
 import os
 import shutil

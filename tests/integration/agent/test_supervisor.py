@@ -1,7 +1,5 @@
 """The agent of one process, with real processes of a few lines of Python or sh."""
 
-from __future__ import annotations
-
 import json
 import os
 import shlex

@@ -1,7 +1,5 @@
 """Hosts with a failing GPU or driver, or without some system call. The faults are imitated."""
 
-from __future__ import annotations
-
 import errno
 import json
 import os

@@ -1,7 +1,5 @@
 """Simulations of a submit that are forked from one process: with the same bits, and as safe as those that begin cold."""
 
-from __future__ import annotations
-
 import json
 import os
 import signal

@@ -1,7 +1,5 @@
 """FedBuff on the wall clock: processes that answer when they can, one of them slow, one killed, and all resumed."""
 
-from __future__ import annotations
-
 import signal
 from pathlib import Path
 from typing import Any

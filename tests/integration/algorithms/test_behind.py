@@ -1,7 +1,5 @@
 """Jobs that do not wait for all: a node or server that is far behind holds up nobody, and ends with the others."""
 
-from __future__ import annotations
-
 from pathlib import Path
 from typing import Any
 

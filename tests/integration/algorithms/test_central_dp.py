@@ -1,7 +1,5 @@
 """Central differential privacy with the system's randomness, in real processes and in a study."""
 
-from __future__ import annotations
-
 import json
 from pathlib import Path
 

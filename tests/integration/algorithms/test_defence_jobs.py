@@ -1,7 +1,5 @@
 """The backdoor defences in jobs: models against NumPy references, the users' own aggregators, and refusals."""
 
-from __future__ import annotations
-
 from pathlib import Path
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Streaming DiLoCo on real processes, with inner steps that overlap each synchronization."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

@@ -1,7 +1,5 @@
 """Pauses and `stop_at` with users' algorithms that replace a loop of their base class."""
 
-from __future__ import annotations
-
 from pathlib import Path
 from typing import Any
 

@@ -4,8 +4,6 @@ Each family is simulated once. That run is compared with one that is killed twic
 continued, and with local processes of which some have one node and some two.
 """
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

@@ -1,7 +1,5 @@
 """A user's FedPer: clients keep a private head and their optimizer's state, and are scored with that head."""
 
-from __future__ import annotations
-
 import copy
 from pathlib import Path
 from typing import Any

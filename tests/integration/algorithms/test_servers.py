@@ -1,7 +1,5 @@
 """Several servers, or none, as real processes: up to f that die cost nothing, and resume brings all back."""
 
-from __future__ import annotations
-
 import re
 from pathlib import Path
 

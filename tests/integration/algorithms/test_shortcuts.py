@@ -1,7 +1,5 @@
 """The shortcuts of a simulation with a small model change no bit."""
 
-from __future__ import annotations
-
 import json
 from pathlib import Path
 from typing import Any

@@ -1,7 +1,5 @@
 """Peers wait for an observer that evaluates slowly, and a process that only evaluates does not train."""
 
-from __future__ import annotations
-
 from pathlib import Path
 from typing import Any
 

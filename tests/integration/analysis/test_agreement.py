@@ -1,7 +1,5 @@
 """`plot`, `report`, `kuiper.table` and `status` give the same numbers for generated studies, searches and forks."""
 
-from __future__ import annotations
-
 import csv
 import json
 import random

@@ -1,7 +1,5 @@
 """Tables, figures and reports of scripts, alone and beside training runs."""
 
-from __future__ import annotations
-
 import csv
 import json
 import math

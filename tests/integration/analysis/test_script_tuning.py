@@ -1,7 +1,5 @@
 """Tuning and searches over the flags of a script. Its validation score is best at 0.3, and its test score at 0.2."""
 
-from __future__ import annotations
-
 import json
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """`run` and `simulate(in_process=True)`: a job in the calling process, recorded like any other."""
 
-from __future__ import annotations
-
 import asyncio
 import cProfile
 import gc

@@ -1,7 +1,5 @@
 """A stranger gets the author's tables from an artifact, verifies its runs, and learns nothing about the author."""
 
-from __future__ import annotations
-
 import json
 import pickle
 import shutil

@@ -1,7 +1,5 @@
 """The artifact of a script has the files that its runs read, hides its author, and executes nothing without consent."""
 
-from __future__ import annotations
-
 import shlex
 import shutil
 import subprocess

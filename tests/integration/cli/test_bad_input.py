@@ -1,7 +1,5 @@
 """Bad input as users give it: the message names key, value and remedy, and nothing is left behind."""
 
-from __future__ import annotations
-
 import json
 import os
 import pickle

@@ -1,7 +1,5 @@
 """The command line as a user's shell sees it."""
 
-from __future__ import annotations
-
 import json
 import os
 import signal

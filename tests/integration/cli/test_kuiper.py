@@ -1,7 +1,5 @@
 """What Kuiper's users bring with them: their conf.yml, and their files of hosts."""
 
-from __future__ import annotations
-
 import pickle
 from pathlib import Path
 

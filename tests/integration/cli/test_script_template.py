@@ -1,7 +1,5 @@
 """`init --from script` writes a project that runs at once."""
 
-from __future__ import annotations
-
 import subprocess
 import sys
 from pathlib import Path

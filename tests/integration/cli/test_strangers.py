@@ -1,7 +1,5 @@
 """Verbs as a stranger uses them: wrong names, odd places, one job and several. In process; jobs are lines of sh."""
 
-from __future__ import annotations
-
 import json
 import os
 import shutil

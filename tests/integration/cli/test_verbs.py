@@ -1,7 +1,5 @@
 """Verbs around a job on this machine: begin a spec, plan, repeat, compare, clean, complete."""
 
-from __future__ import annotations
-
 import json
 import os
 import subprocess

@@ -1,7 +1,5 @@
 """Runs continue in a copy of their project, and know the code that they used."""
 
-from __future__ import annotations
-
 import importlib.util
 import json
 import os

@@ -1,7 +1,5 @@
 """Machines that share a log_path and a ledger: a process that is another machine's is not taken for dead."""
 
-from __future__ import annotations
-
 import json
 import time
 from pathlib import Path

@@ -1,7 +1,5 @@
 """The script runs of a moved or copied project are read, reused and run again in the new place."""
 
-from __future__ import annotations
-
 import shutil
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """The launcher of docs/slurm.md#other-schedulers, word for word, on the scheduler that it is for."""
 
-from __future__ import annotations
-
 import re
 import socket
 import sys

@@ -1,7 +1,5 @@
 """A run keeps the code of its submit: queued seeds, `resume` and `retry` do not see what was edited since."""
 
-from __future__ import annotations
-
 import json
 import os
 import shutil

@@ -1,7 +1,5 @@
 """Generated histories of a project. Its results equal those of fresh runs, or it says what is stale or missing."""
 
-from __future__ import annotations
-
 import os
 import random
 import shutil

@@ -1,7 +1,5 @@
 """Launching, observing, stopping: a real control plane around a stand-in for the data plane."""
 
-from __future__ import annotations
-
 import json
 import os
 import stat

@@ -1,7 +1,5 @@
 """`client_dataset`: each client's data is read only by the process that hosts it."""
 
-from __future__ import annotations
-
 import copy
 import importlib
 import json

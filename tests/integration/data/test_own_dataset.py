@@ -1,7 +1,5 @@
 """A torch Dataset with a random split and random transforms gives the same run wherever its nodes are."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 from tests.support import forked

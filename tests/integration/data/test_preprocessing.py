@@ -1,7 +1,5 @@
 """A saved model comes with its preprocessing, which predictions and `init_from` use."""
 
-from __future__ import annotations
-
 import json
 from pathlib import Path
 from typing import Any

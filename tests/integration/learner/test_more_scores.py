@@ -1,7 +1,5 @@
 """Scores by class and over nodes, in what a run records."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import numpy as np

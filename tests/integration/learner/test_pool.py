@@ -1,7 +1,5 @@
 """A simulation on several cores: the same bits, and no process outlives it or is waited for in vain."""
 
-from __future__ import annotations
-
 import json
 import os
 import signal

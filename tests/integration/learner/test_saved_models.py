@@ -1,7 +1,5 @@
 """Trained models: what a run saves scores as it did, in other jobs too, wherever their nodes are."""
 
-from __future__ import annotations
-
 import json
 from pathlib import Path
 from typing import Any

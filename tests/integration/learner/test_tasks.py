@@ -1,7 +1,5 @@
 """Jobs of every task, from the spec to the plot: what they record, and what scripts written for Kuiper make of it."""
 
-from __future__ import annotations
-
 import json
 import pickle
 import shutil

@@ -1,7 +1,5 @@
 """`transport: collective` as real jobs: the mesh's trajectory, and a clear failure when a process is lost."""
 
-from __future__ import annotations
-
 import json
 from pathlib import Path
 from typing import Any

@@ -1,7 +1,5 @@
 """Peers and strangers that send, connect or stall as much as they can: bounded, and told in few lines."""
 
-from __future__ import annotations
-
 import gc
 import logging
 import select

@@ -1,7 +1,5 @@
 """Frames made wrong at random: each is a true one or ends its sender, and no honest row changes."""
 
-from __future__ import annotations
-
 import asyncio
 import functools
 import logging

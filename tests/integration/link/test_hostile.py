@@ -1,7 +1,5 @@
 """Workers with valid certificates that lie cost their own rows, and change no bit of the others' run."""
 
-from __future__ import annotations
-
 import time
 from dataclasses import replace
 from pathlib import Path

@@ -4,8 +4,6 @@ Node 4 is the server or observer. On the virtual clock worker i needs
 SECONDS[i] for one row, and the network is free.
 """
 
-from __future__ import annotations
-
 import asyncio
 import socket
 from collections.abc import Awaitable, Callable

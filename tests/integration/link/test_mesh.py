@@ -1,7 +1,5 @@
 """The mesh over real sockets: what arrives is what was sent, and a bad peer costs only itself."""
 
-from __future__ import annotations
-
 import signal
 import socket
 import subprocess

@@ -1,7 +1,5 @@
 """Processes that send one sum for all their clients: what moves, and that no bit of the run changes."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import numpy as np

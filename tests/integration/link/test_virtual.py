@@ -3,8 +3,6 @@
 Quorums, stragglers, deadlines and overcommitment included: losses, models, clocks, bytes, late rows.
 """
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

@@ -1,7 +1,5 @@
 """The real wandb client against a local server, and TensorBoard's reader, through outages, kills and resumes."""
 
-from __future__ import annotations
-
 import json
 import math
 import os

@@ -1,7 +1,5 @@
 """Real jobs with a process that starts slowly or is killed."""
 
-from __future__ import annotations
-
 import json
 import shutil
 from pathlib import Path

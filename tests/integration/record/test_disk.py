@@ -1,7 +1,5 @@
 """Disks that are full, fill up or are read-only: real mounts, real jobs."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Callable
 from pathlib import Path

@@ -1,7 +1,5 @@
 """A run that diverges, in every mode: the same step, a state that stays what it is, and a summary that says it."""
 
-from __future__ import annotations
-
 import json
 from pathlib import Path
 

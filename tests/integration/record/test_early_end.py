@@ -1,7 +1,5 @@
 """Runs that pause, or end on a result, against the same runs without that."""
 
-from __future__ import annotations
-
 import importlib
 import json
 from pathlib import Path

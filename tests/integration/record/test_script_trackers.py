@@ -1,7 +1,5 @@
 """The scores of a script in wandb and TensorBoard. Each evaluation gets more scores after its primary metric."""
 
-from __future__ import annotations
-
 import json
 import subprocess
 import sys

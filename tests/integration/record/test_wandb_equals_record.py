@@ -1,7 +1,5 @@
 """After any sequence of stops, rollbacks, syncs and forwarding, wandb's curve and summary equal `training_perf`."""
 
-from __future__ import annotations
-
 import json
 import math
 import os

@@ -1,7 +1,5 @@
 """After the commands that kuiper prints, a wandb group has each run of its report exactly once."""
 
-from __future__ import annotations
-
 import json
 import math
 import re

@@ -1,7 +1,5 @@
 """Jobs under the real `wandb agent`, wandb's Stop button, and the user's own wandb settings and service."""
 
-from __future__ import annotations
-
 import json
 import subprocess
 import sys

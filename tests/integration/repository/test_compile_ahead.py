@@ -1,7 +1,5 @@
 """What `kuiper.compile_ahead` compiles is what submitted jobs load."""
 
-from __future__ import annotations
-
 import os
 import subprocess
 import sys

@@ -1,7 +1,5 @@
 """The recipes of CONTRIBUTING.md, followed to the letter in a copy of this repository."""
 
-from __future__ import annotations
-
 import json
 import re
 import shlex

@@ -1,7 +1,5 @@
 """The study of evals/gpu, in small and on the CPU."""
 
-from __future__ import annotations
-
 import subprocess
 import time
 from importlib.util import find_spec

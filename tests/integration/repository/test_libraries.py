@@ -1,7 +1,5 @@
 """A short tour through kuiper's dependencies. `make test-minimum` runs it with their oldest allowed versions."""
 
-from __future__ import annotations
-
 import json
 import math
 from pathlib import Path

@@ -1,7 +1,5 @@
 """What the shipped MNIST configs must reach."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

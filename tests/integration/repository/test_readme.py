@@ -1,7 +1,5 @@
 """The blocks of README.md and docs/ that need no hosts run as pasted, in order, in a scratch copy, without a warning."""
 
-from __future__ import annotations
-
 import json
 import os
 import re

@@ -1,7 +1,5 @@
 """The runner of the reproductions computes a cell once, and again only if its settings change."""
 
-from __future__ import annotations
-
 import json
 from pathlib import Path
 

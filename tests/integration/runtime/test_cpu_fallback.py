@@ -1,7 +1,5 @@
 """`device: auto` on the CPU where a GPU was expected: the cause, and where the user sees it."""
 
-from __future__ import annotations
-
 import io
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """A job whose spec asks for no checkpoints can be resumed, and otherwise behaves as if it had none."""
 
-from __future__ import annotations
-
 import json
 from pathlib import Path
 from types import SimpleNamespace

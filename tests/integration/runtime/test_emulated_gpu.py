@@ -1,7 +1,5 @@
 """Every choice of the registry gives on an emulated GPU what it gives on the CPU: simulated, resumed, and over the mesh."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator
 from pathlib import Path
 from typing import Any

@@ -1,7 +1,5 @@
 """Jobs with `on_failure` survive the loss of ps and processes that hang, without anybody's help."""
 
-from __future__ import annotations
-
 import signal
 from pathlib import Path
 from typing import Any

@@ -1,7 +1,5 @@
 """Real jobs that lose processes: up to f are survived, more is a clear failure, nothing is left."""
 
-from __future__ import annotations
-
 import re
 import signal
 import time

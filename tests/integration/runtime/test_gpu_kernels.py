@@ -1,7 +1,5 @@
 """On an emulated GPU: large models, the user's own step, alignment, waits, uploads, and the settings of kernels."""
 
-from __future__ import annotations
-
 import json
 import threading
 from collections.abc import Iterator

@@ -1,7 +1,5 @@
 """On an emulated GPU, rounding refuses no correct job, and the self-checks still catch wrong ones."""
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Iterator
 from pathlib import Path

@@ -1,7 +1,5 @@
 """A process on an emulated GPU records its settings, checks itself against the CPU, and trains recurrent layers."""
 
-from __future__ import annotations
-
 import json
 import random
 from pathlib import Path

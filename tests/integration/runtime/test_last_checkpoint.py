@@ -1,7 +1,5 @@
 """The default checkpoints of the last step and of a stop, and the rules that skip one."""
 
-from __future__ import annotations
-
 import json
 from pathlib import Path
 from types import SimpleNamespace

@@ -1,7 +1,5 @@
 """With `recover` as its only setting for failures, a disturbed job ends with the result of an undisturbed simulation."""
 
-from __future__ import annotations
-
 import json
 from pathlib import Path
 from typing import Any

@@ -1,7 +1,5 @@
 """A study continues by itself only if its code keeps nothing outside the checkpoints."""
 
-from __future__ import annotations
-
 import json
 from pathlib import Path
 from typing import Any

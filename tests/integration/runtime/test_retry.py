@@ -1,7 +1,5 @@
 """Workers that come back and workers that are slow: they cost their own rows, while they are away."""
 
-from __future__ import annotations
-
 import itertools
 import json
 import signal

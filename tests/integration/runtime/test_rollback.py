@@ -1,7 +1,5 @@
 """Jobs that a process cannot join again go back to a checkpoint as a whole, and end with the same bits."""
 
-from __future__ import annotations
-
 import json
 from pathlib import Path
 from typing import Any

@@ -1,7 +1,5 @@
 """One run has one data set: at all its processes, from its beginning to its end."""
 
-from __future__ import annotations
-
 import json
 import shlex
 from pathlib import Path

@@ -1,7 +1,5 @@
 """A study of a built-in method, the user's own, and a script whose scores follow from its flags."""
 
-from __future__ import annotations
-
 import shlex
 import shutil
 import subprocess

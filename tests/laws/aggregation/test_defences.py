@@ -1,7 +1,5 @@
 """The backdoor defences against known answers and NumPy references, and the context that aggregators take."""
 
-from __future__ import annotations
-
 import math
 from typing import Any
 

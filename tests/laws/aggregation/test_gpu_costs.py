@@ -1,7 +1,5 @@
 """Aggregators and compressors on an emulated GPU: few launches, no gradient on the host, and the CPU's results."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 import numpy as np

@@ -1,7 +1,5 @@
 """Arguments of every rule and attack as a library: accepted with one meaning, or refused with what to do."""
 
-from __future__ import annotations
-
 import numpy as np
 import pytest
 import torch

@@ -1,7 +1,5 @@
 """Rules and attacks give on an emulated GPU what the kernels of the CPU give, also for rows that are hard for them."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 import pytest

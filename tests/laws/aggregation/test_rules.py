@@ -1,7 +1,5 @@
 """Every law is run over every row of the table of rules that claims it."""
 
-from __future__ import annotations
-
 import inspect
 import math
 from importlib import import_module

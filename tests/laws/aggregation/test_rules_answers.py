@@ -1,7 +1,5 @@
 """Known answers, brute-force oracles, and what the kernels and compositions must equal."""
 
-from __future__ import annotations
-
 import math
 from collections.abc import Callable
 from itertools import combinations

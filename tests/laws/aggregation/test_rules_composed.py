@@ -1,7 +1,5 @@
 """Every rule of the registry behind every pre-aggregator, and as the base of ctma: edges and bounds."""
 
-from __future__ import annotations
-
 import math
 from itertools import product
 from typing import Any

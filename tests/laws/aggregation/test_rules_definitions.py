@@ -1,7 +1,5 @@
 """Every rule against its definition, written out on the rows themselves, with distances taken directly."""
 
-from __future__ import annotations
-
 import math
 from collections.abc import Callable
 from typing import Any

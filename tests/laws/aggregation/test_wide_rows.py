@@ -1,7 +1,5 @@
 """Wide rows are multiplied in float32 and summed by compiled code: the results are those of float64."""
 
-from __future__ import annotations
-
 import hashlib
 
 import numpy as np

@@ -1,7 +1,5 @@
 """The four families over the local link: every algorithm does what its box in the paper says."""
 
-from __future__ import annotations
-
 import math
 from collections.abc import Callable
 from functools import partial

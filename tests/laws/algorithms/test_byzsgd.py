@@ -1,7 +1,5 @@
 """Several servers over the local link: equal, lying and silent ones, and what workers make of their models."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 from functools import partial
 from pathlib import Path

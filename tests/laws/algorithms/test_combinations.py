@@ -1,7 +1,5 @@
 """DiLoCo, backdoors, defences, personalisation and central privacy in combination."""
 
-from __future__ import annotations
-
 import copy
 
 import numpy as np

@@ -1,7 +1,5 @@
 """LEARN, and all-gather with a rule, over the local link."""
 
-from __future__ import annotations
-
 from functools import partial
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """DiLoCo: its special cases, its traffic and virtual time, and its combinations with other choices."""
 
-from __future__ import annotations
-
 import numpy as np
 import pytest
 import torch

@@ -1,7 +1,5 @@
 """Double momentum over the local link: a trajectory written out, nodes that are left out, and the virtual clock."""
 
-from __future__ import annotations
-
 from functools import partial
 from itertools import pairwise
 from pathlib import Path

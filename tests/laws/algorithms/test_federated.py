@@ -1,7 +1,5 @@
 """Federated learning over the local link: selection, server optimisers, and local training as the papers define them."""
 
-from __future__ import annotations
-
 import math
 from collections.abc import Callable
 from functools import partial

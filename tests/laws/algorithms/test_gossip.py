@@ -1,7 +1,5 @@
 """Laws of gossip: graphs and their weights, agreement as the spectrum says, optima of nodes whose data differ."""
 
-from __future__ import annotations
-
 import math
 import pkgutil
 from dataclasses import replace

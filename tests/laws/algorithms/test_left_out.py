@@ -1,7 +1,5 @@
 """`on_nan: drop` among peers: what is not finite is in no mean and no mixture, worked out by hand."""
 
-from __future__ import annotations
-
 import asyncio
 import math
 from functools import partial

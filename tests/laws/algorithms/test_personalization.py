@@ -1,7 +1,5 @@
 """Personalised methods against a plain PyTorch loop, their laws, and scores on the held-out samples of clients."""
 
-from __future__ import annotations
-
 import copy
 from functools import partial
 from pathlib import Path

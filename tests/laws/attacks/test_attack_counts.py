@@ -1,7 +1,5 @@
 """A run records how many of the attackers' messages were altered, and says so if its attack missed."""
 
-from __future__ import annotations
-
 from pathlib import Path
 from typing import Any
 

@@ -1,7 +1,5 @@
 """One table of attacks: known answers, and the laws that all obey."""
 
-from __future__ import annotations
-
 import inspect
 import math
 from functools import partial

@@ -1,7 +1,5 @@
 """Every law is run over every compressor: what theory bounds, known answers, and bytes that nobody has made."""
 
-from __future__ import annotations
-
 import asyncio
 import tracemalloc
 from functools import partial

@@ -1,7 +1,5 @@
 """`power_sgd_all_reduce` against the algorithm of its paper, and against PyTorch's hook."""
 
-from __future__ import annotations
-
 import subprocess
 import sys
 

@@ -1,7 +1,5 @@
 """Random sequences of faults and commands keep the invariants of recovery (see docs/architecture.md)."""
 
-from __future__ import annotations
-
 import random
 from dataclasses import replace
 

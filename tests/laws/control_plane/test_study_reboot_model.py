@@ -1,7 +1,5 @@
 """The jobs that a watch starts again, in random sequences of faults and commands on the modelled cluster."""
 
-from __future__ import annotations
-
 import random
 from dataclasses import replace
 

@@ -4,8 +4,6 @@ Most tests lower the threshold, so that a small model takes these paths in many 
 one on the ordinary path. `tests/reference` compares that path with independent implementations.
 """
 
-from __future__ import annotations
-
 import copy
 import gc
 

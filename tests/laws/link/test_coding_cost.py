@@ -1,7 +1,5 @@
 """The virtual clock charges for encoding and decoding, if a spec asks for it."""
 
-from __future__ import annotations
-
 import numpy as np
 import pytest
 

@@ -1,7 +1,5 @@
 """A message that its channel does not declare fails in a simulation, as it does between processes."""
 
-from __future__ import annotations
-
 import json
 from pathlib import Path
 from typing import Any

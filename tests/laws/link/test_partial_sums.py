@@ -1,7 +1,5 @@
 """Partial sums of updates: the bits of single updates, few of them in memory at once, and none where each is needed."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from functools import partial
 from typing import Any

@@ -1,7 +1,5 @@
 """The virtual clock: what counts is known before it is computed, and nothing else is computed."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Awaitable, Callable
 from dataclasses import dataclass, field, replace

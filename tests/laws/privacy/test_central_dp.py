@@ -1,7 +1,5 @@
 """Central differential privacy: against NumPy references, after a resume, in reports, and what it refuses."""
 
-from __future__ import annotations
-
 import json
 import math
 import subprocess

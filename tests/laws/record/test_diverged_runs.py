@@ -1,7 +1,5 @@
 """A run that diverges says so at the first step where it does, in every family; and no other run does."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from dataclasses import dataclass
 from functools import partial

@@ -4,8 +4,6 @@ Four nodes with models or gradients of two values. Node 3 is Byzantine: its loss
 always far from the others', so that a mean over all nodes is not one over the honest ones.
 """
 
-from __future__ import annotations
-
 import asyncio
 import math
 from collections.abc import Iterator

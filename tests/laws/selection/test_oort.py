@@ -1,7 +1,5 @@
 """The arrays of guided selection against the same written out client by client, and its parts one by one."""
 
-from __future__ import annotations
-
 import math
 from dataclasses import dataclass, field
 

@@ -1,7 +1,5 @@
 """Laws of every selector, and what each of them does beside."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from itertools import permutations
 

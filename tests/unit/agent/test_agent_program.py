@@ -1,7 +1,5 @@
 """The agent as a program: what it may import, and how it is carried to hosts."""
 
-from __future__ import annotations
-
 import ast
 import re
 import subprocess

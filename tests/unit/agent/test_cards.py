@@ -1,7 +1,5 @@
 """Reading nvidia-smi, choosing cards, and what `submit` and `doctor` make of them."""
 
-from __future__ import annotations
-
 import json
 import os
 import subprocess

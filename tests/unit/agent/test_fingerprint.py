@@ -1,7 +1,5 @@
 """Fingerprints of data files: stored ones keep their values, and hosts are compared by content."""
 
-from __future__ import annotations
-
 import gzip
 import itertools
 import math

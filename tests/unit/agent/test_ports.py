@@ -1,7 +1,5 @@
 """The exit code of `start` tells why a worker's host cannot reach the server."""
 
-from __future__ import annotations
-
 import socket
 
 import pytest

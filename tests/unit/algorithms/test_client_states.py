@@ -1,7 +1,5 @@
 """The store of client state: against a dense table, within its memory limit, and in the memory estimate."""
 
-from __future__ import annotations
-
 import gc
 from contextlib import closing
 from pathlib import Path

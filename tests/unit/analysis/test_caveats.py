@@ -1,7 +1,5 @@
 """Caveats are shown wherever a result is, and leave the run in the means."""
 
-from __future__ import annotations
-
 import json
 import re
 import shutil

@@ -1,7 +1,5 @@
 """Seeds of one configuration are grouped alike in plots, tables and reports; other runs are named, never dropped."""
 
-from __future__ import annotations
-
 import itertools
 import random
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Runs that lost nodes: what their records say, and how results show them."""
 
-from __future__ import annotations
-
 import json
 import shutil
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Which time is shown, and what marks, bands and captions claim. Expected values are worked by hand."""
 
-from __future__ import annotations
-
 import json
 import pickle
 import shutil

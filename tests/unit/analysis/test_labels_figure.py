@@ -1,7 +1,5 @@
 """The figure of labels per node, in reports and from `check --labels`."""
 
-from __future__ import annotations
-
 import json
 from pathlib import Path
 from typing import Any

@@ -1,7 +1,5 @@
 """Every note reaches every output that shows a quantity which it affects."""
 
-from __future__ import annotations
-
 import json
 import os
 import pickle

@@ -1,7 +1,5 @@
 """One quantity has one value in the terminal, a table, a figure and a report. Expected values come from the pickles."""
 
-from __future__ import annotations
-
 import pickle
 import re
 from statistics import fmean

@@ -1,7 +1,5 @@
 """Costs of reaching a target, speed-ups, and tuning that noise does not decide. Expected values are worked by hand."""
 
-from __future__ import annotations
-
 import itertools
 from pathlib import Path
 

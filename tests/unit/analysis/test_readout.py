@@ -1,7 +1,5 @@
 """The option `at`, and the weighted mean over clients as the primary metric."""
 
-from __future__ import annotations
-
 import csv
 import math
 from pathlib import Path

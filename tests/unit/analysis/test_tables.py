@@ -1,7 +1,5 @@
 """Tables over seeds: known answers, marks, what diverged or is missing, and the choice of a tuned value."""
 
-from __future__ import annotations
-
 import csv
 import itertools
 import json

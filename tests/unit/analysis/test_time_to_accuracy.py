@@ -1,7 +1,5 @@
 """Speed-ups, scores within budgets, and their figures. Expected values come from the pickles, through SciPy."""
 
-from __future__ import annotations
-
 import csv
 import html
 import itertools

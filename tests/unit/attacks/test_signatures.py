@@ -1,7 +1,5 @@
 """`check` accepts the signature of a user's attack exactly if the adversary can call it."""
 
-from __future__ import annotations
-
 import ast
 from typing import Any
 

@@ -1,7 +1,5 @@
 """What `check` finds before anything starts: from the spec and the user's files, or by building the job once."""
 
-from __future__ import annotations
-
 import json
 import subprocess
 import sys

@@ -1,7 +1,5 @@
 """`choices`: the tables of what can be chosen say what the yamls say."""
 
-from __future__ import annotations
-
 import json
 
 import pytest

@@ -1,7 +1,5 @@
 """The command line's help, the end of a followed run, and names that look like terminal markup."""
 
-from __future__ import annotations
-
 import re
 from pathlib import Path
 

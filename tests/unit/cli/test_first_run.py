@@ -1,7 +1,5 @@
 """From a fresh clone to a run: the data of shipped configs. All servers are local."""
 
-from __future__ import annotations
-
 import gzip
 import hashlib
 import json

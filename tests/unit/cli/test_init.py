@@ -1,7 +1,5 @@
 """`init --from` writes a valid project and overwrites nothing."""
 
-from __future__ import annotations
-
 import sys
 from importlib.util import find_spec
 from pathlib import Path

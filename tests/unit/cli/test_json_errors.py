@@ -1,7 +1,5 @@
 """An error of any verb with --json: one shape, its remedy apart, commands named as the user called them."""
 
-from __future__ import annotations
-
 import json
 import sys
 from pathlib import Path

@@ -1,7 +1,5 @@
 """A Ctrl-C ends a verb that watches, with one exit code, and says that the job keeps running."""
 
-from __future__ import annotations
-
 import time
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """`check` says when a job has more threads or processes than the machine has cores."""
 
-from __future__ import annotations
-
 import os
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """`logs --phases` and `status`: where a step's time goes, on records so small that it is worked out by hand."""
 
-from __future__ import annotations
-
 import json
 from pathlib import Path
 from typing import Any

@@ -1,7 +1,5 @@
 """A job name means the job of the project in the working directory."""
 
-from __future__ import annotations
-
 import json
 from dataclasses import replace
 from pathlib import Path

@@ -1,7 +1,5 @@
 """`list`, `status` and `stop` run without slow imports."""
 
-from __future__ import annotations
-
 import os
 import subprocess
 import sys

@@ -1,7 +1,5 @@
 """Numbers that status, list, show and plot say of a run, on inputs so small that they are worked out by hand."""
 
-from __future__ import annotations
-
 import json
 from pathlib import Path
 from typing import Any

@@ -1,7 +1,5 @@
 """After a change of the algorithm, one error has all the options that make a spec valid."""
 
-from __future__ import annotations
-
 import re
 import shlex
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Composition: what a job resolves to, and everything that can be wrong with one."""
 
-from __future__ import annotations
-
 import importlib
 import inspect
 import json

@@ -1,7 +1,5 @@
 """Garfield's flags and names: docs/migrating.md#garfield answers all of them with what is there, and so do errors."""
 
-from __future__ import annotations
-
 import re
 from pathlib import Path
 from typing import Any

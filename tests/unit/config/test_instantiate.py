@@ -1,7 +1,5 @@
 """Only what the allow-list names is ever built, whatever way a path takes to it."""
 
-from __future__ import annotations
-
 from importlib import resources
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """Oversized jobs are refused before anything is allocated, real sizes pass, and docs/limits.md states the limits."""
 
-from __future__ import annotations
-
 import re
 from pathlib import Path
 from typing import Any

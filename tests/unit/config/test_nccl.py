@@ -1,7 +1,5 @@
 """When a job uses NCCL, and when `check` says that it could."""
 
-from __future__ import annotations
-
 import json
 from pathlib import Path
 from types import SimpleNamespace

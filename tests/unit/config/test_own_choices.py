@@ -1,7 +1,5 @@
 """A user's group file keeps working when kuiper gains a choice of the same name."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

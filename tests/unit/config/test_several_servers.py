@@ -1,7 +1,5 @@
 """Specs of jobs with several servers: their processes, and what is refused before anything starts."""
 
-from __future__ import annotations
-
 from pathlib import Path
 from typing import Any
 

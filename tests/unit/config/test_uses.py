@@ -1,7 +1,5 @@
 """`_uses_`: what an algorithm does not use is refused, what it uses is built and handed to it, new groups too."""
 
-from __future__ import annotations
-
 import ast
 import json
 import sys

@@ -1,7 +1,5 @@
 """How an unfinished run is shown and resumed."""
 
-from __future__ import annotations
-
 import io
 from pathlib import Path
 

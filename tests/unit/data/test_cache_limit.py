@@ -1,7 +1,5 @@
 """The size limit of the dataset cache."""
 
-from __future__ import annotations
-
 import os
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """Clients of a data set as nodes: bounds, counts, and files that say which samples are whose."""
 
-from __future__ import annotations
-
 import os
 import pickle
 from collections import OrderedDict

@@ -1,7 +1,5 @@
 """No conversion of the user's data loses what tells samples apart: it is kept, or refused with what to do."""
 
-from __future__ import annotations
-
 import io
 import re
 import struct

@@ -1,7 +1,5 @@
 """Datasets: shapes, normalisation, seeds, errors; augmentation."""
 
-from __future__ import annotations
-
 import dataclasses
 import gzip
 import hashlib

@@ -1,7 +1,5 @@
 """Datasets of the user's files: CIFAR in both encodings, arrays, folders of images."""
 
-from __future__ import annotations
-
 import hashlib
 import io
 import os

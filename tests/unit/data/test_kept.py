@@ -1,7 +1,5 @@
 """Data that a warm process keeps for its forks, and results that are derived from them."""
 
-from __future__ import annotations
-
 import pytest
 import torch
 from torch import Tensor

@@ -1,7 +1,5 @@
 """Layouts of other programs' data: a small set of each, and a job that learns from it."""
 
-from __future__ import annotations
-
 import importlib.util
 import shutil
 import wave

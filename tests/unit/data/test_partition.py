@@ -1,7 +1,5 @@
 """Laws of the partitions: every sample once, sizes, seeds, skew."""
 
-from __future__ import annotations
-
 import itertools
 from functools import partial
 from pathlib import Path

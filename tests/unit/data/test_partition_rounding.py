@@ -1,7 +1,5 @@
 """Shares of a class are rounded without bias, and `rounding: up` repeats the partitions of earlier releases."""
 
-from __future__ import annotations
-
 from pathlib import Path
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Datasets that are not read in whole batches: `__getitems__`, and the cache that the user declares."""
 
-from __future__ import annotations
-
 import random
 from typing import Any
 

@@ -1,7 +1,5 @@
 """No result depends on the order a data set is stored in: what stands for it is drawn, and spread over classes."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 import numpy as np

@@ -1,7 +1,5 @@
 """Built-in datasets on disk: the same samples as in memory, cached statistics, and files read only when needed."""
 
-from __future__ import annotations
-
 import os
 from pathlib import Path
 from typing import Any

@@ -1,7 +1,5 @@
 """`dataset: table` with kuiper's own models, and the checks of `model: pretrained` that need no optional library."""
 
-from __future__ import annotations
-
 import os
 import sys
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Real tables: every format gives the dataset that pandas and scikit-learn compute from the same frame."""
 
-from __future__ import annotations
-
 from pathlib import Path
 from typing import Any
 

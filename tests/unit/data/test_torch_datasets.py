@@ -1,7 +1,5 @@
 """Users' torch Datasets: batches, labels, clients and random transforms."""
 
-from __future__ import annotations
-
 import random
 from typing import Any
 

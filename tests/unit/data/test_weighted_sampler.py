@@ -1,7 +1,5 @@
 """Nodes draw the samples of their shards by the weights of a WeightedRandomSampler."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import numpy as np

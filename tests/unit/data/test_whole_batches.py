@@ -1,7 +1,5 @@
 """Whole batches of torchvision's in-memory Datasets and of TensorDataset, compared with those of a DataLoader."""
 
-from __future__ import annotations
-
 import functools
 import tracemalloc
 import warnings

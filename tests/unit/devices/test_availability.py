@@ -1,7 +1,5 @@
 """Availability: what a timeline says is looked up right, generated with the published statistics, and read from traces."""
 
-from __future__ import annotations
-
 import json
 import os
 import pickle

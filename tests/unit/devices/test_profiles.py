@@ -1,7 +1,5 @@
 """The seconds that a device profile charges are those of FedScale's formula."""
 
-from __future__ import annotations
-
 import numpy as np
 import pytest
 

@@ -1,7 +1,5 @@
 """Warnings of processes' logs, as who follows a job is told of them."""
 
-from __future__ import annotations
-
 import io
 import json
 from dataclasses import replace

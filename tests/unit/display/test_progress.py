@@ -1,7 +1,5 @@
 """What a submit shows while it is at work."""
 
-from __future__ import annotations
-
 import io
 import re
 

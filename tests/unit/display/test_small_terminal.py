@@ -1,7 +1,5 @@
 """What `--follow` and `status` draw on a terminal of 80 x 24."""
 
-from __future__ import annotations
-
 import io
 from dataclasses import replace
 from pathlib import Path

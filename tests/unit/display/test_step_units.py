@@ -1,7 +1,5 @@
 """Progress, errors and logs say whether they count steps or rounds, and which loss they show."""
 
-from __future__ import annotations
-
 import io
 import json
 from dataclasses import replace

@@ -1,7 +1,5 @@
 """Graph files, written by the libraries that define their formats."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Callable
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Seeded property tests: the readers return what another library wrote, and damage never causes a traceback."""
 
-from __future__ import annotations
-
 import csv
 import io
 import json

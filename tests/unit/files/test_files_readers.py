@@ -1,7 +1,5 @@
 """Traces, listings, client maps, counts, texts and host files, as users write them."""
 
-from __future__ import annotations
-
 import json
 import sys
 from pathlib import Path

@@ -1,7 +1,5 @@
 """The text decoder and the table reader."""
 
-from __future__ import annotations
-
 import gzip
 import tracemalloc
 import unicodedata

@@ -1,7 +1,5 @@
 """Regular rows of delimited text are read in blocks, and other rows are still found at any position."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

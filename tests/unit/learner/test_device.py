@@ -1,7 +1,5 @@
 """The device of a process, on machines with and without GPUs."""
 
-from __future__ import annotations
-
 import os
 import subprocess
 import sys

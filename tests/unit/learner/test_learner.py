@@ -1,7 +1,5 @@
 """The learner: flat views, keyed batches, two engines that agree, and scores that change nothing."""
 
-from __future__ import annotations
-
 import subprocess
 import sys
 from collections import Counter

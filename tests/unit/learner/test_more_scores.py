@@ -1,7 +1,5 @@
 """Scores by class and over nodes: known answers, and a bounded cost."""
 
-from __future__ import annotations
-
 import math
 
 import numpy as np

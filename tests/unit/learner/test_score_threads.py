@@ -1,7 +1,5 @@
 """Scoring on the cores of KUIPER_SCORE_THREADS."""
 
-from __future__ import annotations
-
 import threading
 
 import pytest

@@ -1,7 +1,5 @@
 """Nodes of a small MLP that are computed together get the bits that each gets alone."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 import numpy as np

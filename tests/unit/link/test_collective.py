@@ -1,7 +1,5 @@
 """The collective link without a group: its calls never wait for ever, and processes may not share a GPU."""
 
-from __future__ import annotations
-
 import threading
 
 import pytest

@@ -1,7 +1,5 @@
 """Where arriving rows land, driven by threads as the mesh drives it."""
 
-from __future__ import annotations
-
 import asyncio
 import threading
 from collections.abc import Callable, Iterator

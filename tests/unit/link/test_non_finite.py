@@ -1,7 +1,5 @@
 """A loss or row that is not finite is named, and stops the job, is dropped, or is left to the rule."""
 
-from __future__ import annotations
-
 import io
 import json
 from pathlib import Path

@@ -1,7 +1,5 @@
 """The all-reduce of large rows between processes, against NumPy."""
 
-from __future__ import annotations
-
 import asyncio
 from collections import defaultdict
 from concurrent.futures import ThreadPoolExecutor

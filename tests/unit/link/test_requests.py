@@ -1,7 +1,5 @@
 """The end of the requests that a worker answers."""
 
-from __future__ import annotations
-
 import asyncio
 
 import pytest

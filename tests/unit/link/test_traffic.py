@@ -1,7 +1,5 @@
 """Bytes, rows and late rows of links between processes, counted by hand; what a simulation counts is in tests/laws."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Iterator
 from concurrent.futures import Future, ThreadPoolExecutor, wait

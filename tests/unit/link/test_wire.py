@@ -1,7 +1,5 @@
 """The wire format: what is written can be read, and nothing else is let through."""
 
-from __future__ import annotations
-
 import random
 
 import numpy as np

@@ -1,7 +1,5 @@
 """Networks: parameter counts from the papers, shapes, errors; torchvision by name."""
 
-from __future__ import annotations
-
 import subprocess
 import sys
 

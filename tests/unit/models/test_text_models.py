@@ -1,7 +1,5 @@
 """Models of texts: shapes, what a token sees, shared weights, and weights from files."""
 
-from __future__ import annotations
-
 import os
 from functools import partial
 from pathlib import Path

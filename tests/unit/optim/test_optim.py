@@ -1,7 +1,5 @@
 """Optimisers equal torch's, node by node as in a block; schedules equal torch's."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 import pytest

@@ -1,7 +1,5 @@
 """Worker momentum against loops written out, and what it comes to in cases that are known."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator
 from dataclasses import replace
 

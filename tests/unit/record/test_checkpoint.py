@@ -1,7 +1,5 @@
 """Checkpoint files: damage anywhere is seen, nothing is believed, and which of them stay."""
 
-from __future__ import annotations
-
 import hashlib
 import json
 import shutil

@@ -1,7 +1,5 @@
 """CPUs are compared by the facts that decide their rounding."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

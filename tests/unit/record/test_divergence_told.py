@@ -1,7 +1,5 @@
 """Divergence by itself: the bound, the words, the record and what a checkpoint keeps; then as a user sees it."""
 
-from __future__ import annotations
-
 import json
 import math
 from pathlib import Path

@@ -1,7 +1,5 @@
 """training_perf is a complete plain pickle at every moment, at a cost that is linear in the evaluations."""
 
-from __future__ import annotations
-
 import os
 import pickle
 import re

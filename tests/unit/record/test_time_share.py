@@ -1,7 +1,5 @@
 """The warnings about evaluation, or reading data, that takes most of the time."""
 
-from __future__ import annotations
-
 import json
 from pathlib import Path
 from types import SimpleNamespace

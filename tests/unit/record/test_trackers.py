@@ -1,7 +1,5 @@
 """wandb and TensorBoard by reading back what they wrote; a tracker never harms the run."""
 
-from __future__ import annotations
-
 import json
 import logging
 import subprocess

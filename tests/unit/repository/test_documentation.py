@@ -1,7 +1,5 @@
 """The pages: generated parts are current, links lead somewhere, commands and specs are ones that exist."""
 
-from __future__ import annotations
-
 import configparser
 import re
 import shlex

@@ -1,7 +1,5 @@
 """`make install` chooses the build of torch, with a stand-in for nvidia-smi and small wheels on a local index."""
 
-from __future__ import annotations
-
 import os
 import re
 import shutil

@@ -1,7 +1,5 @@
 """The manager and the analysis ask what a job has. Few files ask whether it is a script."""
 
-from __future__ import annotations
-
 import re
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """Imports go down the layers only, without a circle, and the control plane runs without torch."""
 
-from __future__ import annotations
-
 import ast
 import subprocess
 import sys

@@ -1,7 +1,5 @@
 """What the reproductions need: the authors' network, CTMA and attackers, other tools' names, and the summary lines."""
 
-from __future__ import annotations
-
 import json
 import re
 from itertools import pairwise, permutations

@@ -1,7 +1,5 @@
 """The specs of configs/: each composes as it is, and docs/spec.md lists it. No shipped spec draws a warning."""
 
-from __future__ import annotations
-
 import re
 from importlib.util import find_spec
 from pathlib import Path

@@ -1,7 +1,5 @@
 """The choice of steps for checkpoints by time, and the adaptive limit for hangs, on a clock that the test moves."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 from concurrent.futures import Future

@@ -1,7 +1,5 @@
 """The time for which rank 0 of a study's job waits for a host that an earlier job has lost."""
 
-from __future__ import annotations
-
 import json
 import os
 from types import SimpleNamespace

@@ -1,7 +1,5 @@
 """A script beside built-in methods: what reaches it, and what is refused."""
 
-from __future__ import annotations
-
 import pytest
 import yaml
 

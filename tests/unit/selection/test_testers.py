@@ -1,7 +1,5 @@
 """The testing selector, in Python and as a verb."""
 
-from __future__ import annotations
-
 import json
 import pickle
 from pathlib import Path

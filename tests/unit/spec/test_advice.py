@@ -1,7 +1,5 @@
 """Keys in the wrong place: the remedy is what to write instead."""
 
-from __future__ import annotations
-
 from pathlib import Path
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Names and addresses of hosts as people write them, paths of hosts, and sockets for either family of addresses."""
 
-from __future__ import annotations
-
 import ipaddress
 import json
 import os

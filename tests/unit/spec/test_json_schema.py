@@ -1,7 +1,5 @@
 """The JSON Schema for editors accepts what kuiper accepts, and flags misspelt keys and wrong types."""
 
-from __future__ import annotations
-
 import json
 from pathlib import Path
 from typing import Any

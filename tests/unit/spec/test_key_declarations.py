@@ -1,7 +1,5 @@
 """One declaration of a spec key drives its validation, attribute, stored form, reference entry and identity."""
 
-from __future__ import annotations
-
 import json
 import math
 import os

@@ -1,7 +1,5 @@
 """Kuiper's own conf.yml: what each key becomes, at which line, and what is said of it."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from pathlib import Path
 from typing import Any

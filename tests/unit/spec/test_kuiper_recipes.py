@@ -1,7 +1,5 @@
 """Files of Oort and FedScale get the model, optimizer and preprocessing that those programs fix in their code."""
 
-from __future__ import annotations
-
 import json
 import wave
 from pathlib import Path

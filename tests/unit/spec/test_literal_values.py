@@ -1,7 +1,5 @@
 """Values that must be taken as the user wrote them: Slurm's times and options, and lists in `study.exclude`."""
 
-from __future__ import annotations
-
 from datetime import timedelta
 from typing import Any
 

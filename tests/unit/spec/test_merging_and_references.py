@@ -1,7 +1,5 @@
 """Inherited mappings merge and references resolve as in OmegaConf, and values that are lost are named."""
 
-from __future__ import annotations
-
 from pathlib import Path
 from typing import Any
 

@@ -1,7 +1,5 @@
 """The top-level key `recover`: its forms, the options that win over it, and the identity of a run."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

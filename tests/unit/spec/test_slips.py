@@ -1,7 +1,5 @@
 """Values as people write them who do not know YAML: each is refused with what was probably meant."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

@@ -1,7 +1,5 @@
 """YAML reading: positions, surprises, and what is refused."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import numpy as np

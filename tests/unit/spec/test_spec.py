@@ -1,7 +1,5 @@
 """The job spec: every form it may have, and every complaint at its line."""
 
-from __future__ import annotations
-
 import re
 import subprocess
 import sys

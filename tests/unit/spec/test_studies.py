@@ -1,7 +1,5 @@
 """The study block: its cells, their names, and what is refused with the key, the value and what to do."""
 
-from __future__ import annotations
-
 import json
 import re
 from pathlib import Path

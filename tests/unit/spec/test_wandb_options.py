@@ -1,7 +1,5 @@
 """The options of `tracker`, the login of wandb, and what `submit` says about them."""
 
-from __future__ import annotations
-
 import json
 import os
 from pathlib import Path

@@ -1,7 +1,5 @@
 """The scores of a `train_step` take one forward pass where that changes nothing, and otherwise two."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

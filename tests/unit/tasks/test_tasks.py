@@ -1,7 +1,5 @@
 """Tasks: known answers, and laws over all of them; data, engines and evaluation for every kind of target."""
 
-from __future__ import annotations
-
 import math
 from collections.abc import Callable
 from typing import Any

@@ -1,7 +1,5 @@
 """Drive a search: start the runs that it needs next."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 
 from kuiper.cluster.files import names_locked

@@ -1,7 +1,5 @@
 """The race, as a pure function of the finished runs. It saves on seeds and attacks, and never shortens a run."""
 
-from __future__ import annotations
-
 import math
 from collections.abc import Mapping, Sequence
 from dataclasses import replace

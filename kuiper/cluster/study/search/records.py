@@ -1,7 +1,5 @@
 """Read the numbers that rank a run from its metrics.jsonl, on this machine or else on its host."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from typing import Any
 

@@ -1,7 +1,5 @@
 """The state of a study's search, derived from study.json and the records of its runs. No decision is stored."""
 
-from __future__ import annotations
-
 import math
 from collections.abc import Iterable, Mapping, Sequence
 from pathlib import Path

@@ -1,7 +1,5 @@
 """The choice of a search whose study.json has `rungs`. The other candidates may lack the runs to choose again."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping
 from dataclasses import replace
 from functools import partial

@@ -1,7 +1,5 @@
 """Submit a study with a search, or continue it after an interruption."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from dataclasses import replace
 from typing import TYPE_CHECKING

@@ -1,7 +1,5 @@
 """The choices of a study's methods. `tune` is a search over the values of an axis."""
 
-from __future__ import annotations
-
 from abc import ABC, abstractmethod
 from collections.abc import Mapping, Sequence
 from dataclasses import replace

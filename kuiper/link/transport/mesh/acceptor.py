@@ -1,7 +1,5 @@
 """The side that listens: each connection has a thread for its handshake, and pairs of them become peers."""
 
-from __future__ import annotations
-
 import logging
 import select
 import socket

@@ -1,7 +1,5 @@
 """The directory that rank 0 sends to all: fixed-size entries of rank, port, IP version, address."""
 
-from __future__ import annotations
-
 import ipaddress
 import struct
 

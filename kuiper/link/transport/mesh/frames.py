@@ -1,7 +1,5 @@
 """Frames that wait to be sent, and control frames."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 
 from kuiper.link.transport import wire

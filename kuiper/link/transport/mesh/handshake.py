@@ -4,8 +4,6 @@ Between two processes there are two connections, one per direction, because an S
 be read and written by two threads at once. The same side dials both.
 """
 
-from __future__ import annotations
-
 import hashlib
 import socket
 import ssl

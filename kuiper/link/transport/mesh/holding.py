@@ -1,7 +1,5 @@
 """Digests of the data set that a process holds; processes compare them when they join."""
 
-from __future__ import annotations
-
 import hashlib
 from collections.abc import Mapping
 from dataclasses import dataclass, field

@@ -4,8 +4,6 @@ A process that dies, stalls or lies affects no other: each peer has threads and 
 everything it sends is checked against its channel, and its end is reported once to the inbox.
 """
 
-from __future__ import annotations
-
 import logging
 import math
 import socket

@@ -1,7 +1,5 @@
 """Limited logging of warnings that others can provoke as often as they like."""
 
-from __future__ import annotations
-
 import logging
 import threading
 import time

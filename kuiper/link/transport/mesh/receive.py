@@ -1,7 +1,5 @@
 """Receive bytes into given memory, with few system calls and few threads at work at once."""
 
-from __future__ import annotations
-
 import os
 import queue
 import select

@@ -5,8 +5,6 @@ make this process read more frames than it has rows due: a flood of late, replay
 first one.
 """
 
-from __future__ import annotations
-
 import numpy as np
 
 from kuiper.errors import ProtocolError

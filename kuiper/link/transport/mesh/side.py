@@ -3,8 +3,6 @@
 It has the TLS handshake of the mesh. A message is JSON and an optional float32 vector; nothing is unpickled.
 """
 
-from __future__ import annotations
-
 import json
 import socket
 import struct

@@ -1,7 +1,5 @@
 """One-way streams of frames: a sending and a receiving thread, which make a peer."""
 
-from __future__ import annotations
-
 import errno
 import math
 import socket

@@ -4,8 +4,6 @@ Only processes that hold a certificate of the run's own authority can connect, b
 name of a sender is read from its certificate, never from its messages.
 """
 
-from __future__ import annotations
-
 import ssl
 from pathlib import Path
 from typing import Any

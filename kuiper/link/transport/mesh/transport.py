@@ -1,7 +1,5 @@
 """The mesh transport: frames over authenticated TCP streams."""
 
-from __future__ import annotations
-
 import asyncio
 
 import numpy as np

@@ -1,7 +1,5 @@
 """`fork`, `resume -o steps=N` and `run --from-step`, as a user runs them."""
 
-from __future__ import annotations
-
 import json
 import shutil
 from pathlib import Path

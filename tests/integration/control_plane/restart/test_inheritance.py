@@ -1,7 +1,5 @@
 """The state that longer runs, forks and replays continue from, in every family."""
 
-from __future__ import annotations
-
 import json
 import math
 from pathlib import Path

@@ -1,7 +1,5 @@
 """A run that is killed and resumed ends with the bits of one that was not: losses, scores, models, clocks."""
 
-from __future__ import annotations
-
 import json
 import shutil
 from pathlib import Path

@@ -3,8 +3,6 @@
 Both hosts are this machine, each with a folder of its own; the agents and their queues are real.
 """
 
-from __future__ import annotations
-
 import os
 from collections.abc import Iterator
 from contextlib import suppress

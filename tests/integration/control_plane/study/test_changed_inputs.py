@@ -1,7 +1,5 @@
 """A study reuses a run only while the files that it read are the same."""
 
-from __future__ import annotations
-
 import os
 from pathlib import Path
 from typing import Any

@@ -1,7 +1,5 @@
 """The plan of a study: which jobs are done, why others run again, and what they will take."""
 
-from __future__ import annotations
-
 import re
 from pathlib import Path
 from typing import Any

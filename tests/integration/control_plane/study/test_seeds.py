@@ -1,7 +1,5 @@
 """Several seeds from one spec: one job after the other, each by itself, and what they say together."""
 
-from __future__ import annotations
-
 import json
 import math
 import statistics

@@ -1,7 +1,5 @@
 """Messages about background watchers that no longer run."""
 
-from __future__ import annotations
-
 import json
 import subprocess
 from pathlib import Path

@@ -1,7 +1,5 @@
 """The remedies of `trust` and `stop` are those of what went wrong, this machine's own faults too."""
 
-from __future__ import annotations
-
 import json
 import shutil
 import socket

@@ -1,7 +1,5 @@
 """What ssh keeps about hosts and keys, read as ssh reads it: known_hosts and the configuration."""
 
-from __future__ import annotations
-
 import base64
 import hashlib
 import hmac

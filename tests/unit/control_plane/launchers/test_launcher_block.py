@@ -1,7 +1,5 @@
 """What is wrong with a launcher of the user's own is told by name, before anything starts."""
 
-from __future__ import annotations
-
 from pathlib import Path
 from typing import Any
 

@@ -1,7 +1,5 @@
 """What `launcher.slurm.pack` accepts, and the script of its allocations."""
 
-from __future__ import annotations
-
 from pathlib import Path
 from typing import Any
 

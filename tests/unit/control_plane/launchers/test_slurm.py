@@ -1,7 +1,5 @@
 """What Slurm's commands print, and what that means for a process on another machine."""
 
-from __future__ import annotations
-
 import json
 import math
 import re

@@ -1,7 +1,5 @@
 """The cores and GPUs that a spec requests from Slurm, and the notes about them."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

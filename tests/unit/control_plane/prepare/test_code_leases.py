@@ -1,7 +1,5 @@
 """A copy of the code that a submit is about to run is not removed by a `clean` of that moment."""
 
-from __future__ import annotations
-
 import json
 import os
 import time

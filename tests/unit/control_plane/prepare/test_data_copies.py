@@ -1,7 +1,5 @@
 """The spec's `data`, and its copies on hosts, without ssh."""
 
-from __future__ import annotations
-
 import os
 import random
 from pathlib import Path, PurePath

@@ -1,7 +1,5 @@
 """`submit` looks for the data set where its processes will, after the setup commands, before it starts anything."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Callable
 from pathlib import Path

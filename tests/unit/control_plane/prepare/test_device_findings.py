@@ -1,7 +1,5 @@
 """`submit` warns if `device: auto` would use the CPU of a host that has GPUs. nvidia-smi and torch are stand-ins."""
 
-from __future__ import annotations
-
 import os
 import subprocess
 import sys

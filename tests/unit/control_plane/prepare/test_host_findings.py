@@ -1,7 +1,5 @@
 """The survey of a host, and the findings for which a submit is refused."""
 
-from __future__ import annotations
-
 import re
 import venv
 from collections.abc import Callable

@@ -1,7 +1,5 @@
 """Modules that `allow` names and that lie on PYTHONPATH travel with a job, with what they import and read."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

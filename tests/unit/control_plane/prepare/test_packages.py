@@ -1,7 +1,5 @@
 """The packages of an environment: the spec's keys, the imports of a job, and wheels for other platforms."""
 
-from __future__ import annotations
-
 import ast
 import re
 import shutil

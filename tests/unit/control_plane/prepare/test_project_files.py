@@ -1,7 +1,5 @@
 """The files that a job gets, those that count as its code, and the jobs that are refused for missing some."""
 
-from __future__ import annotations
-
 import os
 import shutil
 import subprocess

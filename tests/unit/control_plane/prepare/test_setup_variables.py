@@ -1,7 +1,5 @@
 """In a local simulation, the variables of the user's shell take precedence over setup_commands."""
 
-from __future__ import annotations
-
 import json
 import os
 import subprocess

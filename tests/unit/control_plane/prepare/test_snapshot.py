@@ -1,7 +1,5 @@
 """A snapshot is in its place whole or not at all, however many bring it there at once."""
 
-from __future__ import annotations
-
 import importlib.util
 import io
 import os

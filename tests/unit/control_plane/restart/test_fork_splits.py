@@ -1,7 +1,5 @@
 """A fork is refused if the samples that it scores on may be ones that its parent trained on."""
 
-from __future__ import annotations
-
 import pytest
 
 from kuiper.config.bounds.held_out import refuse_leaks

@@ -1,7 +1,5 @@
 """What `collect` brings from a host: the record of each process, and what dashboards have not uploaded yet."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

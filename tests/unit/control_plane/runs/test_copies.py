@@ -1,7 +1,5 @@
 """Commands fetch new evaluations, or say where their copy ends. Folders stand in for hosts; the agent is real."""
 
-from __future__ import annotations
-
 import json
 import shutil
 from pathlib import Path

@@ -1,7 +1,5 @@
 """States as functions of what was found in the files: a table, no process involved."""
 
-from __future__ import annotations
-
 import json
 from contextlib import nullcontext
 from dataclasses import replace

@@ -1,7 +1,5 @@
 """Records and checkpoints come to the submitter while it watches. Folders stand in for hosts; the agent is real."""
 
-from __future__ import annotations
-
 import hashlib
 import json
 import shutil

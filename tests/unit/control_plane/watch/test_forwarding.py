@@ -1,7 +1,5 @@
 """The submitter sends fetched metrics to wandb: each step once, whatever happens to the job and to the watchers."""
 
-from __future__ import annotations
-
 import json
 from pathlib import Path
 

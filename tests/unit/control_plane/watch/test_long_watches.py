@@ -1,7 +1,5 @@
 """What may happen to a background watcher that runs for days."""
 
-from __future__ import annotations
-
 import json
 import os
 import shutil
