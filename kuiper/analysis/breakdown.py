@@ -187,9 +187,13 @@ class Breakdown:
     ) -> None:
         from matplotlib.transforms import ScaledTranslation
 
-        style = line_style(index) | {"markersize": size.marker, "linewidth": line_width(size, count)}
+        style: dict[str, Any] = line_style(index) | {"markersize": size.marker, "linewidth": line_width(size, count)}
         axes.plot([at for at, _ in points], np.array([entry.mean for _, entry in points], dtype=float), **style)
-        thin = {"color": style["color"], "linewidth": 0.5 * size.line, "markeredgewidth": 0.6 * size.line}
+        thin: dict[str, Any] = {
+            "color": style["color"],
+            "linewidth": 0.5 * size.line,
+            "markeredgewidth": 0.6 * size.line,
+        }
         for at, entry in points:
             if entry.mean is not None:
                 low, high = edges(np.array([*entry.values.values()])[:, None], self.view.band)

@@ -3,7 +3,7 @@
 import math
 from collections.abc import Iterable, Sequence
 from dataclasses import dataclass, replace
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Any
 
 from kuiper.analysis.bands import default_band, edges
 from kuiper.analysis.clocks import TIMES, time_marks
@@ -102,7 +102,7 @@ def draw_panel(
         if view.target is not None:
             costs = cost_entry(runs_of([curve]), Target(curve.score, view.target), x)
             if costs.mean is not None and view.shows(costs.mean):
-                style = line_style(index) | {"markersize": 1.7 * size.marker, "markeredgecolor": INK}
+                style: dict[str, Any] = line_style(index) | {"markersize": 1.7 * size.marker, "markeredgecolor": INK}
                 axes.plot(costs.mean / divisor, view.target, **style, zorder=5, clip_on=False)
                 last = max(last, costs.mean / divisor)
     axes.set_xlabel(label)

@@ -55,7 +55,9 @@ class Specs:
         name = self._add_spec(run)
         files: Files = {"spec.yml": self._sources.files[name]}
         if setup := read_json(run.job.paths.setup):
-            spec = {key: value for key, value in self.specs[name].items() if key != "study"} | {"job_conf": {}}
+            spec = {key: value for key, value in self.specs[name].items() if key != "study"} | {
+                "job_conf": dict[str, Any]()
+            }
             kept = some(setup, ("parallel",)) | {"path": str(ARTIFACT / name), "spec": spec}
             kept |= {"sweep": self.sweep} if self.sweep else {}
             if "job_conf" in setup:
@@ -136,7 +138,7 @@ class Specs:
             data = source.parse(text, name).data
             if "\n# Submitted with\n" in text or "defaults" in data:
                 self._sources.warnings.add(f"{name} lacks its overrides, which runs before 0.7.0 did not record")
-        spec = some(data, SHOWN_KEYS) | {"mode": run.job.mode, "data": run.data}
+        spec: dict[str, Any] = some(data, SHOWN_KEYS) | {"mode": run.job.mode, "data": run.data}
         spec.pop("ignore", None)  # The archive lacks those files anyway.
         if isinstance(spec["job_conf"], dict):  # In the format of Oort's scripts it is a list.
             spec["job_conf"] = _without_site(spec["job_conf"]) | _trackers(run)

@@ -31,7 +31,7 @@ def set_global_states(states: tuple[Any, ...]) -> None:
     if states:
         torch.set_rng_state(torch.frombuffer(bytearray(states[0]), dtype=torch.uint8))
     if states[1:]:
-        np.random.set_state(("MT19937", np.frombuffer(states[1], np.uint32), *states[2]))
+        np.random.set_state(("MT19937", np.frombuffer(states[1], np.uint32), *states[2]))  # type: ignore[arg-type]
         random.setstate(states[3])
 
 

@@ -55,7 +55,7 @@ def equal(labels: np.ndarray, nodes: int, rng: np.random.Generator, alpha: float
     while ((wanted_c := np.bincount(drawn[turn:], minlength=len(left_c))) > left_c).any():
         # Accept all turns before the first that finds its class used up. Later turns for that class draw again.
         by_class = np.argsort(drawn[turn:], kind="stable")
-        stop = turn + by_class[(wanted_c.cumsum() - wanted_c + left_c)[wanted_c > left_c]].min()
+        stop = turn + int(by_class[(wanted_c.cumsum() - wanted_c + left_c)[wanted_c > left_c]].min())
         left_c -= np.bincount(drawn[turn:stop], minlength=len(left_c))
         logits_nc[:, left_c == 0] = -np.inf
         turn, again = stop, stop + np.flatnonzero(left_c[drawn[stop:]] == 0)

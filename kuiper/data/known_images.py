@@ -27,7 +27,7 @@ class TransformedImages:
     """Some samples that are transformed at once and then read singly. It holds none if they are random or large."""
 
     def __init__(self, dataset: Any, indices: Sequence[int]) -> None:
-        self._samples: dict[int, tuple[Any, int, Any, Tensor, int]] = {}
+        self._samples: dict[int, tuple[Any, ...]] = {}
         with suppress(Unsupported):
             chosen = np.array(indices)
             (first, _), generator = read_batch(dataset, chosen[:1], key=0)

@@ -46,7 +46,7 @@ def openimage(folder: Path, draws: Draws) -> Job:
     """Write ID__TAG.jpg below train and test, classTags, and clients.pickle, {ID: client}."""
     clients = {}
     for part, client, number in _each():
-        tag = draws.choice(list(_COLOURS))
+        tag = str(draws.choice(list(_COLOURS)))
         identity = f"{part[:2]}{client:02}{number:04}"
         _picture(_COLOURS[tag], draws, 40).save(_file(folder / part / f"{identity}__{tag}.jpg"))
         clients[identity] = client
@@ -78,7 +78,7 @@ def google_speech(folder: Path, draws: Draws) -> Job:
     pitches = {"yes": 300, "no": 900, "stop": 2700}
     time = np.arange(RATE) / RATE
     for part, client, number in _each():
-        word = draws.choice(list(pitches))
+        word = str(draws.choice(list(pitches)))
         tone = np.sin(2 * np.pi * pitches[word] * draws.uniform(0.9, 1.1) * time) * (time < draws.uniform(0.4, 1))
         samples = 8000 * tone + draws.normal(0, 200, RATE)
         with wave.open(str(_file(folder / part / f"{word}_speaker{client}_nohash_{number}.wav")), "wb") as stream:
@@ -112,7 +112,7 @@ def stackoverflow_tags(folder: Path, draws: Draws) -> Job:
     for part in _SAMPLES:
         with library.File(_file(folder / f"stackoverflow_{part}.h5"), "w") as content:
             for client in range(CLIENTS):
-                tags = [draws.choice(list(_WORDS)) for _ in range(_SAMPLES[part])]
+                tags = [str(draws.choice(list(_WORDS))) for _ in range(_SAMPLES[part])]
                 columns = {
                     "tags": [f"{tag}|{'long' if len(tag) > 4 else 'short'}" for tag in tags],
                     "tokens": [_sentence(tag, draws) for tag in tags],

@@ -72,7 +72,7 @@ def _read(path: Path) -> Graph | EdgeList:
     if start.startswith("%%matrixmarket"):
         from scipy.io import mmread
 
-        return from_matrix(mmread(io.BytesIO(f"{text.strip()}\n".encode())), path)
+        return from_matrix(mmread(io.BytesIO(f"{text.strip()}\n".encode()), spmatrix=False), path)
     return graph_text.parse(text, path)
 
 

@@ -80,19 +80,25 @@ class _Array(list[Any]):
         self[:] = array_values(data, dtype.code, shape or (1,), "F" if is_fortran else "C")
 
 
-def array_values(data: bytes | list[Any], code: str, shape: tuple[int, ...], order: Any = "C") -> Any:
-    """Return the bytes of a NumPy array, or the items of one that holds objects, as nested lists."""
+def array_values(data: bytes | list[Any], code: str, shape: tuple[int, ...], order: Any = "C", axes: Any = None) -> Any:
+    """Return the bytes of a NumPy array, or the items of one that holds objects, as nested lists.
+
+    Protocol 5 stores a transposed array in C order, with the permutation of its `axes`.
+    """
     import numpy as np  # Most pickles need none, and the submitter starts without it.
 
     if isinstance(data, list):
         return np.fromiter(data, object).reshape(shape).tolist()
-    return np.frombuffer(data, code).reshape(shape, order=order).tolist()
+    values = np.frombuffer(data, code)
+    return (values.reshape(shape).transpose(axes) if axes else values.reshape(shape, order=order)).tolist()
 
 
 _NUMPY = {
     ("multiarray", "_reconstruct"): lambda *empty: _Array(),
     ("multiarray", "scalar"): lambda dtype, data: array_values(data, dtype.code, ()),
-    ("numeric", "_frombuffer"): lambda data, dtype, *layout: array_values(data, dtype.code, *layout),
+    ("numeric", "_frombuffer"): lambda data, dtype, shape, *layout: _Array(
+        array_values(data, dtype.code, shape or (1,), *layout)
+    ),
 }
 _READ_AS: dict[tuple[str, str], Any] = {
     ("collections", "OrderedDict"): dict,

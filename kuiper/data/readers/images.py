@@ -28,7 +28,6 @@ log = logging.getLogger(__name__)
 Preprocess = Callable[[Image.Image], Tensor]
 """Turns an upright RGB image into a model's input. It must be deterministic and thread-safe."""
 _DAMAGED = (OSError, ValueError, SyntaxError, Image.DecompressionBombError)  # as Pillow reports it
-_ALPHA = ("RGBA", "LA", "PA", "La", "RGBa")
 _BACKGROUND = (128, 128, 128, 255)  # behind what is transparent: black and white both show on it
 _ORIENTATION = 0x0112  # the EXIF tag
 _TURNS = {
@@ -158,19 +157,15 @@ class ImageDecoder(Decoder):
 
 def _colour(image: Image.Image) -> Image.Image:
     """An image of up to 8 bits a channel, in red, green and blue."""
-    if _has_alpha(image):
+    if image.has_transparency_data:
         image = image.convert("RGBA")
         image = Image.alpha_composite(Image.new("RGBA", image.size, _BACKGROUND), image)
     return image if image.mode == "RGB" else image.convert("RGB")
 
 
-def _has_alpha(image: Image.Image) -> bool:
-    return image.mode in _ALPHA or "transparency" in image.info
-
-
 def _is_transparent(image: Image.Image) -> bool:
     """Tell if no pixel of an image of up to 8 bits a channel can be seen."""
-    if image.mode[0] in "IF" or not _has_alpha(image):
+    if image.mode[0] in "IF" or not image.has_transparency_data:
         return False
     return image.convert("RGBA").getchannel("A").getextrema()[1] == 0
 

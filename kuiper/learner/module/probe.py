@@ -6,7 +6,7 @@ import sys
 from collections.abc import Callable, Mapping
 from contextlib import AbstractContextManager, nullcontext
 from dataclasses import dataclass
-from typing import Any
+from typing import Any, Literal
 from weakref import WeakKeyDictionary
 
 import torch
@@ -54,9 +54,8 @@ def eager() -> AbstractContextManager[Any]:
     return compiler_stance("force_eager")
 
 
-def compiler_stance(stance: str) -> AbstractContextManager[Any]:
-    may_be_compiled = "torch._dynamo" in sys.modules and hasattr(torch.compiler, "set_stance")
-    return torch.compiler.set_stance(stance) if may_be_compiled else nullcontext()
+def compiler_stance(stance: Literal["force_eager", "fail_on_recompile"]) -> AbstractContextManager[Any]:
+    return torch.compiler.set_stance(stance) if "torch._dynamo" in sys.modules else nullcontext()
 
 
 def probe(module: nn.Module, loss: Callable[[Any], Tensor], inputs: Any, own: str = "") -> Behaviour:

@@ -106,7 +106,7 @@ def _move_to_device(settings: Settings, module: nn.Module, batches: Batches) -> 
     if settings.conf["precision"] != "float32":
         keep_out_of_autocast(module, on_gpu=batches.device.type != "cpu")
     if uses_channels_last(settings, module, batches.device):
-        module.to(memory_format=torch.channels_last)  # type: ignore[call-overload]
+        module.to(memory_format=torch.channels_last)
 
 
 def restoring(module: nn.Module) -> AbstractContextManager[None]:

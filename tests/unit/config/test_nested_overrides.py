@@ -71,7 +71,7 @@ def test_a_mapping_and_a_key_within_it(write):
     assert resolved(spec, arguments=["model.config={a:1}"]) == [updated(("config.n_layer", 1), ("config.a", 1))]
     assert resolved(write(), arguments=["~model.lstm.hidden"]) == [updated(("lstm", {}))]
     study = write({"model.config.a": 0}, study={"grid": {"model.config": [{"a": 1}, {"a": 2}]}})
-    assert resolved(study, arguments=["model.config.b=3"]) == [updated(("config", {"a": a, "b": 3})) for a in (1, 2)]
+    assert resolved(study, arguments=["model.config.b=3"]) == [updated(("config.a", a), ("config.b", 3)) for a in (1, 2)]
 
 
 def test_a_key_that_has_dots_itself(write):

@@ -93,7 +93,8 @@ HOSTILE = {
     "newobj": pickle.dumps(collections.Counter("ab"), protocol=2),
     "extension": b"\x80\x02\x82\x07.",
     "persistent id": _persistent(),
-    "array": pickle.dumps({"perf": {1: np.zeros(3)}}),
+    "array, protocol 4": pickle.dumps({"perf": {1: np.zeros(3)}}, protocol=4),
+    "array, protocol 5": pickle.dumps({"perf": {1: np.zeros(3)}}, protocol=5),
     "not builtin containers": pickle.dumps({"perf": {1: {2, 3}}}, protocol=4),
     "a memo of 32 GB": b"\x80\x02}r\xff\xff\xff\x7f.",
     "truncated": pickle.dumps({"perf": {}}, protocol=4)[:-3],
@@ -180,3 +181,10 @@ def test_a_large_memo_index_is_refused_after_any_opcode(protocol: int) -> None:
         for put in (pickle.LONG_BINPUT + (10**6).to_bytes(4, "little"), pickle.PUT + b"1000000\n"):
             with pytest.raises(pickle.UnpicklingError, match="memo 1000000"):
                 plain_pickle.loads(data[:position] + put + data[position:])
+
+
+@pytest.mark.parametrize("protocol", [4, 5])
+@pytest.mark.parametrize("axes", [(0, 1, 2), (2, 1, 0), (1, 0, 2)])
+def test_a_pickled_array_keeps_its_layout(protocol, axes):
+    array = np.arange(24).reshape(2, 3, 4).transpose(axes)
+    assert plain_pickle.loads(pickle.dumps(array, protocol)) == array.tolist()

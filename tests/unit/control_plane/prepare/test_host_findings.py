@@ -18,7 +18,7 @@ from kuiper.spec.job import Spec
 
 WELL: dict[str, Any] = {
     "torch": "2.13.0", "why": "", "capability": "AVX2", "gpus": 4, "architectures": [], "kuiper": "",
-    "executable": "/opt/python", "python": "3.11.7", "base": "/home/ann/kuiper", "free": 1 << 40, "place": "",
+    "executable": "/opt/python", "python": "3.14.2", "base": "/home/ann/kuiper", "free": 1 << 40, "place": "",
     "user": "ann", "machine": "x86_64", "cores": 2, "runs": [], "skew": 0.0, "asked": 0.1}  # fmt: skip
 FULL = 64 << 10
 
