@@ -58,6 +58,11 @@ def pytest_collection() -> Generator[None, object, object]:
         gc.set_threshold(20_000)  # Numba and late imports create many objects that all survive
 
 
+def pytest_unconfigure() -> None:
+    if "triton" in sys.modules:  # Its bindings report frozen objects as leaks.
+        gc.unfreeze()
+
+
 @pytest.fixture(autouse=True)
 def one_torch_thread() -> None:
     """As jobs run by default; two spinning OpenMP threads starve a busy machine."""

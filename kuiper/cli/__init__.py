@@ -1,6 +1,7 @@
 """The command line: one file per subcommand, which imports what it needs when it runs."""
 
 import gc
+import sys
 
 GC_THRESHOLD = 100_000
 """New objects between two garbage collections. Most objects of a command belong to modules and stay alive."""
@@ -15,5 +16,8 @@ def main() -> None:
 
         run()
     finally:
-        gc.freeze()  # or Python scans every object again as it exits
+        if "triton" in sys.modules:  # Its bindings report frozen objects as leaks.
+            gc.unfreeze()
+        else:
+            gc.freeze()  # or Python scans every object again as it exits
         gc.set_threshold(*thresholds)
