@@ -172,7 +172,7 @@ test-pretrained: .venv/pretrained
 	$(ROTATING) -n 2 tests/pretrained -rs
 
 # PyPI's builds for Linux, which use CUDA 13. The stand-in replaces the functions that this release calls.
-CUDA_TORCH := torch==2.14.1 torchvision==0.29.1
+CUDA_TORCH := torch==2.16.0 torchvision==0.29.2
 STAND_IN := tests/support/stand_in_cuda
 
 .venv-cuda/installed: $(PACKAGE)
