@@ -94,7 +94,7 @@ def test_the_rules_of_cuda_hold():
     with pytest.raises(torch.OutOfMemoryError):
         x.new_empty(2**32)
     with pytest.raises(RuntimeError, match="initialization error"):
-        list(DataLoader(TensorDataset(x), 2, num_workers=1))
+        list(DataLoader(TensorDataset(x), 2, num_workers=1, multiprocessing_context="fork"))
     torch.use_deterministic_algorithms(True)
     with pytest.raises(RuntimeError, match="deterministic"):
         x.histc()

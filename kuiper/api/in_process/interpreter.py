@@ -27,7 +27,9 @@ def borrowed(variables: Mapping[str, str]) -> Iterator[None]:
         import torch  # after the variables are set
 
         from kuiper._base.kernel_settings import settings_restored
+        from kuiper._base.start_method import CONTEXT
 
+        stack.callback(CONTEXT.update, dict(CONTEXT))
         stack.enter_context(settings_restored())
         stack.callback(gc.unfreeze)
         stack.callback(random.setstate, random.getstate())

@@ -113,7 +113,7 @@ def test_the_distributions_of_noise_and_cohorts(randomness: str) -> None:
     mechanism, totals = Gaussian(clip=0.5, randomness=randomness), torch.zeros(2, 300_000, dtype=torch.float64)
     for total in totals:
         mechanism.add_noise(total, 3.0, SEED, 1)
-    assert stats.kstest(totals[0].numpy(), "norm", (0, 1.5)).pvalue > 1e-9 and len(totals[0].unique()) > 299_990
+    assert stats.kstest(totals[0].numpy(), stats.norm(0, 1.5).cdf).pvalue > 1e-9 and len(totals[0].unique()) > 299_990
     cohorts = [mechanism.cohort(1000, 0.1, SEED, step) for step in (1, *range(1, 1000))]
     sizes = [len(each) for each in cohorts]
     assert np.mean(sizes) == pytest.approx(100, abs=2) and np.var(sizes) == pytest.approx(90, rel=0.3)

@@ -64,7 +64,7 @@ def test_a_run_without_the_key_was_seeded(tmp_path):
 def test_the_noise_is_normal_and_only_seeded_noise_repeats(randomness):
     mechanism = Gaussian(clip=0.5, noise=3, randomness=randomness)
     first, second = (mechanism.privatise(torch.zeros(2, 20_000), 1, np.arange(2), 1) for _ in range(2))
-    assert stats.kstest(first.ravel().numpy(), "norm", args=(0, 1.5)).pvalue > 1e-9
+    assert stats.kstest(first.ravel().numpy(), stats.norm(0, 1.5).cdf).pvalue > 1e-9
     assert torch.equal(first, second) == (randomness == "seed") and not torch.equal(*first)
 
 
