@@ -1,6 +1,6 @@
 # make quickstart   train with 3 Byzantine workers of 10, without and with a robust aggregator, and plot it
 # make install      install the development tools too. Both targets pick the build of PyTorch by the NVIDIA driver, and
-#                   replace a wrong one; TORCH=cu126, cpu or default overrides that (see scripts/install_torch.py)
+#                   replace a wrong one; TORCH=cu132, cpu or default overrides that (see scripts/install_torch.py)
 # make lint         format, style and types
 # make docs         build the manual into site/; any warning is an error
 # make test         a fixed set of quick unit, property and integration tests; needs only Python and make

@@ -3,7 +3,7 @@
 Without a driver that is the CPU build, because pip's default on Linux brings several gigabytes of CUDA libraries.
 Environment variables:
 
-    TORCH            auto, cpu, a CUDA build such as cu126, or default (whatever pip chooses). The environment
+    TORCH            auto, cpu, a CUDA build such as cu132, or default (whatever pip chooses). The environment
                      remembers it; a new one starts with auto.
     TORCH_INDEX      a mirror of PyTorch's package index, with one folder per build
     TORCH_CPU_INDEX  the package index with the CPU builds, if TORCH_INDEX is not set
@@ -35,7 +35,7 @@ from kuiper.cluster.prepare.torch_builds import (  # noqa: E402
 )
 
 PINNED = dict(re.findall(r"^(torch|torchvision)==(\S+)", (ROOT / "constraints.txt").read_text(), re.MULTILINE))
-PYPI_BUILD = "cu130"
+PYPI_BUILD = "cu132"
 """The build of the pinned torch that PyPI has for Linux, under a version without a local part."""
 CHOICE = Path(sys.prefix, "torch-choice")
 PIP = [sys.executable, "-m", "pip", "-q", "--disable-pip-version-check"]
@@ -47,7 +47,7 @@ def installed(name: str) -> metadata.Distribution | None:
 
 
 def installed_build() -> str:
-    """Return the installed build of torch, such as "cu126"; "" if there is none. PyPI's metadata does not name it."""
+    """Return the installed build of torch, such as "cu132"; "" if there is none. PyPI's metadata does not name it."""
     torch = installed("torch")
     if torch is None:
         return ""
@@ -101,7 +101,7 @@ def install(builds: list[str]) -> str:
     stale, torch = libraries_of("torch", set()) | {"torchvision"}, f"torch=={PINNED['torch']}"
     chosen = "default" if not builds and pip_install(torch, quiet=False) else ""
     for build in builds:
-        if build == PYPI_BUILD and pip_install(torch.replace("==", "===")):  # `==` also matches 2.13.0+cpu
+        if build == PYPI_BUILD and pip_install(torch.replace("==", "===")):  # `==` also matches 2.16.0+cpu
             chosen = build
             break
         sources = [], ["--index-url", index(build), "--retries", "1", "--timeout", "15"]
@@ -134,7 +134,7 @@ def unavailable(builds: list[str]) -> str:
 def known_cause(builds: list[str]) -> str:
     """Return lines with the cause and the remedy if PyTorch has no wheel for this machine; else ""."""
     if first := dropped_in(PINNED["torch"], builds):
-        return f"\nPyTorch has no such build from {first} on: update the driver, or repeat with another TORCH"
+        return f"\nPyTorch has no such build from {first} on: update the driver, or see docs/gpus.md#the-pytorch-build"
     name, version = platform.libc_ver()
     libc = None if sys.platform != "linux" else f"{name} {version}" if name == "glibc" else ""
     known = why_no_wheel(PINNED["torch"], builds, platform.python_version(), libc)
@@ -150,7 +150,7 @@ def replace(choice: str, builds: list[str]) -> None:
         return
     if choice == "auto" and sys.platform == "linux":
         if install(["cpu"]):
-            print("installed the CPU build of PyTorch; to use GPUs of other hosts, name a build: TORCH=cu126")
+            print("installed the CPU build of PyTorch; to use GPUs of other hosts, name a build: TORCH=cu132")
             return
         print(f"{unavailable(['cpu'])}; installing the default build, which takes several GB", flush=True)
     if not install([]):

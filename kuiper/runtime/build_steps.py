@@ -10,7 +10,6 @@ from collections.abc import Mapping
 from dataclasses import dataclass, replace
 from typing import Any
 
-from kuiper._base.start_method import fork_by_default
 from kuiper.algorithms.base import Algorithm
 from kuiper.algorithms.parts import JobParts
 from kuiper.attacks.adversary import Adversary
@@ -74,7 +73,6 @@ def build_local(
     data: Data | None = None,
 ) -> LocalParts:
     """Load the data and build the model. The keyword arguments are results that the caller already has."""
-    fork_by_default()
     code = code or UserCode(settings)
     adversary = adversary or build_adversary(settings)
     data = data or load_data(settings, site)

@@ -7,6 +7,7 @@ from typing import Any
 
 from kuiper import registry
 from kuiper._base.signatures import signature
+from kuiper._base.start_method import fork_by_default
 from kuiper.boundary.calling import UserFunction
 from kuiper.boundary.functions import (
     EVALUATE,
@@ -46,6 +47,7 @@ class UserCode:
     """
 
     def __init__(self, settings: Settings) -> None:
+        fork_by_default()
         self._settings, conf = settings, settings.conf
         self.server_functions = {
             key: ServerFunction(key, partial(torch_objects.own_function, key, conf, settings.allow), settings.seed)
