@@ -160,6 +160,7 @@ def unpack_command(words: list[str]) -> int:
             with tarfile.open(archive) as tar:
                 for entry in tar:
                     entry.mtime = int(time.time())
+                tar.extraction_filter = lambda entry, _: entry  # Python's default would make the files writable.
                 tar.extractall(made)
             with open(os.path.join(made, DIGESTS)) as file:
                 missing = link_unchanged(made, json.load(file))

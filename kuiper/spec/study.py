@@ -293,7 +293,8 @@ def merged(
     job_conf: Mapping[str, Any], settings: Mapping[str, Any], folder: Path, whole: Sequence[str] = ()
 ) -> dict[str, Any]:
     """Like `laid`, but the same choice or `_target_`, or a plain mapping, is merged unless its key is in `whole`."""
-    groups = {key: key for key in (*settings, "algorithm", "aggregator") if key.isidentifier()}
+    heads = (key.partition(".")[0] for key in (*settings, "algorithm", "aggregator"))
+    groups = {key: key for key in heads if key.isidentifier()}
     groups |= {"server_attack": "attack"}
     files = {key: [file.stem for file in (folder / group).glob("*.yaml")] for key, group in groups.items()}
     names = {key: choices for key, group in groups.items() if (choices := [*registry.table(group), *files[key]])}

@@ -232,6 +232,7 @@ def test_batched_losses_import_nothing() -> None:
         "import sys, torch\n"
         "from kuiper.tasks.classification import LOSSES\n"
         "outputs = torch.randn(3, 5, 4).log_softmax(2).requires_grad_()\n"
+        "torch.autograd.grad(outputs.sum(), outputs)\n"
         "before = set(sys.modules)\n"
         "for loss in LOSSES.values():\n"
         "    values = torch.func.vmap(loss.vmapped)(outputs, torch.zeros(3, 5, dtype=torch.int64))\n"

@@ -25,9 +25,9 @@ pytestmark = [
 
 @pytest.fixture(scope="module")
 def index(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Index]:
-    """PyPI in `simple`, whose torch is cu130 under a plain version, and PyTorch's index in `whl`."""
+    """PyPI in `simple`, whose torch is cu132 under a plain version, and PyTorch's index in `whl`."""
     folder = tmp_path_factory.mktemp("index")
-    for build, where, local in (("cu130", "simple", ""), ("cpu", "whl/cpu", "+cpu"), ("cu126", "whl/cu126", "+cu126")):
+    for build, where, local in (("cu132", "simple", ""), ("cpu", "whl/cpu", "+cpu"), ("cu126", "whl/cu126", "+cu126")):
         needs = [] if build == "cpu" else [f"cuda-toolkit-{build}[cudnn]==1"]
         publish(folder / where, "torch", TORCH + local, {"torch/version.py": f"__version__ = '{TORCH}+{build}'\n"}, needs)
         publish(folder / where, "torchvision", VISION + local)
@@ -129,8 +129,8 @@ def test_make_replaces_a_wrong_build_with_its_libraries_and_remembers_a_choice(c
 
     clone.driver("580.65.06, 12.0")
     assert make() == 0
-    assert clone.installed() == ["cuda_toolkit_cu130-1", "nvidia_cudnn_cu130-1", f"torch-{TORCH}"]
-    assert (clone.packages / "nvidia/libcudnn.so").read_text() == "cu130"
+    assert clone.installed() == ["cuda_toolkit_cu132-1", "nvidia_cudnn_cu132-1", f"torch-{TORCH}"]
+    assert (clone.packages / "nvidia/libcudnn.so").read_text() == "cu132"
 
     assert make("TORCH=cpu") == make("--question") == 0
     assert clone.installed() == [f"torch-{TORCH}+cpu", f"torchvision-{VISION}+cpu"]
