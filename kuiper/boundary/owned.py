@@ -21,6 +21,10 @@ from kuiper.boundary.objects import MODEL, Change, Keys, Objects
 
 SELF, ARGUMENTS = "self", "arguments"
 
+# `copy_objects` puts new closures into the memo of `deepcopy`, which would return a function without looking there.
+vars(copy)["_atomic_types"] -= {FunctionType}
+vars(copy)["_deepcopy_dispatch"][FunctionType] = lambda function, memo: function
+
 
 class Owned(Surroundings):
     """Finds and stores the changes since construction, without a copy of any tensor.

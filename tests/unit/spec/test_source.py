@@ -59,7 +59,8 @@ def test_anchors_and_merges():
         (b"a: *nope\n", 1, "not YAML"),
         (b"a: \xff\xfe\n", 1, "UTF-8"),
         (b"a: 1\nb: \x01\n", None, "not YAML"),
-        (b"[" * 3000, 1, "nests deeper"),
+        (b"[" * 900, 1, "nests deeper"),
+        (b"[" * 3000, None, "nests deeper"),  # libyaml gives up before its first event
         (b"a: &a [*a]\n", 1, "nests deeper"),
         (BOMB.encode(), 1, "expands to more than"),
         (b"a: " + b"x" * 2_000_000, None, "bytes"),
