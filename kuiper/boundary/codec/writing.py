@@ -279,8 +279,9 @@ class _Writer:
         module = sys.modules.get(value.__globals__.get("__name__", ""))
         if module is None or not names.has_admitted_code(module.__name__, self._objects.modules):
             raise _Unstorable
+        own = value.__code__  # `torch.no_grad` renames the code of its wrappers.
         for name, code in names.codes_of(module).items():
-            if code is value.__code__:
+            if code.co_firstlineno == own.co_firstlineno and code.replace(co_name=own.co_name) == own:
                 parts = self._refer_all((value.__defaults__, value.__kwdefaults__, vars(value)))
                 return "function", module.__name__, name, self._refer_all(cells), parts
         raise _Unstorable
