@@ -6,7 +6,6 @@ Of CUDA's rounding, TF32 in matrix products and truncating division are emulated
 gradients nondeterministic. Its kernels and random numbers are not emulated, and all streams run at once.
 """
 
-import importlib
 import random
 import threading
 from collections import Counter
@@ -344,8 +343,6 @@ def emulated_gpu() -> Iterator[None]:
         with _Rules():
             run(thread)
 
-    if torch.__version__ < "2.6":
-        importlib.import_module("torch._dynamo")  # Its import checks the class that is replaced below.
     with pytest.MonkeyPatch.context() as patch:
         patch.setattr("kuiper.runtime.process.device_of", lambda *_: "cuda")
         patch.setattr(threading.Thread, "_bootstrap_inner", run_under_rules)  # subclasses replace `run`
@@ -366,5 +363,6 @@ def emulated_gpu() -> Iterator[None]:
         patch.setattr(torch.autograd, "_engine_run_backward", _backward_under_rules(torch.autograd._engine_run_backward))
         patch.setattr(torch.nn.RNNBase, "flatten_parameters", _flatten_parameters)
         patch.setattr(torch.cuda, "is_bf16_supported", lambda **_: True)
+        patch.setattr(torch.distributed, "is_nccl_available", lambda: False)  # A CUDA build of torch has it.
         with _Rules():
             yield

@@ -58,6 +58,7 @@ def install() -> None:
     """Remove the interfaces from this process, and add those that kuiper uses instead."""
     if not hasattr(signal, "sigtimedwait"):  # a virtual environment reads its .pth files twice
         return
+    os.process_cpu_count = os.cpu_count
     for module, names in MISSING.items():
         for name in names.split():
             vars(module).pop(name, None)
