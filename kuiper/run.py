@@ -10,7 +10,6 @@ import os
 import signal
 import socket
 import sys
-from bdb import BdbQuit
 from collections.abc import Iterator
 from contextlib import contextmanager, suppress
 from functools import partial
@@ -68,7 +67,7 @@ def report_error(error: BaseException, folder: Path, name: str, in_copy: bool = 
     if hardware_cause(cause) and not known:
         remedy = "check the GPU and the free memory of this host; if other hosts fail too, see the traceback in the log"
     remedy = gpu_memory_remedy(cause) or remedy
-    if isinstance(cause, BdbQuit):
+    if user_code.is_debugger_quit(cause):
         remedy = "a submitted job has no terminal: remove the `breakpoint()`, or debug with `kuiper run SPEC`"
     if isinstance(known, RecordError) and is_disk_full(cause):
         known.because(Cause.DISK_FULL)

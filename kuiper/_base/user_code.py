@@ -3,6 +3,7 @@
 import sys
 import sysconfig
 import traceback
+from bdb import BdbQuit
 from collections.abc import Callable, Iterator, Mapping
 from contextlib import AbstractContextManager, contextmanager, nullcontext, suppress
 from functools import partial
@@ -35,6 +36,13 @@ def call_user[T](key: str, function: Callable[..., T], /, *args: Any, **kwargs: 
                 call = _describe_call(function, args, kwargs)[:_WIDTH]
                 error.add_note(_CALLED + (f"{key}: {call}" if key else call))
         raise
+
+
+def is_debugger_quit(error: BaseException | None) -> bool:
+    """Return True for the exception of pdb's `quit`. At a `breakpoint()`, that is a plain SystemExit."""
+    frames = traceback.extract_tb(error.__traceback__) if isinstance(error, SystemExit) else []
+    is_exit = [(Path(each.filename).name, each.name) for each in frames[-1:]] == [("pdb.py", "do_quit")]
+    return is_exit or isinstance(error, BdbQuit)
 
 
 def undoing_writes(removes_new: bool = False) -> AbstractContextManager[None]:

@@ -131,8 +131,7 @@ def _run_script(spec: Spec, pdb: bool, as_json: bool, quiet: bool) -> Job:
 def _replay(
     run: Path, step: int, until: int | None, allow: Sequence[str], pdb: bool, as_json: bool, quiet: bool, verbose: bool
 ) -> int:
-    from bdb import BdbQuit
-
+    from kuiper._base.user_code import is_debugger_quit
     from kuiper.api.in_process.replay import jobs_of, replay
 
     jobs = jobs_of(run)
@@ -142,9 +141,9 @@ def _replay(
         tell = (lambda line: None) if quiet or as_json else note
         with _own_output(as_json):
             result = replay(next(iter(jobs), run), step, allow, tell, until)
-    except BdbQuit:
-        return JobStopped.exit_code
     except (Exception, SystemExit) as error:
+        if is_debugger_quit(error):
+            return JobStopped.exit_code
         _examine(error, pdb, verbose)
         if isinstance(error, KuiperError):
             raise

@@ -9,13 +9,13 @@ import os
 import signal
 import threading
 import time
-from bdb import BdbQuit
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import ExitStack, contextmanager, redirect_stderr
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, TextIO
 
 from kuiper._base.termination import TerminationRequest
+from kuiper._base.user_code import is_debugger_quit
 from kuiper.agent import files, folders, processes
 from kuiper.agent.files import first_error
 from kuiper.agent.grace import grace_of, is_still_saving
@@ -84,7 +84,7 @@ def run(job: Job, spec_folder: Path, quiet: bool = False, is_command: bool = Fal
             _train(job, spec_folder, log, quiet, is_command)
         except BaseException as error:
             failure = ungrouped(error)
-            if any(isinstance(cause, _Stopped | BdbQuit) for cause in causes(error)):
+            if any(isinstance(cause, _Stopped) or is_debugger_quit(cause) for cause in causes(error)):
                 reason, code, failure = "stopped", -signal.SIGTERM, None
             elif isinstance(failure, KeyboardInterrupt):
                 reason, code = "stopped", -signal.SIGINT

@@ -2,6 +2,7 @@
 
 import subprocess
 import time
+from importlib.metadata import version
 from importlib.util import find_spec
 from pathlib import Path
 
@@ -105,5 +106,5 @@ def test_a_worker_that_falls_back_to_the_cpu_fails_the_first_check(session, tmp_
     monkeypatch.setenv("XDG_STATE_HOME", str(tmp_path / "state"))
     Jobs(session, Hosts(session, tmp_path, user_spec(tmp_path, ps_ip="localhost", worker_ips=["localhost"])), tmp_path).measure(())
     table = "\n".join(session.lines)
-    assert f"| mlp | FAILED | RuntimeError: worker_1 ran on cpu, with torch {torch.__version__}" in table
+    assert f"| mlp | FAILED | RuntimeError: worker_1 ran on cpu, with torch {version('torch')}" in table
     assert table.count("| skipped | the first job failed |") == 7 and "| 1 | worker | cpu |" in table
