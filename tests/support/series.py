@@ -33,7 +33,7 @@ def series(folder: Path, does: str, seeds: list[int] | int, spoil: str = "") -> 
     path.write_text(yaml.safe_dump(content))
 
     def configure(one: Spec) -> dict[str, Any]:
-        return {"job": {"mode": "simulate"}, "processes": [process.record() for process in assign_processes(one, 1, 1, simulate=True, device="cpu")],
+        return {"job": {"job_name": one.job_name, "mode": "simulate"}, "processes": [process.record() for process in assign_processes(one, 1, 1, simulate=True, device="cpu")],
                 "conf": {"num_workers": 1, "ports": None, "threads": 1, "join_timeout": 60, "seed": one.job_conf["seed"]}}
 
     def argv(process: PlacedProcess, run_dir: Path) -> list[str]:
