@@ -1,7 +1,6 @@
 """A new user's first job on hosts that have only python3 and sshd. This is the one test that installs the real torch."""
 
 import json
-import os
 from collections.abc import Callable, Iterator
 from importlib import metadata
 from pathlib import Path
@@ -68,9 +67,9 @@ def test_one_submit_trains_the_users_model_on_the_users_data(
     laptop = tmp_path / "laptop"
     (laptop / "points").mkdir()
     monkeypatch.setenv(PYTHON, "/Users/ann/kuiper/.venv/bin/python")  # a path that the hosts do not have
-    if not os.environ.get("TORCH_CPU_INDEX") and not os.environ.get("CI") and "find-links" not in SETTINGS:
-        pytest.skip("needs the CPU build of torch: set TORCH_CPU_INDEX, or pip's find-links")
-    monkeypatch.setenv("TORCH_CPU_INDEX", os.environ.get("TORCH_CPU_INDEX") or (tmp_path / "no-index").as_uri())
+    release, _, build = metadata.version("torch").partition("+")  # The hosts have the sources that gave this one.
+    if build not in ("cpu", ""):
+        pytest.skip("needs the CPU build of torch, or PyPI's")
     for seed, part in enumerate(("train", "test")):
         x = np.random.default_rng(seed).normal(size=(400, 4)).astype("float32")
         np.savez(laptop / "points" / part, x=x, y=(x[:, 0] > x[:, 1]).astype("int64"))
@@ -81,7 +80,7 @@ def test_one_submit_trains_the_users_model_on_the_users_data(
         "dataset": {"_target_": "mine.load", "root": "~/points"},
     }
     shared = hosts.folder / "shared"  # one file system for exp_path, so that torch is installed once
-    spec = hosts.spec("first", environment="auto", data=["~/points"], allow=["mine"], exp_path=str(shared), job_conf=conf)
+    spec = hosts.spec("first", environment="auto" if build else {"torch": "default"}, data=["~/points"], allow=["mine"], exp_path=str(shared), job_conf=conf)
     (laptop / "conf.yml").write_text(yaml.safe_dump(spec))
 
     done = manager("submit", str(laptop / "conf.yml"), "--json", timeout=900)
@@ -101,5 +100,5 @@ def test_one_submit_trains_the_users_model_on_the_users_data(
     ran = json.loads((there / "environment.json").read_text())
     assert ran["executable"] == str(environment / "bin" / "python") and ran["packages"]["typer"] is None
     assert ran["packages"]["numpy"] == metadata.version("numpy")
-    assert ran["packages"]["torch"] == metadata.version("torch").partition("+")[0] + "+cpu"
+    assert ran["packages"]["torch"] == release + "+cpu" * bool(build)
     assert all(Path(host.home, "points", "train.npz").is_file() for host in hosts.hosts)
