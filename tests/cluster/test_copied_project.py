@@ -36,6 +36,7 @@ def test_a_copy_resumes_into_new_folders(lab: Lab, tmp_path: Path, monkeypatch: 
     [fresh] = says("wait copied")
     assert resumed["evaluation"]["digest"] == fresh["evaluation"]["digest"]
     says("clean --older-than 0s --yes")
-    says("clean copied --yes")
+    for each in (fresh, resumed):  # Each is the result of its version of the code, so it has to be named.
+        says(f"clean {each['run_id']} --yes")
     assert all(before) and list(map(files_in, folders)) == before
     assert all(list(folder.parent.iterdir()) == [folder] for folder in folders[1:])
