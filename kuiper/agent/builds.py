@@ -149,10 +149,11 @@ class Installer:
             only_own: the spec chose this interpreter, so take it if its version is acceptable.
         """
         own = "%d.%d" % sys.version_info[:2]
-        others = [] if only_own and own in versions else [shutil.which("python" + version) for version in versions]
+        wanted = [own] if only_own and own in versions else versions
+        candidates = [sys.executable if version == own else shutil.which("python" + version) for version in wanted]
         reason = "Python is %s, and the job needs %s to %s" % (own, min(versions), max(versions))
         python = versions[0]  # uv finds or downloads it
-        for candidate in filter(None, [sys.executable, *others]):
+        for candidate in filter(None, candidates):
             try:
                 version, has_venv, path = self.run([candidate, "-I", "-c", ABOUT]).splitlines()[-1].split(" ", 2)
             except (Failed, ValueError, IndexError):  # such as a shim of pyenv for a version that is not selected

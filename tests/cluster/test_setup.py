@@ -311,6 +311,7 @@ def test_a_login_node_builds_for_the_compute_nodes(login: str, site: Site, slurm
     site.give_uv()
     host = site.hosts[0]
     site.export(host, PATH=f"{host.home}/bin:{host.home}/.local/bin:/usr/bin:/bin")
+    Path(host.home, f"bin/python3.{sys.version_info.minor}").symlink_to(os.path.realpath(sys.executable))
     Path(host.home, ".bashrc").write_text(f"export SLURM_CONF={slurm.conf}\n")
     only_on_nodes = 'test -n "$SLURM_JOB_ID" && echo "550.54.15, 8.0"'
     Path(host.home, "bin/nvidia-smi").write_text(f"#!/bin/sh\n{only_on_nodes}\n")

@@ -210,7 +210,8 @@ def first_survey(spec: Spec, name: str, install: bool = False, **options: Any) -
         if spec.python_of(name) or spec.environment.mode == "none":
             raise
         version = f"3.{sys.version_info.minor}"
-        found = host.run(["sh", "-c", FIND_PYTHON, "sh", version, "1" if install else "", *PYTHON_NAMES], FIND_SECONDS)
+        names = f"python{version}", *PYTHON_NAMES
+        found = host.run(["sh", "-c", FIND_PYTHON, "sh", version, "1" if install else "", *names], FIND_SECONDS)
         if found.code:
             remedy = f"install Python {version} or uv there, or name one: {{host: ..., python: /path/to/python}}"
             raise HostError(f"{error.message}\n{found.err.strip()[-300:]}".strip(), remedy) from error
