@@ -199,7 +199,8 @@ class Breakdown:
                 low, high = edges(np.array([*entry.values.values()])[:, None], self.view.band)
                 axes.plot([at, at] * len(low), [*low, *high], "_-", markersize=size.marker, zorder=1.9, **thin)
                 if entry.remark:
-                    axes.plot(at, entry.mean, **dict(style, markersize=1.5 * size.marker), markerfacecolor="white")
+                    hollow: dict[str, Any] = style | {"markersize": 1.5 * size.marker, "markerfacecolor": "white"}
+                    axes.plot(at, entry.mean, **hollow)
             if entry.diverged and self.view.shows(at):  # The crosses of several lines stand side by side.
                 inches = 2 * size.marker / 72 * sum(line.get_label() == f"diverged {at}" for line in axes.lines)
                 shift = axes.get_xaxis_transform() + ScaledTranslation(inches, 0, axes.figure.dpi_scale_trans)
