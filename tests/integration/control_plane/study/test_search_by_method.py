@@ -59,7 +59,8 @@ def test_a_search_counts_and_shows_the_runs_that_it_needs(tmp_path: Path) -> Non
     assert "8 jobs: 3 done, 5 new" in manager("plan", spec([1, 2, 3], 4), "-q").stdout
     assert manager("submit", spec([1, 2, 3], 4)).returncode == manager("stop", "s").returncode == 0
     runs = kuiper.load("s")
-    assert "has not ended" in " ".join(runs.notes)  # Nothing has started the new winner's other seeds.
+    notes = " ".join(runs.notes)  # The new candidates may have ended before the stop, but nothing has started their other seeds.
+    assert runs.gaps and ("has not ended" in notes) != ("batch_size=4: tau" in notes)
     assert [run.folder for run in runs][:2] == before and len(runs) + len(runs.gaps) == 6
     assert manager("report", "s", "-o", str(tmp_path / "report.md")).returncode == 0
     assert manager("collect", "s", "--artifact", str(tmp_path / "b.zip")).returncode == 100
