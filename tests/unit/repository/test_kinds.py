@@ -10,7 +10,7 @@ ROOT = Path(kuiper.__file__).parent
 SOURCES = {str(path.relative_to(ROOT)): path.read_text() for path in ROOT.rglob("*.py") if not {"kinds", "script"} & set(path.relative_to(ROOT).parts)}
 BY_NAME = r"\b(is_script|(has|runs|names)_script|uses_engine|ScriptJob|TrainingJob)\b"
 BY_DATA = r"""program [!=]= "|[!=]= "script"\s*[:)\n]|"(script|command_line)" (not )?in \w*(conf|job)\w*\b(?!\.job_conf)|(conf|job|run)["\]]*\.(get|mentions)\("(script|command_line)"\)"""
-FACTS = [*(name for name, kind in JobKind.__annotations__.items() if "bool" in kind), "needs_torch"]
+FACTS = [*(name for name, kind in JobKind.__annotations__.items() if "bool" in str(kind)), "needs_torch"]
 
 
 def files_with(pattern: str) -> list[str]:
