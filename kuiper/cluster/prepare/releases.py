@@ -6,7 +6,7 @@ from kuiper.identity.code_digest import digest_of
 
 RELEASES = {
     "0.11.0": "659f881caec0e655d18e",
-    "0.12.0": "b4079bb2274075c962e6",
+    "0.12.0": "90bcaaf54f88a8e9fb02",
 }
 """The `package_digest` of each release."""
 VERSION_FILE = "kuiper/__init__.py"

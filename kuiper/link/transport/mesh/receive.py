@@ -51,7 +51,7 @@ class _Decrypting:
         # `recv_into` makes three calls in Python on its way here, a tenth of the time that a record takes.
         self._read = connection._sslobj.read  # type: ignore[attr-defined]
         self._problem = 0
-        """The connection's error, which Python reports as an end of file (SSL_read_ex returns 0)."""
+        """The connection's error. Once it has been read, the connection only shows an end of file."""
         self._readable = select.poll()
         self._readable.register(connection, select.POLLIN)
 
@@ -74,7 +74,7 @@ class _Decrypting:
                 continue
             except ssl.SSLWantReadError:
                 pass
-            except ssl.SSLEOFError:
+            except ssl.SSLEOFError, BrokenPipeError:  # OpenSSL answers an end of file with an alert.
                 return got
             finally:
                 _turns.put(None)
