@@ -4,7 +4,9 @@ A run records both as they were submitted. Later, `resume` may extend it, or ano
 """
 
 import re
-from collections.abc import Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
+from functools import partial
+from pathlib import Path
 from typing import Any
 
 from kuiper.artifact.records import RunRecords, some
@@ -34,36 +36,55 @@ def experiment_of(runs: Sequence[RunRecords], record: StudyRecord | None) -> dic
         written, former_axes = dict(source.parse(record.experiment, record.name).data), []
     methods = (written["study"] or {}).get("methods") or {}
     known, groups = axis_values(runs, record), newest.project.folder / "groups"
-    lay = laid if has_old_defaults(runs[0].config) else merged
-    conf: dict[str, Any] = {}
-    for key, value in without_variables(written["job_conf"], runs).items():
-        conf = laid(conf, {key: value}, groups) if "." in key else conf | {key: value}  # Only options may repeat a key.
-    if isinstance(conf.get("seed"), list):
-        del conf["seed"]
+    lay = partial(laid if has_old_defaults(runs[0].config) else merged, folder=groups)
+    conf = _written_conf(written["job_conf"], runs, groups)
     if methods:
         conf.pop(METHOD, None)  # An override has selected some.
     for key in former_axes:
         label = newest.cell[key]
-        conf = lay(conf, methods[label] if key == METHOD and methods else {key: known[key, label]}, groups)
+        conf = lay(conf, methods[label] if key == METHOD and methods else {key: known[key, label]})
     conf = _with_later_edits(conf, runs)
     study = _study(written["study"] or {}, record or StudyRecord("", axes, cells={"": newest.cell}), known)
     if methods and METHOD in axes:
-        of_method = {run: cell_of(run, record)[METHOD] for run in runs}
-        study["methods"] = {
-            name: without_variables(methods[name], [run for run in runs if of_method[run] == name] or runs)
-            for name in study["grid"].pop(METHOD)
-        }
+        study["methods"] = _methods({name: methods[name] for name in study["grid"].pop(METHOD)}, runs, record)
     elif methods:
         del study["methods"]
     for key in [key for key in conf if key not in axes and key.partition(".")[0] in axes]:
         if _shared(runs, key, ...) == conf[key]:  # A choice in the grid drops a parameter, unless that was an argument.
             study.setdefault("grid", {})[key] = [conf.pop(key)]
-    for key in (key for key in axes if "." not in key or ENVIRONMENT in str(conf)):
-        without = {name: value for name, value in laid(conf, {key: None}, groups).items() if name != key}
-        settings = [{key: known.get((key, label))} for label in axes[key]]
-        if all(lay(conf, each, groups) == lay(without, each, groups) for each in settings):  # No run used the value.
-            conf = without
-    return {"study": study if axes else None, "job_conf": conf}
+    values = {key: [known.get((key, label)) for label in labels] for key, labels in axes.items()}
+    return {"study": study if axes else None, "job_conf": _without_unused(conf, values, lay, groups)}
+
+
+def _written_conf(written: Mapping[str, Any], runs: Sequence[RunRecords], groups: Path) -> dict[str, Any]:
+    """Return the submitted job_conf with its dotted keys applied, and without variables or a list of seeds."""
+    conf: dict[str, Any] = {}
+    for key, value in without_variables(written, runs).items():
+        conf = laid(conf, {key: value}, groups) if "." in key else conf | {key: value}  # Only options may repeat a key.
+    if isinstance(conf.get("seed"), list):
+        del conf["seed"]
+    return conf
+
+
+def _methods(written: Mapping[str, Any], runs: Sequence[RunRecords], record: StudyRecord | None) -> dict[str, Any]:
+    """Return the settings of methods, each with the values that the variables had in its own runs."""
+    of_method = {run: cell_of(run, record)[METHOD] for run in runs}
+    return {
+        name: without_variables(settings, [run for run in runs if of_method[run] == name] or runs)
+        for name, settings in written.items()
+    }
+
+
+def _without_unused(
+    conf: dict[str, Any], axes: Mapping[str, list[Any]], lay: Callable[..., dict[str, Any]], groups: Path
+) -> dict[str, Any]:
+    """Return a job_conf without the settings that every value of an axis replaces, so that no run used them."""
+    for key in axes:
+        if "." not in key or ENVIRONMENT in str(conf):
+            without = {name: value for name, value in laid(conf, {key: None}, groups).items() if name != key}
+            if all(lay(conf, {key: value}) == lay(without, {key: value}) for value in axes[key]):
+                conf = without
+    return conf
 
 
 def _with_later_edits(conf: dict[str, Any], runs: Sequence[RunRecords]) -> dict[str, Any]:
