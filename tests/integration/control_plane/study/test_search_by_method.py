@@ -11,10 +11,18 @@ import pytest
 import kuiper
 from kuiper.analysis.breakdown import Breakdown
 from kuiper.cluster.runs import ledger
-from tests.support.jobs import manager, write_spec
+from tests.support.jobs import manager, own_choice, write_spec
 
 CONF = {"algorithm": "parameter_server", "num_workers": 7, "attack": "ipm", "dataset": "digits", "model": "softmax",
         "validation": 0.2, "steps": 8, "eval_interval": 4}
+GATED = """
+import os, time
+
+def gated(step, steps):
+    while step > 4 and os.path.exists({gate!r}):
+        time.sleep(0.02)
+    return 1.0
+"""
 
 
 def finish(folder: Path, conf: dict, study: dict) -> str:
@@ -44,8 +52,10 @@ def test_a_search_counts_and_shows_the_runs_that_it_needs(tmp_path: Path) -> Non
     def spec(seeds: list, *more: int) -> str:
         search = {"space": {"aggregator.tau": [1e-6, 5]}, "by": "validation_loss", "tune_on": {"seed": [1]}}
         study = {"grid": {"aggregator": ["centered_clipping"], "batch_size": [8, *more], "seed": seeds}, "search": search}
-        return str(write_spec(tmp_path, "s", CONF | {"num_byzantine": 1}, 0, mode="simulate", study=study))
+        return str(write_spec(tmp_path, "s", conf, 0, mode="simulate", study=study, allow=["gated"]))
 
+    conf, gate = CONF | {"num_byzantine": 1, "schedule": "gated"}, tmp_path / "logs" / "gate"
+    own_choice(tmp_path, "schedule", "gated", GATED.format(gate=str(gate)))
     assert "3 jobs: 3 new" in manager("plan", spec([1, 2]), "-q").stdout  # two candidates, and the winner's second seed
     said = manager("submit", spec([1, 2]), "--follow").stdout + manager("status", "s").stdout
     assert said.count("3 jobs: 3 SUCCEEDED") == 2 and "not started" not in said and "pruned" not in said
@@ -57,10 +67,10 @@ def test_a_search_counts_and_shows_the_runs_that_it_needs(tmp_path: Path) -> Non
     planned = json.loads(manager("plan", spec([1, 2, 3]), "--json").stdout)
     assert [job["job_name"].split("tau=")[1] for job in planned if job["share"] and job["estimate"]] == ["5,seed=3"]
     assert "8 jobs: 3 done, 5 new" in manager("plan", spec([1, 2, 3], 4), "-q").stdout
-    assert manager("submit", spec([1, 2, 3], 4)).returncode == manager("stop", "s").returncode == 0
+    gate.touch()
+    assert manager("submit", spec([1, 2, 3], 4)).returncode == manager("stop", "s", "--grace", "0").returncode == 0
     runs = kuiper.load("s")
-    notes = " ".join(runs.notes)  # The new candidates may have ended before the stop, but nothing has started their other seeds.
-    assert runs.gaps and ("has not ended" in notes) != ("batch_size=4: tau" in notes)
+    assert "has not ended" in " ".join(runs.notes)  # The gate has kept the new candidates from ending.
     assert [run.folder for run in runs][:2] == before and len(runs) + len(runs.gaps) == 6
     assert manager("report", "s", "-o", str(tmp_path / "report.md")).returncode == 0
     assert manager("collect", "s", "--artifact", str(tmp_path / "b.zip")).returncode == 100
