@@ -99,7 +99,7 @@ class _StandIn:
 
 
 def announce_crashes() -> None:
-    """Write `CRASHED` to the error stream if an exception ends this process, or if a child of it crashes."""
+    """Write `CRASHED` to the error stream if an exception ends this process or a thread, or if a child crashes."""
     waitpid, write = os.waitpid, os.write
 
     def announce(has_crashed: bool) -> None:
@@ -113,6 +113,15 @@ def announce_crashes() -> None:
         announce(status == 1 << 8 or status & 127 not in (0, 15))  # Exit code 1, or a signal other than SIGTERM.
         return pid, status
 
+    def report_thread(crash: "Any") -> None:
+        report(crash)
+        announce(issubclass(crash.exc_type, Exception))
+
+    # Importing `threading` now would load further modules. When the script does, it takes its hook from `_thread`.
+    owner, name = ("threading", "excepthook") if "threading" in sys.modules else ("_thread", "_excepthook")
+    if hasattr(sys.modules[owner], name):
+        report = getattr(sys.modules[owner], name)
+        setattr(sys.modules[owner], name, report_thread)
     __import__("atexit").register(lambda: announce(isinstance(getattr(sys, "last_value", None), Exception)))
     os.waitpid = _StandIn("os", "waitpid", wait)
 

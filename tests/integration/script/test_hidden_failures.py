@@ -71,7 +71,7 @@ wait_for(meeting + "read20"), wait_for(meeting + "read80")
 
 
 CRASHES = """
-import multiprocessing, os, subprocess, sys
+import multiprocessing, os, subprocess, sys, threading
 def train(seed):
     for step in range(1, 11):
         if step == 3 and seed == 80:
@@ -83,7 +83,8 @@ if __name__ == "__main__":
     subprocess.run([sys.executable, "-c", "import absent"])  # Rounds follow this crash.
     if METHOD == "shell":
         sys.exit(train(int(sys.argv[2])))
-    child = multiprocessing.get_context(METHOD).Process(target=train, args=(int(sys.argv[2]),))
+    kind = threading.Thread if METHOD == "thread" else multiprocessing.get_context(METHOD).Process
+    child = kind(target=train, args=(int(sys.argv[2]),))
     child.start()
     child.join()
 """
@@ -95,7 +96,8 @@ if __name__ == "__main__":
     ("shell", "raise MemoryError", ""),
     ("fork", "os.kill(os.getpid(), 9)", ""),
     ("fork", "raise MemoryError", "python -c 'import absent'; true"),
-], ids=["fork", "spawn", "shell", "killed", "late helper"])
+    ("thread", "raise MemoryError", ""),
+], ids=["fork", "spawn", "shell", "killed", "late helper", "thread"])
 def test_only_a_seed_that_a_crash_has_cut_short_is_left_out(tmp_path, method, crash, helper):
     write_files(tmp_path, {"run.sh": f'python main.py "$@" 2>&1 | cat\n{helper}'})
     source = CRASHES.replace("METHOD", repr(method)).replace("CRASH", crash)
