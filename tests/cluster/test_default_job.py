@@ -286,8 +286,9 @@ def test_the_watcher_outlasts_a_purge_and_a_full_disk(lab: Lab, disk: Disk) -> N
         wait_for(Path(job["run_dir"], "ps", "checkpoint").exists)
         (disk.folder / "agents").rename(disk.folder / "purged")
         wait_for(lambda: list(disk.folder.glob("agents/*/__main__.py")))
+        # The watcher may try a restart before it waits, and that removes exit.json.
+        wait_for(lambda: disk.fill(0) or any("disk_full" in path.read_text() for path in there.glob("*/exit.json")), 60)
         wait_for(lambda: disk.fill(0) or "waits for disk space" in log.read_text(), 60)
-        assert any("disk_full" in path.read_text() for path in there.glob("*/exit.json"))
         disk.ballast.unlink()
         wait_for(lambda: "continues from" in log.read_text(), 60)
     finally:

@@ -19,6 +19,7 @@ from tests.support.jobs import follow, manager, trajectory
 def submit_until(number: int, path: Path, environment: dict[str, str]) -> None:
     os.chdir(path.parent)
     os.environ.update(environment)
+    signal.signal(signal.SIGHUP, signal.SIG_DFL)  # It is ignored if the tests run under nohup.
     start._await_endpoints = lambda *_: os.kill(os.getpid(), number)
     sys.argv = ["kuiper", "submit", str(path)]
     main()
