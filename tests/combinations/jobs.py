@@ -182,7 +182,8 @@ def _with_sizes(job: Job) -> Job:
     declared, aggregator = job.declared("algorithm"), job.declared("aggregator")
     name, parameters = registry.split(conf["algorithm"])
     if "optimizer" not in declared.get("_defaults_", ()):
-        conf.setdefault("optimizer", {"sgd": {"lr": 0.02}})
+        is_steep = job.task == "regression" and job.has("model=simple_cnn")  # It diverges at the usual rate.
+        conf.setdefault("optimizer", {"sgd": {"lr": 0.002 if is_steep else 0.02}})
     if name == "quasi_global" and job.has("optimizer=sgd"):
         conf["optimizer"] = {"sgd": conf["optimizer"]["sgd"] | {"momentum": 0.0}}
     if cohort := declared.get("_cohort_"):
