@@ -182,8 +182,10 @@ def _with_sizes(job: Job) -> Job:
     declared, aggregator = job.declared("algorithm"), job.declared("aggregator")
     name, parameters = registry.split(conf["algorithm"])
     if "optimizer" not in declared.get("_defaults_", ()):
-        is_steep = job.task == "regression" and job.has("model=simple_cnn")  # It diverges at the usual rate.
-        conf.setdefault("optimizer", {"sgd": {"lr": 0.002 if is_steep else 0.02}})
+        conf.setdefault("optimizer", {"sgd": {"lr": 0.02}})
+    if job.task == "regression" and job.has("model=simple_cnn") and "optimizer" in conf and not job.has("optimizer=own"):
+        optimizer, options = registry.split(conf["optimizer"])
+        conf["optimizer"] = {optimizer: options | {"lr": 0.002}}  # It diverges at the usual rates.
     if name == "quasi_global" and job.has("optimizer=sgd"):
         conf["optimizer"] = {"sgd": conf["optimizer"]["sgd"] | {"momentum": 0.0}}
     if cohort := declared.get("_cohort_"):
