@@ -35,5 +35,5 @@ def test_alie_needs_its_z_where_nodes_meet_in_pairs(root):
 
 
 def test_labels_that_equal_the_ids_of_client_datasets_pass_the_self_check(root):
-    job = job_of(["algorithm=fedavg", "client_dataset=own", "dataset=user_texts", "model=bigram", "train_step=stateful", "self_check"])
+    job = job_of(["algorithm=fedavg", "client_dataset=own", "dataset=user_texts", "model=bigram", "train_step=stateful", "self_check"]).changed(partition=None)
     assert outcome_of(job, root).of("evaluation", job.conf["rounds"])["perplexity"] > 1
