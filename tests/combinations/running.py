@@ -98,12 +98,16 @@ def _configure(job: Job, root: Path) -> dict[str, Any]:
 def _with_initial_weights(job: Job, root: Path, folder: Path) -> Job:
     if "init_from" not in job.conf:
         return job
-    builder = PartBuilder(_configure(job.changed(init_from=None), root))
+    save_initial_weights(_configure(job.changed(init_from=None), root), folder / "initial.safetensors")
+    return job.changed(init_from=str(folder / "initial.safetensors"))
+
+
+def save_initial_weights(config: dict[str, Any], path: Path) -> None:
+    """Write weights that fit the model of a configuration."""
+    builder = PartBuilder(config)
     data = builder.dataset()
     module = builder.module(data.shape, data.classes, offered(builder.conf, data))
-    state = {name: (0.8 * each).to(each.dtype).contiguous() for name, each in module.state_dict().items()}
-    save_file(state, folder / "initial.safetensors")
-    return job.changed(init_from=str(folder / "initial.safetensors"))
+    save_file({name: (0.8 * each).to(each.dtype).contiguous() for name, each in module.state_dict().items()}, path)
 
 
 def _run(config: dict[str, Any], run_dir: Path, resume: bool, stop: int | None, nudge: int) -> None:

@@ -4,14 +4,18 @@ import json
 import random
 import re
 import shlex
+from itertools import pairwise
 
 import pytest
 import yaml
 from typer.testing import CliRunner
 
 from kuiper.cli.app import app
+from kuiper.config.compose import compose
+from kuiper.config.load import load
 from tests.combinations.features import choices
 from tests.combinations.jobs import job_of
+from tests.combinations.running import save_initial_weights
 
 SPECS_PER_ROW = 8
 SLIPS = [("steps", 7), ("epochs", 2), ("rounds", 3), ("num_workers", 3), ("algorithm.clients_per_round", 50),
@@ -19,11 +23,14 @@ SLIPS = [("steps", 7), ("epochs", 2), ("rounds", 3), ("num_workers", 3), ("algor
 PLACES = ("file", "file", "option", "argument")
 
 
-def generated(draw, root):
+def generated(draw, root, weights):
     """Return a spec with random choices, most of which do not fit together, and the words of its command line."""
     algorithm = draw.choice([each for each in choices().values() if each.key == "algorithm"])
     others = draw.sample([each for each in choices().values() if each.key != "algorithm"], 3)
     spec = job_of(each.id for each in (algorithm, *others)).spec(root, mode="simulate")
+    if "init_from" in spec["job_conf"]:
+        weights.touch()
+        spec["job_conf"]["init_from"] = str(weights)
     words = []
     for key, value in [*spec["job_conf"].items(), *draw.sample(SLIPS, draw.randrange(3))]:
         place = draw.choice(PLACES)
@@ -45,6 +52,13 @@ def check(path, words):
     return [(without_place(fault), remedy) for fault, remedy in problems], summary
 
 
+def fit_weights(path, words, weights):
+    """Replace the empty file of `init_from`, which `check` reads once the job has no other problem."""
+    options = [word for flag, word in pairwise(words) if flag == "-o"]
+    arguments = [word for flag, word in pairwise(["", *words]) if "-o" not in (flag, word)]
+    save_initial_weights(compose(load(path, options, arguments=[*arguments, "init_from=null"])), weights)
+
+
 def without_place(fault):
     return fault.partition(": job_conf.")[2].removesuffix(" (after the other changes)") or fault
 
@@ -53,8 +67,9 @@ def without_place(fault):
 def test_no_printed_override_leads_back_to_its_error(seed, root, tmp_path, monkeypatch):
     monkeypatch.setenv("COLUMNS", "10000")
     draw, path, applied = random.Random(seed), tmp_path / "conf.yml", 0
+    weights = tmp_path / "initial.safetensors"
     for _ in range(SPECS_PER_ROW):
-        spec, words = generated(draw, root)
+        spec, words = generated(draw, root, weights)
         path.write_text(yaml.safe_dump(spec, sort_keys=False))
         problems, summary = check(path, words)
         context = f"{spec['job_conf']} {shlex.join(words)}"
@@ -65,7 +80,10 @@ def test_no_printed_override_leads_back_to_its_error(seed, root, tmp_path, monke
                 applied += 1
         if summary:
             count, options = summary.groups()
-            left = dict(check(path, [*words, *shlex.split(options)])[0])
+            words += shlex.split(options)
+            if count == "all" and "init_from" in spec["job_conf"]:
+                fit_weights(path, words, weights)
+            left = dict(check(path, words)[0])
             solved = [fault for fault, _ in problems if fault not in left]
             assert not left if count == "all" else len(solved) >= int(count), f"{summary[0]}\n{left}\n{context}"
             applied += 1

@@ -6,7 +6,7 @@ from kuiper.identity.code_digest import digest_of
 
 RELEASES = {
     "0.11.0": "659f881caec0e655d18e",
-    "0.12.0": "6c742ca118eb4f4be723",
+    "0.12.0": "65908173eb3b800036fa",
 }
 """The `package_digest` of each release."""
 VERSION_FILE = "kuiper/__init__.py"

@@ -103,6 +103,14 @@ def test_only_what_must_change_is_changed(robust: Path) -> None:
     assert pasted(robust, "all_reduce") == ["aggregator=null", "attack.knowledge=own"]
 
 
+def test_the_error_also_lists_an_option_that_the_file_would_cancel(robust: Path) -> None:
+    robust.write_text(f"{ROBUST}  algorithm.local_epochs: 2\n")
+    chosen = ["algorithm={fedavg: {local_steps: 2}}"]
+    with pytest.raises(InvalidSpec, match="all of these problems: -o steps=null -o rounds=300 -o algorithm.local_epochs=null$"):
+        compose(load(robust, chosen))
+    assert check(robust, [*chosen, "steps=null", "rounds=300", "algorithm.local_epochs=null"], simulate=True) == 0
+
+
 def test_a_null_attack_is_no_attack(robust: Path) -> None:
     assert compose(load(robust, ["attack=null"]))["conf"] == compose(load(robust, ["attack=none"]))["conf"]
 
