@@ -29,6 +29,8 @@ _RECORDS = ("study.json", "*/job.json", "*/*/job.json")
 _IMPORTED = (".py", ".yaml", ".yml")
 """Files that other files name without their suffix, in imports and in Hydra's defaults."""
 _SOURCES = (*_IMPORTED, ".sh", ".json", ".toml", ".ini", ".cfg")
+_PROSE = re.compile(r'(?ms)\A(?:\s*#[^\n]*)*+\s*""".*?"""|^[ \t]*#[^\n]*')
+"""A module's docstring, or a comment line."""
 
 
 @dataclass
@@ -93,7 +95,7 @@ class ProjectFiles:
             waiting -= set(named)
             found += named
             for name in named:
-                words |= _words((self.root / name).read_text(errors="replace"))
+                words |= _words(_without_prose((self.root / name).read_text(errors="replace")))
         return found
 
 
@@ -446,6 +448,11 @@ def _is_any_used(modules: Collection[str], project: ProjectFiles, spec: Spec) ->
 def _entries_of(name: str, project: ProjectFiles, spec_folder: Path) -> list[str]:
     """Return the folders of a file that do not also hold the spec, or else the file itself."""
     return [str(each) for each in Path(name).parents if not spec_folder.is_relative_to(project.root / each)] or [name]
+
+
+def _without_prose(source: str) -> str:
+    """Keep only the file names in prose. A sentence about "training" does not refer to training.py."""
+    return _PROSE.sub(lambda prose: " ".join(re.findall(r"[\w.-]+\.\w+", prose[0])), source)
 
 
 def _words(text: str) -> set[str]:

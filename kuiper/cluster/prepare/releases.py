@@ -6,7 +6,7 @@ from kuiper.identity.code_digest import digest_of
 
 RELEASES = {
     "0.11.0": "659f881caec0e655d18e",
-    "0.12.0": "65908173eb3b800036fa",
+    "0.12.0": "53fca2c29a0c328e1c09",
 }
 """The `package_digest` of each release."""
 VERSION_FILE = "kuiper/__init__.py"

@@ -1,8 +1,10 @@
 """The words that a script gets for its flags, and what its sources say about ports and GPUs."""
 
 import shlex
+import shutil
 import subprocess
 import sys
+from pathlib import Path
 
 import pytest
 
@@ -186,6 +188,26 @@ def test_check_says_why_jobs_run_one_at_a_time(tmp_path, capsys, command, text, 
     assert check(project(tmp_path, f"import os\n{text}", {"command": command}, study=SEEDS)) == 0
     notes = " ".join(capsys.readouterr().err.split())
     assert f"one at a time, since {place} " in notes if place else not notes
+
+
+@pytest.mark.parametrize(("text", "is_used"), [
+    ('"""Train without a server."""', False),
+    ('#!/usr/bin/env python\n# The server is not needed.\n\n"""No\nserver."""\n# server', False),
+    ('"""Usage: main.py [--config FILE]  [default: net.yaml]"""', True),
+    ('"""Train."""\nimport server\n"""More."""', True),
+    ('USAGE = """\n"""\nimport server\nHELP = """\n"""', True),
+])
+def test_a_word_in_a_docstring_or_comment_is_not_a_use_of_a_file(tmp_path, capsys, text, is_used):
+    write_files(tmp_path, {"server.py": "PORT = 8080", "net.yaml": "port: 8080"})
+    assert check(project(tmp_path, text, study=SEEDS)) == 0
+    assert ("one at a time" in capsys.readouterr().err) == is_used
+
+
+def test_the_readmes_script_runs_in_parallel_in_a_checkout(tmp_path, capsys):
+    for folder in ("examples", "evals"):
+        shutil.copytree(Path(__file__).parents[3] / folder, tmp_path / folder, ignore=shutil.ignore_patterns("logs", "__pycache__"))
+    assert check(project(tmp_path, "", {"command": "python examples/script/train.py --seed ${seed}"}, study=SEEDS)) == 0
+    assert not capsys.readouterr().err
 
 
 @pytest.fixture
