@@ -1,5 +1,6 @@
 """What the CLI and jobs take time for at their start, done once, by the process that others are forked from."""
 
+import atexit
 import contextlib
 import gc
 import importlib
@@ -94,4 +95,5 @@ with tempfile.TemporaryDirectory() as made:
         train(made, job)
 gc.collect()
 gc.freeze()  # or the first collection in each fork copies all pages
+atexit.register(gc.unfreeze)  # The bindings of Triton report frozen objects as leaks.
 assert rich.table and len(os.listdir("/proc/self/task")) == 1, "a fork would lack the other threads"
