@@ -11,8 +11,11 @@ import os
 import tempfile
 from pathlib import Path
 from typing import Any
+from unittest import mock
 
 from kuiper.artifact.rerun import as_they_ran
+from kuiper.cluster.prepare import releases
+from kuiper.cluster.prepare.code import pack
 from kuiper.cluster.prepare.compose import composed, spec_hash
 from kuiper.cluster.runs import ledger
 from kuiper.cluster.runs.watch import observe
@@ -30,6 +33,7 @@ def verdicts(home: Path) -> dict[str, dict[str, Any]]:
     jobs = [job for job in ledger.jobs() if job.run_dir.is_relative_to(home / "logs")]
     found = {job.job_name: {"identity": _identity(job, home), "caveats": status.caveats}
              for job, status in zip(jobs, observe(jobs), strict=True)}
+    digest = releases.package_digest(pack().record["files"])
     for path in sorted(home.glob("specs/*.yml")):
         if path.stem == "moved":  # Its spec names a host that does not exist.
             continue
@@ -37,7 +41,9 @@ def verdicts(home: Path) -> dict[str, dict[str, Any]]:
         wanted = composed(spec, spec.mode == "simulate")
         _give_local_hashes(jobs, wanted)
         for key, accept_code in (("reuse", False), ("reuse with --accept-code", True)):
-            for finding in search(wanted, accept_code, partial=bool(spec.study and spec.study.search)):
+            with mock.patch.dict(releases.RELEASES, today=digest):  # Users get a release, also if this checkout is none.
+                findings = search(wanted, accept_code, partial=bool(spec.study and spec.study.search))
+            for finding in findings:
                 found.setdefault(finding.spec.job_name, {})[key] = _verdict(finding)
     return dict(sorted(found.items()))
 
