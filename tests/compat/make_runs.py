@@ -4,7 +4,8 @@
     python -m tests.compat.make_runs RELEASE VERSION
 
 0.1.0 is commit 8274e95, 0.2.0 is 391aecc, 0.3.0 is 25b73ab2, 0.4.0 is 3109a566, 0.5.0 is 7c185d81, 0.6.0 is 99d3f59d,
-0.7.0 is 6949d91d, 0.8.0 is a37b4a05, 0.9.0 is 0adb0651, 0.10.0 is a99bac56 and 0.11.0 is 1b3d72cc.
+0.7.0 is 6949d91d, 0.8.0 is a37b4a05, 0.9.0 is 0adb0651, 0.10.0 is a99bac56, 0.11.0 is 1b3d72cc
+and 0.12.0 is d30a3b4e.
 0.2.0 needs tokenizers 1.0.0: install it with `pip install --target FOLDER`, and give FOLDER as a third argument.
 0.4.0 needs Optuna, and all releases from 0.4.0 on need sshd. Those from 0.8.0 on need dp-accounting.
 `clean` must not see other jobs, so on a shared machine use a shell from `unshare -pf --mount-proc`.
@@ -38,7 +39,17 @@ import numpy as np
 import yaml
 
 from tests.cluster.lab import Lab
-from tests.compat.stored import FORMER_HOST, HOME, PYTHON, QUERIES, RELEASES, VERSIONS, key_paths, unpack
+from tests.compat.stored import (
+    FORMER_HOST,
+    HOME,
+    PYTHON,
+    QUERIES,
+    RELEASES,
+    VERSIONS,
+    is_shared_record,
+    key_paths,
+    unpack,
+)
 
 WORDS = ["the", "cat", "sat", "on", "a", "mat", "and", "dog", "ran", "home"]
 FILES = {
@@ -416,10 +427,11 @@ WORK_FOLDER = {
 }
 JOBS: dict[str, dict[str, Any]] = {
     **WORK_FOLDER,  # A script gets a copy of all specs, so it comes before `moved`, whose spec has paths of this machine.
+    "compared": {**BASE, "steps": 4},  # It reuses the runs of `script`, and `study` reuses its other runs.
     "finished": {**BASE, "steps": 8, "num_byzantine": 1, "attack": "sign_flip"},
     "study": {**BASE, "steps": 4, "seed": [1, 2]},
-    "byzantine": {**STOPPED, "steps": 8, "algorithm": {"parameter_server": {"worker_momentum": 0.9}},
-                  "num_byzantine": 1, "attack": "mimic", "aggregator": "centered_clipping", "pre_aggregator": ["nnm"]},
+    "byzantine": {**STOPPED, "steps": 8, "worker_momentum": 0.9, "num_byzantine": 1, "attack": "mimic",
+                  "aggregator": "centered_clipping", "pre_aggregator": ["nnm"]},
     "synchronous": {**STOPPED, "steps": 8, "algorithm": "all_reduce", "optimizer": "adam"},
     "federated": {**STOPPED, **FEDERATED, "devices": "lognormal", "partition": "dirichlet"},
     "gossip": {**STOPPED, "steps": 8, "algorithm": "elastic_gossip"},
@@ -484,7 +496,6 @@ PROJECT = {
 """From 0.6.0 on, the folder `project` has these jobs, which were submitted before it was renamed."""
 FORK = "fork parent -o job_name=fork -o steps=8 -o optimizer.lr=0.2 -o schedule=pausing"
 SEARCH = {"space": {"optimizer.lr": {"log": [0.001, 0.1]}}, "trials": 3, "halving": {"factor": 2}, "by": "validation_loss"}
-"""Only releases up to 0.11.0 accept `halving`."""
 RACE = {"grid": {"seed": [1, 2]}, "search": {"space": SEARCH["space"], "trials": 3, "race": True, "by": "validation_loss"}}
 DEFENCE = {
     "grid": {"num_byzantine": [0, 1, 2], "attack": ["sign_flip", "ipm"]},
@@ -493,7 +504,7 @@ DEFENCE = {
 """Its cells without attackers are merged, and those with two are beyond the median's bound."""
 OWN_OBJECTS = ("client_attributes", "peer_attributes", "frozen_to_device", "default_checkpoints")
 FINISHED = ("finished", "study", "batchnorm", "categorical", "parent", "race", "reused", "published", "defence", "case_", "script",
-            "state_in_files", *DEFAULTS)
+            "state_in_files", "compared", *DEFAULTS)
 """The names of the runs that are stored after their end begin with these. All others have a checkpoint of step 4."""
 SINCE = {"tokenizer": "0.2.0", "table": "0.3.0", "personalised": "0.3.0", "pytorch": "0.3.0", **dict.fromkeys([
     "train_step", "local_update", "batchnorm_train_step", "batchnorm_local_update", "categorical", "parent", "fork",
@@ -502,13 +513,23 @@ SINCE = {"tokenizer": "0.2.0", "table": "0.3.0", "personalised": "0.3.0", "pytor
     **dict.fromkeys(["peer_update", "published"], "0.7.0"), **dict.fromkeys([*OWN_OBJECTS, "defence"], "0.8.0"),
     **dict.fromkeys(["kept_optimizer", *CASES], "0.9.0"),
     **dict.fromkeys(["exchanges", "asynchronous_messages", "asynchronous_attributes"], "0.10.0"),
-    **dict.fromkeys([*WORK_FOLDER, *DEFAULTS, *CORRECTED], "0.11.0")}
+    **dict.fromkeys([*WORK_FOLDER, *DEFAULTS, *CORRECTED], "0.11.0"), "compared": "0.12.0"}
 """The first release that can run a job."""
+UNTIL = dict.fromkeys(["search", "default_multistep", "default_diloco", "default_compressor"], "0.11.0")
+"""The last release that accepts a job."""
 PROCESSES = {"ps_ip": "localhost", "worker_ips": ["localhost:1"]}
 REAL = ("gossip", "moved", "recover", "default_local_dp", "default_central_dp")
 
 
-def spec_of(name: str, conf: dict[str, Any]) -> dict[str, Any]:
+def releases_with(name: str) -> list[str]:
+    """Return the releases that have stored a job."""
+    return VERSIONS[VERSIONS.index(SINCE.get(name, VERSIONS[0])) : VERSIONS.index(UNTIL.get(name, VERSIONS[-1])) + 1]
+
+
+def spec_of(name: str, conf: dict[str, Any], version: str) -> dict[str, Any]:
+    if name == "byzantine" and VERSIONS.index(version) < VERSIONS.index("0.12.0"):
+        conf = conf | {"algorithm": {"parameter_server": {"worker_momentum": conf["worker_momentum"]}}}
+        del conf["worker_momentum"]
     spec = {"job_name": name, "log_path": "~/logs", "allow": ["pausing"], "limits": {"grace": "1s"},
             **(PROCESSES if name in REAL else {"mode": "simulate"}), "job_conf": conf}
     if name == "pytorch":
@@ -545,6 +566,8 @@ def spec_of(name: str, conf: dict[str, Any]) -> dict[str, Any]:
         spec["allow"] += ["plain", "own_training", "own_sites", "own_server", "own_folder", "torch.nn"]
     if name == "default_other_algorithm":
         spec["study"] = {"methods": {"FedAvg": {}, "FedProx": {"algorithm": "fedprox"}}}
+    if name == "compared":
+        spec["study"] = {"methods": {"Ours": {}, "Theirs": {"script": WORK_FOLDER["script"]["script"]}}, "grid": {"seed": [1, 2]}}
     if name == "script":
         del spec["mode"], spec["allow"]
     return spec
@@ -615,11 +638,11 @@ def main(release: Path, version: str, home: Path, libraries: list[str]) -> None:
         kuiper("submit seeds.yml -o seed=[1,2,3]", folder)
         kuiper("wait seeds", folder)
 
-    jobs = {name: conf for name, conf in JOBS.items() if SINCE.get(name, version) in VERSIONS[: VERSIONS.index(version) + 1]}
+    jobs = {name: conf for name, conf in JOBS.items() if version in releases_with(name)}
     stopped = [name for name, conf in jobs.items() if conf.get("schedule") in ("pausing", "stopping")]
     answers, hosts = {}, {}
     for name, conf in jobs.items():
-        spec = spec_of(name, conf)
+        spec = spec_of(name, conf, version)
         write(name, spec)
         if name == "moved":
             hosts[move(spec)] = FORMER_HOST
@@ -700,7 +723,7 @@ def pack(home: Path, folders: list[str], archive: Path, hosts: dict[str, str]) -
             if not path.is_file() or {"tls", "__pycache__", ".kernels"} & set(path.parts):
                 continue
             data = path.read_bytes()
-            is_code = {".code", "checkout"} & set(path.parts)
+            is_code = {".code", "checkout"} & set(path.parts) and not is_shared_record(str(path))
             if not is_code and path.suffix not in (".checkpoint", ".state", ".safetensors", ".npz") and path.name != "training_perf":
                 for text, placeholder in placeholders.items():
                     data = re.sub(rf"(?<!\w){re.escape(text)}(?!\w)".encode(), placeholder.encode(), data)

@@ -11,7 +11,7 @@ from pathlib import Path
 from typing import Any
 
 RELEASES = Path(__file__).parent / "releases"
-VERSIONS = ["0.1.0", "0.2.0", "0.3.0", "0.4.0", "0.5.0", "0.6.0", "0.7.0", "0.8.0", "0.9.0", "0.10.0", "0.11.0"]
+VERSIONS = ["0.1.0", "0.2.0", "0.3.0", "0.4.0", "0.5.0", "0.6.0", "0.7.0", "0.8.0", "0.9.0", "0.10.0", "0.11.0", "0.12.0"]
 HOME, PYTHON = "/PLACEHOLDER/home", "/PLACEHOLDER/python"
 FORMER_HOST = "former-host.invalid"
 """The host that the moved run has left. `clean` would try to reach it, so tests only use `clean --dry-run`."""
@@ -57,6 +57,15 @@ QUERIES["0.11.0"] = [
     *QUERIES["0.10.0"], "check specs/script.yml", "plan specs/script.yml", "status script", "show script", "show personal_samples",
     "report script --format csv -o script.csv", "collect published defence script --artifact scripts.zip",
 ]
+QUERIES["0.12.0"] = [
+    *(line for line in QUERIES["0.11.0"] if "search" not in line), "plan specs/race.yml", "check specs/compared.yml", "status compared",
+    "report compared --format csv -o compared.csv",
+]
+
+
+def is_shared_record(name: str) -> bool:
+    """Return True for the code.json that runs share from 0.12.0 on. It lies among kuiper's code, but has paths."""
+    return bool(re.search(r"/\.code/\w+/kuiper/\.\w+\.json$", name))
 
 
 def unpack(version: str, home: Path) -> None:
@@ -76,7 +85,7 @@ def unpack(version: str, home: Path) -> None:
     for folder in set(map(os.path.dirname, paths.values())):
         os.makedirs(folder, exist_ok=True)
     for name, data in files.items():
-        if "/kuiper/" not in name:
+        if "/kuiper/" not in name or is_shared_record(name):
             data = RUN_ID.sub(renamed, data).replace(HOME.encode(), bytes(home)).replace(PYTHON.encode(), sys.executable.encode())
         with open(paths[name], "wb") as file:
             file.write(data)

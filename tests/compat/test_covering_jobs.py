@@ -12,9 +12,7 @@ from tests.compat.stored import RELEASES, VERSIONS
 
 JOBS_PER_ROW = 100
 JOBS = lzma.decompress((RELEASES / VERSIONS[-1] / "covering.jsonl.xz").read_bytes()).decode().splitlines()
-ASKED = ("job_conf.compressor", "job_conf.aggregator", "job_conf.buffers", "job_conf.schedule.milestones", "job_conf.schedule.step_every",
-         "job_conf.algorithm.local_steps",
-         "job_conf.aggregator.threshold", "job_conf.optimizer.momentum")
+ASKED: tuple[str, ...] = ()
 """The keys for which `check` now asks, where a job gave a wrong result."""
 
 
@@ -22,7 +20,6 @@ ASKED = ("job_conf.compressor", "job_conf.aggregator", "job_conf.buffers", "job_
 def test_a_released_job_is_accepted_or_has_an_upgrade_step(first, tmp_path):
     write_files(tmp_path)
     for line in JOBS[first : first + JOBS_PER_ROW]:
-        upgraded = line.replace('"bucketing": {}', '"bucketing": {"s": null}')  # Buckets of two may be too few.
-        spec = json.loads(upgraded.replace("ROOT", json.dumps(str(tmp_path))[1:-1]))
+        spec = json.loads(line.replace("ROOT", json.dumps(str(tmp_path))[1:-1]))
         found = problems(load(spec, simulate=True), True)
         assert not [problem for problem in found if problem.key not in ASKED], line

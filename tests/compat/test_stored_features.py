@@ -21,11 +21,12 @@ from kuiper.record.checkpoints import CheckpointManager
 from kuiper.record.labels import read_labels
 from kuiper.run import read_config
 from kuiper.runtime.process import Process
-from tests.compat.make_runs import FORK
+from tests.compat.make_runs import FORK, releases_with
 from tests.compat.stored import FORMER_HOST, VERSIONS, expected, lost_keys
 from tests.support.releases import assert_released_result
 
-pytestmark = pytest.mark.parametrize("version", VERSIONS[VERSIONS.index("0.4.0") :])
+each_release = pytest.mark.parametrize("version", releases_with("fork"))
+with_halving = pytest.mark.parametrize("version", releases_with("search"))
 
 
 def losses(version: str, name: str) -> list[float]:
@@ -49,14 +50,17 @@ def train(config: dict[str, Any], run_dir: Path, resume: bool) -> None:
         process.run()
 
 
-def test_every_checkpoint_is_intact(home: Path) -> None:
+@each_release
+def test_every_checkpoint_is_intact(version: str, home: Path) -> None:
     folders = list(home.glob("logs/**/checkpoint"))
-    assert {"moved", "fork", "local_update", "search"} <= {folder.relative_to(home).parts[1] for folder in folders}
+    stopped = {name for name in ("moved", "fork", "local_update", "search") if version in releases_with(name)}
+    assert stopped <= {folder.relative_to(home).parts[1] for folder in folders}
     for folder in folders:
         steps = sorted((int(path.stem) for path in folder.glob("*.checkpoint")), reverse=True)
         assert steps and CheckpointManager(folder).undamaged() == steps, folder
 
 
+@each_release
 def test_saved_preprocessing_and_model_give_the_recorded_loss(version: str, home: Path) -> None:
     [run], path = kuiper.load("categorical"), home / "tables/test_towns.csv"
     prepare = run.preprocessing()
@@ -65,6 +69,7 @@ def test_saved_preprocessing_and_model_give_the_recorded_loss(version: str, home
     assert loss.item() == pytest.approx(losses(version, "categorical")[-1], rel=1e-5)
 
 
+@each_release
 def test_label_counts_add_up_to_those_of_the_table(home: Path) -> None:
     [path] = home.glob("logs/categorical/*/ps/labels.json")
     labels = read_labels(path)
@@ -74,6 +79,7 @@ def test_label_counts_add_up_to_those_of_the_table(home: Path) -> None:
 
 
 @pytest.mark.parametrize("name", ["batchnorm_train_step", "batchnorm_local_update"])
+@each_release
 def test_a_model_with_batch_norm_opens_as_it_was_scored(version: str, name: str, home: Path, monkeypatch: Any) -> None:
     monkeypatch.syspath_prepend(home / "specs")
     model = kuiper.load(name).model(allow=["plain."])
@@ -83,6 +89,7 @@ def test_a_model_with_batch_norm_opens_as_it_was_scored(version: str, name: str,
     assert cross_entropy(model(data.test_x), data.test_y).item() == pytest.approx(losses(version, name)[-1], rel=1e-5)
 
 
+@each_release
 def test_the_stored_spec_gives_the_stored_configuration(version: str, home: Path) -> None:
     for name in ("train_step", "local_update", "fork", "moved"):
         [job] = ledger.find(name)
@@ -92,6 +99,7 @@ def test_the_stored_spec_gives_the_stored_configuration(version: str, home: Path
         assert comparable(again["conf"]) | ({} if has_auto_pool else {"pool": fixed_pool(again["conf"])}) == comparable(config["conf"]), name
 
 
+@each_release
 def test_a_moved_run_knows_its_present_and_former_hosts(home: Path) -> None:
     [job] = ledger.find("moved")
     assert (job.moves, [run.address.host for run in job.former]) == (1, [FORMER_HOST])
@@ -101,6 +109,7 @@ def test_a_moved_run_knows_its_present_and_former_hosts(home: Path) -> None:
     assert before.items() <= json.loads(job.paths.job.read_text()).items()
 
 
+@each_release
 def test_the_current_code_starts_a_fork_from_its_copy_of_the_parent(version: str, home: Path, monkeypatch: Any) -> None:
     monkeypatch.syspath_prepend(home / "specs")
     [run_dir] = (home / "logs/fork").iterdir()
@@ -109,6 +118,7 @@ def test_the_current_code_starts_a_fork_from_its_copy_of_the_parent(version: str
     assert_released_result(version, home / "again")
 
 
+@with_halving
 def test_the_current_code_continues_a_run_that_paused_at_a_rung(version: str, home: Path) -> None:
     with pytest.raises(RecordError, match="has not ended"):
         kuiper.load("search")
@@ -120,6 +130,7 @@ def test_the_current_code_continues_a_run_that_paused_at_a_rung(version: str, ho
     assert_released_result(version, run.folder)
 
 
+@with_halving
 def test_a_paused_search_ends_with_the_released_winner(version: str, command: Any) -> None:
     assert not lost_keys(version, "wait search", command("wait search"))
     [run] = kuiper.load("search")
@@ -128,6 +139,7 @@ def test_a_paused_search_ends_with_the_released_winner(version: str, command: An
     assert sorted(job["state"] for job in command("status search")) == ["STOPPED", "STOPPED", "SUCCEEDED"]
 
 
+@each_release
 def test_a_finished_run_is_forked_and_trained_longer(version: str, home: Path, command: Any) -> None:
     [stored] = (home / "logs/fork").iterdir()
     assert not lost_keys(version, "fork", command(FORK))

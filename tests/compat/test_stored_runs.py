@@ -14,7 +14,7 @@ from kuiper.compat.configs import upgraded_config
 from kuiper.data.datasets.synthetic import synthetic
 from kuiper.run import read_config
 from kuiper.runtime.process import Process
-from tests.compat.make_runs import FINISHED, SINCE
+from tests.compat.make_runs import FINISHED, SINCE, releases_with
 from tests.compat.stored import QUERIES, VERSIONS, expected, lost_keys
 from tests.support import fork_server
 from tests.support.releases import SIMULATED, assert_released_result
@@ -86,7 +86,7 @@ def ran_code_of(run_dir: Path) -> str:
     ("0.4.0", "0.4.0", "moved"), ("0.4.0", "0.4.0", "fork"), ("0.5.0", "0.5.0", "recover"), ("0.5.0", "0.5.0", "uploads"),
     ("0.6.0", "0.6.0", "recover"), ("0.6.0", "0.6.0", "server_class"), ("0.7.0", "0.7.0", "peer_update"),
     ("0.8.0", "0.8.0", "default_checkpoints"), ("0.9.0", "0.9.0", "kept_optimizer"), ("0.10.0", "0.10.0", "exchanges"),
-    ("0.11.0", "0.11.0", "personal_samples"),
+    ("0.11.0", "0.11.0", "personal_samples"), ("0.12.0", "0.12.0", "byzantine"),
 ])
 def test_resume_reaches_the_released_result(version: str, code: str, name: str, home: Path, command: Any) -> None:
     if code != version:
@@ -102,14 +102,15 @@ def test_resume_reaches_the_released_result(version: str, code: str, name: str, 
 @pytest.mark.parametrize(("version", "code"), [
     ("0.1.0", "0.1.0"), pytest.param("0.1.0", TODAY, id="0.1.0-today"), ("0.2.0", "0.2.0"), ("0.3.0", "0.3.0"), ("0.4.0", "0.4.0"),
     ("0.5.0", "0.5.0"), ("0.6.0", "0.6.0"), ("0.7.0", "0.7.0"), ("0.8.0", "0.8.0"), ("0.9.0", "0.9.0"), ("0.10.0", "0.10.0"),
-    ("0.11.0", "0.11.0")])
+    ("0.11.0", "0.11.0"), ("0.12.0", "0.12.0")])
 def test_retry_of_a_study_repeats_the_released_result(version: str, code: str, home: Path, command: Any) -> None:
     if code != version:
         shutil.rmtree(home / "checkout")
-    before = {run.folder: (run.folder / "config.yaml").read_bytes() for run in kuiper.load("study")}
-    command("retry study")
-    command("wait study")
-    new = {run.folder for run in kuiper.load("study")} - before.keys()
+    study = "published" if version in releases_with("compared") else "study"  # It must have runs of its own.
+    before = {run.folder: (run.folder / "config.yaml").read_bytes() for run in kuiper.load(study)}
+    command(f"retry {study}")
+    command(f"wait {study}")
+    new = {run.folder for run in kuiper.load(study)} - before.keys()
     assert len(new) == 2 and before == {folder: (folder / "config.yaml").read_bytes() for folder in before}
     for run_dir in new:
         assert ran_code_of(run_dir) == code

@@ -5,6 +5,7 @@ from statistics import mean
 import pytest
 
 import kuiper
+from tests.compat.make_runs import releases_with
 from tests.compat.stored import VERSIONS, expected
 
 pytestmark = pytest.mark.parametrize("version", VERSIONS[VERSIONS.index("0.5.0") :])
@@ -15,9 +16,10 @@ def final_losses(version, study):
 
 
 def test_a_study_has_the_runs_that_it_reused(version, home):
-    released = final_losses(version, "study") | final_losses(version, "reused")
-    assert list(released) == ["study/seed=1", "study/seed=2", "reused/seed=3"]
-    assert [run.loss[-1] for run in kuiper.load("reused")] == list(released.values())
+    first = "compared/method=Ours," if version in releases_with("compared") else "study/"
+    released = [expected(version)["evaluations"][name]["loss"][-1] for name in (f"{first}seed=1", f"{first}seed=2", "reused/seed=3")]
+    assert list(final_losses(version, "reused")) == ["reused/seed=3"]
+    assert [run.loss[-1] for run in kuiper.load("reused")] == released
 
 
 def test_a_race_has_both_seeds_of_its_winner(version, home):

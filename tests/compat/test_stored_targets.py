@@ -27,7 +27,7 @@ def choices_of(target):
 
 
 def test_every_stored_target_loads():
-    assert len(TARGETS) >= 247
+    assert len(TARGETS) >= 248
     for target in TARGETS:
         assert callable(factory({"_target_": target}, ["torch."]).func), target
 

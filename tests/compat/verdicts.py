@@ -34,12 +34,11 @@ def verdicts(home: Path) -> dict[str, dict[str, Any]]:
     found = {job.job_name: {"identity": _identity(job, home), "caveats": status.caveats}
              for job, status in zip(jobs, observe(jobs), strict=True)}
     digest = releases.package_digest(pack().record["files"])
-    for path in sorted(home.glob("specs/*.yml")):
-        if path.stem == "moved":  # Its spec names a host that does not exist.
-            continue
-        spec = _upgraded_spec(path)
-        wanted = composed(spec, spec.mode == "simulate")
+    paths = [path for path in sorted(home.glob("specs/*.yml")) if path.stem != "moved"]  # It names a host that does not exist.
+    submits = [(spec, composed(spec, spec.mode == "simulate")) for spec in map(_upgraded_spec, paths)]
+    for _, wanted in submits:  # A study may have reused the runs of any other.
         _give_local_hashes(jobs, wanted)
+    for spec, wanted in submits:
         for key, accept_code in (("reuse", False), ("reuse with --accept-code", True)):
             with mock.patch.dict(releases.RELEASES, today=digest):  # Users get a release, also if this checkout is none.
                 findings = search(wanted, accept_code, partial=bool(spec.study and spec.study.search))
