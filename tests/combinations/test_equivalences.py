@@ -31,6 +31,7 @@ def assert_equivalent(jobs, root, placement=""):
     assert not found, "\n\n".join(found)
 
 
+@pytest.mark.quick(rows=1)
 @pytest.mark.parametrize("number", range(len(stored())))
 def test_the_covering_set(root, number):
     assert_equivalent([stored()[number]], root)

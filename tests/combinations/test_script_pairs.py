@@ -84,6 +84,7 @@ def test_every_key_of_a_script_job_is_a_feature():
     assert FEATURES.keys() == {*SCRIPT, *SCRIPT_VALUES, "tracker", "shape"}
 
 
+@pytest.mark.quick(rows=1)
 @pytest.mark.parametrize("row", covering_rows(), ids=lambda row: "".join(map(str, row)))
 def test_the_scores_are_those_printed_by_hand(tmp_path, row):
     chosen = {name: values[index] for (name, values), index in zip(FEATURES.items(), row, strict=True)}

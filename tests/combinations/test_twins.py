@@ -145,6 +145,7 @@ def results(run_dir):
     return {"top_1": last.get("top_1"), "loss": last["loss"], "clock": last["clock"], "bytes": traffic}
 
 
+@pytest.mark.quick(rows=1)
 @pytest.mark.parametrize("twin", TWINS.values(), ids=TWINS)
 def test_a_twin_equals_the_built_in_or_the_printed_lines_make_it_so(twin, tmp_path):
     checked, noted, built_in, ours = compare(twin, tmp_path / "as written")

@@ -23,6 +23,7 @@ each_release = pytest.mark.parametrize("version", VERSIONS)
 TODAY = kuiper.__version__
 
 
+@pytest.mark.quick(rows=1)
 @each_release
 def test_runs_and_studies_are_found_by_name_with_their_results(version: str, command: Any) -> None:
     released = expected(version)["evaluations"]

@@ -16,6 +16,7 @@ def test_every_algorithm_has_a_reference() -> None:
     assert {name.partition("__")[0] for name in NAMES} == {path.stem for path in (registry.GROUPS / "algorithm").glob("*.yaml")}
 
 
+@pytest.mark.quick
 @pytest.mark.parametrize(("reference", "conf", "parameters"), CASES, ids=NAMES)
 @pytest.mark.in_ci
 def test_models_equal_the_reference_after_every_step(reference, conf, parameters, tmp_path) -> None:

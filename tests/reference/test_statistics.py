@@ -18,6 +18,7 @@ def closed_bonferroni(p: list[float]) -> list[float]:
     return [max(min(1, len(f) * min(p[j] for j in f)) for f in families if i in f) for i in range(len(p))]
 
 
+@pytest.mark.quick(rows=1)
 @pytest.mark.parametrize("seeds", [2, 3, 8])
 def test_interval_and_p_values(seeds: int) -> None:
     first, second = np.random.default_rng(seeds).normal(90, 1, (2, seeds))
@@ -35,6 +36,7 @@ def test_differences_that_are_equal_up_to_rounding_get_the_sign_test(dtype: type
         assert paired_p(correct / 297 * 100, 100 * correct / 297) == 1
 
 
+@pytest.mark.quick(rows=1)
 @pytest.mark.parametrize("score", [ACCURACY, Score("loss", "loss", "", True)], ids=["higher", "lower"])
 def test_marks_of_several_comparisons(score: Score) -> None:
     rng, correction_mattered = np.random.default_rng(0), 0

@@ -63,7 +63,7 @@ def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item
     option, times = config.option, read_table(TIMES)
     if option.rows == "quick":
         items.sort(key=lambda item: item.path)
-    required = marked("quick")
+    required = marked_quick(items, is_whole=bool(option.choose_quick) or option.rows == "quick")
     quick = first_rows({item.nodeid for item in items} - required, _quick())  # before `-k` narrows the tables
     quick |= {row for row in required if function_of(row) in _quick()}
     yield
@@ -88,6 +88,19 @@ def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item
     config.hook.pytest_deselected(items=[item for item in items if item.nodeid not in rows])
     workers = getattr(config, "workerinput", {}).get("workercount", 1)
     items[:] = rotation.urgent_first([item for item in items if item.nodeid in rows], is_urgent, workers)
+
+
+def marked_quick(items: list[pytest.Item], is_whole: bool) -> set[str]:
+    """Return the rows that the marker `quick` asks for: those with the ids that it names, so many `rows`, or else all."""
+    marks = {item.nodeid: mark for item in items if (mark := item.get_closest_marker("quick"))}
+    rows = set()
+    for test, own in grouped(marks).items():
+        mark = marks[own[0]]
+        named = {f"{test}[{name}]" for name in mark.args}
+        if is_whole and (missing := named - set(own)):
+            raise pytest.UsageError(f"the marker `quick` names rows that do not exist: {sorted(missing)}")
+        rows |= named & set(own) if named else first_rows(own, {test: mark.kwargs.get("rows", len(own))})
+    return rows
 
 
 def _write_quick(budget: Budget, rows: set[str], required: set[str]) -> set[str]:

@@ -15,6 +15,7 @@ def test_other_names(name):
     assert not is_secret(name)
 
 
+@pytest.mark.quick
 @pytest.mark.parametrize(("setting", "shown"), [
     ("API_KEY=abc python a.py --token 'x y' --lr 1", "API_KEY=*** python a.py --token *** --lr 1"),
     ("run --env HF_TOKEN=abc --hf-token=abc +db.password=abc", "run --env HF_TOKEN=*** --hf-token=*** +db.password=***"),

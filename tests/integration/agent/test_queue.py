@@ -156,6 +156,7 @@ def test_an_older_version_stops_one_entry_by_a_signal_to_all(first: Case) -> Non
     until(lambda: not queues())
 
 
+@pytest.mark.quick(rows=1)
 def test_each_gets_its_own_environment_and_secrets_that_are_on_no_disk_while_it_waits(first: Case) -> None:
     cases = []
     for number, value in ((1, "a b\udcff"), (2, "c")):

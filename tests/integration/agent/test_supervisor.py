@@ -89,6 +89,7 @@ def test_setup_commands_may_choose_the_python(setup: list[str], choose: bool, ta
     assert case.ended()["code"] == 0 and case.log.strip() == taken.format(**folders)
 
 
+@pytest.mark.quick(rows=1)
 def test_secrets_are_read_once_and_removed(case: Case) -> None:
     (case.folder / "secrets.json").write_text('{"TOKEN": "s3cret"}')
     case.start(sh('test "$TOKEN" = s3cret'))

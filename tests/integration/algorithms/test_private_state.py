@@ -146,6 +146,7 @@ def test_training_and_scores_equal_a_plain_loop(variant: str, options: dict, con
         [ROUNDS, np.mean(losses), np.mean(accuracies), min(accuracies)], rel=1e-5)
 
 
+@pytest.mark.quick
 def test_heads_are_not_sent_and_scoring_is_free(tmp_path: Path) -> None:
     often, seldom = (simulate(spec=spec(tmp_path / str(n), eval_interval=n, devices="lognormal")) for n in (1, 5))
     assert results(often, "clock", "bytes_in", "bytes_out")[1:] == results(seldom, "clock", "bytes_in", "bytes_out")[1:]

@@ -155,6 +155,7 @@ def test_a_new_length_does_not_change_another_study():
     assert curve(run)[8] == curve(new)[8]
 
 
+@pytest.mark.quick(rows=1)
 @pytest.mark.parametrize("other", [{}, {"job_name": "a"}], ids=["other name", "same name"])
 def test_an_edit_of_scores_does_not_change_another_study(other):
     submitted(write("a.yml", {"script": SCRIPT}, study=STUDY))

@@ -107,6 +107,7 @@ def test_late_frames_are_drained_and_counted(mesh) -> None:
     assert server.handler.frames[0][1].step == 3 and server.drained[1] == 2
 
 
+@pytest.mark.quick
 def test_only_certificates_of_the_run_connect(mesh, tls: Path, tmp_path: Path) -> None:
     server = mesh(0, tls)
     endpoint = listen(server)

@@ -237,6 +237,7 @@ def test_wandb_gets_every_round_once(tmp_path, gates, server):
     assert sent.points("test/top_1") == list(ROUNDS.items())
 
 
+@pytest.mark.quick(rows=1)
 @pytest.mark.parametrize("command", ["python main.py", "bash run.sh"])
 def test_a_seed_that_exits_with_0_at_sigterm_is_not_complete(tmp_path, command):
     source = """

@@ -90,6 +90,7 @@ if __name__ == "__main__":
 """
 
 
+@pytest.mark.quick(rows=1)
 @pytest.mark.parametrize(("method", "crash", "helper"), [
     ("fork", "raise MemoryError", ""),
     ("spawn", "raise MemoryError", ""),

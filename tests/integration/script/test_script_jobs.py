@@ -469,6 +469,7 @@ def test_the_git_commands_of_a_script_see_the_commit_and_leave_the_repository_al
     assert before == {path: path.read_bytes() for path in [*(tmp_path / ".git").rglob("*"), tmp_path / "main.py"] if path.is_file()}
 
 
+@pytest.mark.quick
 @needs_git
 def test_the_repository_of_a_script_has_no_credentials(tmp_path):
     spec = project(tmp_path, script={"command": "git remote get-url origin", "scores": []})

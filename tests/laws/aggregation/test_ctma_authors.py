@@ -17,6 +17,7 @@ def nearest_means(rows, kept):
     return np.stack([rows[np.argsort(np.linalg.norm(rows - row, axis=1))[:kept]].mean(0) for row in rows])
 
 
+@pytest.mark.quick(rows=1)
 @pytest.mark.parametrize("width", [5, 1003])
 @pytest.mark.parametrize("mixing", ["none", "inside", "before"])
 def test_all_ties_are_kept_and_the_sum_is_divided_by_n_minus_f(mixing, width):

@@ -57,6 +57,7 @@ def test_flame_clusters_the_mixtures_of_a_pre_aggregator() -> None:
     np.testing.assert_allclose(result, defences.flame(clipped, model.numpy() + clipped), atol=1e-12)
 
 
+@pytest.mark.quick(rows=1)
 @pytest.mark.parametrize(("name", "key"), [("flame", "noise"), ("clip_noise", "sigma")])
 def test_noise_has_its_deviation_and_is_keyed_by_seed_and_step(name: str, key: str) -> None:
     rows = normal(0, 5, 20_000) * tensor(1, 1, 2, 50, 50)[:, None]
@@ -126,6 +127,7 @@ def test_foolsgold_survives_bad_and_repeated_rows() -> None:
         rule(torch.eye(3), nodes=[4, 5, 6])
 
 
+@pytest.mark.quick
 def test_fltrust_root_follows_the_root() -> None:
     rule, root = make("fltrust_root", f=1), tensor(1, 0)
     torch.testing.assert_close(rule(tensor((3, 4), (-1, 0)), root=root), tensor(0.6, 0.8))

@@ -36,6 +36,7 @@ def test_centered_clipping_takes_the_median_distance_from_its_last_result(scale)
         assert rule.radii == pytest.approx({"aggregator_radius": radius})
 
 
+@pytest.mark.quick(rows=1)
 @pytest.mark.parametrize("scale", [1e-4, 1e3])
 @pytest.mark.parametrize(("spec", "pre", "name"), [("average", "clip", "pre_aggregator_radius"), ({"clip_noise": {"sigma": 0}}, (), "aggregator_radius")])
 def test_clipping_takes_the_median_norm(spec, pre, name, scale):

@@ -60,6 +60,7 @@ def _close(row: Row, result: Tensor, expected: Tensor, rows: Tensor) -> None:
 values = st.floats(-1e6, 1e6, width=32) | st.sampled_from([-1.0, 0.0, 1.0, 3e38, -3e38])
 
 
+@pytest.mark.quick(rows=1)
 @each("hull")
 @quick
 @given(data=st.data())
@@ -81,6 +82,7 @@ def test_identical_rows(row: Row, data: st.DataObject) -> None:
     torch.testing.assert_close(row(one.repeat(n, 1), f), one, rtol=2 * torch.finfo().eps, atol=0)
 
 
+@pytest.mark.quick(rows=1)
 @each()
 @pytest.mark.parametrize("value", [1e3, -1e9, 1e30, math.inf, -math.inf, math.nan])
 def test_byzantine_rows_leave_the_result_bounded(row: Row, value: float) -> None:
@@ -104,6 +106,7 @@ def test_byzantine_rows_leave_the_result_bounded(row: Row, value: float) -> None
             assert not (result.isfinite().all() and in_hull(result, honest))
 
 
+@pytest.mark.quick(rows=1)
 @each("kappa")
 @settings(quick, max_examples=8)
 @given(seed=st.integers(0, 10**6), n=st.integers(3, 8), scale=st.sampled_from([0.0, 1.0, 3.0, 30.0, 1e4]))

@@ -38,6 +38,7 @@ quick = settings(max_examples=40, deadline=None, derandomize=True, database=None
 THREE = torch.tensor([[1.0, 2, 3], [4, 5, 6], [7, 8, 9]])
 
 
+@pytest.mark.quick
 def test_known_answers_of_the_coordinate_rules() -> None:
     rows = torch.tensor([[4.0, -1.0], [1.0, 7.0], [3.0, 5.0], [100.0, 6.0]])
     assert average(rows, 0).tolist() == [27.0, 4.25]
@@ -55,6 +56,7 @@ def test_known_answers_of_the_coordinate_rules() -> None:
         median(rows, 1, convention="middle")
 
 
+@pytest.mark.quick
 def test_known_answers_of_the_others() -> None:
     expected = torch.tensor([3.78788764, 4.78788764, 5.78788764])
     torch.testing.assert_close(make("rfa", f=1)(THREE), expected)
@@ -100,6 +102,7 @@ def _top(rows: torch.Tensor) -> float:
     return float(torch.linalg.matrix_norm(rows - rows.mean(0), 2))
 
 
+@pytest.mark.quick(rows=1)
 @pytest.mark.parametrize(("name", "measure"), [("mda", _diameter), ("mva", _variance), ("smea", _top)])
 @pytest.mark.parametrize("spread", [0.0, 3.0])
 def test_best_subsets_equal_brute_force(name: str, measure: Callable[[torch.Tensor], float],
@@ -125,6 +128,7 @@ def test_a_search_that_is_too_long_says_so() -> None:
     assert "search: nearest" in caught.value.remedy
 
 
+@pytest.mark.quick(rows=1)
 @quick
 @given(data=st.data())
 def test_multi_krum_equals_brute_force(data: st.DataObject) -> None:
@@ -145,6 +149,7 @@ def test_multi_krum_equals_brute_force(data: st.DataObject) -> None:
     torch.testing.assert_close(multi_krum(torch.tensor(rows, dtype=torch.float64), f, m=m), expected)
 
 
+@pytest.mark.quick(rows=1)
 @pytest.mark.parametrize("n", [3, 8, 25])
 def test_the_geometric_median_is_stationary(n: int) -> None:
     """No step in any direction makes the sum of distances smaller."""

@@ -69,6 +69,7 @@ def test_compositions_keep_dtype_and_rows(name: str) -> None:
             torch.testing.assert_close(result.double(), exact, rtol=0, atol=slack, msg=words)
 
 
+@pytest.mark.quick(rows=1)
 @every_rule
 def test_remote_rows_in_compositions(name: str) -> None:
     """f rows that agree, far away or not finite, leave every composition of a robust rule bounded."""

@@ -176,6 +176,7 @@ DEFINITIONS: dict[str, tuple[Any, Callable[[Tensor, int], Tensor]]] = {
 }
 
 
+@pytest.mark.quick
 @pytest.mark.parametrize("name", DEFINITIONS)
 def test_a_rule_is_its_definition(name: str) -> None:
     """Of honest rows, and with f others near and far."""
@@ -209,6 +210,7 @@ def test_auto_gm_is_best_in_its_weights_and_in_its_point() -> None:
         assert pull.norm() <= alpha[distance <= 1e-5].sum() + 1e-4
 
 
+@pytest.mark.quick
 def test_pre_aggregators_are_their_definitions() -> None:
     for seed, (n, f) in enumerate(SIZES):
         rows, _ = attacked(seed, n, 20, f, 10 * normal(seed + 1, f, 20))

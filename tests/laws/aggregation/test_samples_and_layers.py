@@ -39,6 +39,7 @@ JOBS = {
 }
 
 
+@pytest.mark.quick(rows=1)
 @pytest.mark.parametrize("changes", JOBS.values(), ids=JOBS)
 def test_a_weighted_mean_of_each_layer_equals_average(changes, tmp_path):
     own = trained(tmp_path / "own", (), **changes, aggregator=mine("mean"))

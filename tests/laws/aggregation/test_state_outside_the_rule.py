@@ -30,6 +30,7 @@ PLACES = {
 }
 
 
+@pytest.mark.quick(rows=1)
 @pytest.mark.parametrize("place", PLACES.values(), ids=PLACES)
 @pytest.mark.parametrize("changes", JOBS.values(), ids=JOBS)
 def test_only_the_steps_of_training_count(changes, place, tmp_path, monkeypatch, caplog):

@@ -35,6 +35,7 @@ def test_products_have_the_same_bits_on_every_processor() -> None:
     assert hashlib.sha256(found.tobytes()).hexdigest()[:16] == "b8201b027072358d"
 
 
+@pytest.mark.quick(rows=1)
 @pytest.mark.parametrize("name", aggregation.names())
 def test_rules_give_what_they_give_with_float64_products(name: str, monkeypatch: pytest.MonkeyPatch) -> None:
     rows = drawn()

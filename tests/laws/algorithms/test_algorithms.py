@@ -42,6 +42,7 @@ from tests.support.stage import (
 # -- synchronous ---------------------------------------------------------------------------
 
 
+@pytest.mark.quick(rows=1)
 @pytest.mark.parametrize("n", [1, 4])
 @pytest.mark.parametrize("make", [AllReduce, ParameterServer])
 def test_synchronous_is_one_process_at_aggregate_batch(stage: Staged, make: type[Algorithm], n: int) -> None:
@@ -58,6 +59,7 @@ def test_synchronous_is_one_process_at_aggregate_batch(stage: Staged, make: type
     assert len(trajectory) == STEPS + 1
 
 
+@pytest.mark.quick(rows=1)
 def test_worker_momentum_is_damped_and_stays_at_the_worker(stage: Staged) -> None:
     """m_i <- beta m_i + (1 - beta) g_i, sent in place of g_i."""
     here, beta = stage(3), 0.9
@@ -98,6 +100,7 @@ def test_a_quorum_of_the_fastest_counts_and_the_rest_never_compute(stage: Staged
     assert here.steps()[-1]["clock"] == pytest.approx(STEPS * 3 * BATCH * slowest_ms / 1000)
 
 
+@pytest.mark.quick(rows=1)
 def test_an_omniscient_attack_acts_on_the_honest_rows_of_its_gather(stage: Staged) -> None:
     """ipm with eps 1, one of four: the average keeps half of the honest mean."""
     here = stage(4, adversary=Adversary(np.array([2]), "gather", partial(ipm, eps=1.0)))
@@ -143,6 +146,7 @@ def thesis_step(thetas: Tensor, updates: Tensor, seed: int, step: int, how: dict
     return after
 
 
+@pytest.mark.quick(rows=1)
 @pytest.mark.parametrize("n", [1, 5])
 @pytest.mark.parametrize("how", [{"probability": 1.0, "period": 1}, {"probability": 0.6, "period": 2}],
                          ids=["always", "now-and-then"])
@@ -282,6 +286,7 @@ def test_period_and_probability_hold_together() -> None:
 # -- federated -----------------------------------------------------------------------------
 
 
+@pytest.mark.quick(rows=1)
 @pytest.mark.parametrize("weighting", ["samples", "uniform"])
 def test_fedavg_with_one_local_step_is_weighted_sgd(stage: Staged, weighting: str) -> None:
     cuts = [10, 30, 130]
@@ -334,6 +339,7 @@ def normalised(tmp_path: Path) -> Staged:
     return partial(Normalised, tmp_path)
 
 
+@pytest.mark.quick(rows=1)
 @pytest.mark.parametrize("make", [AllReduce, partial(ParameterServer, worker_momentum=0.9),
                                   partial(FedAvg, selector=Random(), clients_per_round=4, overcommit=1.0, local_steps=1)],
                          ids=["all_reduce", "parameter_server", "fedavg"])

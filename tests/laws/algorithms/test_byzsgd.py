@@ -70,6 +70,7 @@ def evaluations(stage: Stage) -> list[dict]:
     return [line for line in read_metrics(stage.folder / "metrics.jsonl") if line["event"] == "evaluation"]
 
 
+@pytest.mark.quick(rows=1)
 @pytest.mark.parametrize("variant", VARIANTS)
 def test_one_honest_server_is_a_parameter_server(tmp_path: Path, variant: str) -> None:
     """With the same bits, and on the same clock."""
@@ -100,6 +101,7 @@ def far_off(rows: Tensor, generator: np.random.Generator) -> Tensor:
     return torch.from_numpy(generator.normal(0, 100, rows.shape)).float()
 
 
+@pytest.mark.quick(rows=1)
 @pytest.mark.parametrize("variant", VARIANTS)
 @pytest.mark.parametrize("acts_on", ["rows", "nothing_sent"])
 def test_up_to_f_servers_lie_or_are_silent(tmp_path: Path, variant: str, acts_on: str) -> None:

@@ -39,6 +39,7 @@ def test_every_set_of_neighbours_is_equally_likely():
     assert len(counts) == 10 and chisquare(list(counts.values())).pvalue > 0.01
 
 
+@pytest.mark.quick(rows=1)
 @pytest.mark.parametrize("topology", [PUSH, PULL, REDRAWN, own("drawn"), own("shifting")], ids=str)
 def test_d_psgd_equals_a_plain_loop(topology, tmp_path):
     builder = built(tmp_path, topology)

@@ -107,6 +107,7 @@ def close(value):
     return pytest.approx(value, rel=2e-4)
 
 
+@pytest.mark.quick(rows=1)
 @pytest.mark.parametrize("source", SOURCES)
 @pytest.mark.parametrize("kind", KINDS)
 def test_every_number_is_of_the_own_models_or_says_whose_it_is(tmp_path, kind, source):
@@ -166,6 +167,7 @@ def test_real_processes_equal_a_simulation(tmp_path, kind, source):
     assert scores_in(real) == scores_in(run(tmp_path / "simulated", kind, source))
 
 
+@pytest.mark.quick(rows=1)
 @pytest.mark.parametrize("kind, source", TRAVELLING)
 def test_a_resumed_run_equals_one_without_a_pause(tmp_path, kind, source):
     spec = spec_of(tmp_path, kind, source, checkpoint_interval=1)
@@ -173,6 +175,7 @@ def test_a_resumed_run_equals_one_without_a_pause(tmp_path, kind, source):
     assert events(resumed, "resumed") and scores_in(resumed) == scores_in(simulate(spec=spec))
 
 
+@pytest.mark.quick(rows=1)
 @pytest.mark.parametrize("kind", ["personal_model with state", "personal_model that trains"])
 def test_a_personal_model_changes_no_training_and_works_in_a_pool(tmp_path, kind):
     pooled, alone = forked.follow(spec_of(tmp_path / "pooled", kind, pool=2, self_check=True), simulate=True), run(tmp_path / "alone", kind)

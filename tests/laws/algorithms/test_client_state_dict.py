@@ -140,6 +140,7 @@ def fedavg(tmp_path_factory):
     return saved(run(tmp_path_factory.mktemp("fedavg")))
 
 
+@pytest.mark.quick(rows=1)
 @pytest.mark.parametrize(("server", "is_large"), [
     *((name, False) for name in ("state_dicts", "indexed", "in_place", "zeroed_first", "into_the_first", "listed_names")), ("in_place", True)])
 def test_a_mean_of_state_dicts_is_fedavg_and_leaves_frozen_tensors_bitwise_identical(tmp_path, caplog, monkeypatch, fedavg, server, is_large):

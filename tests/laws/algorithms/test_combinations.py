@@ -72,6 +72,7 @@ def test_ditto_leaves_the_private_global_model_as_fedavg_trains_it(tmp_path):
     assert len({run.events("evaluation")[-1]["digest"] for run in runs}) == 1
 
 
+@pytest.mark.quick
 def test_attackers_with_all_the_data_do_not_get_held_out_samples(tmp_path):
     learner = Simulation(tmp_path, IMAGES | BACKDOOR | personal("fedavg") | {"byzantine_data": "all"}).learner
     held_out = np.concatenate(learner.data.held_out)

@@ -24,6 +24,7 @@ def staged(folder: Path, **changes: object) -> Stage:
     return Stage(folder, N, changes={"optimizer": SGD(0.3, momentum=0.9), **changes})
 
 
+@pytest.mark.quick(rows=1)
 @pytest.mark.parametrize("algorithm", [partial(Learn, non_iid=True), Learn, Collectives])
 @pytest.mark.parametrize("asynchronous", [False, True])
 def test_with_the_average_and_f_0_it_is_an_all_reduce(tmp_path: Path, algorithm: partial, asynchronous: bool) -> None:
@@ -64,6 +65,7 @@ def test_each_node_asks_at_its_own_model(tmp_path: Path) -> None:
         assert torch.equal(torch.stack(asked[step]), models[step - 1])
 
 
+@pytest.mark.quick(rows=1)
 @pytest.mark.parametrize("algorithm", [Learn, Collectives])
 def test_f_liars_do_not_leave_the_honest_hull(tmp_path: Path, algorithm: type) -> None:
     """One step with the median from equal models: every honest node's step is within those of honest gradients."""

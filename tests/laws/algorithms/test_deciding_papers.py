@@ -177,6 +177,7 @@ def assert_like(paper, run_dir):
     assert not caveats_in(run_dir)
 
 
+@pytest.mark.quick(rows=1)
 @pytest.mark.parametrize("paper", PAPERS)
 def test_a_simulation_with_a_resume(paper, tmp_path, caplog):
     conf = conf_of(paper, tmp_path) | {"self_check": True}

@@ -112,6 +112,7 @@ def test_a_repeated_client_trains_once_and_is_listed_each_time(run):
     torch.testing.assert_close(weights(run_dir), {name: (alone[0][name] + alone[1][name]) / 2 for name in alone[0]})
 
 
+@pytest.mark.quick(rows=1)
 @pytest.mark.parametrize("conf", [
     {"model": fn("tied_net"), "buffers": "aggregate"},
     {"engine": "batched", "model": "mlp", "algorithm": algorithm("fedprox")},
@@ -203,6 +204,7 @@ def test_evaluate_may_still_return_a_primary_metric_with_the_servers_prefix(run)
     assert column(run_dir, "server_cost", "evaluation") == [7] * 3
 
 
+@pytest.mark.quick(rows=1)
 @pytest.mark.parametrize(("message", "selection"), [(fn("counting", calls=[]), fn("rotating", calls=[])), (fn("Counting"), fn("Rotating"))])
 def test_only_real_calls_change_the_servers_objects_and_a_resume_keeps_them(run, message, selection, caplog):
     conf = {"server_message": message, "server_select": selection, "local_update": fn("echo"), "evaluate": fn("score_with_message"), "self_check": True}

@@ -65,6 +65,7 @@ def test_one_worker_without_an_outer_optimizer_is_plain_adamw(optimizer, tmp_pat
     np.testing.assert_allclose(run.evaluated[1:], [expected[4], expected[8], expected[11]], atol=1e-5)
 
 
+@pytest.mark.quick
 def test_one_local_step_of_sgd_is_all_reduce(tmp_path):
     ours = Simulation(tmp_path / "diloco", diloco(local_steps=1, **AVERAGING))
     theirs = Simulation(tmp_path / "all_reduce", {"algorithm": "all_reduce"})
@@ -125,6 +126,7 @@ COMBINATIONS = {
 }  # fmt: skip
 
 
+@pytest.mark.quick(rows=1)
 @pytest.mark.parametrize("name", COMBINATIONS)
 def test_a_resumed_run_has_the_same_models_and_clock(name, tmp_path):
     """The link is fast, so the clock depends on the steps that overlap the checkpoint."""

@@ -18,6 +18,7 @@ from kuiper.optim.worker_momentum import Mu2, Storm
 from tests.support.stage import BATCH, LR, STEPS, Normalised, Stage, close
 
 
+@pytest.mark.quick
 def test_mu2_is_its_box_and_evaluates_the_query_point(tmp_path: Path) -> None:
     """w <- w - lr mean d, x <- (1 - gamma) x + gamma w, each d corrected on one batch; node 2 sends -d."""
     here = Stage(tmp_path, 3, Adversary(np.array([2]), "rows", sign_flip), changes={"optimizer": Anytime(LR)})

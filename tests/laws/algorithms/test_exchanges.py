@@ -155,6 +155,7 @@ def warned(caplog):
     return [each.getMessage() for each in caplog.records if each.levelname == "WARNING"]
 
 
+@pytest.mark.quick(rows=1)
 @pytest.mark.parametrize("name", METHODS)
 def test_a_simulation_with_a_resume(name, tmp_path, job, caplog):
     conf, loop = METHODS[name]

@@ -93,6 +93,7 @@ def test_losses_of_samples_are_for_selectors_that_learn(stage: Staged, monkeypat
     assert all(torch.equal(one, other) for one, other in zip(plain, curious, strict=True))
 
 
+@pytest.mark.quick(rows=1)
 def test_selector_and_server_optimizer_go_on_from_a_checkpoint(stage: Staged, tmp_path: Path) -> None:
     def play(last: int) -> tuple[Tensor, list[list[int]]]:
         """Run up to a round, from the newest checkpoint that there is."""
@@ -170,6 +171,7 @@ def test_fednova_weighs_clients_as_told_whatever_steps_they_take(tmp_path: Path)
     assert error[FedNova] < error[FedAvg] / 2
 
 
+@pytest.mark.quick(rows=1)
 def test_variants_that_are_fedavg(stage: Staged) -> None:
     """mu = 0 and equal numbers of local steps bit for bit; q = 0 but for rounding, with uniform weights."""
     def play(make: Callable[..., FedAvg], **how: Any) -> Tensor:
@@ -181,6 +183,7 @@ def test_variants_that_are_fedavg(stage: Staged) -> None:
     close(play(QFedAvg, q=0.0), play(FedAvg, weighting="uniform"))
 
 
+@pytest.mark.quick(rows=1)
 def test_qfedavg_is_its_formula(stage: Staged) -> None:
     """With one local step, where an update is -lr times the gradient. The losses are those of whole shards."""
     here, q = stage(3), 0.7
@@ -205,6 +208,7 @@ def test_fedbuff_with_equal_speeds_is_fedavg(stage: Staged) -> None:
     assert torch.equal(torch.stack(buffered), torch.stack(plain))
 
 
+@pytest.mark.quick(rows=1)
 def test_fedbuff_weighs_updates_by_their_staleness(stage: Staged) -> None:
     """Nodes need 1, 1.3 and 2.7 s, and all work: node 2 answers in round 3, from the model of round 1."""
     ms = np.array([1.0, 1.3, 2.7]) * 1000 / (3 * BATCH)
@@ -242,6 +246,7 @@ def test_slow_dropped_and_offline_clients_are_told_apart(stage: Staged, make: Ca
 # -- local differential privacy --------------------------------------------------------------
 
 
+@pytest.mark.quick(rows=1)
 def test_noise_and_epsilon(stage: Staged) -> None:
     rows = torch.cat([torch.full((1, 40_000), 0.5), torch.full((1, 40_000), 1e-4)])  # of norms 100 and .02
     private = Gaussian(clip=2.0, noise=0.25)
@@ -255,6 +260,7 @@ def test_noise_and_epsilon(stage: Staged) -> None:
     assert private.epsilon(0) == 0 and Gaussian(noise=0.0).epsilon(1) == math.inf
 
 
+@pytest.mark.quick(rows=1)
 @pytest.mark.parametrize(("noise", "rounds", "delta", "epsilon"), [
     (1.0, 1, 1e-5, 9.9972561), (4.0, 10, 1e-5, 7.5112759), (0.5, 3, 1e-6, 56.1729022)])
 def test_epsilon_is_that_of_an_accountant(noise: float, rounds: int, delta: float, epsilon: float) -> None:

@@ -21,6 +21,7 @@ def composed(folder, conf, options=(), simulated=True):
     return compose(load(spec, options, simulate=simulated), simulated)["conf"]
 
 
+@pytest.mark.quick
 def test_every_sampled_client_counts_also_the_largest(tmp_path):
     conf = {"algorithm": {"fedavg": {"clients_per_round": N - 1, "local_epochs": 1}}, "partition": "zipf", "rounds": 4}
     run = Simulation(tmp_path, conf)
@@ -78,6 +79,7 @@ def test_the_default_selector_is_no_difference_between_runs(tmp_path):
     assert "selector" not in differing_keys([attacked, clean]) and differing_keys([attacked, written]) == {"selector"}
 
 
+@pytest.mark.quick
 def test_no_default_round_exceeds_f_and_the_set_up_table_counts_those_that_do(tmp_path):
     conf = BASE | ATTACKED | {"byzantine": [0, 1, 2, 3], "aggregator": "trimmed_mean", "partition": "iid", "rounds": 30, "eval_interval": 30}
     runs = [simulate(tmp_path / "default", conf), simulate(tmp_path / "random", conf | {"selector": "random"})]

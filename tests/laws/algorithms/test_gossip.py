@@ -166,6 +166,7 @@ BIASED = ("relay_sgd",)
 """Those that keep the mean of what nodes sent, not of their models."""
 
 
+@pytest.mark.quick(rows=1)
 @pytest.mark.parametrize(("name", "on"), [(name, on) for name, (_, graphs) in AGREE.items() for on in graphs])
 def test_nodes_that_only_exchange_agree_on_their_mean(stage: Staged, name: str, on: str) -> None:
     steps = 120
@@ -326,6 +327,7 @@ def test_rounded_rows_do_not_move_the_mean(stage: Staged, name: str) -> None:
 ONE_SLOW = Profiles(np.array([1.0, 1.0, 1.0, 1.0, 1.0, 4.0]), np.full(6, 1e3), np.full(6, 1e-3), math.inf)
 
 
+@pytest.mark.quick(rows=1)
 @pytest.mark.parametrize(("deadline", "live"), [(0.02, 6), (None, 5), (0.02, 5)], ids=["late", "lost", "both"])
 @pytest.mark.parametrize("method", [gossip.SGP, gossip.OSGP])
 def test_push_sum_keeps_its_mass(

@@ -83,6 +83,7 @@ def test_a_peer_without_a_gradient_stays_where_it_is(tmp_path: Path) -> None:
     assert peers.optimizer_state["momentum"].tolist() == [[5.0], [3.0], [0.0]]
 
 
+@pytest.mark.quick
 def test_a_model_that_is_not_finite_is_mixed_into_no_other(tmp_path: Path) -> None:
     """Node 0 hears node 3, which is NaN; 1 hears 2, 12 above it; 2 hears 0, 3 below it, and 3."""
     nodes = np.arange(4)

@@ -36,6 +36,7 @@ def payload(messages):
     return sum(each.nbytes for each in tree_leaves(messages))
 
 
+@pytest.mark.quick(rows=1)
 @pytest.mark.parametrize("method", [fedproto, fedkd, clusters])
 def test_a_method_equals_its_plain_loop_and_its_bytes_are_those_of_its_tensors(method, tmp_path, monkeypatch):
     monkeypatch.setattr(sys, "path", list(sys.path))

@@ -114,6 +114,7 @@ def test_other_jobs_run_without_a_warning(conf, tmp_path, caplog):
     assert len(events(run(tmp_path, conf), "step")) == 2 and "applied to models" not in caplog.text
 
 
+@pytest.mark.quick(rows=1)
 @pytest.mark.parametrize(("algorithm", "module"), list(zip(ON_MODELS, (byzsgd, learn, robust))), ids=list(ON_MODELS))
 def test_the_check_changes_no_result(algorithm, module, tmp_path, monkeypatch):
     conf = ON_MODELS[algorithm] | {"aggregator": mine("Counting")}

@@ -37,6 +37,7 @@ def test_a_mixing_weight_is_that_of_the_edge_from_the_neighbour(tmp_path):
         assert sender == receiver or number(step, f"{sender}_to_{receiver}") == pytest.approx(weight)
 
 
+@pytest.mark.quick
 def test_local_data_is_poisoned_only_in_the_rounds_of_a_backdoor(tmp_path, capsys):
     attack = {"backdoor": {"fraction": 1.0, "target": 0, "start": 2, "end": 3}}
     counts = []

@@ -62,6 +62,7 @@ def median(updates, f):
 FLIPPED = {"aggregator": "median", "attack": "sign_flip", "num_byzantine": 1, "byzantine": [2]}
 
 
+@pytest.mark.quick(rows=1)
 @pytest.mark.parametrize("attacked", [False, True])
 def test_fedavg_equals_a_plain_loop(tmp_path, run, attacked):
     conf = METHOD | {"model": own("net", norm=True), "self_check": True} | (FLIPPED if attacked else {})
@@ -166,6 +167,7 @@ def test_a_resume_continues_the_state_of_an_attack_on_uploads(run):
     assert norms[0] == norms[1] and norms[0][-1] > 2 * norms[0][1]
 
 
+@pytest.mark.quick(rows=1)
 @pytest.mark.parametrize("step", [{"local_update": fn("rated_client")}, {"train_step": fn("rated_step"), "task": "classification"}])
 def test_no_call_gets_a_message_of_another_round_and_the_server_sees_only_real_rounds(run, step):
     conf = step | {"server_update": fn("rating_server"), "server_message": fn("whole_state")}
@@ -209,6 +211,7 @@ def test_divergence_is_judged_after_server_update(run):
     assert events(run({"server_update": fn("faulty_server", fault="nan")}), "diverged")[0]["step"] == 1
 
 
+@pytest.mark.quick(rows=1)
 @pytest.mark.parametrize("conf", [METHOD, METHOD | ALONE | {"server_message": fn("message_for"), "evaluate": fn("telling"), "primary_metric": "top_1"}])
 def test_a_resumed_run_equals_an_uninterrupted_one(run, conf):
     conf = conf | {"rounds": 4, "eval_interval": 2, "checkpoint_interval": 2, "attack": "mimic", "num_byzantine": 1}

@@ -71,6 +71,7 @@ def expected_weights(root, changes):
     return {name: sum(each[name] for each in honest) / len(honest) for name in honest[0]}
 
 
+@pytest.mark.quick(rows=1)
 @pytest.mark.parametrize("name", METHODS)
 def test_a_published_method_equals_a_plain_loop(name, tmp_path):
     torch.testing.assert_close(weights(run(tmp_path, METHODS[name])), expected_weights(tmp_path, METHODS[name]), rtol=0, atol=2e-5)
@@ -189,6 +190,7 @@ def test_local_data_is_attacked(attack, tmp_path):
 PERSONAL = {"dataset": own("one_class_each"), "partition": "natural", "num_workers": 4, "model": "softmax", "buffers": None}
 
 
+@pytest.mark.quick(rows=1)
 @pytest.mark.parametrize("changes", [{}, {"client_holdout": 0.25}])
 def test_a_peer_is_scored_on_its_own_samples(changes, tmp_path):
     alone = PERSONAL | changes | {"algorithm": {"no_comm": {"local_steps": 5}}, "topology": None, "optimizer": {"sgd": {"lr": 1.0}}}

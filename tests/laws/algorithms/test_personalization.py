@@ -87,6 +87,7 @@ class Plain:
         return cross_entropy(model.eval()(self.data.test_x), self.data.test_y).item()
 
 
+@pytest.mark.quick(rows=1)
 @pytest.mark.parametrize(("name", "options", "conf", "kept"), [
     ("fedavg", {}, {}, ()),
     ("fedavg", {}, {"fine_tune_steps": 3, "fine_tune_lr": 0.3}, ()),
@@ -195,6 +196,7 @@ def test_ditto_reaches_its_fixed_point(tmp_path: Path) -> None:
     assert found[-1] == pytest.approx((centres + 2.0 * 4.0) / 3.0, abs=1e-4)
 
 
+@pytest.mark.quick
 def test_no_node_trains_on_a_sample_that_any_node_holds_out() -> None:
     """Shards of one and two samples, a copy of a shard, one that overlaps it, and one with repeated samples."""
     shards = [np.array([0]), np.array([1, 2]), np.arange(3, 43), np.arange(3, 43), np.arange(30, 70), np.arange(70, 90).repeat(3)]
@@ -240,6 +242,7 @@ def test_scores_from_training_samples_are_refused_or_announced(tmp_path: Path) -
     assert load_runs([path.parent / "run"], measure="nodes_mean")[0].measured.endswith("(training samples)")
 
 
+@pytest.mark.quick
 def test_the_mean_over_clients_is_the_primary_metric(tmp_path: Path) -> None:
     path = spec(tmp_path, "fedper", scored_clients=7)
     simulate(path.parent / "run", spec=path)
@@ -262,6 +265,7 @@ def forget_after_round_2(run: Path) -> None:
         file.unlink()
 
 
+@pytest.mark.quick(rows=1)
 @pytest.mark.parametrize("name", ["fedper", "ditto", "scaffold"])
 def test_spilling_and_resuming_change_no_result(name: str, tmp_path: Path) -> None:
     expected = outcome(simulate(spec=spec(tmp_path / "memory", name, **COMBINED)))

@@ -25,6 +25,7 @@ def rated(run_dir):
     return [each["step"] for each in events(run_dir, "step") if "attackers_rejected" in each and "influence" in each]
 
 
+@pytest.mark.quick(rows=1)
 @pytest.mark.parametrize(("conf", "expected"), [
     (DEFENDED | {"server_update": fn("overwriting")}, {"settings unused": "aggregator cge had no effect"}),
     ({"server_optimizer": "fedadam", "server_update": fn("overwriting")}, {"settings unused": "server_optimizer fedadam"}),

@@ -119,6 +119,7 @@ def test_fedbuff_weights_the_values_of_stale_clients(changes, tmp_path):
     assert saved_mean(tmp_path).tolist() == pytest.approx(expected, abs=1e-6)
 
 
+@pytest.mark.quick(rows=1)
 @pytest.mark.parametrize("job", [JOBS["fednova"], SEND, SEND | {"server_update": mine("check_clients")}])
 def test_statistics_are_the_mean_by_samples(job, tmp_path):
     expected = np.average([levels(client) for client in range(4)], 0, SIZES)
@@ -132,6 +133,7 @@ def weighted_mean(updates, f, samples):
 DEFENCES = [{"aggregator": "centered_clipping"}, {"aggregator": "cge"}, {"pre_aggregator": "nnm"}, {"aggregator": mine("weighted_mean")}]
 
 
+@pytest.mark.quick(rows=1)
 @pytest.mark.parametrize("threat", [{"f": 1}, {"num_byzantine": 1, "attack": "none"}])
 @pytest.mark.parametrize("defence", DEFENCES)
 def test_statistics_are_the_median_under_another_aggregator(defence, threat, tmp_path):

@@ -184,6 +184,7 @@ def assert_validation(last, plain, models, kind, scored=range(SITES)):
         assert last[f"validation_{name}"] == mean_score(models, samples, name)
 
 
+@pytest.mark.quick(rows=1)
 @pytest.mark.parametrize("source", SOURCES)
 @pytest.mark.parametrize("way", WAYS)
 def test_the_primary_metric_and_its_validation_twin_equal_a_plain_loop(tmp_path, way, source):

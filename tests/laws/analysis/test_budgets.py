@@ -23,6 +23,7 @@ JOBS = {
 }
 
 
+@pytest.mark.quick(rows=1)
 @pytest.mark.parametrize("name", JOBS)
 def test_the_last_step_within_each_budget_is_evaluated_also_after_a_resume(name: str, tmp_path: Path) -> None:
     conf = JOBS[name] | {"devices": "lognormal"}

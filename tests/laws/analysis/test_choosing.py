@@ -109,6 +109,7 @@ def means(runs):
     return {at: entry.mean for at, entry in kuiper.table(runs, "aggregator", "attack").cells.items()}
 
 
+@pytest.mark.quick(rows=2)
 @pytest.mark.parametrize("worst_over", ["attack", None])
 @pytest.mark.parametrize("draw", range(12))
 def test_tune_and_search_show_the_table_of_a_plain_loop(draw, worst_over, monkeypatch, capsys):
@@ -126,6 +127,7 @@ def test_tune_and_search_show_the_table_of_a_plain_loop(draw, worst_over, monkey
     assert shown[0] == shown[1]
 
 
+@pytest.mark.quick(rows=1)
 @pytest.mark.parametrize("state", ["RUNNING", "STOPPED"])
 @pytest.mark.parametrize("worst_over", ["attack", None])
 def test_tune_chooses_nothing_while_a_candidate_is_unfinished(state, worst_over):

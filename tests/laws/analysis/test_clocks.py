@@ -63,6 +63,7 @@ def load(paths, tmp_path):
     return runs.where({"method": ["A", "B"]})
 
 
+@pytest.mark.quick(rows=1)
 def test_tables_compare_times_only_on_one_clock(pair, tmp_path):
     paths, is_one = pair
     runs, base = load(paths, tmp_path), {"method": "B"}

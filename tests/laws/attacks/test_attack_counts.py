@@ -38,6 +38,7 @@ def digest(run_dir: Path) -> str:
     return events(run_dir, "evaluation")[-1]["digest"]
 
 
+@pytest.mark.quick
 def test_an_attack_that_gives_the_digest_of_none_has_missed(tmp_path: Path) -> None:
     attacked, honest = simulate(tmp_path / "a", fedbuff(1)), simulate(tmp_path / "b", fedbuff(1, attack="none"))
     assert digest(attacked) == digest(honest)

@@ -19,6 +19,7 @@ def shares(run_dir):
     return load_perf(run_dir / "ps" / "training_perf").get("attack_shares")
 
 
+@pytest.mark.quick
 def test_the_record_has_the_share_of_the_listed_clients_and_only_a_real_shift_is_noted(tmp_path):
     conf = FEDAVG | {"aggregator": "median", "byzantine": list(range(20)), "algorithm.local_steps": 1}
     for name, overcommit in (("shifted", 2), ("sampled", 1)):

@@ -110,6 +110,7 @@ def test_an_attack_is_given_the_stated_message(name, kind, tmp_path):
     assert name == "osgp" or all(any(occurs(candidates, [each]) for candidates in FIRST_MESSAGES[stated]) for each in seen)
 
 
+@pytest.mark.quick(rows=1)
 @pytest.mark.parametrize(("more", "stated", "factor"), [
     ({"attack": "sign_flip"}, "gradient", -1),
     ({"attack": "sign_flip", "worker_momentum": 0.9}, "momentum vector", -1),

@@ -53,6 +53,7 @@ def normal(seed: int, *shape: int, dtype: torch.dtype = torch.float64) -> torch.
     return torch.randn(*shape, dtype=torch.float64, generator=torch.Generator().manual_seed(seed)).to(dtype)
 
 
+@pytest.mark.quick
 @pytest.mark.parametrize("row", SENDING, ids=lambda row: row.name)
 @pytest.mark.parametrize("dtype", [torch.float16, torch.bfloat16, torch.float32, torch.float64], ids=str)
 def test_every_attack_that_sends(row: Row, dtype: torch.dtype) -> None:
@@ -94,6 +95,7 @@ def test_the_defaults_are_those_of_byzfl_and_of_the_authors_of_min_max() -> None
         assert float(torch.cosine_similarity(attack(honest, 1)[0] - mean, mean, dim=0)) == pytest.approx(-1)
 
 
+@pytest.mark.quick
 def test_alie_known_answers() -> None:
     honest = torch.tensor([[1.0, 0.0], [3.0, 0.0]])
     assert alie(honest, 1, z=2.0)[0].tolist() == pytest.approx([2 - 2 * 2**0.5, 0])
@@ -105,6 +107,7 @@ def test_alie_known_answers() -> None:
             largest_hidden_z(n, f)
 
 
+@pytest.mark.quick
 def test_own_attacks_known_answers() -> None:
     rows = torch.tensor([[1.0, -2.0], [3.0, 4.0]])
     assert ipm(rows, 2, eps=10).tolist() == [[-20.0, -10.0]] * 2

@@ -104,6 +104,7 @@ class Plain:
 EVERYTHING = {"distributed": True, "start": 2, "end": 4, "every": 2, "boost": 3.0, "neurotoxin": 0.1}
 
 
+@pytest.mark.quick(rows=1)
 @pytest.mark.parametrize("engine", ["sequential", "batched"])
 @pytest.mark.parametrize(("family", "parameters"), [
     *((family, parameters) for family in FAMILIES for parameters in ({}, EVERYTHING)),

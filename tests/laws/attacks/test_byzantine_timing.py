@@ -20,6 +20,7 @@ JOBS = {
 }
 
 
+@pytest.mark.quick(rows=1)
 @pytest.mark.parametrize("name", JOBS)
 def test_without_an_attack_marking_nodes_changes_neither_clock_nor_selection(name: str, tmp_path: Path) -> None:
     conf = JOBS[name] | {"devices": "lognormal", "f": 2, "attack": "none", "aggregator": "average"}

@@ -70,6 +70,7 @@ def expected_scores(attack, scale=1, **code):
     return server.loss((x, y)), (server.model(own.blend(x[y != 2])).argmax(1) == 2).float().mean().item()
 
 
+@pytest.mark.quick(rows=1)
 @pytest.mark.parametrize(("name", "kind"), [(name, kind) for name in JOBS for kind in ATTACKS if (name, kind) != ("all_reduce", "gather")])
 def test_an_attack_with_model_and_step_equals_a_plain_loop(name, kind, tmp_path):
     job, scale = JOBS[name]

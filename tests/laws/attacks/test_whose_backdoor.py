@@ -23,6 +23,7 @@ def earlier_faults(run_dir):
     return [each.correction.subject for each in faults_of(StoredRun(run_dir, config | {"job": config["job"] | {"rules": "0.11.0"}}))]
 
 
+@pytest.mark.quick
 def test_clients_with_their_own_models_are_tested_with_those(tmp_path):
     run_dir = simulate(tmp_path, CONF)
     builder = PartBuilder(read_config(run_dir))

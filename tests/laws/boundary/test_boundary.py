@@ -48,10 +48,12 @@ def test_a_step_that_begins_to_clamp_the_weights_stops_the_job(tmp_path):
         run(tmp_path, conf | {"train_step": own("late_clamp")})
 
 
+@pytest.mark.quick
 def test_evaluate_does_not_change_training_or_the_saved_model(tmp_path):
     assert_same_weights(tmp_path, {"evaluate": own("swaps_weights")}, {"evaluate": own("score", "ways")})
 
 
+@pytest.mark.quick
 def test_a_write_to_global_model_does_not_reach_the_next_client(tmp_path):
     assert_same_weights(tmp_path, {"local_update": own("proximal", aliases=True)}, {"local_update": own("proximal")})
 
@@ -79,6 +81,7 @@ def test_one_warning_names_what_has_no_effect(conf, says, tmp_path, caplog):
     assert says in warning
 
 
+@pytest.mark.quick(rows=1)
 @pytest.mark.parametrize("name", ["in_place", "OnSelf"])
 def test_the_search_of_an_attack_leaves_the_state_of_an_aggregator_alone(name, tmp_path):
     conf = {"num_byzantine": 1, "attack": "optimal_alie", "model": {"mlp": {}}}

@@ -54,6 +54,7 @@ def run(folder, kind, counts):
         return simulate(folder, conf, allow=[__name__])
 
 
+@pytest.mark.quick
 def test_state_in_an_array_of_the_dataset_stops_the_job(tmp_path):
     with pytest.raises(JobFailed, match="changes `visits`"):
         run(tmp_path, "Samples", counts=True)

@@ -58,6 +58,7 @@ SAME = {
 }
 
 
+@pytest.mark.quick(rows=1)
 @pytest.mark.parametrize("base, key, inline, built_in", SAME.values(), ids=SAME)
 def test_an_inline_component_equals_the_built_in_one(base, key, inline, built_in, tmp_path):
     ours, theirs = run(tmp_path / "inline", base | {key: inline}), run(tmp_path / "built-in", base | {key: built_in})

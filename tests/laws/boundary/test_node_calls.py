@@ -67,6 +67,7 @@ def last_loss(run_dir):
     return events(run_dir, "evaluation")[-1]["loss"]
 
 
+@pytest.mark.quick(rows=1)
 @pytest.mark.parametrize("name", HABITS)
 def test_a_habit_equals_the_plain_loop_and_resumes(name, tmp_path, caplog):
     config = configure(tmp_path, {"local_update": own(name, **HABITS[name])})
@@ -176,6 +177,7 @@ def test_training_on_the_first_batch_again_and_again_is_reported(looks, passes, 
     assert ["iter(batches)" in each for each in warnings_in(caplog)] == [True] * warnings
 
 
+@pytest.mark.quick
 def test_trial_calls_leave_no_trace_in_global_variables(tmp_path):
     before = mine.counts()
     run(tmp_path, {"local_update": own("colluding")})

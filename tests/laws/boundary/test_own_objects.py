@@ -77,6 +77,7 @@ def assert_resumes(run_dir, conf):
     assert [event["step"] for event in events(run_dir, "resumed")] == [3]
 
 
+@pytest.mark.quick(rows=1)
 @pytest.mark.parametrize(("owner", "first", "second"), PAIRS)
 def test_a_pair_of_habits_equals_the_plain_loop_and_resumes(owner, first, second, tmp_path, caplog):
     conf = conf_of(owner, [first, second])

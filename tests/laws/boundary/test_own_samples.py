@@ -56,6 +56,7 @@ def warnings_in(caplog):
     return [each.getMessage() for each in caplog.records if each.levelname == "WARNING"]
 
 
+@pytest.mark.quick(rows=1)
 @pytest.mark.parametrize(("client", "split"), [
     *((client, split) for client in ("balancing", "slicing", "KeepingLoader", "KeepingDataset") for split in SPLITS),
     ("relabelling_a_copy", "sets"), ("restoring_transform", "sets"),
@@ -102,6 +103,7 @@ def test_indices_are_in_the_users_order_without_held_out_samples(split, held, tm
     assert evaluation["numbers"] == pytest.approx(sum(range(mine.SIZE, mine.SIZE + 30)))
 
 
+@pytest.mark.quick
 def test_validation_samples_are_those_that_no_client_has(tmp_path):
     run(tmp_path, job("observing", evaluate=own("evaluate_observing"), validation=0.2))
     held_out = next(each for who, _, each in reversed(SEEN) if who == "evaluate" and isinstance(each, Subset))

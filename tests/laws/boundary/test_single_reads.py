@@ -74,6 +74,7 @@ def items(sample):
     return list(sample.values()) if isinstance(sample, dict) else list(sample)
 
 
+@pytest.mark.quick(rows=1)
 @pytest.mark.parametrize("limit", [1 << 28, 0], ids=["small", "too large to stack"])
 @pytest.mark.parametrize("kind", SETS)
 def test_single_reads_give_copies_of_the_datasets_samples(kind, limit, tmp_path, monkeypatch):

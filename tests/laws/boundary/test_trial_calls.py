@@ -33,6 +33,7 @@ def stops(pattern):
     return pytest.RaisesGroup(pytest.RaisesExc(JobFailed, match=f"(?s){pattern}"))
 
 
+@pytest.mark.quick(rows=1)
 @pytest.mark.parametrize("conf", [
     fedavg(local_steps=5), fedavg(local_epochs=0.3), {"algorithm": {"diloco": {"local_steps": 5}}, "steps": 10, "eval_interval": 10},
 ], ids=["local_steps", "local_epochs", "diloco"])

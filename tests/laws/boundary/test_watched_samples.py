@@ -28,6 +28,7 @@ class Holder:
         self.pairs = list(zip(torch.arange(4000.0).view(1000, 4), np.zeros((1000, 2)), range(1000), strict=True))
 
 
+@pytest.mark.quick(rows=1)
 @pytest.mark.parametrize("change", CHANGES)
 def test_every_change_is_found_without_a_search_of_each_sample(change, monkeypatch):
     monkeypatch.setattr(watch, "_MOST_OBJECTS", 900)

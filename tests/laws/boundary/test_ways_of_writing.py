@@ -31,6 +31,7 @@ def assert_like_plain_loop(run_dir, kind, way):
     assert events(run_dir, "evaluation")[-1]["loss"] == pytest.approx(server.loss(test), abs=1e-4)
 
 
+@pytest.mark.quick(rows=1)
 @pytest.mark.parametrize(("kind", "way"), CELLS)
 def test_a_simulation_and_its_resume_equal_the_plain_loop_or_stop(kind, way, tmp_path, caplog):
     path = spec(tmp_path, kind, way)

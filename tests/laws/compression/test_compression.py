@@ -67,6 +67,7 @@ def test_a_row_has_always_as_many_bytes(compressor: Compressor, size: int) -> No
     assert compressor.encode(normal(0, WIDTH), NODES[:0], 1).shape == (0, size)
 
 
+@pytest.mark.quick(rows=1)
 @each
 @pytest.mark.parametrize("heavy", [False, True])
 def test_the_error_is_within_the_bound_of_the_theory(compressor: Compressor, size: int, heavy: bool) -> None:
@@ -171,6 +172,7 @@ def test_extreme_rows(compressor: Compressor, size: int) -> None:
     assert tiny.isfinite().all() and tiny.abs().max() < 1e-39
 
 
+@pytest.mark.quick(rows=1)
 @pytest.mark.parametrize(("compressor", "row", "expected"), [
     (TopK(0.5), [1, -5, 0, 3, 3, 2], [0, -5, 0, 3, 3, 0]),
     (TopK(0.34), [2, -2, 2, 2, 0, 0], [2, -2, 0, 0, 0, 0]),  # of equal ones the first
@@ -220,6 +222,7 @@ def test_power_sgd_finds_the_directions_that_matter() -> None:
 # -- errors ----------------------------------------------------------------------------------
 
 
+@pytest.mark.quick(rows=1)
 @pytest.mark.parametrize("compressor", [TopK(0.1), SignNorm(), PowerSGD(1, SHAPES)])
 def test_nothing_is_lost_for_good(compressor: Compressor) -> None:
     """What has been sent and the error are what was to be sent, for nodes that take part now and then."""
@@ -260,6 +263,7 @@ def stage(tmp_path: Path) -> partial[Stage]:
 ROUND = {"selector": Random(), "clients_per_round": 4, "overcommit": 1.0, "local_steps": 1}
 
 
+@pytest.mark.quick(rows=1)
 @pytest.mark.parametrize("make", [ParameterServer, partial(FedAvg, **ROUND)], ids=["parameter_server", "fedavg"])
 @pytest.mark.parametrize("compressor", [None, TopK(0.1), TopK(0.1, error_feedback=False), QSGD()],
                          ids=["none", "top_k", "without feedback", "qsgd"])  # fmt: skip

@@ -20,6 +20,7 @@ def first_q(count):
     return random.normals(SEED, "power-sgd-start", 0, 0, np.arange(count))
 
 
+@pytest.mark.quick(rows=1)
 @pytest.mark.parametrize("feedback", [True, False])
 def test_the_steps_are_those_of_the_paper(feedback, tmp_path):
     run = Simulation(tmp_path, POWER_SGD | {"compressor.error_feedback": feedback})

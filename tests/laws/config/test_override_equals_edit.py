@@ -74,6 +74,7 @@ def cases():
             yield pytest.param(group, name, parameter, key, id=f"{group}.{name}.{parameter}".lstrip("."))
 
 
+@pytest.mark.quick(rows=1)
 @pytest.mark.parametrize("group, name, parameter, key", list(cases()))
 def test_every_legal_value(group, name, parameter, key):
     users = [one for one, conf in registry.table("algorithm").items() if group in conf["_uses_"]]
@@ -135,6 +136,7 @@ def test_axes_that_end_in_the_same_word_both_apply():
     assert resolved(spec({}, study={"grid": grid}))[0]["compression_cost"] == {"top_k": {"encode": 1}, "qsgd": {"encode": 2}}
 
 
+@pytest.mark.quick
 def test_an_axis_keeps_the_users_choice():
     Path("groups/optimizer").mkdir(parents=True)
     shutil.copy(registry.GROUPS / "optimizer/adam.yaml", "groups/optimizer/own.yaml")

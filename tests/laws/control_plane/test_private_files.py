@@ -37,6 +37,7 @@ def others_can_read(path, top):
     return bool(path.stat().st_mode & 0o004) and all(folder.stat().st_mode & 0o001 for folder in folders)
 
 
+@pytest.mark.quick("git-script", "git-training")
 @pytest.mark.parametrize("job", JOBS)
 def test_files_and_secrets_reach_only_their_destinations(tmp_path, monkeypatch, job, setting):
     for name, value in (VARIABLES | {"WANDB_MODE": "offline"}).items():
@@ -71,6 +72,7 @@ def test_files_and_secrets_reach_only_their_destinations(tmp_path, monkeypatch, 
         assert "logs/" not in subprocess.check_output(["git", "add", "-An"], text=True)
 
 
+@pytest.mark.quick
 def test_a_file_that_was_protected_after_the_runs_stays_out_of_the_artifact(tmp_path, monkeypatch):
     for name, value in VARIABLES.items():
         monkeypatch.setenv(name, value)

@@ -114,6 +114,7 @@ def explore(sequences: int, number: int = 0) -> None:
             raise error
 
 
+@pytest.mark.quick(rows=1)
 @pytest.mark.parametrize("number", range(10))
 def test_the_invariants_hold(number: int) -> None:
     explore(2000, number=number)

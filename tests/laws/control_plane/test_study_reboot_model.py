@@ -57,6 +57,7 @@ class Study(Cluster):
             run.processes = [WAITING] * 3
 
 
+@pytest.mark.quick(rows=1)
 @pytest.mark.parametrize("number", range(3))
 def test_a_watch_completes_every_job_that_had_not_begun(number):
     rng = random.Random(number)

@@ -22,6 +22,7 @@ FEDAVG = ROUNDS | {"algorithm": {"fedavg": {"clients_per_round": 1, "local_steps
 LOSS = {"evaluate": own("mean_loss")}
 
 
+@pytest.mark.quick(rows=1)
 @pytest.mark.parametrize("conf", [
     {"train_step": own("step")},
     {"train_step": own("step"), "task": "classification"},

@@ -40,6 +40,7 @@ def plain_rounds(way, wire, takes_last):
     return weights
 
 
+@pytest.mark.quick(rows=1)
 @pytest.mark.parametrize(("way", "more"), [
     ("in place", {}), ("assigns", {}), ("channels_last", {}), ("assigns", {"on_nan": "stop"}), ("in place", {"row_dtype": "bfloat16"}),
     ("in place", {"server_update": own("last_client")}),

@@ -60,6 +60,7 @@ def test_matched_clients_keep_their_samples_and_are_tested_in_their_proportions(
     assert (last["nodes_set"], last["nodes_mean"]) == ("test", pytest.approx(np.mean(shares)))
 
 
+@pytest.mark.quick(rows=1)
 @pytest.mark.parametrize("changes", [{}, {"kind": "torch"}, {"validation": 0.1, "num_byzantine": 1, "byzantine_data": "all"}], ids=str)
 def test_no_pooled_score_comes_from_a_sample_that_is_trained_on(changes, tmp_path):
     conf = job(client_test="pooled", client_holdout=0.25, **changes)

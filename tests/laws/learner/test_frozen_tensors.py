@@ -101,6 +101,7 @@ def test_a_job_in_this_process_begins_again_and_can_be_forked(tmp_path):
     torch.testing.assert_close(weights(fork.folder), plain(LATE["once"]))
 
 
+@pytest.mark.quick(rows=1)
 @pytest.mark.parametrize("key", ["central_dp", "local_dp"])
 def test_exactly_the_tensors_that_are_sent_get_noise(key, tmp_path):
     conf = step("to", "after warm-up") | {key: {"gaussian": {"noise": 0.3}}, "rounds": 2}

@@ -38,6 +38,7 @@ def test_the_loss_scale_does_not_reach_the_terms_that_kuiper_adds(terms, tmp_pat
         torch.testing.assert_close(trained(tmp_path, job(terms, fused, scale=1024.0, unscales=unscales)), expected)
 
 
+@pytest.mark.quick(rows=1)
 @pytest.mark.parametrize("fused", [True, False])
 def test_a_call_whose_steps_all_overflow_leaves_the_weights_alone(fused, tmp_path):
     conf = job("gossip", fused, scale=2.0**127, weight=2.0**20)

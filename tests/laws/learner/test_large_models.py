@@ -100,6 +100,7 @@ CASES = {
 CASES |= {name: {"algorithm": name} for name in registry.table("algorithm").keys() - {*CASES, "parameter_server", "fedavg"}}
 
 
+@pytest.mark.quick(rows=1)
 @pytest.mark.parametrize("name", sorted(CASES))
 def test_a_run_is_bitwise_identical_on_both_paths(name, tmp_path, monkeypatch):
     conf = BASE | CASES[name]

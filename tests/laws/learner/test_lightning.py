@@ -72,6 +72,7 @@ def messages(caplog, level=logging.WARNING):
     return [each.getMessage() for each in caplog.records if each.name.startswith("kuiper") and each.levelno == level]
 
 
+@pytest.mark.quick(rows=1)
 @pytest.mark.parametrize("form", mine.FORMS)
 def test_each_form_of_configure_optimizers_trains_as_under_a_trainer(form, tmp_path, caplog):
     Job(tmp_path, "Net", form=form).assert_like_trainer()

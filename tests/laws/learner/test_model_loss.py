@@ -50,6 +50,7 @@ CASES = {
 }
 
 
+@pytest.mark.quick(rows=1)
 @pytest.mark.parametrize("evaluates_first", [False, True])
 @pytest.mark.parametrize("case", CASES)
 def test_the_loss_counts_each_part_once(case, evaluates_first, caplog):

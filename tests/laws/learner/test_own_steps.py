@@ -244,6 +244,7 @@ def test_layers_that_a_step_freezes_are_skipped_and_restored(tmp_path):
     close(weights(run(tmp_path, conf)), plain.train(sgd(plain.model), lambda model, batch: mine.alternating(model, batch, next(steps))))
 
 
+@pytest.mark.quick(rows=1)
 @pytest.mark.parametrize("key", ["train_step", "local_update"])
 def test_optional_arguments_equal_those_of_a_plain_loop(key, tmp_path):
     function = own("remembering" if key == "train_step" else "remembering_update")

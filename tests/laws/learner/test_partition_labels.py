@@ -34,6 +34,7 @@ def shards(folder, kind, conf):
     return [each.tolist() for each in builder.shards(builder.dataset())]
 
 
+@pytest.mark.quick(rows=1)
 @pytest.mark.parametrize(("kind", "conf"), [
     *((kind, STEP) for kind in ("floats", "column", "signs", "one-hot")),
     ("floats", STEP | POOLED),

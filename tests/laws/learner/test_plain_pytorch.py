@@ -111,6 +111,7 @@ NOT_BATCHED = {"masked_gradient", "spectral_norm", "Routed", "LayerDrop", "Teach
 """vmap has no control flow, random draws, gradient hooks, `out=`, `.data =` or LSTM."""
 
 
+@pytest.mark.quick(rows=1)
 @pytest.mark.parametrize("name", MODELS)
 def test_ten_steps_with_the_sequential_engine(name, tmp_path):
     follows(tmp_path, MODELS[name])
@@ -184,6 +185,7 @@ SETTINGS = {
 }
 
 
+@pytest.mark.quick(rows=1)
 @pytest.mark.parametrize("name", SETTINGS)
 def test_losses_optimizers_and_schedules(name, tmp_path):
     conf, plain = SETTINGS[name]

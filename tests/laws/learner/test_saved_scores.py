@@ -140,6 +140,7 @@ def about(run_dir):
     return json.loads((run_dir / "ps" / "model.json").read_text())
 
 
+@pytest.mark.quick(rows=1)
 @pytest.mark.parametrize("layer, server, algorithm", JOBS)
 def test_a_saved_model_scores_what_its_run_recorded(tmp_path, layer, server, algorithm):
     run_dir = run(tmp_path, layer, server, algorithm)
@@ -181,6 +182,7 @@ def best_step(run_dir, name):
     return max(events(run_dir, "evaluation"), key=lambda each: each.get(name, 0))["step"]
 
 
+@pytest.mark.quick(rows=1)
 @pytest.mark.parametrize("conf, primary, other", [
     (SAMPLED, "nodes_mean", "top_1"),
     (SAMPLED | {"primary_metric": "nodes_weighted_mean"}, "nodes_weighted_mean", "top_1"),

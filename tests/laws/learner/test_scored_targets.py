@@ -61,6 +61,7 @@ def last_scores(folder, void, conf):
     return events(folder, "evaluation")[-1], model(x[100:]).detach(), y[100:]
 
 
+@pytest.mark.quick(rows=1)
 @pytest.mark.parametrize("key", ["loss", "train_step"])
 @pytest.mark.parametrize(("void", "summed", "weighted"), [
     (-100, False, False), (-1, False, False), (0, False, False), (None, True, False), (None, False, True), (-100, False, True)])
@@ -106,6 +107,7 @@ def test_a_negative_label_that_the_loss_learns_is_refused(key, function, tmp_pat
         last_scores(tmp_path, -1, with_loss(key, function))
 
 
+@pytest.mark.quick
 def test_scores_of_the_built_in_loss(tmp_path):
     scores, outputs, y = last_scores(tmp_path, -100, {"metrics": {"own": own(accuracy)}, "scores": ["confusion"]})
     expected = accuracy(outputs[y >= 0], y[y >= 0]).item()

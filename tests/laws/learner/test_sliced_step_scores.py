@@ -63,6 +63,7 @@ def own(function, **arguments):
     return {"_target_": f"{__name__}.{function.__name__}", **arguments}
 
 
+@pytest.mark.quick(rows=1)
 @pytest.mark.parametrize(("step", "habit", "task", "is_sliced"), [
     (across_samples, "", "classification", True),
     (across_samples, "", None, True),

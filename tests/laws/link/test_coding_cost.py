@@ -23,6 +23,7 @@ def clocks(folder, conf):
     return np.array([step["clock"] for step in Simulation(folder, conf).events("step")])
 
 
+@pytest.mark.quick(rows=1)
 @pytest.mark.parametrize(("conf", "decoded"), [
     ({"algorithm": "parameter_server"}, N),
     ({"algorithm": "parameter_server", "quorum": 4}, 4),

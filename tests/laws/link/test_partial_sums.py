@@ -18,6 +18,7 @@ stage = pytest.fixture(lambda tmp_path: partial(Stage, tmp_path))
 ALL = {"selector": Random(), "clients_per_round": 5, "overcommit": 1.0, "local_steps": 2}
 
 
+@pytest.mark.quick(rows=1)
 @pytest.mark.parametrize("scale", [1e-6, 1e-2, 1.0])
 def test_sums_of_sums_have_the_bits_of_the_whole(scale: float) -> None:
     """In any order and any groups; a plain float64 sum does not."""

@@ -86,6 +86,7 @@ def play(
     return played
 
 
+@pytest.mark.quick
 def test_a_round_lasts_as_long_as_the_last_that_counts() -> None:
     played = play(devices(5, 1, 4, 2, 3), steps=3, quorum=3)
     assert played.counted == [[1, 3, 4]] * 3  # the fastest, in node order

@@ -37,6 +37,7 @@ def config_of(schedule, **conf):
     return compose(load({"job_name": "job", "mode": "simulate", "job_conf": conf}), True, "run")
 
 
+@pytest.mark.quick
 def test_small_clients_take_the_steps_of_a_data_loader(tmp_path):
     run = Simulation(tmp_path, fedavg(local_epochs=5) | {"batch_size": 24})
     assert run.samples.min() < 19 and run.samples.max() > 24
@@ -64,6 +65,7 @@ def test_older_runs_with_too_few_steps_are_marked(release, epochs, conf, expecte
     assert list(caveats_in(tmp_path)) == expected
 
 
+@pytest.mark.quick
 @pytest.mark.filterwarnings("ignore::kuiper.results.caveats.CaveatWarning")
 def test_a_marked_run_is_not_averaged_with_corrected_ones(tmp_path):
     folders = [simulate(tmp_path / str(seed), BASE | fedavg(local_epochs=5) | {"batch_size": 50, "seed": seed}) for seed in range(3)]
@@ -72,6 +74,7 @@ def test_a_marked_run_is_not_averaged_with_corrected_ones(tmp_path):
     assert sorted([run.config["conf"]["seed"] for run in group] for group in groups) == [[0], [1, 2]]
 
 
+@pytest.mark.quick(rows=1)
 @pytest.mark.parametrize("schedule, scheduler", [
     ({"multistep": {"milestones": [1, 3], "step_every": "epoch"}}, lambda sgd: torch.optim.lr_scheduler.MultiStepLR(sgd, [1, 3])),
     ({"cosine": {"step_every": 5}}, lambda sgd: torch.optim.lr_scheduler.CosineAnnealingLR(sgd, 4)),

@@ -5,6 +5,7 @@ import pytest
 from kuiper.privacy.accountant import noise_for
 
 
+@pytest.mark.quick
 def test_earlier_rounds_count_against_the_target():
     """Without sampling, rounds compose by adding 1 / noise^2. Here, 1 / 2^2 = 3 / 4^2 + 4 / 8^2."""
     from dp_accounting import GaussianDpEvent

@@ -59,18 +59,21 @@ def uniforms(purpose: str, step: int, count: int) -> np.ndarray:
     return np.random.Generator(np.random.PCG64DXSM(int(random.keys(SEED, purpose, step)))).random(count)
 
 
+@pytest.mark.quick(rows=1)
 @pytest.mark.parametrize(("rate", "noise", "rounds", "whole_orders", "exact"), [
     (1.0, 1.0, 1, 4.7527, 4.3772), (0.1, 1.0, 100, 7.9729, 7.0466), (0.01, 1.0, 1000, 2.1078, 1.8282), (0.01, 4.0, 10_000, 1.0355, 0.9470)])
 def test_known_epsilons(rate: float, noise: float, rounds: int, whole_orders: float, exact: float) -> None:
     assert exact < 0.99 * whole_orders < epsilon_of(noise, rate, rounds, DELTA) < whole_orders + 1e-4
 
 
+@pytest.mark.quick
 def test_the_noise_for_a_target_is_enough_and_no_more() -> None:
     noise = noise_for(1.0355, 0.01, 10_000, DELTA)
     assert noise == pytest.approx(4.0, abs=0.002)
     assert epsilon_of(noise, 0.01, 10_000, DELTA) <= 1.0355 < epsilon_of(noise - 0.001, 0.01, 10_000, DELTA)
 
 
+@pytest.mark.quick(rows=1)
 @pytest.mark.parametrize(("algorithm", "attack"), [("fedavg", "sign_flip"), ("fedprox", "nan"), ("fedavg", "crash")])
 def test_rounds_follow_the_reference(tmp_path: Path, algorithm: str, attack: str) -> None:
     clip, noise, liar = 0.25, 2.0, 3
@@ -101,6 +104,7 @@ def test_without_noise_sampling_and_clipping_it_is_uniform_fedavg(tmp_path: Path
     assert not any("epsilon" in line for line in private.events("step"))
 
 
+@pytest.mark.quick
 @pytest.mark.parametrize("value", [0.0, 1e-30, 0.1, 3e38, math.inf, math.nan])
 def test_no_update_moves_the_sum_by_more_than_clip(value: float) -> None:
     others, mechanism = torch.randn(3, 50, generator=torch.Generator().manual_seed(0)), Gaussian(clip=0.5)
@@ -108,6 +112,7 @@ def test_no_update_moves_the_sum_by_more_than_clip(value: float) -> None:
     assert float(moved.norm()) == pytest.approx(min(0.5, value * 50**0.5) if math.isfinite(value) else 0, abs=1e-12)
 
 
+@pytest.mark.quick
 @pytest.mark.parametrize("randomness", ["seed", "system"])
 def test_the_distributions_of_noise_and_cohorts(randomness: str) -> None:
     mechanism, totals = Gaussian(clip=0.5, randomness=randomness), torch.zeros(2, 300_000, dtype=torch.float64)
@@ -120,6 +125,7 @@ def test_the_distributions_of_noise_and_cohorts(randomness: str) -> None:
     assert torch.equal(*totals) == np.array_equal(*cohorts[:2]) == (randomness == "seed")
 
 
+@pytest.mark.quick
 def test_batch_norm_statistics_are_clipped_with_the_update_and_flags_get_no_noise(tmp_path: Path) -> None:
     conf = BATCH_NORM | {"buffers": "aggregate", "unused_parameters": "skip", "rounds": 1}
     clipped = Simulation(tmp_path / "a", job(N, clip=0.01, noise=0) | conf)
@@ -147,6 +153,7 @@ def interrupt(folder: Path, conf: dict[str, Any], at: int, resume: bool = False)
     assert raised.group_contains(Killed)
 
 
+@pytest.mark.quick
 def test_repeated_rounds_count_with_the_randomness_of_the_system(tmp_path: Path) -> None:
     conf = job(noise=2.0, randomness="system") | {"checkpoint_interval": 3}
     interrupt(tmp_path, conf, 5)
@@ -161,6 +168,7 @@ def test_repeated_rounds_count_with_the_randomness_of_the_system(tmp_path: Path)
     assert "larger epsilon than planned" in runs.notes[0]
 
 
+@pytest.mark.quick
 def test_a_resumed_job_ends_its_training_at_the_target(tmp_path: Path) -> None:
     conf = job(N, epsilon=2.0, randomness="system") | {"checkpoint_interval": 3, "server_optimizer": "fedavgm", "save_model": "last"}
     interrupt(tmp_path, conf, 5)
@@ -181,6 +189,7 @@ def test_a_seeded_job_counts_a_repeated_round_once(tmp_path: Path) -> None:
     assert [line["epsilon"] for line in resumed.events("step")] == [line["epsilon"] for line in whole.events("step")]
 
 
+@pytest.mark.quick(rows=1)
 @pytest.mark.parametrize("content", [None, "{", '{"rounds": 2, "noise_multiplier": 2.0}'])
 def test_no_resume_without_the_count_of_rounds(tmp_path: Path, content: str | None) -> None:
     conf, ledger = job(noise=2.0, randomness="system") | {"checkpoint_interval": 3}, tmp_path / "ps" / "privacy.json"
@@ -203,6 +212,7 @@ def test_check_shows_the_other_value_and_the_source_of_the_noise() -> None:
 ATTACKED = {"num_byzantine": 1}
 
 
+@pytest.mark.quick
 @pytest.mark.parametrize(("change", "key", "reason"), [
     ({"central_dp": "gaussian"}, "central_dp", "neither noise nor epsilon"),
     ({"central_dp.epsilon": 3}, "central_dp", "both noise and epsilon"),

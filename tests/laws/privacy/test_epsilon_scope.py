@@ -2,6 +2,8 @@
 
 from pathlib import Path
 
+import pytest
+
 from kuiper.analysis.loading import load
 from kuiper.analysis.tables import table
 from kuiper.record.privacy import epsilon_note
@@ -9,6 +11,7 @@ from tests.reference.simulation import Simulation
 from tests.support.curves import load_curves
 
 
+@pytest.mark.quick
 def test_record_and_plot_state_the_scope(tmp_path: Path) -> None:
     conf = {"algorithm": {"fedavg": {"clients_per_round": 3, "local_steps": 1}}, "rounds": 1, "local_dp": "gaussian"}
     [line] = Simulation(tmp_path, conf).events("step")

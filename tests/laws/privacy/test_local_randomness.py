@@ -47,6 +47,7 @@ def interrupt(folder, conf):
         simulate(folder, conf)
 
 
+@pytest.mark.quick
 @pytest.mark.parametrize("group", ["local_dp", "central_dp"])
 @pytest.mark.parametrize("simulated, written, used", [(True, {}, "seed"), (False, {}, "system"), (False, {"randomness": "seed"}, "seed")])
 def test_the_default_source(group, simulated, written, used, tmp_path):
@@ -60,6 +61,7 @@ def test_a_run_without_the_key_was_seeded(tmp_path):
     assert effective(stored) == effective(seeded) != effective(secret)
 
 
+@pytest.mark.quick
 @pytest.mark.parametrize("randomness", ["seed", "system"])
 def test_the_noise_is_normal_and_only_seeded_noise_repeats(randomness):
     mechanism = Gaussian(clip=0.5, noise=3, randomness=randomness)
@@ -68,6 +70,7 @@ def test_the_noise_is_normal_and_only_seeded_noise_repeats(randomness):
     assert torch.equal(first, second) == (randomness == "seed") and not torch.equal(*first)
 
 
+@pytest.mark.quick
 @pytest.mark.parametrize("randomness, releases", [("seed", [1, 2, 3, 4]), ("system", [1, 2, 5, 6])])
 def test_repeated_rounds_count_unless_they_are_seeded(randomness, releases, tmp_path):
     interrupt(tmp_path, local(randomness))
@@ -75,6 +78,7 @@ def test_repeated_rounds_count_unless_they_are_seeded(randomness, releases, tmp_
     assert [step["epsilon"] for step in steps] == pytest.approx([epsilon(count) for count in releases])
 
 
+@pytest.mark.quick
 def test_a_fork_counts_the_round_that_its_parent_did_not_record(tmp_path):
     interrupt(tmp_path / "parent", local("system"))
     fork = simulate(tmp_path / "fork", local("system"), parent=tmp_path / "parent")

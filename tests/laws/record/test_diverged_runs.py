@@ -74,6 +74,7 @@ def watched(tmp_path: Path) -> Callable[..., Watched]:
     return partial(Watched, tmp_path, 4)
 
 
+@pytest.mark.quick(rows=1)
 @pytest.mark.parametrize("lr", [1e3, 1e38], ids=["huge", "not finite"])
 @pytest.mark.parametrize("family", FAMILIES)
 def test_the_first_step_is_named_in_every_family(watched: Callable[..., Watched], family: str, lr: float) -> None:

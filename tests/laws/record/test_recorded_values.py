@@ -91,6 +91,7 @@ def test_of_several_servers_the_honest_one_whose_aggregate_is_farthest_off(tmp_p
     assert (line["influence"], line["honest_norm"], line["deviation"]) == pytest.approx((1, 13, 9))
 
 
+@pytest.mark.quick
 def test_a_round_of_clients(tmp_path: Path) -> None:
     """Weights 1, 1, 2 and 4: honest (8 + 4, 16) / 4 = (3, 4); of all (12 - 84, 16 - 24) / 8 = (-9, -1)."""
     updates = [(8.0, 0.0), (0.0, 0.0), (2.0, 8.0), (-21.0, -6.0)]
@@ -256,6 +257,7 @@ class Says(nn.Module):
         return PROBABILITIES.log().expand(len(x), 6) + 0 * self.weight
 
 
+@pytest.mark.quick
 def test_scores_are_percent_of_samples_and_a_mean_over_them(monkeypatch: pytest.MonkeyPatch) -> None:
     """Five test samples in chunks of two, the last smaller; losses are log 2 (twice), log 4, log 64 and log 64 / 3."""
     monkeypatch.setattr(batch_pass, "_CHUNK", 2)

@@ -30,6 +30,7 @@ def sgd(model):
     return torch.optim.SGD(model.parameters(), 0.05, 0.9)
 
 
+@pytest.mark.quick(rows=1)
 @pytest.mark.parametrize(("conf", "key", "says"), [
     ({"model": own("Causal"), "dataset": own("data", kind="tokens"), "task": "language"}, "dataset", "labels equal the input ids"),
     (FLIPPED | {"model": own("OwnLoss"), "dataset": own("labels_as_inputs"), "loss": own("second")}, "attack", "not the gradient"),
@@ -108,6 +109,7 @@ def test_a_fault_in_scoring_is_found(tmp_path, monkeypatch):
         run(tmp_path, {"model": own("net", norm=True), "buffers": "reestimate", "train_step": own("step")})
 
 
+@pytest.mark.quick(rows=1)
 @pytest.mark.parametrize("conf", [
     {"model": own("net", norm=True), "optimizer": {"_target_": "torch.optim.Adam"}, "precision": "bfloat16", "grad_accumulation": 2},
     FLIPPED | {"train_step": own("remembering"), "clip_grad_norm": 0.1},

@@ -43,6 +43,7 @@ def before_round_1(rounds=2):
     return list(LENGTHS[: -rounds * CLIENTS])
 
 
+@pytest.mark.quick(rows=1)
 @pytest.mark.parametrize(("client", "whole_calls", "short"), [
     ("ordinary", 1, 20), ("with_step", 2, 20), ("counting_labels", 1, 20), ("with_workers", 1, 20), ("split_in_state", 2, 20),
     ("tiny_validation", 1, 160), ("late_buffer", 1, 20), ("cycling", 1, 182),

@@ -104,6 +104,7 @@ CHOICES = [
 ]
 
 
+@pytest.mark.quick(rows=1)
 @pytest.mark.parametrize(("name", "parameters"), CHOICES)
 def test_selects_as_the_algorithm_written_out(name: str, parameters: dict) -> None:
     conf, rng, n, seed = registry.chosen("selector", {name: parameters}), np.random.default_rng(0), 90, 3

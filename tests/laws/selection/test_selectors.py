@@ -61,6 +61,7 @@ def rounds(selector: Selector, case: tuple, first: int = 1, last: int = 12) -> I
         yield chosen
 
 
+@pytest.mark.quick(rows=1)
 @pytest.mark.parametrize(("name", "parameters"), ROWS)
 @quick
 @given(case=st.tuples(st.integers(0, 10**6), st.sampled_from([1, 2, 13, 60]), st.sampled_from([0, 1, 5, 13, 70]),
@@ -88,6 +89,7 @@ def test_clients_that_are_not_registered_are_named(name: str) -> None:
         selector.select(1, 2, np.array([0, 7, 1]), 0)
 
 
+@pytest.mark.quick
 def test_random_is_uniform_and_one_that_leaves_changes_one_place() -> None:
     everyone, counts = np.arange(20), np.zeros(20)
     for round in range(2000):
@@ -102,6 +104,7 @@ def test_random_selects_the_same_as_in_former_versions() -> None:
     assert Random().select(3, 4, np.array([9, 2, 40, 7, 11, 5, 30, 1]), seed=1).tolist() == [7, 9, 11, 40]
 
 
+@pytest.mark.quick(rows=1)
 @pytest.mark.parametrize("attackers", [0, 3, 5, 20])
 def test_stratified_rounds_hold_the_attackers_share_and_all_clients_have_the_same_chance(attackers: int) -> None:
     selector, everyone, rounds = made("stratified", {}), np.arange(20), 2000

@@ -37,6 +37,7 @@ def test_hosts_of_simulations_folders_and_unused_files_do_not_split_seeds(other:
     assert list(kuiper.load(*runs).notes) == []
 
 
+@pytest.mark.quick(rows=1)
 @pytest.mark.parametrize("shared, other, axis, names", [
     ({}, {"model": "m2"}, "code", ["m1u1", "m2u1"]),
     ({"mode": "cluster"}, {"host": "b"}, "hosts", ["a", "b"]),

@@ -85,6 +85,7 @@ def seeds(tmp_path: Path) -> list[Path]:
     return [write_run(tmp_path / f"s{seed}", final, seed=seed, fate=fate) for seed, (final, fate) in enumerate(fates)]
 
 
+@pytest.mark.quick(rows=1)
 def test_a_degraded_seed_is_left_out_of_means_unless_included(seeds: list[Path]) -> None:
     runs = kuiper.load(*seeds)
     assert [row["degraded"] for row in runs.rows()] == [False, False, True] and "1 degraded" in repr(runs)

@@ -46,6 +46,7 @@ def seconds(shown: str) -> float:
     return float(amount) * (60 if unit == "min" else 1)
 
 
+@pytest.mark.quick(rows=1)
 @pytest.mark.parametrize("draw", range(2))
 @pytest.mark.parametrize("name", STUDIES)
 def test_scores_and_times_are_the_same_everywhere(name, draw, tmp_path, capsys):

@@ -49,6 +49,7 @@ def test_statistics_agree_with_scipy_and_with_an_example_by_hand() -> None:
     assert holm([]) == []
 
 
+@pytest.mark.quick
 def test_entries_have_the_mean_and_students_interval_and_the_best_are_marked(tmp_path: Path) -> None:
     base = {"median": 90.0, "krum": 90.1, "average": 70.0}
     wobble = {"median": 0.0, "krum": 1.0, "average": 0.0}  # krum differs from median by chance
@@ -66,6 +67,7 @@ def test_entries_have_the_mean_and_students_interval_and_the_best_are_marked(tmp
     assert "over 3 seeds" in made.caption and "Holm" in made.caption
 
 
+@pytest.mark.quick
 def test_what_diverged_failed_or_is_missing_never_wins_and_is_counted(tmp_path: Path) -> None:
     def about(cell: Mapping[str, str]) -> dict[str, Any]:
         score = {"top_1": {"a": 50.0, "b": 99.0, "c": 98.0, "d": 97.0}[cell["aggregator"]]}
@@ -81,6 +83,7 @@ def test_what_diverged_failed_or_is_missing_never_wins_and_is_counted(tmp_path: 
     assert "99.00 ± 0.00 (1 of 3 diverged)" in tables.text(made, "md")
 
 
+@pytest.mark.quick
 def test_the_worst_is_taken_for_each_seed_and_a_gap_in_it_is_a_gap(tmp_path: Path) -> None:
     scores = {("alie", "1"): 80.0, ("ipm", "1"): 60.0, ("alie", "2"): 50.0, ("ipm", "2"): 90.0, ("alie", "3"): 1.0}
     runs = study(tmp_path, {"attack": ["alie", "ipm"], "seed": ["1", "2", "3"]},
@@ -97,6 +100,7 @@ def test_a_worst_of_fewer_attacks_is_told_and_is_not_best(tmp_path: Path) -> Non
     assert made.notes == ["average was run with attack alie only, and is not compared in that column."]
 
 
+@pytest.mark.quick
 def test_a_value_is_chosen_for_each_method_by_validation_and_the_test_set_is_reported(tmp_path: Path) -> None:
     # (validation, test) by method and learning rate: what is best on the test set is not chosen
     scores = {("a", "0.1"): (70, 90), ("a", "0.01"): (80, 75), ("b", "0.1"): (60, 65), ("b", "0.01"): (99, 99)}

@@ -19,6 +19,7 @@ FAST = "optimizer: {sgd: {lr: 0.5}}"
 OPTIMIZERS = "optimizer: [sgd, adam]"
 BOTH = "algorithm: {fedavg: {local_steps: 5, local_epochs: 1}}"
 METHODS = "algorithm: [fedavg, fedprox]"
+COHORT = "algorithm.clients_per_round"
 
 
 @pytest.fixture(autouse=True)
@@ -77,18 +78,31 @@ def test_the_remedy_can_be_pasted(setting, grid, arguments):
     assert not result["notes"] and result["config"]["conf"]["optimizer"]["lr"] == 0.5
 
 
-@pytest.mark.parametrize("setting, grid, arguments", [
-    (FOUR, "", "-o algorithm.clients_per_round=5"), (FOUR, "", "~algorithm.clients_per_round"), (FOUR, "", "algorithm.clients_per_round=null"),
-    (FOUR, "algorithm.clients_per_round: [2, 3]", ""), (FOUR, "", "algorithm=fedbuff"), (FOUR, "", "-o 'algorithm={fedprox: {}}'"),
-    ("algorithm.clients_per_round: 10", METHODS, ""), (BOTH, "algorithm.local_epochs: [1, null]", ""),
-    ("algorithm.local_epochs: 1", "algorithm.local_steps: [1, 5]", ""), ("partition: {dirichlet: {alpha: 0.05}}", "partition: [iid, dirichlet]", ""),
-    ("server_optimizer: {fedadam: {lr: 0.03}}", "", "-m server_optimizer=average,fedadam"),
-    ("algorithm.local_steps: 5", "", "-o algorithm.local_epochs=2"), ("optimizer.momentum: 0.5", "", "optimizer=adam optimizer.momentum=null"),
+@pytest.mark.quick
+@pytest.mark.parametrize("setting, grid, arguments, key, values", [
+    (FOUR, "", "-o algorithm.clients_per_round=5", COHORT, [5]),
+    (FOUR, "", "~algorithm.clients_per_round", COHORT, [10]),
+    (FOUR, "", "algorithm.clients_per_round=null", COHORT, [10]),
+    (FOUR, "algorithm.clients_per_round: [2, 3]", "", COHORT, [2, 3]),
+    (FOUR, "", "algorithm=fedbuff", COHORT, [None]),
+    (FOUR, "", "-o 'algorithm={fedprox: {}}'", COHORT, [4]),
+    (FOUR, METHODS, "", COHORT, [4, 4]),
+    (FOUR, "algorithm: [fedavg, fedbuff]", "", COHORT, [4, None]),
+    ("algorithm.clients_per_round: 10", METHODS, "", COHORT, [10, 10]),
+    (BOTH, "algorithm.local_epochs: [1, null]", "", "algorithm.local_epochs", [1, None]),
+    ("algorithm.local_epochs: 1", "algorithm.local_steps: [1, 5]", "", "algorithm.local_epochs", [None, None]),
+    ("partition: {dirichlet: {alpha: 0.05}}", "partition: [iid, dirichlet]", "", "partition.alpha", [None, 0.05]),
+    ("server_optimizer: {fedadam: {lr: 0.03}}", "", "-m server_optimizer=average,fedadam", "server_optimizer.lr", [1, 0.03]),
+    ("algorithm.local_steps: 5", "", "-o algorithm.local_epochs=2", "algorithm.local_epochs", [2]),
+    ("optimizer.momentum: 0.5", "", "optimizer=adam optimizer.momentum=null", "optimizer.momentum", [None]),
 ])
-def test_a_deliberate_or_harmless_change_draws_no_warning(setting, grid, arguments):
+def test_a_deliberate_or_harmless_change_draws_no_warning(setting, grid, arguments, key, values):
     write(setting, grid)
     result = check(arguments)
     assert result["ok"] and not result["notes"]
+    words, (group, parameter) = shlex.split(arguments), key.split(".")
+    spec = load("conf.yml", arguments=[word for word in words if word not in ("-o", "-m")], multirun="-m" in words)
+    assert [config["conf"][group].get(parameter) for _, config in composed(spec)] == values
 
 
 @pytest.mark.parametrize("choice, is_refused", [("{sgd: {weight_decay: 0.1}}", True), ("adam", False)])

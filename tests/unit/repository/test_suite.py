@@ -6,6 +6,7 @@ import subprocess
 import sys
 from collections import Counter
 from pathlib import Path
+from types import SimpleNamespace
 
 import pytest
 
@@ -23,6 +24,7 @@ from tests.support.rotation import (
     read_table,
     urgent_first,
 )
+from tests.support.rotation_plugin import marked_quick
 
 TESTS = Path(__file__).parents[2]
 HELPER_CLASS = re.compile(r"^class (?!Test).*\n(?: .*\n|\n)*", re.M)
@@ -56,6 +58,25 @@ def test_the_recorded_tests_are_those_that_exist():
                for name in re.findall(r"^ *def (test_\w+)\(", HELPER_CLASS.sub("", path.read_text()), re.M)}
     assert not (names(TIMES) | names(QUICK)) - defined, "rename or delete them in tests/times.txt and tests/quick.txt"
     assert not defined - names(TIMES), "run them with `pytest --record-times`"
+
+
+@pytest.mark.quick
+def test_make_test_has_every_marked_test():
+    marked = {f"{path.relative_to(TESTS.parent)}::{name}" for path in TESTS.rglob("test_*.py")
+              for name in re.findall(r"(?ms)^@pytest\.mark\.quick\b.*?^def (test_\w+)\(", path.read_text())}
+    assert marked and not marked - read_table(QUICK).keys(), "add them to tests/quick.txt, with the number 0"
+
+
+def test_the_marker_quick_takes_all_rows_so_many_or_the_named_ones():
+    rows, quick = rows_of("a.py::law", 5), pytest.mark.quick
+
+    def chosen(marker):
+        return marked_quick([SimpleNamespace(nodeid=row, get_closest_marker=lambda name: marker.mark) for row in rows], is_whole=True)
+
+    assert chosen(quick) == set(rows) and chosen(quick("1", "3")) == {rows[1], rows[3]}
+    assert len(chosen(quick(rows=2))) == 2 and chosen(quick(rows=1)) < chosen(quick(rows=2))
+    with pytest.raises(pytest.UsageError, match=r"law\[5\]"):
+        chosen(quick("1", "5"))
 
 
 def test_make_test_has_tests_of_every_folder_and_every_package():

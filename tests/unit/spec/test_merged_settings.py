@@ -31,6 +31,7 @@ def confs(spec):
     return [compose(job)["conf"] for job in spec.each()]
 
 
+@pytest.mark.quick
 @pytest.mark.parametrize("base, key, value, expected", [
     (SGD, "optimizer", "sgd", SGD),
     (SGD, "optimizer", {"sgd": {"lr": 1}}, {"optimizer": {"sgd": {"lr": 1, "momentum": 0.9}}}),

@@ -42,6 +42,7 @@ def scores(run_dir):
     return {key: last[key] for key in last if key in ("step", "digest", "loss", "top_1") or key.startswith("nodes_")}
 
 
+@pytest.mark.quick(rows=1)
 @pytest.mark.parametrize("name", JOBS)
 def test_a_fork_that_only_evaluates_differently_ends_as_its_parent(name, tmp_path):
     for run in ("parent", "fork") if name == "subclass" else ():

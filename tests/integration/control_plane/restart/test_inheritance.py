@@ -141,6 +141,7 @@ def test_a_fork_composes_its_central_epsilon_with_all_that_its_ancestors_release
         assert last_epsilon(simulate(tmp_path / "late", private(6, noise=1), parent=public)) == math.inf
 
 
+@pytest.mark.quick
 def test_a_fork_composes_its_local_epsilon(tmp_path: Path) -> None:
     everyone = FEDERATED | {"num_workers": 4}
     parent = simulate(tmp_path / "parent", everyone | {"local_dp": {"gaussian": {"noise": 8}}})

@@ -47,6 +47,7 @@ def test_the_compression_errors_of_stale_clients_are_those_of_the_checkpoint(pro
     assert [event["step"] for event in events(job.run_dir, "resumed")] == [4] and trajectory(job.run_dir) == whole
 
 
+@pytest.mark.quick
 def test_damaged_checkpoints_are_passed_over(tmp_path: Path, capsys: pytest.CaptureFixture) -> None:
     conf = {**COMMON, **FAMILIES["gossiping_sgd"], "checkpoint_interval": 2}
     spec = write_spec(tmp_path, "job", conf, 0)

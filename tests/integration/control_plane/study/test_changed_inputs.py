@@ -43,6 +43,7 @@ def digests(conf: dict[str, Any]) -> list[str]:
     return [inputs.fingerprint(source, "")["digest"] for source in inputs.sources(conf).values()]
 
 
+@pytest.mark.quick(rows=1)
 @pytest.mark.parametrize(("choice", "read", "unread"), [
     ({"dataset": "mnist"}, "data/MNIST/raw/t10k-labels-idx1-ubyte", "data/FashionMNIST/x"),
     ({"dataset": {"table": {"train": "a.csv", "test": "b.csv", "root": "~/d"}}}, "d/b.csv", "d/c.csv"),

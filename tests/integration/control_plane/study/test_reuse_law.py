@@ -109,6 +109,7 @@ def result(spec):
     return job["run_id"], events(job["run_dir"], "evaluation")[-1]["value"]
 
 
+@pytest.mark.quick("script-a module", "training-a module")
 @pytest.mark.parametrize("name", EDITS)
 def test_after_an_edit_the_study_shows_a_fresh_result_and_names_the_cause(spec, name, monkeypatch):
     edit, cause = EDITS[name]
@@ -119,6 +120,7 @@ def test_after_an_edit_the_study_shows_a_fresh_result_and_names_the_cause(spec, 
     assert events(job["run_dir"], "evaluation")[-1]["value"] == by_hand() != before
 
 
+@pytest.mark.quick("script")
 def test_edits_that_cannot_change_the_result_rerun_nothing(spec, monkeypatch):
     if not work_folder._records_access(spec.parents[1] / "probe", spec):
         pytest.skip("this file system records no reads, so every file counts")
@@ -188,6 +190,7 @@ def test_an_edit_while_jobs_are_queued_reruns_all_of_them(tmp_path):
     assert [curve(job, "value") for job in submitted(spec)] == [{1: 2}] * 2
 
 
+@pytest.mark.quick("edit2-True")
 @pytest.mark.parametrize(("edit", "reruns"), [({}, False), ({"data/new.txt": ""}, True), ({"data/samples.txt": "2"}, True)])
 def test_the_files_that_a_study_writes_into_data_are_no_edit(tmp_path, edit, reruns):
     source = "import sys\nopen(f'data/split_{sys.argv[2]}', 'w').write('a')\nprint('value', open('data/samples.txt').read())"
