@@ -47,6 +47,7 @@ def test_a_process_that_is_still_starting_is_waited_for(tmp_path: Path) -> None:
     assert trajectory(job["run_dir"])["evaluations"] == trajectory(simulated["run_dir"])["evaluations"]
 
 
+@pytest.mark.quick
 def test_a_run_without_one_process_is_marked_and_not_reused(tmp_path: Path) -> None:
     spec = write_spec(tmp_path, "study", {**CONF, "seed": [1, 2]}, 2)
     gate = gate_at(spec, 4)

@@ -1,5 +1,6 @@
 """Every kind of file and of secret reaches exactly the places that the manual names. tests/cluster covers hosts."""
 
+import json
 import os
 import shutil
 import subprocess
@@ -8,7 +9,7 @@ from pathlib import Path
 import pytest
 
 from tests.support import artifacts
-from tests.support.jobs import share_code
+from tests.support.jobs import share_code, write_spec
 from tests.support.private_files import (
     JOBS,
     KINDS,
@@ -81,3 +82,13 @@ def test_a_file_that_was_protected_after_the_runs_stays_out_of_the_artifact(tmp_
     (tmp_path / "project/files").chmod(0o700)
     output("collect", "job", "--artifact", tmp_path / "paper.zip")
     assert markers(*artifacts.contents(tmp_path / "paper.zip").values()) == set()
+
+
+@pytest.mark.quick
+def test_only_their_owner_may_read_the_secrets_and_keys_of_processes(tmp_path, monkeypatch):
+    """A process removes its secrets at the start, so this reads the list of files that `submit` writes."""
+    monkeypatch.setenv("API_KEY", "made-up-key")
+    conf = {"algorithm": "parameter_server", "num_workers": 2, "dataset": "iris", "model": "softmax", "steps": 1}
+    [job] = json.loads(output("plan", write_spec(tmp_path, "job", conf, 1, secrets=["API_KEY"]), "--json"))
+    modes = [file["mode"] for host in job["hosts"] for file in host["files"] if Path(file["path"]).name in ("secrets.json", "key.pem")]
+    assert modes == ["600"] * 4
