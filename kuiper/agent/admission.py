@@ -22,9 +22,10 @@ from contextlib import suppress
 from typing import Any
 
 from .cards import NO_CARD, Claim, Reading, claims, key_of, place, usable
-from .files import read, remove, tail, write
-from .folders import markers_of
-from .protocol import NO_GPU, WAITING, GpuOrder, Handover, Order
+from .files import read, tail
+from .folders import markers_of, show_waiting
+from .host_memory import study_of
+from .protocol import MEASURED, NO_GPU, GpuOrder, Handover, Order
 from .survey import ask_smi, smi
 
 MASK = "CUDA_VISIBLE_DEVICES"
@@ -86,6 +87,8 @@ class Ticket:
     def __init__(self, folder: str, order: Order, env: Mapping[str, str], handover: Handover) -> None:
         self.gpu: GpuOrder = order["gpu"]
         self._folder, self._handover, self._key = folder, handover, key_of(markers_of(order))
+        self._study = study_of(folder, order) if self.gpu["alone"] else ""
+        self._is_measured = "memory" in order and order["memory"]["sharing"] == MEASURED
         self._run_id, self._server = order["run_id"], order.get("server")
         self._patience = order.get("join_timeout", 60.0)
         self._mask = (order.get("env") or {}).get(MASK, self.gpu["mask"])
@@ -96,7 +99,6 @@ class Ticket:
         self._round, self._round_end, self._go, self._shown = 0, 0.0, False, ""
         self._complete_at: float | None = None
         self._fails_since: float | None = None
-        remove(folder, WAITING)
 
     def admit(self, run: Sequence[Ticket]) -> bool:
         """Take one step. Return True if the tickets of the run on this host have their cards, and it may start."""
@@ -187,10 +189,12 @@ class Ticket:
         self._fails_since = (self._fails_since or time.monotonic()) if Ticket._reading.failed else None
         if self._fails_since and self.gpu["waits"] and time.monotonic() < self._fails_since + self._patience:
             return waiting + "nvidia-smi fails; if that lasts %g s, the job starts anyway" % self._patience
-        cards = usable(Ticket._reading.cards(before), needy[0]._mask)
+        cards = usable(Ticket._reading.cards(before, self._key), needy[0]._mask)
         if any((ticket.gpu["index"] or 0) >= len(cards) for ticket in needy):  # the process chooses, or says why not
             return ""
-        placed = place(cards, [ticket.gpu for ticket in needy])
+        siblings = {claim.key for claim in before if claim.uuid == self._study} - {self._key}
+        of_study = {claim.uuid for claim in before if claim.key in siblings}
+        placed = place(cards, [ticket._demand() for ticket in needy], of_study)
         if isinstance(placed, str):
             return (waiting + placed)[:REASON_LENGTH]
         own = [
@@ -200,11 +204,17 @@ class Ticket:
         for ticket, one in zip(needy, own) if claim else ():
             ticket._held.append(one.hold())
             ticket._handover.setdefault("claims", []).append(list(one))
+            ticket._handover["card_memory"] = min((card["total"] or 0 for card, _ in placed if card), default=0) or None
         # Of two queues that claim a card at the same time, at least one sees the other's claim here and gives way.
         if claim and {other.uuid for other in claims() - before - set(own)} & {one.uuid for one in own}:
             self._release(run)
             return waiting + "another job is choosing one"
         return ""
+
+    def _demand(self) -> GpuOrder:
+        """Return its order with the peak of comparable jobs, if that decides."""
+        peak, _ = self._handover.get("peak", (None, None))
+        return {**self.gpu, "memory": peak, "is_peak": True, "alone": False} if self._is_measured and peak else self.gpu
 
     def _release(self, run: Sequence[Ticket]) -> None:
         for ticket in run:
@@ -215,9 +225,8 @@ class Ticket:
     def _show(self, reason: str) -> None:
         """Record a new reason for `status`. The last one stays while the hosts agree on the start."""
         if reason and reason != self._shown:
-            with suppress(OSError):  # a full disk must not end the queue
-                write(os.path.join(self._folder, WAITING), {"reason": reason}, sync=False)
-                self._shown = reason
+            self._shown = reason
+            show_waiting(self._folder, reason)
 
 
 def next_run(runs: Mapping[int, Sequence[Any]], has_room: Callable[[int], bool]) -> int | None:

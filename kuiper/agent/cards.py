@@ -11,7 +11,8 @@ import os
 import re
 import socket
 import zlib
-from collections.abc import Callable, Mapping, Sequence
+from collections import Counter
+from collections.abc import Callable, Container, Iterable, Mapping, Sequence
 from contextlib import suppress
 from itertools import takewhile
 from typing import NamedTuple
@@ -23,7 +24,7 @@ from .protocol import PROCESS_MARKER, RUN_MARKER, Card, GpuOrder
 CARD_FIELDS = (
     "index,uuid,memory.total,memory.used,memory.free,compute_mode,display_active,mig.mode.current,utilization.gpu"
 )
-PROCESS_FIELDS = "gpu_uuid,pid,used_gpu_memory,process_name"
+PROCESS_QUERY = "--query-compute-apps=gpu_uuid,pid,used_gpu_memory,process_name", "--format=csv,noheader,nounits"
 DESKTOP = re.compile(r"(\S*/)?(X|Xorg|Xwayland|gnome-shell|gnome-remote-desktop-daemon|kwin_\w+|nxnode\.bin)( .*)?")
 """Display servers. nvidia-smi lists them among the compute processes if they also use CUDA."""
 MPS_SERVER = "nvidia-cuda-mps-server"
@@ -35,6 +36,10 @@ UNLISTED = 1024
 """Memory that may be in use on a card without a display before it counts as that of a hidden process."""
 USABLE = 0.9
 """The share of its memory that an idle card is expected to have free."""
+MARGIN = 1.25
+"""The factor by which a claim exceeds a peak."""
+WHOLE, AWAITED = 1 << 30, (1 << 30) + 1
+"""In place of a claim's memory: the process admits no other job, and it also waits for those that are there to end."""
 HIDDEN = "an unknown user"
 NO_CARD = "none"
 """In place of a UUID: the compute modes leave no card for a process. As a mask, it hides all GPUs."""
@@ -59,6 +64,17 @@ class Claim(NamedTuple):
         return holder
 
 
+def claim_for(peak: int, total: int | None) -> int:
+    """Return the memory that a job with this peak claims on a card.
+
+    Beyond half the card it never shares, since it may size itself by the free memory, as JAX does. Below that, the
+    margin alone never keeps a second such job off the card.
+    """
+    if total is None or 2 * peak > total:
+        return WHOLE
+    return min(int(MARGIN * peak), max(peak, int(USABLE * total) // 2))
+
+
 def claims() -> set[Claim]:
     """Return the claims of all accounts."""
     with suppress(OSError), open("/proc/net/unix", errors="replace") as file:
@@ -69,7 +85,13 @@ def claims() -> set[Claim]:
 
 def key_of(markers: Mapping[str, str]) -> int:
     """Return the key of the claim of the process with these environment variables."""
-    return zlib.crc32(os.fsencode("%s/%s" % (markers.get(RUN_MARKER), markers.get(PROCESS_MARKER))))
+    run, process = (zlib.crc32(os.fsencode(markers.get(name, ""))) for name in (RUN_MARKER, PROCESS_MARKER))
+    return run << 32 | process
+
+
+def of_other_runs(claimed: Iterable[Claim], key: int | None) -> list[Claim]:
+    """Return the claims that do not belong to the run of the process with a key."""
+    return [claim for claim in claimed if key is None or claim.key >> 32 != key >> 32]
 
 
 def announce_context() -> None:
@@ -101,42 +123,63 @@ class Reading:
 
     def __init__(self, ask: Callable[..., str | None]) -> None:
         listed = ask("--query-gpu=" + CARD_FIELDS, "--format=csv,noheader,nounits")
-        running = listed and ask("--query-compute-apps=" + PROCESS_FIELDS, "--format=csv,noheader,nounits")
+        running = listed and ask(*PROCESS_QUERY)
         self.failed = listed is None or running is None
         self._rows = [] if self.failed else [row for row in _rows(listed, 9) if row[0].isdigit()]
-        self._processes = [
-            _Process(uuid, _number(memory) or 0, name, *_owner(pid)) for uuid, pid, memory, name in _rows(running, 4)
-        ]
+        self._processes = _processes(running)
 
-    def cards(self, claimed: set[Claim]) -> list[Card]:
-        """Return the cards in nvidia-smi's order."""
+    def cards(self, claimed: set[Claim], asker: int | None = None) -> list[Card]:
+        """Return the cards in nvidia-smi's order, as the process with the key `asker` finds them."""
         started = {claim.key for claim in claimed if claim.uuid == STARTED}
-        return [self._card(row, [claim for claim in claimed if claim.uuid == row[1]], started) for row in self._rows]
+        return [self._card(row, [one for one in claimed if one.uuid == row[1]], started, asker) for row in self._rows]
 
-    def _card(self, row: list[str], claimed: list[Claim], started: set[int]) -> Card:
+    def _card(self, row: list[str], claimed: list[Claim], started: set[int], asker: int | None) -> Card:
         index, uuid, total, used, free, mode, display, mig, utilization = row
         listed = [each for each in self._processes if each.uuid == uuid]
         processes = [each for each in listed if not (DESKTOP.fullmatch(each.name) or each.name.endswith(MPS_SERVER))]
-        in_use = {each.key: each.memory for each in processes if each.user is not None}
+        in_use: Counter[int | None] = Counter()
+        for each in processes:
+            if each.user is not None:
+                in_use[each.key] += each.memory
         # In a container, pids are those of the host. Our processes use at least as much as the smallest hidden ones.
         hidden = sorted(each.memory for each in processes if each.user is None)
         unseen = sorted((claim.memory, claim.key) for claim in claimed if claim.key in started - in_use.keys())
         is_explained = bool(in_use or unseen)  # utilization is not given per process, so it may be all theirs
-        in_use.update({key: memory for (_, key), memory in zip(unseen, hidden)})
+        for (_, key), memory in zip(unseen, hidden):
+            in_use[key] = memory
         users = {user_name(each.user) for each in processes if each.user is not None}
         users |= {user_name(claim.user) for claim in claimed}
         unlisted = (_number(used) or 0) - sum(each.memory for each in listed)  # some containers list no processes
+        unclaimed = max(0, unlisted)
+        for memory, key in unseen[len(hidden) :]:
+            in_use[key] = min(memory, unclaimed)
+            unclaimed -= in_use[key]
         has_hidden = hidden or (display != "Enabled" and unlisted > UNLISTED)
         if has_hidden and not is_explained and (_number(utilization) or 0) >= BUSY:
             users.add(HIDDEN)
         is_shared = mode != "Prohibited" and (_has_mps_daemon() or any(MPS_SERVER in each.name for each in listed))
-        free_memory, unused = _number(free), sum(max(0, claim.memory - in_use.get(claim.key, 0)) for claim in claimed)
+        others = of_other_runs(claimed, asker)  # A job's hosts may be one machine under several names.
+        free_memory, unused = _number(free), sum(max(0, claim.memory - in_use[claim.key]) for claim in others)
         return {
             "index": int(index), "uuid": uuid, "total": _number(total), "free": free_memory,
             "available": None if free_memory is None else max(0, free_memory - unused),
             "users": sorted(users), "claims": len(claimed), "contexts": None if is_shared else CONTEXTS.get(mode),
+            "has_jobs": bool(others), "is_taken": any(claim.memory >= WHOLE for claim in others),
             "occupied": bool(processes), "display": display == "Enabled", "mig": mig == "Enabled",
         }  # fmt: skip
+
+
+def _processes(output: str | None) -> list[_Process]:
+    return [_Process(uuid, _number(memory) or 0, name, *_owner(pid)) for uuid, pid, memory, name in _rows(output, 4)]
+
+
+def memory_by_card(output: str, key: int) -> Counter[str]:
+    """Return the memory of the processes with a key, given the output of nvidia-smi for `PROCESS_QUERY`."""
+    used: Counter[str] = Counter()
+    for each in _processes(output):
+        if each.key == key:
+            used[each.uuid] += each.memory
+    return used
 
 
 def _has_mps_daemon() -> bool:
@@ -197,32 +240,45 @@ def has_kernels(architectures: Sequence[str], capability: float) -> bool:
     return not built or any(int(at) <= own and (kind == "compute" or int(at) // 10 == own // 10) for kind, at in built)
 
 
-def place(cards: Sequence[Card], orders: Sequence[GpuOrder]) -> list[tuple[Card | None, int]] | str:
+def place(
+    cards: Sequence[Card], orders: Sequence[GpuOrder], of_study: Container[str] = ()
+) -> list[tuple[Card | None, int]] | str:
     """Return a card and the memory to claim for each process of a job, or the reason why the job has to wait.
 
     Needs that even idle cards cannot meet are scaled down until they can, so that the job does not wait for ever.
     For the same reason, a process gets no card if the compute modes leave none for it.
+
+    Args:
+        of_study: the UUIDs of the cards with other jobs of its study. It waits for these even without `waits`.
     """
     idle: list[Card] = [
-        {**card, "available": int(USABLE * (card["total"] or 0)) or None, "users": [], "claims": 0, "occupied": False}
+        {**card, "available": int(USABLE * (card["total"] or 0)) or None, "users": [], "claims": 0,
+         "has_jobs": False, "is_taken": False, "occupied": False}
         for card in cards
-    ]
+    ]  # fmt: skip
     needs = [order["memory"] for order in orders]
-    while any(needs) and isinstance(_place(idle, orders, needs), str):
+    while any(needs) and isinstance(_place(idle, orders, needs, ()), str):
         needs = [int(USABLE * need) for need in needs]
-    return _place(cards, orders, needs)
+    placed = _place(cards, orders, needs, of_study)
+    if isinstance(placed, str):
+        return placed
+    return [(card, WHOLE if card and _is_alone(card, order) else need) for order, (card, need) in zip(orders, placed)]
 
 
-def _place(cards: Sequence[Card], orders: Sequence[GpuOrder], needs: list[int]) -> list[tuple[Card | None, int]] | str:
+def _place(
+    cards: Sequence[Card], orders: Sequence[GpuOrder], needs: list[int], of_study: Container[str]
+) -> list[tuple[Card | None, int]] | str:
     """Spread processes over the cards that fit. Those with an index choose first."""
     placed: dict[int, tuple[Card | None, int]] = {}
 
     def beside(card: Card) -> list[int]:
         return [need for other, need in placed.values() if other is card]
 
-    def rank(card: Card) -> tuple[bool, bool, int, int, int]:
+    def rank(card: Card) -> tuple[bool, bool, bool, int, int, int]:
         left = (card["available"] or 0) - sum(beside(card))
-        return bool(obstacles[card["uuid"]]), bool(_others(card)), len(beside(card)), card["claims"], -left
+        is_blocked = bool(obstacles[card["uuid"]])
+        is_awaited = is_blocked and card["uuid"] in of_study
+        return is_blocked, is_awaited, bool(_others(card)), len(beside(card)), card["claims"], -left
 
     for number in sorted(range(len(orders)), key=lambda number: orders[number]["index"] is None):
         order, need = orders[number], needs[number]
@@ -231,12 +287,24 @@ def _place(cards: Sequence[Card], orders: Sequence[GpuOrder], needs: list[int]) 
         if "cards" in order:  # It waits for another card rather than doubling up.
             fewest = min((len(beside(card)) for card in candidates), default=0)
             candidates = [card for card in candidates if len(beside(card)) == fewest]
-        obstacles = {card["uuid"]: _obstacle(card, order, need + sum(beside(card))) for card in candidates}
+        obstacles = {
+            card["uuid"]: _obstacle(card, order, _need(card, order, need) + sum(beside(card))) for card in candidates
+        }
         best = min(candidates, key=rank) if candidates else None
-        if best and obstacles[best["uuid"]] and order["waits"]:
+        if best and obstacles[best["uuid"]] and (order["waits"] or best["uuid"] in of_study):
             return "; ".join("GPU %d %s" % (card["index"], obstacles[card["uuid"]]) for card in candidates)
-        placed[number] = best, need
+        placed[number] = best, _need(best, order, need) if best else need
     return [placed[number] for number in range(len(orders))]
+
+
+def _is_alone(card: Card, order: GpuOrder) -> bool:
+    """Return True if a process would share a card with no other job."""
+    return order["alone"] or (order.get("is_peak", False) and claim_for(order["memory"], card["total"]) == WHOLE)
+
+
+def _need(card: Card, order: GpuOrder, memory: int) -> int:
+    """Return the memory that a card must have available for a process."""
+    return claim_for(memory, card["total"]) if order.get("is_peak") and not _is_alone(card, order) else memory
 
 
 def _others(card: Card) -> list[str]:
@@ -247,7 +315,8 @@ def _obstacle(card: Card, order: GpuOrder, need: int) -> str:
     """Return why a card cannot take a process now, or ""."""
     if _others(card):
         return "is used by " + ", ".join(_others(card))
-    if card["claims"] and (order["alone"] or card["contexts"] or card["available"] is None):
+    cannot_join = _is_alone(card, order) or card["contexts"] or card["available"] is None
+    if card["is_taken"] or (card["has_jobs"] and cannot_join):
         return "runs another job of yours"
     if card["contexts"] and card["occupied"]:
         return "is in exclusive mode, and another process has it"

@@ -14,9 +14,10 @@ import json
 import os
 import time
 from collections.abc import Container
+from contextlib import suppress
 from typing import IO
 
-from .files import RESERVED, has, persist, read, remove, reserve
+from .files import RESERVED, has, persist, read, remove, reserve, write
 from .grace import remove_unfinished
 from .processes import alive, boot_id, elsewhere, myself, same
 from .protocol import (
@@ -26,6 +27,7 @@ from .protocol import (
     REQUEUES,
     RUN_MARKER,
     SUPERVISED,
+    WAITING,
     Exit,
     Handover,
     Identity,
@@ -56,6 +58,11 @@ def read_order(folder: str) -> Order:
 def markers_of(order: Order) -> dict[str, str]:
     """Return the variables that mark a process, its agent and its descendants."""
     return {RUN_MARKER: order["run_id"], PROCESS_MARKER: order["process"]}
+
+
+def runs_folder(folder: str) -> str:
+    """Return the folder of the study that a process belongs to, or else that of all single jobs."""
+    return os.path.dirname(os.path.dirname(os.path.dirname(os.path.realpath(folder))))
 
 
 def owner(folder: str) -> Identity | None:
@@ -131,6 +138,12 @@ def refusal(folder: str, error: Taken | OSError) -> Reply:
     if isinstance(error, StartError):
         return Reply(str(error), error.code)
     return Reply("cannot write in %s: %s" % (folder, error.strerror), FAILED)
+
+
+def show_waiting(folder: str, reason: str, again: bool = False) -> None:
+    """Record for `status` why a process waits: for its first attempt, or to run `again`."""
+    with suppress(OSError):  # A full disk must not end the wait.
+        write(os.path.join(folder, WAITING), {"reason": reason, "again": again}, sync=False)
 
 
 def reserve_space(folder: str) -> None:

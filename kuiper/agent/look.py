@@ -97,8 +97,8 @@ def _facts_of(folder: str, first_alive: Callable[[str], tuple[int, str] | None])
         facts["script"] = script
     if interruptions := read(folder, INTERRUPTIONS):
         facts["interruptions"] = interruptions
-    if agent_alive and agent.get("queued") and (waiting := read(folder, WAITING)):
-        facts["queue"] = waiting["reason"]
+    if agent_alive and (waiting := read(folder, WAITING)) and (agent.get("queued") or waiting.get("again")):
+        facts["again" if waiting.get("again") else "queue"] = waiting["reason"]
     if has(os.path.dirname(folder), STOPPED_ELSEWHERE):
         facts["stopped_elsewhere"] = True
         facts["stopped_by"] = (read(os.path.dirname(folder), STOPPED_ELSEWHERE) or {}).get("by", "")

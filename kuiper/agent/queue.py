@@ -1,8 +1,9 @@
 """The queue of a host: one process in which the runs of submits wait for their turn.
 
-It starts the agent of each entry, in the order of submission, once the entry's series has room and its run has its GPUs
-(see admission.py). Until then, the entry's agent.lock names the queue. So if the queue is killed or the host reboots,
-its entries count as lost, like a process whose agent died, and nothing starts them a second time.
+It starts the agent of each entry, in the order of submission, once the entry's series has room, the host has memory for
+it (see host_memory.py), and its run has its GPUs (see admission.py). Until then, the entry's agent.lock names the
+queue. So if the queue is killed or the host reboots, its entries count as lost, like a process whose agent died, and
+nothing starts them a second time.
 
 SIGTERM only makes the queue look for entries with a `stop` file. It exits when it is empty and keeps no parent warm.
 """
@@ -22,14 +23,43 @@ import tempfile
 import time
 import zipfile
 from contextlib import suppress
+from functools import partial
 from typing import IO
 
 from .admission import Ticket, next_run
+from .cards import key_of
 from .files import has, remove, say, write
-from .folders import Series, Taken, claim, owner, read_order, refusal, reserve_space, sign, take_resources, write_end
+from .folders import (
+    Series,
+    Taken,
+    claim,
+    markers_of,
+    owner,
+    read_order,
+    refusal,
+    reserve_space,
+    show_waiting,
+    sign,
+    take_resources,
+    write_end,
+)
+from .host_memory import host_claim, host_obstacle, study_of
+from .peaks import Peaks
 from .ports import BACKLOG
 from .processes import HAS_PROC, allow_more_files, myself, same
-from .protocol import CANNOT_START, NOT_WAITING, PROGRAM, READY, WITHDRAWN, Handover, QueueRequest, Reply, parse_reply
+from .protocol import (
+    CANNOT_START,
+    FIXED,
+    NOT_WAITING,
+    PROGRAM,
+    READY,
+    WAITING,
+    WITHDRAWN,
+    Handover,
+    QueueRequest,
+    Reply,
+    parse_reply,
+)
 from .queue_client import TIMEOUT, address, check_peer, read_all
 from .start import block_signals, spawn_agent
 from .warm import Parent, can_fork
@@ -60,7 +90,9 @@ class Entry:
             self.handover: Handover = {**take_resources(folder, order), "queue": myself()}
             self.listener, listen = self.handover["listener"], order.get("listen")
             self.ticket: Ticket | None = None
+            self._held: list[socket.socket] = []
             try:
+                remove(folder, WAITING)
                 self.ticket = Ticket(folder, order, env, self.handover) if order.get("gpu") else None
                 if listen and self.listener is not None:  # others connect while the process still waits
                     with socket.socket(fileno=os.dup(self.listener)) as listener:
@@ -74,6 +106,28 @@ class Entry:
         place = order.get("series") or {"file": os.path.join(os.path.dirname(folder), "series.json"), "position": 0}
         self.series, self.position = sys.intern(place["file"]), place["position"]
         self.keeps_warm = bool(order.get("keep_warm")) and can_fork(order)
+        self._memory, self._study, self._key = order.get("memory"), study_of(folder, order), key_of(markers_of(order))
+        self._reason = ""
+
+    def has_memory(self, peaks: Peaks) -> bool:
+        """Look up the peak of comparable jobs, and return True if the host has room for that beside its study."""
+        if self._memory is None or not (self._study or self.ticket):
+            return True
+        peak = peaks.of(self.folder, self._memory)
+        self.handover["peak"] = list(peak)
+        if not self._study:
+            return True
+        reason = host_obstacle(host_claim(self._study, self._key, peak.host or 0), self._memory["sharing"] != FIXED)
+        if reason and reason != self._reason:
+            show_waiting(self.folder, reason)
+        self._reason = reason
+        return not reason
+
+    def claim_memory(self) -> None:
+        """Set the host's memory aside for a job of a study, until its agent does that."""
+        if self._study:
+            with suppress(OSError):  # A sandbox may forbid these sockets.
+                self._held.append(host_claim(self._study, self._key, self.handover["peak"][1] or 0).hold())
 
     def end(self, reason: str, code: int | None = None, error: str | None = None) -> None:
         """Write exit.json of a process that never ran, and give up its folder."""
@@ -93,7 +147,9 @@ class Entry:
         self.close()
 
     def close(self) -> None:
-        """Close the queue's copy of the listening socket, and of the claim on a GPU."""
+        """Close the queue's copy of the listening socket, and of the claims."""
+        for held in self._held:
+            held.close()
         if self.ticket:
             self.ticket.close()
         if self.listener is not None:
@@ -114,6 +170,7 @@ class Queue:
         self.series: dict[str, Series] = {}
         self.starting: dict[int, Entry] = {}
         self.parents: dict[str, Parent] = {}
+        self.peaks = Peaks()
         self.children: list[subprocess.Popen[bytes]] = []
         self.env: dict[str, str] = {}
         self.served = self.got_sigterm = False
@@ -198,15 +255,22 @@ class Queue:
     def _start_due(self) -> None:
         """Start the agents of the runs whose turn has come."""
         for path, runs in list(self.waiting.items()):
-            while (position := next_run(runs, self.series[path].has_room)) is not None:
+            while (position := next_run(runs, partial(self._has_room, path))) is not None:
                 self.series[path].started[position] = os.path.dirname(runs[position][0].folder)
                 for entry in list(runs[position]):
                     self._remove(entry)
+                    self.peaks.follow(entry.folder)
+                    entry.claim_memory()
                     self._start(entry)
         while self.parents and not self._has_work():
             _, parent = self.parents.popitem()
             parent.control.close()  # it exits after the forks that were requested
             self.children.append(parent.process)
+
+    def _has_room(self, path: str, position: int) -> bool:
+        """Tell if the cores and the memory of the host admit a run of a series."""
+        entries = self.waiting[path][position]
+        return self.series[path].has_room(position) and all(entry.has_memory(self.peaks) for entry in entries)
 
     def _start(self, entry: Entry, cold: bool = False) -> None:
         """Fork or start the agent of an entry. `_read_reply` takes over from there."""

@@ -13,10 +13,23 @@ from contextlib import suppress
 
 from . import timeouts
 from .budget import Budget
+from .cards import NO_CARD, Reading
 from .files import first_error, has, read, remove, rotate, say, write
-from .folders import Taken, claim, markers_of, read_order, refusal, reserve_space, sign, take_resources, write_end
+from .folders import (
+    Taken,
+    claim,
+    markers_of,
+    read_order,
+    refusal,
+    reserve_space,
+    show_waiting,
+    sign,
+    take_resources,
+    write_end,
+)
 from .grace import grace_of, is_still_saving, remove_unfinished
 from .hang import HangWatch
+from .meter import Meter
 from .processes import (
     become_subreaper,
     default_signals,
@@ -30,6 +43,8 @@ from .processes import (
     sweep,
 )
 from .protocol import (
+    ALLOCATOR,
+    ALLOCATOR_LOG,
     ATTEMPT,
     CANNOT_START,
     ENDPOINT,
@@ -44,12 +59,15 @@ from .protocol import (
     REQUEUES,
     RESTARTS_USED,
     STOPPED_ELSEWHERE,
+    WAITING,
     Handover,
     Heartbeat,
     Identity,
     Order,
 )
+from .sharing import Share
 from .start import AGENT_SIGNALS, block_signals
+from .survey import ask_smi
 
 TICK = 0.25
 TERMINATED = -signal.SIGTERM, 128 + signal.SIGTERM
@@ -101,11 +119,9 @@ class Supervisor:
     def __init__(self, folder: str, order: Order, resources: Handover) -> None:
         self.folder, self.order = folder, order
         self.secrets, self.listener = resources["secrets"], resources["listener"]
-        self.cards = [each[0] for each in resources.get("claims", ())]
-        if self.cards:
-            from .cards import Claim  # socket is slow to import
-
-            self.holders = [Claim(*each).hold() for each in resources["claims"]]
+        self._meter = Meter(folder, order)
+        self._share = Share(folder, order, resources, self._meter)
+        self.cards = self._share.cards
         self.log = os.path.join(folder, "log")
         self.began = time.monotonic()
         self.last_beat: float | None = None
@@ -115,7 +131,7 @@ class Supervisor:
         self.pid: int | None = None
         self.attempts = 0
         self.got_sigterm = False
-        self._followed = 0
+        self._followed = self._repeated = 0
         self._pulse = os.path.join(folder, "pulse")
         self._hung = self._last_failure = ""
         self._is_stuck = self._has_killed = False
@@ -130,6 +146,9 @@ class Supervisor:
             if not self.interrupted and code and has(self.folder, FINISHED):
                 say("it ended with %d after it had finished" % code)
                 code, error = 0, None
+            if code and self.pid and not (self.interrupted or self._is_stuck) and self._share.ask_to_be_alone():
+                self._wait_until_alone(code, error)
+                continue
             failed = not self.interrupted and code != 0 and code not in self.order.get("final_codes", ())
             if not failed or self.pid is None or self._is_stuck or not self._may_restart(code):
                 break
@@ -137,7 +156,7 @@ class Supervisor:
                 code, error = FAILED, missing
                 break
             if code and code != FOLLOWS:
-                self._last_failure = _signal_text(-code) if code < 0 else error or "exit code %d" % code
+                self._last_failure = _failure_text(code, error)
             self._pause(self._budget.pause if self._budget else timeouts.restart_pause())
             if self.interrupted or self._job_has_ended():
                 error = self._error(0, 0) if self.interrupted == "duration" else error
@@ -155,12 +174,24 @@ class Supervisor:
         if (is_news or is_awaited) and self.order.get("server") and not self._job_has_ended():
             self._notify_server()
 
+    def _wait_until_alone(self, code: int, error: str | None) -> None:
+        """Prepare to repeat an attempt that has failed beside other jobs. It uses up neither a restart nor time."""
+        say("it has failed beside other jobs, so it runs again once it is alone")
+        self._last_failure = _failure_text(code, error)
+        self._repeated += 1
+        show_waiting(self.folder, "it has failed beside other jobs, and waits to run again alone", again=True)
+        while not (self.interrupted or self._share.is_alone()):
+            self.began = time.monotonic()
+            self._pause(TICK)
+        self.began = time.monotonic()
+        remove(self.folder, WAITING)
+
     def _may_restart(self, code: int | None) -> bool:
         """Count a failed attempt, and return True if a restart is left."""
         retry = self.order.get("retry", 0)
         if self._budget is None:
             self._followed = min(self._followed + (code == FOLLOWS), retry)  # as often as the server can be restarted
-            return self.attempts - self._followed <= retry
+            return self.attempts - self._repeated - self._followed <= retry
         if not (is_left := self._budget.spend(code, self._has_trained)):
             say("no restart is left: %d in a row have led to no new checkpoint (recover.attempts)" % retry)
         return is_left
@@ -169,9 +200,6 @@ class Supervisor:
         """If the GPU of the process has disappeared, write error.json and return its message; else return ""."""
         if not self.cards:
             return ""
-        from .cards import NO_CARD, Reading
-        from .survey import ask_smi
-
         missing = set(self.cards) - {NO_CARD, *(card["uuid"] for card in Reading(ask_smi).cards(set()))}
         if not missing:
             return ""
@@ -227,6 +255,8 @@ class Supervisor:
             reserve_space(self.folder)
         except OSError as error:  # an earlier attempt has used the space; this one can run without it
             say("cannot reserve room: %s" % error)
+        self._meter.begin()
+        self._share.begin()
         try:
             pid = self.spawn()
         except (OSError, ValueError) as error:
@@ -250,7 +280,9 @@ class Supervisor:
         code, hung = self._wait(pid)
         self._hung = hung or self._hung
         why = hung or self._error(logged, code)
+        self._share.update()
         sweep(self._offspring, timeouts.LEFTOVER_GRACE, reap)
+        self._meter.end(has_succeeded=code == 0)
         remove_unfinished(self.folder)
         if not self.interrupted and code in TERMINATED:  # Slurm also sends SIGTERM to the process, which may end first
             self.got_sigterm = self.got_sigterm or next_signal([signal.SIGTERM], timeouts.SIGTERM_LAG) == signal.SIGTERM
@@ -285,6 +317,8 @@ class Supervisor:
                     self._scheduler_kill_at = min(self._scheduler_kill_at, time.monotonic() + timeouts.SCHEDULER_GRACE)
             if code is None:
                 self._tick()
+                self._meter.update(pid)
+                self._share.update()
             if code is None and watch and not (hung or self.interrupted) and (hung := watch.verdict()):
                 say("the process is killed: %s" % hung)
                 signal_group(pid, signal.SIGKILL)
@@ -298,8 +332,9 @@ class Supervisor:
     def environment(self) -> dict[str, str]:
         """Return the environment of the process."""
         env = {**os.environ, **(self.order.get("env") or {}), **self.secrets, **markers_of(self.order)}
-        env[ATTEMPT] = str(self.attempts - 1)
-        env[RESTARTS_USED] = str(self.attempts - 1 - self._followed)
+        env[ATTEMPT] = str(self.attempts - 1 - self._repeated)
+        env[RESTARTS_USED] = str(self.attempts - 1 - self._repeated - self._followed)
+        env[ALLOCATOR] = os.path.join(self.folder, ALLOCATOR_LOG)
         env[PULSE] = self._pulse if self.order.get("hang") else ""
         if self.cards:
             env[GPU] = ",".join(self.cards)
@@ -361,6 +396,10 @@ class Supervisor:
 
     def _offspring(self) -> list[Identity]:
         return offspring(self.pid, **markers_of(self.order))
+
+
+def _failure_text(code: int, error: str | None) -> str:
+    return _signal_text(-code) if code < 0 else error or "exit code %d" % code
 
 
 def _signal_text(number: int) -> str:

@@ -15,7 +15,7 @@ from typing import Any
 
 from .cards import Reading, claims
 from .files import answer, expanded, has, read, remove, user_name
-from .processes import marked_runs
+from .processes import marked_runs, usable_cores
 from .protocol import DESCRIPTION, Survey, SurveyOrder
 
 IMPORT_SECONDS, SMI_SECONDS = 60, 15
@@ -98,7 +98,7 @@ def probe(python: str, folder: str, depth: str, *files: str) -> Survey:
         "there": [name for name in files if has(base, name)],
         "user": user_name(),
         "machine": os.uname().machine,
-        "cores": os.cpu_count(),
+        "cores": allowed_cores(),
         "runs": sorted(run for run in marked_runs() if not run.startswith(SURVEY)) if thorough else [],
         "time": time.time(),
         "gpu_mask": os.environ.get("CUDA_VISIBLE_DEVICES"),
@@ -228,6 +228,11 @@ def memory_sizes(path: str) -> Counter[str]:
     for name, kilobytes in re.findall(r"(?m)^(\w+):\s*(\d+) kB", _text(path)):
         sizes[name] += 1024 * int(kilobytes)
     return sizes
+
+
+def allowed_cores() -> int:
+    """Return the number of cores that the affinity mask, the cgroup's quota and the scheduler allow."""
+    return min(filter(None, (len(usable_cores()), cpu_limit(), allocated_cores())))
 
 
 def allocated_cores() -> int | None:

@@ -14,6 +14,7 @@ from kuiper.results.phases import PHASE_TIMES
 
 TIMES = (X.TIME, X.TRAIN, X.WALL)
 MARKS = {STALL: "stalled", MOVE: "moved"}
+SHARED_GPU = "shared GPU"
 MOST_RUNS = 3  # that a note names
 _SCRIPT_TIME = "script's time"
 _AGGREGATION = {"aggregator", "pre_aggregator", "server_update", "peer_update"}
@@ -76,7 +77,13 @@ def phase_times(run: Run) -> dict[str, float]:
     return {name: totals[phase] / last["round"] for name, phase in PHASE_TIMES.items() if phase in totals}
 
 
-def time_marks(run: Run, step: float = math.inf) -> list[str]:
+def time_marks(run: Run, step: float = math.inf, x: X = X.TIME) -> list[str]:
+    """Return the labels of what has lengthened the time of a run at a step. Nothing lengthens simulated time."""
+    is_shared = run.has_shared_gpu and (x is X.WALL or not run.virtual)
+    return _disturbance_marks(run, step) + [SHARED_GPU] * is_shared
+
+
+def _disturbance_marks(run: Run, step: float = math.inf) -> list[str]:
     """Return "stalled" and "moved", as far as the time of a run at a step includes a stall or a change of hosts."""
     kinds = {each["kind"] for each in affecting(run.disturbances, step)}
     if run.config["job"].get("moves") and not run.train_clock:  # Before 0.6, the step of a move was not recorded.
@@ -85,8 +92,8 @@ def time_marks(run: Run, step: float = math.inf) -> list[str]:
 
 
 def disturbance_notes(runs: Iterable[Run]) -> list[Note]:
-    """Return a sentence that explains the marks of `time_marks`, if any run has one."""
-    runs = [run for run in runs if time_marks(run)]
+    """Return a sentence that explains the marks of stalls and moves, if any run has one."""
+    runs = [run for run in runs if _disturbance_marks(run)]
     texts = [
         f"{run.config['job']['job_name']} "
         + (disturbances_text(affecting(run.disturbances, math.inf), run.unit) or "moved to other hosts")

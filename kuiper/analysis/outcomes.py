@@ -88,7 +88,7 @@ class Target:
         index = self._first(run)
         if index is None:
             return []
-        disturbed = time_marks(run, run.rounds[index]) if x in TIMES else []
+        disturbed = time_marks(run, run.rounds[index], x) if x in TIMES else []
         if run.diverged is not None:
             return [DIVERGED_LATER, *disturbed]
         own = self.of(run)

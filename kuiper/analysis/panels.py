@@ -329,7 +329,7 @@ def named(curve: Curve, view: View = WHOLE) -> str:
     """Return a curve's title, with the marks of its times if these are drawn."""
     parts = [curve.title]
     if view.time:
-        parts += counted_labels((time_marks(run, curve.rounds[-1]) for run in curve.runs), len(curve.runs))
+        parts += counted_labels((time_marks(run, curve.rounds[-1], view.time) for run in curve.runs), len(curve.runs))
     return ", ".join(parts)
 
 

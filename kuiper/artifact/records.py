@@ -47,6 +47,7 @@ _FIELDS = {
     "data.json": ("dataset", "held", "frozen"),
     "device.json": ("device",),
     "labels.json": ("nodes", "classes", "counts", "all_nodes", "all_classes"),
+    "memory.json": ("gpu", "host", "has_shared"),
     "privacy.json": ("rounds", "epsilon"),
 }
 _DIGITS = dict.fromkeys((*PHASES, "cpu"), 6) | {"time": 3}

@@ -8,6 +8,7 @@ from statistics import fmean
 from typing import Any, NamedTuple
 
 from kuiper import registry
+from kuiper.agent.peaks import Peak
 from kuiper.cluster.prepare.compose import compose_checked
 from kuiper.cluster.prepare.trial_build import build_once
 from kuiper.cluster.study.finding import Finding, Need
@@ -20,11 +21,12 @@ EARLIER, HERE, OTHERS = "earlier runs", "steps simulated here", "the mean of oth
 
 
 class Estimate(NamedTuple):
-    """Seconds that a job takes, bytes that its nodes move, and the source of both."""
+    """Seconds that a job takes, bytes that its nodes move, the source of both, and its memory if that was measured."""
 
     seconds: float
     bytes: float
     source: str
+    peak: Peak | None = None
 
 
 def estimates(found: Sequence[Finding], configs: Sequence[Mapping[str, Any]], measure: bool) -> list[Estimate | None]:
@@ -47,7 +49,7 @@ def estimates(found: Sequence[Finding], configs: Sequence[Mapping[str, Any]], me
     new = {kind: one.spec for kind, one, left in zip(kinds, found, starts, strict=True) if left and kind not in known}
     for kind in random.Random(0).sample(list(new), min(MEASURED, len(new))) if measure else ():
         built = build_once(new[kind], compose_checked(new[kind], simulate=True), parts=["steps"])
-        known[kind] = Estimate(built["seconds"], built["bytes"], HERE)
+        known[kind] = Estimate(built["seconds"], built["bytes"], HERE, Peak(*built["peak"]))
     each = known.values()
     mean = Estimate(fmean(one.seconds for one in each), fmean(one.bytes for one in each), OTHERS) if known else None
     return [known.get(kind, mean) if left else None for kind, left in zip(kinds, starts, strict=True)]

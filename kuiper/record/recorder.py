@@ -48,6 +48,7 @@ class Recorder:
         log: a logger whose JSON lines go to stderr, which the agent keeps as the process's log.
         metrics: for events that have no method here: `metrics.event("late", node=3)`.
         reading_advice: the remedy in the warning about slow reading; without one, there is no warning.
+        on_recorded: called with "step" or "evaluation" after such a line.
         after_trackers: contexts that `close` ends once the trackers are closed.
 
     Raises:
@@ -84,6 +85,7 @@ class Recorder:
         self._ended = False
         self._on_progress: Callable[[], None] = lambda: None
         self._on_phase: Callable[[str, bool], None] = lambda name, is_over: None
+        self.on_recorded: Callable[[str], None] = lambda event: None
         self._began = time.perf_counter()
         self._seconds = dict.fromkeys(PHASES, 0.0)
         self._active: list[tuple[str, object]] = []
@@ -232,6 +234,7 @@ class Recorder:
         with self._noting_absences():
             more = self._mark() | logged(step)
             self.metrics.event("step", step=step, **values, **self._seconds, cpu=self._cpu - before, **more)
+        self.on_recorded("step")
         self.train_clock.last_recorded = values.get("train_clock")
         self._ending.see_step(step, values | self._seconds)
         self._attack_totals.add(values)
@@ -325,6 +328,7 @@ class Recorder:
         self._note_misses()
         marks = self._mark() | logged(step, is_evaluation=True)
         self.metrics.event("evaluation", step=step, **scores, **marks, digest=digest, score=self._score)
+        self.on_recorded("evaluation")
         short = {name: value for name, value in scores.items() if name not in LONG}
         self.log.info("evaluation", extra={"step": step, "unit": self._unit, **short, **self._mark()})
         if self._perf is not None:

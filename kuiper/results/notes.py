@@ -56,6 +56,7 @@ KINDS = dict.fromkeys(LABELS, Kind(level=WARNING)) | {
     "unequal times": Kind({SCORE}),
     "sparse evaluations": Kind({SCORE}, ADVICE),
     "disturbed": Kind({TIME}),
+    "shared GPU": Kind({TIME}),
     CPU_FALLBACK: Kind({TIME}, WARNING),
     "code changed": Kind(level=WARNING),
     "data changed": Kind(level=WARNING),

@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING, Any
 
 from kuiper.agent import files, timeouts
 from kuiper.agent.grace import grace_of
-from kuiper.agent.protocol import FOLLOWS, SCRIPT_STATE
+from kuiper.agent.protocol import FOLLOWS, GPU, SCRIPT_STATE
 from kuiper.errors import JobFailed, KuiperError
 from kuiper.record.atomic import write_json
 from kuiper.results import caveats
@@ -147,6 +147,10 @@ class ScriptProcess:
             self._scoring = Scoring(self.folder, self._config, self._work.start, earlier, self._must_continue)
         self._versions = FileVersions(self._work, self._config["job"])
         env |= {SIGNALS: str(self._signals), VERSIONS: self._versions.setting}
+        if GPU in os.environ:
+            from kuiper.agent.cards import announce_context  # Sockets are slow to import.
+
+            announce_context()  # Nothing tells when the script begins to use its card.
         self._script = RunningScript(words, command.with_project_copy(env, self._work), self._work.start)
         return words
 

@@ -10,6 +10,7 @@ from kuiper.analysis.comparison.arrange import Arrangement
 from kuiper.analysis.comparison.measure import Measurement
 from kuiper.analysis.comparison.rank import Ranking, column_entries
 from kuiper.analysis.comparison.request import Request
+from kuiper.analysis.entries import is_from_shared_gpu
 from kuiper.analysis.notes import merged, quantities
 from kuiper.analysis.outcomes import TARGET_LOST, TOLERANCE
 from kuiper.analysis.readout import LAST, Readout
@@ -124,6 +125,10 @@ def _on_ranking(arrangement: Arrangement, ranking: Ranking) -> Iterator[str]:
     lacks_speedup = any(entry.mean is not None and entry.speedup is None for entry in ranking.entries.values())
     if arrangement.baseline and lacks_speedup:
         yield "There is no speed-up without a baseline value, at zero cost, across clocks, or between two bounds."
+    if any(map(is_from_shared_gpu, ranking.entries.values())):
+        yield Note(
+            "shared GPU", "Times from a shared GPU are not ranked.", advice="`study.parallel: 1` gives clean ones."
+        )
     for column in arrangement.column_parts:
         yield from _on_partial_worst_cases(arrangement, ranking, column)
 

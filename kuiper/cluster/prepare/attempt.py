@@ -8,7 +8,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
 from kuiper import registry
-from kuiper.agent.protocol import DESCRIPTION, Order
+from kuiper.agent.protocol import DESCRIPTION, MemoryOrder, Order
 from kuiper.agent.slurm import RESUME
 from kuiper.cluster.credentials import forbidding_mode
 from kuiper.cluster.files import read_json
@@ -97,6 +97,7 @@ def job_files(
     snapshot: Snapshot,
     secrets: Mapping[str, str],
     experiment: str,
+    memory: MemoryOrder,
 ) -> list[File]:
     """List every file that a new job needs on any host.
 
@@ -104,10 +105,11 @@ def job_files(
         spec: the spec of this one job.
         experiment: that spec's text from `studies.experiments_of`.
     """
-    orders = agent_orders(spec, job, config, hosts)
+    orders = agent_orders(spec, job, config, hosts, memory)
     written = {job.paths.spec: spec.document.with_options().encode()}
     written |= {job.paths.host_file(name): content for name, content in spec.host_files.items()}
     about = {"parallel": (spec.document.data.get("study") or {}).get("parallel"), "experiment": experiment}
+    about["memory"] = memory
     about["files"] = {os.path.relpath(path, spec.path.parent): each for path, each in spec.document.digests.items()}
     if registry.keeps_checkpoints(config) or config["job"].get("default_checkpoints"):
         about["job_conf"] = source.dump(spec.job_conf)  # as YAML, because JSON would turn numeric keys into text

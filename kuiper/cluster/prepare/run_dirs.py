@@ -10,15 +10,16 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
 from kuiper.agent import timeouts
-from kuiper.agent.processes import usable_cores
-from kuiper.agent.survey import allocated_cores, cpu_limit
+from kuiper.agent.protocol import MEASURED
+from kuiper.agent.survey import allowed_cores
 from kuiper.cluster.files import make_folder, names_locked
 from kuiper.cluster.hosts.connect import connect
 from kuiper.cluster.hosts.parallel import in_parallel
 from kuiper.cluster.paths import RunPaths
 from kuiper.cluster.prepare.compose import spec_hash
-from kuiper.cluster.prepare.gpus import jobs_that_fit
+from kuiper.cluster.prepare.gpus import takes_cards
 from kuiper.cluster.prepare.hosts import PreparedHost
+from kuiper.cluster.prepare.memory import sharing_of
 from kuiper.cluster.prepare.preflight import check_ports
 from kuiper.cluster.progress import Progress, silent
 from kuiper.cluster.runs import ledger, studies, watch
@@ -50,7 +51,7 @@ def draft_jobs(spec: Spec, configs: Sequence[Mapping[str, Any]], hosts: Mapping[
     jobs: list[Job] = []
     first_on_hosts: dict[tuple[str, ...], str] = {}
     runs_alone = any("runs_alone" in config["job"] for config in configs)
-    cores = min(filter(None, (len(usable_cores()), cpu_limit(), allocated_cores())))
+    cores = allowed_cores()
     for position, (one, config) in enumerate(zip(spec.each(), configs, strict=True)):
         run_id = config["job"]["run_id"]
         folder = RunPaths.of(spec.log_path, one.job_name, run_id).folder
@@ -80,18 +81,29 @@ def draft_jobs(spec: Spec, configs: Sequence[Mapping[str, Any]], hosts: Mapping[
 
 
 def runs_at_once(spec: Spec, config: Mapping[str, Any], hosts: Mapping[str, PreparedHost], cores: int) -> int:
-    """Return how many jobs of a study may run on a host at once, or its allocations. 0 means no limit."""
+    """Return how many jobs of a study may run on a host at once, or its allocations. 0 means no limit.
+
+    The host's queue starts fewer if their memory does not fit.
+    """
     if spec.launcher:
         return spec.launcher.get("slurm", {}).get("pack") or (spec.study and spec.study.parallel) or 0
     if spec.study and spec.study.on_workers:
         host = config["processes"][0]["host"]
-        return (spec.study.parallel or 1) * sum(entry.processes for entry in spec.worker_ips if entry.host == host)
+        listed = sum(entry.processes for entry in spec.worker_ips if entry.host == host)
+        if sharing_of(spec, config) == MEASURED and takes_cards(spec, config, hosts):
+            return max(listed, _jobs_on(hosts[host].facts.get("cores") or 1, config))
+        return (spec.study.parallel or 1) * listed
     if spec.study and spec.study.parallel:
         return spec.study.parallel
     if config["job"]["mode"] == "cluster":
         return 1
-    by_cores = max(1, cores // (config["conf"]["threads"] * (fixed_pool(config["conf"]) or 1)))
-    return min(by_cores, jobs_that_fit(spec, config, hosts) or by_cores)
+    return _jobs_on(cores, config)
+
+
+def _jobs_on(cores: int, config: Mapping[str, Any]) -> int:
+    """Return how many such jobs keep some cores busy."""
+    threads: int = config["conf"]["threads"] * (fixed_pool(config["conf"]) or 1)
+    return max(1, cores // threads)
 
 
 @contextmanager

@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING, Any
 from kuiper import registry
 from kuiper.agent import timeouts
 from kuiper.agent.files import write_bytes
-from kuiper.agent.protocol import Listen, Order
+from kuiper.agent.protocol import FIXED, Listen, MemoryOrder, Order
 from kuiper.cluster.hosts.agent import agent_folder
 from kuiper.cluster.hosts.connect import connect
 from kuiper.cluster.hosts.parallel import in_parallel, on_host
@@ -95,8 +95,8 @@ def setup_file(job: Job, spec: Spec, about: Mapping[str, Any]) -> File:
     """Return setup.json of a run, which restart/stored_spec.py reads.
 
     Args:
-        about: the entries that a move does not change. `parallel` is that of the run's study, and `experiment`
-            has `study` and `job_conf` after all overrides. A run with checkpoints
+        about: the entries that a move does not change. `parallel` is that of the run's study, `memory` is its
+            `MemoryOrder`, and `experiment` has `study` and `job_conf` after all overrides. A run with checkpoints
             also has `job_conf`, with the study's values, and `options`, its keys that came from the command line.
     """
     record = formats.stamped(job.paths.setup, {**about, "path": str(spec.path), "spec": setup_keys(spec)})
@@ -230,11 +230,14 @@ def _certificates(
 
 
 def agent_orders(
-    spec: Spec, job: Job, config: Mapping[str, Any], hosts: Mapping[str, PreparedHost]
+    spec: Spec, job: Job, config: Mapping[str, Any], hosts: Mapping[str, PreparedHost], memory: MemoryOrder | None
 ) -> dict[str, Order]:
-    """Return the contents of agent.json by the name of the process."""
+    """Return the contents of agent.json by the name of the process. Runs of 0.12.0 and before have no `memory`."""
     orders = {process.name: agent_order(spec, job, config, process, hosts[process.host]) for process in job.processes}
-    for name, gpu in gpu_orders(spec, config, hosts).items():
+    if memory:
+        orders = {name: {**order, "memory": memory} for name, order in orders.items()}
+    is_alone = not memory or memory["sharing"] != FIXED
+    for name, gpu in gpu_orders(spec, config, hosts, is_alone).items():
         orders[name]["gpu"] = gpu
     return orders
 

@@ -200,7 +200,7 @@ def _move(
         _keep_work_folders(job, new)
     if without:
         config["job"]["lost_state"] = {"step": step, "ranks": without}
-    orders = agent_orders(spec, new, config, hosts)
+    orders = agent_orders(spec, new, config, hosts, setup.get("memory"))
     for process in new.processes:
         orders[process.name]["process"] += suffixes[process.host]
     record = dict(record_of(job))

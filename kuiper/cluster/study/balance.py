@@ -9,6 +9,7 @@ and starts the job. If the mover dies in between, the next status request starts
 
 import json
 import time
+from collections import Counter
 from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, field, replace
@@ -17,7 +18,7 @@ from pathlib import Path
 
 from kuiper._base.grouping import grouped
 from kuiper.agent import timeouts
-from kuiper.agent.protocol import Order, SeriesPlace, Withdrawn
+from kuiper.agent.protocol import NO_GPU, NO_MEMORY, Order, SeriesPlace, Withdrawn
 from kuiper.agent.slurm import RESUME
 from kuiper.cluster.files import names_locked
 from kuiper.cluster.hosts.parallel import in_batches, in_parallel
@@ -39,7 +40,12 @@ OF_HOST = "PYTHONPATH", "CUDA_VISIBLE_DEVICES"
 
 @dataclass
 class Load:
-    """The jobs of one submit on one host, and how many may run there at once."""
+    """The jobs of one submit on one host, and how many may run there at once.
+
+    Attributes:
+        is_full: a job waits there for a GPU or for memory.
+        fit: how many have run at once while it was full; 0 if it never was.
+    """
 
     at_once: int = 0
     waiting: list[Job] = field(default_factory=list)
@@ -47,6 +53,8 @@ class Load:
     succeeded: list[Job] = field(default_factory=list)
     failed: int = 0
     reached: bool = True
+    is_full: bool = False
+    fit: int = 0
 
     @property
     def room(self) -> int:
@@ -55,8 +63,8 @@ class Load:
         It is 0 until more of its own jobs have succeeded than failed. A host on which jobs fail at once would otherwise
         drain the whole study.
         """
-        fit = self.reached and not self.waiting and len(self.succeeded) > self.failed
-        return max(0, self.at_once - len(self.running)) if fit else 0
+        is_able = self.reached and not self.waiting and len(self.succeeded) > self.failed
+        return max(0, (self.fit or self.at_once) - len(self.running)) if is_able else 0
 
 
 class Balancer:
@@ -68,6 +76,7 @@ class Balancer:
 
     def __init__(self) -> None:
         self.unfit: set[str] = set()
+        self._fits = Counter[tuple[str, str]]()
 
     def observe(self, jobs: Sequence[Job], detailed: bool = False) -> list[JobStatus]:
         """Observe jobs as `watch.observe` does, after moving those that another host can start sooner."""
@@ -96,6 +105,11 @@ class Balancer:
         if left := [job for job in jobs if _left_by_mover(job)]:
             return partial(start_again, left)
         loads = loads_of(jobs, statuses)
+        for host, load in loads.items():  # Otherwise full hosts would take the same jobs from each other for ever.
+            place = jobs[0].lock, host
+            if load.is_full:
+                self._fits[place] = max(self._fits[place], len(load.running), 1)
+            load.fit = min(self._fits[place], load.at_once)
         able = {host: load for host, load in loads.items() if load.reached and host not in self.unfit}
         free = next((host for host, load in able.items() if load.room), None)
         busiest = max(able, key=lambda host: len(able[host].waiting), default=None)
@@ -125,6 +139,7 @@ def loads_of(jobs: Sequence[Job], statuses: Sequence[JobStatus]) -> dict[str, Lo
         load.reached &= status.reached
         if status.state is State.QUEUED and status.processes[0].step is status.processes[0].checkpoint is None:
             load.waiting.append(job)
+            load.is_full |= status.reason.startswith((NO_GPU, NO_MEMORY))
         elif not status.state.final:
             load.running.append(job)
         elif status.state is State.SUCCEEDED or (status.early_end and status.evaluation):  # the runs of a search pause

@@ -29,7 +29,6 @@ class ScriptJob(JobKind):
 
     has_settings = has_checkpoints = records_lookups = announces_start = False
     prints_scores = True
-    sizes = None
     is_collective = True
     needs_certificates = False
 
@@ -58,6 +57,16 @@ class ScriptJob(JobKind):
     @property
     def effective_conf(self) -> Mapping[str, Any]:
         return {**self.conf, "script": self.conf["script"] | {"flags": None}}  # They are in the command line.
+
+    def is_decided_by_time(self, spec: Spec) -> bool:
+        from kuiper.kinds.script.checks import is_tuned_for_time
+
+        return is_tuned_for_time(spec)
+
+    @property
+    def other_settings(self) -> Mapping[str, str]:
+        cell, command = self.config["job"]["cell"], self.conf["script"]["command"]
+        return {key: label for key, label in cell.items() if key != "seed" and f"${{{key}}}" in command}
 
     def listens(self, process: PlacedProcess) -> bool:
         return process.rank == 0

@@ -81,6 +81,13 @@ def complete(spec: Spec, jobs: Sequence[tuple[Spec, dict[str, Any]]]) -> Iterato
             config["job"]["all_cards"] = True  # Otherwise a study, whose jobs get one card, could reuse it.
 
 
+def is_tuned_for_time(spec: Spec) -> bool:
+    """Return True if a study chooses values by the time to a target."""
+    tune, search = (spec.study.tune, spec.study.search) if spec.study else (None, None)
+    named = named_metric(search.by if search else tune and tune["by"])
+    return named is not None and named[0] == TIME_TO_TARGET
+
+
 def criterion_problems(spec: Spec, configs: Sequence[Mapping[str, Any]]) -> Iterator[Problem]:
     """Yield the reasons why a study cannot choose values by the scores of its scripts."""
     tune, search = (spec.study.tune, spec.study.search) if spec.study else (None, None)

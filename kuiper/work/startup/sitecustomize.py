@@ -16,7 +16,7 @@ if TYPE_CHECKING:
 
 ORIGINAL, COPY = "KUIPER_ORIGINAL_PROJECT", "KUIPER_PROJECT_COPY"
 SIGNALS, IMPORTS = "KUIPER_SIGNALS_FILE", "KUIPER_IMPORTS_FILE"
-VERSIONS = "KUIPER_VERSION_LOG"
+VERSIONS, ALLOCATOR = "KUIPER_VERSION_LOG", "KUIPER_ALLOCATOR_LOG"
 CRASHED = b"\x1b[?9473l"
 """An escape sequence that terminals ignore. Its place in the output shows which scores came before it."""
 PATIENCE = 60.0
@@ -96,6 +96,24 @@ class _StandIn:
 
     def __reduce__(self) -> str:
         return self.__name__
+
+
+def allocator_peak() -> int:
+    """Return the most MiB that PyTorch's allocator has held on one GPU in this process; 0 if it has not used CUDA."""
+    cuda = sys.modules.get("torch.cuda")
+    if cuda is None or not cuda.is_initialized():
+        return 0
+    return 1 + (int(max(map(cuda.max_memory_reserved, range(cuda.device_count())))) >> 20)
+
+
+def log_allocator(path: str, peak: int, has_trained: bool = False) -> None:
+    """Append a line to the file from which the agent learns the peak, even where the driver lists no processes."""
+    try:
+        if peak or has_trained:
+            with _open(path, "a") as log:
+                log.write("%d %d %d\n" % (os.getpid(), peak, has_trained))
+    except OSError:  # The disk is full, or a container lacks the folder.
+        return
 
 
 def announce_crashes() -> None:
@@ -202,6 +220,9 @@ if __name__ == "sitecustomize":
         log_signals(os.environ.pop(SIGNALS))
     if os.access(os.path.dirname(os.environ.get(IMPORTS, "")), os.W_OK):
         log_imports(os.environ[IMPORTS], os.environ[COPY])
+    _allocator_log = os.environ.get(ALLOCATOR, "")
+    if _allocator_log:
+        __import__("atexit").register(lambda: log_allocator(_allocator_log, allocator_peak()))
     if os.environ.get(VERSIONS):
         _log = VersionLog(*os.environ[VERSIONS].split("\n"))
         vars(__import__("builtins"))["open"] = vars(__import__("io"))["open"] = _StandIn("io", "open", _log.open)

@@ -10,7 +10,8 @@ memory and generators are the real ones. Kernel launches are only counted, and t
     requirements.py     tells why a machine cannot use the stand-in
     build.py            installs all this into an environment, whose interpreter then imports this package at its start
 
-The variable STAND_IN_CARDS lists the UUIDs of the cards, and STAND_IN_MIB is the memory of each.
+The variable STAND_IN_CARDS lists the UUIDs of the cards, and STAND_IN_MIB is the memory of each. Every process has all of
+that to itself, unless STAND_IN_USAGE names a folder in which they record their use (see tests/support/shared_card.py).
 """
 
 import ctypes
@@ -21,7 +22,7 @@ from importlib.machinery import PathFinder
 from pathlib import Path
 from typing import NamedTuple
 
-CARDS, MIB = "STAND_IN_CARDS", "STAND_IN_MIB"
+CARDS, MIB, USAGE = "STAND_IN_CARDS", "STAND_IN_MIB", "STAND_IN_USAGE"
 
 
 class Usage(NamedTuple):

@@ -3,9 +3,12 @@
    The host cannot read a device address, as with a real card. The values lie at a fixed distance from it, in the mirror.
    While kernels.py runs an operator's host code, launches and copies are counted and do nothing. */
 #define _GNU_SOURCE
+#include <dirent.h>
 #include <dlfcn.h>
 #include <execinfo.h>
+#include <fcntl.h>
 #include <pthread.h>
+#include <signal.h>
 #include <stdint.h>
 #include <stdio.h>
 #include <stdlib.h>
@@ -16,6 +19,7 @@
 #include <driver_types.h>
 
 enum { MOST_CARDS = 8, MOST_BLOCKS = 1 << 14, UUID_LENGTH = 40, PAGE = 4096, PINNED = -1, PROCESSORS = 82 };
+enum { CONTEXT_MIB = 300, LARGEST_FILLED = 1 << 30 };
 
 struct { long launches, copies, reads, waits; } stand_in_usage;
 char *stand_in_memory, *stand_in_mirror;
@@ -122,6 +126,37 @@ static char *values_at(const void *address) {
   return is_on_device(address) ? stand_in_mirror + ((char *)address - stand_in_memory) : (char *)address;
 }
 
+/* With STAND_IN_USAGE, processes share the memory of a card. Each keeps its MiB in the file CARD-PID of that folder. */
+
+static size_t used_by_others(int device) {
+  DIR *folder = opendir(getenv("STAND_IN_USAGE") ?: "");
+  size_t total = 0;
+  for (struct dirent *entry; folder && (entry = readdir(folder));) {
+    int card, pid, file;
+    char text[32] = "";
+    if (sscanf(entry->d_name, "%d-%d", &card, &pid) < 2 || card != card_of_device[device] || pid == getpid() || kill(pid, 0)) continue;
+    if ((file = openat(dirfd(folder), entry->d_name, O_RDONLY)) < 0) continue;
+    if (read(file, text, sizeof text - 1) > 0) total += (size_t)atol(text) << 20;
+    close(file);
+  }
+  if (folder) closedir(folder);
+  return total;
+}
+
+static void publish_usage(int device) {
+  char path[PAGE];
+  if (!getenv("STAND_IN_USAGE")) return;
+  snprintf(path, sizeof path, "%s/%d-%d", getenv("STAND_IN_USAGE"), card_of_device[device], getpid());
+  int file = open(path, O_WRONLY | O_CREAT, 0644);
+  dprintf(file, "%-15zu\n", CONTEXT_MIB + (used[device] >> 20));
+  close(file);
+}
+
+static size_t free_memory(int device) {
+  size_t taken = used[device] + used_by_others(device) + (getenv("STAND_IN_USAGE") ? (size_t)CONTEXT_MIB << 20 : 0);
+  return taken < capacity ? capacity - taken : 0;
+}
+
 static void *add_block(size_t size, int device) {
   pthread_mutex_lock(&blocks_lock);
   size_t rounded = (size + PAGE - 1) / PAGE * PAGE;
@@ -129,6 +164,7 @@ static void *add_block(size_t size, int device) {
   if (device != PINNED) {
     next_offset += rounded;
     used[device] += size;
+    publish_usage(device);
   }
   blocks[block_count++] = (struct block){address, size, device};
   pthread_mutex_unlock(&blocks_lock);
@@ -143,9 +179,10 @@ static struct block *block_around(const void *address) {
 
 int cudaMalloc(void **address, size_t size) {
   if (status()) return status();
-  if (used[current_device] + size > capacity || next_offset + size > stand_in_span) return fail(cudaErrorMemoryAllocation);
+  if (size > free_memory(current_device) || next_offset + size > stand_in_span) return fail(cudaErrorMemoryAllocation);
   *address = add_block(size, current_device);
-  memset(values_at(*address), 0xff, size); /* NaN, which shows a read of memory that was never written */
+  /* NaN shows a read of memory that was never written. A larger block takes the host's memory only once it is used. */
+  if (size <= LARGEST_FILLED) memset(values_at(*address), 0xff, size);
   return 0;
 }
 
@@ -162,6 +199,7 @@ int cudaFree(void *address) {
   } else if (block) {
     madvise(values_at(address), block->size, MADV_DONTNEED);
     used[block->device] -= block->size;
+    publish_usage(block->device);
   }
   if (block) *block = blocks[--block_count];
   pthread_mutex_unlock(&blocks_lock);
@@ -172,7 +210,7 @@ int cudaFreeHost(void *address) { return cudaFree(address); }
 
 int cudaMemGetInfo(size_t *available, size_t *total) {
   int error = status();
-  *available = capacity - used[current_device];
+  *available = error ? 0 : free_memory(current_device);
   *total = capacity;
   return error;
 }
