@@ -1,4 +1,4 @@
-"""Count the launches, copies and waits of jobs on a stand-in card, and compare their memory with the estimate.
+"""Count the launches, copies and waits of jobs on a stand-in card, and measure their memory.
 
     make .venv-cuda/stand-in && .venv-cuda/bin/python -m evals.gpu.stand_in
 
@@ -24,8 +24,6 @@ from evals.gpu import repository
 from evals.gpu.training import samples, spec
 from kuiper.config.compose import compose
 from kuiper.config.load import load
-from kuiper.config.memory.peaks import CUDA_CONTEXT, peaks, together
-from kuiper.config.memory.sizes import sizes_of
 from kuiper.models.cifar_resnet import cifar_resnet
 from kuiper.models.fedavg_cnn import fedavg_cnn
 from kuiper.runtime.process import Process
@@ -125,17 +123,16 @@ def loop_counts(model: str) -> Counts:
     return _split(count_round)
 
 
-def memory(folder: Path, name: str) -> tuple[int, int, int]:
-    """Return a job's estimate without the CUDA context, and the peaks of the allocated and the reserved bytes."""
+def memory(folder: Path, name: str) -> tuple[int, int]:
+    """Return a job's peaks of the allocated and the reserved bytes."""
     gc.unfreeze()
     gc.collect()
     torch.cuda.init()
     torch.cuda.empty_cache()
     torch.cuda.reset_peak_memory_stats()
     allocated, reserved = torch.cuda.memory_allocated(), torch.cuda.memory_reserved()
-    config = _run(folder, MEMORY_JOBS[name])[0]
-    estimate = together(peaks(config, sizes_of(config["conf"])), on_gpu=True) - CUDA_CONTEXT
-    return estimate, torch.cuda.max_memory_allocated() - allocated, torch.cuda.max_memory_reserved() - reserved
+    _run(folder, MEMORY_JOBS[name])
+    return torch.cuda.max_memory_allocated() - allocated, torch.cuda.max_memory_reserved() - reserved
 
 
 def _report(folder: Path) -> Iterator[str]:
@@ -147,10 +144,10 @@ def _report(folder: Path) -> Iterator[str]:
         rows = {"plain loop": loop_counts(model)} | {name: job_counts(folder, model, name) for name in PROGRAMS}
         for name, counts in rows.items():
             yield f"| {model} | {name} | {' | '.join(f'{each:g}' for each in np.concatenate(counts))} |"
-    yield "\n| Job | Estimate (MB) | Allocated (MB) | Reserved (MB) | Estimate / allocated |\n|---|--:|--:|--:|--:|"
+    yield "\n| Job | Allocated (MB) | Reserved (MB) |\n|---|--:|--:|"
     for name in MEMORY_JOBS:
         sizes = memory(folder, name)
-        yield f"| {name} | {' | '.join(f'{each / 1e6:.0f}' for each in sizes)} | {sizes[0] / sizes[1]:.2f} |"
+        yield f"| {name} | {' | '.join(f'{each / 1e6:.0f}' for each in sizes)} |"
 
 
 if __name__ == "__main__":

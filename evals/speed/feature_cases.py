@@ -195,7 +195,6 @@ CASES = [
     Case("Scripts as methods", 100, "methods", inputs.methods, command("plan job.yml"), check),
     Case("Slurm: `submit`", 100, "jobs", inputs.slurm_study, on_slurm(command("submit job.yml"))),
     Case("Slurm: `status`", 100, "jobs", inputs.slurm_study, on_slurm(command("status job"))),
-    Case("Memory estimates", 200, "jobs", inputs.grid, command("plan job.yml"), check),
     Case("Device trace", 200_000, "rows", inputs.device_trace, CHECK, check, ("pandas", read_csv)),
     Case("Availability trace", 200_000, "rows", inputs.availability_trace, CHECK, check, rows_by("client")),
     Case(

@@ -40,13 +40,13 @@ STUDY: dict[str, Key] = {
     ),
     "parallel": Key(
         "int",
-        "concurrent jobs per host; empty: one simulation per core or as many as fit on the GPUs, or one real job",
+        "concurrent jobs per host; empty: as many simulations as cores and measured memory allow, or one real job",
         low=1,
         high=1024,
     ),
     "on_workers": Key(
         "bool",
-        "run each job as a simulation on a host of worker_ips, `parallel` at a time per listed process",
+        "run each job as a simulation on a host of worker_ips; `parallel` then counts per listed process",
         default=False,
     ),
 }

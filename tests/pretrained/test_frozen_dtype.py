@@ -2,7 +2,7 @@
 
 import json
 import weakref
-from typing import Any
+from typing import Any, NamedTuple
 
 import pytest
 import torch
@@ -13,11 +13,8 @@ from torch.utils._python_dispatch import TorchDispatchMode
 from torch.utils._pytree import tree_leaves
 
 from kuiper.analysis.saved_model import load
-from kuiper.config.memory.peaks import peaks, together
-from kuiper.config.memory.sizes import Sizes
 from kuiper.models.pretrained.model import pretrained
 from kuiper.models.pretrained.tuning import add_lora, freeze_in_bfloat16
-from kuiper.runtime.trial import trial
 from kuiper.spec.schema import InvalidSpec
 from tests.pretrained.jobs import builder, image_folder, text_table, write_spec
 from tests.support.jobs import events
@@ -99,6 +96,14 @@ class Allocated(TorchDispatchMode):
         return result
 
 
+class Sizes(NamedTuple):
+    """The number of trained parameters, and the bytes of the frozen tensors and of a step's activations."""
+
+    parameters: int
+    frozen: int
+    training: int
+
+
 def sizes_of_a_step(module: torch.nn.Module, tokens: int) -> Sizes:
     ids = torch.ones(1, tokens, dtype=torch.int64)
     with Allocated() as allocated:
@@ -123,20 +128,14 @@ def sizes_without_values(hf: Any, config: Any, tokens: int) -> Sizes:
         return sizes_of_a_step(module, tokens)
 
 
-def test_lora_on_seven_billion_parameters_fits_in_24_gb(hf, models, tmp_path) -> None:
-    job = {"model": model(models / "llama", lora={}, **HALF), "dataset": text_table(tmp_path), "task": "language",
-           "optimizer": "adamw", "batch_size": 1}
-    built = builder(tmp_path, **job)
-    measured = trial(built.config)["job"]["sizes"]
+def test_lora_on_seven_billion_parameters_fits_in_24_gb(hf, models) -> None:
     real = sizes_of_a_step(pretrained((), 0, str(models / "llama"), True, True, lora={}, **HALF), 64)
     small = sizes_without_values(hf, hf.AutoConfig.from_pretrained(models / "llama"), 64)
-    assert (small.parameters, small.frozen) == (measured["parameters"], measured["frozen"])
+    assert (small.parameters, small.frozen) == (real.parameters, real.frozen)
     assert small.training == pytest.approx(real.training, rel=0.1)
 
     config = hf.LlamaConfig()  # Llama 2 7B
     large = sizes_without_values(hf, config, 1024)
     assert large.frozen == pytest.approx(2 * 6_738_415_616, rel=1e-4)
-    [process] = built.config["processes"]
-    needed = together(peaks({**built.config, "processes": [process | {"device": "cuda"}]}, large), on_gpu=True)
-    assert large.frozen + large.training < needed < 24e9
-    assert needed == pytest.approx(19.7e9, rel=0.02)  # as docs/pretrained.md says
+    needed = large.frozen + large.training + 4 * 4 * large.parameters  # with the gradients and AdamW's two moments
+    assert needed == pytest.approx(18.7e9, rel=0.02)  # as docs/pretrained.md says

@@ -14,7 +14,6 @@ from kuiper.algorithms.federated import FedAvg
 from kuiper.algorithms.root import root_learner
 from kuiper.config.compose import compose
 from kuiper.config.load import load
-from kuiper.config.memory.copies import CopyCounter
 from kuiper.errors import KuiperError, SpecError
 from kuiper.link import Gathered
 from kuiper.record import Recorder
@@ -175,14 +174,6 @@ def test_a_users_aggregator_declares_its_context(tmp_path: Path, monkeypatch: py
     (nodes, model, scale, root), (later_nodes, later_model, *_) = CALLS[-2:]
     assert len(nodes) == 5 and nodes != later_nodes and scale == 1
     assert root.any() and torch.equal(later_model, model + root)
-
-
-def test_the_memory_estimate_counts_the_clients_that_foolsgold_can_see() -> None:
-    def server_copies(name: Any, rounds: int) -> float:
-        counter = CopyCounter(configured(FEDAVG | {"aggregator": name, "num_workers": 12, "rounds": rounds}), 15)
-        return sum(each.number for each in counter.of("server", [12]))
-
-    assert [server_copies("foolsgold", rounds) - server_copies({"rlr": {"threshold": 2}}, rounds) for rounds in (2, 9)] == [10 + 5, 12 + 5]
 
 
 GOSSIP = {"algorithm": "robust_gossip", "topology": "complete"}

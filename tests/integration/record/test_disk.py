@@ -96,10 +96,9 @@ def test_a_disk_that_fills_up_fails_the_run_and_resume_goes_on(
     assert not list(run_dir.rglob("*.reserved"))
 
 
-@pytest.mark.parametrize(("model", "save", "count"), [("built-in", "last", 2), ("own", "last", 1), ("built-in", "none", 0)])
+@pytest.mark.parametrize(("model", "save", "count"), [("built-in", "last", 1), ("own", "last", 1), ("built-in", "none", 0)])
 def test_a_disk_that_is_too_small_for_the_model_draws_a_warning_at_the_start(
         model: str, save: str, count: int, disk: Disk, tmp_path: Path) -> None:
-    """`submit` knows the size of a built-in model, and the job that of any."""
     (tmp_path / "mine.py").write_text("from torch import nn\ndef net(): return nn.Sequential(nn.Linear(4, 1000), nn.Linear(1000, 1000), nn.Linear(1000, 3))")
     chosen = {"_target_": "mine.net"} if model == "own" else {"mlp": {"hidden": [1000, 1000]}}
     conf = {"dataset": "iris", "model": chosen, "algorithm": "parameter_server", "num_workers": 1, "steps": 1, "save_model": save}

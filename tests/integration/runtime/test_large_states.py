@@ -9,9 +9,6 @@ import pytest
 import torch
 
 from kuiper.boundary import fingerprints, objects
-from kuiper.cli.memory import memory_lines
-from kuiper.cluster.commands.plan import plan
-from kuiper.config.load import load
 from kuiper.errors import KuiperError
 from kuiper.runtime.checks import state_size
 from tests.support import forked
@@ -145,17 +142,3 @@ def test_calls_compute_no_checksum_of_a_copied_array_and_a_late_change_is_found(
         sizes.clear()
     assert passes[0] == passes[1] > 0
     assert [each["train_calls"] for each in events(run_dir, "step")] == [0] * 29 + [1, 1, 2, 2]
-
-
-def test_plan_measures_the_built_in_state_and_that_of_the_user(tmp_path):
-    (tmp_path / "keeping.py").write_text(
-        "import torch\n\ndef step(model, batch, state):\n    state['x'] = torch.ones(250_000)\n"
-        "    return torch.nn.functional.cross_entropy(model(batch[0]), batch[1])\n")
-    conf = {"algorithm": {"scaffold": {"clients_per_round": 10, "overcommit": 1}}, "num_workers": 100, "rounds": 50, "batch_size": 2,
-            "dataset": "synthetic", "model": "mlp", "train_step": {"_target_": "keeping.step"}, "client_state_memory": "30MB"}
-    [planned] = plan(load(write_spec(tmp_path, "job", conf, 0, allow=["keeping"]), simulate=True), True, False, True)
-    memory = planned["memory"]
-    each = 1e6 + 4 * memory["parameters"]
-    assert memory["state"] == pytest.approx({"nodes": 100, "per_node": each, "total": 100 * each, "memory": 30e6, "disk": 130 * each}, rel=2e-4)
-    assert memory["processes"][0]["parts"]["the state of the clients"] == 30e6
-    assert any("30.0 MB in memory" in line for line in memory_lines(memory))

@@ -1,6 +1,5 @@
 """The user's server step and messages, against plain loops and against jobs without them."""
 
-from dataclasses import replace
 
 import numpy as np
 import pytest
@@ -10,8 +9,6 @@ from safetensors.torch import load_file
 from kuiper._base.score import REJECTED
 from kuiper.config.compose import compose
 from kuiper.config.load import load
-from kuiper.config.memory.peaks import peaks, together
-from kuiper.config.memory.sizes import Sizes
 from kuiper.errors import KuiperError
 from kuiper.results.caveats import caveats_in
 from kuiper.runtime.trial import trial
@@ -294,15 +291,6 @@ def test_check_build_reports_what_has_no_effect(tmp_path, conf, text):
 def test_check_build_finds_an_error_of_the_server_in_a_real_round(tmp_path):
     [problem] = trial(configure(tmp_path, {"server_update": fn("faulty_server", fault="rejected")}))["problems"]
     assert problem["key"] == "server_update" and "[99] as rejected" in problem["message"]
-
-
-def test_check_build_counts_the_messages_in_the_memory(tmp_path):
-    config = configure(tmp_path, METHOD | {"server_message": fn("message_for")})
-    built = trial(config)["job"]
-    sizes = Sizes(**built["sizes"])
-    with_them, without = (together(peaks(config, each), False) for each in (sizes, replace(sizes, messages=0, upload=0, server_state=0)))
-    assert (sizes.messages, sizes.upload, sizes.server_state) == (4 * (72 + 64), 8 + 96 + 64 + 32, 64)  # outlines and tensors
-    assert with_them - without == 2 * (sizes.messages + 4 * sizes.upload + 64)
 
 
 def test_without_the_new_keys_a_parameter_of_such_a_name_keeps_its_default(run):

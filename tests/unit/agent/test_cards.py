@@ -13,7 +13,8 @@ import yaml
 
 from kuiper.agent import cards as cards_module
 from kuiper.agent import survey
-from kuiper.agent.cards import NO_CARD, STARTED, Claim, Reading, claims, key_of, place, usable, user_name
+from kuiper.agent.cards import NO_CARD, STARTED, WHOLE, Claim, Reading, claims, key_of, place, usable, user_name
+from kuiper.agent.protocol import FIXED, MEASURED, NEVER
 from kuiper.cluster.commands.doctor import _card
 from kuiper.cluster.submit import submit
 from kuiper.config.load import load
@@ -145,6 +146,35 @@ def test_processes_spread_over_the_cards_that_fit() -> None:
     assert placed(cards(card(), "", MINE), gpu_order(alone=True)) == "GPU 0 runs another job of yours"
 
 
+@pytest.mark.parametrize(("peak", "claim"), [(400, 500), (3600, 4500), (4000, 4500), (5000, 5000), (5001, WHOLE), (20000, WHOLE)])
+def test_a_claim_is_the_peak_plus_a_quarter_while_two_fit_and_the_whole_card_beyond_half(peak: int, claim: int) -> None:
+    order = gpu_order(peak, is_peak=True)
+    [(_, claimed)] = place(cards(card()), [order])
+    assert claimed == claim
+    assert (placed(cards(card(), "", MINE._replace(memory=claim)), order) == [0]) == (claim != WHOLE)
+
+
+def test_a_large_job_waits_for_the_card_that_can_hold_it() -> None:
+    found = cards(card() + card(0, 1, total=40000), "", Claim("GPU-b", ME, WHOLE, 1))
+    assert placed(found, gpu_order(15000, is_peak=True)) == "GPU 0 has 10000 of the 15000 MiB needed; GPU 1 runs another job of yours"
+
+
+def test_memory_that_the_driver_does_not_list_is_not_counted_again_for_a_claim() -> None:
+    assert [cards(card(2000), "", *claimed)[0]["available"] for claimed in (RUNNING, [MINE])] == [7000, 5000]
+
+
+def test_a_job_shares_a_card_with_its_own_processes_that_another_queue_has_started() -> None:
+    server, worker, other = (key_of({"KUIPER_RUN": run, "KUIPER_PROCESS": name}) for run, name in [("a", "ps"), ("a", "worker_1"), ("b", "ps")])
+    reading, held = Reading(lambda query, _: card() if "query-gpu" in query else ""), {Claim("GPU-a", ME, WHOLE, server)}
+    assert [placed(reading.cards(held, key), gpu_order(alone=True)) for key in (worker, other)] == [[0], "GPU 0 runs another job of yours"]
+
+
+def test_a_job_that_does_not_wait_for_others_still_waits_for_its_own_study() -> None:
+    found = cards(card() + card(0, 1), "", Claim("GPU-a", ME, WHOLE, 1), Claim("GPU-b", OTHER, WHOLE, 2))
+    [(chosen, _)] = place(found, [gpu_order(alone=True, waits=False)], {"GPU-a"})
+    assert chosen["index"] == 1 and isinstance(place(found, [gpu_order(alone=True, waits=False)], {"GPU-a", "GPU-b"}), str)
+
+
 def test_a_job_that_can_never_fit_waits_only_for_an_empty_card() -> None:
     assert placed(cards(card(100)), gpu_order(12000)) == [0]
     assert isinstance(placed(cards(card(), "", MINE), gpu_order(12000)), str)
@@ -199,15 +229,16 @@ def study(folder: Path, device: str, **keys: Any) -> Any:
     return load(folder / "conf.yml")
 
 
-@pytest.mark.parametrize(("total", "mode", "at_once"), [(3000, "Default", 3), (81559, "Default", 4), (81559, EXCLUSIVE, 1)])
-def test_a_study_runs_as_many_jobs_as_cards_and_cores_allow(total: int, mode: str, at_once: int, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    """A tiny job takes a CUDA context of 0.8 GB, so three fit on 3000 MiB with the margin. The mask leaves one card."""
-    monkeypatch.setenv("PATH", Smi(tmp_path / "bin", 2, total, mode).path)
+@pytest.mark.parametrize(("keys", "at_once", "sharing"), [
+    ({}, 4, MEASURED), ({"study": {"parallel": 3}}, 3, FIXED), ({"study": {"parallel": 1}}, 1, NEVER), ({"limits": {"duration": 60}}, 4, NEVER),
+])
+def test_a_study_leaves_it_to_the_queue_how_many_jobs_fit(keys: Any, at_once: int, sharing: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setenv("PATH", Smi(tmp_path / "bin", 2).path)
     monkeypatch.setenv("XDG_STATE_HOME", str(tmp_path / "state"))
-    monkeypatch.setattr("kuiper.cluster.prepare.run_dirs.usable_cores", lambda: range(4))
-    spec = study(tmp_path, "cuda", setup_commands=["export CUDA_VISIBLE_DEVICES=1"], wait_for_gpus=False)
+    monkeypatch.setattr("kuiper.cluster.prepare.run_dirs.allowed_cores", lambda: 4)
+    spec = study(tmp_path, "cuda", setup_commands=["export CUDA_VISIBLE_DEVICES=1"], wait_for_gpus=False, **keys)
     monkeypatch.delenv("CUDA_VISIBLE_DEVICES", raising=False)
     job, _ = submit(spec, True, start=False)
-    order = json.loads(job.paths.process("ps").agent.read_text())["gpu"]
-    assert job.at_once == at_once and 953 <= order["memory"] < 1000
-    assert order == gpu_order(order["memory"], mask="1", waits=False)
+    order = json.loads(job.paths.process("ps").agent.read_text())
+    assert (job.at_once, order["memory"]["sharing"]) == (at_once, sharing)
+    assert order["gpu"] == gpu_order(1024, mask="1", waits=False, alone=sharing != FIXED)

@@ -1,4 +1,4 @@
-"""The store of client state: against a dense table, within its memory limit, and in the memory estimate."""
+"""The store of client state: against a dense table, and within its memory limit."""
 
 import gc
 from contextlib import closing
@@ -10,15 +10,10 @@ import torch
 from safetensors.torch import load_file
 
 from kuiper.algorithms.client_states import ClientStates
-from kuiper.config.compose import compose
-from kuiper.config.load import load
-from kuiper.config.memory.peaks import peaks
-from kuiper.config.memory.sizes import Sizes
 from kuiper.errors import RecordError
 from kuiper.learner import saved
 from kuiper.record import checkpoint
 from kuiper.record.state_store import StateStore
-from tests.support.jobs import write_spec
 from tests.support.resuming import load_checkpoint
 
 FRESH = {"model": torch.arange(6.0).view(1, 2, 3), "step": torch.zeros(1, dtype=torch.int64), "none": torch.empty(1, 0),
@@ -69,18 +64,3 @@ def test_private_tensors_are_split_over_files(tmp_path: Path, monkeypatch: pytes
     saved.ModelWriter(tmp_path).write_private({f"{client}/w": torch.ones(10)} for client in range(5))
     assert {path.name: sorted(load_file(path)) for path in tmp_path.iterdir()} == {
         "private.safetensors": ["0/w", "1/w"], "private-2.safetensors": ["2/w", "3/w"], "private-3.safetensors": ["4/w"]}
-
-
-@pytest.mark.parametrize(("algorithm", "conf", "private", "megabytes"), [
-    ("scaffold", {}, 0, 50 * 4), ("ditto", {"rounds": 1000}, 0, 2000), ("ditto", {"client_state_memory": "30MB"}, 0, 30),
-    ("ditto", {"num_workers": 20}, 0, 20 * 4), ("fedavg", {}, 0, 0), ("fedavg", {"compressor": "top_k"}, 0, 50 * 4),
-    ("fedper", {}, 100_000, 5),
-])
-def test_the_estimate_counts_clients_that_can_train(algorithm: str, conf: dict, private: int, megabytes: int, tmp_path: Path) -> None:
-    """Ten clients in each of five rounds, and a model of 4 MB."""
-    job = {"algorithm": {algorithm: {"overcommit": 1.0}}, "num_workers": 10_000, "rounds": 5, "dataset": "mnist",
-           "model": "mlp", "client_holdout": 0.25}
-    config = compose(load(write_spec(tmp_path, "job", job | conf, 0), simulate=True), True)
-    [peak] = peaks(config, Sizes(parameters=1_000_000, private=private))
-    assert [part.bytes for part in peak.parts if part.key == "client_state_memory"] == [megabytes * 1_000_000]
-    assert peak.copies < 100 + megabytes / 4

@@ -6,13 +6,11 @@ from torch import nn
 from torch.utils.flop_counter import FlopCounterMode
 
 from kuiper import registry
-from kuiper.config.memory.sizes import sizes_of
 from kuiper.errors import SpecError
 from kuiper.models._torchvision import import_torchvision
 from kuiper.models.cifar_resnet import cifar_resnet
 from kuiper.models.cifar_vgg import cifar_vgg
 from kuiper.models.fedavg_cnn import fedavg_cnn
-from kuiper.spec.job_conf import DEFAULTS
 from tests.laws.own_jobs import configure
 from tests.support.summary import summary
 
@@ -32,7 +30,6 @@ def test_published_parameter_counts(name, parameters, dataset, count):
     module = registry.function(model)(tuple(dataset["_shape_"]), dataset["_classes_"])
     assert sum(each.numel() for each in module.parameters()) == count
     assert module(torch.zeros(2, *dataset["_shape_"])).shape == (2, dataset["_classes_"])
-    assert sizes_of({**DEFAULTS, "model": model, "dataset": dataset}).parameters == pytest.approx(count, rel=0.02)
 
 
 @pytest.mark.parametrize("norm, layer", [("batch", nn.BatchNorm2d), ("group", lambda channels: nn.GroupNorm(32, channels))])
