@@ -72,7 +72,7 @@ class OwnServer:
         self._messages, self._rule, self._tolerated = messages, rule, tolerated
         self._byzantine, self._attack = adversary.byzantine, UploadAttack(adversary, rule)
         self._scales_weights, self._optimizer_has_state = scales_weights, cache(optimizer_has_state)
-        self.first_bytes = sum(self.typical_bytes())
+        self.first_bytes = sum(self._typical_bytes())
         self._uploads: dict[int, dict[Any, Any]] = {}
         self._from_reports: dict[str, Any] = {}
 
@@ -96,7 +96,7 @@ class OwnServer:
         limit = self.sent.nbytes + MAX_BYTES
         return replace(channel, attached=limit, check_attached=self.sent.check, attached_per_receiver=per_receiver)
 
-    def typical_bytes(self) -> tuple[int, int]:
+    def _typical_bytes(self) -> tuple[int, int]:
         """Return the bytes of the current message for client 0, and of its upload as the virtual clock assumes it."""
         from_server = self._messages.from_server
         message = len(from_server(0)) if from_server else 0

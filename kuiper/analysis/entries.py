@@ -273,6 +273,8 @@ def _add_labels(entry: Entry, seed: int | None, runs: Sequence[Run], score: Scor
                 entry.bound = "≤"
         elif x in TIMES and score.name in UNITS:
             marks.update(time_marks(run, x=x))
+        elif x in TIMES:  # A score at a budget of time.
+            marks.update({SHARED_GPU}.intersection(time_marks(run, x=x)))
     if caveats:
         entry.caveats[seed] = sorted(caveats)
     if marks:
@@ -357,7 +359,7 @@ def has_different_clocks(entries: Iterable[Entry]) -> bool:
 
 
 def is_from_shared_gpu(entry: Entry) -> bool:
-    """Return True if an entry is a time that other jobs on the same GPU have lengthened."""
+    """Return True if an entry depends on a time that other jobs on the same GPU have lengthened."""
     return any(SHARED_GPU in marks for marks in entry.marks.values())
 
 

@@ -177,6 +177,6 @@ def test_scripts_share_after_the_first_has_ended_and_their_times_are_not_ranked(
     assert card.finish(jobs) == [State.SUCCEEDED] * 3
     assert [record(job)["has_shared"] for job in jobs] == [False, shares, shares] and all(953 < record(job)["gpu"] < 1800 for job in jobs)
     runs = kuiper.load(str(card.folder / "logs/job"))
-    times, scores = runs.table(value="clock"), runs.table()
+    times, scores = kuiper.table(runs, value="clock"), kuiper.table(runs)
     assert any(entry.best for entry in times.cells.values()) != shares and any(entry.best for entry in scores.cells.values())
     assert ("shared GPU" in str(times), "study.parallel: 1" in " ".join(times.notes), "shared GPU" in str(scores)) == (shares, shares, False)

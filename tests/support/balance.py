@@ -20,8 +20,8 @@ from kuiper.spec.address import Address
 from kuiper.spec.placement import PlacedProcess
 from tests.support.agents import until as wait_until
 
-WORK = '#!/bin/sh\necho "$3" >> "${0%/*}/ran"; while test -e "${3%/runs/*}/shut"; do sleep 0.02; done\n'
-"""Stands in for Python. Says which run directory it was started for, and ends where there is no file `shut`."""
+WORK = '#!/bin/sh\necho "$3" >> "${0%/*}/ran"; while test -e "${3%/runs/*}/shut" -o -e "${3%/*}.shut"; do sleep 0.02; done\n'
+"""Stands in for Python. Says which run directory it was started for, and ends where there is no file `shut` or `CELL.shut`."""
 CELLS = 6
 until = partial(wait_until, seconds=300)
 
@@ -36,8 +36,8 @@ def prepared(folder: Path, slow: Address, quick: Address) -> dict[str, PreparedH
     return {address.host: PreparedHost.at(address, "abc", str(folder / "logs")) for address in (slow, quick)}
 
 
-def submitted(folder: Path, hosts: dict[str, PreparedHost]) -> list[Job]:
-    """A study whose cells are dealt to two hosts in turn, and run there one at a time."""
+def submitted(folder: Path, hosts: dict[str, PreparedHost], at_once: int = 1, **more: Any) -> list[Job]:
+    """A study whose cells are dealt to two hosts in turn, and run there `at_once` at a time. `more` goes into their orders."""
     each, python = list(hosts.values()), folder / "python"
     python.write_text(WORK)
     python.chmod(0o755)
@@ -47,7 +47,7 @@ def submitted(folder: Path, hosts: dict[str, PreparedHost]) -> list[Job]:
         run_dir = folder / "logs" / "study" / f"seed={number}" / run_id
         jobs.append(Job(
             run_dir, f"study/seed={number}", run_dir.name, "simulate", time.time(), 1.0,
-            [PlacedProcess("ps", host.address.host)], [HostRun(host.address, host.run_dir(run_dir))], "study", number, at_once=1,
+            [PlacedProcess("ps", host.address.host)], [HostRun(host.address, host.run_dir(run_dir))], "study", number, at_once=at_once,
         ))  # fmt: skip
     configs: list[dict[str, Any]] = [
         {"job": {"job_name": job.job_name, "mode": "simulate", "allow": []}, "conf": {"ports": None}, "processes": [job.processes[0].record()]}
@@ -63,7 +63,7 @@ def submitted(folder: Path, hosts: dict[str, PreparedHost]) -> list[Job]:
             order = {
                 "run_id": job.run_id, "process": "ps", "argv": [str(python)],
                 "env": {"PYTHONPATH": code}, "cwd": code, "choose_python": False, "secrets": ["TOKEN"], "grace": 1,
-                "duration": None, "series": {"file": series[process.host], "position": job.position},
+                "duration": None, "series": {"file": series[process.host], "position": job.position}, **more,
             }  # fmt: skip
             made += attempt_files(job, config, {"ps": order}, hosts, {"TOKEN": "secret"}, {"digest": "abc", "files": {}})
         return made

@@ -2,14 +2,13 @@
 
 import json
 import re
-from collections.abc import Mapping
+from collections.abc import Iterable, Mapping
 from typing import TYPE_CHECKING, Any
 
 from kuiper.agent.peaks import Peak, add_peaks
 from kuiper.agent.protocol import FIXED, MEASURED, NEVER, MemoryOrder
 from kuiper.cluster.prepare.code import Snapshot
-from kuiper.cluster.runs import ledger
-from kuiper.cluster.runs.project import Project
+from kuiper.cluster.runs.ledger import Job
 from kuiper.identity.code_digest import NOT_THE_USERS, file_digest
 from kuiper.kinds import kind_of
 from kuiper.kinds.private_files import PROGRAMS
@@ -22,11 +21,10 @@ _REAL_NUMBER = re.compile(r"(?<![\w.])-?(\d*\.\d+(e[-+]?\d+)?|\d+e[-+]?\d+)(?![\
 
 
 class MemoryOrders:
-    """Makes the `MemoryOrder` of each job of a spec, from the runs of its project."""
+    """Makes the `MemoryOrder` of each job of a spec, given some earlier runs of its project."""
 
-    def __init__(self, spec: Spec) -> None:
+    def __init__(self, spec: Spec, runs: Iterable[Job]) -> None:
         self._spec, self._peaks = spec, dict[str, Peak]()
-        runs = ledger.jobs(project=Project.of_spec(spec))
         add_peaks(self._peaks, (str(run.paths.process(each.name).folder) for run in runs for each in run.processes))
         self._programs: dict[str, list[str]] = {}
 

@@ -20,7 +20,7 @@ _GROWTH = 1.25
 """The size is checked again once it has grown by this factor."""
 
 
-def built_in_bytes(algorithm: Algorithm) -> int:
+def _built_in_bytes(algorithm: Algorithm) -> int:
     """Return the bytes that an algorithm puts into the store for each client."""
     fresh = algorithm.fresh_stored_state() if isinstance(algorithm, Clients) else {}
     return sum(each.nbytes for each in fresh.values())
@@ -31,7 +31,7 @@ class StateSizeCheck:
 
     def __init__(self, config: Mapping[str, Any], algorithm: Algorithm, hosted: int) -> None:
         self._config, self._job, self._hosted = config, algorithm.job, hosted
-        self._built_in, self._checked = built_in_bytes(algorithm), 0.0
+        self._built_in, self._checked = _built_in_bytes(algorithm), 0.0
 
     def update(self) -> None:
         """Report the size if it is new. Nothing follows a warning."""

@@ -56,7 +56,8 @@ def test_frequent_commands_import_no_slow_modules(module: str) -> None:
 def test_it_travels_as_a_word_that_every_shell_leaves_alone(command: str) -> None:
     *program, last = carried([command])
     assert last == command and re.fullmatch("[A-Za-z0-9+/=]+", program[-1])
-    assert all(len(word) < LONGEST_WORD // 2 for word in program)
+    share = 0.75 if command == "install" else 0.5  # Over SSH, a command line is one word. Only `install` is always alone in it.
+    assert all(len(word) < share * LONGEST_WORD for word in program)
 
 
 @pytest.mark.parametrize("path", FILES, ids=lambda path: path.name)

@@ -39,6 +39,19 @@ def test_a_quick_host_takes_what_waits_at_a_slow_one(tmp_path: Path, hosts: dict
     share_out(tmp_path, hosts)
 
 
+def test_hosts_whose_memory_is_full_do_not_pass_a_job_back_and_forth(tmp_path: Path, hosts: dict[str, PreparedHost]) -> None:
+    """Each has cores for all cells, and memory for one."""
+    (tmp_path / "slow" / "shut").unlink()
+    for host, cell in (("slow", 2), ("quick", 5)):
+        gate = Path(hosts[host].run_dir(tmp_path / "logs" / "study" / f"seed={cell}.shut"))
+        gate.parent.mkdir(parents=True, exist_ok=True)
+        gate.touch()
+    memory = {"key": "same", "gpu": None, "host": 1 << 24, "sharing": "measured", "processes": 1}
+    jobs = submitted(tmp_path, hosts, at_once=CELLS, memory=memory)
+    until(lambda: ran(tmp_path, hosts) == [2, 3] and "waiting for memory" in watch.observe(jobs)[4].reason)
+    assert Balancer().observe(jobs)[4].state is State.QUEUED and jobs[4].processes[0].host == "quick"
+
+
 def dies(jobs: list[Job], step: str) -> None:
     """Follow a study in a process that is killed when it has done a step of its first move."""
     pid = os.fork()

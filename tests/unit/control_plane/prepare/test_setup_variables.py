@@ -61,6 +61,6 @@ def test_it_is_so_in_a_simulation_and_only_there(tmp_path: Path, monkeypatch: py
         with Lease() as lease:
             prepared_hosts = submit.prepare(one, [config], snapshot, lambda *_: None, lease)
         [job] = submit.draft_jobs(one, [config], prepared_hosts)
-        files = submit.job_files(one, config, job, prepared_hosts, snapshot, {}, "", submit.MemoryOrders(one).of(config, snapshot))
+        files = submit.job_files(one, config, job, prepared_hosts, snapshot, {}, "", submit.MemoryOrders(one, ()).of(config, snapshot))
         orders = [json.loads(file.data) for file in files if file.path.name == "agent.json"]
         assert orders and all((len(order["setup_commands"]) == 3) is simulate for order in orders)
