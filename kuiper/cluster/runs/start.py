@@ -156,7 +156,8 @@ def start_all(
         progress(f"{queued[0] if len(queued) == 1 else f'{len(queued)} jobs'} queued")
     for warning in _queue_warnings(jobs[0], configs[0], statuses[0]) if is_new_request else ():
         progress(warning)
-    if reason := next((status.reason for status in statuses if status.reason.startswith(NO_GPU)), ""):
+    reason = next((status.reason for status in statuses if status.reason.startswith(NO_GPU)), "")
+    if reason and len(queued) == len(jobs):  # Otherwise they may only wait for each other.
         progress(f"{reason}; to start without waiting, stop and submit with `-o wait_for_gpus=false`")
 
 
