@@ -12,9 +12,7 @@ from kuiper.kinds import training
 def stand_ins(configure, argv=training.process_argv):
     """Let `submit` take each job's configuration from `configure(spec of the job)`, and each command from `argv`."""
     with (patch.object(training, "process_argv", argv),
-          patch.object(submit, "composed", lambda spec, *_: [(one, configure(one)) for one in spec.each()]),
-          patch.object(submit, "_space_warnings", lambda *_: []),
-          patch.object(submit, "check_memory", lambda *_: [])):  # the configuration may have no model
+          patch.object(submit, "composed", lambda spec, *_: [(one, configure(one)) for one in spec.each()])):
         yield
 
 
