@@ -1,11 +1,10 @@
-"""Count the launches, copies and waits of jobs on a stand-in card, and measure their memory.
+"""Count the launches, copies and waits of jobs on a stand-in card.
 
     make .venv-cuda/stand-in && .venv-cuda/bin/python -m evals.gpu.stand_in
 
 It writes stand_in.md beside this file. The counts are the same on every machine.
 """
 
-import gc
 import os
 import shutil
 import tempfile
@@ -40,20 +39,6 @@ PROGRAMS: dict[str, Conf] = {
     "ported client": {"local_update": {"_target_": "repository.client"}, "sample_device": "cpu"},
     "ported client, samples on the GPU": {"local_update": {"_target_": "repository.client"}},
 }
-_MLP = {"model": {"mlp": {"hidden": [2048, 2048]}}, "dataset": {"synthetic": {"features": 2000, "test_samples": 100}}}
-_ROUND = {"algorithm": {"fedavg": {"clients_per_round": 2, "local_steps": 1}}, "rounds": 2}
-_ROUND |= {"num_workers": 2}
-MEMORY_JOBS: dict[str, Conf] = {
-    "parameter_server, MLP": _MLP | {"num_workers": 4, "steps": 2},
-    "parameter_server, median, MLP": _MLP | {"num_workers": 7, "steps": 2, "aggregator": "median", "f": 1},
-    "d_psgd, MLP": _MLP | {"algorithm": "d_psgd", "topology": "ring", "num_workers": 4, "steps": 2},
-    "fedavg, ResNet-18": _ROUND | {"model": "cifar_resnet", "dataset": "digits"},
-    "parameter_server, Adam, transformer": {
-        "model": {"transformer": {"width": 256, "layers": 4}},
-        "dataset": {"synthetic_text": {"tokens": 2000, "test_samples": 100}},
-        "optimizer": "adam", "num_workers": 2, "steps": 2,
-    },
-}  # fmt: skip
 
 
 class Counts(NamedTuple):
@@ -123,18 +108,6 @@ def loop_counts(model: str) -> Counts:
     return _split(count_round)
 
 
-def memory(folder: Path, name: str) -> tuple[int, int]:
-    """Return a job's peaks of the allocated and the reserved bytes."""
-    gc.unfreeze()
-    gc.collect()
-    torch.cuda.init()
-    torch.cuda.empty_cache()
-    torch.cuda.reset_peak_memory_stats()
-    allocated, reserved = torch.cuda.memory_allocated(), torch.cuda.memory_reserved()
-    _run(folder, MEMORY_JOBS[name])
-    return torch.cuda.max_memory_allocated() - allocated, torch.cuda.max_memory_reserved() - reserved
-
-
 def _report(folder: Path) -> Iterator[str]:
     yield f"Written by `python -m evals.gpu.stand_in`, with kuiper {kuiper.__version__} and torch {torch.__version__}."
     yield "The [README](README.md#on-a-stand-in-card) has the method.\n"
@@ -144,10 +117,6 @@ def _report(folder: Path) -> Iterator[str]:
         rows = {"plain loop": loop_counts(model)} | {name: job_counts(folder, model, name) for name in PROGRAMS}
         for name, counts in rows.items():
             yield f"| {model} | {name} | {' | '.join(f'{each:g}' for each in np.concatenate(counts))} |"
-    yield "\n| Job | Allocated (MB) | Reserved (MB) |\n|---|--:|--:|"
-    for name in MEMORY_JOBS:
-        sizes = memory(folder, name)
-        yield f"| {name} | {' | '.join(f'{each / 1e6:.0f}' for each in sizes)} |"
 
 
 if __name__ == "__main__":

@@ -44,7 +44,7 @@ class Meter:
             "key": order["memory"]["key"] if "memory" in order else "",
             "host": self._written.get("host", 0),
             "gpu": self._written.get("gpu"),
-            "is_settled": False,
+            "is_settled": self._written.get("is_settled", False),
             "has_shared": self._written.get("has_shared", False),
         }
         self.host_now = self._mapped = self._listed = 0

@@ -118,4 +118,5 @@ def lost_keys(version: str, name: str, answer: Any) -> set[str]:
     # A job that was just started may have no evaluation yet, and one variable is set on x86 only.
     optional = (".evaluation.",) if name in ("submit", "resume", "retry", "fork") else (".env.ATEN_CPU_CAPABILITY",)
     lost.discard(".config.job.default_partition")  # It has an upgrade step.
+    lost = {path for path in lost if not path.startswith(("[].memory.", ".built.sizes"))}  # So have the memory estimates.
     return {path for path in lost if not any(part in path for part in optional)}

@@ -1,4 +1,4 @@
-"""Jobs give a GPU about as much to do and to wait for as a plain loop, and take the memory that `plan` estimates."""
+"""Jobs give a GPU about as much to do and to wait for as a plain loop."""
 
 import pytest
 import stand_in_cuda
@@ -18,12 +18,6 @@ def test_launches_copies_and_waits(model, program, tmp_path):
     assert job.per_step[0] > 0.5 * loop.per_step[0]
     assert all(job.per_step <= RATIO * loop.per_step), (job, loop)
     assert all(job.per_round <= RATIO * loop.per_round + PER_ROUND), (job, loop)
-
-
-@pytest.mark.parametrize("name", stand_in.MEMORY_JOBS)
-def test_the_estimate_of_gpu_memory(name, tmp_path):
-    estimate, allocated, _ = stand_in.memory(tmp_path, name)
-    assert estimate == pytest.approx(allocated, rel=0.25)
 
 
 @pytest.mark.in_ci

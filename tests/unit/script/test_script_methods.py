@@ -106,14 +106,15 @@ def test_a_script_is_the_same_job_whatever_else_the_study_has(spec):
 
 
 @pytest.mark.parametrize("order", ["Theirs,Median", "Median,Theirs"])
-def test_plan_estimates_the_memory_of_the_training_jobs_beside_a_script(spec, order, tmp_path, monkeypatch, capsys):
+def test_plan_has_the_training_jobs_beside_a_script(spec, order, tmp_path, monkeypatch, capsys):
     spec()
     data = yaml.safe_load((tmp_path / "s.yml").read_text())
     data["study"]["methods"] = {name: data["study"]["methods"][name] for name in order.split(",")}
     (tmp_path / "s.yml").write_text(yaml.safe_dump(data, sort_keys=False))
     monkeypatch.chdir(tmp_path)
     assert not called(monkeypatch, "plan", "s.yml")
-    assert capsys.readouterr().out.count("15,010 parameters") == 1  # 64 * 200 + 200 + 200 * 10 + 10
+    shown = capsys.readouterr().out
+    assert "method=Median" in shown and "method=Theirs" in shown and shown.count("not measured yet") == 1
 
 
 def test_the_study_is_written_as_yaml_once_for_all_its_jobs(spec, monkeypatch):
