@@ -19,8 +19,6 @@ from tests.support.jobs import events
 from tests.support.scripts import output, project, write_files
 from tests.support.shared_card import HOST_PIDS, NO_PIDS, OWN_PIDS, shared_card
 
-pytestmark = pytest.mark.in_ci
-
 CORES, SECONDS = 4, 300
 MINE = """
 import os, sys, time
@@ -119,6 +117,7 @@ def most_at_once(jobs):
     return max(sum(start <= moment < end for start, end in spans) for moment, _ in spans)
 
 
+@pytest.mark.in_ci
 def test_small_jobs_of_an_own_model_run_as_many_at_once_as_the_cores_allow(card):
     jobs = card.train({"seed": list(range(12))})
     card.await_at("growth", *jobs[:CORES])
@@ -128,7 +127,7 @@ def test_small_jobs_of_an_own_model_run_as_many_at_once_as_the_cores_allow(card)
     assert planned["memory"] == {kind: max(record(job)[kind] for job in jobs) for kind in ("gpu", "host")} | {"source": "earlier runs"}
 
 
-@pytest.mark.parametrize("card", [OWN_PIDS, NO_PIDS], indirect=True)
+@pytest.mark.parametrize("card", [pytest.param(OWN_PIDS, marks=pytest.mark.in_ci), NO_PIDS], indirect=True)
 def test_jobs_of_5_gb_run_two_at_a_time_also_among_small_ones(card):
     jobs = card.train({"train_step.always": [0, 5], "seed": [1, 2, 3]})
     small, large = jobs[:3], jobs[3:]
@@ -142,6 +141,7 @@ def test_jobs_of_5_gb_run_two_at_a_time_also_among_small_ones(card):
     assert all(record(job, "exit.json")["attempts"] == 1 for job in jobs) and all(4768 < record(job)["gpu"] < 5600 for job in large)
 
 
+@pytest.mark.in_ci
 def test_only_a_job_that_fails_alone_has_failed(card):
     jobs = greedy, victim, too_large = card.train({"train_step.late": [8.0, 7.0, 20.0]})
     card.await_at("growth", *jobs)
@@ -155,6 +155,7 @@ def test_only_a_job_that_fails_alone_has_failed(card):
     assert curves[0] == curves[1] and len(curves[0]) >= 4
 
 
+@pytest.mark.in_ci
 @pytest.mark.parametrize("decider", ["clock", "duration", "tuning"])
 def test_jobs_that_wall_time_decides_never_share(card, decider):
     if decider == "tuning":
@@ -168,7 +169,7 @@ def test_jobs_that_wall_time_decides_never_share(card, decider):
 
 
 @pytest.mark.parametrize(("card", "study", "keys"), [
-    (HOST_PIDS, {}, {}), (OWN_PIDS, {"on_workers": True}, {"worker_ips": ["localhost"]}), (OWN_PIDS, {"parallel": 1}, {}),
+    pytest.param(HOST_PIDS, {}, {}, marks=pytest.mark.in_ci), (OWN_PIDS, {"on_workers": True}, {"worker_ips": ["localhost"]}), (OWN_PIDS, {"parallel": 1}, {}),
 ], indirect=["card"], ids=["in a container", "on workers", "parallel 1"])
 def test_scripts_share_after_the_first_has_ended_and_their_times_are_not_ranked(card, study, keys):
     if keys and len(os.sched_getaffinity(0)) < 2:
