@@ -36,8 +36,7 @@ MODELS: dict[str, tuple[Callable[..., torch.nn.Module], Conf]] = {
 PROGRAMS: dict[str, Conf] = {
     "built-in step": {},
     "local_update": {"local_update": {"_target_": "repository.train"}},
-    "ported client": {"local_update": {"_target_": "repository.client"}, "sample_device": "cpu"},
-    "ported client, samples on the GPU": {"local_update": {"_target_": "repository.client"}},
+    "ported client": {"local_update": {"_target_": "repository.client"}},
 }
 
 

@@ -53,7 +53,7 @@ def train(
         apply_masks(model, masks)
     upload["masks"] = dict(masks)
 
-    x, y = next(iter(DataLoader(local_data, batch_size=64, shuffle=True)))
+    x, y = (each.to(loss.device) for each in next(iter(DataLoader(local_data, batch_size=64, shuffle=True))))
     model.eval().zero_grad()
     F.cross_entropy(model(x), y).backward()
     for name, mask in masks.items():

@@ -210,6 +210,15 @@ class Dataset:
         every = np.arange(len(self.train))
         return every if self.held_out is None else np.delete(every, np.concatenate(self.held_out))
 
+    @property
+    def on_host(self) -> Dataset:
+        """This dataset, or else a copy on the CPU, which is made once."""
+        return self._copy_on_host if self.in_memory and not self.train_x.is_cpu else self
+
+    @cached_property
+    def _copy_on_host(self) -> Dataset:
+        return self.to("cpu")
+
     def to(self, device: torch.device | str) -> Dataset:
         """The same samples on another device; samples already there are not copied."""
         values = ((one.name, getattr(self, one.name)) for one in fields(self))

@@ -63,7 +63,7 @@ class Batches:
         device: that batches are moved to; None for the device of the samples.
         data_seed: chooses the nodes and samples that are scored; None for `seed`.
         noise: replaces training labels, before any attack.
-        sample_device: of `local_data` and of the batches of a `local_update`; None for `device`.
+        sample_device: of the batches of a `local_update`; None for `device`.
         clients: (n,) the client of the dataset that the partition has given each node, if it goes by client.
 
     Attributes:

@@ -206,7 +206,7 @@ class JobConf:
         "your test set; false: both have kuiper's copies of the samples, as tensors; empty: true for your own data"
     )
     sample_device: Literal["model", "cpu"] = declare(
-        "device of `local_data` and of the batches of local_update and evaluate; with cpu, your code moves them",
+        "device of the batches of local_update and evaluate; with cpu, your code moves them",
         default="model",
         identity=False,
         also={"gpu": "model", "cuda": "model"},

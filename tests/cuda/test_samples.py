@@ -1,4 +1,4 @@
-"""`sample_device: cpu` lets a repository's loaders work, and the errors without it name the key."""
+"""`local_data` is on the CPU. `sample_device: cpu` puts `batches` there too, and the errors without it name the key."""
 
 import pytest
 import torch
@@ -10,8 +10,6 @@ from tests.support.jobs import events
 SHORT = DIGITS | {"rounds": 2}
 CODE = {
     **{f"evaluate with {habit}": {"evaluate": own("score", habit=habit)} for habit in ("workers", "pinning", "numpy", "comparison")},
-    "local_data with workers": {"local_update": own("with_own_loader", num_workers=1)},
-    "local_data with pinning": {"local_update": own("with_own_loader", pin_memory=True)},
     "batches with numpy": {"local_update": own("with_numpy")},
 }
 ATTACKED = {"num_byzantine": 1, "f": 0}
@@ -29,6 +27,12 @@ SETTINGS = {
 }
 SETTINGS["aggregated statistics"] = SETTINGS["statistics"] | {"buffers": "aggregate"}
 SETTINGS["copies of own samples"] = SETTINGS["own dataset"] | {"own_samples": False}
+
+
+@pytest.mark.in_ci
+@pytest.mark.parametrize("options", [{}, {"num_workers": 1}, {"pin_memory": True}], ids=str)
+def test_an_own_loader_reads_built_in_data_without_options(options, tmp_path):
+    assert_like_on_cpu(tmp_path, SHORT | {"local_update": own("with_own_loader", **options)}, allow=ALLOW)
 
 
 @pytest.mark.parametrize("name", CODE)
@@ -52,9 +56,7 @@ def test_code_that_leaves_its_samples_on_the_cpu_is_told_to_move_them(tmp_path):
 def test_code_that_leaves_its_own_samples_on_the_cpu_is_told_to_move_them(code, tmp_path):
     data = {"dataset": own("data", "laws.own_datasets"), "model": own("net", "laws.own_datasets"), "partition": "iid"}
     remedy = report_of(tmp_path, SHORT | data | code)["remedy"]
-    assert "`own_samples: false`" in remedy and ".to(device)" in remedy
-    if "local_update" in code:  # `evaluate_raw` reads attributes that only the user's Dataset has.
-        assert_like_on_cpu(tmp_path / "copies", SHORT | data | code | {"own_samples": False}, allow=ALLOW)
+    assert "your Dataset" in remedy and ".to(device)" in remedy
 
 
 def test_code_that_reads_only_its_batches_gets_them_on_the_gpu_from_its_own_dataset(tmp_path):

@@ -267,10 +267,6 @@ def with_targets(kind):
     return torch.utils.data.Subset(data, range(24)), data
 
 
-def pinning(model, batches):
-    batches.dataset[0][0].pin_memory()
-
-
 def with_defaults(model, batches, local_data=None, byzantine=False, received=None):
     assert local_data is None
     train(model, batches)

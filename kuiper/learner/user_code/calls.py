@@ -169,7 +169,6 @@ class NodeCalls:
                 with self._redoing(node, objects, kept, stores):
                     yield kept
         except Exception as error:
-            local_data.explain_loader(error, self.device)
             if dataset_edits.is_watching():
                 explain_devices(error, self._module, samples_on_cpu=False)
             raise

@@ -34,7 +34,6 @@ from kuiper.learner.user_code import dataset_edits
 
 _FETCHERS = "torch.utils.data._utils.fetch"
 _DEEPEST_READ = 12  # frames from a DataLoader, through the user's wrappers
-_ON_GPU = "write `sample_device: cpu` and move each batch yourself, or set num_workers=0 and pin_memory=False"
 _LABELS, TRANSFORMS = ("targets", "labels"), ("transform", "target_transform")
 MAYBE_EDITED: set[Any] = set()
 """The sets whose method `edited` is called at the end of the current call."""
@@ -50,7 +49,7 @@ ON_READ: list[Callable[[int, int], None]] = []
 
 
 class LocalData(torch.utils.data.Dataset[Any]):
-    """Samples with the structure of the function's batches.
+    """Samples with the structure of the function's batches. They are on the CPU, as those of torchvision are.
 
     Args:
         read: returns the samples at some positions.
@@ -62,12 +61,11 @@ class LocalData(torch.utils.data.Dataset[Any]):
         self,
         read: Callable[[Sequence[int]], list[Any]],
         length: int,
-        device: torch.device | str,
         labels: Callable[[], Any] | None = None,
         origin: tuple[Batches, int, int] | None = None,
     ) -> None:
         self._origin = origin and (weakref.ref(origin[0]), int(origin[1]), int(origin[2]))
-        self._read, self._length, self._device = read, length, torch.device(device)
+        self._read, self._length = read, length
         self._labels, self.was_read = labels, False
 
     @cached_property
@@ -115,8 +113,6 @@ class LocalData(torch.utils.data.Dataset[Any]):
         return reader.single(position)
 
     def __getitems__(self, indices: Sequence[Any]) -> list[Any]:
-        if torch.utils.data.get_worker_info() is not None:
-            self._require_cpu()
         self.was_read = True
         positions = range(self._length)  # It raises IndexError, which ends a `for` loop over this set.
         if not (chosen := [positions[operator.index(index)] for index in indices]):
@@ -133,14 +129,9 @@ class LocalData(torch.utils.data.Dataset[Any]):
 
         They travel as bytes, since multiprocessing would move the job's tensors into shared memory.
         """
-        self._require_cpu()
         with suppress(pickle.PicklingError, AttributeError, TypeError):
             return _unpickled, (pickle.dumps((self._read, self._labels() if self._labels else None)), self._length)
         return pickle.loads, (pickle.dumps(cloned(self._read(range(self._length)))),)
-
-    def _require_cpu(self) -> None:
-        if self._device.type != "cpu":
-            raise RuntimeError(f"a node's samples are on the GPU, which workers cannot use; {_ON_GPU}")
 
 
 def reading_loop() -> tuple[Any, int]:
@@ -157,7 +148,7 @@ def reading_loop() -> tuple[Any, int]:
 
 def _unpickled(pickled: bytes, length: int) -> LocalData:
     reader, labels = pickle.loads(pickled)
-    return LocalData(reader, length, "cpu", None if labels is None else partial(deepcopy, labels))
+    return LocalData(reader, length, None if labels is None else partial(deepcopy, labels))
 
 
 @contextmanager
@@ -213,13 +204,12 @@ class _Reader:
         keys: returns the keys for the numbers of some reads.
         change: applies augmentation and attacks to a batch, given its key and the position of its first sample.
         one_by_one: True if `change` needs batches of one sample.
-        is_unchanged: True if `change` does nothing, and the device is the CPU.
+        is_unchanged: True if `change` does nothing.
         example: a sample of the user's Dataset, whose types the samples get; None leaves them tensors.
     """
 
     source: Source
     shard: np.ndarray
-    device: torch.device | str
     keys: Callable[[np.ndarray], np.ndarray]
     change: Callable[[Batch, int, int], Batch]
     one_by_one: bool = False
@@ -236,7 +226,7 @@ class _Reader:
             batches = source.take_unpadded(indices, keys)
         else:
             batches = list(map(source.take, indices.reshape(count, -1), keys.tolist()))
-        moved = ((to_device(inputs, self.device), to_device(targets, self.device)) for inputs, targets in batches)
+        moved = ((to_device(inputs, "cpu"), to_device(targets, "cpu")) for inputs, targets in batches)
         changed = map(self.change, moved, keys.tolist(), positions)
         split = (uncollated(whole_batch(*batch), len(indices) // len(batches)) for batch in changed)
         samples = list(chain.from_iterable(split))
@@ -267,7 +257,7 @@ class _Reader:
 
 def of_node(batches: Batches, node: int, step: int, reads: int = 0) -> LocalData:
     """Return a node's samples as it trains on them in a step: with random transforms, and after attacks on data."""
-    data, poisoning, adversary = batches.data, batches.poisoning, batches.adversary
+    data, poisoning, adversary = batches.data.on_host, batches.poisoning, batches.adversary
     kept = probe_indices(int(batches.sizes[node]), min(_LIMITS)) if _LIMITS else slice(None)
     indices = batches.shard(node)[kept]
     source, shard = data.train.unwrapped(indices)
@@ -290,34 +280,32 @@ def of_node(batches: Batches, node: int, step: int, reads: int = 0) -> LocalData
     draws_in_change = data.augment or data.masked or (is_attacked and adversary.acts_on == "inputs")
     one_by_one = bool(is_poisoned.any() or (draws_in_change and not source.independent))
     keys = partial(random.keys, batches.seed, f"local data {step}", node)
-    is_unchanged = batches.sample_device.type == "cpu" and not (is_attacked or draws_in_change)
-    reader = _Reader(source, shard, batches.sample_device, keys, change, one_by_one, is_unchanged, reads)
+    is_unchanged = not (is_attacked or draws_in_change)
+    reader = _Reader(source, shard, keys, change, one_by_one, is_unchanged, reads)
     if own := source._own_dataset:
         reader.example, reader.is_unchanged = own.example, False
     if batches.noise and batches.label_noise.get(node):
         reader.source, reader.shard = NoisyShard(data.train, indices, batches.noise, node), np.arange(len(shard))
-    return LocalData(
-        reader, len(shard), batches.sample_device, None if data.train.labels is None else labels, (batches, node, step)
-    )
+    return LocalData(reader, len(shard), None if data.train.labels is None else labels, (batches, node, step))
 
 
-def stand_ins(data: Dataset, nodes: int, example: Batch, device: str) -> Callable[[], LocalData]:
+def stand_ins(data: Dataset, nodes: int, example: Batch) -> Callable[[], LocalData]:
     """Return a function that gives the `local_data` of calls that belong to no node, such as trials.
 
     These are random training samples, as many as an equal share of the set has, unless `at_most` allows fewer. Where
     clients keep their data, they are repeats of the synthetic batch `example`.
     """
-    of_length = cache(partial(_stand_in, data, example, device))
+    of_length = cache(partial(_stand_in, data, example))
     share = cache(lambda: math.ceil(len(data.trainable) / nodes))
     return lambda: of_length(min([share(), *_LIMITS]))
 
 
-def _stand_in(data: Dataset, example: Batch, device: str, length: int) -> LocalData:
-    trainable = data.trainable
+def _stand_in(data: Dataset, example: Batch, length: int) -> LocalData:
+    data, trainable = data.on_host, data.trainable
     chosen = trainable[random.permutation(0, "trial data", 0, 0, len(trainable))[:length]]
 
     def repeats(positions: Sequence[int]) -> list[Any]:
-        samples = uncollated(whole_batch(*to_device(cloned(example), device)), len(tensors_in(example)[0]))
+        samples = uncollated(whole_batch(*to_device(cloned(example), "cpu")), len(tensors_in(example)[0]))
         return [samples[position % len(samples)] for position in positions]
 
     def labels() -> Any:
@@ -327,10 +315,9 @@ def _stand_in(data: Dataset, example: Batch, device: str, length: int) -> LocalD
 
     masking = partial(_augmented, Augmentation.of(data, 0)._replace(names=()), 0)
     is_private = isinstance(data, ClientData)
-    is_unchanged = torch.device(device).type == "cpu" and not data.masked
-    reader = partial(_Reader, device=device, keys=np.zeros_like, change=masking, is_unchanged=is_unchanged)
+    reader = partial(_Reader, keys=np.zeros_like, change=masking, is_unchanged=not data.masked)
     read = repeats if is_private else reader(*data.train.unwrapped(chosen))
-    return LocalData(read, len(chosen), device, None if data.train.labels is None else labels)
+    return LocalData(read, len(chosen), None if data.train.labels is None else labels)
 
 
 def like_targets(dataset: Any, labels: np.ndarray) -> Any:
@@ -380,13 +367,6 @@ def _labels(batches: Batches, node: int) -> Tensor:
     if batches.noise:
         labels = batches.noise.apply(node, shard, labels)
     return batches._attack_labels(np.array([node]), labels[None])[0]
-
-
-def explain_loader(error: Exception, device: torch.device) -> None:
-    """Raise JobFailed with the remedy if an error comes from pinning samples that are on a GPU."""
-    lines = (frame.line or "" for frame in traceback.extract_tb(error.__traceback__))
-    if device.type != "cpu" and any(".pin_memory(" in line for line in lines):
-        raise JobFailed("a node's samples are on the GPU already, so they cannot be pinned", _ON_GPU) from error
 
 
 def uncollated(value: Any, count: int) -> Sequence[Any]:

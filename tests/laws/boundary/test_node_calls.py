@@ -279,15 +279,12 @@ def test_workers_of_any_start_method_read_the_same_samples(method, tmp_path):
     assert torch.equal(found, epoch("fork", 0)) and not torch.equal(found, epoch("fork", 1))
 
 
-def test_on_a_gpu_the_error_of_a_worker_names_the_remedy(tmp_path):
-    with emulated_gpu(), pytest.raises(RuntimeError, match="num_workers=0"):
-        pickle.dumps(local_data(tmp_path, "fixed", "cuda"))
-
-
-def test_on_a_gpu_the_error_of_pin_memory_names_the_remedy(tmp_path):
-    builder = PartBuilder(configure(tmp_path, {"local_update": own("pinning"), "model": own("net", "ways"), "own_samples": False}))
-    with emulated_gpu(), pytest.raises(JobFailed, match="pin_memory=False"):
-        builder.learner("cuda")
+def test_on_a_gpu_local_data_has_the_same_samples_on_the_cpu(tmp_path):
+    expected = list(local_data(tmp_path, "fixed"))
+    with emulated_gpu():
+        found = list(pickle.loads(pickle.dumps(local_data(tmp_path, "fixed", "cuda"))))
+        assert all(x.is_cpu for x, _ in found)
+    torch.testing.assert_close(found, expected, rtol=0, atol=0)
 
 
 def test_a_client_with_its_own_model_is_scored_with_its_own_attributes(tmp_path):
