@@ -28,7 +28,7 @@ from kuiper.record.log import bunyan_handler, bunyan_logger, messages_to
 from kuiper.results.caveats import FILE_MISSED
 from kuiper.results.starting import announce
 from kuiper.runtime.cores import Cores
-from kuiper.runtime.hardware_errors import hardware_cause, is_disk_full
+from kuiper.runtime.hardware_errors import hardware_cause, is_disk_full, kernel_remedy
 from kuiper.runtime.missing_files import missing_file_remedy
 from kuiper.runtime.out_of_memory import gpu_memory_remedy
 from kuiper.runtime.shutdown import exit_at_once, exit_process, last_steps, long_lived
@@ -67,6 +67,7 @@ def report_error(error: BaseException, folder: Path, name: str, in_copy: bool = 
     if hardware_cause(cause) and not known:
         remedy = "check the GPU and the free memory of this host; if other hosts fail too, see the traceback in the log"
     remedy = gpu_memory_remedy(cause) or remedy
+    remedy = kernel_remedy(cause, remedy)
     if user_code.is_debugger_quit(cause):
         remedy = "a submitted job has no terminal: remove the `breakpoint()`, or debug with `kuiper run SPEC`"
     if isinstance(known, RecordError) and is_disk_full(cause):

@@ -10,6 +10,7 @@ from typing import Any
 
 import torch
 from torch import Tensor, nn
+from torch.utils._pytree import tree_map_only
 
 from kuiper import random
 from kuiper._base.scoped import pushed
@@ -147,13 +148,18 @@ class UserFunction:
                 raise JobFailed(message, remedy, key=self.key)
 
     def call_seeded(self, draws: int, /, *args: Any, **offered: Any) -> Any:
-        """Call it with the global generators seeded by a key of `kuiper.random.keys`, and restore them afterwards."""
+        """Call it with the global generators seeded by a key of `kuiper.random.keys`, and restore them afterwards.
+
+        If the first argument is a tensor on a GPU, the tensors of the result are moved there.
+        """
         with seeded(draws, gpu=True):
             before = _generator_states() if _draw_notes else None
             result = self(*args, **offered)
             for keys in _draw_notes if before and _generator_states() != before else ():
                 keys.append(self.key)
-            return result
+        if args and isinstance(args[0], Tensor) and not args[0].is_cpu:
+            return tree_map_only(Tensor, lambda each: each.to(args[0].device), result)
+        return result
 
     def call_with_state(self, draws: int, /, *args: Any, **offered: Any) -> Any:
         """Do `call_seeded` with `values` as its `state`. That shares no memory with the arguments or the result."""

@@ -8,6 +8,7 @@ from kuiper.errors import Cause
 
 DEVICE_SIDE_ASSERT = 710
 """CUDA's code for a failed assertion in a kernel. The input is at fault, such as a label that is out of range."""
+_REFUSING = 2  # PyTorch's mode under `deterministic: true`
 
 
 def hardware_cause(error: BaseException | None) -> Cause | None:
@@ -20,6 +21,18 @@ def hardware_cause(error: BaseException | None) -> Cause | None:
             is_the_codes = getattr(each, "error_code", None) == DEVICE_SIDE_ASSERT or _is_from_loader_worker(each)
             return None if is_the_codes else Cause.DEVICE
     return None
+
+
+def kernel_remedy(error: BaseException | None, otherwise: str) -> str:
+    """Return the remedy for an exception that a GPU's kernel may have caused."""
+    if getattr(error, "error_code", None) == DEVICE_SIDE_ASSERT:
+        return (
+            "a label or an index is probably out of range; with `device: cpu`, the error names the value and the line"
+        )
+    torch = sys.modules.get("torch")
+    if type(error) is RuntimeError and torch and torch.get_deterministic_debug_mode() == _REFUSING:
+        return f"if an operator has no deterministic kernel, write `deterministic: false`; otherwise, {otherwise}"
+    return otherwise
 
 
 def _is_from_loader_worker(error: BaseException | None) -> bool:
