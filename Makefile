@@ -16,6 +16,8 @@
 # make test-pretrained  pretrained models and Hugging Face datasets; installs their extras, downloads 50 MB, needs sshd
 # make test-slurm   jobs on a Slurm cluster of this machine; needs munge, slurmctld, slurmd, slurm-client and root
 # make test-cuda    jobs with the CUDA build of torch on two stand-in GPUs, in .venv-cuda; needs gcc, 10 GB of disk and sshd
+# make test-gpu     the same tests on this machine's real GPU, except those that need the stand-in; under eight minutes
+#                   with 16 cores. After `make install`, it needs no network, SSH or compiler
 # make choose-quick choose the tests of `make test` again, at a release
 #
 # ROTATE=1 restricts a target to the part that CI runs. SELECTION=WORD chooses that part.
@@ -50,7 +52,7 @@ ROTATING = $(PARALLEL) $(if $(ROTATE),--budget $(BUDGET_$@) --selection $(SELECT
 marked = -m $(1) $(sort $(shell grep -rlw --include='test_*.py' 'mark.$(1)' tests))
 
 .PHONY: install quickstart lint docs test test-all test-browser test-minimum test-docs test-slow test-combinations \
-  test-long test-newest test-cluster test-slurm test-pretrained test-cuda selection choose-quick clean
+  test-long test-newest test-cluster test-slurm test-pretrained test-cuda test-gpu selection choose-quick clean
 
 install: .venv/installed
 
@@ -190,6 +192,13 @@ test-cuda:
 	@if $(PYTHON) $(STAND_IN)/requirements.py .venv-cuda; then \
 	  $(MAKE) --no-print-directory .venv-cuda/stand-in && $(ROTATING) -n 2 tests/cuda -rsfE --durations=10; \
 	fi
+
+# Each process takes a core and about 2 GB of the GPU's memory.
+GPU_WORKERS = $(BIN)/python -c 'import os, torch; print(max(1, min(len(os.sched_getaffinity(0)), torch.cuda.mem_get_info()[0] >> 31)))'
+
+test-gpu: install
+	@$(BIN)/python -c 'import sys, torch; sys.exit(0 if torch.cuda.is_available() else f"torch {torch.__version__} finds no GPU; make test-cuda needs none")'
+	KUIPER_TEST_REAL_GPU=1 OMP_NUM_THREADS=1 $(PARALLEL) -n $$($(GPU_WORKERS)) tests/cuda -rsfE --durations=10
 
 test-cluster: install
 	$(ROTATING) -n $(CLUSTER_WORKERS) -m 'not slurm' tests/cluster -rsfE --durations=10

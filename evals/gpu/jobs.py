@@ -16,8 +16,6 @@ from evals.gpu.hosts import Hosts, environments
 from evals.gpu.session import Session
 from evals.gpu.training import events, samples, simulate, spec
 from kuiper import registry
-from kuiper.config.compose import problems
-from kuiper.config.load import load
 from kuiper.files.user_paths import expanded
 from kuiper.models.pretrained.checkpoint import library, quiet
 
@@ -214,13 +212,3 @@ def _write_llama(folder: Path) -> None:
         )
     texts = (" ".join(WORDS[1 + row % 5 : 8 + row % 7]) for row in range(4096))
     (folder / "texts.jsonl").write_text("".join(json.dumps({"text": text}) + "\n" for text in texts))
-
-
-def refusal(session: Session, folder: Path) -> None:
-    """Collectives between processes on one GPU are refused with the reason, before anything starts."""
-    path = spec(folder, "nccl", num_workers=2, model="softmax", dataset="digits", steps=1, transport="collective")
-    said = [one.message for one in problems(load(path, ["worker_ips=['localhost:[2]']"])) if "NCCL" in one.message]
-    if said:
-        session.show("", f"Two workers on one GPU are refused collectives: transport {said[0]}.")
-    else:
-        session.fail("NCCL on one GPU", "is not refused")

@@ -14,48 +14,12 @@ from pathlib import Path
 import torch
 
 import kuiper
-from evals.gpu import beside, federated, jobs, operators, rows, self_check, training
+from evals.gpu import jobs
 from evals.gpu.hosts import Hosts, private_texts, read_spec
 from evals.gpu.session import Session
-from kuiper.agent.survey import nvidia_driver
 from kuiper.errors import KuiperError
 
-OPTIONAL = (
-    "batchnorm-aggregate", "batchnorm-reestimate", "batched", "server-update", "step-time", "nccl", "pretrained",
-    "benchmarks",
-)  # fmt: skip
-
-
-def this_machine(session: Session) -> str:
-    """Describe the device of the benchmarks."""
-    if session.device == "cpu":
-        return f"On a CPU: {platform.processor() or platform.machine()}."
-    about = torch.cuda.get_device_properties(0)
-    return (
-        f"On {about.name}: {about.total_memory / 1e9:.0f} GB, compute capability {about.major}.{about.minor}, "
-        f"driver {(nvidia_driver() or {}).get('driver', 'unknown')}, CUDA {torch.version.cuda}. "
-        f"float32 convolutions {'may' if torch.backends.cudnn.allow_tf32 else 'do not'} use TF32, float32 products "
-        f"{'may' if torch.backends.cuda.matmul.allow_tf32 else 'do not'}."
-    )
-
-
-def benchmarks(session: Session, folder: Path) -> None:
-    """Run the parts that compute in this process."""
-    session.show("", "# Benchmarks on this machine", "", this_machine(session))
-    for name, measure in (
-        ("NCCL on one GPU", jobs.refusal),
-        ("self-check", self_check.measure),
-        ("operators", operators.measure),
-        ("training", training.measure),
-        ("federated rounds", federated.measure),
-    ):
-        with session.part(name):
-            measure(session, folder)
-    with session.part("rules and attacks"):
-        session.show("")
-        rows.measure(session)
-    with session.part("beside ByzFL"):
-        beside.measure(session)
+OPTIONAL = "batchnorm-aggregate", "batchnorm-reestimate", "batched", "server-update", "step-time", "nccl", "pretrained"
 
 
 def parse(words: list[str] | None) -> argparse.Namespace:
@@ -76,8 +40,7 @@ def main(words: list[str] | None = None) -> int:
     except KuiperError as error:
         print(f"error: {error}", file=sys.stderr)
         return 2
-    no_gpu = asked.device == "cuda" and not torch.cuda.is_available()
-    if no_gpu and spec is None:
+    if spec is None and asked.device == "cuda" and not torch.cuda.is_available():
         remedy = "give a spec with hosts that have one; --device cpu --small tries the script itself"
         print(f"torch {torch.__version__} finds no GPU: {remedy}", file=sys.stderr)
         return 1
@@ -94,10 +57,6 @@ def main(words: list[str] | None = None) -> int:
             folder = Path(name)
             with session.part("jobs"):
                 jobs.Jobs(session, Hosts(session, folder, spec), folder).measure(asked.skip)
-            if no_gpu or "benchmarks" in asked.skip:
-                session.skip("benchmarks", "torch finds no GPU on this machine" if no_gpu else "--skip names it")
-            else:
-                benchmarks(session, folder)
     finally:
         signal.setitimer(signal.ITIMER_REAL, 0)
         session.save()

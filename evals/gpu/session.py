@@ -3,10 +3,9 @@
 import gc
 import re
 import signal
-import statistics
 import time
 import traceback
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
 from contextlib import contextmanager
 from dataclasses import dataclass, field
 from pathlib import Path
@@ -16,8 +15,6 @@ import torch
 
 from kuiper.record.atomic import write_bytes
 
-REPEATS, LONGEST = 7, 1.0
-"""Passes of one measurement, and the seconds after which no further pass is begun."""
 LONGEST_MESSAGE = 600
 
 
@@ -114,30 +111,3 @@ class Session:
     def show(self, *lines: str) -> None:
         self.lines += lines
         print("\n".join(lines), flush=True)
-
-    def wait(self) -> None:
-        """Until the device has done all that it was given."""
-        if self.device == "cuda":
-            torch.cuda.synchronize()
-
-    def seconds(self, call: Callable[[], object]) -> float:
-        """The median of some passes after a first one; on a GPU between events on its stream."""
-        if not self.small:
-            call()
-        self.wait()
-        taken: list[float] = []
-        while len(taken) < (1 if self.small else REPEATS) and sum(taken) < LONGEST:
-            taken.append(self._once(call))
-        return statistics.median(taken)
-
-    def _once(self, call: Callable[[], object]) -> float:
-        if self.device == "cpu":
-            began = time.perf_counter()
-            call()
-            return time.perf_counter() - began
-        begin, end = (torch.cuda.Event(enable_timing=True) for _ in range(2))
-        begin.record()
-        call()
-        end.record()
-        torch.cuda.synchronize()
-        return begin.elapsed_time(end) / 1000

@@ -40,7 +40,7 @@ def test_the_gpu_checks_pass(tmp_path):
     done = subprocess.run(words, cwd=ROOT, capture_output=True, text=True)
     results = (tmp_path / "results.md").read_text()
     assert done.returncode == 0, results + done.stderr
-    assert "On Stand-in GPU" in results and "## Failed\n\n- nothing" in results
+    assert "Stand-in GPU" in results and "## Failed\n\n- nothing" in results
     for check in ("mlp", "batchnorm-aggregate", "batchnorm-reestimate", "batched", "server-update", "step-time"):
         assert f"| {check} | passed |" in results
 

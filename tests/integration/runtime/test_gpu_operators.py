@@ -3,12 +3,12 @@
 import numpy as np
 import pytest
 
-from evals.gpu.operators import CASES, counts
 from evals.gpu.training import samples, spec
 from kuiper.config.compose import compose
 from kuiper.config.load import load
 from tests.emulated_gpu import emulated_gpu
 from tests.support.building import PartBuilder
+from tests.support.operator_counts import CASES, counts
 
 
 @pytest.mark.parametrize(("depth", "norm", "buffers", "momentum"), [*((*case, 0.0) for case in CASES), (20, "group", "aggregate", 0.9)])

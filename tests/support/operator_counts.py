@@ -10,7 +10,6 @@ from torch.nn import functional
 from torch.utils._python_dispatch import TorchDispatchMode
 
 from evals.gpu.plain_loop import CLASSES, LR
-from evals.gpu.session import Session
 from evals.gpu.training import samples, spec
 from kuiper.config.compose import compose
 from kuiper.config.load import load
@@ -19,7 +18,7 @@ from kuiper.runtime.build.optimizer import build_optimizer
 from kuiper.runtime.build.settings import Settings, Site
 from kuiper.runtime.build_steps import build_local
 
-SHAPE, BATCH, LIMIT = (3, 16, 16), 2, 1.2
+SHAPE, BATCH = (3, 16, 16), 2
 CASES = [
     (depth, *norm)
     for depth in (18, 20)
@@ -78,13 +77,3 @@ def counts(
         return operators.count
 
     return count(ours, 2) - count(ours, 1), count(plain, 2) - count(plain, 1)
-
-
-def measure(session: Session, folder: Path) -> None:
-    header = "| depth | norm | buffers | kuiper | plain loop | ratio |"
-    session.show("", "## Operators per local step of cifar_resnet", "", header, "|---|---|---|---|---|---|")
-    for case in CASES[-1:] if session.small else CASES:
-        ours, plain = counts(folder, session.device, *case)
-        session.show(f"| {' | '.join(map(str, case))} | {ours} | {plain} | {ours / plain:.2f} |")
-        if session.device == "cuda" and ours > LIMIT * plain:
-            session.fail("operators", f"{case} takes {ours}, and a plain loop {plain}")
