@@ -42,7 +42,7 @@ BUDGET_test-cluster := 260
 BUDGET_test-slurm := 130
 BUDGET_test-docs := 220
 BUDGET_test-pretrained := 50
-BUDGET_test-cuda := 200
+BUDGET_test-cuda := 330
 # The default is the day of the last commit, so a fix on the same day gets the same turn of the rotation.
 SELECTION ?= $(or $(shell git log -1 --format=%as 2>/dev/null),0)
 ROTATE ?=
