@@ -70,6 +70,9 @@ def pooled(data: Dataset, by_client: bool) -> Dataset:
         train_clients=_cat(data.train_clients, data.test_clients),
         train_names=None if data.train_names is None else np.append(data.train_names, [""] * len(data.test)),
         test_clients=None,
+        _train_order=None
+        if data._train_order is None
+        else np.append(data._train_order, len(data.train) + np.arange(len(data.test))),
     )
 
 
@@ -87,6 +90,8 @@ def _obstacle(data: Dataset, by_client: bool) -> str:
         return "the test set is the training set"
     if by_client and data.test_clients is None:
         return "the test samples belong to no clients"
+    if by_client and data._train_holders is not None:
+        return "the groups share samples"
     if data.masked:
         return "the test samples have fixed masks"
     if data.train_weights is not None:

@@ -1,6 +1,7 @@
 """Build a `Dataset` from the torch Datasets or DataLoaders that a user's function returns."""
 
 from collections.abc import Callable, Mapping, Sequence
+from functools import partial
 from typing import Any
 
 import numpy as np
@@ -13,6 +14,7 @@ from kuiper.data.class_numbers import check_sources
 from kuiper.data.collate import Collator, Keys
 from kuiper.data.dataset import Dataset
 from kuiper.data.groups import with_groups
+from kuiper.data.owners import Owners, by_ids
 from kuiper.data.progress import Progress
 from kuiper.data.sample_cache import CacheBudget
 from kuiper.data.source import are_classes, tensors_in
@@ -42,7 +44,7 @@ def as_dataset(result: Any, **defaults: Any) -> Dataset:
     if isinstance(result, tuple | list) and len(result) == 2:
         return from_torch(*result, **defaults)
     if isinstance(result, tuple | list) and len(result) == 3:
-        return with_groups(from_torch(*result[:2], **defaults), result[2])
+        return from_torch(*result[:2], **defaults, _with_clients=partial(with_groups, groups=result[2]))
     if not isinstance(result, Mapping):
         length = f" of {len(result)} items" if isinstance(result, tuple | list) else ""
         raise SpecError(f"the function returns {type(result).__name__}{length}", _RETURN, key="dataset")
@@ -107,6 +109,7 @@ def from_torch(
     _pads_left: bool = False,
     _own_samples: bool = False,
     _budget: CacheBudget | None = None,
+    _with_clients: Callable[[Dataset, Mapping[str, Owners]], Dataset] = by_ids,
 ) -> Dataset:
     """Wrap map-style torch Datasets. Their samples are read when a batch needs them.
 
@@ -124,7 +127,8 @@ def from_torch(
     sets = {"train": train, "test": test} | ({} if validation is None else {"validation": validation})
     if not isinstance(cache, list | tuple | set) or any(name not in list(sets) for name in cache):
         raise SpecError(f"`cache` is {cache!r}", f"give a list of names among {list(sets)}", key="dataset")
-    sources, clients = dict[str, TorchSource](), {"train": train_clients, "test": test_clients}
+    sources, owners = dict[str, TorchSource](), dict[str, Owners]()
+    clients = {"train": train_clients, "test": test_clients}
     for name, given in sets.items():
         is_train = given is train
         dataset, own_collate, ids = _unwrap(given, "train" if is_train else name, collate_fn is not None)
@@ -138,7 +142,9 @@ def from_torch(
                 "give one client id per sample",
                 key="dataset",
             )
-        clients[name] = ids
+        if ids is not None:
+            is_list = isinstance(given, list | tuple) and dataset is not given
+            owners[name] = Owners(ids, are_positions=is_list and clients.get(name) is None)
     cached, budget = {sources[name] for name in cache}, _budget or CacheBudget()
     for source in reversed(dict.fromkeys(sources.values())):  # test samples are read most often, so they come first
         source.choose_reading(budget if source in cached else None)
@@ -150,14 +156,14 @@ def from_torch(
     check_sources(list(dict.fromkeys(sources.values())))
     names = _class_names(sources["train"].dataset)
     classes = classes or max(found_classes, 1)
-    return Dataset.from_sources(
+    data = Dataset.from_sources(
         **sources,
         classes=classes,
         tokens=found_tokens if tokens is None else tokens,
         names=names if len(names) == classes else (),
         train_weights=_weights(train),
-        **_number_clients(clients["train"], clients["test"], clients.get("validation")),
     )
+    return _with_clients(data, owners)
 
 
 def _unwrap(given: Any, name: str, is_collated: bool = False) -> tuple[Any, Any, np.ndarray | None]:
@@ -282,20 +288,3 @@ def _class_names(dataset: Any) -> tuple[str, ...]:
     if not isinstance(numbers, dict) or getattr(dataset, "target_transform", None):
         return ()
     return tuple(str(name) for name in sorted(numbers, key=numbers.__getitem__))
-
-
-def _number_clients(train: np.ndarray | None, test: np.ndarray | None, validation: np.ndarray | None) -> dict[str, Any]:
-    """Number clients from 0 in the sorted order of their ids; a client without training samples gets -1."""
-    if train is None:
-        return {}
-    ids, numbers = np.unique(train, return_inverse=True)
-    number_of = {client: number for number, client in enumerate(ids.tolist())}
-
-    def numbered(clients: np.ndarray) -> list[int]:
-        return [number_of.get(client, -1) for client in clients.tolist()]
-
-    return {
-        "train_clients": torch.from_numpy(numbers),
-        "test_clients": None if test is None else torch.tensor(numbered(test)),
-        "_validation_owners": None if validation is None else np.array([range(len(validation)), numbered(validation)]),
-    }

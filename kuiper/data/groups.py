@@ -9,6 +9,7 @@ import numpy as np
 import torch
 
 from kuiper.data.dataset import Dataset
+from kuiper.data.owners import Owners, with_owners
 from kuiper.errors import SpecError
 
 NOBODY = -1
@@ -23,9 +24,8 @@ def index_arrays(groups: Any, samples: int, key: str) -> list[np.ndarray]:
         samples: the size of the training set.
         key: the spec key of the function, for errors.
     """
-    clients = sorted(groups, key=_sort_key) if isinstance(groups, Mapping) else range(len(groups))
     arrays = []
-    for client in clients:
+    for client in _sorted_clients(groups):
         group = groups[client]
         try:
             indices = np.asarray(sorted(group) if isinstance(group, Set) else group)
@@ -42,6 +42,10 @@ def index_arrays(groups: Any, samples: int, key: str) -> list[np.ndarray]:
             raise SpecError(message, _REMEDY, key=key)
         arrays.append(indices.astype(np.int64))
     return arrays
+
+
+def _sorted_clients(groups: Any) -> list[Any]:
+    return sorted(groups, key=_sort_key) if isinstance(groups, Mapping) else list(range(len(groups)))
 
 
 def _sort_key(client: Any) -> list[Any]:
@@ -66,19 +70,28 @@ def with_train_clients(data: Dataset, clients: np.ndarray) -> Dataset:
     return replace(data, train_clients=torch.from_numpy(clients), test_clients=None, _validation_owners=None)
 
 
-def with_groups(data: Dataset, groups: Any) -> Dataset:
+def with_groups(data: Dataset, owners: Mapping[str, Owners], groups: Any) -> Dataset:
     """Return the dataset with the clients that its function has returned, and with the order of their samples."""
     if not isinstance(groups, Mapping | list | tuple | np.ndarray | torch.Tensor) or not len(groups):
         remedy = f"{_REMEDY}; for a validation set, return a dict with train, test and validation"
         raise SpecError(f"the third item, a {type(groups).__name__}, holds no groups", remedy, key="dataset")
-    arrays = index_arrays(groups, len(data.train), "dataset")
+    clients, arrays = _sorted_clients(groups), index_arrays(groups, len(data.train), "dataset")
     if (own := data.train._own_dataset) is not None:
-        clients = sorted(groups, key=_sort_key) if isinstance(groups, Mapping) else range(len(groups))
         own.groups = [_in_own_order(groups[client], array) for client, array in zip(clients, arrays, strict=True)]
     order = np.zeros(len(data.train), np.int64)
     for indices in arrays:
         order[indices] = np.arange(len(indices))
-    return replace(with_clients(data, arrays), _train_order=order)
+    data = replace(with_clients(data, arrays), _train_order=order)
+    if "train" in owners and "test" in owners and not owners["test"].are_positions:
+        ids = _ids_of_groups(owners["train"].ids, arrays)  # The ids of test samples refer to those of the training set.
+        return with_owners(data, owners, ids, ids) if ids else data
+    return with_owners(data, owners, clients, list(groups) if isinstance(groups, Mapping) else clients)
+
+
+def _ids_of_groups(ids: np.ndarray, groups: Sequence[np.ndarray]) -> list[Any]:
+    """Return the id that the samples of each group have; [] if the groups mix or divide the ids."""
+    found = [client for group in groups for client in np.unique(ids[group]).tolist()]
+    return found if len(found) == len(set(found)) == len(groups) and all(map(len, groups)) else []
 
 
 def _in_own_order(group: Any, indices: np.ndarray) -> np.ndarray:

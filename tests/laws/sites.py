@@ -9,7 +9,7 @@ import copy
 import torch
 from torch import nn
 from torch.nn.functional import cross_entropy
-from torch.utils.data import DataLoader, TensorDataset
+from torch.utils.data import ConcatDataset, DataLoader, TensorDataset
 
 from kuiper.algorithms.federated import FedAvg
 
@@ -37,7 +37,11 @@ def natural():
 
 
 def with_validation(sites=SITES):
-    return {"train": per_site("train"), "test": per_site("test"), "validation": per_site("validation")[:sites]}
+    validation = per_site("validation")[:sites]
+    if sites < SITES:  # A list needs one set per client.
+        validation = ConcatDataset(validation)
+        validation.client_ids = [site for site, part in enumerate(validation.datasets) for _ in range(len(part))]
+    return {"train": per_site("train"), "test": per_site("test"), "validation": validation}
 
 
 def validated_on_tests():

@@ -47,6 +47,10 @@ def own_step(run: StoredRun) -> str:
     return next((key for key in ("train_step", "local_update") if run.conf.get(key)), "")
 
 
+def has_own_data(run: StoredRun) -> bool:
+    return bool(run.choice("client_dataset")) or not run.choice("dataset").get("_target_", "").startswith("kuiper.")
+
+
 def blank_statistics(run: StoredRun) -> Affected:
     if run.version != "0.4.0" or not own_step(run) or run.conf.get("buffers") != "reestimate":
         return NO

@@ -2,7 +2,7 @@
 
 import re
 
-from kuiper.results.corrections.detectors import NO, POSSIBLY, Affected, own_step, yes_if
+from kuiper.results.corrections.detectors import NO, POSSIBLY, Affected, has_own_data, own_step, yes_if
 from kuiper.results.corrections.stored_run import StoredRun
 from kuiper.results.scoring_plan import OWN, ScoringPlan
 
@@ -11,7 +11,7 @@ _SUMS = re.compile(r"""reduction\s*=\s*["']sum|size_average\s*=\s*False""")
 
 
 def counted_ignored_labels(run: StoredRun) -> Affected:
-    if run.choice("task").get("_name_") != "classification" or not (run.choice("loss") or _has_own_data(run)):
+    if run.choice("task").get("_name_") != "classification" or not (run.choice("loss") or has_own_data(run)):
         return NO
     texts = [str(run.choice("loss")), *run.used_sources()]
     return POSSIBLY if any(map(_IGNORES.search, texts)) else NO
@@ -47,7 +47,3 @@ def backdoor_of_unused_model(run: StoredRun) -> Affected:
     if plan := ScoringPlan.recorded(next(run.events("start"), {})):
         return yes_if(plan.tests_backdoor_at_clients)
     return yes_if(run.declares("_personal_") and "client_models" not in run.conf.get("scores", ()))
-
-
-def _has_own_data(run: StoredRun) -> bool:
-    return bool(run.choice("client_dataset")) or not run.choice("dataset").get("_target_", "").startswith("kuiper.")

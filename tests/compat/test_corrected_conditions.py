@@ -1,0 +1,29 @@
+"""Stored runs whose samples or attacks were not those that their code and spec state are recognised."""
+
+import json
+
+import pytest
+
+from kuiper.results import corrections
+from kuiper.results.corrections.stored_run import StoredRun
+
+OWN, BUILT_IN = {"dataset": {"_target_": "mine.data"}}, {"dataset": {"_target_": "kuiper.data.datasets.small.digits"}}
+BY_CLIENT = OWN | {"partition": {"_by_client_": True}}
+CASES = [
+    ("list of test sets", True, BY_CLIENT, "", {"nodes_set": "test", "nodes_left_out": 3}),
+    ("list of test sets", False, BY_CLIENT, "", {"nodes_set": "test"}),
+]
+"""Words of a correction's subject, whether it affects the run, and the run's job_conf, module and evaluation."""
+
+
+@pytest.mark.parametrize(("subject", "is_affected", "conf", "source", "evaluation"), CASES)
+def test_only_affected_runs_are_recognised(subject, is_affected, conf, source, evaluation, tmp_path):
+    run, code = tmp_path / "job" / "run", tmp_path / ".code" / "abc" / "spec"
+    (run / "ps").mkdir(parents=True)
+    code.mkdir(parents=True)
+    (run / "code.json").write_text('{"digest": "abc"}')
+    (run / "ps/metrics.jsonl").write_text(json.dumps({"event": "evaluation", **evaluation}))
+    (code / "mine.py").write_text(source)
+    for rules, expected in (("0.12.0", is_affected), ("0.13.0", False)):
+        faults = corrections.faults_of(StoredRun(run, {"job": {"rules": rules}, "conf": conf}))
+        assert any(subject in fault.correction.subject for fault in faults) == expected
