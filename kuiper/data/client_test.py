@@ -70,6 +70,7 @@ def pooled(data: Dataset, by_client: bool) -> Dataset:
         train_clients=_cat(data.train_clients, data.test_clients),
         train_names=None if data.train_names is None else np.append(data.train_names, [""] * len(data.test)),
         test_clients=None,
+        _train_as_test=data._train_as_test and _Joined(data._train_as_test, data.test, y),
         _train_order=None
         if data._train_order is None
         else np.append(data._train_order, len(data.train) + np.arange(len(data.test))),
@@ -79,7 +80,7 @@ def pooled(data: Dataset, by_client: bool) -> Dataset:
 def tested_on_held_out(data: Dataset) -> Dataset:
     """Make the samples that the nodes hold out the test set."""
     assert data.held_out is not None
-    test = data.train.subset(np.unique(np.concatenate(data.held_out)))
+    test = data.train_as_test.subset(np.unique(np.concatenate(data.held_out)))
     x, y = test.take(np.arange(len(test))) if data.in_memory else (test, test.labels)
     return replace(data, test_x=x, test_y=y)
 

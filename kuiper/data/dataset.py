@@ -58,6 +58,7 @@ class Dataset:
         _train_order: (N,) the position of each sample in the last group that lists it (`kuiper.data.groups`).
         _validation_owners: int64 (2, P), pairs of a validation sample and a client that it belongs to, numbered as in
             train_clients; None where that is not known.
+        _train_as_test: see `train_as_test`; None where that is `train`.
 
     Raises:
         SpecError: a tensor has the wrong dtype, shape or length, holds a value that is not finite or
@@ -87,6 +88,7 @@ class Dataset:
     _black: Tensor | None = None
     _train_order: np.ndarray | None = None
     _validation_owners: np.ndarray | None = None
+    _train_as_test: Source | None = None
 
     @classmethod
     def from_sources(
@@ -140,6 +142,11 @@ class Dataset:
     def train(self) -> Source:
         """The training samples."""
         return _source(self.train_x, self.train_y)
+
+    @property
+    def train_as_test(self) -> Source:
+        """The training samples as they are scored: with the transforms of the test set."""
+        return self.train if self._train_as_test is None else self._train_as_test
 
     @property
     def test(self) -> Source:

@@ -42,11 +42,12 @@ def with_prefetch(data: Dataset, workers: int | None) -> Dataset:
         workers = min(_DEFAULT_THREADS, len(usable_cores())) if data.train.threaded else 0
     if data.in_memory or not workers:
         return data
-    sources = [source for source in (data.train, data.test, data.validation) if source is not None]
+    names = [name for name in ("train_x", "test_x", "validation_x", "_train_as_test") if getattr(data, name)]
+    sources = [getattr(data, name) for name in names]
     if not _FORKS and not all(source.threaded for source in sources) and not _picklable(sources):
         return data
-    pool, names = _Workers(sources, workers), ("train_x", "test_x", "validation_x")
-    wrapped: dict[str, Any] = {names[number]: _Prefetched(pool, number) for number in range(len(sources))}
+    pool = _Workers(sources, workers)
+    wrapped: dict[str, Any] = {name: _Prefetched(pool, number) for number, name in enumerate(names)}
     return replace(data, **wrapped)
 
 

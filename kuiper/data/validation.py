@@ -48,7 +48,7 @@ def hold_out(data: Dataset, fraction: float, seed: int, client_sizes: tuple[int,
     held = np.sort(order[:count])
     stays = np.delete(np.arange(total), held)
     training = {one.name: getattr(data, one.name) for one in fields(data) if "train_" in one.name}
-    validation = data.train.subset(held)
+    validation = data.train_as_test.subset(held)
     if data.masked:
         validation = FixedMasks(validation, data.masked, data.vocabulary, seed)
     x, y = validation.take(np.arange(count)) if data.in_memory else (validation, validation.labels)

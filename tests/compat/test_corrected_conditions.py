@@ -12,6 +12,11 @@ BY_CLIENT = OWN | {"partition": {"_by_client_": True}}
 CASES = [
     ("list of test sets", True, BY_CLIENT, "", {"nodes_set": "test", "nodes_left_out": 3}),
     ("list of test sets", False, BY_CLIENT, "", {"nodes_set": "test"}),
+    ("held-out samples", True, OWN | {"validation": 0.1}, "T.RandomCrop(32)", {}),
+    ("held-out samples", True, {"dataset": {"_name_": "google_speech", "augment": ["speed"]}, "client_holdout": 0.2}, "", {}),
+    ("held-out samples", False, OWN, "T.RandomCrop(32)", {}),
+    ("held-out samples", False, OWN | {"validation": 0.1}, "T.ToTensor()", {}),
+    ("held-out samples", False, BUILT_IN | {"validation": 0.1}, "T.RandomCrop(32)", {}),
 ]
 """Words of a correction's subject, whether it affects the run, and the run's job_conf, module and evaluation."""
 

@@ -78,7 +78,8 @@ def google_speech(
     if not on_waveform:
         return data
     assert isinstance(data.train, ArraySource)
-    return replace(data, train_x=AugmentedClips(data.train, train.files, WaveformAugmenter(on_waveform, noise)))
+    augmented = AugmentedClips(data.train, train.files, WaveformAugmenter(on_waveform, noise))
+    return replace(data, train_x=augmented, _train_as_test=data.train)
 
 
 def mel_spectrograms(clips_nt: Tensor) -> Tensor:

@@ -21,7 +21,11 @@ Scores = dict[str, Any]
 def scored_set(data: ClientData, client: int) -> Dataset:
     """Return a dataset whose test set is a hosted client's held-out samples, else its test set or its training set."""
     own = data.silos.of(client)
-    test = own.test if data.held_out is None else own.train.subset(data.held_out[client] - data.silos.bounds[client])
+    test = (
+        own.test
+        if data.held_out is None
+        else own.train_as_test.subset(data.held_out[client] - data.silos.bounds[client])
+    )
     return Dataset.from_sources(own.train, test, data.classes, tokens=data.tokens, names=data.names)
 
 

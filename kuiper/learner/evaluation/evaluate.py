@@ -173,7 +173,7 @@ def evaluate_nodes(
     with operator_threads(model):
         each = _scores_of_nodes(model, data, part, shards, seed)
         if poisoning is not None:
-            source = data.test if part == "test" else data.train
+            source = data.test if part == "test" else data.train_as_test
             for scored, shard in zip(each, shards, strict=True):
                 scored.values.update(_attack_scores(model, data, source.subset(shard), poisoning))
     return each
@@ -198,7 +198,7 @@ def training_loss(
 def _scores_of_nodes(
     model: FlatModel, data: Dataset, part: str, shards: Sequence[np.ndarray], seed: int
 ) -> list[Scored]:
-    source = data.test if part == "test" else data.train
+    source = data.test if part == "test" else data.train_as_test
     if not source.independent:  # padding and random transforms: each node has batches of its own
         return [_scores(model, data, source.subset(shard), of_client=True) for shard in shards]
     source = source.subset(np.concatenate(shards))

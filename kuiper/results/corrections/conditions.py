@@ -1,7 +1,20 @@
 """Detectors for the runs before 0.13.0 whose samples or attacks were not those that their code and spec state."""
 
-from kuiper.results.corrections.detectors import NO, POSSIBLY, Affected, has_own_data
+import re
+
+from kuiper.results.corrections.detectors import NO, POSSIBLY, YES, Affected, has_own_data
 from kuiper.results.corrections.stored_run import StoredRun
+
+_RANDOM_TRANSFORM = re.compile(r"Random[A-Z]|Jitter|Augment|albumentations")
+_ON_WAVEFORMS = {"amplitude", "speed", "background_noise"}
+
+
+def scored_with_training_transforms(run: StoredRun) -> Affected:
+    if not (run.conf.get("validation") or run.conf.get("client_holdout")):
+        return NO
+    if run.choice("dataset").get("_name_") == "google_speech":
+        return YES if _ON_WAVEFORMS.intersection(run.choice("dataset").get("augment") or ()) else NO
+    return POSSIBLY if has_own_data(run) and any(map(_RANDOM_TRANSFORM.search, run.used_sources())) else NO
 
 
 def paired_unequal_lists(run: StoredRun) -> Affected:

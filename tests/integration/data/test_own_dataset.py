@@ -31,7 +31,7 @@ class Net(torch.nn.Module):
 
 
 def load():
-    return torch.utils.data.random_split(Signals(), [90, 30])
+    return dict(zip(("train", "validation", "test"), torch.utils.data.random_split(Signals(), [81, 9, 30])))
 """
 
 
@@ -40,7 +40,7 @@ def test_a_simulation_equals_a_pool_and_processes_with_loaders(tmp_path: Path) -
     conf = {
         "dataset": {"_target_": "signals.load"}, "model": {"_target_": "signals.Net"}, "partition": "dirichlet",
         "algorithm": {"fedavg": {"clients_per_round": 3, "local_steps": 3}}, "num_workers": 4, "rounds": 4,
-        "batch_size": 5, "eval_interval": 2, "validation": 0.1, "scores": ["nodes"], "clock": "virtual",
+        "batch_size": 5, "eval_interval": 2, "scores": ["nodes"], "clock": "virtual",
     }
     spec = write_spec(tmp_path, "a", conf, 2, allow=["signals"])
     simulated = trajectory(forked.follow(spec, simulate=True))
