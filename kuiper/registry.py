@@ -32,8 +32,8 @@ CONTEXT = {
     "root": "an update from the server's root data",
 }
 """Names in `_context_`; see `kuiper.aggregation.context.Context`."""
-IF_REQUIRED = {"aggregator": ("samples", "layers"), "pre_aggregator": ("layers",)}
-"""The arguments that the user's function of a group gets if they have no default and no value in the spec."""
+IF_PLACEHOLDER = {"aggregator": ("samples", "layers"), "pre_aggregator": ("layers",)}
+"""The arguments that the user's function of a group gets unless the spec sets them, or their default is a setting."""
 Conf = Mapping[str, Any]
 """One choice of a group: `_name_`, other metadata that begins with '_', and parameters."""
 

@@ -326,7 +326,7 @@ def _call_reordered(
 
 def _required(part: partial) -> set[str]:
     """Return those of `samples` and `layers` that a part or its inner rules take."""
-    names = {name for name in registry.IF_REQUIRED["aggregator"] if part.keywords.get(name) is _FROM_CONTEXT}
+    names = {name for name in registry.IF_PLACEHOLDER["aggregator"] if part.keywords.get(name) is _FROM_CONTEXT}
     return names.union(*(_required(each) for each in part.keywords.values() if isinstance(each, partial)))
 
 
@@ -396,11 +396,11 @@ def _built(conf: Conf, build: Build, key: str, seed: int) -> partial:
     is_kuipers = not is_users(conf) or hasattr(made.func, "weigh") or hasattr(made.func, "on_view")
     if is_kuipers:
         return partial(made, **per_call)
-    return _users_part(made, per_call, key, seed, registry.IF_REQUIRED[key])
+    return _users_part(made, per_call, key, seed, registry.IF_PLACEHOLDER[key])
 
 
 def _users_part(
-    made: partial, per_call: Mapping[str, Any], key: str, seed: int, if_required: Sequence[str] = ()
+    made: partial, per_call: Mapping[str, Any], key: str, seed: int, if_placeholder: Sequence[str] = ()
 ) -> partial:
     """Return the user's function as a partial whose keywords are the arguments that depend on the call."""
     if not is_callable_class(made.func):
@@ -414,6 +414,6 @@ def _users_part(
                 inner[name] = _users_part(each, {}, key, seed)
         per_call = {**inner, **per_call}
     own = UserFunction(key, made, _OFFERED, seed, always=per_call, overrides=True)
-    required = own.required_after(2).intersection(if_required)  # The updates and f may have any name.
-    own.takes |= required
-    return partial(own, **{**dict.fromkeys(required, _FROM_CONTEXT), **per_call})
+    unset = own.unset_after(2).intersection(if_placeholder)  # The updates and f may have any name.
+    own.takes |= unset
+    return partial(own, **{**dict.fromkeys(unset, _FROM_CONTEXT), **per_call})

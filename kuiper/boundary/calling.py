@@ -17,6 +17,7 @@ from kuiper._base.signatures import signature
 from kuiper._base.tensors import storage_of
 from kuiper._base.user_code import call_user
 from kuiper.boundary.fingerprints import Attributes, attributes_of
+from kuiper.boundary.functions import is_placeholder
 from kuiper.boundary.guard import SAMPLE_EVERY, is_sampled
 from kuiper.boundary.objects import MODEL, Change, Objects
 from kuiper.boundary.old_instances import load_instance
@@ -30,8 +31,6 @@ log = logging.getLogger(__name__)
 
 _SELF, _OBJECTS = "(self)", "(objects)"
 """The names under which a checkpoint holds the `state_dict()` of an instance, and the changes to all other objects."""
-_COUNTERS = ("node", "step", "client", "min_rows", "n")
-"""Arguments that are integers, for which a default of -1, 0 or 1 is only a placeholder."""
 _draw_notes: list[list[str]] = []
 Undoing = Callable[[], AbstractContextManager[Any]]
 _undoing: dict[str, Undoing] = {}
@@ -45,15 +44,15 @@ class UserFunction:
         target: with the spec's keyword arguments. Those of a class go to its constructor.
         offered: names of the arguments that it gets if its signature has them and the spec does not set them.
         seed: of the job.
-        if_required: more such names, which it only gets if they have no default.
+        if_placeholder: more such names, which it only gets if they have no default or a placeholder, such as None.
+        passed: the number of arguments that it gets by position, whatever their names.
         always: names of the arguments that it gets in any case.
         shared: the remedy for an instance that changes, if several nodes call this one; "" if it has one owner.
         overrides: True if kuiper's arguments replace those of the spec, as released for aggregators and attacks.
 
     Attributes:
         takes: the names of the arguments that it gets.
-        left_out: the names of `if_required` that it has and does not get.
-        placeholders: the names of `if_required` that it does not get, because they default to None or False.
+        left_out: the names of `if_placeholder` that it has and does not get.
         function: the function with the spec's arguments, or the instance.
         values: its `state` in `call_with_state`.
     """
@@ -65,7 +64,8 @@ class UserFunction:
         offered: Collection[str] = (),
         seed: int = 0,
         *,
-        if_required: Collection[str] = (),
+        if_placeholder: Collection[str] = (),
+        passed: int = 0,
         always: Collection[str] = (),
         shared: str = "",
         overrides: bool = False,
@@ -82,17 +82,15 @@ class UserFunction:
             self._attributes, self._args, given = Attributes(self.function), (), {}
         else:
             self.function, self._args, given = partial(target.func, **target.keywords), target.args, target.keywords
-        called = self.function.forward if isinstance(self.function, nn.Module) else self.function
-        named = dict(signature(called).parameters) if offered or if_required else {}
-        required = [name for name in if_required if name in named and named[name].default is inspect.Parameter.empty]
+        named = {each.name: each for each in self._parameters()} if offered or if_placeholder else {}
+        self._written = set(given)
+        unset = self.unset_after(passed).intersection(if_placeholder) if if_placeholder else ()
         self.takes = frozenset(
-            name for name in (*offered, *required) if name in named and (overrides or name not in given)
+            name for name in (*offered, *unset) if name in named and (overrides or name not in given)
         )
         self._overwritten = {name: named[name].default for name in self.takes if _is_setting(name, named[name].default)}
         self.takes |= frozenset(always)
-        self.left_out = [name for name in if_required if name in named and name not in self.takes]
-        left = [name for name in self.left_out if name not in given]
-        self.placeholders = [name for name in left if named[name].default is None or named[name].default is False]
+        self.left_out = [name for name in if_placeholder if name in named and name not in self.takes]
 
     def __call__(self, *args: Any, **offered: Any) -> Any:
         """Do `call` and `require_unchanged`."""
@@ -113,9 +111,16 @@ class UserFunction:
 
     def required_after(self, positional: int) -> set[str]:
         """Return the parameters that have no default or value in the spec, except for the first `positional` ones."""
+        return {each.name for each in self._parameters()[positional:] if each.default is each.empty}
+
+    def unset_after(self, positional: int) -> set[str]:
+        """Return those of `required_after`, and the parameters whose default is a placeholder."""
+        later = (each for each in self._parameters()[positional:] if each.name not in self._written)
+        return {each.name for each in later if each.default is each.empty or is_placeholder(each.name, each.default)}
+
+    def _parameters(self) -> list[inspect.Parameter]:
         called = self.function.forward if isinstance(self.function, nn.Module) else self.function
-        later = list(signature(called).parameters.values())[positional:]
-        return {each.name for each in later if each.default is each.empty}
+        return list(signature(called).parameters.values())
 
     def changed_attributes(self) -> list[str]:
         """Return the names of the attributes that differ from those of a new instance."""
@@ -343,5 +348,4 @@ def is_callable_class(target: Any) -> bool:
 
 def _is_setting(name: str, default: Any) -> bool:
     """Return True for a default that shows that the parameter means something else than kuiper's argument."""
-    is_placeholder = name in _COUNTERS and type(default) is int and abs(default) <= 1
-    return isinstance(default, int | float | str) and not is_placeholder
+    return isinstance(default, int | float | str) and not is_placeholder(name, default)

@@ -3,8 +3,7 @@
 from collections.abc import Collection, Mapping
 from pathlib import Path
 
-from kuiper._base.score.names import client_mean
-from kuiper.boundary.functions import EVALUATE, EXCHANGING, FUNCTIONS, ON_NODES, PERSONAL_MODEL, SERVER_MESSAGE, STEPS
+from kuiper.boundary.functions import EVALUATE, EXCHANGING, FUNCTIONS, ON_NODES, PERSONAL_MODEL, SERVER_MESSAGE
 from kuiper.config import inline, targets
 from kuiper.registry import Conf
 
@@ -23,27 +22,15 @@ def named_arguments(conf: Conf, key: str, folder: Path) -> set[str] | None:
         return set()
     if (names := targets.parameters(function.get("_target_"), folder)) is None:
         return None
-    required = targets.required_of_rule(function, folder, len(FUNCTIONS[key].positional))
-    replacing_defaults = names - function.keys() - set(FUNCTIONS[key].if_required)
+    signature = FUNCTIONS[key]
+    passed = len(signature.positional)
+    offered = {*signature.offered, *(signature.with_messages if any(map(conf.get, EXCHANGING)) else ())}
+    taken = (names - function.keys()) & offered
+    taken |= targets.unset_parameters(function, folder, passed).intersection(signature.if_placeholder)
+    taken |= targets.unset_parameters(function, folder, passed, required=True)
     if key == PERSONAL_MODEL:
-        return {"node", *replacing_defaults.intersection(ARGUMENTS[key])}  # Its result always belongs to a node.
-    if key == EVALUATE and may_fill_state(conf) and _step_takes_state(conf, folder):
-        required = {*required, *replacing_defaults & {"state"}}
-    known = FUNCTIONS[key].optional if key == EVALUATE else ARGUMENTS[key]
-    return set(known) & (required | replacing_defaults if any(map(conf.get, EXCHANGING)) else required)
-
-
-def may_fill_state(conf: Conf) -> bool:
-    """Return True if `evaluate` gets the `state` of a step in place of `state=None`, as the spec scores each client."""
-    is_federated = conf["algorithm"].get("_cohort_") and "concurrency" not in conf["algorithm"]
-    scores_clients = conf["client_holdout"] or conf["client_test"] or client_mean(conf)
-    needs_one_model = conf["eval_at_time"] or conf["eval_at_bytes"] or conf["save_model"] == "best"
-    return bool(is_federated and scores_clients and not needs_one_model and not conf[PERSONAL_MODEL])
-
-
-def _step_takes_state(conf: Conf, folder: Path) -> bool:
-    steps = [conf[key]["_target_"] for key in STEPS if inline.is_inline(conf[key])]
-    return any("state" in (targets.parameters(step, folder) or ()) for step in steps)
+        taken.add("node")  # Its result always belongs to a node.
+    return taken.intersection(signature.optional if key == EVALUATE else ARGUMENTS[key])
 
 
 def read_takes(conf: Conf, folder: Path) -> Takes:

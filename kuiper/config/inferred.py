@@ -47,7 +47,7 @@ def read_facts(config: Conf) -> Facts:
     return Facts(
         has_batch_norm=sizes.has_batch_norm(conf["model"]),
         has_unequal_clients=_has_unequal_clients(conf),
-        takes_samples=any("samples" in targets.required_of_rule(each, folder) for each in rules),
+        takes_samples=any("samples" in targets.unset_parameters(each, folder) for each in rules),
         scoring=expected_plan(conf, folder),
     )
 
@@ -122,7 +122,7 @@ def _weighting(conf: Conf, facts: Facts) -> Setting | None:
         return Setting(key, "uniform", reason, "pre_aggregator", matters, all(map(_is_built_in, pres)))
     if _is_built_in(rule):
         return Setting(key, "uniform", "robust aggregators ignore sample counts", "aggregator", matters, True)
-    reason = "an aggregator gets the clients' weights only through an argument `samples` without a default"
+    reason = "an aggregator gets the clients' weights only through an argument `samples`"
     return Setting(key, "uniform", reason, "aggregator", matters)
 
 

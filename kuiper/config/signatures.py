@@ -26,8 +26,8 @@ _POSITIONAL = {
 }
 _ATTACK = {"labels": ("labels", "classes"), "rows": ("rows",), "inputs": ("inputs",), "samples": ("data", "attackers")}
 _OFFERED = {
-    "aggregator": ("generator", "state", "weights", *registry.IF_REQUIRED["aggregator"]),
-    "pre_aggregator": ("generator", "state", "min_rows", *registry.IF_REQUIRED["pre_aggregator"]),
+    "aggregator": ("generator", "state", "weights", *registry.IF_PLACEHOLDER["aggregator"]),
+    "pre_aggregator": ("generator", "state", "min_rows", *registry.IF_PLACEHOLDER["pre_aggregator"]),
     "model": ("tokens", "per_token", "causal"),
     "dataset": ("preprocessor", "preprocess", "_saved"),
     "task": ("loss",),
@@ -130,7 +130,7 @@ def mismatch(arguments: ast.arguments, call: Call, bound: bool) -> tuple[str, st
         )
     optional = set(positional[len(positional) - len(arguments.defaults) :])
     optional |= {one.arg for one, value in zip(arguments.kwonlyargs, arguments.kw_defaults, strict=True) if value}
-    by_name = {*call._signature.offered, *set(call._signature.if_required) - optional}
+    by_name = {*call._signature.offered, *set(call._signature.if_placeholder) - optional}
     for place, name, argument in zip(("first", "second"), filled, call._signature.positional, strict=False):
         if name in by_name:
             return (

@@ -12,6 +12,7 @@ from functools import cache
 from pathlib import Path
 from typing import Any
 
+from kuiper.boundary.functions import is_placeholder
 from kuiper.config import modules
 from kuiper.config.signatures import Call, mismatch, unknown_keyword
 from kuiper.spec import schema
@@ -108,17 +109,28 @@ def ignores_batches(target: Any, folder: Path) -> bool:
     return any(each.arg not in used for each in function.args.args[1 + (function is not node) :][:1])
 
 
-def required_of_rule(choice: Mapping[str, Any], folder: Path, passed: int = 2) -> set[str]:
-    """Return the parameters of the user's function, after the first `passed`, with no default or written value."""
+def unset_parameters(choice: Mapping[str, Any], folder: Path, passed: int = 2, required: bool = False) -> set[str]:
+    """Return the parameters of the user's function, after the first `passed`, that kuiper's arguments can fill.
+
+    They have no written value, and either no default or, unless `required` is set, a placeholder.
+    """
     node = None if choice["_target_"].startswith("kuiper.") else _definition(choice["_target_"], folder)[1]
     function = _call_method(node) if isinstance(node, ast.ClassDef) else node
     if function is None:
         return set()
     arguments, is_method = function.args, function is not node
     positional = [*arguments.posonlyargs, *arguments.args]
-    required = positional[passed + is_method : len(positional) - len(arguments.defaults)]
-    required += [each for each, default in zip(arguments.kwonlyargs, arguments.kw_defaults, strict=True) if not default]
-    return {each.arg for each in required}.difference(() if is_method else choice)
+    defaults = [None] * (len(positional) - len(arguments.defaults)) + [*arguments.defaults, *arguments.kw_defaults]
+    later = list(zip([*positional, *arguments.kwonlyargs], defaults, strict=True))[passed + is_method :]
+    names = {each.arg for each, default in later if not default or (not required and _is_placeholder(each, default))}
+    return names.difference(() if is_method else choice)
+
+
+def _is_placeholder(parameter: ast.arg, default: ast.expr) -> bool:
+    try:
+        return is_placeholder(parameter.arg, ast.literal_eval(default))
+    except ValueError, TypeError:  # Only building the job shows its value.
+        return False
 
 
 def returns_validation(target: Any, folder: Path) -> bool:

@@ -208,7 +208,7 @@ class ServerCode:
             self._watches_message = False
             log.warning(
                 "server_message: it changed %s of `model`, which is undone after the call; to give clients other "
-                "weights, take the argument `send` without a default, and call `send.update(model.state_dict())`",
+                "weights, take the argument `send`, and call `send.update(model.state_dict())`",
                 name,
             )
 

@@ -33,7 +33,8 @@ class ServerFunction:
         with seeded(int(random.keys(self._seed, f"arguments of {self.key}"))):
             target = self._build()
         signature = ON_SERVER[self.key]
-        return UserFunction(self.key, target, signature.offered, self._seed, if_required=signature.if_required)
+        names, passed = signature.if_placeholder, len(signature.positional)
+        return UserFunction(self.key, target, signature.offered, self._seed, if_placeholder=names, passed=passed)
 
     @cached_property
     def _built(self) -> UserFunction:

@@ -24,11 +24,9 @@ class FunctionSelector(Selector):
     """
 
     def __init__(self, function: Callable[..., Any], seed: int = 0) -> None:
-        self._function = UserFunction(
-            "selector", partial(function), _OFFERED, seed, if_required=["state"], shared=_STATELESS
-        )
+        self._function = UserFunction("selector", partial(function), _OFFERED, seed, shared=_STATELESS)
         self._takes = self._function.takes
-        if "state" in self._takes:
+        if "state" in self._function.required_after(0):
             raise SpecError("it takes `state`, which a selector function does not get", _STATELESS, key="selector")
         self._has_arguments = isinstance(self._function.function, partial) and self._function.has_objects
         if self._has_arguments:

@@ -9,6 +9,7 @@ from kuiper.results.corrections.stored_run import StoredRun
 
 OWN, BUILT_IN = {"dataset": {"_target_": "mine.data"}}, {"dataset": {"_target_": "kuiper.data.datasets.small.digits"}}
 BY_CLIENT = OWN | {"partition": {"_by_client_": True}}
+ATTACKED = {"local_update": {"_target_": "mine.train"}, "num_byzantine": 2}
 CASES = [
     ("list of test sets", True, BY_CLIENT, "", {"nodes_set": "test", "nodes_left_out": 3}),
     ("list of test sets", False, BY_CLIENT, "", {"nodes_set": "test"}),
@@ -17,6 +18,11 @@ CASES = [
     ("held-out samples", False, OWN, "T.RandomCrop(32)", {}),
     ("held-out samples", False, OWN | {"validation": 0.1}, "T.ToTensor()", {}),
     ("held-out samples", False, BUILT_IN | {"validation": 0.1}, "T.RandomCrop(32)", {}),
+    ("have a default", True, ATTACKED, "def train(model, batches, byzantine: bool = False): ...", {}),
+    ("have a default", True, {"aggregator": {"_target_": "mine.rule"}}, "def rule(rows, f, samples=None): ...", {}),
+    ("have a default", False, {"aggregator": {"_target_": "mine.rule"}}, "def rule(rows, f, samples=100): ...", {}),
+    ("have a default", False, ATTACKED, "def train(model, batches, byzantine): ...", {}),
+    ("have a default", False, ATTACKED | {"num_byzantine": 0}, "def train(model, batches, byzantine=False): ...", {}),
 ]
 """Words of a correction's subject, whether it affects the run, and the run's job_conf, module and evaluation."""
 

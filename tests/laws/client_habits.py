@@ -272,7 +272,7 @@ def pinning(model, batches):
 
 
 def with_defaults(model, batches, local_data=None, byzantine=False, received=None):
-    assert local_data is None
+    assert local_data is None and received is None
     train(model, batches)
 
 

@@ -113,7 +113,7 @@ def always_sending(model, send):
     send["head.bias"] = torch.ones(3)
 
 
-def with_default(model, clients, exchange=1):
+def with_default(model, clients, exchange=5):
     pass
 
 

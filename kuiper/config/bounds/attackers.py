@@ -113,7 +113,7 @@ def arguments(conf: dict[str, Any], spec: Spec, simulate: bool, report: Report) 
     folder, update = spec.path.parent, conf["local_update"]
     for key in (key for key in ("attack", "server_attack") if inline.is_inline(conf[key])):
         call = signatures.call_of("attack", conf[key])
-        takes = {*targets.required_of_rule(conf[key], folder, len(call.positional)), *(call.per_call or ())}
+        takes = {*targets.unset_parameters(conf[key], folder, len(call.positional)), *(call.per_call or ())}
         for message, remedy in unavailable(conf, key, takes):
             report(key, message, remedy)
         may_upload = "model" in takes and conf["server_update"] and inline.is_inline(update)

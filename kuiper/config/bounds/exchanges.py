@@ -39,7 +39,7 @@ def against_functions(conf: Conf, takes: Mapping[str, bool]) -> Iterator[tuple[s
     Args:
         takes: for each function that names `exchange`, True if it gets that argument.
     """
-    count, remedy = registry.exchanges(conf), f"give it a parameter `{EXCHANGE}` without a default"
+    count, remedy = registry.exchanges(conf), f"give it a parameter `{EXCHANGE}` that the spec does not set"
     if conf[LOCAL_UPDATE] and LOCAL_UPDATE not in takes:
         yield LOCAL_UPDATE, f"takes no `{EXCHANGE}`, and {KEY} is {count}", remedy
     for key in (key for key, is_passed in takes.items() if not is_passed):
@@ -71,6 +71,6 @@ def check(conf: dict[str, Any], spec: Spec, simulate: bool, report: Report) -> N
         if (names := targets.parameters(conf[key]["_target_"], folder)) is None:
             takes[key] = True  # Building the job will tell.
         elif EXCHANGE in names:
-            takes[key] = EXCHANGE in targets.required_of_rule(conf[key], folder, len(FUNCTIONS[key].positional))
+            takes[key] = EXCHANGE in targets.unset_parameters(conf[key], folder, len(FUNCTIONS[key].positional))
     for refusal in against_functions(conf, takes):
         report(*refusal)

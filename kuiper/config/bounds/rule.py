@@ -5,7 +5,7 @@ from typing import Any
 from kuiper import registry
 from kuiper.config import sizes
 from kuiper.config.bounds.rows import arrival, byzantine_nodes, declared, expected, grows_with_less_f, silent_nodes
-from kuiper.config.targets import required_of_rule
+from kuiper.config.targets import unset_parameters
 from kuiper.spec.job import Spec
 from kuiper.spec.problems import Kind, Report
 from kuiper.spec.schema import shown
@@ -118,7 +118,7 @@ def context(conf: dict[str, Any], spec: Spec, simulate: bool, report: Report) ->
     name, takes = registry.names([*pres, rule]), registry.context(pres, rule)
     if any(conflict := registry.sender_conflict(pres, rule)):
         report("pre_aggregator", *conflict)
-    required = {each for part in registry.parts(pres, rule) for each in required_of_rule(part, spec.path.parent)}
+    required = {each for part in registry.parts(pres, rule) for each in unset_parameters(part, spec.path.parent)}
     if "samples" in required and any(conflict := registry.samples_conflict(pres, rule)):
         report("pre_aggregator", *conflict)
     if "layers" in required and "outer_lr" in algorithm and algorithm.get("fragments", 1) > 1:

@@ -18,7 +18,7 @@ def packed_message(message: Any) -> np.ndarray:
     if not isinstance(message, Mapping):
         raise JobFailed(
             f"it returns a {type(message).__name__}",
-            "return a dict, which may be {}; to give clients other weights, take `send` without a default and fill it",
+            "return a dict, which may be {}; to give clients other weights, take `send` and fill it",
             key="server_message",
         )
     return pack({"message": message}, "server_message")

@@ -6,6 +6,17 @@ from kuiper.results.corrections.detectors import NO, POSSIBLY, YES, Affected, ha
 from kuiper.results.corrections.stored_run import StoredRun
 
 _RANDOM_TRANSFORM = re.compile(r"Random[A-Z]|Jitter|Augment|albumentations")
+_PLACEHOLDER = r"= ?(None|False|True|-?[01]|\(\)|\[\]|\{\})\s*[,)]"
+_OF_NODE = {"local_data", "byzantine"}
+_KEPT_DEFAULTS = {
+    "train_step": _OF_NODE,
+    "local_update": _OF_NODE,
+    "peer_update": _OF_NODE,
+    "evaluate": {"local_data", "node"},
+    "server_message": {"send"},
+    "aggregator": {"samples", "layers"},
+    "attack": {"model", "step"},
+}
 _ON_WAVEFORMS = {"amplitude", "speed", "background_noise"}
 
 
@@ -22,3 +33,16 @@ def paired_unequal_lists(run: StoredRun) -> Affected:
         return NO
     scored = next((each for each in run.events("evaluation") if "nodes_set" in each), {})
     return POSSIBLY if scored.get("nodes_set") == "test" and scored.get("nodes_left_out") else NO
+
+
+def kept_default_argument(run: StoredRun) -> Affected:
+    unused = set() if run.conf.get("num_byzantine") else {"byzantine"}
+    if any(map(run.choice, ("server_update", "server_message", "peer_update"))):
+        unused.add("node")  # It replaced the default in these jobs.
+    for key, names in _KEPT_DEFAULTS.items():
+        module, _, function = run.choice(key).get("_target_", "").rpartition(".")
+        if not module.startswith("kuiper.") and (kept := "|".join(names - unused - run.choice(key).keys())):
+            signature = rf"def ({re.escape(function)}|__call__)\([^)]*\b({kept})\b[^,)]*{_PLACEHOLDER}"
+            if module and re.search(signature.encode(), run.own_source(module)):
+                return POSSIBLY
+    return NO

@@ -108,13 +108,11 @@ class ScoringFunction:
 
     Attributes:
         takes: the optional arguments that it names.
-        lacks_state: True if it has a parameter `state=None` that is never filled.
     """
 
     def __init__(self, function: UserFunction, calls: NodeCalls, keeps_default: bool = False) -> None:
         self._function, self._calls, self.takes = function, calls, function.takes
         self._keeps_default = keeps_default
-        self.lacks_state = "state" in function.placeholders
         is_instance = not isinstance(function.function, partial)
         self._objects = Objects({"self": function.function} if is_instance else {}, modules=calls.modules)
 

@@ -45,7 +45,7 @@ def attack(key: str, job_conf: Conf, allow: Sequence[str]) -> Callable[..., Any]
     remedy = "only an attack on `gather` keeps attributes or a `state`"
     own = UserFunction(key, target, OFFERED, seed, shared=remedy, overrides=True)
     call = signatures.call_of("attack", conf)
-    own.takes |= {*own.required_after(len(call.positional)), *(call.per_call or ())} & {"model", "step"}
+    own.takes |= {*own.unset_after(len(call.positional)), *(call.per_call or ())} & {"model", "step"}
     for message, remedy in attackers.unavailable(job_conf, key, own.takes):
         raise SpecError(message, remedy, key=key)
     return own

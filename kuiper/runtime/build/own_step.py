@@ -58,15 +58,15 @@ def user_step(conf: Mapping[str, Any], allow: Sequence[str], calls: NodeCalls) -
     return step
 
 
-def node_function(key: str, target: partial[Any], conf: Mapping[str, Any], more: Sequence[str] = ()) -> UserFunction:
-    """Return a function of `ON_NODES`. The arguments in `more` also replace a parameter's default value."""
+def node_function(key: str, target: partial[Any], conf: Mapping[str, Any]) -> UserFunction:
+    """Return a function of `ON_NODES`. In a job without messages, `received` and `upload` keep their defaults."""
     signature = ON_NODES[key]
     with_messages = signature.with_messages if any(conf[each] for each in EXCHANGING) else ()
-    offered = (*signature.offered, *with_messages, *more)
+    offered = (*signature.offered, *with_messages)
     remedy = "keep a node's values in the `state` of train_step or local_update"
-    function = UserFunction(key, target, offered, conf["seed"], if_required=signature.optional, shared=remedy)
-    for name in (name for name in function.placeholders if name not in ("received", "upload")):  # They would be empty.
-        inferred.log.info("%s: `%s` keeps its default value; to get that of the node, remove the default", key, name)
+    names, passed = signature.if_placeholder, len(signature.positional)
+    function = UserFunction(key, target, offered, conf["seed"], if_placeholder=names, passed=passed, shared=remedy)
+    function.takes |= function.required_after(passed).intersection(signature.with_messages)
     return function
 
 

@@ -1,12 +1,9 @@
 """The task of a job and the user's functions, as objects."""
 
 import copy
-import inspect
 from functools import cached_property, partial
-from typing import Any
 
 from kuiper import registry
-from kuiper._base.signatures import signature
 from kuiper._base.start_method import fork_by_default
 from kuiper.boundary.calling import UserFunction
 from kuiper.boundary.functions import (
@@ -18,7 +15,7 @@ from kuiper.boundary.functions import (
     SERVER_MESSAGE,
     TRAIN_STEP,
 )
-from kuiper.config.arguments import ARGUMENTS, Takes, may_fill_state
+from kuiper.config.arguments import ARGUMENTS, Takes
 from kuiper.config.instantiate import factory, offer
 from kuiper.config.targets import mentioned
 from kuiper.learner.server_function import ServerFunction
@@ -93,11 +90,9 @@ class UserCode:
         if not conf[EVALUATE]:
             return None
         target = factory(conf[EVALUATE], self._settings.allow)
-        has_state = self.step is not None and "state" in self.step.facts.takes
-        is_offered = any(conf[key] for key in EXCHANGING)
-        fills = has_state and may_fill_state(conf) and not is_offered and _has_optional_state(target)
-        function = own_step.node_function(EVALUATE, target, conf, ["state"] if fills else [])
-        return ScoringFunction(function, self.calls, keeps_default=fills)
+        function = own_step.node_function(EVALUATE, target, conf)
+        has_default = "state" in function.takes - function.required_after(0)
+        return ScoringFunction(function, self.calls, keeps_default=has_default and not any(map(conf.get, EXCHANGING)))
 
     @cached_property
     def personal_model(self) -> ScoringFunction | None:
@@ -140,13 +135,6 @@ class UserCode:
         if self.personal_model:
             takes[PERSONAL_MODEL] = {"node", *self.personal_model.takes}  # Its result always belongs to a node.
         return takes
-
-
-def _has_optional_state(target: partial[Any]) -> bool:
-    """Return True if a function, or the instances of a class, have the parameter `state=None`."""
-    called = target.func.__call__ if inspect.isclass(target.func) else target
-    parameter = signature(called).parameters.get("state")
-    return parameter is not None and parameter.default is None
 
 
 def _task_with_step(settings: Settings, step: UserStep) -> Task:

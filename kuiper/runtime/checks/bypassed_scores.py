@@ -6,11 +6,11 @@ from typing import Any
 from kuiper._base.score import ATTACK_SUCCESS
 from kuiper.learner import Learner
 from kuiper.record import Recorder
-from kuiper.results.caveats import BYPASSED, OTHER_MODEL
+from kuiper.results.caveats import BYPASSED
 
 
 def report_bypassed_scores(conf: Mapping[str, Any], learner: Learner, recorder: Recorder) -> None:
-    """Record caveats for scores that need a prediction per sample, and for a `state` that `evaluate` never gets."""
+    """Record caveats for scores that need a prediction per sample."""
     names = [*([] if learner.batches.poisoning is None else [ATTACK_SUCCESS.name]), *learner.by_class]
     if names and conf.get("evaluate"):
         warning = (
@@ -19,10 +19,3 @@ def report_bypassed_scores(conf: Mapping[str, Any], learner: Learner, recorder: 
         )
         recorder.log.warning("%s", warning)
         recorder.set_caveats({BYPASSED: warning})
-    evaluate = getattr(getattr(learner.model.task, "_user_metrics", None), "evaluate", None)
-    if evaluate and evaluate.lacks_state and "state" in learner.model.step.facts.takes and not conf["personal_model"]:
-        caveat = (
-            "evaluate keeps its default for `state`, so no score describes a model that clients keep there; "
-            "remove the default, or load that model in a `personal_model`"
-        )
-        recorder.set_caveats({OTHER_MODEL: caveat})

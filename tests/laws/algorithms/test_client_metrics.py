@@ -270,9 +270,9 @@ def test_a_metric_that_only_trained_clients_return_is_recorded(tmp_path):
     assert last["nodes_mean_own_acc"] == close(fmean(sites.scores(plain("state", train)[1], test, "acc"))) and "validation_own_acc" in last
 
 
-def test_a_default_state_that_is_not_filled_gives_a_caveat(tmp_path):
+def test_a_default_state_is_filled_so_that_the_clients_own_models_lead(tmp_path):
     [result] = load(run(tmp_path, "evaluate with state=None", primary_metric=None))
-    assert result.score.name == "top_1" and "`state`" in result.caveats[OTHER_MODEL]
+    assert result.score.name == "nodes_mean" and OTHER_MODEL not in result.caveats
 
 
 @pytest.mark.parametrize("kind, label", [("evaluate loads acc", "server accuracy"), ("personal_model with state", "accuracy")])

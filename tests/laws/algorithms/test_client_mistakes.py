@@ -79,7 +79,7 @@ def test_weights_that_a_client_leaves_unchanged_are_no_traffic(trains_in, tmp_pa
     ("train_step", "def mine(model, state, batch=None): ...", "second argument is always `batch`"),
     ("server_update", "def mine(global_model, clients): ...", "first argument is always `model`"),
     ("local_update", "def mine(net, loader, local_data): ...", ""),
-    ("local_update", "def mine(model, local_data=None): ...", ""),  # It gets the batches, since it is never given `local_data`.
+    ("local_update", "def mine(model, local_data=None): ...", ""),  # It gets the batches, since its place decides.
 ])
 def test_check_names_the_argument_whose_place_an_optional_one_has_taken(key, source, says, tmp_path):
     (tmp_path / "ported.py").write_text(source + "\n")

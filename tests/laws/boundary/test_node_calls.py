@@ -199,10 +199,8 @@ def test_a_kept_copy_of_the_model_has_batch_norm_statistics_by_default(tmp_path)
     torch.testing.assert_close(weights(run_config(config, tmp_path, resume=True)), expected, rtol=0, atol=0)
 
 
-def test_an_argument_that_keeps_its_placeholder_is_announced(tmp_path, caplog):
-    with caplog.at_level("INFO", "kuiper.inferred"):
-        run(tmp_path, {"local_update": own("with_defaults", byzantine=False), "rounds": 1})
-    assert {each.args for each in caplog.records if "default value" in each.msg} == {("local_update", "local_data")}
+def test_a_written_argument_and_a_message_that_nobody_sends_keep_their_values(tmp_path):
+    assert last_loss(run(tmp_path, {"local_update": own("with_defaults", local_data=None)})) == expected_loss("train")
 
 
 @pytest.mark.parametrize(("algorithm", "count"), [("fedavg", 1), ("local_only", 0)])

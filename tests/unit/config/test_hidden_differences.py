@@ -24,6 +24,7 @@ def client(model, batches): pass
 def mix(model, neighbours): pass
 def mean(updates, f): pass
 def optional(updates, f, samples=None): pass
+def sampling(updates, f, samples=100): pass
 class Weighted:
     def __call__(self, updates, f, samples): pass
 """
@@ -67,7 +68,8 @@ STUDIES = {
     "iid": ({"partition": "iid"}, MEANS, []),
     "equal sizes": ({"partition": {"dirichlet": {"sizes": "equal"}}}, MEANS, []),
     "takes samples": ({}, {"aggregator": ["average", mine("Weighted")]}, []),
-    "samples has a default": ({}, {"aggregator": ["average", mine("optional")]}, [WEIGHTING]),
+    "samples has a default": ({}, {"aggregator": ["average", mine("optional")]}, []),
+    "samples is a setting": ({}, {"aggregator": ["average", mine("sampling")]}, [WEIGHTING]),
     "robust": ({}, {"aggregator": ["average", "median"]}, []),
     "both unweighted": ({}, {"aggregator": ["median", mine("mean")]}, []),
     "a race": ({"num_byzantine": 4, "algorithm.overcommit": 1.3}, ATTACKS, ["byzantine_timing: device"]),
