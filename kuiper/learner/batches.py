@@ -25,6 +25,7 @@ from kuiper.data.masking import hide
 from kuiper.data.silos import ClientData
 from kuiper.data.source import Batch, shapes_in, to_device
 from kuiper.errors import SpecError
+from kuiper.learner.call_step import CallStep
 
 _INDICES = 1 << 20  # drawn at once
 _VALUES = 1 << 17  # of inputs copied at once: they are still in the cache when they are used
@@ -98,6 +99,7 @@ class Batches:
         self.starts = np.cumsum(self.sizes) - self.sizes
         self.samples = np.concatenate(shards)
         self.clients = clients
+        self.call_step = CallStep()
         self._orders = np.empty_like(self.samples)  # each shard in the order of its epoch
         self._epochs = np.full(len(shards), -1)  # that `_orders` holds of each node
         self._last_plan = (b"", 0)  # its nodes, and the batch number that follows it

@@ -23,6 +23,9 @@ CASES = [
     ("have a default", False, {"aggregator": {"_target_": "mine.rule"}}, "def rule(rows, f, samples=100): ...", {}),
     ("have a default", False, ATTACKED, "def train(model, batches, byzantine): ...", {}),
     ("have a default", False, ATTACKED | {"num_byzantine": 0}, "def train(model, batches, byzantine=False): ...", {}),
+    ("is poisoned", True, ATTACKED | {"attack": {"_acts_on_": "samples", "start": 4}}, "DataLoader(local_data)", {}),
+    ("is poisoned", False, ATTACKED | {"attack": {"_acts_on_": "samples", "start": 1}}, "DataLoader(local_data)", {}),
+    ("is poisoned", False, ATTACKED | {"attack": {"_acts_on_": "samples", "end": 4}}, "for x, y in batches: ...", {}),
 ]
 """Words of a correction's subject, whether it affects the run, and the run's job_conf, module and evaluation."""
 

@@ -122,6 +122,8 @@ class NodeCalls:
             kept: what `at` has yielded.
             batches: the nodes' data; None for a call that belongs to no node, such as a trial call.
         """
+        if batches is not None and batches.poisoning is not None:
+            batches.call_step.cell()[0] = step
         takes, messages = function.takes, self.messages
         state = kept.setdefault("state", {}) if "state" in takes else {}
         found = {"node": node, "step": step, "state": state, "upload": {}, "label_counts": self._equal_counts}

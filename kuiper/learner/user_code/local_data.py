@@ -96,6 +96,8 @@ class LocalData(torch.utils.data.Dataset[Any]):
         for name in own.keys() & _LABELS:
             if self._labels and torch.as_tensor(own[name]).tolist() != torch.as_tensor(self._labels()).tolist():
                 edited.append(name)
+        if self._labels:  # An attack may start or end before the next call.
+            vars(self).pop("targets", None)
         return edited
 
     def __len__(self) -> int:
@@ -215,6 +217,7 @@ class _Reader:
         one_by_one: True if `change` needs batches of one sample.
         is_unchanged: True if `change` does nothing, and the device is the CPU.
         example: a sample of the user's Dataset, whose types the samples get; None leaves them tensors.
+        poisons: returns True while a backdoor changes some samples, which also needs batches of one sample.
     """
 
     source: Source
@@ -227,12 +230,14 @@ class _Reader:
     reads: int = 0
     next_keys: Any = ()
     example: Any = None
+    poisons: Callable[[], bool] = bool
 
     def __call__(self, positions: Sequence[int]) -> list[Any]:
         source, indices = self.source, self.shard[list(positions)]
-        count = 1 if source.independent and not self.one_by_one else len(indices)
+        one_by_one = self.one_by_one or self.poisons()
+        count = 1 if source.independent and not one_by_one else len(indices)
         keys = self._take_keys(count)
-        if isinstance(source, TorchSource) and not self.one_by_one:
+        if isinstance(source, TorchSource) and not one_by_one:
             batches = source.take_unpadded(indices, keys)
         else:
             batches = list(map(source.take, indices.reshape(count, -1), keys.tolist()))
@@ -271,29 +276,33 @@ def of_node(batches: Batches, node: int, step: int, reads: int = 0) -> LocalData
     kept = probe_indices(int(batches.sizes[node]), min(_LIMITS)) if _LIMITS else slice(None)
     indices = batches.shard(node)[kept]
     source, shard = data.train.unwrapped(indices)
-    is_poisoned = np.zeros(len(shard), bool)
-    if poisoning is not None and node in poisoning.triggers and step in poisoning.steps:
-        draws = random.uniforms(batches.seed, "poisoned samples", node, np.arange(len(shard)))
-        is_poisoned = draws < poisoning.fraction
+    is_chosen, call_step = np.zeros(len(shard), bool), batches.call_step.cell()
+    if poisoning is not None and node in poisoning.triggers:
+        is_chosen = random.uniforms(batches.seed, "poisoned samples", node, np.arange(len(shard))) < poisoning.fraction
+
+    def poisons() -> bool:  # The node may keep this set, and read it in a later step.
+        return poisoning is not None and int(call_step[0] or step) in poisoning.steps
 
     def attacked(batch: Batch, key: int, position: int) -> Batch:
         batch = batches.as_seen(node, batch, key)
-        return poisoning.poisoned(node, *batch) if poisoning and is_poisoned[position] else batch
+        return poisoning.poisoned(node, *batch) if poisoning and is_chosen[position] and poisons() else batch
 
     def labels() -> Any:
         found = _labels(batches, node).cpu().numpy()[kept]
-        found = np.where(is_poisoned, poisoning.target, found) if poisoning else found
+        found = np.where(is_chosen & poisons(), poisoning.target, found) if poisoning else found
         return found if isinstance(data, ClientData) else like_targets(source, found)  # as in the trial calls
 
     is_attacked = adversary.acts_on in ("labels", "inputs", "samples") and node in adversary.byzantine
     change = attacked if is_attacked else partial(_augmented, Augmentation.of(data, batches.seed), node)
     draws_in_change = data.augment or data.masked or (is_attacked and adversary.acts_on == "inputs")
-    one_by_one = bool(is_poisoned.any() or (draws_in_change and not source.independent))
+    one_by_one = bool(draws_in_change and not source.independent)
     keys = partial(random.keys, batches.seed, f"local data {step}", node)
     is_unchanged = batches.sample_device.type == "cpu" and not (is_attacked or draws_in_change)
     reader = _Reader(source, shard, batches.sample_device, keys, change, one_by_one, is_unchanged, reads)
     if own := source._own_dataset:
         reader.example, reader.is_unchanged = own.example, False
+    if is_chosen.any():
+        reader.poisons = poisons
     if batches.noise and batches.label_noise.get(node):
         reader.source, reader.shard = NoisyShard(data.train, indices, batches.noise, node), np.arange(len(shard))
     return LocalData(

@@ -2,11 +2,12 @@
 
 import re
 
-from kuiper.results.corrections.detectors import NO, POSSIBLY, YES, Affected, has_own_data
+from kuiper.results.corrections.detectors import NO, POSSIBLY, YES, Affected, has_own_data, own_step
 from kuiper.results.corrections.stored_run import StoredRun
 
 _RANDOM_TRANSFORM = re.compile(r"Random[A-Z]|Jitter|Augment|albumentations")
 _PLACEHOLDER = r"= ?(None|False|True|-?[01]|\(\)|\[\]|\{\})\s*[,)]"
+_READS_SAMPLES = re.compile(r"local_data|\.dataset\b")
 _OF_NODE = {"local_data", "byzantine"}
 _KEPT_DEFAULTS = {
     "train_step": _OF_NODE,
@@ -46,3 +47,11 @@ def kept_default_argument(run: StoredRun) -> Affected:
             if module and re.search(signature.encode(), run.own_source(module)):
                 return POSSIBLY
     return NO
+
+
+def kept_poison(run: StoredRun) -> Affected:
+    attack = run.choice("attack")
+    has_window = (attack.get("start") or 1) > 1 or attack.get("end") or (attack.get("every") or 1) > 1
+    if not (attack.get("_acts_on_") == "samples" and has_window and own_step(run)):
+        return NO
+    return POSSIBLY if any(map(_READS_SAMPLES.search, run.used_sources())) else NO
