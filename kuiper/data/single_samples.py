@@ -3,6 +3,8 @@
 They give the values, dtypes and strides that collating the sample and splitting that batch would give.
 """
 
+from typing import Any
+
 import numpy as np
 import torch
 from torch import Tensor
@@ -22,6 +24,19 @@ def stacked_samples(source: Source, indices: np.ndarray) -> tuple[Tensor, ...]:
     if not first or sum(each.nbytes for each in first) * len(indices) > SMALL_BYTES:
         return ()
     return _as_one_batch(source, indices)
+
+
+def keeps_tensor_labels(source: Source) -> bool:
+    """Return True for samples of the user's Dataset, of which `own_samples: false` asks for tensors."""
+    return isinstance(source.unwrapped(np.arange(1))[0], TorchSource)
+
+
+def with_int_label(sample: Any) -> Any:
+    """Give a sample an `int` as its class, as torchvision does. A Counter takes every tensor for another key."""
+    label = sample.get("labels") if isinstance(sample, dict) else type(sample) is tuple and sample[-1]
+    if not (isinstance(label, Tensor) and label.is_cpu and label.dtype == torch.int64 and not label.ndim):
+        return sample
+    return sample | {"labels": label.item()} if isinstance(sample, dict) else (*sample[:-1], label.item())
 
 
 def _as_one_batch(source: Source, indices: np.ndarray) -> tuple[Tensor, ...]:

@@ -26,6 +26,9 @@ CASES = [
     ("is poisoned", True, ATTACKED | {"attack": {"_acts_on_": "samples", "start": 4}}, "DataLoader(local_data)", {}),
     ("is poisoned", False, ATTACKED | {"attack": {"_acts_on_": "samples", "start": 1}}, "DataLoader(local_data)", {}),
     ("is poisoned", False, ATTACKED | {"attack": {"_acts_on_": "samples", "end": 4}}, "for x, y in batches: ...", {}),
+    ("type of the labels", True, ATTACKED | BUILT_IN, "Counter(y for _, y in local_data)", {}),
+    ("type of the labels", False, ATTACKED | OWN, "Counter(y for _, y in local_data)", {}),
+    ("type of the labels", False, ATTACKED | BUILT_IN, "DataLoader(local_data)", {}),
 ]
 """Words of a correction's subject, whether it affects the run, and the run's job_conf, module and evaluation."""
 

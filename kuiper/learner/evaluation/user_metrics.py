@@ -17,6 +17,7 @@ from kuiper._base.score.undefined import warn_once
 from kuiper._base.signatures import signature
 from kuiper.boundary.functions import EVALUATE
 from kuiper.data.loader_like import LoaderLike
+from kuiper.data.single_samples import keeps_tensor_labels, with_int_label
 from kuiper.data.source import Batch, Source, cloned, tensors_in, to_device
 from kuiper.data.targets import is_label_column
 from kuiper.data.whole_batch import whole_batch
@@ -70,6 +71,7 @@ class _Samples:
 
     def __init__(self, read: Read, source: Sized) -> None:
         self._read, self._source = read, source
+        self._keeps_tensors = isinstance(source, Source) and keeps_tensor_labels(source)
 
     @cached_property
     def _all(self) -> list[Any]:
@@ -96,8 +98,8 @@ class _Samples:
             return [self[position] for position in range(len(self))[index]]
         sample = self._all[index]
         if "targets" in vars(self) and _is_labelled(sample):
-            return sample[0], torch.as_tensor(self.targets[index]).to(sample[1])
-        return sample
+            sample = sample[0], torch.as_tensor(self.targets[index]).to(sample[1])
+        return sample if self._keeps_tensors else with_int_label(sample)
 
     def __getattr__(self, name: str) -> Any:
         if name.startswith("_") or not hasattr(self._source, name):

@@ -24,7 +24,7 @@ from kuiper._base.scoped import pushed
 from kuiper.data import Dataset
 from kuiper.data.label_noise import NoisyShard
 from kuiper.data.silos import ClientData
-from kuiper.data.single_samples import stacked_samples
+from kuiper.data.single_samples import keeps_tensor_labels, stacked_samples, with_int_label
 from kuiper.data.source import Batch, Source, cloned, probe_indices, tensors_in, to_device
 from kuiper.data.torch_source import TorchSource
 from kuiper.data.whole_batch import whole_batch
@@ -216,7 +216,7 @@ class _Reader:
         change: applies augmentation and attacks to a batch, given its key and the position of its first sample.
         one_by_one: True if `change` needs batches of one sample.
         is_unchanged: True if `change` does nothing, and the device is the CPU.
-        example: a sample of the user's Dataset, whose types the samples get; None leaves them tensors.
+        example: a sample of the user's Dataset, whose types the samples get; None without `own_samples`.
         poisons: returns True while a backdoor changes some samples, which also needs batches of one sample.
     """
 
@@ -232,6 +232,9 @@ class _Reader:
     example: Any = None
     poisons: Callable[[], bool] = bool
 
+    def __post_init__(self) -> None:
+        self._keeps_tensors = keeps_tensor_labels(self.source)
+
     def __call__(self, positions: Sequence[int]) -> list[Any]:
         source, indices = self.source, self.shard[list(positions)]
         one_by_one = self.one_by_one or self.poisons()
@@ -245,14 +248,17 @@ class _Reader:
         changed = map(self.change, moved, keys.tolist(), positions)
         split = (uncollated(whole_batch(*batch), len(indices) // len(batches)) for batch in changed)
         samples = list(chain.from_iterable(split))
-        return samples if self.example is None else [_in_types_of(self.example, each) for each in samples]
+        if self.example is not None:
+            return [_in_types_of(self.example, each) for each in samples]
+        return samples if self._keeps_tensors else list(map(with_int_label, samples))
 
     def single(self, position: int) -> Any:
         """Return `self([position])[0]` at a lower cost, for a reader that changes nothing."""
         if stacked := read_at_once(self, len(self.shard), lambda: stacked_samples(self.source, self.shard)):
             self._advance(1)
             self.next_keys = ()
-            return tuple([torch.select_copy(each, 0, position) for each in stacked])
+            sample = tuple([torch.select_copy(each, 0, position) for each in stacked])
+            return sample if self._keeps_tensors else with_int_label(sample)
         return self([position])[0]
 
     def _take_keys(self, count: int) -> np.ndarray:

@@ -8,6 +8,7 @@ from kuiper.results.corrections.stored_run import StoredRun
 _RANDOM_TRANSFORM = re.compile(r"Random[A-Z]|Jitter|Augment|albumentations")
 _PLACEHOLDER = r"= ?(None|False|True|-?[01]|\(\)|\[\]|\{\})\s*[,)]"
 _READS_SAMPLES = re.compile(r"local_data|\.dataset\b")
+_HASHES = re.compile(r"\b(Counter|defaultdict|setdefault|set)\(")
 _OF_NODE = {"local_data", "byzantine"}
 _KEPT_DEFAULTS = {
     "train_step": _OF_NODE,
@@ -55,3 +56,9 @@ def kept_poison(run: StoredRun) -> Affected:
     if not (attack.get("_acts_on_") == "samples" and has_window and own_step(run)):
         return NO
     return POSSIBLY if any(map(_READS_SAMPLES.search, run.used_sources())) else NO
+
+
+def hashed_tensor_labels(run: StoredRun) -> Affected:
+    if not (own_step(run) or run.choice("evaluate")) or has_own_data(run):
+        return NO
+    return POSSIBLY if any(_READS_SAMPLES.search(text) and _HASHES.search(text) for text in run.used_sources()) else NO
