@@ -11,12 +11,12 @@ from typing import Any
 from kuiper import registry
 from kuiper.compat.keys import comparable, with_defaults
 
-CHANGED_IN = (0, 12, 0)
+CHANGED_IN = (0, 13, 0)
 """The last release that changed a default."""
 KEYS = (
     "aggregator", "algorithm", "attack", "buffers", "central_dp", "client_test", "compressor", "engine", "f",
     "local_dp", "optimizer", "own_samples", "partition", "pre_aggregator", "schedule", "scores", "selector",
-    "server_attack", "server_optimizer", "topology", "worker_momentum",
+    "server_attack", "server_optimizer", "task", "topology", "worker_momentum",
 )  # fmt: skip
 """The keys of job_conf whose default, or a default of whose parameters, is not the same in all releases."""
 _TABLES = {"pre_aggregator": "pre_aggregator", "server_attack": "attack"}

@@ -66,9 +66,10 @@ def settings(config: Conf, facts: Facts | None = None) -> Settings:
     return {each.key: each for each in found if each}
 
 
-def default_task(conf: Conf, of_dataset: str | None, otherwise: str) -> Setting:
-    """Return the default of `task` for a written or resolved job_conf."""
-    if inline.has_no_task(conf):
+def default_task(conf: Conf, of_dataset: str | None, otherwise: str, is_built_in: bool) -> Setting:
+    """Return the default of `task` for a written or resolved job_conf, whose dataset may be built in."""
+    keeps_task = is_built_in and not (conf.get("client_dataset") or conf.get("evaluate"))
+    if inline.has_no_task(conf) and not keeps_task:
         cause = "train_step" if conf.get("train_step") else "local_update"
         return Setting("task", "custom", "your functions give all scores unless the spec names a task", cause)
     if not of_dataset and (of_loss := metrics.default_task(conf, "")):
@@ -130,7 +131,7 @@ def _task(conf: Conf) -> Setting | None:
     if "task" not in conf:  # a run of 0.1.0
         return None
     value = conf["task"]["_name_"]
-    default = default_task(conf, None, value)
+    default = default_task(conf, None, value, _is_built_in(conf["dataset"]))
     return default if default.value == value else Setting("task", value)
 
 

@@ -11,6 +11,7 @@ from torch import Tensor, nn
 from torch.nn import functional
 from torch.utils._pytree import tree_map_only
 
+from kuiper._base.user_code import REMEDY, suggest
 from kuiper.data import IGNORED
 from kuiper.data.layout import ids_equal_to_labels
 from kuiper.data.source import cloned
@@ -119,7 +120,8 @@ class StepTask(Task):
             return self._predictions(self.forward(outputs.module, inputs), targets)
 
         with LossTerms() as terms:
-            self.scored_as.check(predict(outputs.inputs), targets, classes)
+            with _suggesting_no_task():
+                self.scored_as.check(predict(outputs.inputs), targets, classes)
             if isinstance(self.scored_as, Language) and self._test_loss is not None:
                 self._call_step(self._test_loss, outputs.module, *cloned((outputs.inputs, targets)))
         self._ignored.update(*terms.indices.values())
@@ -202,6 +204,19 @@ class StepTask(Task):
         if self._outputs is not None:
             call.outputs = self._outputs(call.module, whole_batch(*cloned((call.inputs, targets))))
         return call.logits
+
+
+@contextmanager
+def _suggesting_no_task() -> Iterator[None]:
+    """Name the remedy for a model that predicts something else than the targets, such as an autoencoder."""
+    remedy = "if the model does not predict the dataset's targets, write `task: custom`"
+    try:
+        yield
+    except SpecError as error:
+        raise SpecError(error.reason, f"{remedy}; otherwise, {error.remedy}", key=error.key) from error
+    except Exception as error:
+        suggest(error, f"{remedy}; otherwise, {REMEDY}")
+        raise
 
 
 def following_training(task: Task) -> AbstractContextManager[None]:

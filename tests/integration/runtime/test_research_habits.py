@@ -123,7 +123,7 @@ def test_predictions_is_an_index_or_a_name(tmp_path, given):
     ({"model": own("Net", form="second"), "predictions": 2}, "0, 1", {"predictions": 1}),
     ({"model": own("from_args", args={"form": "alone"})}, "_target_: argparse.Namespace",
      {"model": own("from_args", args={"_target_": "argparse.Namespace", "form": "alone"})}),
-    ({"train_step": own("step"), "dataset": {"table": {"train": "rows.csv", "test": "rows.csv"}}}, "task: classification", {"task": "classification"}),
+    ({"train_step": own("step"), "task": "custom", "dataset": {"table": {"train": "rows.csv", "test": "rows.csv"}}}, "task: classification", {"task": "classification"}),
     ({"local_update": own("update"), "evaluate": own("size"), "primary_metric": "top_1"}, "task: classification", {"task": "classification"}),
 ])
 def test_an_error_names_a_remedy_that_works(tmp_path, conf, remedy, repair):

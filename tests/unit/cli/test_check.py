@@ -349,7 +349,7 @@ def test_check_is_fast_enough(write: Write) -> None:
     assert done.returncode == 0 and done.stdout.startswith("ok"), done.stderr
 
 
-@pytest.mark.parametrize(("written", "task"), [("", "custom"), (", task: classification", "classification")])
+@pytest.mark.parametrize(("written", "task"), [("", "classification"), (", task: custom", "custom")])
 def test_the_summary_shows_the_task_of_a_train_step(written, task, tmp_path, capsys):
     (tmp_path / "summed.py").write_text("def step(model, batch):\n    return model(batch[0]).sum()\n")
     (tmp_path / "conf.yml").write_text(
