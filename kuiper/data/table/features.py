@@ -1,5 +1,6 @@
 """The feature columns of a table as model inputs: imputed and standardized numbers, then one-hot categories."""
 
+import json
 import logging
 from collections.abc import Callable, Mapping, Sequence
 from functools import partial
@@ -40,7 +41,7 @@ def feature_sources(
     if fitted["features"]:
         check_width(saved, numbers[0], "init_from")
         if not options.features:
-            _warn_of_index(fitted["features"], numbers[0])
+            _refuse_row_ids(fitted["features"], numbers[0], list(fitted["categories"]))
         standardise = "mean" in saved if saved else options.standardise
         files, settings = [*train.files, *test.files], (standardise, options.missing, saved.get("fill"))
         entry = parsed(files, (files, train.digest, *settings), options.storage, partial(_scan, numbers, *settings))
@@ -93,13 +94,25 @@ def check_width(saved: Mapping[str, Any], numbers: np.ndarray, key: str) -> None
         raise SpecError(message, "use lists of the length that it was trained on", key=key)
 
 
-def _warn_of_index(names: Sequence[str], numbers: np.ndarray) -> None:
-    """Warn if the first or the last feature numbers the rows. Only Parquet records which column is an index."""
-    for name, column in {names[at]: numbers[:, at] for at in (0, -1)}.items():
-        start = column[:1000]
-        may_be = len(start) >= 20 and not (start % 1).any() and len(np.unique(start)) == len(start)
-        if may_be and np.ptp(column) < 10 * len(column) and np.diff(np.sort(column)).all():
-            log.warning("dataset: the feature %s looks like a row id; if it is, list the others under `features`", name)
+def _refuse_row_ids(names: Sequence[str], numbers: np.ndarray, categorical: Sequence[str]) -> None:
+    """Raise SpecError if the first or the last feature numbers the rows. Only Parquet records which one is an index."""
+    ids = list(dict.fromkeys(names[at] for at in (0, -1) if _numbers_rows(numbers[:, at])))
+    inputs = [*names, *categorical]
+    if not (ids := ids[: len(inputs) - 1]):  # The only input cannot be left out.
+        return
+    others = [name for name in inputs if name not in ids]
+    without, every = (f"`features: {json.dumps(each, ensure_ascii=False)}`" for each in (others, inputs))
+    raise SpecError(
+        f"is not written, and the column {quote(ids[0])} looks like a row id, from which a model may read the label",
+        f"to leave it out, write {without}; if it is a feature, write {every}",
+        key="dataset.features",
+    )
+
+
+def _numbers_rows(column: np.ndarray) -> bool:
+    start = column[:1000]
+    may_be = len(start) >= 20 and not (start % 1).any() and len(np.unique(start)) == len(start)
+    return bool(may_be and np.ptp(column) < 10 * len(column) and np.diff(np.sort(column)).all())
 
 
 def _categories(train: Store, role: str, column: str) -> list[str]:

@@ -255,7 +255,7 @@ def test_a_study_names_the_runs_that_raced_on_the_wall_clock(author):
 
 def test_a_dataset_is_named_and_not_included(author, tmp_path):
     for name in ("train", "test"):
-        (author / f"{name}.csv").write_text("a,b,label\n" + "".join(f"{row},{row % 3},{row % 2}\n" for row in range(70 + len(name))))
+        (author / f"{name}.csv").write_text("a,b,label\n" + "".join(f"{row % 11},{row % 3},{row % 2}\n" for row in range(70 + len(name))))
     (author / "token.txt").write_text("never read")
     (author / "groups/optimizer").mkdir(parents=True)
     (author / "groups/optimizer/soft.yaml").write_text("_target_: torch.optim.SGD\n_doc_: unused, and the start of `softmax`\nlr: 0.1\n")

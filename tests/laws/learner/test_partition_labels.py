@@ -56,7 +56,7 @@ def test_a_split_by_classes_warns_if_there_are_none(tmp_path, caplog):
 
 def test_label_flip_refuses_a_table_whose_labels_are_read_as_floats(tmp_path):
     (table := tmp_path / "rows.csv").write_text("x,label\n" + "".join(f"{row},{row % 2}\n" for row in range(100)))
-    conf = STEP | {"dataset": {"table": {"train": str(table), "test": str(table), "label": "label"}}, "model": "mlp", "attack": "label_flip", "num_workers": 4, "num_byzantine": 1}
+    conf = STEP | {"dataset": {"table": {"train": str(table), "test": str(table), "label": "label"}}, "model": "mlp", "task": "custom", "attack": "label_flip", "num_workers": 4, "num_byzantine": 1}
     builder = PartBuilder(configure(tmp_path, conf, allow=[__name__]))
     with pytest.raises(SpecError, match=r"(?s)label_flip.*task: classification"):
         builder.learner()

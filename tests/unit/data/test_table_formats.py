@@ -1,11 +1,15 @@
 """Real tables: every format gives the dataset that pandas and scikit-learn compute from the same frame."""
 
+import itertools
+import re
+from functools import partial
 from pathlib import Path
 from typing import Any
 
 import numpy as np
 import pandas as pd
 import pytest
+import yaml
 
 from kuiper.data.digest import digests
 from kuiper.data.table.files import table
@@ -49,7 +53,30 @@ def test_a_named_index_can_be_asked_for_and_is_pointed_out_in_csv(tmp_path, capl
     frame.iloc[::-1].to_parquet(tmp_path / "t.parquet", index=True)
     assert table(1, "t.parquet", "t.parquet", str(tmp_path), client="patient").train_clients.tolist() == [*range(39, -1, -1)]
     assert not caplog.text
-    assert read(tmp_path, frame.to_csv()).shape == (2,) and "patient looks like a row id" in caplog.text
+    with pytest.raises(SpecError, match="'patient' looks like a row id"):
+        read(tmp_path, frame.to_csv())
+
+
+@pytest.mark.parametrize("kind", WRITERS)
+@pytest.mark.parametrize("columns", list(itertools.permutations(["id", "size: cm", "label"])), ids="-".join)
+def test_a_row_id_is_refused_with_two_lines_that_both_work(tmp_path, kind, columns, caplog) -> None:
+    rng = np.random.default_rng(0)
+    frame = pd.DataFrame({"id": rng.permutation(60)[:40] + 1000, "size: cm": rng.normal(size=40), "label": [0, 1] * 20})
+    WRITERS[kind](frame[list(columns)], tmp_path / f"t.{kind}")
+    load = partial(table, 1, f"t.{kind}", f"t.{kind}", str(tmp_path))
+    with pytest.raises(SpecError, match="'id' looks like a row id") as raised:
+        load()
+    without, every = map(yaml.safe_load, re.findall("`(features: .*?)`", raised.value.remedy))
+    assert (without["features"], sorted(every["features"])) == (["size: cm"], ["id", "size: cm"])
+    assert (load(**without).shape, load(**every).shape) == ((1,), (2,)) and not caplog.text
+
+
+def test_a_row_id_is_refused_beside_categories_and_accepted_as_the_only_input(tmp_path) -> None:
+    frame = pd.DataFrame({"id": range(40), "town": ["a", "b", "c", "d"] * 10, "label": [0, 1] * 20})
+    assert read(tmp_path, frame[["id", "label"]].to_csv(index=False)).shape == (1,)
+    with pytest.raises(SpecError, match=r'`features: \["town"\]`.*`features: \["id", "town"\]`'):
+        read(tmp_path, frame.to_csv(index=False), categorical=["town"])
+    assert read(tmp_path, frame.to_csv(index=False), categorical=["town"], features=["town"]).shape == (4,)
 
 
 @pytest.mark.parametrize("marker", ["NA", "?", "#N/A", "nan", "NULL"])
