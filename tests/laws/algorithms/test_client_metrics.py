@@ -272,7 +272,9 @@ def test_a_metric_that_only_trained_clients_return_is_recorded(tmp_path):
 
 def test_a_default_state_is_filled_so_that_the_clients_own_models_lead(tmp_path):
     [result] = load(run(tmp_path, "evaluate with state=None", primary_metric=None))
-    assert result.score.name == "nodes_mean" and OTHER_MODEL not in result.caveats
+    assert result.score.name == "nodes_mean"
+    train, test = split(tmp_path)
+    assert result.values[-1] == close(fmean(sites.scores(plain("state", train)[1], test, "top_1")))
 
 
 @pytest.mark.parametrize("kind, label", [("evaluate loads acc", "server accuracy"), ("personal_model with state", "accuracy")])

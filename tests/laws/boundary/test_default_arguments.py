@@ -48,6 +48,7 @@ def run(folder, monkeypatch, key, name, default, more):
     return trajectory(run_dir), scores, is_named
 
 
+@pytest.mark.quick("local_update-byzantine-False")
 @pytest.mark.parametrize(("key", "name", "default", "more"), CASES, ids=["-".join(case[:3]) for case in CASES])
 def test_a_placeholder_changes_nothing(key, name, default, more, tmp_path, monkeypatch, caplog):
     required = run(tmp_path / "required", monkeypatch, key, name, "", more)

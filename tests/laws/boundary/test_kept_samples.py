@@ -35,6 +35,7 @@ def expected(window):
     return {(ATTACKER, step) for step in WINDOWS[window][1]}
 
 
+@pytest.mark.quick("loader-late")
 @pytest.mark.parametrize("window", WINDOWS)
 @pytest.mark.parametrize("way", mine.KEEPING)
 def test_every_way_of_keeping_follows_the_backdoor(way, window, tmp_path):

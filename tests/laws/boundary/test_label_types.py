@@ -18,6 +18,7 @@ CHANGES = {
 READING = {"memory": {"storage": "memory"}, "mmap": {"storage": "mmap"}, "augmented": {"augment": ["random_flip"]}}
 
 
+@pytest.mark.quick(rows=1)
 @pytest.mark.parametrize("reading", READING)
 @pytest.mark.parametrize("change", CHANGES)
 def test_a_counter_finds_the_classes(change, reading, tmp_path):

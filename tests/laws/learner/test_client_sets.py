@@ -28,6 +28,7 @@ def forms():
             yield train, test, ids
 
 
+@pytest.mark.quick("group_list-list-from_0")
 @pytest.mark.parametrize(("train", "test", "ids"), list(forms()))
 def test_each_client_is_scored_on_its_own_test_set(train, test, ids, tmp_path):
     built = batches(tmp_path, train=train, test=test, ids=ids)
@@ -44,6 +45,7 @@ def test_pooling_adds_each_test_set_to_its_own_client(train, tmp_path):
         assert owners_of(built.data.train, [*built.shard(node), *built.data.held_out[node]]) == [node] * 2 * SIZE
 
 
+@pytest.mark.quick(rows=1)
 @pytest.mark.parametrize("sets", [1, CLIENTS - 1, CLIENTS + 1])
 @pytest.mark.parametrize("train", TRAINS)
 def test_a_list_of_another_length_is_refused(train, sets, tmp_path):

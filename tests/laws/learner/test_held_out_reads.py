@@ -59,6 +59,7 @@ def test_every_form_of_result_is_covered(form, tmp_path):
     assert marks(validated(tmp_path, own("special", form=form)).validation) == {1}
 
 
+@pytest.mark.quick("dataset-both")
 @pytest.mark.parametrize(("key", "holding"), [("dataset", name) for name in HOLDING] + [("client_dataset", "holdout"), ("client_dataset", "personal")])
 def test_a_job_scores_no_augmented_sample(key, holding, tmp_path):
     data = {"dataset": own("data")} if key == "dataset" else {"client_dataset": own("client_data"), "dataset": own("data")}

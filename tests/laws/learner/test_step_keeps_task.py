@@ -47,6 +47,7 @@ def composed(folder, conf):
     return attempt(load(write_spec(folder, "job", JOB | conf, 0, allow=["steps_of_task"]), [], simulate=True), True)[0]
 
 
+@pytest.mark.quick(rows=1)
 @pytest.mark.parametrize("dataset", registry.table("dataset"))
 def test_every_built_in_dataset_keeps_its_task(dataset, tmp_path):
     expected = registry.table("dataset")[dataset].get("_task_", "classification")
