@@ -32,7 +32,7 @@ SERVER = {"algorithm": "parameter_server", "steps": 4}
 DILOCO = {"algorithm": {"diloco": {"local_steps": 2}}, "steps": 4}
 SERVERS = {"algorithm": {"byzsgd": {"asynchronous": False, "gather_period": 2}}, "steps": 4, "aggregator": "median", "num_servers": 4, "num_byzantine_servers": 1}
 ATTACKED = FEDAVG | {"num_byzantine": 1}
-TASK, ORDER, WEIGHTING = "task: classification", "algorithm.order: adapt_then_combine", "algorithm.weighting: uniform"
+ORDER, WEIGHTING = "algorithm.order: adapt_then_combine", "algorithm.weighting: uniform"
 REESTIMATED = {"buffers": "reestimate"}  # Only `average` itself takes the mean of the running statistics.
 NO_OWN_CODE = {"central_dp"}  # `check` refuses a mechanism that the accountant does not know.
 
@@ -69,9 +69,9 @@ TWINS = {
     "optimizer": Twin("optimizer", COMMON["optimizer"], {"_target_": "torch.optim.SGD", "lr": 0.1}),
     "server_optimizer": Twin("server_optimizer", "average", {"_target_": "torch.optim.SGD", "lr": 1}),
     "schedule": Twin("schedule", "cosine", mine(twins.cosine)),
-    "train_step": Twin("train_step", None, mine(twins.train_step), (TASK,)),
-    "train_step with a server": Twin("train_step", None, mine(twins.train_step), (TASK,), SERVER),
-    "train_step in eval mode": Twin("train_step", None, mine(twins.predicting_step), (TASK,), GOSSIP),
+    "train_step": Twin("train_step", None, mine(twins.train_step)),
+    "train_step with a server": Twin("train_step", None, mine(twins.train_step), (), SERVER),
+    "train_step in eval mode": Twin("train_step", None, mine(twins.predicting_step), (), GOSSIP),
     "local_update": Twin("local_update", None, mine(twins.local_update)),
     "local_update in gossip": Twin("local_update", None, mine(twins.local_update), job=GOSSIP),
     "local_update in diloco": Twin("local_update", None, mine(twins.local_update), job=DILOCO),

@@ -93,7 +93,7 @@ def counting(model, neighbours):
 
 def data_update(model, batches, optimizer, local_data):
     sgd(model, batches, optimizer)
-    return {"labels": torch.stack([y for _, y in local_data]).sum()}
+    return {"labels": sum(y for _, y in local_data)}
 
 
 def summing_step(model, batch, local_data):

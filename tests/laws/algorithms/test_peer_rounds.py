@@ -180,7 +180,7 @@ def test_local_data_is_attacked(attack, tmp_path):
     batches = builder.learner().batches
     for node in (0, 1):
         true = batches.data.train_y[batches.samples[batches.starts[node] :][: batches.sizes[node]]]
-        seen = torch.stack([label for _, label in of_node(batches, node, 1)])
+        seen = torch.tensor([label for _, label in of_node(batches, node, 1)])
         if node == 0 or attack == "label_flip":
             assert torch.equal(seen, 9 - true if node else true)
         else:
