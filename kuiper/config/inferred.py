@@ -47,7 +47,7 @@ def read_facts(config: Conf) -> Facts:
     return Facts(
         has_batch_norm=sizes.has_batch_norm(conf["model"]),
         has_unequal_clients=_has_unequal_clients(conf),
-        takes_samples=any("samples" in targets.required_of_rule(each, folder) for each in rules),
+        takes_samples=any("samples" in targets.unset_parameters(each, folder) for each in rules),
         scoring=expected_plan(conf, folder),
     )
 
@@ -66,9 +66,10 @@ def settings(config: Conf, facts: Facts | None = None) -> Settings:
     return {each.key: each for each in found if each}
 
 
-def default_task(conf: Conf, of_dataset: str | None, otherwise: str) -> Setting:
-    """Return the default of `task` for a written or resolved job_conf."""
-    if inline.has_no_task(conf):
+def default_task(conf: Conf, of_dataset: str | None, otherwise: str, is_built_in: bool) -> Setting:
+    """Return the default of `task` for a written or resolved job_conf, whose dataset may be built in."""
+    keeps_task = is_built_in and not (conf.get("client_dataset") or conf.get("evaluate"))
+    if inline.has_no_task(conf) and not keeps_task:
         cause = "train_step" if conf.get("train_step") else "local_update"
         return Setting("task", "custom", "your functions give all scores unless the spec names a task", cause)
     if not of_dataset and (of_loss := metrics.default_task(conf, "")):
@@ -122,7 +123,7 @@ def _weighting(conf: Conf, facts: Facts) -> Setting | None:
         return Setting(key, "uniform", reason, "pre_aggregator", matters, all(map(_is_built_in, pres)))
     if _is_built_in(rule):
         return Setting(key, "uniform", "robust aggregators ignore sample counts", "aggregator", matters, True)
-    reason = "an aggregator gets the clients' weights only through an argument `samples` without a default"
+    reason = "an aggregator gets the clients' weights only through an argument `samples`"
     return Setting(key, "uniform", reason, "aggregator", matters)
 
 
@@ -130,7 +131,7 @@ def _task(conf: Conf) -> Setting | None:
     if "task" not in conf:  # a run of 0.1.0
         return None
     value = conf["task"]["_name_"]
-    default = default_task(conf, None, value)
+    default = default_task(conf, None, value, _is_built_in(conf["dataset"]))
     return default if default.value == value else Setting("task", value)
 
 

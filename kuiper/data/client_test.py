@@ -70,13 +70,17 @@ def pooled(data: Dataset, by_client: bool) -> Dataset:
         train_clients=_cat(data.train_clients, data.test_clients),
         train_names=None if data.train_names is None else np.append(data.train_names, [""] * len(data.test)),
         test_clients=None,
+        _train_as_test=data._train_as_test and _Joined(data._train_as_test, data.test, y),
+        _train_order=None
+        if data._train_order is None
+        else np.append(data._train_order, len(data.train) + np.arange(len(data.test))),
     )
 
 
 def tested_on_held_out(data: Dataset) -> Dataset:
     """Make the samples that the nodes hold out the test set."""
     assert data.held_out is not None
-    test = data.train.subset(np.unique(np.concatenate(data.held_out)))
+    test = data.train_as_test.subset(np.unique(np.concatenate(data.held_out)))
     x, y = test.take(np.arange(len(test))) if data.in_memory else (test, test.labels)
     return replace(data, test_x=x, test_y=y)
 
@@ -87,6 +91,8 @@ def _obstacle(data: Dataset, by_client: bool) -> str:
         return "the test set is the training set"
     if by_client and data.test_clients is None:
         return "the test samples belong to no clients"
+    if by_client and data._train_holders is not None:
+        return "the groups share samples"
     if data.masked:
         return "the test samples have fixed masks"
     if data.train_weights is not None:

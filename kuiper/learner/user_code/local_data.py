@@ -24,7 +24,7 @@ from kuiper._base.scoped import pushed
 from kuiper.data import Dataset
 from kuiper.data.label_noise import NoisyShard
 from kuiper.data.silos import ClientData
-from kuiper.data.single_samples import stacked_samples
+from kuiper.data.single_samples import keeps_tensor_labels, stacked_samples, with_int_label
 from kuiper.data.source import Batch, Source, cloned, probe_indices, tensors_in, to_device
 from kuiper.data.torch_source import TorchSource
 from kuiper.data.whole_batch import whole_batch
@@ -94,6 +94,8 @@ class LocalData(torch.utils.data.Dataset[Any]):
         for name in own.keys() & _LABELS:
             if self._labels and torch.as_tensor(own[name]).tolist() != torch.as_tensor(self._labels()).tolist():
                 edited.append(name)
+        if self._labels:  # An attack may start or end before the next call.
+            vars(self).pop("targets", None)
         return edited
 
     def __len__(self) -> int:
@@ -205,7 +207,8 @@ class _Reader:
         change: applies augmentation and attacks to a batch, given its key and the position of its first sample.
         one_by_one: True if `change` needs batches of one sample.
         is_unchanged: True if `change` does nothing.
-        example: a sample of the user's Dataset, whose types the samples get; None leaves them tensors.
+        example: a sample of the user's Dataset, whose types the samples get; None without `own_samples`.
+        poisons: returns True while a backdoor changes some samples, which also needs batches of one sample.
     """
 
     source: Source
@@ -217,12 +220,17 @@ class _Reader:
     reads: int = 0
     next_keys: Any = ()
     example: Any = None
+    poisons: Callable[[], bool] = bool
+
+    def __post_init__(self) -> None:
+        self._keeps_tensors = keeps_tensor_labels(self.source)
 
     def __call__(self, positions: Sequence[int]) -> list[Any]:
         source, indices = self.source, self.shard[list(positions)]
-        count = 1 if source.independent and not self.one_by_one else len(indices)
+        one_by_one = self.one_by_one or self.poisons()
+        count = 1 if source.independent and not one_by_one else len(indices)
         keys = self._take_keys(count)
-        if isinstance(source, TorchSource) and not self.one_by_one:
+        if isinstance(source, TorchSource) and not one_by_one:
             batches = source.take_unpadded(indices, keys)
         else:
             batches = list(map(source.take, indices.reshape(count, -1), keys.tolist()))
@@ -230,14 +238,17 @@ class _Reader:
         changed = map(self.change, moved, keys.tolist(), positions)
         split = (uncollated(whole_batch(*batch), len(indices) // len(batches)) for batch in changed)
         samples = list(chain.from_iterable(split))
-        return samples if self.example is None else [_in_types_of(self.example, each) for each in samples]
+        if self.example is not None:
+            return [_in_types_of(self.example, each) for each in samples]
+        return samples if self._keeps_tensors else list(map(with_int_label, samples))
 
     def single(self, position: int) -> Any:
         """Return `self([position])[0]` at a lower cost, for a reader that changes nothing."""
         if stacked := read_at_once(self, len(self.shard), lambda: stacked_samples(self.source, self.shard)):
             self._advance(1)
             self.next_keys = ()
-            return tuple([torch.select_copy(each, 0, position) for each in stacked])
+            sample = tuple([torch.select_copy(each, 0, position) for each in stacked])
+            return sample if self._keeps_tensors else with_int_label(sample)
         return self([position])[0]
 
     def _take_keys(self, count: int) -> np.ndarray:
@@ -261,29 +272,33 @@ def of_node(batches: Batches, node: int, step: int, reads: int = 0) -> LocalData
     kept = probe_indices(int(batches.sizes[node]), min(_LIMITS)) if _LIMITS else slice(None)
     indices = batches.shard(node)[kept]
     source, shard = data.train.unwrapped(indices)
-    is_poisoned = np.zeros(len(shard), bool)
-    if poisoning is not None and node in poisoning.triggers and step in poisoning.steps:
-        draws = random.uniforms(batches.seed, "poisoned samples", node, np.arange(len(shard)))
-        is_poisoned = draws < poisoning.fraction
+    is_chosen, call_step = np.zeros(len(shard), bool), batches.call_step.cell()
+    if poisoning is not None and node in poisoning.triggers:
+        is_chosen = random.uniforms(batches.seed, "poisoned samples", node, np.arange(len(shard))) < poisoning.fraction
+
+    def poisons() -> bool:  # The node may keep this set, and read it in a later step.
+        return poisoning is not None and int(call_step[0] or step) in poisoning.steps
 
     def attacked(batch: Batch, key: int, position: int) -> Batch:
         batch = batches.as_seen(node, batch, key)
-        return poisoning.poisoned(node, *batch) if poisoning and is_poisoned[position] else batch
+        return poisoning.poisoned(node, *batch) if poisoning and is_chosen[position] and poisons() else batch
 
     def labels() -> Any:
         found = _labels(batches, node).cpu().numpy()[kept]
-        found = np.where(is_poisoned, poisoning.target, found) if poisoning else found
+        found = np.where(is_chosen & poisons(), poisoning.target, found) if poisoning else found
         return found if isinstance(data, ClientData) else like_targets(source, found)  # as in the trial calls
 
     is_attacked = adversary.acts_on in ("labels", "inputs", "samples") and node in adversary.byzantine
     change = attacked if is_attacked else partial(_augmented, Augmentation.of(data, batches.seed), node)
     draws_in_change = data.augment or data.masked or (is_attacked and adversary.acts_on == "inputs")
-    one_by_one = bool(is_poisoned.any() or (draws_in_change and not source.independent))
+    one_by_one = bool(draws_in_change and not source.independent)
     keys = partial(random.keys, batches.seed, f"local data {step}", node)
     is_unchanged = not (is_attacked or draws_in_change)
     reader = _Reader(source, shard, keys, change, one_by_one, is_unchanged, reads)
     if own := source._own_dataset:
         reader.example, reader.is_unchanged = own.example, False
+    if is_chosen.any():
+        reader.poisons = poisons
     if batches.noise and batches.label_noise.get(node):
         reader.source, reader.shard = NoisyShard(data.train, indices, batches.noise, node), np.arange(len(shard))
     return LocalData(reader, len(shard), None if data.train.labels is None else labels, (batches, node, step))
