@@ -20,12 +20,13 @@ import yaml
 from docs import api, features, layers, spec_schema
 from kuiper.cli import choice_tables
 from kuiper.cli.app import SECTIONS, command
-from kuiper.spec import schema
+from kuiper.spec import same_meaning, schema
 
 FOLDER = Path(__file__).parent
 SCHEMA = FOLDER.parent / "kuiper" / "spec" / "schema.json"
 GENERATED = "<!-- Written by `python -m docs.generate`. -->"
 TABLE = re.compile(r"(<!-- keys of (\w+) -->\n).*?(?=<!-- end -->)", re.DOTALL)
+SAME = re.compile(r"(?<=<!-- same meaning -->\n).*?(?=<!-- end -->)", re.DOTALL)
 IMPORTS = re.compile(r"(?<=<!-- imports -->\n).*?(?=<!-- end -->)", re.DOTALL)
 COMMON = ("json", "quiet", "verbose", "help")
 SHARED = 4
@@ -62,6 +63,7 @@ TOPICS = {
 def pages() -> dict[str, str]:
     """Return name -> text of the pages that are generated, in whole or in part."""
     spec = TABLE.sub(lambda found: found[1] + keys(found[2]), (FOLDER / "spec.md").read_text())
+    spec = SAME.sub(lambda _: f"\n{same_meaning_table()}\n\n", spec)
     imports = table(["Package", "Job"], layers.rows())
     architecture = IMPORTS.sub(lambda _: f"\n{imports}\n\n", (FOLDER / "architecture.md").read_text())
     return {
@@ -71,6 +73,21 @@ def pages() -> dict[str, str]:
         "commands.md": verbs_page(),
         "spec.md": spec,
     }
+
+
+def same_meaning_table() -> str:
+    """Return the parameters that a choice keeps from the one that it replaces."""
+
+    def quoted(words: str) -> str:
+        return ", ".join(f"`{word}`" for word in words.split())
+
+    kinds = {same_meaning.EVERY: "all", "federated": "federated algorithms", "gossip": "gossip algorithms"}
+    rows = [
+        [f"`{group}`", kinds.get(choices) or quoted(choices), quoted(parameters)]
+        for group, entries in same_meaning.SAME_MEANING.items()
+        for choices, parameters in entries.items()
+    ]
+    return table(["Group", "Choices", "Parameters"], rows)
 
 
 def features_page() -> str:

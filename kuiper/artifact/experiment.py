@@ -12,11 +12,11 @@ from typing import Any
 from kuiper.artifact.records import RunRecords, some
 from kuiper.cluster.files import read_json
 from kuiper.cluster.runs.studies import StudyRecord
-from kuiper.compat.changed_defaults import has_old_defaults
+from kuiper.results.corrections.rules import rules_of
 from kuiper.results.display_names import METHOD
 from kuiper.spec import source
 from kuiper.spec.job_conf import LENGTHS
-from kuiper.spec.study import Axis, Study, laid, matches, merged, short_values
+from kuiper.spec.study import Axis, Study, combined, laid, matches, short_values
 
 ENVIRONMENT = "${oc.env:"
 _VARIABLE = re.compile(r"\$\{oc\.env:[^${}]*\}")
@@ -36,7 +36,7 @@ def experiment_of(runs: Sequence[RunRecords], record: StudyRecord | None) -> dic
         written, former_axes = dict(source.parse(record.experiment, record.name).data), []
     methods = (written["study"] or {}).get("methods") or {}
     known, groups = axis_values(runs, record), newest.project.folder / "groups"
-    lay = partial(laid if has_old_defaults(runs[0].config) else merged, folder=groups)
+    lay = partial(combined, folder=groups, rules=rules_of(runs[0].config))
     conf = _written_conf(written["job_conf"], runs, groups)
     if methods:
         conf.pop(METHOD, None)  # An override has selected some.

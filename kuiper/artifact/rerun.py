@@ -16,6 +16,7 @@ from kuiper.compat.changed_defaults import has_old_defaults
 from kuiper.config.artifact_manifest import SCRIPT, require_consent
 from kuiper.config.load import load
 from kuiper.errors import ConflictError
+from kuiper.results.corrections.rules import rules_of
 from kuiper.spec.job import Spec
 
 
@@ -36,7 +37,7 @@ def as_they_ran(spec: Spec, jobs: Sequence[Job]) -> Spec:
     configs = [*filter(has_old_defaults, (config_of(job) for job in jobs if job.kind.has_settings))]
     if not configs:
         return spec
-    spec = replace(spec, is_of_stored_run=True)
+    spec = replace(spec, is_of_stored_run=True, rules=min(map(rules_of, configs)))
     if not spec.study:
         return replace(spec, job_conf=as_it_ran(spec, configs[0]))
     record = studies.load(jobs[0].paths.log_path / spec.job_name)

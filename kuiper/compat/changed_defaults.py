@@ -11,7 +11,7 @@ from typing import Any
 from kuiper import registry
 from kuiper.compat.keys import comparable, with_defaults
 
-CHANGED_IN = (0, 12, 0)
+CHANGED_IN = (0, 13, 0)
 """The last release that changed a default."""
 KEYS = (
     "aggregator", "algorithm", "attack", "buffers", "central_dp", "client_test", "compressor", "engine", "f",

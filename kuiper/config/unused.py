@@ -10,13 +10,13 @@ from typing import Any
 import yaml
 
 from kuiper import registry
-from kuiper.config import tree
+from kuiper.config import targets, tree
 from kuiper.config.choices import Catalogue, catalogue
 from kuiper.errors import SpecError
 from kuiper.spec import schema
 from kuiper.spec.job import Spec
+from kuiper.spec.kept_parameters import LOCAL_WORK, open_parameters
 from kuiper.spec.merge import Node
-from kuiper.spec.protocol import COHORT, LOCAL_WORK
 from kuiper.spec.schema import InvalidSpec, Problem
 from kuiper.spec.source import OVERRIDES
 
@@ -50,12 +50,33 @@ class _Job:
     written: dict[str, _Leaf]
 
     def choice_with(self, leaf: _Leaf) -> dict[str, Any]:
-        """Return the resolved choice that has this parameter, or {}. local_only is not meant to inherit a cohort."""
-        algorithm = registry.table("algorithm").get(self.conf["algorithm"]["_name_"], {})
-        if leaf.key == f"algorithm.{COHORT}" and algorithm.get("_all_clients_"):
-            return {}
-        choices = registry.as_list(self.conf.get(leaf.group))
-        return next((one for one in choices if isinstance(one, dict) and leaf.name.partition(".")[0] in one), {})
+        """Return the resolved choice that has this parameter and leaves its value open, or {}."""
+        choices = [one for one in registry.as_list(self.conf.get(leaf.group)) if isinstance(one, dict)]
+        name = leaf.name.partition(".")[0]
+        return next((one for one in choices if "_name_" in one and name in self._parameters(leaf.group, one)), {})
+
+    def _parameters(self, group: str, choice: Mapping[str, Any]) -> set[str]:
+        folder = self.spec.path.parent
+        if not choice.get("_inline_"):
+            return open_parameters(group, choice["_name_"], folder / "groups")[1]
+        target = choice["_target_"]
+        names = {*choice, *targets.constructor_names(target, folder), *(targets.parameters(target, folder) or ())}
+        return {name for name in names if not targets.lacks_parameter(target, name, folder)}
+
+    def uses(self, leaf: _Leaf) -> bool:
+        """Return True if this job has the written value, or a default that equals it."""
+        other = self.written.get(leaf.key)
+        return bool(other.value == leaf.value if other else self.choice_with(leaf).get(leaf.name) == leaf.value)
+
+    def loses(self, leaf: _Leaf) -> bool:
+        """Return True if this job's choice would run with its default in place of a written value."""
+        document, setting = self.spec.document, self.spec.job_conf.get(leaf.group)
+        if leaf.value is None or self.overwriting(leaf) or ("job_conf", f"~{leaf.key}") in document.locations:
+            return False
+        if setting is None or setting in document.file_values.get(leaf.group, {}).values():  # A file is a whole value.
+            return False
+        choice = self.choice_with(leaf)
+        return bool(choice) and not self.uses(leaf) and leaf.name not in switched_off(leaf.group, choice)
 
     def overwriting(self, leaf: _Leaf) -> _Leaf | None:
         """Return the value that this job writes for a parameter, for the mapping around it, or in its place."""
@@ -84,8 +105,8 @@ def unused_values(spec: Spec, jobs: Sequence[tuple[Spec, Mapping[str, Any]]]) ->
         jobs: the spec and the resolved configuration of every job of `spec`.
 
     Raises:
-        InvalidSpec: an override sets a parameter that another one in the file excludes, or the choices of a study
-            replace a written value with their defaults.
+        InvalidSpec: an override sets a parameter that another one in the file excludes, or a choice would run with
+            its default in place of a value that the spec wrote for the choice that it replaces.
     """
     if spec.variants:
         parts = (
@@ -101,7 +122,10 @@ def unused_values(spec: Spec, jobs: Sequence[tuple[Spec, Mapping[str, Any]]]) ->
     settings = [*spec.document.dropped, *spec.document.replaced.items()]
     replaced = [leaf for key, node in settings for leaf in _leaves(key, node, known)]
     base = {leaf.key: leaf for leaf in replaced} | _written(spec, known)
-    found = [_dropped(leaf, every, known) for leaf in base.values()]
+    lost = {key: problem for key, leaf in base.items() if (problem := _lost(leaf, every, known))}
+    if lost and (spec.parent or not spec.is_of_stored_run):  # In a fork, only a new override can replace a choice.
+        raise InvalidSpec(list(lost.values()))
+    found = [lost.get(key) or _dropped(leaf, every) for key, leaf in base.items()]
     reported = {problem.key.partition(".")[0] for problem in found if problem}
     found += [_under_inherited_axis(key, spec, every[0]) for key in spec.job_conf if key not in reported]
     keeping: dict[tuple[str, str], list[_Job]] = {}
@@ -127,6 +151,8 @@ def _leaves(key: str, node: Node, known: Catalogue) -> Iterator[_Leaf]:
     group, *path = key.split(".")
     if path and path[0] in known.files.get("attack" if group == "server_attack" else group, ()):
         path = path[1:] if path[1:] or isinstance(node.value, dict | None) else path
+    if not path and group in known.numbers and isinstance(node.value, int | float):
+        path = [known.numbers[group][1]]
     if path and not path[0].startswith("_"):
         yield _Leaf(group, ".".join(path), node.plain({}), node.location)
     elif not path:
@@ -150,41 +176,34 @@ def _overridden_by_axis(key: str, leaf: _Leaf, axis: _Leaf) -> Problem:
     return Problem(leaf.location, key, message, remedy)
 
 
-def _dropped_by_method(leaf: _Leaf, jobs: Sequence[_Job]) -> Problem | None:
-    """Return the problem of a value that some jobs use, and that the choice of a named method resets to its default."""
-    found = None
-    for job in jobs:
-        method, used = job.spec.cell and job.spec.cell.method, job.choice_with(leaf).get(leaf.name, leaf.value)
-        if method and leaf.group in method.settings and used != leaf.value and not job.overwriting(leaf):
-            message = f"is {_yaml(leaf.value)}, but {method.name} replaces {leaf.group} and gets {_yaml(used)}"
-            remedy = f"set it in that method, or for all with `{leaf.key}: [{_yaml(leaf.value)}]` in study.grid"
-            problem, name = Problem(leaf.location, leaf.key, message, remedy), job.choice_with(leaf).get("_name_")
-            users = (one.choice_with(leaf).get("_name_") for one in jobs if one.written.get(leaf.key) == leaf)
-            if name in users and not job.spec.is_of_stored_run:  # The same choice would differ unseen.
-                raise InvalidSpec([problem])
-            found = found or problem
-    return found
+def _lost(leaf: _Leaf, jobs: Sequence[_Job], known: Catalogue) -> Problem | None:
+    """Return the question whether a value also applies to the choices that have a parameter of its name."""
+    if not (losing := [job for job in jobs if job.loses(leaf)]):
+        return None
+    first, value = losing[0], _yaml(leaf.value)
+    choice, location = first.choice_with(leaf), first.spec.location("job_conf", leaf.group)
+    names = " and ".join(dict.fromkeys(job.choice_with(leaf)["_name_"] for job in losing))
+    message = f"is {value}, but {location} chooses {names}, where {leaf.name} may have another meaning or scale"
+    remedy = f"to keep it, write `{leaf.name}: {value}` in that choice"
+    if leaf.group in known.groups and len(losing) == len(jobs) and first.precedence(location) == _COMMAND_LINE:
+        form = "the trailing argument" if first.spec.cell else "-o"
+        remedy = f"to keep it, add {form} {shlex.quote(f'{leaf.key}={value}')}"
+    default = f", such as the default of {choice['_name_']}, {_yaml(choice[leaf.name])}" if leaf.name in choice else ""
+    return Problem(leaf.location, leaf.key, message, f"{remedy}; or give it another value{default}")
 
 
-def _dropped(leaf: _Leaf, jobs: Sequence[_Job], known: Catalogue) -> Problem | None:
+def _dropped(leaf: _Leaf, jobs: Sequence[_Job]) -> Problem | None:
     """Return the problem of a value that reaches no job, unless it was replaced on purpose."""
     first = jobs[0]
     if all((other := job.overwriting(leaf)) and job.inherits(leaf, other) for job in jobs):
         return _overridden_by_axis(leaf.key, leaf, first.overwriting(leaf) or leaf)
-    if any(job.written.get(leaf.key) == leaf or job.choice_with(leaf).get(leaf.name) == leaf.value for job in jobs):
-        return _dropped_by_method(leaf, jobs)
+    if any(job.uses(leaf) for job in jobs):
+        return None
     location = first.spec.location("job_conf", leaf.group)
     reason = f"{location} replaces {leaf.group} with all its parameters"
-    defaulting = [job for job in jobs if not job.overwriting(leaf) and "_name_" in job.choice_with(leaf)]
-    defaulting = [job for job in defaulting if leaf.name not in switched_off(leaf.group, job.choice_with(leaf))]
     is_inherited = first.precedence(leaf.location) == _INHERITED
     if is_inherited and any((other := job.overwriting(leaf)) and job.is_merged_after(other, leaf) for job in jobs):
         return None  # The grid gives this parameter values of its own.
-    if defaulting:
-        problem = leaf.problem(reason, _how_to_keep(leaf, defaulting, jobs, known))
-        if first.spec.cell and leaf.group in first.spec.cell.settings and not first.spec.is_of_stored_run:
-            raise InvalidSpec([problem])  # A table would show the choice's default as if it were this value.
-        return problem
     if other := next(filter(None, (job.overwriting(leaf) for job in jobs)), None):
         if first.spec.cell and first.precedence(leaf.location) == first.precedence(other.location) == _COMMAND_LINE:
             argument = shlex.quote(f"{leaf.key}={_yaml(leaf.value)}")
@@ -196,22 +215,6 @@ def _dropped(leaf: _Leaf, jobs: Sequence[_Job], known: Catalogue) -> Problem | N
     is_deliberate = first.precedence(location) > first.precedence(leaf.location)
     is_deliberate |= first.is_merged_after(replace(leaf, location=location), leaf)
     return None if is_deliberate else leaf.problem(reason, "remove it")
-
-
-def _how_to_keep(leaf: _Leaf, defaulting: Sequence[_Job], jobs: Sequence[_Job], known: Catalogue) -> str:
-    """Return the remedy for a value in whose place some jobs get a default."""
-    value, first = _yaml(leaf.value), jobs[0]
-    if leaf.group not in known.groups or len(defaulting) < len(jobs):
-        return (
-            f"add it to the choice there: `{{{defaulting[0].choice_with(leaf)['_name_']}: {{{leaf.name}: {value}}}}}`"
-        )
-    if _COMMAND_LINE in map(first.precedence, (first.spec.location("job_conf", leaf.group), leaf.location)):
-        form = "the trailing argument" if first.spec.cell else "-o"
-        return f"to keep it, add {form} {shlex.quote(f'{leaf.key}={value}')}"
-    is_axis = first.spec.cell and leaf.group in first.spec.cell.settings
-    return "to keep it, add " + (
-        f"`{leaf.key}: [{value}]` to study.grid" if is_axis else f"`{leaf.key}: {value}` there"
-    )
 
 
 def switched_off(group: str, choice: Mapping[str, Any]) -> list[str]:

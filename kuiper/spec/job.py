@@ -4,10 +4,11 @@ import re
 import shlex
 from collections.abc import Collection, Iterable
 from dataclasses import dataclass, field, replace
-from functools import cached_property, partial
+from functools import cached_property
 from pathlib import Path
 from typing import Any, Literal
 
+from kuiper.compat.changed_defaults import CHANGED_IN
 from kuiper.files.user_paths import expanded
 from kuiper.results.display_names import METHOD
 from kuiper.spec.address import PACKED, Address
@@ -15,7 +16,7 @@ from kuiper.spec.hostnames import LOCAL
 from kuiper.spec.job_conf import LENGTHS
 from kuiper.spec.key import A_PATH, IDENTIFIER, PATH, WORD, Key, Seconds, declare
 from kuiper.spec.source import ARGUMENT, Document
-from kuiper.spec.study import Cell, Study, laid, merged
+from kuiper.spec.study import Cell, Study, combined, laid
 
 
 @dataclass(frozen=True)
@@ -239,6 +240,7 @@ class Spec:
     smoke_test: bool = False
     parent: dict[str, Any] | None = None
     is_of_stored_run: bool = field(default=False, repr=False)
+    rules: tuple[int, ...] = field(default=CHANGED_IN, repr=False)  # the release by whose rules a study makes its jobs
     stored_job_confs: dict[str, dict[str, Any]] = field(default_factory=dict, repr=False)  # by the name of a cell
     variants: dict[tuple[tuple[str, str], ...], Spec] = field(default_factory=dict, repr=False)
     translation: list[str] = field(default_factory=list, repr=False)
@@ -353,8 +355,7 @@ class Spec:
             if self.location("job_conf", key).startswith(ARGUMENT)
         }
         files = [key for key, named in self.document.file_values.items() if cell.settings.get(key) in named.values()]
-        lay = laid if self.is_of_stored_run else partial(merged, whole=files)  # Stored studies ran without merging.
-        job_conf = lay(self.job_conf, kept | cell.settings, self.path.parent / "groups")
+        job_conf = combined(self.job_conf, kept | cell.settings, self.path.parent / "groups", self.rules, files)
         job_conf = {key: value for key, value in job_conf.items() if key not in cell.omitted}
         job_conf = laid(job_conf, {"attack": "none"}) if cell.unattacked else job_conf
         varied = self._script_methods.get(cell.labels.get(METHOD, ""))

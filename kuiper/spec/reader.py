@@ -25,9 +25,9 @@ from kuiper.spec import (
 )
 from kuiper.spec.hostnames import LOCAL, LOOPBACK, BadHost, canonical, split
 from kuiper.spec.job import Recover, Spec, Worker
-from kuiper.spec.merge import Names
+from kuiper.spec.kept_parameters import with_kept_parameters
+from kuiper.spec.merge import Names, Node
 from kuiper.spec.overrides import Edit, apply, axis, option, replace_length
-from kuiper.spec.protocol import with_protocol
 from kuiper.spec.schema import InvalidSpec, Key, Problem
 from kuiper.spec.source import Document, KeyPath
 from kuiper.spec.study import MAX_CELLS
@@ -117,14 +117,7 @@ def read(
         edits = reader.translate(edits, early, selected or {}, choices)
     reader.host_file("servers", "ps_ip", host_files.get("servers"))
     reader.host_file("workers", "worker_ips", host_files.get("workers"))
-    replaced = None
-    for edit in edits:
-        if edit.path == ("job_conf", "algorithm"):
-            replaced = replaced or deepcopy(document.data.get("job_conf"))
-        with reader.collecting():
-            apply(edit, document, choices)
-    if isinstance(replaced, dict) and isinstance(conf := document.data.get("job_conf"), dict):
-        conf.update(with_protocol(replaced, conf, path.parent / "groups"))
+    reader.override(edits, choices, path.parent / "groups")
     replace_length(document)
     return reader.spec(path, simulate), reader.problems, {f"job_conf.{group}" for group in reader.unresolved}
 
@@ -191,6 +184,21 @@ class _Reader:
             remaining += kuiper_overrides.translated(edit, self.document) if is_made else [edit]
         return remaining
 
+    def override(self, edits: Sequence[Edit], choices: Callable[[], Names], groups: Path) -> None:
+        """Apply the edits. A choice that one of them makes keeps the earlier parameters that apply to it."""
+        document, earlier = self.document, dict[str, dict[str, Any]]()
+        for edit in edits:
+            conf, key = document.data.get("job_conf"), edit.path[-1]
+            if edit.may_choose and isinstance(conf, dict) and key not in earlier:
+                earlier[key] = deepcopy(conf)
+                if isinstance(edit.value, str) or key == "server_attack" or key in choices():
+                    document.replaced.setdefault(key, Node.at(document, conf.get(key), *edit.path))
+            with self.collecting():
+                apply(edit, document, choices)
+        for key, old in earlier.items():
+            if isinstance(conf := document.data.get("job_conf"), dict):
+                conf.update(with_kept_parameters(old, conf, [key], groups))
+
     def host_file(self, name: str, key: str, path: Path | None) -> None:
         """Replace the value of a key by the hosts of a file."""
         if path is None:
@@ -246,7 +254,7 @@ class _Reader:
         if isinstance(data.get("recover"), bool):
             data = {**data, "recover": {} if data["recover"] else None}
         top = self.table((), schema.SPEC, data)
-        study = study_block.read(self, top["study"], top["job_conf"] or {})
+        study = study_block.read(self, top["study"], top["job_conf"] or {}, folder / "groups")
         on_workers = bool(study and study.on_workers)
         simulate = simulate or on_workers or top["mode"] == "simulate"
         blocks = {name: self.block(name, key, top[name]) for name, key in schema.SPEC.items() if key.keys}

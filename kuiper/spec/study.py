@@ -14,8 +14,8 @@ from typing import Any
 
 from kuiper import registry
 from kuiper.results.display_names import METHOD
+from kuiper.spec.kept_parameters import replaced_work, with_kept_parameters
 from kuiper.spec.merge import REPLACED, Node, choice_of, merge, name_choices, remove
-from kuiper.spec.protocol import replaced_work, with_protocol
 from kuiper.spec.source import Document, KeyPath
 
 MAX_CELLS = 10_000
@@ -289,8 +289,27 @@ def without_attack(labels: Mapping[str, str]) -> dict[str, str]:
     return {key: "none" if key.partition(".")[0] == "attack" else text for key, text in labels.items()}
 
 
-def merged(
-    job_conf: Mapping[str, Any], settings: Mapping[str, Any], folder: Path, whole: Sequence[str] = ()
+def combined(
+    job_conf: Mapping[str, Any],
+    settings: Mapping[str, Any],
+    folder: Path,
+    rules: tuple[int, ...],
+    whole: Sequence[str] = (),
+) -> dict[str, Any]:
+    """Return the job_conf of a cell that has these settings.
+
+    Args:
+        rules: the release that ran the study. Earlier ones kept fewer of the parameters in job_conf.
+        whole: the keys whose values are files. Only a file of an algorithm keeps parameters of the one it replaces.
+    """
+    conf = laid(job_conf, settings, folder) if rules < (0, 12, 0) else _merged(job_conf, settings, folder, whole)
+    old = {key: value for key, value in job_conf.items() if key not in whole or key == "algorithm"}
+    keys = [key for key in settings if rules >= (0, 13, 0) or key == "algorithm"]
+    return with_kept_parameters(old, conf, keys, folder)
+
+
+def _merged(
+    job_conf: Mapping[str, Any], settings: Mapping[str, Any], folder: Path, whole: Sequence[str]
 ) -> dict[str, Any]:
     """Like `laid`, but the same choice or `_target_`, or a plain mapping, is merged unless its key is in `whole`."""
     heads = (key.partition(".")[0] for key in (*settings, "algorithm", "aggregator"))
@@ -300,7 +319,7 @@ def merged(
     names = {key: choices for key, group in groups.items() if (choices := [*registry.table(group), *files[key]])}
     old, new = (Node.of(Document("", {"job_conf": dict(each)})) for each in (job_conf, settings))
     name_choices(old.children["job_conf"], names)
-    for key in replaced_work(settings):
+    for key in replaced_work(settings, folder):
         remove(old.children["job_conf"], key, names)
     others = {}
     for key, value in settings.items():
@@ -315,9 +334,9 @@ def merged(
 def laid(job_conf: Mapping[str, Any], settings: Mapping[str, Any], folder: Path | None = None) -> dict[str, Any]:
     """Return job_conf with other values for some keys.
 
-    A choice replaces the one that was there with all its parameters, but see `with_protocol`. `optimizer.lr`,
-    `optimizer.sgd.lr` and `optimizer: {lr: ...}` replace that parameter, wherever job_conf or another of the settings
-    does. `folder` holds the user's group files.
+    A choice replaces the one that was there with all its parameters. `optimizer.lr`, `optimizer.sgd.lr` and
+    `optimizer: {lr: ...}` replace that parameter, wherever job_conf or another of the settings does. `folder` holds
+    the user's group files.
     """
     conf = dict(job_conf)
     for key in [key for key in settings if key == "script.flags" or sets_parameters(key, settings[key], conf, folder)]:
@@ -340,7 +359,7 @@ def laid(job_conf: Mapping[str, Any], settings: Mapping[str, Any], folder: Path 
             if not conf[group]:
                 del conf[group]
         conf[key] = value
-    return with_protocol(job_conf, conf, folder) if "algorithm" in settings else conf
+    return conf
 
 
 def sets_parameters(key: str, value: Any, job_conf: Mapping[str, Any], folder: Path | None = None) -> bool:

@@ -3,6 +3,7 @@
 from collections.abc import Mapping
 from dataclasses import replace
 from functools import partial
+from pathlib import Path
 from typing import Any
 
 from kuiper._base.score.names import named_metric
@@ -16,7 +17,7 @@ from kuiper.spec.study_search import with_search
 BLOCK = "study"
 
 
-def read(reader: Reader, block: Mapping[str, Any], job_conf: dict[str, Any]) -> Study | None:
+def read(reader: Reader, block: Mapping[str, Any], job_conf: dict[str, Any], groups: Path) -> Study | None:
     """Read the study of a spec; None where there is none.
 
     A list of seeds in job_conf becomes its last axis. An option for a key that is an axis takes the axis out;
@@ -37,7 +38,7 @@ def read(reader: Reader, block: Mapping[str, Any], job_conf: dict[str, Any]) -> 
         axes.append(axis)
     _report_twice(reader, axes)
     if known["methods"]:
-        if (methods := study_methods.read(reader, known["methods"], axes, job_conf)) is None:
+        if (methods := study_methods.read(reader, known["methods"], axes, job_conf, groups)) is None:
             return None
         axes.insert(0, methods)
         only |= study_methods.selected(reader, methods, job_conf)

@@ -1,23 +1,29 @@
 """Reader of `study.methods`, which names the methods that a study compares."""
 
 from collections.abc import Mapping, Sequence
+from pathlib import Path
 from typing import Any
 
 from kuiper import registry
 from kuiper.results.display_names import METHOD
 from kuiper.spec import schema
+from kuiper.spec.kept_parameters import with_kept_parameters
 from kuiper.spec.launcher_block import Reader
+from kuiper.spec.merge import Node
 from kuiper.spec.source import OVERRIDES
 from kuiper.spec.study import Axis, NamedMethod, laid
 
 AT = ("study", "methods")
 
 
-def read(reader: Reader, block: Mapping[str, Any], others: Sequence[Axis], job_conf: Mapping[str, Any]) -> Axis | None:
+def read(
+    reader: Reader, block: Mapping[str, Any], others: Sequence[Axis], job_conf: Mapping[str, Any], groups: Path
+) -> Axis | None:
     """Return the axis `method`; None if the block has a problem.
 
     Args:
         others: the other axes of the study.
+        groups: the folder of the user's group files.
     """
     before = len(reader.document.problems)
     methods = [method for name, settings in block.items() if (method := _method(reader, name, settings))]
@@ -35,7 +41,7 @@ def read(reader: Reader, block: Mapping[str, Any], others: Sequence[Axis], job_c
             reader.problem(origin, f"is an axis of the study, and the method {setting[0]} sets it too", remedy)
     if len(reader.document.problems) > before:
         return None
-    methods = [_with_overrides(reader, method, job_conf) for method in methods]
+    methods = [_with_overrides(reader, method, job_conf, groups) for method in methods]
     return Axis({METHOD: [method.name for method in methods]}, {METHOD: AT}, methods=methods)
 
 
@@ -52,7 +58,7 @@ def _method(reader: Reader, name: str, settings: Any) -> NamedMethod | None:
     return NamedMethod(name, settings, {key: (*at, key) for key in settings})
 
 
-def _with_overrides(reader: Reader, method: NamedMethod, job_conf: Mapping[str, Any]) -> NamedMethod:
+def _with_overrides(reader: Reader, method: NamedMethod, job_conf: Mapping[str, Any], groups: Path) -> NamedMethod:
     """Return a method with the command line's values for its keys, and for the parameters of its choices."""
     given = {
         key: value
@@ -62,7 +68,9 @@ def _with_overrides(reader: Reader, method: NamedMethod, job_conf: Mapping[str, 
     }
     for key in filter(method.sets, given):
         reader.notes.append(f"the command line replaces the {key} of the method {method.name}")
-    settings = laid(method.settings, given)
+    settings = with_kept_parameters(method.settings, laid(method.settings, given), given, groups)
+    for key in (key for key in method.settings if key.partition(".")[0] in given):
+        reader.document.dropped.append((key, Node.at(reader.document, method.settings[key], *AT, method.name, key)))
     reader.document.data["study"]["methods"][method.name] = settings  # An artifact's spec has no command line.
     return NamedMethod(method.name, settings, {key: (*AT, method.name, key) for key in settings if key not in given})
 

@@ -58,7 +58,7 @@ def test_resolved(job, tmp_path):
                  deadline="2m", optimizer={"lr": 1}, seed="${num_workers}")
     assert config["job"] == {"job_name": "j", "run_id": "", "mode": "cluster", "task": "cv",
                              "spec_folder": str(tmp_path), "allow": [], "tolerate": None, "retry": 0, "series": "", "cell": {},
-                             "default_checkpoints": 30.0, "rules": "0.12.0", "keeps_frozen": True}
+                             "default_checkpoints": 30.0, "rules": "0.13.0", "keeps_frozen": True}
     assert config["processes"][2] == {"name": "worker_2", "host": "localhost", "device": "auto",
                                       "role": "worker", "nodes": [5, 6, 7, 8, 9]}
     conf = config["conf"]

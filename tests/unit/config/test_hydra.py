@@ -83,7 +83,7 @@ def test_a_spec_is_what_hydra_composes_from_the_same_files(defaults, arguments, 
     (ADAM, "optimizer.lr: 2", ADAM.replace("0.5", "2")),
     (ADAM, "optimizer.adam.lr: 2", ADAM.replace("0.5", "2")),
     (ADAM, "optimizer: adam", ADAM),
-    (ADAM, "optimizer: {sgd: {lr: 2}}", "optimizer.lr: 2"),
+    (ADAM, "optimizer: {sgd: {lr: 2}}", "optimizer: {lr: 2, weight_decay: 0.25}"),
     (ADAM, INLINE, INLINE),
     ("optimizer: adam; optimizer.lr: 2", "optimizer: sgd", ""),
     ("optimizer: adam; optimizer.adam.lr: 2", "optimizer: {lr: 3}", "optimizer: {adam: {lr: 3}}"),
@@ -139,7 +139,7 @@ def test_a_wrong_defaults_list(defaults, location, text):
 
 @pytest.mark.parametrize("override, flat", [
     ("+seed=3", f"{ADAM}; seed: 3"), ("++optimizer.lr=2", ADAM.replace("0.5", "2")), ("~optimizer", ""),
-    ("~optimizer=adam", ""), ("~optimizer.weight_decay=0.25", "optimizer: {adam: {lr: 0.5}}"), ("optimizer=sgd", ""),
+    ("~optimizer=adam", ""), ("~optimizer.weight_decay=0.25", "optimizer: {adam: {lr: 0.5}}"), ("optimizer=sgd", "optimizer.weight_decay: 0.25"),
     ("+optimizer={lr: 2}", ADAM.replace("0.5", "2")), ("+optimizer={adam: {lr: 2}}", ADAM.replace("0.5", "2")),
     ("seed=${steps}", f"{ADAM}; seed: 5"), ("model.hidden=[3,4]", f"{ADAM}; model.hidden: [3, 4]"),
 ])
@@ -343,7 +343,8 @@ def test_each_swept_file_is_checked_and_may_set_only_job_conf():
     write("experiment/a.yaml", "job_conf: {batch_size: 8}")
     write("experiment/b.yaml", "job_conf: {optimizer: adam}")
     write("experiment/c.yaml", "limits: {duration: 5}")
-    assert checked(spec("optimizer: {sgd: {lr: 0.5}}"), "-m", "+experiment=a,b").count("optimizer.lr is 0.5") == 1
+    result = CliRunner().invoke(app, ["check", spec("optimizer: {sgd: {lr: 0.5}}"), "-m", "+experiment=a,b"])
+    assert result.exit_code == 3 and result.output.count("optimizer.lr is 0.5") == 1
     [problem] = problems("conf.yml", "+experiment=a,c", multirun=True)
     assert problem.key == "experiment" and "c also changes limits" in problem.message
 

@@ -53,9 +53,9 @@ def test_an_unused_value_is_reported(setting, grid, arguments, start, remedy):
 
 
 @pytest.mark.parametrize("setting, grid, key, remedy", [
-    ("partition.alpha: 0.05", "partition: [iid, dirichlet]", "partition.alpha", "`{dirichlet: {alpha: 0.05}}`"),
-    ("optimizer.lr: 0.5", OPTIMIZERS, "optimizer.lr", "`optimizer.lr: [0.5]`"),
-    ("pre_aggregator: [{bucketing: {s: 3}}]", "pre_aggregator: [bucketing, nnm]", "pre_aggregator.s", "`{bucketing: {s: 3}}`"),
+    (FAST, OPTIMIZERS, "optimizer.lr", "`lr: 0.5`"),
+    ("server_optimizer: {fedadam: {lr: 0.03}}", "server_optimizer: [average, fedadam]", "server_optimizer.lr", "average, 1.0"),
+    ("pre_aggregator: [{bucketing: {s: 3}}]", "pre_aggregator: [bucketing, nnm]", "pre_aggregator.s", "`s: 3`"),
 ])
 def test_a_study_that_would_run_a_default_in_place_of_a_written_value_is_refused(setting, grid, key, remedy):
     write(setting, grid)
@@ -64,16 +64,15 @@ def test_a_study_that_would_run_a_default_in_place_of_a_written_value_is_refused
 
 
 @pytest.mark.parametrize("setting, grid, arguments", [
-    (FAST, "optimizer: [adam, adamw]", ""), (FAST, "", "-o optimizer=adam"), (FAST, "", "-m optimizer=adam,adamw"), ("seed: 1", OPTIMIZERS, "-o optimizer.lr=0.5"),
+    (FAST, "optimizer: [adam, adamw]", ""), (FAST, "", "-o optimizer=adam"), (FAST, "", "-m optimizer=adam,adamw"), ("optimizer: sgd", OPTIMIZERS, "-o optimizer.lr=0.5"),
 ])
 def test_the_remedy_can_be_pasted(setting, grid, arguments):
     write(setting, grid)
-    result = check(arguments)
-    [note] = [problem["remedy"] for problem in result["problems"]] or result["notes"]
-    if axis := re.search("add `(.*)` to study.grid", note):
-        write(setting, f"{grid}, {axis[1]}")
+    [problem] = check(arguments)["problems"]
+    if own := re.search("write `(.*)` in that choice", problem["remedy"]):
+        write(setting, re.sub(r"adamw?", rf"{{\g<0>: {{{own[1]}}}}}", grid))
     else:
-        arguments += note.rpartition(", add")[2].removeprefix(" the trailing argument")
+        arguments += problem["remedy"].partition(";")[0].rpartition(", add")[2].removeprefix(" the trailing argument")
     result = check(arguments)
     assert not result["notes"] and result["config"]["conf"]["optimizer"]["lr"] == 0.5
 
@@ -92,7 +91,9 @@ def test_the_remedy_can_be_pasted(setting, grid, arguments):
     (BOTH, "algorithm.local_epochs: [1, null]", "", "algorithm.local_epochs", [1, None]),
     ("algorithm.local_epochs: 1", "algorithm.local_steps: [1, 5]", "", "algorithm.local_epochs", [None, None]),
     ("partition: {dirichlet: {alpha: 0.05}}", "partition: [iid, dirichlet]", "", "partition.alpha", [None, 0.05]),
-    ("server_optimizer: {fedadam: {lr: 0.03}}", "", "-m server_optimizer=average,fedadam", "server_optimizer.lr", [1, 0.03]),
+    ("server_optimizer: {fedadam: {lr: 0.03}}", "", "-m server_optimizer=fedyogi,fedadam", "server_optimizer.lr", [0.03, 0.03]),
+    ("partition.alpha: 0.05", "partition: [iid, dirichlet]", "", "partition.alpha", [None, 0.05]),
+    ("optimizer.lr: 0.5", OPTIMIZERS, "", "optimizer.lr", [0.5, 0.5]),
     ("algorithm.local_steps: 5", "", "-o algorithm.local_epochs=2", "algorithm.local_epochs", [2]),
     ("optimizer.momentum: 0.5", "", "optimizer=adam optimizer.momentum=null", "optimizer.momentum", [None]),
 ])
@@ -105,13 +106,12 @@ def test_a_deliberate_or_harmless_change_draws_no_warning(setting, grid, argumen
     assert [config["conf"][group].get(parameter) for _, config in composed(spec)] == values
 
 
-@pytest.mark.parametrize("choice, is_refused", [("{sgd: {weight_decay: 0.1}}", True), ("adam", False)])
-def test_a_method_that_names_a_choice_where_job_conf_names_none_must_say_which_value_it_wants(choice, is_refused):
+@pytest.mark.parametrize("choice", ["{sgd: {weight_decay: 0.1}}", "adam"])
+def test_a_method_gets_the_parameters_of_a_job_conf_that_names_no_choice(choice):
     write("optimizer.lr: 0.5")
     Path("conf.yml").write_text(Path("conf.yml").read_text() + f"study: {{methods: {{A: {{}}, B: {{optimizer: {choice}}}}}}}")
-    result = check()
-    [text] = [problem["message"] for problem in result["problems"]] or result["notes"]
-    assert result["ok"] is not is_refused and "0.5, but B replaces optimizer" in text
+    assert not check()["notes"]
+    assert [job["conf"]["optimizer"]["lr"] for job in kuiper.check("conf.yml")] == [0.5, 0.5]
 
 
 def test_inherited_values():
@@ -124,7 +124,7 @@ def test_inherited_values():
 
 
 @pytest.mark.parametrize("setting, grid", [
-    ("optimizer: {sgd: {lr: 0.5}}", "optimizer: [{sgd: {lr: 1}}, adam]"),
+    ("optimizer: {sgd: {lr: 0.5}}", "optimizer: [{sgd: {lr: 1}}, {adam: {lr: 0.001}}]"),
     ("algorithm: {fedavg: {local_steps: 5}}", METHODS + ", algorithm.local_epochs: [1, 2]"),
     ("algorithm: {fedavg: {local_steps: 5}}", "algorithm: [{fedavg: {local_epochs: 1}}, {fedprox: {local_epochs: 1}}]"),
     ("partition: {dirichlet: {alpha: 3}}", "partition: [iid, shards]"),
@@ -149,8 +149,12 @@ def test_a_value_that_one_swept_file_drops_is_not_called_unused():
     Path("experiment").mkdir()
     Path("experiment/a.yml").write_text("job_conf: {batch_size: 8}")
     Path("experiment/b.yml").write_text("job_conf: {optimizer: adam}")
+    [problem] = check("-m +experiment=a,b")["problems"]
+    assert "is 0.5, but experiment/b.yml" in problem["message"]
+    write(BOTH)
+    Path("experiment/b.yml").write_text("job_conf: {algorithm.local_steps: 1, algorithm.local_epochs: null}")
     [note] = check("-m +experiment=a,b")["notes"]
-    assert "is 0.5, but some jobs do not use it: experiment/b.yml" in note
+    assert "is 5, but some jobs do not use it" in note
 
 
 def test_an_override_that_the_file_excludes_is_refused():
@@ -177,12 +181,12 @@ def test_every_algorithm_with_steps_and_epochs_declares_which_applies():
 
 @pytest.mark.parametrize("setting", [FAST, "optimizer.lr: 0.5\n  optimizer: sgd"])
 @pytest.mark.parametrize("choice", ["adam", "{adam: {beta1: 0.8}}"])
-def test_an_inheriting_spec_that_names_another_choice_is_warned_like_an_override(setting, choice):
+def test_an_inheriting_spec_that_names_another_choice_is_asked_like_an_override(setting, choice):
     write(setting, name="base.yml")
     Path("conf.yml").write_text(f"defaults: [base]\njob_conf:\n  optimizer: {choice}\n")
-    [note] = check()["notes"]
-    assert "base.yml:2: optimizer.lr is 0.5" in note and "conf.yml:3" in note
-    Path("conf.yml").write_text(Path("conf.yml").read_text() + "  " + re.search("`(.*)`", note)[1])
+    [problem] = check()["problems"]
+    assert (problem["where"], problem["key"]) == ("base.yml:2", "optimizer.lr") and "conf.yml:3" in problem["message"]
+    Path("conf.yml").write_text(Path("conf.yml").read_text() + "  optimizer.lr: 0.5")
     result = check()
     assert not result["notes"] and result["config"]["conf"]["optimizer"]["lr"] == 0.5
 

@@ -77,8 +77,11 @@ def test_a_file_takes_nothing_from_the_file_that_it_replaces(study):
 
 
 def test_a_stored_study_keeps_the_settings_that_it_ran_with():
-    stored = replace(spec(NOISE, {"methods": {"A": {"label_noise": {"rate": 0.9}}}}), is_of_stored_run=True)
+    stored = replace(spec(NOISE, {"methods": {"A": {"label_noise": {"rate": 0.9}}}}), rules=(0, 11, 0))
     assert confs(stored) == confs(spec({"label_noise": {"rate": 0.9}}))
+    study = {"methods": {"A": {"label_noise": {"rate": 0.9}, "optimizer": "adamw"}}}
+    stored = replace(spec(NOISE | {"optimizer": {"adam": {"lr": 0.5}}}, study), rules=(0, 12, 0))
+    assert confs(stored) == confs(spec({"label_noise": {"clients": 0.2, "rate": 0.9}, "optimizer": "adamw"}))
 
 
 @pytest.mark.parametrize("base", [

@@ -96,8 +96,8 @@ def test_a_parameter_of_job_conf_that_a_method_resets_is_reported(tmp_path):
         composed(spec(tmp_path, {"methods": {"A": {}, "B": method}}), True, lines.append)
         return [line for line in lines if "optimizer.lr" in line]
 
-    [line] = warnings({"optimizer": "adam"})
-    assert "is 0.5, but B replaces optimizer" in line
+    with pytest.raises(InvalidSpec, match=r"optimizer\.lr is 0\.5, .* adam"):
+        warnings({"optimizer": "adam"})
     assert not warnings({"optimizer": {"adam": {"lr": 0.01}}}) and not warnings({"optimizer.momentum": 0})
 
 
