@@ -39,10 +39,12 @@ def as_they_ran(spec: Spec, jobs: Sequence[Job]) -> Spec:
         return spec
     spec = replace(spec, is_of_stored_run=True, rules=min(map(rules_of, configs)))
     if not spec.study:
+        spec = replace(spec, stored_confs={"": configs[0]["conf"]})
         return replace(spec, job_conf=as_it_ran(spec, configs[0]))
     record = studies.load(jobs[0].paths.log_path / spec.job_name)
     reused = {Path(run).name: cell for cell, run in (record.reused if record else {}).items()}
     by_cell = {reused.get(each["job"]["run_id"], each["job"]["job_name"].partition("/")[2]): each for each in configs}
+    spec = replace(spec, stored_confs={name: config["conf"] for name, config in by_cell.items()})
     cells = {one.cell.name: one for one in spec.each() if one.cell and one.cell.name in by_cell}
     return replace(spec, stored_job_confs={name: as_it_ran(one, by_cell[name]) for name, one in cells.items()})
 

@@ -8,7 +8,6 @@ from functools import cached_property
 from pathlib import Path
 from typing import Any, Literal
 
-from kuiper.compat.changed_defaults import CHANGED_IN
 from kuiper.files.user_paths import expanded
 from kuiper.results.display_names import METHOD
 from kuiper.spec.address import PACKED, Address
@@ -16,7 +15,7 @@ from kuiper.spec.hostnames import LOCAL
 from kuiper.spec.job_conf import LENGTHS
 from kuiper.spec.key import A_PATH, IDENTIFIER, PATH, WORD, Key, Seconds, declare
 from kuiper.spec.source import ARGUMENT, Document
-from kuiper.spec.study import Cell, Study, combined, laid
+from kuiper.spec.study import KEEPS_PARAMETERS, Cell, Study, combined, laid
 
 
 @dataclass(frozen=True)
@@ -240,8 +239,11 @@ class Spec:
     smoke_test: bool = False
     parent: dict[str, Any] | None = None
     is_of_stored_run: bool = field(default=False, repr=False)
-    rules: tuple[int, ...] = field(default=CHANGED_IN, repr=False)  # the release by whose rules a study makes its jobs
+    rules: tuple[int, ...] = field(
+        default=KEEPS_PARAMETERS, repr=False
+    )  # the release by whose rules a study makes its jobs
     stored_job_confs: dict[str, dict[str, Any]] = field(default_factory=dict, repr=False)  # by the name of a cell
+    stored_confs: dict[str, dict[str, Any]] = field(default_factory=dict, repr=False)  # resolved; "" outside a study
     variants: dict[tuple[tuple[str, str], ...], Spec] = field(default_factory=dict, repr=False)
     translation: list[str] = field(default_factory=list, repr=False)
 
@@ -253,6 +255,11 @@ class Spec:
         without = f"; no effect: {ignored}" if ignored else ""
         summary = [f"Kuiper's format: {command} shows the translation and differences{without}"]
         return summary * bool(self.translation) + [line for line in self.notes if line not in self.translation]
+
+    @property
+    def stored_conf(self) -> dict[str, Any]:
+        """The resolved job_conf of the stored run that this job repeats or continues; {} for a new job."""
+        return self.stored_confs.get(self.cell.name if self.cell else "", {})
 
     def location(self, *path: str | int) -> str:
         """Return the location of a key, such as "conf.yml:12", or that of the enclosing block."""

@@ -19,6 +19,8 @@ from kuiper.spec.merge import REPLACED, Node, choice_of, merge, name_choices, re
 from kuiper.spec.source import Document, KeyPath
 
 MAX_CELLS = 10_000
+KEEPS_PARAMETERS = (0, 13, 0)
+"""The first release in which the choices of all groups keep parameters of those that they replace."""
 MAX_NAME = 150
 """Characters of the name of a cell, which is also that of its folder."""
 _PATH = re.compile(r"^(~|\.\.?|\$\w+|\$\{.*\}|\w+:/)?/|/$|\.[A-Za-z]\w*$")
@@ -304,7 +306,7 @@ def combined(
     """
     conf = laid(job_conf, settings, folder) if rules < (0, 12, 0) else _merged(job_conf, settings, folder, whole)
     old = {key: value for key, value in job_conf.items() if key not in whole or key == "algorithm"}
-    keys = [key for key in settings if rules >= (0, 13, 0) or key == "algorithm"]
+    keys = [key for key in settings if rules >= KEEPS_PARAMETERS or key == "algorithm"]
     return with_kept_parameters(old, conf, keys, folder)
 
 

@@ -30,7 +30,7 @@ JOBS: dict[str, tuple[dict[str, Any], str]] = {
     "float32": ({}, "DDP"),
     "`row_dtype: float16`": ({"row_dtype": "float16"}, "DDP, fp16 hook"),
     "`float16`": ({"compressor": "float16"}, "DDP, fp16 hook"),
-    **{f"`{name}`": ({"compressor": name}, "DDP, PowerSGD hook") for name in ("power_sgd_all_reduce", "power_sgd")},
+    "`power_sgd_all_reduce`": ({"compressor": "power_sgd_all_reduce"}, "DDP, PowerSGD hook"),
     **{f"`{name}`": ({"compressor": name}, "DDP") for name in ("top_k", "sign_norm", "qsgd")},
 }
 """The settings of each job, and the baseline that it is compared with."""

@@ -124,7 +124,7 @@ def whole_spec(
         _list_selected_files(document, setup, [*overrides, *arguments])
         path = Path(setup["path"])
         spec = load(path, overrides, simulate, arguments=arguments, multirun=True, document=document, allow=allow)
-        return replace(spec, is_of_stored_run=True)
+        return replace(spec, is_of_stored_run=True, stored_confs={"": config["conf"]})
 
     written = source.parse(setup["job_conf"], name).data | lengths
     return loaded(as_it_ran(loaded(written), config) if has_old_defaults(config) else written, overrides, arguments)

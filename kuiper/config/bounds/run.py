@@ -137,7 +137,7 @@ def weights(conf: dict[str, Any], spec: Spec, simulate: bool, report: Report) ->
 
 
 def momentum(conf: dict[str, Any], spec: Spec, simulate: bool, report: Report) -> None:
-    """Refuse the optimizer's momentum on top of that of quasi_global, unless a stored run continues."""
+    """Refuse a momentum of the optimizer that quasi_global cannot take as its own, unless a stored run continues."""
     algorithm, value = conf["algorithm"], conf["optimizer"].get("momentum")
     has_own = algorithm["_target_"] == "kuiper.algorithms.gossip.QuasiGlobal" and algorithm.get("beta")
     if has_own and value and not spec.is_of_stored_run:

@@ -78,7 +78,9 @@ def rates_text(conf: Conf, factors: Factors) -> str:
 
 
 def summary_rows(conf: Conf) -> list[tuple[str, str]]:
-    """Return the schedule's row in the summary of `check`, if its rates are known and change."""
+    """Return the schedule's row in the summary of `check`, if it counts epochs, or its rates are known and change."""
+    if step_every(conf["schedule"]) == "epoch":
+        return [("schedule", f"{conf['schedule']['_name_']} counts epochs; `step_every: 1` would count steps")]
     return [("schedule", text)] if (text := rates_text(conf, known_factors(conf))) else []
 
 

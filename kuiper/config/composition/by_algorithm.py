@@ -11,8 +11,8 @@ from kuiper.files.yaml_text import parse
 _ALIE = "kuiper.attacks.alie.alie"
 _SIGN_MAJORITY = "kuiper.aggregation.clusters.sign_majority"
 _SCHEDULES = ("kuiper.optim.schedules.", "torch.optim.lr_scheduler.", "timm.scheduler.")
-_COMPRESSION = {"bfloat16": 2, "float16": 2, "qsgd": 4, "random_k": 9.5, "sign_norm": 32, "top_k": 50, "power_sgd": 1}
-"""The ratio that each compressor is sure to reach with its defaults. That of PowerSGD depends on the layers."""
+_COMPRESSION = {"bfloat16": 2, "float16": 2, "qsgd": 4, "random_k": 9.5, "sign_norm": 32, "top_k": 50}
+"""The ratio that each compressor is sure to reach with its defaults."""
 
 
 def adapt_defaults(draft: Draft, conf: dict[str, Any], server_attack: Any) -> None:
@@ -26,7 +26,7 @@ def adapt_defaults(draft: Draft, conf: dict[str, Any], server_attack: Any) -> No
     algorithm = conf["algorithm"]
     sends_gradients = not (algorithm.get("_cohort_") or registry.uses(algorithm, "topology"))
     # An update or a model moves against the gradient, so the same harm takes the opposite sign.
-    if not sends_gradients and _has_default(draft, conf, "attack", _ALIE, "z"):
+    if not sends_gradients and has_default(draft, conf, "attack", _ALIE, "z"):
         conf["attack"]["z"] *= -1
     if "server_attack" in draft.good and server_attack and not inline.is_inline(server_attack):
         name, written = registry.split(server_attack)
@@ -34,10 +34,10 @@ def adapt_defaults(draft: Draft, conf: dict[str, Any], server_attack: Any) -> No
         if attack.get("_target_") == _ALIE and attack.get("z") and _is_left_open(draft, "attack", name, written, "z"):
             attack["z"] *= -1
     applies_updates = algorithm.get("_cohort_") or "outer_lr" in algorithm
-    if applies_updates and _has_default(draft, conf, "aggregator", _SIGN_MAJORITY, "magnitude"):
+    if applies_updates and has_default(draft, conf, "aggregator", _SIGN_MAJORITY, "magnitude"):
         conf["aggregator"]["magnitude"] = None
     is_private = "central_dp" in draft.good and conf.get("central_dp", {}).get("_name_", "none") != "none"
-    if is_private and _has_default(draft, conf, "algorithm", algorithm["_target_"], "weighting"):
+    if is_private and has_default(draft, conf, "algorithm", algorithm["_target_"], "weighting"):
         algorithm["weighting"] = "uniform"
 
 
@@ -98,16 +98,12 @@ def _ask_for_less_traffic(draft: Draft, conf: dict[str, Any]) -> None:
     name, n = conf["compressor"]["_name_"], conf["num_workers"]
     if name not in _COMPRESSION or n <= 2 * _COMPRESSION[name]:
         return
-    if name == "power_sgd":
-        fact = f"saves traffic only at a compression ratio above {n / 2:g}"
-        remedy = "choose power_sgd_all_reduce, or write its `rank` to keep it"
-    else:
-        fact = f"multiplies the traffic by {n / 2 / _COMPRESSION[name]:.3g}"
-        remedy = "write `row_dtype: bfloat16` instead, or choose power_sgd_all_reduce or an algorithm with a server"
+    fact = f"multiplies the traffic by {n / 2 / _COMPRESSION[name]:.3g}"
+    remedy = "write `row_dtype: bfloat16` instead, or choose power_sgd or an algorithm with a server"
     draft.report("compressor", f"is {name}, with which each of {n} nodes sends to all others; that {fact}", remedy)
 
 
-def _has_default(draft: Draft, conf: dict[str, Any], group: str, target: str, parameter: str) -> bool:
+def has_default(draft: Draft, conf: dict[str, Any], group: str, target: str, parameter: str) -> bool:
     """Return True if a group has this target, and the parameter has kuiper's default."""
     if group not in draft.good or conf[group].get("_target_") != target or not conf[group].get(parameter):
         return False

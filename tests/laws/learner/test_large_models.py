@@ -71,9 +71,9 @@ CASES = {
     "all_reduce, compressed": {"algorithm": "all_reduce", "compressor": "top_k"},
     **{f"all_reduce, {name}": {"algorithm": "all_reduce", "compressor": name, "buffers": "aggregate"}
        for name in ("qsgd", "random_k", "sign_norm")},
-    "all_reduce, bfloat16": {"algorithm": "all_reduce", "compressor": "bfloat16", "buffers": "aggregate", "num_workers": 4},
-    **{f"all_reduce, {name}": {"algorithm": "all_reduce", "compressor": {name: {"rank": 1}}, "buffers": "aggregate"}
-       for name in ("power_sgd", "power_sgd_all_reduce")},
+    "all_reduce, bfloat16": {"algorithm": "all_reduce", "compressor": "bfloat16", "buffers": "aggregate", "num_workers": 2},
+    **{f"all_reduce, {name}": {"algorithm": "all_reduce", "compressor": {name: {"rank": 1}}, "buffers": "aggregate", **attack}
+       for name, attack in (("power_sgd", {"num_byzantine": 2, "attack": "sign_flip"}), ("power_sgd_all_reduce", {}))},
     "all_reduce, compressed, under attack": {
         "algorithm": "all_reduce", "compressor": "top_k", "num_byzantine": 2, "attack": "sign_flip",
     },

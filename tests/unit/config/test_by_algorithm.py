@@ -65,23 +65,22 @@ def test_f_in_gossip_is_the_most_attackers_beside_an_honest_node(keys, stored, u
     ({"schedule": "multistep"}, "milestones", "missing", {"schedule": {"multistep": {"milestones": [30]}}}),
     ({"aggregator": "rlr"}, "aggregator.threshold", "4 of 10", {"aggregator": {"rlr": {"threshold": 4}}}),
     ({"aggregator": "rlr"}, "aggregator.threshold", "8 of 40", {"aggregator.threshold": None}),
-    (QUASI_GLOBAL, "optimizer.momentum", "twice", {"optimizer.momentum": 0}),
-    (QUASI_GLOBAL, "optimizer.momentum", "0.9", {"algorithm.beta": 0}),
+    (QUASI_GLOBAL | {"algorithm.beta": 0.5}, "optimizer.momentum", "twice", {"optimizer.momentum": 0}),
+    (QUASI_GLOBAL | {"algorithm.beta": 0.5}, "optimizer.momentum", "0.9", {"algorithm.beta": 0}),
     (QUASI_GLOBAL | {"optimizer.nesterov": True}, "optimizer.momentum", "nesterov=false", {"optimizer.momentum": 0, "optimizer.nesterov": False}),
     (FEDAVG | {"aggregator": "fltrust"}, "aggregator", "fltrust_root", {"aggregator": "fltrust_root"}),
     ({"algorithm": "diloco"}, "algorithm.local_steps", "500", {"algorithm": {"diloco": {"local_steps": 500}}}),
     ({"algorithm": "diloco", "steps": None, "epochs": 3}, "algorithm.local_steps", "3 epochs", {"algorithm": {"diloco": {"local_steps": 5}}}),
     *(({"steps": None, "epochs": 30, "schedule": schedule}, "schedule.step_every", "30 epochs", {"schedule.step_every": unit})
-      for unit in ("epoch", None) for schedule in ({"multistep": {"milestones": [15, 22, 60]}}, "exponential", {"cosine": {"warmup": 5}})),
+      for unit in ("epoch", None) for schedule in ({"multistep": {"milestones": [15, 22, 60]}}, "exponential", {"cosine": {"warmup": 7}})),
     ({"train_step": "lightning", "optimizer.lr": 0.1}, "optimizer", "configure_optimizers", {"optimizer": "sgd"}),
     ({"steps": None, "epochs": 30, "schedule": "step"}, "schedule.step_every", "30 epochs", {"schedule": "cosine"}),
     ({"algorithm": "diloco", "steps": 500}, "algorithm.local_steps", "500", {"steps": 501}),
     *(({"algorithm": name}, "compressor", name, {"compressor": "none"}) for name in ("choco", "deep_squeeze")),
     *(({"algorithm": name, "num_byzantine": 2}, "aggregator", "2 attackers", {"aggregator": "average"})
       for name in ("byzsgd", "collectives", "learn", "robust_gossip")),
-    ({"algorithm": "all_reduce", "compressor": "bfloat16"}, "compressor", "row_dtype", {"num_workers": 4}),
+    ({"algorithm": "all_reduce", "compressor": "random_k"}, "compressor", "row_dtype", {"num_workers": 4}),
     ({"algorithm": "all_reduce", "compressor": "qsgd"}, "compressor", "by 2.5", {"compressor": {"qsgd": {"bits": 2}}}),
-    ({"algorithm": "all_reduce", "compressor": "power_sgd"}, "compressor", "above 10", {"compressor": "power_sgd_all_reduce"}),
 ], ids=str)
 def test_check_asks_where_no_default_is_right(keys, key, word, answer, composed):
     with pytest.raises(InvalidSpec) as raised:
@@ -92,14 +91,14 @@ def test_check_asks_where_no_default_is_right(keys, key, word, answer, composed)
 
 
 def test_a_stored_run_whose_compressor_increases_traffic_can_be_forked(tmp_path):
-    job = {"algorithm": "all_reduce", "dataset": "digits", "model": "mlp", "num_workers": 20, "steps": 8, "compressor": "float16"}
+    job = {"algorithm": "all_reduce", "dataset": "digits", "model": "mlp", "num_workers": 20, "steps": 8, "compressor": "qsgd"}
     spec = load(write_spec(tmp_path, "job", job, 0), simulate=True)
     with pytest.raises(InvalidSpec, match="row_dtype"):
         compose(spec, True)
-    assert compose(replace(spec, is_of_stored_run=True), True)["conf"]["compressor"]["_name_"] == "float16"
+    assert compose(replace(spec, is_of_stored_run=True), True)["conf"]["compressor"]["_name_"] == "qsgd"
 
 
-@pytest.mark.parametrize(("keys", "group", "name", "value"), [(QUASI_GLOBAL, "optimizer", "momentum", 0.9), ({"aggregator": "rlr"}, "aggregator", "threshold", None)])
+@pytest.mark.parametrize(("keys", "group", "name", "value"), [(QUASI_GLOBAL | {"algorithm.beta": 0.5}, "optimizer", "momentum", 0.9), ({"aggregator": "rlr"}, "aggregator", "threshold", None)])
 def test_a_stored_run_keeps_a_value_for_which_check_asks(keys, group, name, value, tmp_path):
     job = {"algorithm": "parameter_server", "dataset": "digits", "model": "mlp", "num_workers": 4, "steps": 8} | keys
     spec = load(write_spec(tmp_path, "job", job, 0), simulate=True)
