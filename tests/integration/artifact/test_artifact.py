@@ -336,7 +336,7 @@ RATES = {"optimizer.lr": [0.1, 0.2]}
           "tune": {"over": "optimizer.lr", "by": "top_1"}}, "-o optimizer.lr=0.2", [(0.2, 8)]),
     ({}, {"together": [RATES | {"batch_size": [4, 8]}]}, "-o batch_size=8", [(0.2, 8)]),
     ({}, {"grid": {"optimizer": ["adam"]}}, "optimizer.lr=0.3", [(0.3, 32)]),
-    ({"optimizer": {"sgd": {"lr": 0.3}}}, {"grid": {"optimizer": ["sgd", "adam"]}}, "", [(0.001, 32), (0.3, 32)]),
+    ({"optimizer": {"adam": {"lr": 0.3}}}, {"grid": {"optimizer": ["adam", "adamw", {"sgd": {"lr": 0.1}}]}}, "", [(0.1, 32), (0.3, 32), (0.3, 32)]),
     ({"validation": 0.2}, {"search": {"space": RATES | {"batch_size": [4, 8]}}}, "-o batch_size=6", [(0.1, 6), (0.2, 6)]),
     ({"optimizer": {"sgd": {"lr": "${oc.decode:${oc.env:RATE}}"}}}, {"grid": RATES}, "", [(0.1, 32), (0.2, 32)]),
 ], ids=["parameter", "variable", "axis", "together", "argument", "same choice", "search", "replaced variable"])

@@ -88,6 +88,11 @@ def test_a_run_of_an_earlier_release_keeps_its_setting(short, group):
     assert conf[group] == plain[group] and conf["row_dtype"] == "float32"
 
 
+def test_a_reference_to_the_epochs_counts_epochs():
+    [conf] = confs(EPOCHS | {"schedule": {"_target_": TORCH + "CosineAnnealingLR", "T_max": "${epochs}"}})
+    assert (conf["schedule"]["T_max"], conf["schedule"]["step_every"]) == (30, "epoch")
+
+
 def test_power_sgd_sends_each_gradient_where_an_attack_replaces_it():
     [conf] = confs({"compressor": "power_sgd", "num_byzantine": 1, "attack": "sign_flip"})
     assert conf["compressor"]["_name_"] == "power_sgd"

@@ -147,7 +147,7 @@ def test_a_function_is_reported_by_the_run(tmp_path, caplog):
 @pytest.mark.parametrize("schedule, conf, error", [
     (of_torch("CosineAnnealingLR", T_max="${steps}"), {"epochs": 2}, "does not set `steps`"),
     ({"step": {"every": "${epochs}"}}, {"steps": 2}, "does not set `epochs`"),
-    (of_torch("CosineAnnealingLR", T_max="${epochs}"), {"epochs": 8}, "epochs or steps"),
+    (of_torch("CosineAnnealingLR", T_max=9), {"epochs": 8}, "epochs or steps"),
     ({"cosine": {"step_every": "epoch"}}, fedavg(), "counts in rounds"),
     ({"cosine": {"step_every": 0}}, {"steps": 2}, "at least 1"), ({"cosine": {"step_every": "epochs"}}, {"steps": 2}, "step_every"),
 ])
