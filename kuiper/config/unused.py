@@ -5,6 +5,7 @@ import shlex
 from collections.abc import Iterator, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, replace
+from itertools import product
 from typing import Any
 
 import yaml
@@ -123,6 +124,7 @@ def unused_values(spec: Spec, jobs: Sequence[tuple[Spec, Mapping[str, Any]]]) ->
     replaced = [leaf for key, node in settings for leaf in _leaves(key, node, known)]
     base = {leaf.key: leaf for leaf in replaced} | _written(spec, known)
     lost = {key: problem for key, leaf in base.items() if (problem := _lost(leaf, every, known))}
+    lost |= {problem.key: problem for problem in _lost_within(spec, every, known)}
     if lost and (spec.parent or not spec.is_of_stored_run):  # In a fork, only a new override can replace a choice.
         raise InvalidSpec(list(lost.values()))
     found = [lost.get(key) or _dropped(leaf, every) for key, leaf in base.items()]
@@ -190,6 +192,30 @@ def _lost(leaf: _Leaf, jobs: Sequence[_Job], known: Catalogue) -> Problem | None
         remedy = f"to keep it, add {form} {shlex.quote(f'{leaf.key}={value}')}"
     default = f", such as the default of {choice['_name_']}, {_yaml(choice[leaf.name])}" if leaf.name in choice else ""
     return Problem(leaf.location, leaf.key, message, f"{remedy}; or give it another value{default}")
+
+
+def _lost_within(spec: Spec, jobs: Sequence[_Job], known: Catalogue) -> Iterator[Problem]:
+    """Yield the same question for the parameters of an inner aggregator, such as the `base` of `ctma`."""
+    confs = [*spec.document.earlier, Node.at(spec.document, spec.job_conf, "job_conf")]
+    leaves = [leaf for conf in confs for key, node in conf.children.items() for leaf in _leaves(key, node, known)]
+    for leaf, job in product([leaf for leaf in leaves if isinstance(leaf.value, dict)], jobs):
+        outer = job.choice_with(leaf)
+        if leaf.name not in (outer.get("_rules_") or ()) or not (inner := outer[leaf.name]):
+            continue
+        own = job.written.get(leaf.key)
+        for name, value in _inner_parameters(leaf.value).items():
+            if inner.get(name, value) != value and name not in _inner_parameters(own and own.value):
+                message = f"is {_yaml(value)}, but {inner['_name_']} would run with its default, {_yaml(inner[name])}"
+                remedy = f"write the value where you choose it, as in `{_yaml({inner['_name_']: {name: value}})}`"
+                yield Problem(leaf.location, f"{leaf.key}.{name}", message, remedy)
+
+
+def _inner_parameters(word: Any) -> dict[str, Any]:
+    """Return the parameters of `{name: {parameter: value}}`, or those beside a `_target_`."""
+    values = word if isinstance(word, dict) else {}
+    first = next(iter(values.values()), None)
+    parameters = first if len(values) == 1 and isinstance(first, dict) else values
+    return {name: value for name, value in parameters.items() if not str(name).startswith("_")}
 
 
 def _dropped(leaf: _Leaf, jobs: Sequence[_Job]) -> Problem | None:

@@ -189,6 +189,7 @@ class _Reader:
         document, earlier = self.document, dict[str, dict[str, Any]]()
         for edit in edits:
             conf, key = document.data.get("job_conf"), edit.path[-1]
+            document.earlier.append(Node.at(document, conf, "job_conf"))
             if edit.may_choose and isinstance(conf, dict) and key not in earlier:
                 earlier[key] = deepcopy(conf)
                 if isinstance(edit.value, str) or key == "server_attack" or key in choices():

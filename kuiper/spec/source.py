@@ -53,6 +53,7 @@ class Document:
         replaced: key of job_conf -> the `Node` that it held before an override named a choice.
         files: the names of the files that a defaults list merged into it, in that order.
         dropped: each key of job_conf and its `Node` that one of these files dropped by naming another choice.
+        earlier: the `Node` of job_conf before each of these files, and before each override.
         file_values: key of job_conf -> the name of each file that the study names -> the value in it.
         digests: of the settings in each file that was read for it, by absolute path. Comments do not count.
     """
@@ -66,6 +67,7 @@ class Document:
     replaced: dict[str, Any] = field(default_factory=dict)
     files: list[str] = field(default_factory=list)
     dropped: list[tuple[str, Any]] = field(default_factory=list)
+    earlier: list[Any] = field(default_factory=list)
     file_values: dict[str, dict[str, Any]] = field(default_factory=dict)
     digests: dict[str, str] = field(default_factory=dict)
 

@@ -186,6 +186,21 @@ def test_a_number_a_server_attack_and_a_group_file_follow_the_rule(route):
     assert (found["lr"], found["beta1"], asked) == (0.5, 0.7, set())
 
 
+@pytest.mark.parametrize("route", [route for route in ROUTES if route != "option over a method"])
+@pytest.mark.parametrize("written", [{"aggregator": {"ctma": {"base": {"rfa": {"iterations": 8}}}}},
+                                     {"aggregator": "ctma", "aggregator.base": {"rfa": {"iterations": 8}}}], ids=["within", "dotted"])
+def test_another_inner_aggregator_is_asked_for(route, written):
+    def base(choice):
+        content, options = replacing(route, BASE | written, "aggregator.base", choice)
+        [(_, config)] = composed(load(content, **options), True)
+        return config["conf"]["aggregator"]["base"]
+
+    with pytest.raises(InvalidSpec, match=r"aggregator\.base\.iterations is 8"):
+        base("centered_clipping")
+    assert base({"centered_clipping": {"iterations": 2}})["iterations"] == 2
+    assert base("median")["_name_"] == "median"
+
+
 @pytest.mark.parametrize("argument", ["optimizer.lr=null", "~optimizer.lr"])
 def test_the_answer_may_be_the_default(argument):
     content, _ = replacing("heir", BASE | {"optimizer": {"adam": {"lr": 0.5}}}, "optimizer", "adamw")
