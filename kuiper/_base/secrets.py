@@ -35,7 +35,7 @@ def secret_variables(text: str, listed: Collection[str] = ()) -> list[str]:
 
 def with_escaped_secrets(value: Any, listed: Collection[str]) -> Any:
     """Return settings in which OmegaConf resolves each reference to a secret to the text `${oc.env:NAME}`."""
-    return _replaced(
+    return with_replaced_references(
         value, lambda found: f"\\${{oc.env:{found[1]}}}" if secret_variables(found[0], listed) else found[0]
     )
 
@@ -52,14 +52,15 @@ def with_secret_values(value: Any) -> Any:
             raise SpecError(f"the secret {found[1]} is not in the environment", "export it, and list it in `secrets`")
         return os.environ.get(found[1], found[0])
 
-    return _replaced(value, value_of)
+    return with_replaced_references(value, value_of)
 
 
-def _replaced(value: Any, replacement: Callable[[re.Match[str]], str]) -> Any:
+def with_replaced_references(value: Any, replacement: Callable[[re.Match[str]], str]) -> Any:
+    """Replace each `${oc.env:...}` in nested settings."""
     if isinstance(value, dict):
-        return {key: _replaced(each, replacement) for key, each in value.items()}
+        return {key: with_replaced_references(each, replacement) for key, each in value.items()}
     if isinstance(value, list):
-        return [_replaced(each, replacement) for each in value]
+        return [with_replaced_references(each, replacement) for each in value]
     return REFERENCE.sub(replacement, value) if isinstance(value, str) and "${" in value else value
 
 

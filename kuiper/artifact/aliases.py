@@ -7,9 +7,9 @@ from pathlib import Path, PurePosixPath
 from typing import Any
 
 from kuiper import registry
+from kuiper._base.secrets import with_replaced_references
 from kuiper.agent.inputs import PATH_STARTS
 from kuiper.cluster.paths import ARTIFACT
-from kuiper.config.public_data import NAMES as PUBLIC_DATASETS
 from kuiper.files.user_paths import expanded
 from kuiper.results.seed_references import conf_of_all_seeds
 from kuiper.spec.hostnames import LOCAL
@@ -40,7 +40,6 @@ class Aliases:
         self.paths: dict[Path, str] = {}
         self._numbers: dict[str, dict[str, int]] = {}
         self._spellings: dict[str, str] = {}
-        self._public_roots: set[Path] = set()
 
     def numbered(self, kind: str, name: str) -> str:
         """Return an alias such as `host-2`."""
@@ -72,9 +71,6 @@ class Aliases:
         conf = config["conf"] | {"ports": None}
         if registry.is_script(conf):
             return conf | {"script": self._script(config)}
-        if conf["dataset"]["_name_"] in PUBLIC_DATASETS and conf["dataset"].get("root"):
-            self._public_roots.add(self.located(conf["dataset"]["root"]))
-            conf["dataset"] = conf["dataset"] | {"root": None}
         if weights := config["job"].get("weights"):
             conf["init_from"] = str(self.located(conf["init_from"]))
             self.paths[Path(conf["init_from"])] = staged_name(weights)
@@ -127,8 +123,6 @@ class Aliases:
             return {name: self.written(each, folder, str(name)) for name, each in value.items()}
         if isinstance(value, list):
             return [self.written(each, folder, key) for each in value]
-        if isinstance(value, str) and key.endswith("root") and self.located(value) in self._public_roots:
-            return None
         is_weights = key == "init_from" and isinstance(value, str) and self.located(value) in self.paths
         leaves_project = isinstance(value, str) and value.startswith("../")
         return f"{folder}/{self.path(value)}" if is_path(value) or is_weights or leaves_project else value
@@ -149,6 +143,13 @@ class Aliases:
             return name
         study, slash, _ = name.rpartition("/")
         return study + slash + folder_name(",".join(f"{key}={text}" for key, text in clean.items()))
+
+
+def without_default_paths(value: Any) -> Any:
+    """Return nested settings without the absolute paths that stand in for unset variables."""
+    return with_replaced_references(
+        value, lambda found: f"${{oc.env:{found[1]}}}" if re.search(r"""[,\s'"][/~]""", found[0]) else found[0]
+    )
 
 
 def is_path(value: Any) -> bool:

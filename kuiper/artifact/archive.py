@@ -20,13 +20,17 @@ from kuiper.cluster.prepare.edits import Edits, unsubmitted_files
 from kuiper.cluster.prepare.used_code import stale_notes
 from kuiper.cluster.runs import ledger, studies
 from kuiper.cluster.runs.ledger import Job
+from kuiper.cluster.runs.states import JobStatus
 from kuiper.cluster.runs.submits import as_word, omitted_notes
 from kuiper.cluster.runs.watch import observe
 from kuiper.cluster.study.search.state import state_of
 from kuiper.config import artifact_manifest
 from kuiper.errors import ConflictError, KuiperError, UsageError
+from kuiper.kinds.private_files import closed_bits
 from kuiper.results import display_names
 from kuiper.results.notes import changed_since
+from kuiper.results.stored_variables import with_references
+from kuiper.results.variables import ordinals_of
 
 
 @dataclass(frozen=True)
@@ -75,7 +79,16 @@ def write_artifact(
     aliases = Aliases(folder)
     for process in (process for jobs in named.values() for job in jobs for process in job.processes):
         aliases.host(process.host)
-    records = {key: _records(key, jobs, aliases) for key, jobs in ordered.items()}
+    every = {job.run_dir: job for jobs in ordered.values() for job in jobs}
+    configs = {run_dir: with_references(ledger.config_of(job), run_dir) for run_dir, job in every.items()}
+    ordinals = dict(zip(configs, ordinals_of([*configs.values()]), strict=True))
+    records = {
+        key: [
+            RunRecords(job, status, configs[job.run_dir], ordinals[job.run_dir], aliases)
+            for job, status in zip(jobs, _final_statuses(key, jobs), strict=True)
+        ]
+        for key, jobs in ordered.items()
+    }
     newest_first = sorted(records, key=lambda key: -ordered[key][0].created)
     runs = list({run.folder: run for key in newest_first for run in records[key]}.values())  # Studies may share runs.
     started = [run for run in runs if run.has_started] or runs
@@ -96,14 +109,14 @@ def write_artifact(
     files[artifact_manifest.FILE] = encoded(artifact_manifest.FILE, {"files": digests})
     files["ARTIFACT.md" if "README.md" in files else "README.md"] = readme(parts[::-1], started, sources).encode()
     published = [each.name.partition("/")[0] for each in parts]
-    _write(path, "artifact" if parts[1:] else published[0], files, sources)
+    _write(path, "artifact" if parts[1:] else published[0], files, sources, closed_bits(configs, path.parent))
     found = findings(files, clues_of(runs, aliases))
     own = sorted(name for name in sources.files if not name.startswith(f"{LOGS}/"))
     size, warnings = path.stat().st_size, [*sorted(sources.warnings), *_outdated(started, sources, published)]
     return Artifact(str(path.absolute()), len(started), len(files), size, found, warnings, own, sorted(sources.absent))
 
 
-def _records(key: str, jobs: Sequence[Job], aliases: Aliases) -> list[RunRecords]:
+def _final_statuses(key: str, jobs: Sequence[Job]) -> Sequence[JobStatus]:
     statuses = observe(jobs)
     if active := next((job for job in jobs if job.final is None), None):
         word = as_word(key)
@@ -111,7 +124,7 @@ def _records(key: str, jobs: Sequence[Job], aliases: Aliases) -> list[RunRecords
         raise ConflictError(f"{active.job_name}{active.from_submitter} has not ended", f"run {commands} first")
     if search := state_of(key, jobs, statuses):
         search.require_end()
-    return [RunRecords(job, status, ledger.config_of(job), aliases) for job, status in zip(jobs, statuses, strict=True)]
+    return statuses
 
 
 def _outdated(runs: Sequence[RunRecords], sources: Sources, published: Sequence[str]) -> list[str]:
@@ -122,7 +135,7 @@ def _outdated(runs: Sequence[RunRecords], sources: Sources, published: Sequence[
     deleted = {name: run.folder for run in runs for name in deleted_names(run, published)}
     warnings += [f"{folder} still has {name!r}, which you deleted from its spec" for name, folder in deleted.items()]
     edits, included = Edits(), {Path(name).name for name in sources.files}  # `Sources` has warned of these.
-    data = {run.job.run_dir: set(edits.data(run.job.run_dir, run.config)) - included for run in runs}
+    data = {run.job.run_dir: set(edits.data(run.job.run_dir, run.resolved)) - included for run in runs}
     return [*warnings, *changed_since("data changed", "Data", data)]
 
 
@@ -147,11 +160,16 @@ def _study_files(name: str, study: studies.StudyRecord | None, runs: Sequence[Ru
     return files
 
 
-def _write(path: Path, folder: str, files: Files, sources: Sources) -> None:
-    """Write the archive atomically. It has no times, owners or modes of the original files but executable bits."""
+def _write(path: Path, folder: str, files: Files, sources: Sources, closed: int) -> None:
+    """Write the archive atomically. It has no times, owners or modes of the original files but executable bits.
+
+    Args:
+        closed: the permissions that the archive itself must not have.
+    """
     executables = set(map(sources.from_top, sources.executables))
     try:
         with replacing(str(path)) as temporary, zipfile.ZipFile(temporary, "w") as archive:
+            os.chmod(temporary, os.stat(temporary).st_mode & ~closed)
             for name in sorted(set(map(sources.from_top, sources.folders)) - {"."}):
                 archive.mkdir(f"{folder}/{name}", 0o755)
             for name, content in sorted(files.items()):

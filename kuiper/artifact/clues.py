@@ -16,7 +16,7 @@ from kuiper.artifact.records import Files, RunRecords
 from kuiper.cluster.files import read_json
 from kuiper.cluster.runs.ledger import read_kept
 
-SECRET = "a secret"
+SECRET, AUTHOR = "a secret", "the git author"
 _ANYONES = {"localhost", "127.0.0.1", "0.0.0.0", "root", "user", "admin", "default", "main", "test", "/tmp"}
 _PERSONAL_FOLDERS = "/home", "/Users", "/scratch"
 _SHORTEST, _SHORTEST_IN_BINARY = 3, 6
@@ -37,7 +37,7 @@ _KINDS = {
 
 def clues_of(runs: Sequence[RunRecords], aliases: Aliases) -> dict[str, str]:
     """Return the kind of each string that these runs, this machine or the project's repository give away."""
-    found = {user_name(): "the user name", platform.node(): "the host"} | dict(_of_git(aliases.project))
+    found = {user_name(): "the user name", platform.node(): "the host"} | dict(git_clues(aliases.project))
     outside = [path.parent for path in aliases.paths if not path.is_relative_to(aliases.project)]
     found |= dict.fromkeys(map(str, (Path.home(), aliases.project, *outside, *_PERSONAL_FOLDERS)), "the path")
     found[os.environ.get("WANDB_ENTITY", "")] = _KINDS["entity"]
@@ -78,7 +78,8 @@ def _named(value: Any, key: str = "") -> Iterator[tuple[str, str]]:
         yield value, _KINDS[key]
 
 
-def _of_git(project: Path) -> Iterator[tuple[str, str]]:
+def git_clues(project: Path) -> Iterator[tuple[str, str]]:
+    """Yield the names in the git configuration of a project, each with its kind."""
     command = ["git", "-C", str(project), "config", "--get-regexp", r"^(user\.(name|email)|remote\..*\.url)$"]
     with suppress(OSError, subprocess.TimeoutExpired):
         for line in subprocess.run(command, capture_output=True, errors="replace", timeout=10).stdout.splitlines():
@@ -86,7 +87,7 @@ def _of_git(project: Path) -> Iterator[tuple[str, str]]:
             if key.startswith("remote."):  # Its owner also occurs in URLs of other forms.
                 yield from ((owner, "the git remote's owner") for owner in re.findall("[^:/]+", value)[-2:-1])
             else:
-                yield value, "the git author"
+                yield value, AUTHOR
 
 
 def findings(files: Files, clues: Mapping[str, str]) -> list[str]:

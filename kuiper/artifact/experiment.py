@@ -1,9 +1,8 @@
-"""The `study` and `job_conf` of an artifact's spec, which must repeat its runs without options or variables.
+"""The `study` and `job_conf` of an artifact's spec, which must repeat its runs without options.
 
 A run records both as they were submitted. Later, `resume` may extend it, or another grid may reuse it.
 """
 
-import re
 from collections.abc import Callable, Mapping, Sequence
 from functools import partial
 from pathlib import Path
@@ -19,8 +18,6 @@ from kuiper.spec.job_conf import LENGTHS
 from kuiper.spec.study import Axis, Study, combined, laid, matches, short_values
 
 ENVIRONMENT = "${oc.env:"
-_VARIABLE = re.compile(r"\$\{oc\.env:[^${}]*\}")
-_REFERENCE = re.compile(r"\$\{([\w.]+)\}")
 
 
 def experiment_of(runs: Sequence[RunRecords], record: StudyRecord | None) -> dict[str, Any]:
@@ -99,25 +96,11 @@ def _with_later_edits(conf: dict[str, Any], runs: Sequence[RunRecords]) -> dict[
 
 
 def without_variables(value: Any, runs: Sequence[RunRecords], key: str = "") -> Any:
-    """Replace the settings that read the author's environment by the values that the runs had."""
+    """Replace the references to variables by the values that the runs had, where these may be shared."""
     if isinstance(value, Mapping):
         return {name: without_variables(each, runs, f"{key}.{name}".lstrip(".")) for name, each in value.items()}
-    return _shared(runs, key, _substituted(value, runs, key)) if ENVIRONMENT in str(value) else value
-
-
-def _substituted(value: Any, runs: Sequence[RunRecords], key: str) -> Any:
-    """Fill in the variables of a text such as `${oc.env:DATA}/fold${seed}.npz`, if all runs agree on them."""
-    parts, found = _VARIABLE.split(str(value)), set[str]()
-    for run in runs:
-        known = {name: str(_shared([run], name, "")) for name in _REFERENCE.findall(str(value))}
-        pieces = [enumerate(_REFERENCE.split(part)) for part in parts]
-        fixed = ["".join(known[text] if at % 2 else text for at, text in each) for each in pieces]
-        if not (
-            match := re.fullmatch("(?:/.*?/)??" + "(.*)".join(map(re.escape, fixed)), str(_shared([run], key, value)))
-        ):
-            return value
-        found.add("".join(part + text for part, text in zip(parts, (*match.groups(), ""), strict=True)))
-    return found.pop() if len(found) == 1 and isinstance(value, str) else value
+    found = _shared(runs, key, value) if ENVIRONMENT in str(value) else value
+    return value if "${" in str(found) else found
 
 
 def _shared(runs: Sequence[RunRecords], key: str, default: Any) -> Any:
@@ -174,8 +157,7 @@ def axis_values(runs: Sequence[RunRecords], record: StudyRecord | None) -> dict[
             pairs = [*zip(names * is_from_files, values, strict=False), *zip(short_values(values), values, strict=True)]
             for text, value in pairs:
                 users = [each for each, cell in cells if cell.get(key) == text]
-                if ENVIRONMENT not in str(plain := without_variables(value, users, key) if users else value):
-                    known[key, text] = plain
+                known[key, text] = without_variables(value, users, key) if users else value
     return known
 
 

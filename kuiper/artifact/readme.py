@@ -8,10 +8,12 @@ from kuiper.artifact.records import RunRecords
 from kuiper.artifact.sources import Sources
 from kuiper.artifact.specs import Specs
 from kuiper.cluster.files import read_json
+from kuiper.cluster.paths import ARTIFACT
 from kuiper.config.artifact_manifest import REMOTE_CODE, SCRIPT, allow_options
 from kuiper.config.public_data import NAMES as PUBLIC_DATASETS
 from kuiper.identity.configuration import forked_at
 from kuiper.record.metrics import read_metrics
+from kuiper.results.variables import VARIABLE
 
 _TEXT = """\
 # {name}
@@ -37,6 +39,13 @@ These commands read the records in `logs/` and run no code from this folder.{set
 ## Data
 
 Datasets are not included.{data}
+"""
+_VARIABLES = """
+## Environment variables
+
+The values of these variables are not included. Export your own before you repeat the runs:
+
+{names}
 """
 _REPLAY = """\
 `kuiper run` repeats the start of each run, and compares the model and the scores with the record.
@@ -87,7 +96,16 @@ def readme(parts: Sequence[Specs], runs: Sequence[RunRecords], sources: Sources)
         data=_DIGESTS * bool(trained) + "\n".join(sorted(set(filter(None, map(_dataset, trained))))),
     )
     needs = f"{'New runs need' if has_scripts else 'A replay needs'} these files or folders here:"
-    return text + "\n".join(["", needs, "", *missing, ""]) * bool(missing)
+    text += "\n".join(["", needs, "", *missing, ""]) * bool(missing)
+    return text + _variables(runs, sources)
+
+
+def _variables(runs: Sequence[RunRecords], sources: Sources) -> str:
+    """Return the section that lists the variables which the runs and the YAML files read; "" without any."""
+    files = [content for name, content in sources.files.items() if name.endswith((".yml", ".yaml"))]
+    texts = [each if isinstance(each, bytes) else each.read_bytes() for each in files]
+    names = sorted(set(VARIABLE.findall(str([texts, [run.conf for run in runs]]))) - {""})
+    return _VARIABLES.format(names="\n".join(f"    {name}" for name in names)) if names else ""
 
 
 def _reports(part: Specs) -> list[str]:
@@ -134,8 +152,9 @@ def _environment(run: RunRecords) -> str:
 
 def _dataset(run: RunRecords) -> str:
     name, held = run.conf["dataset"]["_name_"], (read_json(run.job.run_dir / "data.json") or {}).get("held", {})
-    source = (
-        f"`kuiper download {name}`" if name in PUBLIC_DATASETS else f"loaded by `{run.conf['dataset']['_target_']}`"
-    )
+    source = f"loaded by `{run.conf['dataset']['_target_']}`"
+    if name in PUBLIC_DATASETS:
+        root = str(run.conf["dataset"].get("root") or "").removeprefix(f"{ARTIFACT}/")
+        source = f"the author's copy in `{root}`" if root else f"`kuiper download {name}`"
     digests = ", ".join(f"{part} {digest}" for part, digest in held.get("ps", {}).items())
     return f"- `{name}` ({source}): {digests}" if digests else ""

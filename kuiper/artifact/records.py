@@ -9,7 +9,7 @@ from typing import Any
 
 from kuiper._base.secrets import masked
 from kuiper.agent.fetch import HISTORY
-from kuiper.artifact.aliases import LOGS, Aliases
+from kuiper.artifact.aliases import LOGS, Aliases, without_default_paths
 from kuiper.cluster.paths import ARTIFACT
 from kuiper.cluster.runs.checkpoint_files import checkpoint_name, stored_steps
 from kuiper.cluster.runs.ledger import Job
@@ -24,6 +24,7 @@ from kuiper.results.caveats import DOUBTFUL_SCORES, UNCHECKED
 from kuiper.results.early_end import is_held
 from kuiper.results.phases import PHASES
 from kuiper.results.preprocessing import PREPROCESSING
+from kuiper.results.variables import REFERENCES, replaced_at, shared_config, without_values
 from kuiper.spec.hostnames import LOCAL
 from kuiper.spec.weights import staged_name
 
@@ -69,15 +70,19 @@ class RunRecords:
     """Writes the records of a run that has ended.
 
     Attributes:
+        resolved, config: its configuration, with and without secrets and text from the environment.
         conf: its resolved job_conf in the artifact.
         data: the paths of a script's `data` in the artifact.
         labels: those with which its job or study was last submitted.
     """
 
-    def __init__(self, job: Job, status: JobStatus, config: Mapping[str, Any], aliases: Aliases) -> None:
-        self.job, self.config, self._status, self._aliases = job, config, status, aliases
+    def __init__(
+        self, job: Job, status: JobStatus, config: Mapping[str, Any], ordinals: Mapping[str, str], aliases: Aliases
+    ) -> None:
+        self.job, self.resolved, self._status, self._aliases = job, config, status, aliases
+        self.config = without_default_paths(shared_config(config, ordinals))
         self.has_started = not is_held(status.early_end)
-        self.conf = masked(aliases.conf(config))
+        self.conf = aliases.conf(self.config)
         work = config["job"].get("work", {})
         self.data: list[str] = [*work.get("data", ()), *map(aliases.path, work.get("other_data", ()))]
         if job.kind.records_lookups:  # The others are named by job_conf, or were only copied to the hosts.
@@ -128,6 +133,8 @@ class RunRecords:
             some(job, ("recover", "default_checkpoints", "first_placement", "lost_state", "keeps_frozen"))
         )
         kept |= self._seed_references()
+        if references := job.get(REFERENCES):
+            kept[REFERENCES] = {key: text for key, text in references.items() if key != "init_from"}
         if "command_line" in job:  # Readers recognize a script by it. Its words have the author's paths and variables.
             kept["command_line"] = {}
         if self.labels:
@@ -181,6 +188,7 @@ class RunRecords:
         if (folder / "training_perf").exists():
             perf = load_perf(folder / "training_perf")
             kept = self._permitted(perf) | {"job_name": self.name, "config": self.conf} | self._seed_references()
+            kept |= {"model": self.conf["model"]["name"]} if "name" in self.conf.get("model", ()) else {}
             kept |= {"caveats": self._caveats(perf["caveats"])} if "caveats" in perf else {}
             yield "training_perf", pickle.dumps(kept, PROTOCOL)
 
@@ -203,10 +211,18 @@ class RunRecords:
         ):
             name = path.relative_to(folder).as_posix()
             if path.name in ("model.json", "config.json", "adapter_config.json", "tokenizer_config.json"):
-                about = self._aliases.resolved(json.loads(path.read_bytes()))
+                about = self._aliases.resolved(self._without_values(json.loads(path.read_bytes())))
                 yield name, json.dumps(masked(about) if path.name == "model.json" else about).encode()
             elif path.is_file() and path.suffix != ".md":  # A model card names the path of its base model.
                 yield name, path
+
+    def _without_values(self, about: dict[str, Any]) -> dict[str, Any]:
+        """Return the description of a saved model with references in place of text from the environment."""
+        references = self.config["job"].get(REFERENCES, {})
+        origins = {
+            key: without_values(text, self.resolved) for key, text in about.items() if "name_or_path" in key and text
+        }
+        return dict(replaced_at(about, references | origins))
 
     def _caveats(self, caveats: Mapping[str, str]) -> dict[str, str]:
         """Return the caveats without the exceptions and the lines of output that they quote."""
@@ -214,4 +230,4 @@ class RunRecords:
         if doubts := kept.get(DOUBTFUL_SCORES):
             patterns = [repr(pattern) for pattern in self.conf["script"]["scores"]]
             kept[DOUBTFUL_SCORES] = _QUOTED.sub(lambda found: found[0] if found[0] in patterns else "'...'", doubts)
-        return kept
+        return {label: without_values(text, self.resolved) for label, text in kept.items()}

@@ -2,13 +2,16 @@
 
 import os
 import re
+import shlex
 from collections import Counter
 from collections.abc import Callable, Mapping, Sequence
+from functools import cache
 from pathlib import Path, PurePosixPath
 from typing import Any
 
 from kuiper.agent import inputs
 from kuiper.artifact.aliases import LOGS, Aliases, is_path
+from kuiper.artifact.clues import AUTHOR, git_clues
 from kuiper.artifact.records import Files, RunRecords, encoded, some
 from kuiper.artifact.scripts import ScriptFiles
 from kuiper.cluster.files import read_json
@@ -18,11 +21,12 @@ from kuiper.cluster.prepare.used_code import UsedCode
 from kuiper.cluster.restart.earlier_run import record_of
 from kuiper.cluster.runs.relocation import recorded_spec
 from kuiper.config.bounds.topology import read_edges
-from kuiper.errors import SpecError
+from kuiper.errors import ConflictError, SpecError
 from kuiper.identity.code_digest import file_digest
 from kuiper.kinds.private_files import Privacy, spelled_paths
 from kuiper.kinds.project import GROUPS
 from kuiper.results.preprocessing import PREPROCESSING
+from kuiper.results.variables import VARIABLE
 from kuiper.spec import source
 from kuiper.spec.weights import staged_name
 from kuiper.work.folder import MODULE_SUFFIXES
@@ -30,6 +34,9 @@ from kuiper.work.folder import MODULE_SUFFIXES
 SMALL_BYTES = 1 << 20
 """The largest input file that is included."""
 _DATASETS = "dataset", "client_dataset"
+_LICENCE = re.compile(r"(?i)(un)?(licen[cs]e|copying|notice)(-[\w.-]+|\.(md|txt|rst|lesser))?")
+_TERMS = re.compile(r"(?i)copyright|licensed|public (domain|licen[cs]e)")
+"""A file of such a name without these words may be a licence key."""
 _MODEL = "ps/model.json"
 _VERSION = "kuiper/__init__.py"
 """The one file of kuiper that is always listed, so that a replay notices another release."""
@@ -55,6 +62,7 @@ class Sources:
         self.aliases, self._checkpoints, self._compared = aliases, checkpoints, set[tuple[Path, str]]()
         self._used = {run.job.run_id: UsedCode(run.job.run_dir) for run in runs}
         self._privacy = Privacy(aliases.project / (recorded_spec(runs[0].job.paths) or Path("conf.yml")).name)
+        self._licences_in = cache(self._find_licences)
         self._of_kuiper = self._differing_in_kuiper()
         self.older: set[str] = set()
         self.with_older_code = 0
@@ -77,8 +85,8 @@ class Sources:
     def _add_project(self, run: RunRecords, project: ScriptFiles) -> Files:
         """Add the files of its project that a script has read, and note what else it needs."""
         read = self._used[run.job.run_id].own_files()
-        read = self._published(run, some(read, project.names), "the script", project.from_spec)
         self.start = max(self.start, project.start, key=lambda folder: len(PurePosixPath(folder).parts))
+        read = self._published(run, some(read, project.names), "the script", project.from_spec)
         self.executables.update(map(project.from_spec, project.executables))
         self.folders |= project.output_folders()
         records = self._add_code(run, read, project.from_spec)
@@ -91,8 +99,12 @@ class Sources:
     def _published(
         self, run: RunRecords, files: Mapping[str, Any], reader: str, from_spec: Callable[[str], str] = str
     ) -> dict[str, Any]:
-        """Return the used files that an artifact may hold, judged now and at the submit. Withhold the others."""
-        record, kept = record_of(run.job), {}
+        """Return the used files that an artifact may hold, judged now and at the submit. Withhold the others.
+
+        Raises:
+            ConflictError: git does not track one of the programs.
+        """
+        record, kept, untracked = record_of(run.job), {}, []
         originals = {name: path for name, _, path in self._used[run.job.run_id].originals()}
         spelled = spelled_paths(str(run.config["conf"]), self.aliases.project)
         for name in files:
@@ -103,9 +115,43 @@ class Sources:
                 self._withhold(from_spec(name), reader, "git does not track it")
             elif name in record.get("private", ()):
                 self._withhold(from_spec(name), reader, "it was private when they were submitted")
-            else:
+            elif not self._privacy.is_untracked_program(path):
                 kept[name] = files[name]
+                self._add_licences(path, from_spec(name))
+            elif path.exists():
+                untracked.append(path)
+            else:
+                self._withhold(from_spec(name), reader, "git has never tracked it")
+        if untracked:
+            names = sorted(map(os.path.relpath, untracked))
+            lines = ", ".join(f"`{path.name}`" for path in sorted(untracked))
+            raise ConflictError(
+                f"the runs used programs that git does not track, and that may hold keys: {', '.join(names)}",
+                f"run `git add {shlex.join(names)}` to publish them, or add {lines} to .gitignore to leave them out",
+            )
         return kept
+
+    def _add_licences(self, path: Path, name: str) -> None:
+        """Add the licence files from the folder of a file up to the top of its checkout, except the author's own."""
+        top = self._privacy.checkout_of(path) or self._privacy.top
+        above = [folder for folder in path.parents if folder.is_relative_to(top)] or path.parents[: name.count("/") + 1]
+        in_archive = PurePosixPath(self.from_top(name))
+        for depth, folder in enumerate(above):
+            for licence in self._licences_in(folder):
+                is_inside = depth < len(in_archive.parents) - (not path.is_relative_to(self._privacy.top))
+                place = f"{in_archive.parents[depth]}/" if is_inside else f"{in_archive.parts[0].removesuffix('.py')}."
+                self.files.setdefault(os.path.relpath(f"/{place}{licence.name}", f"/{self.start}"), licence)
+
+    def _find_licences(self, folder: Path) -> list[Path]:
+        privacy, found = self._privacy, []
+        for path in sorted(path for path in folder.glob("*") if _LICENCE.fullmatch(path.name) and path.is_file()):
+            if privacy.objection(path) or (privacy.checkout_of(path) and not privacy.is_tracked(path)):
+                continue
+            text = path.read_text(errors="replace")
+            is_own = any(kind == AUTHOR and name[2:] and name in text for name, kind in git_clues(self.aliases.project))
+            if _TERMS.search(text) and not is_own:
+                found.append(path)
+        return found
 
     def _withhold(self, name: str, reader: str, reason: str) -> None:
         self.absent[name] = reader
@@ -187,6 +233,8 @@ class Sources:
         for key, given in named.items():
             group, path = key.partition(".")[0], self.aliases.located(given["path"] or "/")
             name = self.aliases.paths.get(path) if given["path"] else None
+            if any(VARIABLE.search(str(part)) for part in (given["path"], *given["below"])):
+                continue
             if parts := [part for part in given["below"] if part in conf[group].values()]:  # as `train` of a table
                 root = PurePosixPath(name or "$KUIPER_DATA")
                 self.absent |= {self.aliases.path(one) if is_path(one) else str(root / one): group for one in parts}

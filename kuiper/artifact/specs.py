@@ -8,8 +8,9 @@ from pathlib import Path
 from typing import Any
 
 from kuiper._base.roles import WORKER
-from kuiper._base.secrets import SHOWN_KEYS, is_secret, masked
-from kuiper.artifact.experiment import ENVIRONMENT, axis_values, cell_of, experiment_of, without_variables
+from kuiper._base.secrets import SHOWN_KEYS, masked
+from kuiper.artifact.aliases import without_default_paths
+from kuiper.artifact.experiment import axis_values, cell_of, experiment_of, without_variables
 from kuiper.artifact.records import Files, RunRecords, encoded, some
 from kuiper.artifact.sources import Sources
 from kuiper.cluster.files import read_json
@@ -69,7 +70,7 @@ class Specs:
 
     def _written(self, run: RunRecords, settings: Any, folder: str = ".") -> Any:
         settings = masked(Relocation.of(run.job.run_dir).values(settings))
-        return self._aliases.written(settings, folder)
+        return self._aliases.written(without_default_paths(settings), folder)
 
     def _add_spec(self, run: RunRecords) -> str:
         """Add the newest spec, and return its name. A sweep over files of several folders has one per combination."""
@@ -104,11 +105,9 @@ class Specs:
         if self._sources.files.setdefault(name, text) != text:
             raise ConflictError(f"these studies used different versions of {name}", "write an archive for each")
         lost = [path for path, alias in self._aliases.paths.items() if str(path).count("${") > alias.count("${")]
-        variables = re.findall(rf"{re.escape(ENVIRONMENT)}(\w*)", str(settings))
-        if lost or not all(map(is_secret, variables)):
-            what = lost[0] if lost else "oc.env"
+        if lost:
             effect = "only a replay repeats" if self._newest.job.kind.has_checkpoints else "it does not repeat"
-            self._sources.warnings.add(f"{name} lacks the values of {what} in each run, so {effect} them")
+            self._sources.warnings.add(f"{name} lacks the values of {lost[0]} in each run, so {effect} them")
 
     def _with_file_names(self, spec: Mapping[str, Any]) -> dict[str, Any]:
         """Move the values of an axis to files such as `optimizer/fast.yml`, if only those give the jobs their names."""

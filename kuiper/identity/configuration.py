@@ -25,6 +25,8 @@ _REMARKS = (
     "work",
     "runs_alone",
     "resume_words",
+    "references",
+    "command_values",
 )
 """Entries that say where its settings and files came from."""
 

@@ -3,6 +3,7 @@
 import os
 import re
 import subprocess
+from collections.abc import Iterable
 from dataclasses import dataclass
 from functools import cache
 from pathlib import Path
@@ -22,11 +23,13 @@ class _Checkout:
     Attributes:
         visible: the files, links and nested checkouts that git does not ignore.
         unwatched: the tracked files whose local changes git is told to overlook.
+        is_real: False if git cannot track the project's files here.
     """
 
     tracked: set[Path]
     visible: set[Path]
     unwatched: frozenset[Path] = frozenset()
+    is_real: bool = False
 
 
 class Privacy:
@@ -49,6 +52,17 @@ class Privacy:
     def is_tracked(self, path: Path) -> bool:
         """Return True if git tracks a file, or the file that a link leads to."""
         return any(map(self._is_tracked, self._forms(path)))
+
+    def checkout_of(self, path: Path) -> Path | None:
+        """Return the top of the innermost git checkout that holds a file."""
+        return next((top for top in self._tops_above(path.parent) if self._checkout(top).is_real), None)
+
+    def is_untracked_program(self, path: Path) -> bool:
+        """Return True for a program in a checkout that git does not track, or never tracked before it was deleted."""
+        top = self.checkout_of(path)
+        if not top or self.is_tracked(path) or not (path.name.endswith(PROGRAMS) or os.access(path, os.X_OK)):
+            return False
+        return path.exists() or not _git(top, "rev-list", "--all", "-1", "--", str(path))
 
     def is_input(self, path: Path, spelled: set[Path]) -> bool:
         """Return True for a tracked file, a program, or one of the paths that the spec spells."""
@@ -113,11 +127,12 @@ class Privacy:
             if top == self.top:
                 raise
             return _Checkout(set(), set())
-        visible = set(tags)
+        visible, is_real = set(tags), (top / ".git").exists()
         if self._folder.is_relative_to(top) and not any(path.is_relative_to(self._folder) for path in visible):
             visible.update(_list_without_repository(self._folder))  # Git ignores the project: its own rules decide.
+            is_real = False
         unwatched = frozenset(path for path, tag in tags.items() if tag == "S" or tag.islower())
-        return _Checkout({path for path, tag in tags.items() if tag != "?"}, visible, unwatched)
+        return _Checkout({path for path, tag in tags.items() if tag != "?"}, visible, unwatched, is_real)
 
 
 def readers(path: Path, start: Path) -> int:
@@ -129,6 +144,12 @@ def readers(path: Path, start: Path) -> int:
     except FileNotFoundError:  # Another program has removed it.
         return _READ
     return bits
+
+
+def closed_bits(originals: Iterable[Path], start: Path) -> int:
+    """Return all permissions of the group and of others, as far as they cannot read some files. See `readers`."""
+    shut_out = {_READ & ~readers(path.resolve(), start.resolve()) for path in originals}
+    return sum(bits for bits in (0o070, 0o007) if any(bits & each for each in shut_out))
 
 
 def spelled_paths(text: str, folder: Path) -> set[Path]:

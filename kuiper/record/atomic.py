@@ -13,7 +13,7 @@ from kuiper.errors import RecordError
 REMEDY = "free space on that disk, or choose a log_path (on an SSH host, an exp_path) that this user may write to"
 
 
-def write_bytes(path: Path, *parts: bytes) -> None:
+def write_bytes(path: Path, *parts: bytes, mode: int = 0o644) -> None:
     """Write a temporary file in the same folder, sync it, rename it over `path`.
 
     Args:
@@ -24,7 +24,7 @@ def write_bytes(path: Path, *parts: bytes) -> None:
         RecordError: the disk is full, the folder is read-only or missing; an earlier file is unchanged.
     """
     with replacing(path) as temporary:
-        files.write_new(str(temporary), parts, 0o644)
+        files.write_new(str(temporary), parts, mode)
 
 
 @contextmanager

@@ -7,7 +7,6 @@ from pathlib import Path
 from typing import Any
 
 from kuiper import registry
-from kuiper._base.secrets import masked
 from kuiper.agent.protocol import UNRESUMABLE
 from kuiper.algorithms.base import Algorithm, JobParts
 from kuiper.algorithms.inheritance import Inheritance
@@ -23,6 +22,7 @@ from kuiper.record import Recorder
 from kuiper.record.atomic import write_json
 from kuiper.record.labels import LABELS
 from kuiper.results.corrections.tensor_rule import SENDS_REWRITTEN
+from kuiper.results.variables import shared_config
 from kuiper.runtime.build.inferred import used_settings, warn_of_unowned_validation
 from kuiper.runtime.build.label_counts import label_counts
 from kuiper.runtime.build.settings import Settings
@@ -47,6 +47,7 @@ def write_device(requested: str, device: str, folder: Path, recorder: Recorder) 
 
 def header(config: Mapping[str, Any]) -> dict[str, Any]:
     """Return the description of the job for training_perf."""
+    config = shared_config(config)
     job, conf = config["job"], config["conf"]
     server = conf.get("server_optimizer", {"_name_": "average"})["_name_"]
     return {
@@ -58,7 +59,7 @@ def header(config: Mapping[str, Any]) -> dict[str, Any]:
         "job_name": job["job_name"],
         "run_id": job["run_id"],
         "seed": conf["seed"],
-        "config": masked(conf),
+        "config": conf,
         "seed_references": job.get("seed_references", {}),
     }
 

@@ -11,7 +11,6 @@ from typing import Any
 
 from kuiper._base.score import ACCURACY
 from kuiper._base.score.names import TRAINING_LOSS
-from kuiper._base.secrets import masked
 from kuiper.agent.protocol import SCRIPT_STATE
 from kuiper.record.atomic import write_json
 from kuiper.record.metrics import MetricsLog
@@ -19,6 +18,7 @@ from kuiper.record.perf import TrainingPerf, dump_perf
 from kuiper.results import caveats
 from kuiper.results.identical import CURVE_DIGEST
 from kuiper.results.seed_references import SEED_REFERENCES
+from kuiper.results.variables import shared_config
 from kuiper.script.curve import CONTINUES, Curve
 
 LINES = "lines.jsonl"
@@ -138,7 +138,8 @@ class ScoreRecord:
             write_json(self._folder / SCRIPT_STATE, self.state)
 
     def _write_perf(self) -> None:
-        job, conf, score = self._config["job"], self._config["conf"], self.curve.score
+        config = shared_config(self._config)
+        job, conf, score = config["job"], config["conf"], self.curve.score
         perf = TrainingPerf(
             data_set="",
             model="",
@@ -148,7 +149,7 @@ class ScoreRecord:
             job_name=job["job_name"],
             run_id=job["run_id"],
             seed=conf["seed"],
-            config=masked(conf),
+            config=conf,
             diverged=self._diverged,
             score=score.as_dict(),
             early_end=self.curve.early_end,

@@ -16,6 +16,7 @@ from kuiper.errors import SpecError
 from kuiper.results.degraded import degraded_text
 from kuiper.results.early_end import early_end_text
 from kuiper.results.seeds import UNTUNED
+from kuiper.results.variables import without_values
 from kuiper.spec import source
 from kuiper.spec.schema import SPEC
 
@@ -59,7 +60,7 @@ def first_error(run: Run) -> str:
     said = [str(each["first_error"]) for each in ended if each.get("first_error")]
     final = read_json(run.folder / "job.json").get("final")
     said.append(str(final.get("reason") or "") if isinstance(final, dict) else "")
-    text = " ".join(next(filter(None, said), "").split())
+    text = " ".join(without_values(next(filter(None, said), ""), run._resolved or run.config).split())
     return text if len(text) <= FIRST_LINE else f"{text[:FIRST_LINE]}…"
 
 

@@ -21,11 +21,12 @@ FIGURES = {"md": "svg", "latex": "pdf"}
 """Formats whose figures are files, and what these are unless said otherwise."""
 
 
-def write(report: Report, output: Path, form: str, figures: str | None = None) -> list[Path]:
+def write(report: Report, output: Path, form: str, figures: str | None = None, mode: int = 0o644) -> list[Path]:
     """Write a report as html, md or latex, with figures in a folder beside it; return the files.
 
     Args:
         figures: pdf, svg or png; None: as the format needs them, and for html none, which has them in it.
+        mode: the permissions of `output`.
 
     Raises:
         RecordError: a file cannot be written.
@@ -38,7 +39,7 @@ def write(report: Report, output: Path, form: str, figures: str | None = None) -
     written = write_figures(report.pictures, folder, kind) if kind and report.pictures else {}
     beside = {name: [path.relative_to(output.parent) for path in paths] for name, paths in written.items()}
     text = page(report) if form == "html" else (markdown if form == "md" else latex)(report, beside)
-    write_bytes(output, text.encode())
+    write_bytes(output, text.encode(), mode=mode)
     return [output, *(path for paths in written.values() for path in paths)]
 
 

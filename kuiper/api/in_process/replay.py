@@ -35,6 +35,7 @@ from kuiper.results.corrections import StoredRun, faults_of
 from kuiper.results.corrections.rules import release
 from kuiper.results.corrections.tensor_rule import with_used_rule
 from kuiper.results.degraded import absences
+from kuiper.results.variables import REFERENCES, replaced_at, values_of
 from kuiper.results.wandb_run import untracked
 from kuiper.run import read_config
 from kuiper.spec.placement import FIRST, PlacedProcess
@@ -87,6 +88,7 @@ def replay(
     kind = kind_of(config)
     kind.require(kind.has_checkpoints, "replay it", f"`kuiper retry {config['job']['run_id']}` runs it again")
     config = config if "task" in config["conf"] else upgraded_config(config)
+    config = _with_variables(config)
     _require_repeatable(str(run), config["conf"], state, step)
     is_trusted = job is not None and not job.is_from_artifact
     allowed = [prefix.rstrip(".") + "." for prefix in (*allow, *(config["job"]["allow"] if is_trusted else ()))]
@@ -137,6 +139,20 @@ def replay(
             raise failure
         comparison.finish()
     return result
+
+
+def _with_variables(config: dict[str, Any]) -> dict[str, Any]:
+    """Return a configuration with values from this environment for the references that an artifact has kept."""
+    references = config["job"].get(REFERENCES, {})
+    kept = {key: references[key] for key, value in values_of(config).items() if str(value).startswith(references[key])}
+    if not kept:
+        return config
+    from kuiper.config.tree import resolve  # imports Hydra
+
+    conf = replaced_at(config["conf"], kept)
+    for key, reason in resolve(conf).items():
+        raise SpecError(reason, "export the variables that the artifact's README lists", key=key)
+    return config | {"conf": conf}
 
 
 def _require_repeatable(run: str, conf: Mapping[str, Any], state: RunState, step: int) -> None:

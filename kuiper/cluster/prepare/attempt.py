@@ -28,6 +28,7 @@ from kuiper.cluster.runs.ledger import Job
 from kuiper.cluster.runs.relocation import recorded_spec
 from kuiper.kinds import kind_of
 from kuiper.kinds.base import JobKind
+from kuiper.kinds.private_files import closed_bits
 from kuiper.spec import source
 from kuiper.spec.address import Address
 from kuiper.spec.hostnames import LOCAL
@@ -75,7 +76,8 @@ def attempt_files(
     if away := [run for run in job.host_runs if run.address.host != LOCAL]:
         new = (written or {}).get(job.paths.setup)
         description = describe(job, json.loads(new) if new else read_json(job.paths.setup) or {})
-        shared += [File(run.address, Path(run.run_dir, DESCRIPTION), description) for run in away]
+        closed = closed_bits([job.run_dir], job.paths.log_path)
+        shared += [File(run.address, Path(run.run_dir, DESCRIPTION), description, closes_folder=closed) for run in away]
     if ("work" in config["job"] or config["job"].get("allow")) and any(one.host == LOCAL for one in job.processes):
         inherited = variables.variables_record(job.run_dir, list(secrets), resumes)
         shared.append(File(Address(LOCAL), job.run_dir / variables.RECORD, inherited, 0o600))

@@ -17,6 +17,7 @@ from kuiper.config import artifact_manifest
 from kuiper.errors import SpecError
 from kuiper.files.user_paths import DEFAULT_ROOT
 from kuiper.results import display_names
+from kuiper.results.variables import REFERENCES
 from kuiper.spec import source as spec_source
 from kuiper.spec.hostnames import LOCAL
 
@@ -45,7 +46,7 @@ class Edits:
             counts = "download" not in choice if is_built_in else Path(source["path"] or "").suffix
             is_known = before.get("digest", UNKNOWN) not in (MISSING, UNKNOWN)
             if counts and is_known and self._differs(self._files(json.dumps(source)), before, ran_here):
-                changed.append(before.get("name", key))
+                changed.append(key if key in config["job"].get(REFERENCES, ()) else before.get("name", key))
         return changed
 
     def artifact(self, run_dir: Path) -> list[str]:

@@ -4,6 +4,7 @@ import json
 import os
 from collections.abc import Mapping, Sequence
 from dataclasses import asdict, dataclass, field, replace
+from itertools import batched
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
@@ -48,6 +49,7 @@ class File:
 
     Attributes:
         shared_in: for a file on this machine that many runs have, the folder of the copy to which it is a hard link.
+        closes_folder: the permissions that its folder loses before anything is written there.
     """
 
     address: Address
@@ -55,6 +57,7 @@ class File:
     data: bytes = field(repr=False)
     mode: int = 0o644
     shared_in: Path | None = None
+    closes_folder: int = 0
 
 
 def write_files(files: list[File], progress: Progress) -> None:
@@ -71,11 +74,22 @@ def write_files(files: list[File], progress: Progress) -> None:
 
     def put(address: Address) -> None:
         with on_host(address.host):
+            _close_folders(address, by_host[address])
             connect(address).put_all([(file.data, file.path, file.mode) for file in by_host[address]])
         if address.host != LOCAL or len(by_host) == 1:
             progress("staged", address.host)
 
     in_parallel(put, by_host)
+
+
+def _close_folders(address: Address, files: Sequence[File]) -> None:
+    for bits, who in ((0o070, "g="), (0o007, "o=")):
+        for folders in batched(
+            (str(file.path.parent) for file in files if file.closes_folder & bits), 200, strict=False
+        ):
+            script = f'mkdir -p -- "$@" && chmod {who} "$@"'
+            done = connect(address).run(["sh", "-c", script, "sh", *folders], timeouts.START)
+            done.checked(f"{address.host}: cannot make {folders[0]} as private as the spec", "check exp_path")
 
 
 def _link(file: File, folder: Path) -> bool:

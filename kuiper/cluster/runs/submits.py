@@ -20,6 +20,7 @@ from kuiper.cluster.files import make_folder, write_json
 from kuiper.cluster.paths import SUBMITS, is_submit_folder
 from kuiper.cluster.runs import ledger, studies
 from kuiper.cluster.runs.ledger import Job
+from kuiper.cluster.runs.permissions import files_of_spec, restrict
 from kuiper.cluster.runs.project import Project, spec_file_of
 from kuiper.cluster.runs.states import State
 from kuiper.cluster.runs.studies import StudyRecord
@@ -51,8 +52,10 @@ def record_submit(spec: Spec, jobs: Sequence[Job]) -> None:
     Args:
         jobs: the runs that the submit has started or reused. Those of a study are taken from its own record.
     """
-    studies.save_labels(spec)
     project, name = Project.of_spec(spec), spec.job_name
+    if (project.log_path / name).is_dir():
+        restrict(project.log_path / name, files_of_spec(spec))
+    studies.save_labels(spec)
     if spec.smoke_test or not (project.log_path / name).is_dir():
         return
     if spec.study and (record := studies.load(project.log_path / name)):
@@ -61,6 +64,7 @@ def record_submit(spec: Spec, jobs: Sequence[Job]) -> None:
         record, runs = StudyRecord(name, cells={SINGLE: {}}), {SINGLE: jobs[0]}
     reused = {cell: str(job.run_dir) for cell, job in runs.items() if job}
     folder = make_folder(_folder(project.log_path, name, spec.path.resolve()))
+    restrict(folder, files_of_spec(spec))
     replace(record, reused=reused, runs={}, submitted=time.time()).save(folder)
     write_json(folder / display_names.FILE, {"labels": spec.labels})
 

@@ -20,6 +20,7 @@ class Draft:
         chosen: the choice of each group; None if it is wrong.
         unset: the groups of which the spec says nothing, and `buffers` if a model with BatchNorm would need it.
         good: the keys without a problem. Only these are checked against each other.
+        unresolved: the job_conf before its references were resolved; {} if it reads no variable.
     """
 
     def __init__(self, spec: Spec, simulate: bool) -> None:
@@ -29,6 +30,7 @@ class Draft:
         self.chosen: dict[str, Choice | None] = {}
         self.unset: set[str] = set()
         self.good: set[str] = set()
+        self.unresolved: dict[str, object] = {}
 
     def report(self, key: str, message: str, remedy: str, *overrides: str, kind: Kind | None = None) -> None:
         self.problems.append(Problem(self.location(key), f"job_conf.{key}", message, remedy, overrides, kind))

@@ -2,6 +2,7 @@
 
 import re
 from collections.abc import Iterator
+from copy import deepcopy
 from typing import Any
 
 from kuiper import registry
@@ -11,6 +12,7 @@ from kuiper.config.composition.draft import Draft
 from kuiper.config.composition.groups import REFERENCE_REMEDY, Composed
 from kuiper.config.references import References
 from kuiper.results.seed_references import PLACEHOLDER
+from kuiper.results.variables import VARIABLE
 from kuiper.spec.schema import Key
 
 _SEED_REFERENCE = re.compile(r"\$\{[^}]*\bseed\b")
@@ -26,6 +28,7 @@ def resolve(draft: Draft, composed: Composed, values: dict[str, Any]) -> dict[st
             malformed[".".join(path)] = reason
     name = draft.spec.job_name.partition("/")[0]
     References(conf, composed.choices, composed.parameters, draft.known.folder, name).rewrite()
+    draft.unresolved = deepcopy(conf) if VARIABLE.search(repr(conf)) else {}
     without_seed = conf | {"seed": PLACEHOLDER} if _SEED_REFERENCE.search(repr(conf)) else {}
     tree.resolve(without_seed, draft.spec.secrets)
     without_seed.pop("tracker", None)  # Its options are not part of the configuration.

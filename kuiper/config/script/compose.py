@@ -2,6 +2,7 @@
 
 import math
 import os
+import re
 from collections.abc import Iterator, Mapping
 from contextlib import contextmanager
 from dataclasses import dataclass, field
@@ -19,12 +20,13 @@ from kuiper._base.score.names import (
 )
 from kuiper.config import trackers
 from kuiper.config.script.command_line import command_line, split_words, variable_digests
-from kuiper.config.script.references import FLAGS, References
+from kuiper.config.script.references import FLAGS, REFERENCE, References
 from kuiper.config.script.shared_keys import values_under
 from kuiper.errors import SpecError
 from kuiper.results.conditions import NOT_GIVEN
 from kuiper.results.script_scores import is_numbered
 from kuiper.results.seed_references import PLACEHOLDER, SEED_REFERENCES, find_references
+from kuiper.results.variables import COMMAND_VALUES, REFERENCES, VARIABLE, find_variables
 from kuiper.results.wandb_run import with_variables
 from kuiper.script.command import RANK_VARIABLES
 from kuiper.script.curve import is_accuracy
@@ -239,6 +241,8 @@ def _resolve(made: ScriptComposition, script: Mapping[str, Any]) -> None:
         made.job["command_line"] = command_line(
             script["command"], made.conf["script"]["flags"], references(made.conf["seed"])
         )
+        if read := [text for text in re.findall(REFERENCE, script["command"]) if VARIABLE.search(text)]:
+            made.job[COMMAND_VALUES] = [[str(references(PLACEHOLDER).resolve(text)), text] for text in read]
         has_ranks = made.spec.mode == "cluster" and made.spec.worker_ips
         set_by_kuiper = RANK_VARIABLES if has_ranks else ()  # A single process inherits them.
         if digests := variable_digests(made.job["command_line"], os.environ, [*made.spec.secrets, *set_by_kuiper]):
@@ -250,6 +254,9 @@ def _resolve(made: ScriptComposition, script: Mapping[str, Any]) -> None:
             made.report("script.resume", f"is {resume!r}, and no pattern reads the round", "add {step} to a pattern")
     if found := dict(find_references({"script": resolved(PLACEHOLDER)}, made.conf["seed"])):
         made.job[SEED_REFERENCES] = found
+    labels = made.spec.cell.labels if made.spec.cell else {}
+    if written := find_variables(made.conf, made.spec.job_conf | {"script": dict(script)}, labels):
+        made.job[REFERENCES] = written
     if made.spec.varied is not None and not made.problems:
         _check_shared(made, set().union(*(each.reached for each in asked)))
     for pattern in made.conf["script"]["files"]:

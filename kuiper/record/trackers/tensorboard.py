@@ -16,8 +16,8 @@ from tensorboard.compat.proto.summary_pb2 import Summary, SummaryMetadata
 from tensorboard.compat.proto.tensor_pb2 import TensorProto
 from tensorboard.summary.writer.event_file_writer import EventFileWriter
 
-from kuiper._base.secrets import masked
 from kuiper.record.privacy import epsilon_note
+from kuiper.results.variables import for_trackers
 
 _FLUSH_SECONDS = 5
 
@@ -43,7 +43,7 @@ def start(folder: Path, config: Mapping[str, Any]) -> TensorBoard:
     writer = EventFileWriter(str(events), flush_secs=_FLUSH_SECONDS)
     # A TensorBoard that is open drops the earlier steps at this event.
     writer.add_event(Event(wall_time=time.time(), step=0, session_log=SessionLog(status=SessionLog.START)))
-    text = yaml.safe_dump(masked(dict(config)), sort_keys=False)
+    text = yaml.safe_dump(for_trackers(config), sort_keys=False)
     writer.add_event(_text("config", "".join(f"    {line}\n" for line in text.splitlines())))  # Markdown for code
     if note := epsilon_note(config):
         writer.add_event(_text("train/epsilon", note))

@@ -41,6 +41,8 @@ from kuiper.record.trackers.wandb_sent import SentValues, run_ids
 from kuiper.results import degraded
 from kuiper.results.caveats import LABELS, caveat_lines, caveats_in
 from kuiper.results.early_end import early_end_in, early_end_text, is_paused
+from kuiper.results.stored_variables import with_references
+from kuiper.results.variables import for_trackers, shared_config
 from kuiper.results.wandb_run import (
     OFFLINE_RUNS,
     STATE,
@@ -384,6 +386,7 @@ def _has_setting(name: str) -> bool:
 def _init(
     folder: Path, config: Mapping[str, Any], chosen: WandbRun, run_id: str, superseded: bool = False, **more: Any
 ) -> wandb.Run:
+    config = with_references(config, folder.parent)
     job, conf = config["job"], config["conf"]
     cell: Mapping[str, str] = job.get("cell") or {}
     values = [f"{axis}={value}" for axis, value in cell.items()]
@@ -407,7 +410,7 @@ def _init(
         id=run_id,
         resume="allow",
         dir=str(folder),
-        config=masked(readable_settings(config) | _own_keys(config)),
+        config=masked(readable_settings(shared_config(config)) | _own_keys(config)),
         tags=list(dict.fromkeys(tag[:_TAG] for tag in tags)),
         notes=epsilon_note(config),
         settings=_settings(chosen, **more),
@@ -417,7 +420,7 @@ def _init(
 def _own_keys(config: Mapping[str, Any]) -> dict[str, Any]:
     """Return the keys of `wandb.config` that the user's code sees: axes, the resolved job and a sweep's parameters."""
     axes = {axis: _number(value) for axis, value in (config["job"].get("cell") or {}).items()}
-    return {**axes, **config, **trial_of(config).get("parameters", {})}
+    return {**axes, **for_trackers(config), **trial_of(config).get("parameters", {})}
 
 
 def _settings(chosen: WandbRun, **more: Any) -> wandb.Settings:
