@@ -1,5 +1,6 @@
 """`job.references` for the runs of 0.12.0 and before, from their stored spec and the user's choices."""
 
+import json
 from collections.abc import Mapping
 from contextlib import suppress
 from pathlib import Path
@@ -7,7 +8,6 @@ from typing import Any
 
 import yaml
 
-from kuiper.compat.formats import read_json
 from kuiper.files.yaml_text import parse
 from kuiper.results.corrections.rules import rules_of
 from kuiper.results.display_names import METHOD
@@ -19,7 +19,7 @@ def with_references(config: Mapping[str, Any], run_dir: Path) -> dict[str, Any]:
     job = config["job"]
     if REFERENCES in job or rules_of(config) >= (0, 13, 0):
         return dict(config)
-    cell, setup = job.get("cell") or {}, read_json(run_dir / "setup.json") or {}
+    cell, setup = job.get("cell") or {}, _setup(run_dir)
     log_path = (run_dir.parent if cell else run_dir).parent.parent
     folders = log_path / f".code/{job.get('code')}/spec", Path(setup.get("path") or log_path).parent, log_path.parent
     files = [path for folder in folders for path in sorted(folder.glob("groups/*/*.yaml"))]
@@ -45,3 +45,10 @@ def _settings(text: str, cell: Mapping[str, str]) -> Any:
     with suppress(KeyError, TypeError):
         data["study"]["methods"] = data["study"]["methods"][cell[METHOD]]
     return data
+
+
+def _setup(run_dir: Path) -> dict[str, Any]:
+    try:
+        return dict(json.loads((run_dir / "setup.json").read_bytes()))
+    except OSError, ValueError, TypeError:
+        return {}

@@ -45,6 +45,7 @@ def find_variables(conf: Mapping[str, Any], written: Any, cell: Mapping[str, str
         return {}
     given = {tuple(key.split(".")): value for key, value in _nodes(written) if not isinstance(value, dict | list)}
     templates, nodes = _templates(given), dict(_nodes(conf))
+    declared = dict(_nodes(written)) | nodes  # A resolved choice has lost its `_choices_`.
     found: dict[str, str] = {}
     by_value: dict[str, str] = {}
     for key, value in [*nodes.items()] * 2:  # The second pass finds the copies of values.
@@ -55,7 +56,7 @@ def find_variables(conf: Mapping[str, Any], written: Any, cell: Mapping[str, str
         text = next(iter(texts), "" if is_nested else by_value.get(repr(value)))
         if any(given[place] == value for place in places):  # It is a literal, or has stayed a reference.
             found |= {key: value} if key == _COMMAND and value in texts else {}
-        elif text and not (_keeps_value(key, nodes, cell) or any(key.startswith(f"{each}.") for each in found)):
+        elif text and not (_keeps_value(key, declared, cell) or any(key.startswith(f"{each}.") for each in found)):
             found[key] = by_value[repr(value)] = text
     return found
 

@@ -12,6 +12,7 @@ from tests.cluster.lab import SSHD
 from tests.support.private_files import (
     JOBS,
     KINDS,
+    SECRETS,
     SETTINGS,
     VARIABLES,
     contents_below,
@@ -45,7 +46,16 @@ def test_a_host_gets_only_its_files_and_keeps_no_secret(lab, tmp_path, monkeypat
     digest = json.loads(Path(run["run_dir"], "code.json").read_text())["digest"]
     on_host = contents_below(run_dir, home / "kuiper/code" / digest)
     assert markers(*on_host) == expected("host", setting, kinds)
-    assert secrets(*on_host).isdisjoint(VARIABLES.values())
+    assert secrets(*on_host).isdisjoint(SECRETS.values())
+
+
+@pytest.mark.parametrize(("mode", "is_open"), [(0o600, False), (0o644, True)])
+def test_a_run_folder_on_a_host_is_as_private_as_the_spec(lab, tmp_path, mode, is_open):
+    spec = project(tmp_path, "print('acc 50')", SCORES, **on_one_host(lab))
+    Path(spec).chmod(mode)
+    [run] = submitted(spec)
+    [run_dir] = Path(lab.hosts[1].home).rglob(run["run_id"])
+    assert curve(run) == {1: 50} and bool(run_dir.stat().st_mode & 0o077) == is_open
 
 
 def test_a_script_that_would_miss_files_is_refused_with_a_data_line_that_works(lab, tmp_path):

@@ -3,6 +3,7 @@
 import itertools
 import json
 import os
+import random
 import re
 import subprocess
 from pathlib import Path
@@ -15,8 +16,11 @@ from tests.support.scripts import git, write_files
 SETTINGS = "git", "no git", "umask 077"
 UNWATCHED = "skip-worktree", "assume-unchanged"
 JOBS = "script", "training"
-VARIABLES = {"HF_TOKEN": "made-up-named", "LISTED": "made-up-listed"}
-"""The secrets that the spec reads from the environment."""
+PLAIN, IN_CHOICE, NUMBER = ("".join(random.Random(seed).choices("ABCDEFGHIJKLMNOPQRSTUVWXYZ_", k=9)) for seed in range(3))
+"""Names that say nothing of their values."""
+SECRETS = {"HF_TOKEN": "made-up-named", "LISTED": "made-up-listed"}
+VARIABLES = SECRETS | {PLAIN: "made-up-plain", IN_CHOICE: "made-up-other", NUMBER: "90817263"}
+"""The variables that the spec reads. Only the secrets stay out of the run directory."""
 READER = '''
 import os
 
@@ -39,7 +43,8 @@ MODEL = '''
 import torch
 
 
-def net(hf_token, code, api_key, inputs):
+def net(hf_token, code, api_key, inputs, name, derived, pin):
+    assert (name[::-1], derived[::-1], pin) == ("nialp-pu-edam", "rehto-pu-edam/nialp-pu-edam/1", 2 * 45408631 + 1)
     check(hf_token, code, api_key)
     return torch.nn.Sequential(torch.nn.Flatten(), torch.nn.Linear(64, 10))
 '''
@@ -95,7 +100,7 @@ def markers(*contents: bytes) -> set[str]:
 
 
 def secrets(*contents: bytes) -> set[str]:
-    return {found.decode() for content in contents for found in re.findall(rb"made-up-[a-z]+", content)}
+    return {found.decode() for content in contents for found in re.findall(rb"made-up-[a-z]+|90817263", content)}
 
 
 def contents_below(*folders: Path) -> list[bytes]:
@@ -107,11 +112,13 @@ def write_project(folder: Path, job: str, setting: str, kinds: list[Kind], job_c
     inputs = [kind.path for kind in kinds if kind.named_by == "spec"]
     names = [os.path.basename(kind.path) for kind in kinds if kind.named_by == "sources"]
     values = {"hf_token": "${oc.env:HF_TOKEN}", "code": "${oc.env:LISTED}-x", "inputs": inputs}
+    values |= {"name": f"${{oc.env:{PLAIN}}}", "pin": f"${{oc.env:{NUMBER}}}"}
+    values["derived"] = f"${{seed}}/${{{'script.flags' if job == 'script' else 'model'}.name}}/${{oc.env:{IN_CHOICE}}}"
     if job == "script":
         flags = values | {"api-key": "made-up-flag"}
-        conf = {"script": {"command": "API_KEY=made-up-command python mine.py", "flags": flags, "scores": ["acc {top_1}"]}}
+        conf = {"script": {"command": "API_KEY=made-up-command python mine.py ${oc.env:" + IN_CHOICE + "}", "flags": flags, "scores": ["acc {top_1}"]}}
     else:
-        model = {"_target_": "mine.net", "api_key": "made-up-flag", **values}
+        model = {"_target_": "mine.net", "api_key": "made-up-flag", **values, "pin": f"${{oc.decode:{values['pin']}}}"}
         conf = {"algorithm": "parameter_server", "num_workers": 2, "dataset": "digits", "model": model, "steps": 2}
         keys = {"allow": ["mine"], "mode": "simulate", **keys}
     spec = {

@@ -43,7 +43,7 @@ def author(tmp_path, monkeypatch):
     (project / "helper.py").write_text("SCALE = 0.5\n")
     (project / "unrelated.py").write_text("NOTE = 'script-marker'\n")
     for words in (["init", "-q"], ["config", "user.name", "Name Marker"], ["config", "user.email", "marker@example.org"],
-                  ["remote", "add", "origin", "git@example.org:lab-marker/paper.git"], ["add", "mine.py"], ["commit", "-qm", "first"]):
+                  ["remote", "add", "origin", "git@example.org:lab-marker/paper.git"], ["add", "mine.py", "helper.py"], ["commit", "-qm", "first"]):
         if shutil.which("git"):
             subprocess.run(["git", "-C", str(project), *words], check=True)
     monkeypatch.setenv("TOKEN", "secret-marker")
@@ -468,16 +468,15 @@ def test_a_dataset_below_a_variable_is_asked_for_and_then_found(author, tmp_path
     for seed in (1, 2):
         (author.parent / f"fold{seed}.txt").write_text("".join(f"{row % 4} {seed}\n" for row in range(80)))
     monkeypatch.setenv("FOLDS", str(author.parent))
-    submitted("paper", {"dataset": {"_target_": "mine.load", "path": "${oc.env:FOLDS}/fold${seed}.txt"}, "seed": [1, 2]})
+    submitted("paper", {"dataset": {"_target_": "mine.load", "path": "${oc.env:FOLDS,/home/default-marker}/fold${seed}.txt"}, "seed": [1, 2]})
     monkeypatch.delenv("FOLDS")
     expected, said = results("paper"), written("paper", tmp_path / "paper.zip")
-    assert not said["warnings"] and not traces(tmp_path / "paper.zip", ["marker", "oc.env"])
-    unpacked(tmp_path / "paper.zip", tmp_path / "reviewer", monkeypatch)
+    assert not said["warnings"] and not traces(tmp_path / "paper.zip", ["marker"])
+    assert "    FOLDS\n" in (unpacked(tmp_path / "paper.zip", tmp_path / "reviewer", monkeypatch) / "README.md").read_text()
     error = says("run", "paper", "--from-step", "0", "--allow", "mine", code=3).stderr
-    assert "fold1.txt" in error and "Traceback" not in error
-    for path in map(Path, said["left_out"]):
-        path.parent.mkdir(parents=True, exist_ok=True)
-        shutil.copy(author.parent / path.name, path)
+    assert "FOLDS" in error and "Traceback" not in error
+    monkeypatch.setenv("FOLDS", str(author.parent))
+    assert says("run", "paper", "--from-step", "0", "--allow", "mine").stdout.endswith("2 runs: 2 identical\n")
     submit_as_the_readme_says()
     assert results("paper") == expected
 

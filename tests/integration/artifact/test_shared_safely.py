@@ -19,7 +19,7 @@ from tests.support.scripts import git, write_files
 needs_git = pytest.mark.skipif(not shutil.which("git"), reason="needs git")
 CONF = {"algorithm": "parameter_server", "model": "softmax", "dataset": "iris", "num_workers": 2, "steps": 2, "batch_size": 8}
 SCRIPT = {"command": "python main.py", "scores": ["acc {top_1}"]}
-MODEL = "import torch\n\ndef net(name, copy):\n    return torch.nn.Linear(4, 3)\n"
+MODEL = "import torch\n\ndef net(shape, classes, name, copy):\n    return torch.nn.Linear(4, 3)\n"
 
 
 @pytest.fixture(autouse=True)
@@ -52,10 +52,10 @@ def test_runs_of_0_12_are_shared_without_the_values(job, tmp_path, monkeypatch):
     for name in ("FIRST", "SECOND", "THIRD"):
         monkeypatch.setenv(name, f"made-up-{name.lower()}")
     if job == "script":
-        flags = {"copy": "${script.flags.name}-x", "spelled": {"seed": {1: ["${oc.env:THIRD}", "b"]}}}
+        flags = {"copy": "${script.flags.name}-x", "spelled": {"seed": {"1": ["${oc.env:THIRD}", "b"]}}}
         conf, axis = {"script": SCRIPT | {"flags": flags}}, "script.flags.name"
     else:
-        write_files(Path(), {"groups/model/own.yaml": "_target_: mine.net\nname: a\ncopy: ${oc.env:THIRD}/${model.name}\n"})
+        write_files(Path(), {"groups/model/own.yaml": "_target_: mine.net\n_engine_: sequential\nname: a\ncopy: ${oc.env:THIRD}/${model.name}\n"})
         conf, axis = CONF | {"model": "own", "save_model": "last", "checkpoint_interval": 1}, "model.name"
     submitted("old", conf, allow=["mine"], study={"grid": {axis: ["${oc.env:FIRST}", "${oc.env:SECOND}", "plain"], "seed": [1]}})
     as_0_12_stored_them()
@@ -96,17 +96,17 @@ def test_only_booleans_choices_and_numbers_of_own_keys_and_axes_keep_their_value
     conf |= {"model": {"mlp": {"hidden": [number]}}, "aggregator": {"ctma": {"base": "${oc.env:RULE}"}}}
     [config] = kuiper.check({"job_name": "a", "mode": "simulate", "job_conf": conf})
     assert config["job"]["references"] == {"dataset.label": "${oc.env:TEXT}"}
-    flags = {"pin": number, "pins": "${oc.decode:'[${oc.env:N}, 1]'}", "fast": "${oc.env:YES}", "seed": "${seed}"}
+    flags = {"pin": "${oc.env:N}", "pins": [1, "${oc.env:N}"], "fast": "${oc.env:YES}", "seed": "${seed}"}
     study = {"grid": {"script.flags.lr": ["${oc.env:N}"]}}
     [config] = kuiper.check({"job_name": "a", "study": study, "job_conf": {"script": SCRIPT | {"flags": flags}}})
-    assert config["job"]["references"] == {"script.flags.pin": number, "script.flags.pins": flags["pins"]}
+    assert config["job"]["references"] == {"script.flags.pin": "${oc.env:N}", "script.flags.pins.1": "${oc.env:N}"}
 
 
 def test_a_report_has_the_reference_where_an_error_quotes_the_value(monkeypatch):
     monkeypatch.setenv("HOOK", "made-up-hook")
     Path("main.py").write_text("import sys\nprint('acc 50')\nif sys.argv[1] == '2':\n    raise ValueError(sys.argv[-1])\n")
     script = SCRIPT | {"command": "python main.py ${seed}", "flags": {"hook": "${oc.env:HOOK}"}}
-    submitted("job", {"script": script, "seed": [1, 2]}, code=1)
+    submitted("job", {"script": script, "seed": [1, 2]}, code=100)
     says("report", "job", "-o", "report.html")
     assert "ValueError: ${oc.env:HOOK}" in Path("report.html").read_text() and "made-up" not in Path("report.html").read_text()
 
@@ -119,7 +119,7 @@ def readable_by_others(top):
 
 @pytest.mark.parametrize("private", ["job.yml", "base.yml", "groups/model/own.yaml"])
 def test_no_copy_of_a_private_setting_is_more_readable(private, project):
-    files = {"base.yml": "job_conf: {model.name: made-up-text}", "groups/model/own.yaml": "_target_: mine.net\nname: a\ncopy: made-up-text\n"}
+    files = {"base.yml": "job_conf: {model.name: made-up-text}", "groups/model/own.yaml": "_target_: mine.net\n_engine_: sequential\nname: a\ncopy: made-up-text\n"}
     files = {name: text if name == private else text.replace("made-up", "open") for name, text in files.items()}
     write_files(project, files)
     if private in files:
@@ -170,6 +170,7 @@ def test_used_code_travels_with_its_licence(job, project, tmp_path, monkeypatch)
     git(project, "LICENSE", "license.txt", "unused", "theirs", "main.py", "mine.py")
     git(tmp_path / "clone", ".")
     subprocess.run(["git", "config", "user.name", "Own Name"], check=True)
+    monkeypatch.syspath_prepend(tmp_path / "clone/src")
     monkeypatch.setenv("PYTHONPATH", os.pathsep.join(filter(None, [str(tmp_path / "clone/src"), os.environ.get("PYTHONPATH")])))
     model = {"_target_": "mine.net", "name": "a", "copy": "b"}
     submitted("job", {"script": SCRIPT} if job == "script" else CONF | {"model": model}, allow=["mine"])

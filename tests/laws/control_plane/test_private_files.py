@@ -13,6 +13,8 @@ from tests.support.jobs import share_code, write_spec
 from tests.support.private_files import (
     JOBS,
     KINDS,
+    PLAIN,
+    SECRETS,
     SETTINGS,
     VARIABLES,
     contents_below,
@@ -49,7 +51,7 @@ def test_files_and_secrets_reach_only_their_destinations(tmp_path, monkeypatch, 
     [run] = submitted(spec, "-o", "setup_commands=[export OTHER=made-up-option]")
     run_dir = Path(run["run_dir"])
     assert markers(log_of(run).encode()) == expected("local copy", setting, KINDS)
-    assert secrets(*contents_below(folder / "logs")).isdisjoint(VARIABLES.values())
+    assert secrets(*contents_below(folder / "logs")).isdisjoint(SECRETS.values())
 
     [copy] = (folder / "logs/.code").glob("*/spec")
     for path in filter(Path.is_file, copy.rglob("*.*")):
@@ -57,7 +59,13 @@ def test_files_and_secrets_reach_only_their_destinations(tmp_path, monkeypatch, 
             assert others_can_read(path, folder) <= others_can_read(folder / path.relative_to(copy), folder), path
 
     output("report", "job", "-o", tmp_path / "report.html")
+    if setting != "no git":
+        refusal = artifacts.says("collect", "job", "--artifact", str(tmp_path / "paper.zip"), code=5).stderr
+        programs = [kind.path for kind in KINDS if (kind.suffix, kind.git) == ("py", "untracked") and "artifact" in kind.destinations(setting)]
+        assert f"git add {' '.join(sorted(programs))}`" in refusal and not (tmp_path / "paper.zip").exists()
+        subprocess.run(["git", "add", *programs], check=True)
     output("collect", "job", "--artifact", tmp_path / "paper.zip", "--checkpoints")
+    assert set(VARIABLES) <= set(artifacts.contents(tmp_path / "paper.zip")["README.md"].decode().split())
     shown = {
         "wandb": [path.read_bytes() for path in run_dir.rglob("*.wandb")],
         "tensorboard": contents_below(run_dir / "ps/tensorboard"),
@@ -67,6 +75,7 @@ def test_files_and_secrets_reach_only_their_destinations(tmp_path, monkeypatch, 
     }
     for destination, contents in shown.items():
         assert any(b"${oc.env:HF_TOKEN}" in content for content in contents), destination
+        assert any(f"${{oc.env:{PLAIN}}}".encode() in content for content in contents), destination
         assert secrets(*contents) == set(), destination
         assert markers(*contents) == expected(destination, setting, KINDS), destination
     if setting != "no git":
