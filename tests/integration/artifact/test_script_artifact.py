@@ -137,6 +137,7 @@ def test_an_edit_after_the_runs_is_reported_on_both_sides(author, tmp_path, monk
 
 def test_a_script_and_a_training_job_share_an_archive(author, tmp_path, monkeypatch):
     (author / "mine.py").write_text("def mean(updates, f):\n    return updates.mean(0)\n")
+    subprocess.run(["git", "add", "mine.py"], check=True)
     conf = {"algorithm": "parameter_server", "model": "softmax", "dataset": "iris", "num_workers": 2, "steps": 2, "aggregator": {"_target_": "mine.mean"}}
     Path("ours.yml").write_text(yaml.safe_dump({"job_name": "ours", "mode": "simulate", "allow": ["mine"], "job_conf": conf}))
     theirs = curves("submit", "ours.yml") | curves("submit", write_script_spec("baseline"))

@@ -5,6 +5,7 @@ import os
 import shutil
 import struct
 import subprocess
+import sys
 from pathlib import Path
 
 import numpy as np
@@ -65,6 +66,26 @@ def test_runs_of_0_12_are_shared_without_the_values(job, tmp_path, monkeypatch):
     says("report", "old", "-o", "report.html")
     written("old", tmp_path / "old.zip", "--checkpoints")
     assert b"made-up" not in Path("report.html").read_bytes() and not traces(tmp_path / "old.zip", ["made-up"])
+
+
+SEND = """
+import pathlib, sys, yaml
+from kuiper.record.trackers import wandb
+
+run_dir = pathlib.Path(sys.argv[1])
+wandb.start(run_dir / "ps", yaml.safe_load((run_dir / "config.yaml").read_text())).close(failed=False)
+"""
+
+
+def test_a_run_of_0_12_is_sent_to_wandb_without_the_values(monkeypatch):
+    for name, value in {"HOOK": "made-up-hook", "WANDB_MODE": "offline", "WANDB_ERROR_REPORTING": "false"}.items():
+        monkeypatch.setenv(name, value)
+    submitted("old", {"script": SCRIPT | {"flags": {"hook": "${oc.env:HOOK}"}}})
+    as_0_12_stored_them()
+    [run_dir] = Path("logs/old").absolute().glob("*/")
+    subprocess.run([sys.executable, "-c", SEND, run_dir], check=True)
+    [sent] = {path.read_bytes() for path in run_dir.rglob("*.wandb")}
+    assert b"${oc.env:HOOK}" in sent and b"made-up" not in sent
 
 
 @pytest.mark.parametrize("script", [{"flags": {"split": "${oc.env:SPLIT}"}}, {"command": "python main.py ${oc.env:SPLIT}"}], ids=["flag", "command"])
