@@ -1,5 +1,6 @@
 """Calls of the user's functions, and the report of an exception that one of them raises. Imports no torch."""
 
+import os
 import sys
 import sysconfig
 import traceback
@@ -111,10 +112,22 @@ def remedy(error: BaseException) -> str:
     return getattr(error, _REMEDY, REMEDY)
 
 
+def _installed_on_pythonpath() -> Iterator[str]:
+    """Yield the packages and modules that `pip install --target` has put on PYTHONPATH, each with a final slash."""
+    for entry in map(os.path.abspath, filter(None, os.environ.get("PYTHONPATH", "").split(os.pathsep))):
+        for record in () if entry.endswith("-packages") else Path(entry).glob("*.dist-info/RECORD"):
+            with suppress(OSError):
+                names = {line.partition(",")[0].partition("/")[0] for line in record.read_text("latin-1").splitlines()}
+                yield from (f"{entry}/{name}/" for name in names if name)
+
+
+_INSTALLED = tuple(_installed_on_pythonpath())  # It is read at once, because audit hooks call `is_own`.
+
+
 def is_own(path: Path) -> bool:
     """Return True for a file or folder that exists outside kuiper and installed libraries."""
     installed = {"site-packages", "dist-packages"} & set(path.parts) or any(map(path.is_relative_to, _LIBRARIES))
-    return not installed and path.exists()
+    return not (installed or f"{path}/".startswith(_INSTALLED)) and path.exists()
 
 
 def own_frames(error: BaseException) -> list[traceback.FrameSummary]:

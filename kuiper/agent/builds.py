@@ -24,8 +24,7 @@ from collections.abc import Callable, Sequence
 from .copies import put_in_place
 from .files import answer, has, read, tail, write, write_bytes
 from .processes import alive, full_identity, send
-from .protocol import BuildOrder, BuildResult, BuildState
-from .survey import RECIPE
+from .protocol import RECIPE, BuildOrder, BuildResult, BuildState
 
 ORDER, STATE, OWNER, LOG = "order.json", "state.json", "owner.json", "log"
 WATCH_SECONDS, CANCEL_SECONDS, TICK = 1.0, 15.0, 0.05

@@ -29,6 +29,7 @@ from .folders import (
 )
 from .grace import grace_of, is_still_saving, remove_unfinished
 from .hang import HangWatch
+from .import_path import setup_commands, with_variables
 from .meter import Meter
 from .processes import (
     become_subreaper,
@@ -331,7 +332,7 @@ class Supervisor:
 
     def environment(self) -> dict[str, str]:
         """Return the environment of the process."""
-        env = {**os.environ, **(self.order.get("env") or {}), **self.secrets, **markers_of(self.order)}
+        env = {**with_variables(os.environ, self.order), **self.secrets, **markers_of(self.order)}
         env[ATTEMPT] = str(self.attempts - 1 - self._repeated)
         env[RESTARTS_USED] = str(self.attempts - 1 - self._repeated - self._followed)
         env[ALLOCATOR] = os.path.join(self.folder, ALLOCATOR_LOG)
@@ -351,7 +352,7 @@ class Supervisor:
     def spawn(self, *words: str) -> int:
         """Start the process in a new session, with `words` appended to its command, and return its pid."""
         order = self.order
-        argv = with_setup(order.get("setup_commands") or [], [*order["argv"], *words], bool(order.get("choose_python")))
+        argv = with_setup(setup_commands(order), [*order["argv"], *words], bool(order.get("choose_python")))
         with open(self.log, "ab") as log:
             child = subprocess.Popen(
                 argv, env=self.environment(), cwd=order.get("cwd") or None,

@@ -15,14 +15,15 @@ from typing import Any
 
 from .cards import Reading, claims
 from .files import answer, expanded, has, read, remove, user_name
+from .import_path import leading_paths
 from .processes import marked_runs, usable_cores
-from .protocol import DESCRIPTION, Survey, SurveyOrder
+from .protocol import DESCRIPTION, RECIPE, Survey, SurveyOrder
 
 IMPORT_SECONDS, SMI_SECONDS = 60, 15
 SURVEY = "survey-"
 """Prefix of the run ids that mark surveys."""
-PREFIX, RECIPE = "env-", "kuiper-environment.json"
-"""Prefix of the folder of a virtual environment, and the file in it that says what it was built from."""
+PREFIX = "env-"
+"""Prefix of the folder of a virtual environment."""
 TEST_FILE_BYTES = 1 << 20
 _ROOT = os.environ.get("KUIPER_TEST_DEVICE_ROOT", "")
 """The test suite sets this prefix to hide the machine's GPU drivers. It is not meant for users."""
@@ -46,6 +47,8 @@ print(json.dumps(dict(torch=torch.__version__, gpus=gpus, kuiper=why, **builds))
 def survey_command(words: list[str]) -> int:
     """Run `survey ORDER PYTHON FOLDER DEPTH FILE...`: `probe`, and the questions of a `SurveyOrder`."""
     order: SurveyOrder = json.loads(words[0])
+    sys.path[:0] = leading = leading_paths(sys.executable, order["snapshot"])
+    os.environ["PYTHONPATH"] = os.pathsep.join(filter(None, [*leading, os.environ.get("PYTHONPATH")]))
     facts = probe(*words[1:])
     facts["missing"] = list(filter(_is_missing, order["modules"]))
     runs = os.path.join(facts["base"], "runs")

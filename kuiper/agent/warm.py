@@ -27,6 +27,7 @@ from functools import partial
 from typing import NoReturn
 
 from .folders import markers_of, read_order
+from .import_path import with_variables
 from .processes import HAS_PROC, default_signals, reap
 from .protocol import FAILED, PROCESS_MARKER, RUN_MARKER, Handover, Order
 from .supervisor import Supervisor, supervise
@@ -71,7 +72,7 @@ class Parent:
     ) -> None:
         self.has_worked = False
         env = {name: value for name, value in env.items() if name not in (RUN_MARKER, PROCESS_MARKER)}
-        env = {**env, **(order.get("env") or {}), PADDING_VARIABLE: PADDING}
+        env = {**with_variables(env, order), PADDING_VARIABLE: PADDING}
         words = [order["argv"][0], "-c", _PARENT, "/proc/self/fd/%d" % program, str(order["warm"]), PADDING]
         self.control, control = socket.socketpair(socket.AF_UNIX, socket.SOCK_SEQPACKET)
         with control, open(os.path.join(folder, "log"), "ab") as log:

@@ -4,7 +4,7 @@ import logging
 import re
 import warnings
 from collections.abc import Iterator
-from contextlib import contextmanager
+from contextlib import ExitStack, contextmanager
 from functools import cache
 
 FALLBACKS = (
@@ -25,8 +25,11 @@ def families() -> list[str]:
 @contextmanager
 def missing_glyphs(report: bool = True) -> Iterator[None]:
     """Replace Matplotlib's warning per missing glyph by one message with a remedy, or by none without `report`."""
-    with warnings.catch_warnings(record=True) as caught:
+    lookups = logging.getLogger("matplotlib.font_manager")
+    with warnings.catch_warnings(record=True) as caught, ExitStack() as stack:
         warnings.filterwarnings("always", _MISSING_GLYPH)
+        stack.callback(lookups.setLevel, lookups.level)
+        lookups.setLevel(logging.ERROR)  # It warns about each fallback without a bold face, even an unused one.
         yield
     missing = set()
     for warning in caught:

@@ -210,8 +210,9 @@ def _build(folder: Path, build: Callable[[Entry], None]) -> Entry:
         entry.save(Path(partial))
         entry = Entry.load(Path(partial))
         for outdated in folder.parent.glob("[0-9a-f]*"):
-            shutil.rmtree(outdated, ignore_errors=True)
-        with suppress(OSError):  # without locks, another process may have been first
+            if outdated != folder or not _reuse(folder):  # without locks, another process may have been first
+                shutil.rmtree(outdated, ignore_errors=True)
+        with suppress(OSError):
             os.rename(partial, folder)
     return entry
 

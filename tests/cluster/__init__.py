@@ -21,7 +21,8 @@ What has to be proved, and the tests that do it:
 | a training_perf, or a host, that lies | test_strings |
 | an unknown and a changed host key | test_hosts: host_key |
 | logins that need the system's ssh: a master connection, certificates, two keys | test_openssh |
-| two submits at once | integration/control_plane/test_submit: two_concurrent |
+| several submits at once | test_simultaneous_submits; integration/control_plane/test_submit: two_concurrent |
+| libraries on PYTHONPATH; hosts with an older Python | test_import_path; test_old_hosts |
 | refused login, blocked ports, another torch, a bad disk, a quota, a file in the way, a wrong clock | test_bad_hosts |
 | a server that is an ssh alias; the network check | test_server_address |
 | setup commands that choose the python, a slow login, no SFTP | test_environments; login shells: test_shells |

@@ -179,13 +179,14 @@ class Snapshot:
             made = Path(tempfile.mkdtemp(prefix=f".{os.uname().nodename}-{os.getpid()}-", dir=folder.parent))
             try:
                 self._write(made)
-                if folder.exists():  # damaged by a crash or a purge
-                    folder.rename(made.with_name(f"{made.name}.damaged"))
                 copies.put_in_place(str(made), str(folder))
+                # Another submit may have been first, and its job works there. So only damaged files are replaced.
+                for name, data in self._files.items() if made.exists() else ():
+                    if (folder / name).read_bytes() != data:
+                        (made / name).replace(folder / name)
                 copies.refresh(str(folder))
             finally:
                 shutil.rmtree(made, ignore_errors=True)
-                shutil.rmtree(made.with_name(f"{made.name}.damaged"), ignore_errors=True)
         except OSError as error:
             raise KuiperError(
                 f"cannot keep the code in {folder}: {error.strerror or error}",

@@ -15,7 +15,8 @@ from functools import cached_property
 from pathlib import Path, PurePosixPath
 from typing import TYPE_CHECKING, Any
 
-from kuiper.agent.survey import PREFIX, RECIPE, has_driver, smi
+from kuiper.agent.protocol import RECIPE
+from kuiper.agent.survey import PREFIX, has_driver, smi
 from kuiper.cluster.hosts.connect import connect
 from kuiper.cluster.hosts.parallel import Session, in_parallel, on_host
 from kuiper.cluster.launchers.choice import launcher_of, request_of

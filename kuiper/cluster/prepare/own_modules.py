@@ -1,8 +1,7 @@
 """Find the user's own modules that are not beside the spec, which become part of the snapshot.
 
-They may be on PYTHONPATH or beside the running program. A job's processes have neither on their
-path, so the snapshot holds these modules beside the package, where Python finds them first. It holds editable
-packages there too, unless they may depend on their location.
+They may be on PYTHONPATH or beside the running program. The snapshot holds these modules beside the package, where
+Python finds them first. It holds editable packages there too, unless they may depend on their location.
 """
 
 import ast
@@ -79,12 +78,14 @@ def path_module_files(folder: Path, allow: Sequence[str]) -> dict[str, Path]:
 def locate(name: str) -> Path | None:
     """Find the folder of a package or the file of a module that is copied from the path of this process."""
     location = module_location(name)
-    return location if location and (on_own_path(location) or _is_portable_editable(name, location)) else None
+    if location is None or not is_own(location):
+        return None
+    return location if on_own_path(location) or _is_portable_editable(name, location) else None
 
 
 def _is_portable_editable(name: str, location: Path) -> bool:
     """Return True for an editable package that works from a copy: it is small, pure Python, and ignores its path."""
-    if not is_own(location) or location.stem != name:
+    if location.stem != name:
         return False
     size = 0
     for path in _files(location):

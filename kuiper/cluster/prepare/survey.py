@@ -133,11 +133,11 @@ def survey(
     wanted = [given] if given else [agent] if agent else [sys.executable, "python3"]
     _, *program = carried([])
     depth = "thorough" if thorough else "quick"
-    env = environment(spec)
-    env |= {"PYTHONPATH": code, "PYTHONSAFEPATH": "1"} if code else {}
     setup = _setup_commands(spec, host.name)
     patience = TIMEOUT + (IMPORT_SECONDS if thorough else 0) + (SETUP_TIMEOUT if spec.setup_commands else 0)
-    order = SurveyOrder(modules=list(modules), code=code_folder_name(spec, host.name), system=system, job=spec.job_name)
+    order = SurveyOrder(
+        modules=list(modules), code=code_folder_name(spec, host.name), snapshot=code, system=system, job=spec.job_name
+    )
     words = [
         *through,
         "sh",
@@ -161,7 +161,7 @@ def survey(
         "check that they end and ask for no input",
     )
     try:
-        done = host.run(words, patience + ENDING, env)
+        done = host.run(words, patience + ENDING, environment(spec))
     except CommandTimeout as error:
         if not spec.setup_commands:
             raise

@@ -14,8 +14,8 @@ from pathlib import Path, PurePosixPath
 from typing import Any, cast
 
 from kuiper.agent import copies
-from kuiper.agent.protocol import Order
-from kuiper.agent.survey import PREFIX, RECIPE
+from kuiper.agent.protocol import RECIPE, Order
+from kuiper.agent.survey import PREFIX
 from kuiper.cluster.files import read_json
 from kuiper.cluster.hosts.connect import connect
 from kuiper.cluster.hosts.host import Host
@@ -100,10 +100,10 @@ def _for_this_machine(order: Order, job: Job) -> Order:
     if job.origin:
         relocation = Relocation.of(job.run_dir)
         python, code = relocation.path(python), relocation.path(order["cwd"])
-        order = order | {
-            "cwd": code,
-            "env": order["env"] | ({"PYTHONPATH": code} if "PYTHONPATH" in order["env"] else {}),
-        }
+        order = order | {"cwd": code}
+        if paths := order["env"].get("PYTHONPATH"):
+            paths = os.pathsep.join([code, *map(relocation.path, paths.split(os.pathsep)[1:])])
+            order["env"] = order["env"] | {"PYTHONPATH": paths}
     is_gone = os.path.isabs(python) and not os.path.exists(python)
     if order.get("choose_python", True) and (job.origin or is_gone):
         python = sys.executable

@@ -134,7 +134,6 @@ def test_an_edit_of_the_package_changes_no_run_either(tmp_path: Path) -> None:
 
 
 def test_modules_on_pythonpath_are_kept_too(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    """Processes have a PYTHONPATH of their own."""
     spec, library = own_rule(tmp_path), tmp_path / "library"
     library.mkdir()
     for name in ("mine.py", "helper.py"):

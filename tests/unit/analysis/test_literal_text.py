@@ -18,7 +18,7 @@ from kuiper.analysis.report.document import Grid, Picture, Report, Section
 from kuiper.analysis.report.drawing import inline, render
 from kuiper.analysis.report.texts import markdown
 from kuiper.analysis.report.write import write
-from kuiper.analysis.style import Width
+from kuiper.analysis.style import SIZES, Width, styled
 from kuiper.display.fitted_table import FittedTable
 
 NAMES = ["<b>a", "$x_1_2$", "5% & a|b", "=1+1", "[red](a)", "_a_ *b*", "α数据", "`a`", "~~a~~", "a\\", "a\\|b", "&amp;", "# a #",
@@ -78,6 +78,16 @@ def test_missing_glyphs_get_one_message(caplog: pytest.LogCaptureFixture) -> Non
         for width in Width:
             render(picture("𓀀𓀁"), width, "png")
     assert caplog.text.count("no font was found for '𓀀𓀁'") == 1
+
+
+def test_a_fallback_font_without_a_bold_face_gives_no_warning(caplog: pytest.LogCaptureFixture, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("kuiper.analysis.fonts.FALLBACKS", ("cmss10",))  # Matplotlib ships it.
+    render(picture("name"), Width.PAGE, "png")
+    with styled(SIZES[None]):
+        figure = Figure()
+        figure.text(0, 0, "title", fontweight="bold")
+        figure.savefig(io.BytesIO())
+    assert not caplog.records
 
 
 @pytest.mark.parametrize("width", range(20, 140, 5))

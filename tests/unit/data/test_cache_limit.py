@@ -1,6 +1,7 @@
 """The size limit of the dataset cache."""
 
 import os
+import shutil
 from pathlib import Path
 
 import numpy as np
@@ -31,6 +32,24 @@ def test_the_least_recently_used_entry_goes_first(tmp_path: Path) -> None:
     use("a")
     use("c")
     assert kept(tmp_path) == {"a", "c"}
+
+
+@pytest.mark.parametrize("is_whole", [True, False])
+def test_an_entry_that_another_host_has_finished_meanwhile_stays_if_it_is_whole(tmp_path: Path, is_whole: bool) -> None:
+    """The locks of some network file systems do not reach other hosts."""
+    use("a")
+    [folder] = tmp_path.glob("*/0a")
+    theirs = Path(shutil.move(folder, tmp_path / "theirs"))
+    if not is_whole:
+        (theirs / "a").unlink()
+    (theirs / "mark").touch()
+
+    def build(entry: Entry) -> None:
+        entry.append("a", np.ones(100_000, np.uint8))
+        theirs.rename(folder)
+
+    assert cached(["a"], "0a", build)["a"].sum() == 100_000
+    assert (folder / "mark").exists() == is_whole and (folder / "a").exists()
 
 
 def test_an_entry_stays_while_any_view_of_it_is_in_use(tmp_path: Path) -> None:

@@ -79,6 +79,22 @@ def test_what_a_crash_left_is_made_again(tmp_path: Path) -> None:
     assert is_whole(folder, snapshot.digest) and len(list(tmp_path.glob(f"*{snapshot.digest}*"))) == 1
 
 
+def test_a_submit_keeps_the_copy_that_another_has_finished_meanwhile(tmp_path: Path) -> None:
+    """The other's job may already work in that folder."""
+    snapshot, seen = pack(), []
+
+    class Overtaken(Snapshot):
+        def _write(self, made: Path) -> None:
+            snapshot.install_here(folder)
+            seen.append(os.open(folder, os.O_RDONLY))
+            super()._write(made)
+
+    folder = tmp_path / snapshot.digest
+    Overtaken(snapshot.contents).install_here(folder)
+    assert os.path.samestat(os.fstat(seen[0]), folder.stat()) and is_whole(folder, snapshot.digest)
+    os.close(seen[0])
+
+
 def test_what_is_compiled_is_shared_between_snapshots(tmp_path: Path) -> None:
     """Bytecode is shared only as far as it belongs to the files."""
     old = pack()
