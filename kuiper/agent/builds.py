@@ -25,6 +25,7 @@ from .copies import put_in_place
 from .files import answer, has, read, tail, write, write_bytes
 from .processes import alive, full_identity, send
 from .protocol import RECIPE, BuildOrder, BuildResult, BuildState
+from .pythons import BROUGHT, find_python
 
 ORDER, STATE, OWNER, LOG = "order.json", "state.json", "owner.json", "log"
 WATCH_SECONDS, CANCEL_SECONDS, TICK = 1.0, 15.0, 0.05
@@ -140,22 +141,23 @@ class Installer:
             raise Failed("".join(lines) or "%s ended with code %d" % (argv[0], child.returncode))
         return "".join(lines)
 
-    def create(self, versions: Sequence[str], only_own: bool) -> str:
+    def create(self, versions: Sequence[str], only_own: bool, base: str) -> str:
         """Create the environment; return "" or the reason why that needs uv.
 
         Args:
             versions: acceptable versions of Python, the preferred one first.
             only_own: the spec chose this interpreter, so take it if its version is acceptable.
+            base: kuiper's folder.
         """
         own = "%d.%d" % sys.version_info[:2]
         wanted = [own] if only_own and own in versions else versions
-        candidates = [sys.executable if version == own else shutil.which("python" + version) for version in wanted]
+        candidates = (sys.executable if each == own else find_python(["python" + each], base) for each in wanted)
         reason = "Python is %s, and the job needs %s to %s" % (own, min(versions), max(versions))
         python = versions[0]  # uv finds or downloads it
         for candidate in filter(None, candidates):
             try:
                 version, has_venv, path = self.run([candidate, "-I", "-c", ABOUT]).splitlines()[-1].split(" ", 2)
-            except (Failed, ValueError, IndexError):  # such as a shim of pyenv for a version that is not selected
+            except (Failed, ValueError, IndexError):
                 continue
             if version in versions and (self.uv or has_venv == "True"):
                 python = path
@@ -174,6 +176,12 @@ class Installer:
             if python != versions[0]:
                 raise
             return "%s; uv could not get it: %s" % (reason, error)
+        return ""
+
+    def downloads(self, version: str) -> str:
+        """Return uv's list of the builds of a Python for this host; "" if it has none."""
+        with contextlib.suppress(Failed):
+            return self.run([self.uv or "uv", "python", "list", "--only-downloads", "--show-urls", version])
         return ""
 
     def install(self, *words: str, impatient: bool = False) -> None:
@@ -210,6 +218,16 @@ def sent_uv(work: str) -> str | None:
                     write_bytes(path, archive.read(name), 0o755, sync=False)
                     return path
     return None
+
+
+def unpack_sent_python(installer: Installer, base: str) -> None:
+    """Install the Python that the submitter has sent, if any, in kuiper's folder. Raise Failed if it does not run."""
+    made = os.path.join(installer.work, "python")
+    for archive in glob.glob(os.path.join(glob.escape(installer.work), "archive", "*.tar.gz")):
+        shutil.unpack_archive(archive, installer.work)
+        installer.run([*glob.glob(glob.escape(made) + "/bin/python3.??"), "-I", "-c", "import ctypes, ssl, zlib"])
+        os.makedirs(os.path.join(base, BROUGHT), exist_ok=True)
+        put_in_place(made, os.path.join(base, BROUGHT, os.path.basename(archive)[: -len(".tar.gz")]))
 
 
 def install_torch(installer: Installer, order: BuildOrder) -> str:
@@ -282,9 +300,18 @@ def build(work: str, order: BuildOrder, report: Callable[[str], None]) -> BuildR
     """Build the environment, or return what the submitter must send first."""
     installer, target = Installer(work, find_uv() or sent_uv(work), report), order["folder"]
     if not os.path.exists(installer.python):  # else an earlier round of this build has made it
-        reason = installer.create(order["pythons"], bool(order["recipe"]["python"]))
+        base = os.path.dirname(os.path.dirname(target))
+        try:
+            unpack_sent_python(installer, base)
+        except Failed as error:
+            return {"needs": "python", "why": "the Python that was sent does not run there: %s" % error}
+        reason = installer.create(order["pythons"], bool(order["recipe"]["python"]), base)
+        if reason and not installer.uv:
+            return {"needs": "uv", "why": reason}
         if reason:
-            return {"needs": "python" if installer.uv else "uv", "why": reason}
+            return {"needs": "python", "why": reason, "downloads": installer.downloads(order["pythons"][0])}
+    if not order["recipe"]["pins"]:  # A script needs only a Python, which the host now has.
+        return {"ready": True}
     try:
         install(installer, order)
     except Offline as error:

@@ -18,6 +18,7 @@ from .files import answer, expanded, has, read, remove, user_name
 from .import_path import leading_paths
 from .processes import marked_runs, usable_cores
 from .protocol import DESCRIPTION, RECIPE, Survey, SurveyOrder
+from .pythons import MIN_PYTHON, find_python
 
 IMPORT_SECONDS, SMI_SECONDS = 60, 15
 SURVEY = "survey-"
@@ -51,6 +52,8 @@ def survey_command(words: list[str]) -> int:
     os.environ["PYTHONPATH"] = os.pathsep.join(filter(None, [*leading, os.environ.get("PYTHONPATH")]))
     facts = probe(*words[1:])
     facts["missing"] = list(filter(_is_missing, order["modules"]))
+    is_suitable = sys.version_info >= MIN_PYTHON
+    facts["suitable"] = sys.executable if is_suitable else find_python(order["pythons"], facts["base"])
     runs = os.path.join(facts["base"], "runs")
     facts["live"] = _live_runs(os.path.join(runs, order["job"]))
     facts["submitters"] = {run: submitter_of_run(runs, run) for run in (*facts["runs"], *facts["live"])}

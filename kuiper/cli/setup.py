@@ -33,6 +33,6 @@ def setup(
         return
     width = max(len(host["host"]) for host in hosts)
     for host in hosts:
-        say(f"{host['host']:<{width}}  Python {host['python']}  torch {host['torch']}  {host['executable']}")
+        say(f"{host['host']:<{width}}  Python {host['python']}  torch {host['torch'] or '-'}  {host['executable']}")
     if not quiet:
         note(f"every host is set up: `kuiper submit {path}`")

@@ -163,6 +163,11 @@ def state_folder() -> Path:
     return (Path(base) if base else Path.home() / ".local" / "state") / "kuiper"
 
 
+def cache_folder() -> Path:
+    """Folder of this user's downloads for hosts: $XDG_CACHE_HOME/kuiper or ~/.cache/kuiper."""
+    return Path(os.environ.get("XDG_CACHE_HOME") or Path.home() / ".cache") / "kuiper"
+
+
 def found_folder() -> Path:
     """Folder of the runs that were found on hosts and belong to no project here, with a log_path per submitter."""
     return state_folder() / "found"

@@ -23,6 +23,7 @@ from kuiper.cluster.hosts.parallel import Session
 from kuiper.cluster.launchers.choice import launcher_of, request_of
 from kuiper.cluster.prepare.data import Source, copy
 from kuiper.cluster.prepare.packages import Packages
+from kuiper.cluster.prepare.python_archive import python_archive
 from kuiper.cluster.prepare.survey import (
     Facts,
     NoInterpreter,
@@ -64,7 +65,7 @@ class HostEnvironment:
         wants_gpus = config["conf"]["device"] == "cuda" or request.may_have_gpus
         # A login node's driver says nothing about the compute nodes, and asking one takes a job. So the recipe names
         # the nodes, and one is asked only when the environment is built.
-        self._asks_node = bool(spec.launcher and wants_gpus and spec.environment.torch == "auto")
+        self._asks_node = bool(packages.pins and spec.launcher and wants_gpus and spec.environment.torch == "auto")
         self._recipe: dict[str, Any] = {
             "system": facts["system"],
             "python": facts["executable"] if chooses_python(spec, host.name, facts) else "",
@@ -104,7 +105,7 @@ class HostEnvironment:
 
     def _builds(self, nvidia: Mapping[str, Any] | None) -> list[str]:
         """Return the acceptable builds of torch for a driver; [] stands for the default build of the index."""
-        chosen = self._spec.environment.torch
+        chosen = self._spec.environment.torch if self._packages.pins else "default"
         if chosen != "auto" or nvidia is None:
             return [] if chosen == "default" else ["cpu" if chosen == "auto" else chosen]
         if builds := cuda_builds(nvidia["driver"], nvidia["capabilities"]):
@@ -136,7 +137,7 @@ class HostEnvironment:
         raise HostError(f"{name}: the NVIDIA driver of the compute nodes is not known: {reason}", NAME_BUILD)
 
     def build(self, session: Session) -> None:
-        """Build the environment, with uv or wheels from this machine where the host needs them.
+        """Build the environment, with uv, Python or wheels from this machine where the host needs them.
 
         Raises:
             HostError: it cannot be built; nothing of it is left.
@@ -194,7 +195,7 @@ class HostEnvironment:
     def _supply(
         self, lack: BuildResult, work: PurePosixPath, order: BuildOrder, supplied: list[str], session: Session
     ) -> None:
-        """Send what the builder lacks, uv or the packages, and add it to the order."""
+        """Send what the builder lacks, uv, Python or the packages, and add it to the order."""
         name, needs, why = self._host.name, lack["needs"], lack["why"]
         remedy = GET_PYTHON.format(self._packages.pythons[0])
         if needs == "wheels":
@@ -203,7 +204,7 @@ class HostEnvironment:
             python, libc = lack["markers"]["python_version"], self._facts["system"]["libc"]
             if known := why_no_wheel(self._packages.pins["torch"], list(order["builds"]), python, libc):
                 why, remedy = f"{why}\n{known[0]}", known[1]
-        if needs == "python" or needs in supplied or self._spec.environment.download == "host":
+        if needs in supplied or self._spec.environment.download == "host":
             raise HostError(f"{name}: {why}", remedy)
         supplied.append(needs)
         report = partial(session.report, host=name)
@@ -213,6 +214,9 @@ class HostEnvironment:
             if needs == "uv":
                 wheel = Wheels(self._facts["system"], self._packages.pythons[0], report).uv()
                 source = Source.of_files("uv", str(work / "tools"), [wheel])
+            elif needs == "python":
+                archive = python_archive(lack["downloads"], self._facts["system"]["machine"])
+                source = Source.of_files("Python", str(work / "archive"), [archive])
             else:
                 wheels = Wheels(self._facts["system"], lack["markers"]["python_version"], report)
                 files, order["sent"] = wheels.all_of(self._packages, order["builds"], lack["markers"])

@@ -14,6 +14,7 @@ from typing import TYPE_CHECKING, Any
 
 from kuiper.agent.cards import has_kernels, visible
 from kuiper.agent.protocol import Connected, Listening
+from kuiper.agent.pythons import MIN_PYTHON
 from kuiper.agent.survey import IMPORT_SECONDS
 from kuiper.cluster.hosts.host import Host
 from kuiper.cluster.hosts.parallel import MAX_CONCURRENT, combined, in_parallel
@@ -37,7 +38,6 @@ from kuiper.spec.hostnames import is_loopback, not_reached
 if TYPE_CHECKING:
     from kuiper.spec.job import Spec
 
-MIN_PYTHON = (3, 14)
 AMPLE_SPACE = 1 << 30
 SHARED_HOST = "your job shares this host with that run, and may be slower"
 SKEW, MAX_SKEW = 2.0, 86400.0
@@ -95,11 +95,10 @@ def refuse_wrong(findings: Iterable[Finding]) -> None:
 
 def host_findings(spec: Spec, name: str, facts: Facts) -> Iterator[Finding]:
     """Check one host against the spec."""
-    finding, python = partial(Finding, name), facts["executable"]
+    finding = partial(Finding, name)
     yield finding("login", "ok", f"{facts['user']}, {facts['cores']} cores, {facts['machine']}")
-    if not spec.needs_torch:  # A script may need any Python.
-        yield finding("python", "ok", f"{python} is {facts['python']}")
-    else:
+    yield _python(spec, name, facts)
+    if spec.needs_torch:
         yield from _engine_findings(name, facts)
     yield from _gpus(spec, name, facts)
     yield from queue_findings(spec, name, facts)
@@ -130,14 +129,21 @@ def host_findings(spec: Spec, name: str, facts: Facts) -> Iterator[Finding]:
         yield finding("clock", verdict, f"is {facts['skew']:+.1f} s from this machine's", remedy)
 
 
+def _python(spec: Spec, name: str, facts: Facts) -> Finding:
+    """Check that a host has a Python for kuiper's own process. A script may use an older one beside it."""
+    detail, suitable = f"{facts['executable']} is {facts['python']}", facts["suitable"]
+    if suitable == facts["executable"]:
+        return Finding(name, "python", "ok", detail)
+    if suitable and not spec.needs_torch:
+        return Finding(name, "python", "ok", f"{detail}; kuiper itself uses {suitable}")
+    other = f"give the host `python: {suitable}`" if suitable else "install one there with uv, pyenv or conda"
+    detail += f", and kuiper needs Python {'.'.join(map(str, MIN_PYTHON))} or newer"
+    return Finding(name, "python", "wrong", detail, f"write `environment: auto` in the spec, or {other}")
+
+
 def _engine_findings(name: str, facts: Facts) -> Iterator[Finding]:
-    """Check that a host has the Python and the packages of kuiper's engine."""
+    """Check that a host has the packages of kuiper's engine."""
     finding, python = partial(Finding, name), facts["executable"]
-    if tuple(int(part) for part in facts["python"].split(".")[:2]) >= MIN_PYTHON:
-        yield finding("python", "ok", f"{python} is {facts['python']}")
-    else:
-        remedy = f"kuiper needs {'.'.join(map(str, MIN_PYTHON))}: give another `python`"
-        yield finding("python", "wrong", f"{python} is {facts['python']}", remedy)
     yield _torch(name, facts)
     if facts.get("kuiper"):
         remedy = "install kuiper's requirements there"
@@ -211,7 +217,9 @@ def _oldest_driver(cuda: str) -> int:
 
 def node_findings(spec: Spec, name: str, login: Facts, node: Facts) -> Iterator[Finding]:
     """Check a node of a batch scheduler against its login node, `name`, and against the spec."""
-    if not spec.needs_torch:
+    if (python := _python(spec, name, node)).verdict == "wrong":
+        yield replace(python, subject="node versions", remedy="load a newer Python in setup_commands")
+    if python.verdict == "wrong" or not spec.needs_torch:
         return
     if not node["torch"] or node.get("slow"):
         yield replace(_torch(name, node), subject="node versions")

@@ -33,7 +33,15 @@ from kuiper.cluster.prepare.findings import (
     refuse_wrong,
 )
 from kuiper.cluster.prepare.packages import Packages, import_findings, imports_of, packages_of
-from kuiper.cluster.prepare.survey import Facts, chooses_python, code_folder_name, first_survey, surveyed_host
+from kuiper.cluster.prepare.survey import (
+    VERSION,
+    Facts,
+    chooses_python,
+    code_folder_name,
+    first_survey,
+    surveyed_host,
+    uses_environment,
+)
 from kuiper.cluster.progress import Progress, silent
 from kuiper.cluster.runs.ledger import HostRun
 from kuiper.errors import HostError, KuiperError
@@ -241,11 +249,11 @@ class Provisioner:
             HostError: the host cannot be reached, or no environment can be built for it.
         """
         spec = self._spec
-        builds = spec.environment.mode == "auto" and bool(code_folder_name(spec, name))
+        builds = self._builds(name)
         options |= {"modules": self._imports.checked, "system": builds or name in self._auto_hosts}
         facts = first_survey(spec, name, install=builds and bool(self._lease), **options)
         has_own = chooses_python(spec, name, facts) and not set(facts["missing"]) & set(self._imports.required)
-        if facts["place"] or not (builds or (facts["environments"] and not has_own)):
+        if facts["place"] or not uses_environment(spec) or not (builds or (facts["environments"] and not has_own)):
             return facts
         try:
             environment = self._environment(name, facts)
@@ -264,6 +272,10 @@ class Provisioner:
         """Check a surveyed host against the spec."""
         tracks = any(config["processes"][0]["host"] == name for config in self._configs)
         found = [*host_findings(self._spec, name, facts), *import_findings(name, facts, self._imports, tracks)]
+        if self._builds(name) and not facts["suitable"]:
+            found = [one for one in found if one.subject != "python"]
+            detail = f"{facts['executable']} is {facts['python']}, which is too old for kuiper"
+            yield Finding(name, "python", "warning", detail, f"`submit` and `setup` bring Python {VERSION}")
         if folder := facts.get("unbuilt"):
             yield from (one for one in found if one.subject not in OF_ENVIRONMENT)
             yield Finding(name, "environment", "warning", f"{folder} is not built yet", "`submit` and `setup` build it")
@@ -279,7 +291,7 @@ class Provisioner:
         return list(data_findings(surveyed_host(self._spec, name, facts), self._sources if name != LOCAL else ()))
 
     def provision(self, name: str, facts: Facts) -> Facts:
-        """Build the environment of a surveyed host if it is missing, and copy the data. Return the facts after that.
+        """Give a surveyed host the environment or the Python that it lacks, and copy the data. Return the new facts.
 
         Raises:
             HostError, SpecError: either step failed, or the host does not suit the spec.
@@ -290,6 +302,12 @@ class Provisioner:
                 environment.build(self.session)
             facts = environment.survey(modules=self._imports.checked, system=True)
             self.session.report(f"environment is ready: {environment.folder}", name)
+        elif self._builds(name) and not facts["suitable"]:
+            environment = self._environment(name, facts)
+            self._acquire(name, environment)
+            environment.build(self.session)
+            facts = self.survey(name)
+            refuse_wrong(host_findings(self._spec, name, facts))
         self.session.report(f"python {facts['python']}" + (f", torch {facts['torch']}" if facts["torch"] else ""), name)
         findings = list(self.findings(name, facts))
         refuse_wrong(findings)
@@ -299,6 +317,9 @@ class Provisioner:
             done = copy(surveyed_host(self._spec, name, facts), source, self.session)
             self.session.report(f"{source.label}: {done}", name)
         return facts
+
+    def _builds(self, name: str) -> bool:
+        return self._spec.environment.mode == "auto" and bool(code_folder_name(self._spec, name))
 
     @cached_property
     def _packages(self) -> Packages:

@@ -15,10 +15,11 @@ from packaging.specifiers import SpecifierSet
 from packaging.utils import canonicalize_name
 from packaging.version import Version
 
+from kuiper.agent.pythons import MIN_PYTHON
 from kuiper.cluster.prepare.code import PACKAGE
-from kuiper.cluster.prepare.findings import MIN_PYTHON, Finding
+from kuiper.cluster.prepare.findings import Finding
 from kuiper.cluster.prepare.own_modules import imports_in, locate
-from kuiper.cluster.prepare.survey import Facts
+from kuiper.cluster.prepare.survey import Facts, uses_environment
 from kuiper.cluster.prepare.torch_builds import OF_TORCH_BUILD, pip_arguments
 from kuiper.config import modules, targets
 from kuiper.errors import SpecError
@@ -173,6 +174,8 @@ def packages_of(spec: Spec, imports: Imports) -> Packages:
     Raises:
         SpecError: torch is not installed here, or a requirement asks for another version of it.
     """
+    if not uses_environment(spec):
+        return Packages([], [], {}, [f"3.{sys.version_info.minor}"])
     if _installed("torch") is None:
         raise SpecError("torch is not installed here, and hosts get this machine's version", "run `pip install torch`")
     libraries: set[str] = {canonicalize_name(name) for name in LIBRARIES.values()}

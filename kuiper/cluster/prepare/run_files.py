@@ -2,6 +2,7 @@
 
 import json
 import os
+import sys
 from collections.abc import Mapping, Sequence
 from dataclasses import asdict, dataclass, field, replace
 from pathlib import Path
@@ -250,7 +251,7 @@ def agent_order(
     if duration is not None and process.rank:  # it may start long before the server does
         duration += job.position * (duration + spec.limits.grace)
     kind, code = kind_of(config), str(prepared.code)
-    env = kind.variables(process, code)
+    env = kind.variables(process, code, prepared.facts.get("suitable") or sys.executable)
     on_own_machine = config["job"]["mode"] == "simulate" and process.host == LOCAL
     setup = guarded(spec.setup_commands, env) if on_own_machine and not spec.is_script else spec.setup_commands
     recovers = registry.recovers(config) or not kind.has_checkpoints  # A script begins again without a checkpoint.

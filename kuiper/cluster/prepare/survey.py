@@ -14,6 +14,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
 from kuiper.agent.protocol import OVERDUE, PROCESS_MARKER, RUN_MARKER, SETUP_FAILED, Survey, SurveyOrder
+from kuiper.agent.pythons import BROUGHT, FIND
 from kuiper.agent.supervisor import with_setup
 from kuiper.agent.survey import IMPORT_SECONDS, SURVEY
 from kuiper.cluster.credentials import login_secrets
@@ -66,16 +67,9 @@ NONE_FOUND = 9
 LONG_WORD = re.compile(r"\S{120,}")
 """Matches the encoded agent, which an error message may quote."""
 FIND_SECONDS = 600.0
-FIND_PYTHON = r"""
-PATH=$PATH:$HOME/.local/bin:$HOME/.cargo/bin version=$1 install=$2; shift 2
-works() { "$1" -I -c 'import sys; assert sys.version_info >= (3, 8); print(sys.executable)' 2> /dev/null; }
-for name; do works "$name" && exit; done
-command -v uv > /dev/null && cd / || exit
-find() { works "$(uv python find --no-project "$version" 2> /dev/null)"; }
-find || { [ -n "$install" ] && uv python install "$version" >&2 && find; }
-"""
-"""Prints an interpreter that can run the agent, for hosts whose python3 is missing or too old."""
-PYTHON_NAMES = tuple(f"python3.{minor}" for minor in range(20, 7, -1))
+INSTALL_PYTHON = 'PATH=$PATH:$HOME/.local/bin:$HOME/.cargo/bin; cd / && command -v uv && uv python install "$1"'
+VERSION = f"3.{sys.version_info.minor}"
+PYTHON_NAMES = tuple(dict.fromkeys([f"python{VERSION}", *(f"python3.{minor}" for minor in range(20, 7, -1))]))
 
 
 class NoInterpreter(HostError):
@@ -90,6 +84,11 @@ def code_folder_name(spec: Spec, host: str) -> str:
     if spec.environment.mode == "none" or (host == LOCAL and not spec.launcher):
         return ""
     return ".code" if host == LOCAL else "code"
+
+
+def uses_environment(spec: Spec) -> bool:
+    """Return False for scripts without `requirements`. They keep the interpreter that their command has by hand."""
+    return spec.needs_torch or bool(spec.environment.requirements)
 
 
 def chooses_python(spec: Spec, host: str, facts: Facts) -> bool:
@@ -136,7 +135,12 @@ def survey(
     setup = _setup_commands(spec, host.name)
     patience = TIMEOUT + (IMPORT_SECONDS if thorough else 0) + (SETUP_TIMEOUT if spec.setup_commands else 0)
     order = SurveyOrder(
-        modules=list(modules), code=code_folder_name(spec, host.name), snapshot=code, system=system, job=spec.job_name
+        modules=list(modules),
+        code=code_folder_name(spec, host.name),
+        pythons=[sys.executable, *PYTHON_NAMES],
+        snapshot=code,
+        system=system,
+        job=spec.job_name,
     )
     words = [
         *through,
@@ -196,7 +200,7 @@ def survey(
 
 
 def first_survey(spec: Spec, name: str, install: bool = False, **options: Any) -> Facts:
-    """Survey a host about which nothing is known yet. If its python3 cannot run the agent, look for another Python.
+    """Survey a host about which nothing is known yet. If its python3 is too old, look for another Python.
 
     Args:
         install: let uv install Python there if there is none.
@@ -205,17 +209,28 @@ def first_survey(spec: Spec, name: str, install: bool = False, **options: Any) -
     host = connect(spec.address(name))
     folder = str(Path(spec.log_path).absolute()) if name == LOCAL else spec.exp_path
     try:
-        return survey(spec, host, folder, **options)
+        facts = survey(spec, host, folder, **options)
     except NoInterpreter as error:
         if spec.python_of(name) or spec.environment.mode == "none":
             raise
-        version = f"3.{sys.version_info.minor}"
-        names = f"python{version}", *PYTHON_NAMES
-        found = host.run(["sh", "-c", FIND_PYTHON, "sh", version, "1" if install else "", *names], FIND_SECONDS)
-        if found.code:
-            remedy = f"install Python {version} or uv there, or name one: {{host: ..., python: /path/to/python}}"
-            raise HostError(f"{error.message}\n{found.err.strip()[-300:]}".strip(), remedy) from error
-    return survey(spec, host, folder, agent=found.out.strip().splitlines()[-1], **options)
+        return survey(spec, host, folder, agent=_agent_python(host, install, error), **options)
+    is_replaced = spec.needs_torch and spec.environment.mode != "auto" and not chooses_python(spec, name, facts)
+    if is_replaced and facts["suitable"] not in ("", facts["executable"]):
+        return survey(spec, host, folder, agent=facts["suitable"], **options)
+    return facts
+
+
+def _agent_python(host: Host, install: bool, error: NoInterpreter) -> str:
+    """Return an interpreter that can run the agent, on a host whose python3 has failed with an error."""
+    find, said = ["sh", "-c", FIND, "sh", "8", BROUGHT, *PYTHON_NAMES], ""
+    found = host.run(find, FIND_SECONDS)
+    if found.code and install:
+        said = host.run(["sh", "-c", INSTALL_PYTHON, "sh", VERSION], FIND_SECONDS).err.strip()[-300:]
+        found = host.run(find, FIND_SECONDS)
+    if found.code:
+        remedy = f"install Python {VERSION} or uv there, or name one: {{host: ..., python: /path/to/python}}"
+        raise HostError(f"{error.message}\n{said}".strip(), remedy) from error
+    return found.out.strip().splitlines()[-1]
 
 
 def surveyed_host(spec: Spec, name: str, facts: Facts) -> Host:

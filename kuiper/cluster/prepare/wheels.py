@@ -4,7 +4,6 @@
 out the CUDA libraries that torch needs on Linux. So pip downloads without dependencies, and this module follows them.
 """
 
-import os
 import re
 import subprocess
 import sys
@@ -23,6 +22,7 @@ from packaging.utils import canonicalize_name, parse_wheel_filename
 
 from kuiper.agent.builds import Failed
 from kuiper.cluster.files import make_folder
+from kuiper.cluster.paths import cache_folder
 from kuiper.cluster.prepare.packages import Packages, dependencies
 
 LEGACY_TAGS = {17: "manylinux2014", 12: "manylinux2010", 5: "manylinux1"}
@@ -49,8 +49,7 @@ class Wheels:
             tags = ["musllinux_1_2", "musllinux_1_1"]
         platforms = [f"--platform={tag}_{machine}" for tag in (*tags, "linux")]
         self._options = ["--only-binary=:all:", "--implementation=cp", f"--python-version={python}", *platforms]
-        cache = Path(os.environ.get("XDG_CACHE_HOME") or Path.home() / ".cache")
-        self._folder = cache / "kuiper" / "wheels" / re.sub(r"[^\w.]", "_", f"{python}-{tags[0]}-{machine}")
+        self._folder = cache_folder() / "wheels" / re.sub(r"[^\w.]", "_", f"{python}-{tags[0]}-{machine}")
 
     def uv(self) -> Path:
         """Return the wheel of uv.

@@ -33,8 +33,9 @@ from kuiper.cluster.runs.ledger import HostRun, Job, config_of, is_alive, myself
 from kuiper.cluster.runs.start import start_agents
 from kuiper.cluster.runs.states import JobStatus, State
 from kuiper.errors import KuiperError
+from kuiper.script.start import AGENT_PYTHON
 
-OF_HOST = "PYTHONPATH", "CUDA_VISIBLE_DEVICES"
+OF_HOST = "PYTHONPATH", "CUDA_VISIBLE_DEVICES", AGENT_PYTHON
 """Environment variables that depend on the host."""
 
 

@@ -74,10 +74,10 @@ class ScriptJob(JobKind):
     def command(self, process: PlacedProcess, code: str, run_dir: Path) -> list[str]:
         return [process.python, f"{code}/{_START}", str(run_dir), str(process.rank)]
 
-    def variables(self, process: PlacedProcess, code: str) -> dict[str, str]:
+    def variables(self, process: PlacedProcess, code: str, python: str) -> dict[str, str]:
         from kuiper.script.start import AGENT_PYTHON
 
-        return {AGENT_PYTHON: sys.executable}
+        return {AGENT_PYTHON: python}
 
     def order(self, common: Order) -> Order:
         order = common | {"config": dict(self.config), "final_codes": [JobFailed.exit_code]}

@@ -84,7 +84,7 @@ def test_what_is_asked_of_a_host(program: list[str], tmp_path: Path) -> None:
 
     (tmp_path / "json.py").write_text("raise SystemExit('imported from where one happens to be')")
     (tmp_path / "data.npz").write_bytes(b"data")
-    questions = json.dumps({"modules": [], "code": "", "snapshot": "", "system": False, "job": "job"})
+    questions = json.dumps({"modules": [], "code": "", "pythons": [], "snapshot": "", "system": False, "job": "job"})
     facts = asked("survey", questions, program[0], str(tmp_path), "quick", "data.npz", "nothing")
     assert facts["there"] == ["data.npz"] and facts["base"] == str(tmp_path) and facts["free"] > 0
     order = {"given": str(tmp_path), "default": "", "files": ["data.npz"], "suffixes": [], "compare": True, "seconds": 60}

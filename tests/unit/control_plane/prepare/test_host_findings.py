@@ -18,14 +18,14 @@ from kuiper.spec.job import Spec
 
 WELL: dict[str, Any] = {
     "torch": "2.13.0", "why": "", "capability": "AVX2", "gpus": 4, "architectures": [], "kuiper": "",
-    "executable": "/opt/python", "python": "3.14.2", "base": "/home/ann/kuiper", "free": 1 << 40, "place": "",
+    "executable": "/opt/python", "suitable": "/opt/python", "python": "3.14.2", "base": "/home/ann/kuiper", "free": 1 << 40, "place": "",
     "user": "ann", "machine": "x86_64", "cores": 2, "runs": [], "skew": 0.0, "asked": 0.1}  # fmt: skip
 FULL = 64 << 10
 
 # what differs from WELL, the verdict, what is said
 OF_ONE: dict[str, tuple[dict[str, Any], str, str]] = {
     "no torch": ({"torch": None, "why": "No module named torch"}, "wrong", "/opt/python cannot import torch: No module named torch"),
-    "an old python": ({"python": "3.9.18"}, "wrong", "/opt/python is 3.9.18"),
+    "an old python": ({"python": "3.9.18", "suitable": ""}, "wrong", "/opt/python is 3.9.18"),
     "packages": ({"kuiper": "ImportError: yaml"}, "wrong", "/opt/python cannot import kuiper: ImportError: yaml"),
     "no such GPU": ({"gpus": 3}, "wrong", "there is no GPU 3: it has 3"),
     "a GPU outside the mask": ({"gpus": 8, "gpu_mask": "4,5"}, "wrong", "there is no GPU 3: CUDA_VISIBLE_DEVICES=4,5 leaves 2"),
