@@ -146,6 +146,6 @@ def test_doctor_blames_only_a_torch_that_cannot_be_imported(
     (tmp_path / "kuiper.py").touch()
     monkeypatch.setenv("PYTHONPATH", str(tmp_path))
     monkeypatch.setattr(survey, "IMPORT_SECONDS", seconds)
-    facts = survey.probe(sys.executable, str(tmp_path), "thorough") | {"skew": 0.0, "asked": 0.0}
+    facts = survey.probe(sys.executable, str(tmp_path), "thorough") | {"suitable": "", "skew": 0.0, "asked": 0.0}
     [found] = [one for one in host_findings(load(write(tmp_path, mode="simulate")), "localhost", facts) if one.subject == "torch"]
     assert found.verdict == verdict and said in found.detail
