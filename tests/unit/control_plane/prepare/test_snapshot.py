@@ -79,6 +79,7 @@ def test_what_a_crash_left_is_made_again(tmp_path: Path) -> None:
     assert is_whole(folder, snapshot.digest) and len(list(tmp_path.glob(f"*{snapshot.digest}*"))) == 1
 
 
+@pytest.mark.quick
 def test_a_submit_keeps_the_copy_that_another_has_finished_meanwhile(tmp_path: Path) -> None:
     """The other's job may already work in that folder."""
     snapshot, seen = pack(), []
