@@ -101,7 +101,9 @@ class Life:
         if seeds:
             with warnings_to(said.append), warnings.catch_warnings(action="ignore"):
                 runs = kuiper.load("s")
+                by_name = kuiper.load(*(f"s/seed={seed}" for seed in seeds))
             assert all(run.folder.is_relative_to(now.folder) for run in runs)
+            assert [run.folder for run in by_name] == [run.folder for run in runs]
             assert [run.loss for run in runs] == [self.fresh(now.submitted, seed) for seed in seeds]
             assert [f"1 of {now.seeds} runs is missing" in line for line in said] == [True] * (now.seeds - len(seeds))
             assert ("mine.py" in str(kuiper.table(runs))) == (now.factor != now.submitted)
