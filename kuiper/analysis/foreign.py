@@ -4,25 +4,24 @@ import math
 import os
 import re
 from collections.abc import Collection, Hashable, Iterable, Mapping, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from itertools import pairwise, takewhile
 from pathlib import Path
 from typing import Any
 
 from kuiper._base.score import ACCURACY, Score
-from kuiper._base.score.names import TRAINING, TRAINING_LOSS
+from kuiper._base.score.names import TRAINING_LOSS
 from kuiper.analysis.cells import SEED
 from kuiper.analysis.labels import NEUTRAL, show
 from kuiper.analysis.measures import NO_SCORES, describe, series
 from kuiper.analysis.runs import Run
 from kuiper.errors import RecordError
 from kuiper.files.messages import FileError
+from kuiper.files.score_columns import BYTES
 from kuiper.files.score_tables import name_and_seed, read_scores
 from kuiper.files.table import SUFFIXES
 from kuiper.files.text import suffix
 from kuiper.results.display_names import METHOD
-
-_NOT_SCORES = ("round", "clock", "train_clock", "wall", "wall_time", "worst", "bytes", "bytes_in", "bytes_out")
 
 
 @dataclass(frozen=True)
@@ -33,12 +32,14 @@ class ForeignResult:
         cell: its method, and its seed and its values on other axes as far as they are known.
         rows: the round and the numbers of each row, in order.
         readings: how the file was read, such as `test_acc as top_1`.
+        metrics: kuiper's name for each column that was read.
     """
 
     file: Path
     cell: Mapping[str, str]
     rows: Sequence[dict[str, Any]]
     readings: Sequence[str]
+    metrics: Mapping[str, str] = field(default_factory=dict)
 
     def run(self, primary: Score, metric: str | None = None) -> ForeignRun:
         """Return the run with this primary metric. Its values are those of `metric`, if that is given."""
@@ -109,45 +110,47 @@ def is_table(path: Path) -> bool:
     return suffix(path) in SUFFIXES and path.is_file()
 
 
-def table_runs(files: Sequence[Path], settings: Collection[str] = ()) -> list[list[ForeignRun]]:
-    """Return the runs of each table, in which the columns with these names are settings."""
+def table_runs(
+    files: Sequence[Path], settings: Collection[str] = (), values: Sequence[str] = ()
+) -> list[list[ForeignRun]]:
+    """Return the runs of each table. See `read_scores` for the other arguments."""
     named = _named_by_path({file: os.path.relpath(file.with_suffix("")) for file in files})
     found = []
     for file in files:
         try:
-            table = read_scores(file, settings)
+            table = read_scores(file, settings, values)
         except FileError as error:
             raise RecordError(error.message, error.remedy) from error
         results = [
-            ForeignResult(file, named[file] | run.values, _rows(file, run.scores), table.readings) for run in table.runs
+            ForeignResult(file, named[file] | run.values, _rows(run.scores), table.readings, table.metrics)
+            for run in table.runs
         ]
-        primary = _primary(name for run in table.runs for name in run.scores)
+        primary = describe(next(iter(table.metrics.values())), ACCURACY)[0]
         found.append([result.run(primary) for result in results])
     return found
 
 
-def _primary(metrics: Iterable[str]) -> Score:
-    """Return the primary metric of a table: accuracy, or else its first held-out score."""
-    known = [name for name in metrics if name not in (*NO_SCORES, *_NOT_SCORES)]
-    known.sort(key=lambda name: (name.startswith(TRAINING), not name.endswith("top_1"), not name.endswith("loss")))
-    return describe(known[0], ACCURACY)[0] if known and ACCURACY.name not in known else ACCURACY
+def metric_named(runs: Iterable[Run], name: str) -> str:
+    """Return kuiper's name for a column of the runs' tables, such as `loss` for `test_loss`. Other names stay."""
+    tables = [run.result.metrics for run in runs if isinstance(run, ForeignRun)]
+    if any(name in metrics.values() for metrics in tables):
+        return name
+    return next((metrics[name] for metrics in tables if name in metrics), name)
 
 
-def _rows(file: Path, scores: Mapping[str, Mapping[int, float]]) -> list[dict[str, Any]]:
+def _rows(scores: Mapping[str, Mapping[int, float]]) -> list[dict[str, Any]]:
     """Return the numbers of each round. NaN is kept only at the end, if it lasts longer than any gap before."""
     rows: dict[int, dict[str, Any]] = {}
-    for name in (name for name in scores if name not in _NOT_SCORES):
+    for name in (name for name in scores if name != BYTES):
         values = sorted(scores[name].items())
         finite = [index for index, (_, value) in enumerate(values) if not math.isnan(value)]
         *gaps, last = (after - before - 1 for before, after in pairwise([-1, *finite, len(values)]))
         kept = [values[index] for index in finite] + (values[-last:] if last > max(gaps, default=0) else [])
         for step, value in kept:
             rows.setdefault(step, {"round": step})[name] = value
-    moved = sorted(item for item in scores.get("bytes", {}).items() if not math.isnan(item[1]))
-    if any(later <= earlier for (_, earlier), (_, later) in pairwise(moved)):
-        raise RecordError(f"{file}: bytes does not grow in each round", "give the bytes moved up to each round")
-    for step, count in moved:
-        rows.setdefault(step, {"round": step})["bytes_out"] = count
+    for step, count in scores.get(BYTES, {}).items():
+        if not math.isnan(count):
+            rows.setdefault(step, {"round": step})["bytes_out"] = count
     return [rows[step] for step in sorted(rows)]
 
 

@@ -26,7 +26,9 @@ from kuiper.results.display_names import METHOD, DisplayNames
 from kuiper.results.notes import WARNING, Note, first_few
 
 
-def load(*names_or_paths: str | Path, include_degraded: bool = False, axes: Collection[str] = ()) -> Runs:
+def load(
+    *names_or_paths: str | Path, include_degraded: bool = False, axes: Collection[str] = (), values: Sequence[str] = ()
+) -> Runs:
     """Load the newest runs of jobs and studies, or what paths lead to.
 
     Args:
@@ -34,6 +36,7 @@ def load(*names_or_paths: str | Path, include_degraded: bool = False, axes: Coll
             of Oort and FedScale. With `methods`, or results of different programs, all runs get the axis `method`.
         include_degraded: let runs that lost nodes count in the means of tables. They are loaded and marked either way.
         axes: further columns of CSV files that tell their runs apart, as `report --rows` names them.
+        values: the columns of CSV files to read, as `report --value` names them.
 
     Returns:
         Runs; those without an evaluation too, such as ones that failed. Of a study with a `search`, only the runs at
@@ -43,14 +46,20 @@ def load(*names_or_paths: str | Path, include_degraded: bool = False, axes: Coll
         UnknownJob: a name is of no job.
         RecordError: a path leads to no run, the record of one is damaged, or a search has no result yet.
     """
-    runs = load_chosen(names_or_paths, include_degraded, axes=axes)
+    runs = load_chosen(names_or_paths, include_degraded, axes=axes, values=values)
     for note in notes_on(runs):
         if note.level == WARNING:
             warnings.warn(note, CaveatWarning, stacklevel=2)
     return runs
 
 
-def load_chosen(names: Sequence[str | Path], include_degraded: bool = False, *, axes: Collection[str] = ()) -> Runs:
+def load_chosen(
+    names: Sequence[str | Path],
+    include_degraded: bool = False,
+    *,
+    axes: Collection[str] = (),
+    values: Sequence[str] = (),
+) -> Runs:
     """Load runs as `load` does, without warnings."""
     if not names:
         raise UsageError("there is nothing to load", "name a job, a study or a run directory")
@@ -66,7 +75,7 @@ def load_chosen(names: Sequence[str | Path], include_degraded: bool = False, *, 
     parts = [choose(part)[0] for part in parts]
     programs = {(run.program, is_foreign_pickle(run)) for part in parts for run in part}
     if tables or any(METHOD in part.axes for part in parts) or len(programs) > 1:
-        return as_methods(dict(zip(others, parts, strict=True)), tables, axes)
+        return as_methods(dict(zip(others, parts, strict=True)), tables, axes, values)
     tuned = {run.folder: [*part.tuning.plan.space] for part in parts if part.tuning for run in part}
     runs = with_shared_primary([*{run.folder: run for part in parts for run in part}.values()])
     found = compared([

@@ -25,6 +25,7 @@ from kuiper.analysis.mismatches import foreign_notes
 from kuiper.analysis.notes import collect, merged, narrowed
 from kuiper.analysis.runs import Run, read_json, with_shared_primary
 from kuiper.errors import UsageError
+from kuiper.files.score_columns import COMMON
 from kuiper.record.metrics import read_metrics
 from kuiper.results.caveats import counted_labels
 from kuiper.results.display_names import ABSENT, FLAGS, METHOD, DisplayNames
@@ -310,7 +311,9 @@ def is_foreign_pickle(run: Run) -> bool:
     return run.folder.is_file() and "num_workers" not in run.config["conf"] and not run.prints_scores
 
 
-def as_methods(parts: Mapping[str | Path, Runs], tables: Sequence[Path], axes: Collection[str] = ()) -> Runs:
+def as_methods(
+    parts: Mapping[str | Path, Runs], tables: Sequence[Path], axes: Collection[str], values: Sequence[str]
+) -> Runs:
     """Return the runs of jobs, studies, pickles and tables on shared axes, of which the first is `method`."""
     pickles = {run.folder: run for part in parts.values() for run in part if is_foreign_pickle(run)}
     sources = [
@@ -318,7 +321,8 @@ def as_methods(parts: Mapping[str | Path, Runs], tables: Sequence[Path], axes: C
         for name, part in parts.items()
         if part[0].folder not in pickles
     ]
-    sources += map(foreign_source, table_runs(tables, column_names(sources, axes)))
+    own_metrics = {run.score.name for part in parts.values() for run in part}.difference(COMMON)
+    sources += map(foreign_source, table_runs(tables, column_names(sources, axes), [*values, *sorted(own_metrics)]))
     sources += [foreign_source([run]) for run in pickle_runs([*pickles.values()])]
     sources, notes = join(sources)
     placed = placed_runs(sources)

@@ -10,6 +10,7 @@ from kuiper.analysis.comparison.request import Request
 from kuiper.analysis.comparison.steps import tabulate
 from kuiper.analysis.comparison.table import Table
 from kuiper.analysis.entries import Entry
+from kuiper.analysis.foreign import metric_named
 from kuiper.analysis.outcomes import Target, parse_target
 from kuiper.analysis.readout import LAST
 from kuiper.analysis.setup import SETUP, SetupTable, for_page
@@ -67,6 +68,7 @@ def table(
     values = _listed(value)
     for each in values:
         _check_types(runs, baseline, rows=rows, columns=columns, value=each, worst_over=worst_over)
+    values = [each and metric_named(runs, each) for each in values]
     targets = [
         each if isinstance(each, Target | None) else Target(runs.score, parse_target(each, runs.score, "target="))
         for each in _listed(target)

@@ -48,6 +48,7 @@ def load_input(keys: Sequence[str], metrics: Sequence[str], include_degraded: bo
         KuiperError: no run has an evaluation, or none has the metric.
     """
     from kuiper.analysis.curves import average, shared_score
+    from kuiper.analysis.foreign import metric_named
     from kuiper.analysis.loading import load_chosen
 
     found = {key: without_pruned(key, locate(key)) for key in keys if not Path(key).is_file()}
@@ -56,12 +57,12 @@ def load_input(keys: Sequence[str], metrics: Sequence[str], include_degraded: bo
     if not (readable := [key for key in keys if key not in missing]):
         raise _all_empty([*missing.values()])
     try:
-        runs = load_chosen(readable, include_degraded)
+        runs = load_chosen(readable, include_degraded, values=metrics)
     except RecordError:  # The results of some jobs cannot be fetched, and have had their note.
-        runs = load_chosen([*run_dirs, *(key for key in keys if key not in found)], include_degraded)
+        runs = load_chosen([*run_dirs, *(key for key in keys if key not in found)], include_degraded, values=metrics)
     if not any(run.rounds for run in runs):
         raise RecordError(f"{readable[0]} has no evaluation yet", "wait for the first one")
-    numbers = [average(_measuring(runs, name)) for name in metrics] or [average(runs)]
+    numbers = [average(_measuring(runs, metric_named(runs, name))) for name in metrics] or [average(runs)]
     return PlotInput(runs, numbers, shared_score(numbers[0]), [*missing.values()])
 
 

@@ -2,17 +2,19 @@
 
 import math
 import re
-from collections.abc import Collection, Iterator, Sequence
-from contextlib import suppress
+from collections.abc import Collection, Mapping, Sequence
+from contextlib import nullcontext, suppress
 from dataclasses import dataclass, field
+from itertools import pairwise
 from pathlib import Path
 from typing import NamedTuple
 
-from kuiper._base.score.names import BUILT_IN, TRAINING, VALIDATION, is_maximized, is_minimized
+from kuiper._base.grouping import grouped
 from kuiper.files import numerals
-from kuiper.files.cells import Table, is_text, warn_of_similar
-from kuiper.files.columns import fold
+from kuiper.files.cells import Table, warn_of_similar
+from kuiper.files.columns import fold, is_unnamed
 from kuiper.files.messages import FileError, quote
+from kuiper.files.score_columns import BYTES, COMMON, choose, listed
 from kuiper.files.table import read_table
 
 _STEPS = ("global_step", "trainer/global_step", "train/global_step", "step", "iteration", "iter")
@@ -21,19 +23,13 @@ _ROUNDS = (
     "round_number", "epoch", *_STEPS, "epochs", "steps", "iterations",
 )  # fmt: skip
 _SEEDS = ("seed", "trial", "repeat")
-_TRAFFIC = re.compile(r"(?:comm[a-z]*|traffic)_(bytes|kb|mb|gb)")
-_BYTES = {"bytes": 1.0, "kb": 1e3, "mb": 1e6, "gb": 1e9}
+_BYTES = {"kb": 1e3, "mb": 1e6, "gb": 1e9}
 _METHODS = ("method", "algorithm", "strategy")
-_WORDS = {
-    "acc": "top_1", "accuracy": "top_1", "top1": "top_1", "top5": "top_5", "ppl": "perplexity",
-    "acc1": "top_1", "acc5": "top_5", "test": "", "global": "", "percent": "", "metrics": "",
-}  # fmt: skip
-_SAMPLES = dict.fromkeys(("train", "training"), "training")
-_SAMPLES |= dict.fromkeys(("val", "valid", "validation", "eval"), "validation")
 _SEED = re.compile(r"[\s,_-]*seed[\s=_-]?(\d+)", re.IGNORECASE)
-_HELD_OUT = re.compile("test|global|metrics", re.IGNORECASE)
 _ACCURACIES = ("top_1", "top_5")
 _NOT_FINITE = re.compile(r"\s*[+-]?(inf(inity)?|nan)\s*", re.IGNORECASE)
+_Run = tuple[tuple[str, str], ...]
+"""The items of `ScoredRun.values`."""
 
 
 @dataclass
@@ -51,60 +47,59 @@ class ScoredRun:
 
 @dataclass(frozen=True)
 class ScoreTable:
-    """The runs of a table, and how its columns were read, such as `test_acc as top_1`."""
+    """The runs of a table.
+
+    Attributes:
+        metrics: kuiper's name for each column that was read, the score first.
+        readings: how the columns were read, such as `test_acc as top_1`.
+    """
 
     runs: list[ScoredRun]
+    metrics: dict[str, str]
     readings: list[str]
 
 
-class _Column(NamedTuple):
-    """A column of scores. `run` is the name of its run in an export of wandb, and None stands for an empty cell."""
+class _Cell(NamedTuple):
+    """A value of a column."""
 
-    name: str
-    run: str
-    metric: str
-    numbers: list[float | None]
+    run: _Run
+    row: int
+    number: float
 
 
-def read_scores(path: Path, settings: Collection[str] = ()) -> ScoreTable:
-    """Read a table with a column for the round, and one or more for scores. An empty cell is no evaluation.
+def read_scores(path: Path, settings: Collection[str] = (), values: Sequence[str] = ()) -> ScoreTable:
+    """Read a table with a column for the round and one for the score. An empty cell is no evaluation.
 
     Args:
         settings: the names of the columns that tell runs apart, besides the method and the seed.
+        values: the names of the columns that are asked for.
 
     Raises:
         FileError: the table is malformed or ambiguous.
     """
     table = read_table(path)
-    counters = _counters(table)
+    counter = _counter(table)
     keys = {"method": _first(table, _METHODS), "seed": _first(table, _SEEDS)}
     keys |= {key: _first(table, [key]) for key in settings}
     labels = {key: _labels(table, column, key) for key, column in keys.items() if column}
-    columns = [*_score_columns(table, [name for name in table.columns if name not in (*counters, *keys.values())])]
-    if "method" not in labels:
-        _refuse_methods_as_columns(path, [column for column in columns if not column.run])
-    in_fractions = _has_fractions(table, columns, labels.get("method") or [""] * len(table))
-    rounds = table.integers(counters[0], minimum=0)
-    readings = [f"{counters[0]} as the round"] * (fold(counters[0]) != "round")
-    is_of_trainer = "step" in table or ("loss" in table and "val_loss" in table)  # Lightning or Keras
-    if counters[0] == "epoch" and is_of_trainer and 0 in rounds:  # They call the first trained epoch 0.
-        rounds, readings = [each + 1 for each in rounds], ["epoch + 1 as the round"]
-    rows_of: dict[tuple[str, ...], list[int]] = {}
-    for row in range(len(table)):
-        rows_of.setdefault(tuple(each[row] for each in labels.values()), []).append(row)
-    runs: dict[frozenset[tuple[str, str]], ScoredRun] = {}
-    for column in columns:
-        metric, scale, reading = _reading(column, in_fractions)
-        readings += reading
-        may_repeat = counters[1:] == ["step"] and metric.startswith(TRAINING)  # The last batch of an epoch counts.
-        for cells, rows in rows_of.items():
-            if scored := _by_round(table, column, rows, rounds, may_repeat):
-                values = (name_and_seed(column.run) if column.run else {}) | dict(zip(labels, cells, strict=True))
-                run = runs.setdefault(frozenset(values.items()), ScoredRun(values))
-                run.scores[metric] = scored if scale == 1 else {at: round(scale * scored[at], 10) for at in scored}
-    if not runs:
-        raise FileError(path, f"has no scores; its columns are {_listed(table.columns)}", "add a column `accuracy`")
-    return ScoreTable([*runs.values()], list(dict.fromkeys(readings)))
+    columns = _by_title(table, [*keys.values(), *(_first(table, [name]) for name in _ROUNDS)])
+    metrics, required = choose(path, [*columns], values)
+    runs: dict[_Run, ScoredRun] = {}
+    read: dict[str, str] = {}
+    readings, score_scale = [], None
+    for title, metric in metrics.items():
+        with nullcontext() if title in required else suppress(FileError):
+            cells = _cells(table, columns[title], labels)
+            scale = _scale(table, columns[title], metric, cells, score_scale)
+            if not read:
+                counter, score_scale = _unit(table, counter, cells), scale if metric.endswith(_ACCURACIES) else None
+            for run, scored in _by_round(table, counter, metric, cells).items():
+                scaled = scored if scale == 1 else {at: round(scale * scored[at], 10) for at in scored}
+                runs.setdefault(run, ScoredRun(dict(run))).scores[metric] = scaled
+            read[title] = metric
+            readings += _reading(title, metric, scale)
+    rounds = [f"{counter}{' + 1' * _first_round(table, counter)} as the round"] * (fold(counter) != "round")
+    return ScoreTable([*runs.values()], read, [*rounds, *readings])
 
 
 def name_and_seed(name: str) -> dict[str, str]:
@@ -118,18 +113,49 @@ def _first(table: Table, names: Sequence[str]) -> str | None:
     return next((column for name in names for column in table.columns if fold(column) == fold(name)), None)
 
 
-def _counters(table: Table) -> list[str]:
-    """Return the column that counts the rounds, and then the one that counts them in another unit, if any."""
+def _counter(table: Table) -> str:
+    """Return the column that counts the rounds."""
     path, column = table.origin.path, _first(table, _ROUNDS)
     if column is None:
-        problem = f"has no column for the round; its columns are {_listed(table.columns)}"
+        problem = f"has no column for the round; its columns are {listed(table.columns)}"
         raise FileError(path, problem, "give one row per evaluation, with the columns `round` and `accuracy`")
-    if fold(column) in ("epoch", "epochs") and any(each % 1 for each in table.numbers(column)):  # as in Hugging Face
-        if steps := _first(table, _STEPS):
-            return [steps, column]
+    if fold(column) in ("epoch", "epochs") and any(each % 1 for each in table.numbers(column, missing=0)):
+        if steps := _first(table, _STEPS):  # as in Hugging Face
+            return steps
         remedy = "add a column `round` or `step` with whole numbers, or keep only the rows of whole epochs"
         raise FileError(path, f"has fractions in {quote(column)}, which counts its rounds", remedy)
-    return [column, "step"] if column == "epoch" and "step" in table else [column]  # as in Lightning
+    return column
+
+
+def _unit(table: Table, counter: str, cells: Sequence[_Cell]) -> str:
+    """Return `step` in place of `epoch` if Lightning has scored several times per epoch."""
+    for own in grouped(cells, lambda cell: cell.run).values():
+        rows = [cell.row for cell in own if not math.isnan(cell.number)]
+        if _repeats_epochs(table, counter, rows):
+            return "step"
+    return counter
+
+
+def _repeats_epochs(table: Table, counter: str, rows: Sequence[int]) -> bool:
+    """Return True if some rows share an epoch, and their steps show that they belong to one run."""
+    if counter != "epoch" or "step" not in table or len(set(_integers(table, counter, rows))) == len(rows):
+        return False
+    counts = zip(_integers(table, counter, rows), _integers(table, "step", rows), strict=True)
+    return all(epoch <= next_epoch and step < next_step for (epoch, step), (next_epoch, next_step) in pairwise(counts))
+
+
+def _first_round(table: Table, counter: str) -> int:
+    """Return the round of the count 0. Lightning and Keras call the first trained epoch so."""
+    is_of_trainer = "step" in table or ("loss" in table and "val_loss" in table)
+    return int(counter == "epoch" and is_of_trainer and 0 in table.numbers(counter, missing=-1))
+
+
+def _integers(table: Table, column: str, rows: Sequence[int]) -> list[int]:
+    """Return the counts in some rows. Others may lack one, as those of Lightning's LearningRateMonitor do."""
+    some = Table(
+        table.origin, {column: [table.columns[column][row] for row in rows]}, [table.lines[row] for row in rows]
+    )
+    return some.integers(column, minimum=0) if rows else []
 
 
 def _labels(table: Table, column: str, key: str) -> list[str]:
@@ -143,58 +169,37 @@ def _labels(table: Table, column: str, key: str) -> list[str]:
     return [text if numbers.get(text) is None else f"{numbers[text]:.15g}" for text in labels]
 
 
-def _score_columns(table: Table, columns: Sequence[str]) -> Iterator[_Column]:
-    """Yield each column of scores. Only wandb names runs: `RUN - METRIC`."""
-    seen: dict[tuple[str, str], str] = {}
-    titles = [column.rpartition(" - ")[2] for column in columns]
-    for column in columns:
-        name, _, title = column.rpartition(" - ") if f"{column}__MIN" in table else ("", "", column)
-        metric = _metric(f"train_{title}" if _is_of_training(title, titles) else title)
-        if title.startswith("_") or title.endswith(("__MIN", "__MAX")):
-            continue
-        numbers = _numbers(table, column, is_required=metric.endswith((*_ACCURACIES, "loss")))
-        if numbers is None:
-            continue
-        if (other := seen.setdefault((name, metric), column)) != column:
-            problem = f"has the columns {quote(other)} and {quote(column)}, which both mean {metric}"
-            raise FileError(table.origin.path, problem, "remove or rename one of them")
-        yield _Column(column, name, metric, numbers)
+def _by_title(table: Table, taken: Collection[str | None]) -> dict[str, dict[str, str]]:
+    """Return the columns that may hold scores, by title and run. Only wandb names runs: `RUN - TITLE`."""
+    found: dict[str, dict[str, str]] = {}
+    for column in table.columns:
+        run, _, title = column.rpartition(" - ") if f"{column}__MIN" in table else ("", "", column)
+        if not (column in taken or is_unnamed(title) or title.startswith("_") or title.endswith(("__MIN", "__MAX"))):
+            found.setdefault(title, {})[run] = column
+    if not found:
+        problem = f"has no scores; its columns are {listed(table.columns)}"
+        raise FileError(table.origin.path, problem, "add a column `accuracy`")
+    return found
 
 
-def _is_of_training(title: str, titles: Sequence[str]) -> bool:
-    """Return True if a column that does not name its samples stands beside held-out scores, as in Keras.
-
-    Beside a training column of its metric, it is a test score.
-    """
-    metric = _metric(title)
-    others = {_metric(other) for other in titles if _names_samples(other)}
-    if _names_samples(title) or TRAINING + metric in others:
-        return False
-    like_keras = {each for each in (TRAINING, VALIDATION) for other in others if other.startswith(each)} == {VALIDATION}
-    return metric in others or VALIDATION + metric in others or (like_keras and metric in (*_ACCURACIES, "loss"))
-
-
-def _names_samples(title: str) -> bool:
-    return bool(_HELD_OUT.search(title)) or _metric(title).startswith((TRAINING, VALIDATION))
+def _cells(table: Table, columns: Mapping[str, str], labels: Mapping[str, Sequence[str]]) -> list[_Cell]:
+    """Return the values of the columns with one title."""
+    cells = []
+    for name, column in columns.items():
+        named = name_and_seed(name) if name else {}
+        for row, number in enumerate(_numbers(table, column)):
+            if number is not None:
+                run = named | {key: texts[row] for key, texts in labels.items()}
+                cells.append(_Cell(tuple(run.items()), row, number))
+    if not cells:
+        raise FileError(table.origin.path, f"has no scores in {listed(columns.values())}", "name another with --value")
+    return cells
 
 
-def _metric(title: str) -> str:
-    """Return kuiper's name for a column: `top_1` for `Test/Acc`, `validation_loss` for `val_loss`."""
-    spaced = re.sub(r"(?<=[a-z])(?=[A-Z])", " ", title).lower()
-    words = re.findall(r"[^\W_]+", re.sub(r"(?:top[\s_-]?|acc(?:uracy)?@)(\d)", r"top\1", spaced))
-    if any(re.fullmatch(r"top\d+", word) for word in words):
-        words = [word for word in words if word not in ("acc", "accuracy")]
-    samples = [_SAMPLES[word] for word in words if word in _SAMPLES]
-    rest = [_WORDS.get(word, word) for word in words if word not in _SAMPLES]
-    return "_".join(filter(None, dict.fromkeys([*samples, *rest]))) or title
-
-
-def _numbers(table: Table, column: str, is_required: bool) -> list[float | None] | None:
-    """Return the values of a column, with NaN for those that are not finite; None for an optional column of text."""
+def _numbers(table: Table, column: str) -> list[float | None]:
+    """Return the values of a column, with NaN for those that are not finite and None for empty cells."""
     with suppress(FileError):
         return [*table.numbers(column)]
-    if not is_required and any(map(is_text, table.columns[column])):
-        return None
     texts = ["" if cell is None else str(cell).rstrip("% ") for cell in table.columns[column]]
     finite = ["" if _NOT_FINITE.fullmatch(text) else text for text in texts]
     numbers = Table(table.origin, {column: finite}, table.lines).numbers(column, missing=math.nan)
@@ -202,65 +207,58 @@ def _numbers(table: Table, column: str, is_required: bool) -> list[float | None]
     return [None if math.isnan(number) and text == kept else number for number, text, kept in rows]
 
 
-def _refuse_methods_as_columns(path: Path, columns: Sequence[_Column]) -> None:
-    """Refuse several columns of which none is named after a metric, since each may hold a method."""
-    scores = [column for column in columns if not column.metric.startswith(TRAINING)]
-    for name in (column.metric.removeprefix(VALIDATION) for column in scores):
-        if name in BUILT_IN or ("_" not in name and (is_minimized(name) or is_maximized(name))):
-            return
-    if len(scores) > 1:
-        problem = f"has the columns {_listed([column.name for column in scores])}, which may be methods or metrics"
-        raise FileError(path, problem, "name each row's method in a column `method`, as in `method,round,accuracy`")
-
-
-def _has_fractions(table: Table, columns: Sequence[_Column], methods: Sequence[str]) -> bool:
-    """Return True if the accuracies of a table are fractions: none has a percent sign or exceeds 1."""
-    highest: dict[str, float] = {}
-    has_sign = False
-    for column in (column for column in columns if column.metric.endswith(_ACCURACIES)):
-        # Another accuracy, such as that of a backdoor, may well stay below 1%.
-        names = [quote(column.name)] * (column.metric in ("top_1", f"{TRAINING}top_1", f"{VALIDATION}top_1"))
-        has_sign |= "%" in column.name or any("%" in str(cell) for cell in table.columns[column.name])
-        for row, number in enumerate(column.numbers):
-            if number is None or math.isnan(number):
-                continue
-            if not 0 <= number <= 100:
-                raise table.error(row, column.name, "but an accuracy lies between 0 and 100")
-            for part in (methods[row] or column.run, *names):
-                highest[part] = max(highest.get(part, 0), number)
-    low = [] if has_sign else [part for part, number in highest.items() if 0 < number <= 1]
+def _scale(
+    table: Table, columns: Mapping[str, str], metric: str, cells: Sequence[_Cell], of_score: float | None
+) -> float:
+    """Return the factor of a column's values. Accuracies are fractions if none has a percent sign or exceeds 1."""
+    column = next(iter(columns.values()))
+    if metric == BYTES:
+        return _BYTES.get(fold(column).rstrip(")]")[-2:], 1)
+    if not metric.endswith(_ACCURACIES):
+        return 1
+    finite = [cell for cell in cells if not math.isnan(cell.number)]
+    if metric in COMMON and (wrong := next((cell for cell in finite if not 0 <= cell.number <= 100), None)):
+        problem = f"{quote(column.rpartition(' - ')[2])} is {wrong.number:g}, but an accuracy lies between 0 and 100"
+        raise FileError(table.location(wrong.row), problem, "correct the value or remove the row")
+    has_sign = any("%" in str(cell) for each in columns.values() for cell in (each, *table.columns[each]))
+    if has_sign or (metric not in COMMON and of_score == 1):  # That of a backdoor may well stay below 1%.
+        return 1
+    by_method = grouped(finite, lambda cell: dict(cell.run).get("method", ""))
+    highest = {method: max(abs(cell.number) for cell in own) for method, own in by_method.items()}
+    low = [method for method, number in highest.items() if 0 < number <= 1]
     if low and max(highest.values()) > 1:
         problem = f"has accuracies of at most 1 for {low[0]}, but not for others: it may mix fractions and percent"
         raise FileError(table.origin.path, problem, "use one unit; if all are percent, add `(%)` to the column's name")
-    return bool(low)
+    return 100 if low else 1
 
 
-def _reading(column: _Column, in_fractions: bool) -> tuple[str, float, list[str]]:
-    """Return the metric of a column, the factor of its values, and how it is read unless its name says so."""
-    title, metric = column.name.rpartition(" - ")[2], column.metric
-    if traffic := _TRAFFIC.fullmatch(metric):
-        return "bytes", _BYTES[traffic[1]], [f"{title} as the traffic up to each round"]
-    if in_fractions and metric.endswith(_ACCURACIES):
-        return metric, 100, [f"{title} as {metric}, in fractions of 1"]
-    is_renamed = metric.endswith((*_ACCURACIES, "loss")) and title != metric and title != "accuracy"
-    return metric, 1, [f"{title} as {metric}"] * is_renamed
+def _reading(title: str, metric: str, scale: float) -> list[str]:
+    """Say how a column is read, unless its name says so."""
+    if metric == BYTES:
+        return [f"{title} as the traffic up to each round"] * (title != BYTES)
+    if scale != 1:
+        return [f"{title} as {metric}, in fractions of 1"]
+    return [f"{title} as {metric}"] * (title != metric and (title, metric) != ("accuracy", "top_1"))
 
 
-def _by_round(
-    table: Table, column: _Column, rows: Sequence[int], rounds: Sequence[int], may_repeat: bool
-) -> dict[int, float]:
-    """Return the values of a column in the rows of one run. A number takes the place of a NaN in its round."""
-    found: dict[int, float] = {}
-    first_rows: dict[int, int] = {}
-    for row in rows:
-        if (number := column.numbers[row]) is None:
-            continue
-        if math.isnan(number):
-            found.setdefault(rounds[row], number)
-        elif first_rows.setdefault(rounds[row], row) == row or may_repeat:
-            found[rounds[row]] = number
-        else:
-            raise _repeated(table, first_rows[rounds[row]], row, rounds[row])
+def _by_round(table: Table, counter: str, metric: str, cells: Sequence[_Cell]) -> dict[_Run, dict[int, float]]:
+    """Return the values of each run by round. A number replaces a NaN, and a later step an earlier one."""
+    found: dict[_Run, dict[int, float]] = {}
+    first = _first_round(table, counter)
+    for run, own in grouped(cells, lambda cell: cell.run).items():
+        rows = [cell.row for cell in own]
+        may_repeat = _repeats_epochs(table, counter, rows)
+        scored, first_rows = found.setdefault(run, {}), dict[int, int]()
+        for (_, row, number), count in zip(own, _integers(table, counter, rows), strict=True):
+            if math.isnan(number):
+                scored.setdefault(first + count, number)
+            elif first_rows.setdefault(count, row) == row or may_repeat:
+                scored[first + count] = number
+            else:
+                raise _repeated(table, first_rows[count], row, first + count)
+        if metric == BYTES and any(scored[later] <= scored[earlier] for earlier, later in pairwise(sorted(scored))):
+            problem = "bytes does not grow in each round"
+            raise FileError(table.origin.path, problem, "give the bytes moved up to each round")
     return found
 
 
@@ -268,10 +266,6 @@ def _repeated(table: Table, first: int, second: int, step: int) -> FileError:
     """Return the error for two rows of one run and round."""
     differing = [name for name, cells in table.columns.items() if cells[first] != cells[second]]
     problem = f"has round {step} again, as {table.location(first)} does"
-    problem += f"; the rows differ in {_listed(differing)}" if differing else ""
+    problem += f"; the rows differ in {listed(differing)}" if differing else ""
     remedy = "keep one row per round; a column that tells runs apart is `seed`, `method`, or named by `report --rows`"
     return FileError(table.location(second), problem, remedy)
-
-
-def _listed(names: Collection[str]) -> str:
-    return ", ".join(map(quote, [*names][:8])) + (", ..." if len(names) > 8 else "")

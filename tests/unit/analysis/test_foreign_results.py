@@ -53,14 +53,15 @@ def test_the_forms_of_a_table_give_the_same_runs(tmp_path, text):
 @pytest.mark.parametrize(("text", "words"), [
     ("name,accuracy\na,70\n", "no column for the round"),
     ("round,client,accuracy\n1,a,70\n1,b,80\n", "has round 1 again.*'client'"),
-    ("round,acc,accuracy\n1,70,80\n", "'acc' and 'accuracy'"),
-    ("round,test_acc,train_acc\n1,0.7,99\n", "'test_acc'.*fractions and percent"),
+    ("round,acc,accuracy\n1,70,80\n", "'acc', 'accuracy'"),
+    ("round,accuracy,val_accuracy\n1,70,80\n", "'accuracy', 'val_accuracy'"),
+    ("epoch,step,batch,val_acc\n0,4,8,60\n1,9,8,70\n0,2,16,50\n1,5,16,65\n", "has round 1 again.*'batch'"),
+    ("epoch,step,val_acc\n0,4,60\n,9,70\n", "theirs.csv:3: epoch is empty"),
     ("method,round,acc\nA,1,0.7\nB,1,70\n", "fractions and percent"),
     ("round,acc\n1,170\n", "between 0 and 100"),
     ("round,acc\n1,high\n", "theirs.csv:2: acc"),
-    ("round,acc,bytes\n1,70,100\n2,80,100\n", "bytes does not grow"),
-    ("round,FedAvg,FedProx\n1,70,80\n", "'FedAvg', 'FedProx'.*methods"),
-    ("round,FedAvg_acc,FedProx_acc\n1,70,80\n", "'FedAvg_acc', 'FedProx_acc'.*methods"),
+    ("round,FedAvg,FedProx\n1,70,80\n", "'FedAvg', 'FedProx'(?s:.*)methods"),
+    ("round,FedAvg_acc,FedProx_acc\n1,70,80\n", "'FedAvg_acc', 'FedProx_acc'(?s:.*)methods"),
     ("round,f1\n1,0.7\n", "has no accuracy"),
 ])
 def test_an_ambiguous_table_is_refused_with_its_cause(tmp_path, text, words):
@@ -130,8 +131,8 @@ def test_nan_at_the_end_is_divergence_unless_it_marks_rounds_without_an_evaluati
 
 
 @pytest.mark.parametrize(("row", "expected"), [("88.5,0.8", (88.5, 0.8)), ("0.885,0.008", (88.5, 0.8)), ("0.9%,0.8", (0.9, 0.8))])
-def test_the_unit_of_accuracies_is_decided_once_per_file(tmp_path, row, expected):
-    [run] = kuiper.load(write(tmp_path, f"round,test_acc,backdoor_acc\n1,{row}\n"))
+def test_another_accuracy_has_the_unit_of_the_score(tmp_path, row, expected):
+    [run] = kuiper.load(write(tmp_path, f"round,test_acc,backdoor_acc\n1,{row}\n"), values=["backdoor_acc"])
     assert (run.values[-1], run.evaluations[-1]["backdoor_top_1"]) == expected
 
 
@@ -240,20 +241,20 @@ def test_names_that_differ_only_in_case_get_a_warning(tmp_path, caplog):
     assert runs.axes["method"] == ["Moon", "MOON"] and "'Moon' and 'MOON'" in caplog.text
 
 
-def test_the_bare_columns_of_a_keras_log_are_training_scores(tmp_path):
+def test_the_score_of_a_keras_log_is_the_named_one(tmp_path):
     table = write(tmp_path, "epoch,accuracy,loss,val_accuracy,val_loss\n1,0.99,0.1,0.71,0.9\n")
-    [run] = kuiper.load(table)
-    assert run.evaluations[-1] == {"round": 1, "training_top_1": 99, "training_loss": 0.1, "validation_top_1": 71, "validation_loss": 0.9}
+    [run] = kuiper.load(table, values=["val_accuracy"])
+    assert run.evaluations[-1] == {"round": 1, "training_loss": 0.1, "validation_top_1": 71, "validation_loss": 0.9}
     with pytest.raises(RecordError, match="no accuracy"):
-        kuiper.load(own_run(tmp_path, "Ours", 1, 80.0), table)
+        kuiper.load(own_run(tmp_path, "Ours", 1, 80.0), table, values=["val_accuracy"])
 
 
 @pytest.mark.parametrize(("header", "metrics"), [
     ("loss,accuracy,test_loss,test_accuracy", "training_loss training_top_1 loss top_1"),
     ("loss,val_acc", "training_loss validation_top_1"),
-    ("Loss,acc,Valid/Loss", "training_loss training_top_1 validation_loss"),
-    ("acc,val_acc,train_acc", "top_1 validation_top_1 training_top_1"),
-    ("f1,val_f1,test_acc", "training_f1 validation_f1 top_1"),
+    ("Loss,acc,Valid/Loss", "training_loss top_1 validation_loss"),
+    ("test_acc,val_acc,train_acc", "top_1 validation_top_1 training_top_1"),
+    ("f1,val_f1,test_acc", "f1 validation_f1 top_1"),
     ("train_loss,valid_loss,accuracy", "training_loss validation_loss top_1"),
     ("loss,accuracy", "loss top_1"),
 ])
@@ -295,3 +296,38 @@ def test_a_method_with_an_unknown_attack_is_no_further_attack_for_the_others(tmp
     own = [own_run(tmp_path, "Ours", 1, score, attack={"_name_": attack}) for attack, score in (("alie", 60.0), ("ipm", 80.0))]
     cells = kuiper.table(kuiper.load(*own, write(tmp_path, "round,acc\n20,70\n")), rows="method", columns="", worst_over="attack").cells
     assert [(entry.mean, entry.untried) for entry in cells.values()] == [(60, 0), (70, 2)]
+
+
+@pytest.mark.parametrize(("text", "name", "curve"), [
+    ("round,avg_acc,worst_acc\n5,0.6,0.31\n10,0.85,0.62\n", "top_1", {5: 60, 10: 85}),
+    ("round,test_accuracy,noisy_minus_clean_accuracy\n1,0.7,-0.21\n", "top_1", {1: 70}),
+    ("round,loss,accuracy,eval_time\n1,0.5,0.8,2.9\n", "top_1", {1: 80}),
+    ("round,test_accuracy_mean,test_accuracy_std,mean_client_validation_accuracy_mean\n2,0.704,0.01,0.66\n", "top_1", {2: 70.4}),
+    ("round,acc,train_acc,loss,bytes\n1,0.7,99,high,100\n2,0.8,-1,1,100\n", "top_1", {1: 70, 2: 80}),
+    ("round,test_loss,lr\n1,0.7,0.1\n", "loss", {1: 0.7}),
+    ("round,reward\n1,0.7\n", "reward", {1: 0.7}),
+    ("epoch,lr-Adam,step,train_loss,val_acc\n,0.05,0,,\n0,,1,0.68,\n0,,3,,0.7\n,0.005,4,,\n1,,7,,0.78\n", "validation_top_1", {1: 70, 2: 78}),
+    ("epoch,step,train_loss,val_acc\n0,1,,0.5\n0,3,0.9,\n0,3,,0.6\n1,5,,0.7\n", "validation_top_1", {1: 50, 3: 60, 5: 70}),
+    ("epoch,step,val_acc_epoch,val_acc_step\n,0,,0.1\n0,3,0.6,\n,1,,0.2\n1,7,0.7,\n", "validation_top_1", {1: 60, 2: 70}),
+])
+def test_other_columns_neither_replace_the_score_nor_refuse_the_file(tmp_path, text, name, curve):
+    [run] = kuiper.load(write(tmp_path, text))
+    assert (run.score.name, dict(zip(run.rounds, run.values, strict=True))) == (name, curve)
+
+
+COLUMNS = {"test_acc": 70, "avg_acc": 60, "acc": 50, "Test Loss": 0.5, "noisy_minus_clean_acc": -21, "eval_time": 2.9, "time": 8, "score": 0.25, "lr-Adam": 0.1}
+
+
+@pytest.mark.parametrize("column", COLUMNS)
+def test_an_option_names_any_column(tmp_path, column):
+    path = write(tmp_path, f"round,{','.join(COLUMNS)}\n1,{','.join(map(str, COLUMNS.values()))}\n")
+    assert means(kuiper.load(path, values=[column]), value=column) == {("theirs", ""): COLUMNS[column]}
+    assert load_input([str(path)], [column], False).numbers[0][0].values == (COLUMNS[column],)
+
+
+def test_a_named_column_is_compared_with_kuiper_s_score_and_must_be_readable(tmp_path):
+    path = write(tmp_path, "round,acc,accuracy,bytes\n10,60,65,100\n20,70,75,100\n")
+    runs = kuiper.load(own_run(tmp_path, "Ours", 1, 80.0), path, values=["acc"])
+    assert means(runs, value="acc") == {("Ours", ""): 80, ("theirs", ""): 70}
+    with pytest.raises(RecordError, match="bytes does not grow"):
+        kuiper.load(path, values=["acc", "bytes_to_target"])
