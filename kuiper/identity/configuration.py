@@ -24,6 +24,7 @@ _REMARKS = (
     SEED_REFERENCES,
     "work",
     "runs_alone",
+    "fixed_ports",
     "resume_words",
 )
 """Entries that say where its settings and files came from."""

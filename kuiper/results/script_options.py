@@ -38,9 +38,24 @@ class Options:
             return [next(filter(None, negations))]
         if value := self.value_for(option, False):
             return [option, *value]
-        is_switch = own.get("action") == "'store_true'" or own.get("is_flag") == "True"
+        is_switch = own.get("action") == "'store_true'" or (own.get("is_flag") == "True" and not self.default(option))
         is_switch_of_other = own.get("action") == "'store_false'" and own["dest"] != _destination(option)  # --no-cuda
         return [] if (is_switch and own.get("default") != "True") or is_switch_of_other else None
+
+    def needs_value(self, option: str) -> bool:
+        """Return True if an option has no `type` that reads true, and cannot stand alone. It may take the next flag."""
+        own = self.declared.get(option, {"action": ""})
+        is_switch = own.get("negation") or own.keys() & {"action", "const", "is_flag", "flag_value", "count", "None"}
+        return not (is_switch or self.value_for(option, True))
+
+    def words_for_list(self, option: str, items: list[str]) -> list[str] | None:
+        """Return the words that give an option several values; None if it is one of absl's and takes only one."""
+        kind = self.declared.get(option, {}).get("absl", "")
+        if kind.endswith("list"):
+            return [option, ("," if kind == "list" else " ").join(items)]
+        if kind.startswith("multi"):
+            return [word for item in items for word in (option, item)] or None
+        return None if kind and len(items) != 1 else [option, *items]
 
     def default(self, option: str) -> str:
         """Return the default of an option; "" if it is unknown or means that the option is off."""
@@ -54,7 +69,7 @@ def _destination(option: str) -> str:
 
 def _declarations(source: str) -> Iterator[tuple[str, dict[str, str]]]:
     calls: list[ast.Call] = []
-    if any(word in source for word in ("add_argument", "option(", "DEFINE_bool")):
+    if any(word in source for word in ("add_argument", "option(", "DEFINE_")):
         with warnings.catch_warnings(action="ignore"), suppress(SyntaxError, ValueError):
             calls = [node for node in ast.walk(ast.parse(source)) if isinstance(node, ast.Call)]
     settings = (each for call in calls if getattr(call.func, "attr", "") == "set_defaults" for each in call.keywords)
@@ -63,8 +78,10 @@ def _declarations(source: str) -> Iterator[tuple[str, dict[str, str]]]:
         texts = [each.value for each in call.args if isinstance(each, ast.Constant) and isinstance(each.value, str)]
         arguments = {str(each.arg): ast.unparse(each.value) for each in call.keywords}
         function = getattr(call.func, "attr", getattr(call.func, "id", ""))
-        if function.startswith("DEFINE_bool"):
-            yield from ((f"--{name}", {"negation": f"--no{name}"}) for name in texts[:1])
+        if function.startswith("DEFINE_"):
+            kind = function.removeprefix("DEFINE_")
+            for name in texts[:1] or [arguments.get("name", "").strip("'")]:
+                yield f"--{name}", {"absl": kind, "negation": f"--no{name}" * kind.startswith("bool")}
         for text in texts if function.endswith(("add_argument", "option")) else ():
             option, _, negation = text.partition("/")
             if "BooleanOptionalAction" in arguments.get("action", ""):

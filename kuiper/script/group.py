@@ -60,7 +60,7 @@ class _Connection:
         with suppress(OSError):  # `receive` notices.
             self.socket.sendall(json.dumps(message).encode() + b"\n")
 
-    def receive(self, seconds: float = 0.0) -> dict[str, Any] | None:
+    def receive(self, seconds: float | None = 0.0) -> dict[str, Any] | None:
         """Return the next message, or None if none arrives in time. A closed connection gives {"gone": True}."""
         with suppress(OSError, ValueError, TypeError):
             while b"\n" not in self._buffer:
@@ -173,7 +173,8 @@ class Group:
             peer.send(ready=True)
 
     def _expect(self, rank: int, key: str) -> Any:
-        message = self._peers[rank].receive(2 * self._patience) or {}
+        may_wait_for_port = (rank, key) == (0, "ready") and "fixed_ports" in self._config["job"]
+        message = self._peers[rank].receive(None if may_wait_for_port else 2 * self._patience) or {}
         if key not in message:
             self._ended[rank] = message
             raise self._failure(rank, "has ended before the scripts started", message.get("final"))

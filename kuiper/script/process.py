@@ -15,10 +15,12 @@ from kuiper.errors import JobFailed, KuiperError
 from kuiper.record.atomic import write_json
 from kuiper.results import caveats
 from kuiper.script import command, provenance
+from kuiper.script.arrivals import Arrivals
 from kuiper.script.checkout import add_repository
 from kuiper.script.data_record import DataRecord
 from kuiper.script.failure import ScriptFailed, script_failure
 from kuiper.script.file_versions import FileVersions
+from kuiper.script.ports import claim_ports
 from kuiper.script.record import LINES
 from kuiper.script.running import RunningScript
 from kuiper.script.scoring import EarlierAttempts, Scoring
@@ -62,6 +64,7 @@ class ScriptProcess:
 
             self.group = group.Group(self._config, run_dir, rank)
         self._script: RunningScript | None = None
+        self._unclaimed = [] if rank else self._config["job"].get("fixed_ports", [])
         self._is_stopped = self._is_closing = self._begins_again = False
 
     def stop(self) -> None:
@@ -138,6 +141,8 @@ class ScriptProcess:
             # The job would otherwise read an earlier run's scores.
             self._work.leave_out(matching_files(self._work.start, self._config["conf"]["script"]["files"]))
             add_repository(self._work)
+        claim_ports(self._unclaimed, self.folder)
+        self._unclaimed = []
         if self.group:
             self.group.wait_until_ready()
         env = command.environment(self._config, self._rank, self._python, self._work, meeting)
@@ -147,6 +152,8 @@ class ScriptProcess:
             self._scoring = Scoring(self.folder, self._config, self._work.start, earlier, self._must_continue)
         self._versions = FileVersions(self._work, self._config["job"])
         env |= {SIGNALS: str(self._signals), VERSIONS: self._versions.setting}
+        self._arrivals = Arrivals(self.folder, self._config["conf"]["script"])
+        env |= {} if self._rank else self._arrivals.variables
         if GPU in os.environ:
             from kuiper.agent.cards import announce_context  # Sockets are slow to import.
 
@@ -184,6 +191,8 @@ class ScriptProcess:
             step = self._scoring.curve.current if self._scoring else 0
             known, left_out = None if self._must_continue and not step else step, self._work.layout["left_out"]
             raise script_failure(code, script.tail, known, self.folder, self._config, left_out)
+        if lost_flag := self._arrivals.failure():
+            raise lost_flag
         if self._rank and was_ended and not has_reached_target:
             text = f"{self.folder.name} was cut off {timeouts.script_follows():g} s after rank 0 had ended"
             write_json(self.folder / caveats.FILE, {"caveats": {caveats.PROCESSES_LEFT: text}})
@@ -218,6 +227,7 @@ class ScriptProcess:
             self._versions.update()
             if self._scoring:
                 self._scoring.update(script)
+                interruption = interruption or self._arrivals.early_failure(bool(self._scoring.curve.matched))
             try:
                 if self.group and not interruption:
                     self.group.have_succeeded()

@@ -13,8 +13,8 @@ from kuiper.config.script.compose import has_direction, location_of
 from kuiper.files.user_paths import expanded
 from kuiper.kinds.project import project_of
 from kuiper.kinds.script.flags import complete_flags
-from kuiper.kinds.script.sharing import card_problems, conflict, has_cards
-from kuiper.kinds.script.sources import Sources
+from kuiper.kinds.script.sharing import card_problems, conflict, fixed_ports, has_cards
+from kuiper.kinds.script.sources import COMMAND, Sources
 from kuiper.script.command import project_python, takes_all_cards
 from kuiper.script.curve import primary_score
 from kuiper.script.patterns import score_names
@@ -66,17 +66,20 @@ def program_problems(spec: Spec, config: Mapping[str, Any]) -> Iterator[Problem]
 
 def complete(spec: Spec, jobs: Sequence[tuple[Spec, dict[str, Any]]]) -> Iterator[Problem]:
     """Add to each configuration what the script's sources tell, and yield the problems that they show."""
-    project, known = project_of(spec), dict[frozenset[str], tuple[Sources, str]]()
+    project, known = project_of(spec), dict[frozenset[str], tuple[Sources, str, set[int]]]()
     for one, config in jobs:
         names = frozenset(re.findall(r"[A-Za-z_]\w*", str(one.job_conf)))  # Most jobs differ only in numbers.
         if names not in known:
             sources = Sources(project, one, config["job"]["command_line"])
-            known[names] = sources, conflict(one, config, sources)
-        sources, reason = known[names]
+            known[names] = sources, conflict(one, config, sources), fixed_ports(sources.files)
+        sources, reason, ports = known[names]
         yield from complete_flags(one, config, sources)
         yield from card_problems(one, config, sources)
         if reason and spec.study and not spec.study.parallel:
             config["job"]["runs_alone"] = reason
+        ports = ports | fixed_ports({COMMAND: config["job"]["command_line"]["shown"]})
+        if ports and not (spec.study and (spec.study.parallel or 1) > 1):
+            config["job"]["fixed_ports"] = sorted(ports)
         if one.job_conf.get("threads") and takes_all_cards(config) and has_cards(one, config):
             config["job"]["all_cards"] = True  # Otherwise a study, whose jobs get one card, could reuse it.
 

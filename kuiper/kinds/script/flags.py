@@ -17,7 +17,7 @@ _READS_ARGUMENTS = re.compile(r"\$\{?[1-9@*#]|getopts|\bfor \w+\s*(;|do)")
 
 
 def complete_flags(spec: Spec, config: dict[str, Any], sources: Sources) -> list[Problem]:
-    """Add the words of the flags that are true or false. Return a problem for each that the script would not get."""
+    """Add the words of flags that are true, false or lists. Return a problem for each that the script would not get."""
     script, line = config["conf"]["script"], config["job"]["command_line"]
     problems, words = [], list(line["words"])
     for name, value in script["flags"].items():
@@ -38,9 +38,21 @@ def complete_flags(spec: Spec, config: dict[str, Any], sources: Sources) -> list
         elif value is False:
             message = f"is false, and the script's sources show no way to turn {option} off"
             fault = message, 'write null to leave the flag out, or pass a value in quotes: "False" or "0"'
+        elif value is True and sources.options.needs_value(option):
+            fault = (
+                f"is true, and the script's {option} needs a value",
+                'write the script\'s own word in quotes: "True"',
+            )
         elif value is True:
             end = len(words) - words[::-1].index(option.replace("$", "$$"))
             words[end:end] = sources.options.value_for(option, True)
+        elif isinstance(value, list) and "absl" in own:
+            start = len(words) - 1 - words[::-1].index(option)
+            end = start + 1 + len(value)
+            if spelled := sources.options.words_for_list(option, words[start + 1 : end]):
+                words[start:end] = spelled
+            else:
+                fault = f"has {len(value)} values, which the script's {option} cannot take", "write one value"
         elif str(value).lower() in ("false", "0") and (own.get("type") == "bool" or own.get("negation")):
             fault = f"is {value!r}, and any value turns the script's {option} on", "write false, without quotes"
         if fault:

@@ -18,12 +18,14 @@ _PORT = re.compile(
           | \(\s*(?:["'](?:{_HOST})?["']|(?i:\w*(?:host|addr|\bip|_ip)\w*)),\s*  # ("", 8080)
           | (?:(?<![A-Za-z])port|(?<![A-Z])PORT|Port)s?(?![a-z]|ION)  # MASTER_PORT = "8080", "--port", default=8080
             (?:[^\d\n]|(?<=,)\n){{1,80}}?(?<![\w.])
-        )[1-9]\d{{3,4}}\b(?!\.\d)""",
+        )([1-9]\d{{3,4}})\b(?!\.\d)""",
     re.VERBOSE,
 )
 _FLOWER = re.compile(r"(?m)^\s*(?:import|from) flwr\b|\bflwr run\b")
 _LAUNCHER = re.compile(r"torchrun|torch\.distributed\.(?:launch|run)|accelerate launch")
 _FREE_PORT = re.compile(r"--standalone|--rdzv[-_]endpoint[ =]\S+:0\b|port[ =]0\b")
+_DEFAULT_PORT, _FLOWER_PORT = 29500, 9092
+"""Those of torchrun and of Flower's server."""
 _MASK_IN_PYTHON = re.compile(rf"""\b{MASK}["']\s*\]\s*=(?!=)\s*(.*)""")
 _MASK_IN_SHELL = re.compile(rf"\b{MASK}=(\S*)")
 
@@ -40,6 +42,18 @@ def conflict(spec: Spec, config: Mapping[str, Any], sources: Sources) -> str:
         for place, _ in sources.find(pattern):
             return f"{place} {what}"
     return ""
+
+
+def fixed_ports(texts: Mapping[str, str]) -> set[int]:
+    """Return the ports that some sources name, or that their launcher takes by default."""
+    ports = set()
+    for path, text in texts.items():
+        ports.update(map(int, _PORT.findall(text)))
+        if _FLOWER.search(text):
+            ports.add(_FLOWER_PORT)
+        if path.endswith((".sh", COMMAND)) and _LAUNCHER.search(text):
+            ports.update(() if _FREE_PORT.search(text) or _PORT.search(text) else [_DEFAULT_PORT])
+    return ports
 
 
 def card_problems(spec: Spec, config: Mapping[str, Any], sources: Sources) -> Iterator[Problem]:

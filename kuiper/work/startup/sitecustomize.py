@@ -212,6 +212,7 @@ class VersionLog:
 
 
 if __name__ == "sitecustomize":
+    __import__("kuiper_parsers").observe_parsers()
     sys.path[:] = [path for path in sys.path if path != os.path.dirname(__file__)]
     if ORIGINAL in os.environ:
         import_from_copy(os.environ[ORIGINAL], os.environ[COPY])

@@ -48,6 +48,26 @@ def test_jobs_with_a_fixed_port_run_one_after_the_other(tmp_path):
     assert list(map(curve, jobs)) == [{1: 20}, {1: 80}] and first["ended"] <= second["started"] and at_once(jobs[0]) == 1
 
 
+@pytest.mark.parametrize("keys", [{}, {"ps_ip": "localhost", "worker_ips": ["localhost"]}], ids=["single", "ranks"])
+def test_a_job_of_another_submit_waits_for_a_fixed_port(tmp_path, keys):
+    with socket.create_server(("127.0.0.1", 0)) as free:
+        source = WAITS + f"""import socket, sys
+if os.getenv("RANK", "0") == "0":
+    server = socket.create_server({free.getsockname()})
+    open({str(tmp_path / ".bound")!r}, "w"), wait_for({str(tmp_path / ".go")!r})
+    print("level", sys.argv[2])
+"""
+        port = free.getsockname()[1]
+    spec = project(tmp_path, source, {"flags": {"level": 20}, "scores": ["level {top_1}"]}, **keys)
+    output("submit", spec)
+    wait_for((tmp_path / ".bound").exists)
+    output("submit", spec, "-o", "job_name=high", "-o", "script.flags.level=80")
+    wait_for(lambda: f"waiting for port {port}" in output("status", "high"))
+    (tmp_path / ".go").touch()
+    output("wait", "job"), output("wait", "high")
+    assert [curve(json.loads(output("status", name, "--json"))[0]) for name in ("job", "high")] == [{1: 20}, {1: 80}]
+
+
 @pytest.mark.skipif(len(os.sched_getaffinity(0)) < 2, reason="needs two cores")
 @pytest.mark.parametrize(("line", "more"), [("", {}), ("port = 8080", {"parallel": 2})], ids=["no port", "parallel"])
 def test_other_jobs_run_side_by_side(tmp_path, line, more):

@@ -110,6 +110,15 @@ def test_true_and_false_are_spelled_for_the_declaration(tmp_path, declaration, e
     assert arguments(load(spec)) == list(map(shlex.split, expected))
 
 
+@pytest.mark.parametrize("kind", ["list", "spaceseplist", "multi_string"])
+def test_absl_gets_every_item_of_a_list(tmp_path, kind):
+    main = f"""from absl import app, flags
+flags.DEFINE_{kind}("widths", ["8"], ""), flags.DEFINE_integer("n", 0, "")
+app.run(lambda rest: print(flags.FLAGS.widths, flags.FLAGS.n, rest))"""
+    [words] = arguments(load(project(tmp_path, main, {"flags": {"widths": [64, 32], "n": 2}})))
+    assert subprocess.check_output([sys.executable, "main.py", *words], cwd=tmp_path, text=True) == "['64', '32'] 2 ['main.py']\n"
+
+
 def test_false_follows_the_options_of_the_script_that_runs(tmp_path):
     main = "import options"
     write_files(tmp_path, {"a/main.py": main, "a/options.py": 'click.option("--clip/--keep")', "b/main.py": main,
@@ -126,6 +135,11 @@ def test_false_follows_the_options_of_the_script_that_runs(tmp_path):
     ('parser.add_argument("--clip", action="store_true")\nparser.set_defaults(clip=True)', "python main.py", [True, False], "false"),
     ('parser.add_argument("--clip", type=bool, default=True)', "python main.py", [True, 0], "write false"),
     ('flags.DEFINE_bool("clip", True, "")', "python main.py", [True, "False"], "write false"),
+    ('click.option("--clip", is_flag=True, default=DEFAULTS["clip"])', "python main.py", [True, False], "false"),
+    ('parser.add_argument("--clip", nargs="?")', "python main.py", [True, "x"], '"True"'),
+    ('click.option("--clip")', "python main.py", [True, "x"], '"True"'),
+    ('flags.DEFINE_string("clip", "", "")', "python main.py", [True, "x"], '"True"'),
+    ('flags.DEFINE_integer("clip", 1, "")', "python main.py", [[1, 2], 3], "2 values"),
     ('parser.add_argument("--clip", default="norm")', "python main.py", [None, "value"], "'norm'"),
     ('parser.add_argument("--clip")', "python main.py --out runs/c${script.flags.clip}", [1, 2], "--clip ${script.flags.clip}"),
     ('parser.add_argument("--clip")', "python main.py --out runs/c=${script.flags.clip}", [1, 2], "--clip ${script.flags.clip}"),
@@ -182,9 +196,12 @@ def test_a_stored_run_whose_false_flag_was_dropped_is_marked_and_not_reused(tmp_
     ("torchrun --standalone main.py", "", ""),
     ("python main.py --rounds 5000", 'report(5000), support(x=8080), dict([("steps", 5000)]), min(clip, 1000)\nPORTION = 1000\n# port = 8080', ""),
     ("python main.py", 'socket.create_server(("localhost", 0))', ""),
+    ("python main.py", 'def f():\n    """A port of McMahan et al., 2017.\n\nimport flwr\n"""  # port 8080\nx = 1  # a port of 2017', ""),
+    ("python main.py", 'def f():\n    """Two\n    lines."""\nserve("#", (\n"localhost:8080"\n))', "main.py:6"),
+    ("bash quiet.sh", "", ""),
 ])
 def test_check_says_why_jobs_run_one_at_a_time(tmp_path, capsys, command, text, place):
-    write_files(tmp_path, {"net.yaml": "port: 8080", "run.sh": "torchrun main.py"})
+    write_files(tmp_path, {"net.yaml": "port: 8080", "run.sh": "torchrun main.py", "quiet.sh": "python main.py  # not torchrun, nor port 8080"})
     assert check(project(tmp_path, f"import os\n{text}", {"command": command}, study=SEEDS)) == 0
     notes = " ".join(capsys.readouterr().err.split())
     assert f"one at a time, since {place} " in notes if place else not notes
