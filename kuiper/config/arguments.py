@@ -16,7 +16,7 @@ Takes = Mapping[str, Collection[str]]
 
 
 def named_arguments(conf: Conf, key: str, folder: Path) -> set[str] | None:
-    """Return those of `ARGUMENTS` that a function takes; None if the user's files do not show its signature."""
+    """Return those of `ARGUMENTS` that a function takes; None if its signature is not known."""
     function: Conf = conf.get(key) or {}
     if not inline.is_inline(function):
         return set()

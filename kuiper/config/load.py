@@ -10,6 +10,7 @@ from kuiper.compat.keys import with_defaults
 from kuiper.config import advice
 from kuiper.config.artifact_manifest import REMOTE_CODE, SCRIPT, require_consent
 from kuiper.config.choices import catalogue
+from kuiper.config.locality import runs_here
 from kuiper.errors import UsageError
 from kuiper.spec import source
 from kuiper.spec.attack_search import is_attack_key, is_for_attacker, weakest_attack_warnings
@@ -68,6 +69,10 @@ def load(
     )  # fmt: skip
     remote = [REMOTE_CODE] if "trust_remote_code" in str(spec.document.data) else []
     require_consent(spec.path.parent, [*spec.allow, *remote, *[SCRIPT] * spec.by_kind()[-1].is_script], allow)
+    if spec.allow:
+        from kuiper.config import own_code  # A script starts faster without it.
+
+        own_code.permit(spec, runs_here(spec, simulate or spec.mode == "simulate"))
     if spec.study and (spec.study.methods or not spec.is_script):
         from kuiper.config.searched_keys import check_tune_on, with_applicable_keys
         from kuiper.config.study_cells import with_runnable_cells  # imports Hydra

@@ -97,7 +97,7 @@ class Resolver:
     def _refusals(self, group: str, conf: dict[str, Any]) -> Iterator[tuple[str, str, str]]:
         for target in own_targets(conf):
             call = call_of(group, conf) if target == conf.get("_target_") else None
-            message, remedy = targets.refusal(target, self.spec.allow, self.spec.path.parent, call, here=False)
+            message, remedy = targets.refusal(target, self.spec.allow, self.spec.path.parent, call)
             if message:
                 yield "_target_", message, remedy
 

@@ -1,7 +1,7 @@
-"""Calls of the targets of each group, checked against functions that were parsed and not imported."""
+"""Calls of the targets of each group, checked against their signatures."""
 
-import ast
 import difflib
+import inspect
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import Any
@@ -103,14 +103,14 @@ def call_of(group: str, conf: Mapping[str, Any]) -> Call:
     return Call(_POSITIONAL.get(group, ()), keywords, _OFFERED.get(group, ()), per_call=per_call, _withheld=withheld)
 
 
-def mismatch(arguments: ast.arguments, call: Call, bound: bool) -> tuple[str, str]:
-    """Return the reason why a function cannot be called so, and a remedy; ("", "") when it can.
+def named(signature: inspect.Signature) -> list[inspect.Parameter]:
+    """Return the parameters other than `*args` and `**kwargs`."""
+    return [one for one in signature.parameters.values() if one.kind not in (one.VAR_POSITIONAL, one.VAR_KEYWORD)]
 
-    Args:
-        bound: the first parameter is an object's own, as of an `__init__`.
-    """
-    positional = [one.arg for one in (*arguments.posonlyargs, *arguments.args)]
-    by_place = positional[int(bound) :]
+
+def mismatch(signature: inspect.Signature, call: Call) -> tuple[str, str]:
+    """Return the reason why a function cannot be called so, and a remedy; ("", "") when it can."""
+    by_place = [one.name for one in named(signature) if one.kind is not one.KEYWORD_ONLY]
     passed, filled = len(call.positional), by_place[: len(call.positional)]
     given = "(" + ", ".join(call.positional) + ")"
     for name in call.keywords:
@@ -120,16 +120,15 @@ def mismatch(arguments: ast.arguments, call: Call, bound: bool) -> tuple[str, st
                 f"begin its parameters with {', '.join(call.positional)}, or rename {name!r} in the yaml"
                 + call._or_else,
             )
-    message, remedy = unknown_keyword(arguments, call)
+    message, remedy = unknown_keyword(signature, call)
     if message or call.only_keywords:
         return message, remedy
-    if len(filled) < passed and not arguments.vararg:
+    if len(filled) < passed and not any(one.kind is one.VAR_POSITIONAL for one in signature.parameters.values()):
         return (
             f"which takes {len(by_place)} parameters by position, and is called with {passed}: {given}",
             f"let it begin with parameters for {', '.join(call.positional)}{call._or_else}",
         )
-    optional = set(positional[len(positional) - len(arguments.defaults) :])
-    optional |= {one.arg for one, value in zip(arguments.kwonlyargs, arguments.kw_defaults, strict=True) if value}
+    optional = {one.name for one in named(signature) if one.default is not one.empty}
     by_name = {*call._signature.offered, *set(call._signature.if_placeholder) - optional}
     for place, name, argument in zip(("first", "second"), filled, call._signature.positional, strict=False):
         if name in by_name:
@@ -137,7 +136,7 @@ def mismatch(arguments: ast.arguments, call: Call, bound: bool) -> tuple[str, st
                 f"whose {place} parameter is {name!r}, and the {place} argument is always `{argument}`",
                 f"begin its parameters with {', '.join(call.positional)}, and put {name!r} after them",
             )
-    for name in [*by_place[passed:], *(one.arg for one in arguments.kwonlyargs)]:
+    for name in [one.name for one in named(signature)][len(filled) :]:
         if name not in optional and name not in call.keywords and name not in call.offered:
             remedy = f"add `{name}: ...` to its yaml, or give it a default in the function"
             if close := difflib.get_close_matches(name, call.offered, n=1, cutoff=0.8):
@@ -146,9 +145,9 @@ def mismatch(arguments: ast.arguments, call: Call, bound: bool) -> tuple[str, st
     return "", ""
 
 
-def unknown_keyword(arguments: ast.arguments, call: Call) -> tuple[str, str]:
+def unknown_keyword(signature: inspect.Signature, call: Call) -> tuple[str, str]:
     """The first parameter of a call that a function does not have, and the nearest that it has; or ("", "")."""
-    taken = [one.arg for one in (*arguments.args, *arguments.kwonlyargs)]
-    unknown = [name for name in call.keywords if name not in taken and not arguments.kwarg]
-    known = [name for name in taken if name != "self"]
-    return (f"which takes no parameter {unknown[0]!r}", schema.nearest(unknown[0], known)) if unknown else ("", "")
+    taken = [one.name for one in named(signature) if one.kind is not one.POSITIONAL_ONLY]
+    takes_any = any(one.kind is one.VAR_KEYWORD for one in signature.parameters.values())
+    unknown = [name for name in call.keywords if name not in taken and not takes_any]
+    return (f"which takes no parameter {unknown[0]!r}", schema.nearest(unknown[0], taken)) if unknown else ("", "")

@@ -25,6 +25,7 @@ _REMARKS = (
     "work",
     "runs_alone",
     "fixed_ports",
+    "needs_validation",
     "resume_words",
 )
 """Entries that say where its settings and files came from."""

@@ -214,7 +214,8 @@ class ScriptProcess:
 
     def _follow(self, script: RunningScript) -> KuiperError | None:
         """Read the script's output until it has ended. Return the failure of another process, if that has ended it."""
-        interruption, due = None, 0.0
+        interruption: KuiperError | None = None
+        due = 0.0
         while script.code is None:
             self._read(script, TICK)
             if self._scoring and (self._scoring.curve.is_over or self._scoring.is_rejected):

@@ -83,7 +83,7 @@ def entries(conf: dict[str, Any], spec: Spec, simulate: bool, report: Report) ->
             call = replace(inline.call_of("metrics", entry), only_keywords=True)
             for target in targets.mentioned(entry):
                 own = call if target == entry["_target_"] else None
-                message, remedy = targets.refusal(target, spec.allow, spec.path.parent, own, here=False)
+                message, remedy = targets.refusal(target, spec.allow, spec.path.parent, own)
                 if message:
                     report(f"metrics.{name}._target_", message, remedy)
 

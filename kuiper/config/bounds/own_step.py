@@ -104,7 +104,7 @@ def local_update(conf: dict[str, Any], spec: Spec, simulate: bool, report: Repor
     needing = list(_needing_optimizer(conf, needs))
     if needing == ["schedule"] and "schedule" in unused_keys(spec, conf):
         return
-    if needing and targets.refusal(function["_target_"], spec.allow, spec.path.parent, call, here=False)[0]:
+    if needing and targets.refusal(function["_target_"], spec.allow, spec.path.parent, call)[0]:
         message = f"takes no `optimizer`, through which kuiper applies {' and '.join(needing)}"
         report("local_update", message, "add that argument and call `optimizer.step()`, or do this in the function")
 

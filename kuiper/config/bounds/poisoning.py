@@ -20,7 +20,7 @@ def trigger(conf: dict[str, Any], spec: Spec, simulate: bool, report: Report) ->
         )
         if "_target_" not in own:
             report("attack.trigger", "names no _target_", "write `trigger: {_target_: mine.function}`")
-        elif any(fault := targets.refusal(own["_target_"], spec.allow, spec.path.parent, call, here=False)):
+        elif any(fault := targets.refusal(own["_target_"], spec.allow, spec.path.parent, call)):
             report("attack.trigger", *fault)
         for other in filter(attack.get, ("words", "distributed")):
             report(f"attack.{other}", "is set, and attack.trigger replaces patches and words", "leave out one of them")

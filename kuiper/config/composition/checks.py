@@ -6,7 +6,6 @@ from kuiper.config import inline, nested, targets, trackers
 from kuiper.config.bounds.topology import read_edges
 from kuiper.config.composition.draft import Draft
 from kuiper.config.composition.groups import Composed
-from kuiper.config.locality import runs_here
 from kuiper.config.metadata import CARRIED, MISSING
 from kuiper.config.signatures import call_of
 from kuiper.spec import schema
@@ -93,9 +92,7 @@ def _check_targets(draft: Draft, group: str, conf: dict[str, Any]) -> None:
     name, is_inline, file = draft.choice(group).name, draft.choice(group).is_inline, draft.file(group)
     for target in targets.mentioned(conf):
         call = (inline.call_of if is_inline else call_of)(group, conf) if target == conf.get("_target_") else None
-        message, remedy = targets.refusal(
-            target, draft.spec.allow, draft.spec.path.parent, call, runs_here(draft.spec, draft.simulate)
-        )
+        message, remedy = targets.refusal(target, draft.spec.allow, draft.spec.path.parent, call)
         if message and target not in nested.own_targets(conf):
             draft.report(group, message, remedy)
         elif message:

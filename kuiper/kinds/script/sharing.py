@@ -46,7 +46,7 @@ def conflict(spec: Spec, config: Mapping[str, Any], sources: Sources) -> str:
 
 def fixed_ports(texts: Mapping[str, str]) -> set[int]:
     """Return the ports that some sources name, or that their launcher takes by default."""
-    ports = set()
+    ports: set[int] = set()
     for path, text in texts.items():
         ports.update(map(int, _PORT.findall(text)))
         if _FLOWER.search(text):

@@ -10,7 +10,6 @@ from kuiper.compat.keys import with_defaults
 from kuiper.config.bounds.ending import must_fall
 from kuiper.config.bounds.metrics import primary_name, task_metrics, unknown_metric
 from kuiper.config.scoring import expected_plan
-from kuiper.config.targets import returns_validation
 from kuiper.spec.job import Spec
 from kuiper.spec.schema import InvalidSpec, Problem
 from kuiper.spec.study import Study
@@ -18,8 +17,10 @@ from kuiper.spec.study_search import zipped_with
 
 
 def refuse_blind_choice(spec: Spec, configs: Sequence[Mapping[str, Any]]) -> None:
-    """Raise InvalidSpec if a value is chosen by a metric or on a validation set that the jobs do not have."""
+    """Raise InvalidSpec if a value is chosen by a metric or on a validation set that the jobs do not have.
 
+    Only its build shows whether the user's dataset has a validation set, so such a job gets `needs_validation`.
+    """
     tune, search = (spec.study.tune, spec.study.search) if spec.study else (None, None)
     if not (named := named_metric(search.by if search else tune and tune["by"])):
         return
@@ -37,9 +38,10 @@ def refuse_blind_choice(spec: Spec, configs: Sequence[Mapping[str, Any]]) -> Non
         if search and named[1] is None and must_fall(conf, by) is None:
             message = f"is {by!r}, whose direction is not stated"
             raise InvalidSpec([Problem(location, key, message, f"write `by: {{{by}: min}}`, or `max`")])
-    confs, folder = [config["conf"] for config in configs], spec.path.parent
-    datasets = {conf["dataset"].get("_target_") for conf in confs if not conf["validation"]}
-    if by.startswith("validation_") and not all(returns_validation(target, folder) for target in datasets):
+    lacking = [config for config in configs if by.startswith("validation_") and not config["conf"]["validation"]]
+    for config in lacking:
+        config["job"]["needs_validation"] = True
+    if any(config["conf"]["dataset"].get("_target_", "kuiper.").startswith("kuiper.") for config in lacking):
         message = f"is {by!r}, and no training samples are held out for validation"
         remedy = "write `validation: 0.1` in job_conf"
         remedy += "" if search else f"; `by: {by.removeprefix('validation_')}` would be the test set"

@@ -1,6 +1,6 @@
 """`check` accepts the signature of a user's attack exactly if the adversary can call it."""
 
-import ast
+import inspect
 from typing import Any
 
 import numpy as np
@@ -29,7 +29,7 @@ def test_an_attack_may_require_only_the_arguments_that_it_receives(acts_on: str,
     positional, use = USES[acts_on]
     source = f"lambda {positional}, *, {name}: {positional.partition(',')[0]}[:1]"
     conf: dict[str, Any] = {"_acts_on_": "gather", "knowledge": "own", "_beside_": ["knowledge"]} if acts_on == "batches" else {"_acts_on_": acts_on}
-    message, remedy = mismatch(ast.parse(source, mode="eval").body.args, call_of("attack", conf), bound=False)
+    message, remedy = mismatch(inspect.signature(eval(source)), call_of("attack", conf))
     adversary = Adversary(NODES[-1:], acts_on, eval(source), rule=aggregation.make("average"), nodes=4)
     if message:
         assert repr(name) in message and remedy.startswith("give it a default")

@@ -156,11 +156,15 @@ MODULES: dict[str, tuple[str, str]] = {
     "def rul(rows, f, scale):\n    return rows[0]\n": ("defines no 'rule'", "did you mean 'rul'?"),
     "def rule(rows, f, scale)\n    return rows[0]\n": ("mine.py:1 is not Python", "correct that line"),
     "import no_such_module\ndef rule(rows, f, scale): ...\n": ("mine.py:1 imports 'no_such_module'", "install it"),
-    "from kuiper.data import Datasett\ndef rule(rows, f, scale): ...\n": ("'Datasett' from kuiper.data", "'Dataset'?"),
-    "import kuiper.dat\ndef rule(rows, f, scale): ...\n": ("there is no 'dat' in kuiper", "correct"),
-    "from no_code import nets\ndef rule(rows, f, scale): ...\n": ("mine.py:1 imports 'no_code'", "install it"),
+    "from kuiper.data import Datasett\ndef rule(rows, f, scale): ...\n": ("'Datasett' from 'kuiper.data'", "'Dataset'?"),
+    "import kuiper.dat\ndef rule(rows, f, scale): ...\n": ("mine.py:1 imports 'kuiper.dat'", "correct"),
+    "from no_code import nets\ndef rule(rows, f, scale): ...\n": ("'nets' from 'no_code'", ""),
     "import helper\ndef rule(rows, f, scale): ...\n": ("helper.py:2 imports 'nowhere'", "install it"),
-    "from .helper import x\ndef rule(rows, f, scale): ...\n": ("beside the spec there is none", "from module"),
+    "from .helper import x\ndef rule(rows, f, scale): ...\n": ("mine.py:1 raises ImportError", "correct that line"),
+    "from other import rule\n": ("other.rule, which is not on the allow-list", "`allow:`"),
+    "import functools\nrule = functools.partial(max)\n": ("not on the allow-list", "`allow:`"),
+    "rule = 5\n": ("no function but int", "name a function"),
+    "import sys\ndef rule(rows, f, scale): ...\nsys.exit(2)\n": ("exits with 2", "__main__"),
     "class rule:\n    def __init__(self, rows): ...\n": ("takes no parameter 'scale'", "known: rows"),
 }
 
@@ -168,7 +172,7 @@ MODULES: dict[str, tuple[str, str]] = {
 @pytest.mark.parametrize("module", MODULES)
 def test_a_function_of_ones_own_that_cannot_be_called(write: Write, module: str) -> None:
     says, remedy = MODULES[module]
-    files = {**RULE, "mine.py": module, "helper.py": "import os\nimport nowhere\n", "no_code/nets.txt": ""}
+    files = {**RULE, "mine.py": module, "helper.py": "import os\nimport nowhere\n", "no_code/nets.txt": "", "other.py": "def rule(r, f, scale): ...\n"}
     [problem] = complaints(write({"aggregator": "mine"}, files))
     assert problem.key == "aggregator.mine._target_" and problem.location.endswith("groups/aggregator/mine.yaml")
     assert says in problem.message and remedy in problem.remedy, problem
@@ -178,12 +182,10 @@ def test_a_function_of_ones_own_that_cannot_be_called(write: Write, module: str)
     "def rule(rows, f, scale=1.0, *, state=None, generator): ...\n",
     "def rule(*rows, **more): ...\n",
     "try:\n    import no_such_module\nexcept ImportError:\n    def rule(rows, f, scale): ...\n",
-    "from helper import rule\n",
-    "import functools, json\nbase = max\nrule = functools.partial(base)\n",
-    "@property\ndef rule(any, scale): ...\n",
+    "import functools\ndef scaled(f):\n    return functools.wraps(f)(lambda *a, **k: f(*a, **k, more=1))\n@scaled\ndef rule(rows, f, scale, more): ...\n",
 ])
 def test_a_function_that_may_well_be_called(write: Write, module: str) -> None:
-    compose(load(write({"aggregator": "mine"}, {**RULE, "mine.py": module, "helper.py": "def rule(r, f, scale): ...\n"})))
+    compose(load(write({"aggregator": "mine"}, {**RULE, "mine.py": module})))
 
 
 @pytest.mark.parametrize("line", ["from parts import nets", "import parts", "from parts.more import layers", "import parts.nets"])
@@ -235,7 +237,6 @@ BUILT: dict[str, tuple[dict[str, Any], str, str, str, str]] = {
                                 "aggregator", "a tensor of torch.int32"),
     "a rule that exits": ({"aggregator": "mine"}, "_needs_: {plus: 1}", "def mine(rows, f):\n    raise SystemExit(3)\n",
                           "aggregator", "raised SystemExit: 3 (mine.py:2)"),
-    "no rule but a number": ({"aggregator": "mine"}, "_needs_: {plus: 1}", "mine = 5\n", "engine", "no function but int"),
     "no model but a number": ({"model": "mine"}, "_engine_: sequential", "def mine(shape, classes):\n    return 3\n",
                               "model", "returns int"),
     "an attack that raises": ({"attack": "mine", "num_byzantine": 2}, "_acts_on_: gather",
@@ -244,7 +245,6 @@ BUILT: dict[str, tuple[dict[str, Any], str, str, str, str]] = {
                                 "def mine(rows):\n    return rows[:, :1]\n", "attack", "makes shape [2, 1]"),
     "a dataset of another type": ({"dataset": "mine"}, "", "def mine(seed):\n    return [1, 2, 3, 4]\n", "dataset", "returns list of 4"),
     "a triple of other things": ({"dataset": "mine"}, "", "def mine(seed):\n    return [1, 2, 3]\n", "dataset", "not a map-style Dataset"),
-    "a script without a main guard": ({"dataset": "mine"}, "", "import sys\ndef mine(seed): pass\nsys.exit(2)\n", "dataset", "__main__"),
     "a pair of other things": ({"dataset": "mine"}, "", "def mine(seed):\n    return [1, 2]\n", "dataset", "not a map-style Dataset"),
     "a partition of fewer": ({"partition": "mine"}, "", "def mine(labels, nodes, rng):\n    return [[0], [1]]\n", "partition",
                              "2 shards for 10 nodes"),
@@ -327,9 +327,10 @@ def test_check_builds_in_a_process_of_its_own(
     told = json.loads(capsys.readouterr().out)
     assert len(told["notes"]) == 2 and told["problems"] and told["exit_code"] == 3
     assert sorted(tmp_path.iterdir()) == before
+    config = compose(load(spec))
     (tmp_path / "mine.py").write_text("while True: pass\ndef rule(rows, f, scale): ...\n")
     with pytest.raises(SpecError, match="more than 0.5 s"):
-        trial_build.build_once(load(spec), compose(load(spec)), seconds=0.5)
+        trial_build.build_once(load(spec), config, seconds=0.5)
 
 
 def test_everything_at_once(write: Write, tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:

@@ -11,7 +11,6 @@ from torch.nn.utils import parametrizations, prune
 from kuiper.algorithms.federated.private_layers import FedPer
 from kuiper.analysis import saved_model
 from kuiper.cluster.prepare.packages import imports_of
-from kuiper.config import modules
 from kuiper.config.compose import compose
 from kuiper.config.instantiate import call, factory
 from kuiper.config.load import load
@@ -58,53 +57,6 @@ def write(tmp_path, monkeypatch):
               "dataset": {"_target_": "code_base.data"}, "model": {"_target_": "code_base.Graph"}}
     yield lambda **conf: write_spec(tmp_path, "job", common | conf, 0, allow=["code_base"])
     sys.modules.pop("code_base", None)
-
-
-@pytest.mark.parametrize("first", ["import sys; sys.path.append('/elsewhere')", "import init_paths"])
-def test_an_import_from_a_folder_that_the_code_adds_is_not_refused(first, tmp_path):
-    (tmp_path / "init_paths.py").write_text("import site\nsite.addsitedir('/elsewhere')\n")
-    (tmp_path / "top.py").write_text(f"{first}\nimport lives_elsewhere\n")
-    assert modules.unimportable(tmp_path / "top.py", tmp_path) == ("", "")
-
-
-@pytest.mark.parametrize("parent", ["'..'", "str(Path(__file__).parents[1])"])
-def test_a_relative_path_that_leaves_the_copied_folder_is_refused(parent, tmp_path):
-    (folder := tmp_path / "experiment").mkdir()
-    (tmp_path / "lives_above.py").touch()
-    (folder / "top.py").write_text(f"import sys\nsys.path.append({parent})\nimport lives_above\n")
-    assert f"put {tmp_path} on PYTHONPATH" in modules.unimportable(folder / "top.py", folder)[1]
-
-
-@pytest.mark.parametrize("first", ["import sys; sys.modules['absent'] = sys", "import stubs"])
-def test_an_import_of_a_module_that_the_code_registers_is_not_refused(first, tmp_path):
-    (tmp_path / "stubs.py").write_text("import sys\nsys.modules.update(absent=sys)\n")
-    (tmp_path / "top.py").write_text(f"{first}\nimport absent\n")
-    assert modules.unimportable(tmp_path / "top.py", tmp_path) == ("", "")
-
-
-def test_a_module_may_import_the_main_script(tmp_path, monkeypatch):
-    monkeypatch.setattr(sys.modules["__main__"], "__spec__", None)
-    (tmp_path / "top.py").write_text("import __main__\n")
-    assert modules.unimportable(tmp_path / "top.py", tmp_path) == ("", "")
-
-
-def test_a_module_that_an_installed_one_hides_draws_a_warning(tmp_path, caplog):
-    for name in ("yaml", "random", "not_installed"):
-        (tmp_path / f"{name}.py").touch()
-    (tmp_path / "top.py").write_text("import yaml, random, not_installed, torch\n")
-    assert modules.unimportable(tmp_path / "top.py", tmp_path) == ("", "")
-    [warning] = caplog.messages
-    assert warning.startswith(f"{tmp_path / 'yaml.py'}: is not used") and "site-packages" in warning
-
-
-def test_each_module_of_a_dense_import_graph_is_walked_once(tmp_path, monkeypatch):
-    for number in range(12):
-        (tmp_path / f"m{number}.py").write_text("".join(f"import m{other}\n" for other in range(number + 1, 12)))
-    (tmp_path / "top.py").write_text("import m0\nimport is_not_installed\n")
-    read, parsed = [], modules.parsed
-    monkeypatch.setattr(modules, "parsed", lambda path: read.append(path) or parsed(path))
-    assert "top.py:2 imports 'is_not_installed'" in modules.unimportable(tmp_path / "top.py", tmp_path)[0]
-    assert len(read) == 13
 
 
 def test_a_chain_of_lazy_imports_may_be_longer_than_the_recursion_limit(write, tmp_path):

@@ -6,7 +6,7 @@ import pytest
 
 from kuiper.cluster.prepare.compose import composed
 from kuiper.config.load import load
-from kuiper.spec.problems import InvalidSpec
+from kuiper.errors import SpecError
 from tests.support.building import PartBuilder
 from tests.support.jobs import write_spec
 
@@ -33,9 +33,11 @@ def test_tuning_accepts_it(function, tmp_path):
     assert len(tuned(tmp_path, function)) == 2
 
 
-def test_tuning_without_any_validation_set_is_refused(tmp_path):
-    with pytest.raises(InvalidSpec, match="validation: 0.1"):
-        tuned(tmp_path, "without")
+def test_tuning_without_any_validation_set_is_refused_by_the_build(tmp_path, monkeypatch):
+    monkeypatch.syspath_prepend(tmp_path)
+    for _, config in tuned(tmp_path, "without"):
+        with pytest.raises(SpecError, match="validation: 0.1"):
+            PartBuilder(config).dataset()
 
 
 @pytest.mark.parametrize("function, is_replaced", [("by_key", True), ("without", False)])
