@@ -34,7 +34,7 @@ def named_arguments(conf: Conf, key: str, folder: Path) -> set[str] | None:
 
 
 def read_takes(conf: Conf, folder: Path) -> Takes:
-    """Return the arguments that the signatures in the user's files show."""
+    """Return the arguments that the signatures of the user's functions show."""
     return {key: named_arguments(conf, key, folder) or set() for key in ARGUMENTS}
 
 

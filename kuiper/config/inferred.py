@@ -41,7 +41,7 @@ class Facts:
 
 
 def read_facts(config: Conf) -> Facts:
-    """Return the facts that a resolved configuration and the signatures in the user's files show."""
+    """Return the facts that a resolved configuration and the signatures of the user's functions show."""
     conf, folder = with_defaults(config["conf"]), Path(config["job"]["spec_folder"])
     rules = registry.parts([], conf["aggregator"]) if "aggregator" in conf else []
     return Facts(

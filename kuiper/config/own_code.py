@@ -217,6 +217,9 @@ def _failure(target: str, error: BaseException) -> tuple[str, str, bool, bool]:
         return f"which cannot be imported: {fault}", remedy, True, False
     fault = f"{place}raises {type(cause).__name__}: {re.sub(r' [(]/.*[)]$', '', str(cause))[:300]}"
     is_certain = isinstance(cause, ImportError | AttributeError | NameError)
-    source = sys.modules.get(cause.name or "") if isinstance(cause, ImportError) and cause.name_from else None
-    remedy = schema.nearest(getattr(cause, "name_from", ""), dir(source)) if source else "correct that line"
+    remedy = "correct that line"
+    if isinstance(cause, ImportError) and cause.name_from and (source := sys.modules.get(cause.name or "")):
+        remedy = schema.nearest(
+            cause.name_from, [key for key, each in vars(source).items() if not inspect.ismodule(each)]
+        )
     return f"which cannot be imported: {fault}", remedy, is_certain, False

@@ -42,6 +42,10 @@ class Options:
         is_switch_of_other = own.get("action") == "'store_false'" and own["dest"] != _destination(option)  # --no-cuda
         return [] if (is_switch and own.get("default") != "True") or is_switch_of_other else None
 
+    def respelled(self, option: str) -> str:
+        """Return a declared option that differs from this one only in `-` and `_`, or ""."""
+        return next((each for each in self.declared if each.replace("_", "-") == option.replace("_", "-")), "")
+
     def needs_value(self, option: str) -> bool:
         """Return True if an option has no `type` that reads true, and cannot stand alone. It may take the next flag."""
         own = self.declared.get(option, {"action": ""})

@@ -40,12 +40,14 @@ class Arrivals:
         faults = {option: fault for option, _, fault in events}
         for name, value in self._flags.items():
             if fault := faults.get(option_of(name)):
-                shown = str(value).lower() if isinstance(value, bool) else value
-                return JobFailed(
-                    f"script.flags.{name} is {shown}, but the script's parser {fault}",
-                    "correct the flag's name or value; to pass it unchecked, write it in script.command, "
-                    f"as in `{option_of(name)} ${{script.flags.{name}}}`",
-                )
+                shown, option = value, f"{option_of(name)} ${{script.flags.{name}}}"
+                remedy = f"correct the flag; to pass it unchecked, add `{option}` to script.command"
+                if isinstance(value, bool):
+                    shown = _kind(value)
+                    remedy = (
+                        "write the script's own word in quotes; or write null, and put its switch in script.command"
+                    )
+                return JobFailed(f"script.flags.{name} is {shown}, but the script's parser {fault}", remedy)
         return None
 
 

@@ -21,6 +21,7 @@ parser = argparse.ArgumentParser()
 parser.add_argument("--lr", type=float, default=1)
 parser.add_argument("--seed", type=int, default=0)
 parser.add_argument("--read", nargs="*", default=[])
+parser.add_argument("--out"), parser.add_argument("--lib")
 args, _ = parser.parse_known_args()
 if "EXECUTED" in os.environ:
     open(os.environ["EXECUTED"], "w").close()

@@ -61,7 +61,7 @@ def _against_settings(conf: Conf) -> Iterator[tuple[str, str]]:
 
 
 def check(conf: dict[str, Any], spec: Spec, simulate: bool, report: Report) -> None:
-    """Report the settings that several exchanges cannot go with, and the signatures that the user's files show."""
+    """Report the settings that several exchanges cannot go with, and the signatures that are known."""
     if (count := registry.exchanges(conf)) == 1:
         return
     for reason, remedy in _against_settings(conf):

@@ -195,7 +195,7 @@ def _against_uploads(conf: Conf) -> Iterator[tuple[str, str, str]]:
 
 
 def check(conf: dict[str, Any], spec: Spec, simulate: bool, report: Report) -> None:
-    """Report the refusals that the spec and the signatures in the user's files show. Building the job finds all."""
+    """Report the refusals that the spec and the known signatures show. Building the job finds all."""
     for key in (*KEYS, PERSONAL_MODEL):
         if conf[key] and not inline.is_inline(conf[key]):
             report(key, "names no _target_", f"write `{key}: {{_target_: mine.function}}`")

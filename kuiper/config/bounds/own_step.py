@@ -28,7 +28,7 @@ def offered_parameters(function: Mapping[str, Any], spec: Spec) -> set[str] | No
 
 
 def has_own_optimizer(conf: Mapping[str, Any], folder: Path) -> bool:
-    """Return True if the files show that the job's `local_update` does not take kuiper's optimizer."""
+    """Return True if its signature shows that the job's `local_update` does not take kuiper's optimizer."""
     function = conf.get("local_update")
     if not (function and inline.is_inline(function)):
         return False

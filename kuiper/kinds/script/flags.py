@@ -31,6 +31,8 @@ def complete_flags(spec: Spec, config: dict[str, Any], sources: Sources) -> list
             if spec.cell and FLAGS + name in spec.cell.labels and (default := sources.options.default(option)):
                 message = f"is null, so the row `none` would show the script's default, {default}"
                 fault = message, "write that default, or the script's own word for none"
+        elif not own and (other := sources.options.respelled(option)):
+            fault = f"is passed as {option}, and the script declares {other}", f"write `{other.lstrip('-')}`"
         elif shell_script := _script_without_arguments(words, sources):
             fault = f"is appended to {shell_script}, which reads no arguments", 'pass them on there with "$@"'
         elif value is False and (negation := sources.options.words_for_false(option)) is not None:

@@ -45,7 +45,7 @@ def test_the_parser_shows_whether_a_flag_has_arrived(tmp_path, source, flags, sa
     env = os.environ | arrivals.variables | {"PYTHONPATH": os.path.dirname(sitecustomize.__file__)}
     subprocess.run([sys.executable, *config["job"]["command_line"]["words"][1:]], cwd=tmp_path, env=env, check=True)
     failure = arrivals.failure()
-    assert said in failure.message and f"script.flags.{[*flags][0]} " in failure.message if said else failure is None
+    assert said in failure.message and f"script.flags.{next(iter(flags))} " in failure.message if said else failure is None
 
 
 @pytest.mark.parametrize("end", ["", "wait_for('never')"], ids=["at its end", "at its first score"])

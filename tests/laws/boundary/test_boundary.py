@@ -7,6 +7,7 @@ import torch
 from kuiper import registry
 from kuiper.cluster.restart.fork import parent_record
 from kuiper.cluster.runs.run_state import RunState
+from kuiper.config import own_code
 from kuiper.config.bounds.step_needs import lineage_of, needs_of
 from kuiper.config.compose import compose, dump
 from kuiper.config.load import load
@@ -149,13 +150,14 @@ def subclass(folder, name):
     return {"algorithm": {"mine": BASE["algorithm"]["fedavg"]}}
 
 
-@pytest.mark.parametrize(("name", "function"), [("Empty", TRAINED), ("Grandchild", TRAINED), ("Dotted", TRAINED), ("Empty", {"server_message": own("logits")})])
+@pytest.mark.parametrize(("name", "function"), [("Empty", TRAINED), ("Grandchild", TRAINED), ("Dotted", TRAINED), ("Made", TRAINED), ("Empty", {"server_message": own("logits")})])
 def test_check_gives_a_subclass_the_refusal_of_its_parent(name, function, tmp_path):
     with pytest.raises(SpecError, match=r"(?s)is set, and algorithm mine .*accepts_local_update"):
         configure(tmp_path, subclass(tmp_path, name) | function)
 
 
-def test_the_build_refuses_a_subclass_that_check_cannot_read_and_a_subclass_may_accept(tmp_path):
+def test_the_build_refuses_a_subclass_that_check_cannot_import_and_a_subclass_may_accept(tmp_path, monkeypatch):
+    monkeypatch.setattr(own_code, "permit", lambda *_: None)
     with pytest.raises(SpecError, match="local_update: is set, and algorithm mine derives its control variates"):
         run(tmp_path / "a", subclass(tmp_path / "a", "Made") | TRAINED)
     assert len(events(run(tmp_path / "b", subclass(tmp_path / "b", "Accepting") | TRAINED), "step")) == 3

@@ -231,7 +231,7 @@ def test_a_subclass_of_a_task_is_trained_on_its_own_loss(method):
     ({"running_buffers": ["centre"]}, "running_buffers", "matches no buffer"),
     ({"loss": of_torch("nn.CrossEntropyLoss", reduction="none")}, "loss", "has shape [8]"),
     ({"optimizer": of_torch("optim.LBFGS")}, "optimizer", "needs a closure"),
-    ({"optimizer": of_torch("optim.Adam", rate=1)}, "optimizer", "rate"),
+    ({"optimizer": of_torch("optim.Adam", lr=-1)}, "optimizer", "rate"),
     ({"optimizer": of_torch("optim.Adam", param_groups=[{"params": "bias"}])}, "optimizer.param_groups", "matches no trainable"),
     ({"optimizer": of_torch("optim.Adam", param_groups=[{"params": "*bias", "decay": 0}])}, "optimizer.param_groups", "'decay' is not an option"),
     ({"schedule": of_torch("optim.lr_scheduler.ReduceLROnPlateau", step_every=2), "validation": 0.2},

@@ -119,6 +119,11 @@ app.run(lambda rest: print(flags.FLAGS.widths, flags.FLAGS.n, rest))"""
     assert subprocess.check_output([sys.executable, "main.py", *words], cwd=tmp_path, text=True) == "['64', '32'] 2 ['main.py']\n"
 
 
+def test_another_spelling_of_a_declared_option_is_refused(tmp_path):
+    key, text = refusal(project(tmp_path, 'parser.add_argument("--local_epochs")', {"flags": {"local-epochs": 5}}))
+    assert key == "job_conf.script.flags.local-epochs" and "--local_epochs" in text
+
+
 def test_false_follows_the_options_of_the_script_that_runs(tmp_path):
     main = "import options"
     write_files(tmp_path, {"a/main.py": main, "a/options.py": 'click.option("--clip/--keep")', "b/main.py": main,
