@@ -16,7 +16,7 @@ Takes = Mapping[str, Collection[str]]
 
 
 def named_arguments(conf: Conf, key: str, folder: Path) -> set[str] | None:
-    """Return those of `ARGUMENTS` that a function takes; None if the user's files do not show its signature."""
+    """Return those of `ARGUMENTS` that a function takes; None if its signature is not known."""
     function: Conf = conf.get(key) or {}
     if not inline.is_inline(function):
         return set()
@@ -34,7 +34,7 @@ def named_arguments(conf: Conf, key: str, folder: Path) -> set[str] | None:
 
 
 def read_takes(conf: Conf, folder: Path) -> Takes:
-    """Return the arguments that the signatures in the user's files show."""
+    """Return the arguments that the signatures of the user's functions show."""
     return {key: named_arguments(conf, key, folder) or set() for key in ARGUMENTS}
 
 

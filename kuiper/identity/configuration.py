@@ -24,6 +24,8 @@ _REMARKS = (
     SEED_REFERENCES,
     "work",
     "runs_alone",
+    "fixed_ports",
+    "needs_validation",
     "resume_words",
     "references",
     "command_values",

@@ -17,7 +17,7 @@ _READS_ARGUMENTS = re.compile(r"\$\{?[1-9@*#]|getopts|\bfor \w+\s*(;|do)")
 
 
 def complete_flags(spec: Spec, config: dict[str, Any], sources: Sources) -> list[Problem]:
-    """Add the words of the flags that are true or false. Return a problem for each that the script would not get."""
+    """Add the words of flags that are true, false or lists. Return a problem for each that the script would not get."""
     script, line = config["conf"]["script"], config["job"]["command_line"]
     problems, words = [], list(line["words"])
     for name, value in script["flags"].items():
@@ -31,6 +31,8 @@ def complete_flags(spec: Spec, config: dict[str, Any], sources: Sources) -> list
             if spec.cell and FLAGS + name in spec.cell.labels and (default := sources.options.default(option)):
                 message = f"is null, so the row `none` would show the script's default, {default}"
                 fault = message, "write that default, or the script's own word for none"
+        elif not own and (other := sources.options.respelled(option)):
+            fault = f"is passed as {option}, and the script declares {other}", f"write `{other.lstrip('-')}`"
         elif shell_script := _script_without_arguments(words, sources):
             fault = f"is appended to {shell_script}, which reads no arguments", 'pass them on there with "$@"'
         elif value is False and (negation := sources.options.words_for_false(option)) is not None:
@@ -38,9 +40,21 @@ def complete_flags(spec: Spec, config: dict[str, Any], sources: Sources) -> list
         elif value is False:
             message = f"is false, and the script's sources show no way to turn {option} off"
             fault = message, 'write null to leave the flag out, or pass a value in quotes: "False" or "0"'
+        elif value is True and sources.options.needs_value(option):
+            fault = (
+                f"is true, and the script's {option} needs a value",
+                'write the script\'s own word in quotes: "True"',
+            )
         elif value is True:
             end = len(words) - words[::-1].index(option.replace("$", "$$"))
             words[end:end] = sources.options.value_for(option, True)
+        elif isinstance(value, list) and "absl" in own:
+            start = len(words) - 1 - words[::-1].index(option)
+            end = start + 1 + len(value)
+            if spelled := sources.options.words_for_list(option, words[start + 1 : end]):
+                words[start:end] = spelled
+            else:
+                fault = f"has {len(value)} values, which the script's {option} cannot take", "write one value"
         elif str(value).lower() in ("false", "0") and (own.get("type") == "bool" or own.get("negation")):
             fault = f"is {value!r}, and any value turns the script's {option} on", "write false, without quotes"
         if fault:
