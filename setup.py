@@ -1,4 +1,4 @@
-"""Adds the shipped specs to a built package, for `kuiper init --from`. The rest of the build is in setup.cfg."""
+"""Adds the recipes, and the specs of `kuiper init --from`, to a built package. The rest is in setup.cfg."""
 
 import shutil
 from pathlib import Path
@@ -18,6 +18,12 @@ class BuildWithTemplates(build_py):
             for path in Path().glob(pattern):
                 (templates / path).parent.mkdir(parents=True, exist_ok=True)
                 shutil.copyfile(path, templates / path)
+        for definition in Path().glob("examples/*/recipe.yaml"):
+            name = definition.parent.name
+            recipe = Path(self.build_lib, "kuiper", "recipes", name)
+            recipe.mkdir(parents=True, exist_ok=True)
+            for path in (definition, definition.with_name(f"{name}.py")):
+                shutil.copyfile(path, recipe / path.name)
 
 
 setup(cmdclass={"build_py": BuildWithTemplates})

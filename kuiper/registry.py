@@ -13,6 +13,7 @@ from functools import cache, partial
 from pathlib import Path
 from typing import Any
 
+from kuiper import recipes
 from kuiper.errors import SpecError, TooManyByzantine
 from kuiper.files.yaml_text import parse
 
@@ -39,10 +40,17 @@ Conf = Mapping[str, Any]
 
 
 @cache
+def files(group: str) -> dict[str, Path]:
+    """Return the yaml of each choice of a group, in alphabetical order."""
+    if group == "recipe":
+        return {name: folder / recipes.DEFINITION for name, folder in recipes.FOLDERS.items()}
+    return {file.stem: file for file in sorted((GROUPS / group).glob("*.yaml"))}
+
+
+@cache
 def table(group: str) -> dict[str, dict[str, Any]]:
     """Return the choices of a group, in alphabetical order: name -> the content of its yaml."""
-    files = sorted((GROUPS / group).glob("*.yaml"))
-    return {file.stem: {"_name_": file.stem} | (parse(file.read_bytes()) or {}) for file in files}
+    return {name: {"_name_": name} | (parse(file.read_bytes()) or {}) for name, file in files(group).items()}
 
 
 def default(choices: Mapping[str, Conf]) -> str | None:

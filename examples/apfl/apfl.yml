@@ -10,6 +10,7 @@ job_conf:
   client_holdout: 0.25
   batch_size: 10
   model: mlp
-  local_update: {_target_: apfl.client, alpha: 0.5, lr: 0.1}
-  personal_model: {_target_: apfl.mix, alpha: "${local_update.alpha}"}
+  task: classification
+  local_update: {_target_: apfl.client, alpha: 0.5}
+  evaluate: {_target_: apfl.evaluate, alpha: "${local_update.alpha}"}
   optimizer: {_target_: torch.optim.SGD, lr: 0.1}

@@ -35,8 +35,10 @@ def message(model, client, state, alpha=0.1, sigma=1.0):
     if client not in state:
         return {}
     own = state[client]
-    mixture = own.clone()
-    for other in state.values():
-        difference = other - own
-        mixture += alpha / sigma * torch.exp(-difference.dot(difference) / sigma) * difference
-    return {"mixture": mixture}
+    shift, total = torch.zeros_like(own), 0.0
+    for other in sorted(state.keys() - {client}):
+        difference = state[other] - own
+        weight = alpha / sigma * torch.exp(-difference.dot(difference) / sigma)
+        shift += weight * difference
+        total += weight.item()
+    return {"mixture": own + shift / max(total, 1)}  # The paper assumes an alpha that keeps the mixture convex.

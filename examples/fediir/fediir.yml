@@ -8,7 +8,7 @@ job_conf:
   dataset: digits
   partition: {dirichlet: {alpha: 0.5, min_samples: 20}}
   batch_size: 16
-  model: {_target_: fediir.Net}
+  model: mlp
   local_update: {_target_: fediir.client, penalty: 0.01}
   server_update: {_target_: fediir.server}
   server_message: {_target_: fediir.message}

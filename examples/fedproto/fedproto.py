@@ -1,32 +1,21 @@
 """FedProto: Tan et al., "FedProto: Federated Prototype Learning across Heterogeneous Clients", AAAI 2022.
 
-Clients keep their models, and share only the mean representation of each class. The server weights clients equally.
+Clients keep their models, and share only the mean representation of each class. The representation is the input of the
+last linear layer. The server weights clients equally.
 """
-
-import math
 
 import torch
 from torch import nn
 from torch.nn import functional as F
 
 
-class Net(nn.Module):
-    def __init__(self, shape, classes, width=64):
-        super().__init__()
-        self.body = nn.Sequential(nn.Flatten(), nn.Linear(math.prod(shape), width), nn.BatchNorm1d(width), nn.ReLU())
-        self.head = nn.Linear(width, classes)
-
-    def forward(self, x):
-        return self.head(self.body(x))
-
-
 def client(model, batches, optimizer, received, upload, weight=1.0):
     """Pull each representation towards the global prototype of its class, and upload this client's prototypes."""
     seen, losses = [], []
     for x, y in batches:
-        z = model.body(x)
+        logits, _, z = forward(model, x)
         targets = torch.stack([received.get(label, own) for label, own in zip(y.tolist(), z.detach(), strict=True)])
-        loss = F.cross_entropy(model.head(z), y) + weight * F.mse_loss(z, targets)
+        loss = F.cross_entropy(logits, y) + weight * F.mse_loss(z, targets)
         optimizer.zero_grad()
         loss.backward()
         optimizer.step()
@@ -48,10 +37,27 @@ def message(model, state):
     return state
 
 
-def evaluate(model, batches, received):
-    """Classify by the nearest global prototype, or by the head before there are any."""
-    z, y = map(torch.cat, zip(*((model.body(x), y) for x, y in batches), strict=True))
-    predicted = model.head(z).argmax(1)
-    if received:
-        predicted = y.new_tensor(list(received))[torch.cdist(z, torch.stack(list(received.values()))).argmin(1)]
-    return {"top_1": 100 * (predicted == y).float().mean()}
+def evaluate(model, batches, received, local_data):
+    """Classify by the nearest global prototype of the client's own classes, or by the head if there is none."""
+    labels = sorted(received.keys() & set(map(int, local_data.targets)))
+    correct = []
+    for x, y in batches:
+        logits, _, z = forward(model, x)
+        predicted = logits.argmax(1)
+        if labels:
+            predicted = y.new_tensor(labels)[torch.cdist(z, torch.stack([received[each] for each in labels])).argmin(1)]
+        correct.append(predicted == y)
+    return {"top_1": 100 * torch.cat(correct).float().mean()}
+
+
+def forward(model, x):
+    """Return the logits, the last linear layer that the model has called, and that layer's input."""
+    calls = []
+    layers = [each for each in model.modules() if isinstance(each, nn.Linear)]
+    hooks = [each.register_forward_pre_hook(lambda layer, inputs: calls.append((layer, inputs[0]))) for each in layers]
+    logits = model(x)
+    for hook in hooks:
+        hook.remove()
+    if not (calls and torch.is_tensor(logits) and logits.shape[-1] == calls[-1][0].out_features):
+        raise ValueError("FedProto needs a model that ends in a linear layer, and returns only its logits")
+    return logits, *calls[-1]

@@ -9,7 +9,7 @@ job_conf:
   partition: {dirichlet: {alpha: 0.5, min_samples: 20}}
   client_holdout: 0.25
   batch_size: 16
-  model: {_target_: fedproto.Net}
+  model: {mlp: {hidden: [64], norm: batch}}
   local_update: {_target_: fedproto.client, weight: 1.0}
   server_update: {_target_: fedproto.server}
   server_message: {_target_: fedproto.message}

@@ -1,4 +1,5 @@
-"""FedSAM: Qu et al., "Generalized Federated Learning via Sharpness Aware Minimization", ICML 2022.
+"""FedSAM: Qu et al., "Generalized Federated Learning via Sharpness Aware Minimization", ICML 2022, and Caldarola,
+Caputo and Ciccone, "Improving Generalization in Federated Learning by Seeking Flat Minima", ECCV 2022.
 
 Each local step uses the gradient at the weights w + rho * g / |g|, where g is the gradient at w on the same batch.
 """
@@ -10,9 +11,9 @@ from torch.nn import functional as F
 def step(model, batch, rho=0.1):
     """Leave the gradient at the perturbed weights in `.grad`, and return the loss at the original weights."""
     x, y = batch
-    parameters = list(model.parameters())
+    parameters = [each for each in model.parameters() if each.requires_grad]
     loss = F.cross_entropy(model(x), y)
-    gradients = torch.autograd.grad(loss, parameters)
+    gradients = torch.autograd.grad(loss, parameters, materialize_grads=True)
     norm = torch.cat([gradient.flatten() for gradient in gradients]).norm()
     originals = [parameter.detach().clone() for parameter in parameters]
     with torch.no_grad():
@@ -24,9 +25,3 @@ def step(model, batch, rho=0.1):
         for parameter, original in zip(parameters, originals, strict=True):
             parameter.copy_(original)
     return {"loss": loss.detach(), "sharpness": (perturbed_loss - loss).detach()}
-
-
-def evaluate(model, batches):
-    """Return the test loss. `step` cannot give it, because it needs gradients."""
-    total = sum(F.cross_entropy(model(x), y, reduction="sum") for x, y in batches)
-    return {"loss": total / len(batches.dataset)}

@@ -10,5 +10,4 @@ job_conf:
   model: mlp
   task: classification
   train_step: {_target_: fedsam.step, rho: 0.1}
-  evaluate: {_target_: fedsam.evaluate}
   optimizer: {sgd: {lr: 0.1}}

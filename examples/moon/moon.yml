@@ -7,6 +7,6 @@ job_conf:
   eval_interval: 2
   dataset: digits
   partition: {dirichlet: {alpha: 0.5}}
-  model: {_target_: moon.Net}
+  model: mlp
   local_update: {_target_: moon.update, mu: 1.0, temperature: 0.5}
   optimizer: {_target_: torch.optim.SGD, lr: 0.05, momentum: 0.9, weight_decay: 0.00001}

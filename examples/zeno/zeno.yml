@@ -7,7 +7,8 @@ job_conf:
   attack: sign_flip
   rounds: 20
   eval_interval: 2
-  dataset: {_target_: zeno.load}
+  dataset: digits
   model: mlp
-  server_update: {_target_: zeno.server, drop: 6, data: {_target_: zeno.server_data}}
+  local_update: {_target_: zeno.client}
+  server_update: {_target_: zeno.server, attackers: "${num_byzantine}", workers: "${num_workers}"}
   optimizer: {_target_: torch.optim.SGD, lr: 0.2}

@@ -114,7 +114,8 @@ def unset_parameters(choice: Mapping[str, Any], folder: Path, passed: int = 2, r
 
     They have no written value, and either no default or, unless `required` is set, a placeholder.
     """
-    node = None if choice["_target_"].startswith("kuiper.") else _definition(choice["_target_"], folder)[1]
+    is_built_in = choice["_target_"].startswith("kuiper.") and not choice["_target_"].startswith("kuiper.recipes.")
+    node = None if is_built_in else _definition(choice["_target_"], folder)[1]
     function = _call_method(node) if isinstance(node, ast.ClassDef) else node
     if function is None:
         return set()

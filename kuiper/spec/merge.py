@@ -97,7 +97,8 @@ def name_choices(conf: Node, names: Names) -> None:
     """Add `optimizer: adam` to a job_conf where only `optimizer.adam.lr` says so, since that key may be replaced."""
     for key, node in list(conf.children.items()):
         group, *rest = key.split(".")
-        if _without_choice(key, names) != key and group not in conf.value:
+        # A parameter of one method's recipe must not turn the other methods into that recipe.
+        if _without_choice(key, names) != key and group not in (*conf.value, "recipe"):
             conf.value = {group: Node(rest[0], node.location)} | conf.value
 
 

@@ -175,6 +175,6 @@ WORKER: dict[str, Key] = {
 
 EVERY_JOB = ("algorithm", "attack", "model", "dataset", "task", "partition", "optimizer", "schedule", "devices")
 """Groups of every job. Any other is built only for an algorithm whose `_uses_` names it."""
-FOLDERS = tuple(sorted(path.name for path in registry.GROUPS.iterdir() if path.is_dir()))
-"""Folders of choices. `pre_aggregator` has one although it is a value: a list of choices."""
+FOLDERS = tuple(sorted(["recipe", *(path.name for path in registry.GROUPS.iterdir() if path.is_dir())]))
+"""Folders of choices. `pre_aggregator` has one although it is a value: a list of choices. Recipes are examples."""
 GROUPS = (*EVERY_JOB, *(name for name in FOLDERS if name not in (*EVERY_JOB, *VALUES)))

@@ -354,7 +354,8 @@ def laid(job_conf: Mapping[str, Any], settings: Mapping[str, Any], folder: Path 
             within = written.startswith(f"{parameter}.") and other not in settings
             if not below or within or written == parameter:
                 del conf[other]
-                if below and named and not choice:  # `optimizer.adam.lr` may be the only key that chooses adam.
+                # `optimizer.adam.lr` may be the only key that chooses adam.
+                if below and named and not choice and group != "recipe":
                     conf = {group: named} | conf
         if below and isinstance(conf.get(group), dict):
             conf[group] = _without(conf[group], parameter)

@@ -23,6 +23,7 @@ from pathlib import Path, PurePath, PurePosixPath
 from typing import TYPE_CHECKING, Any
 
 import kuiper
+from kuiper import recipes
 from kuiper.agent import copies, files
 from kuiper.cluster.files import make_folder
 from kuiper.cluster.hosts.agent import carried
@@ -255,7 +256,7 @@ def _package_files(folder: Path, prefix: str) -> Iterator[tuple[str, Path]]:
 def pack(files: Mapping[str, Path] | None = None) -> Snapshot:
     """Pack the running package, and further files by their names in the snapshot."""
     contents = {}
-    for name, path in sorted({**dict(_package_files(PACKAGE, "kuiper")), **(files or {})}.items()):
+    for name, path in sorted({**dict(_package_files(PACKAGE, "kuiper")), **recipes.files(), **(files or {})}.items()):
         with suppress(FileNotFoundError):  # Another program has removed a temporary file.
             contents[name] = path.read_bytes()
     is_installed = not {"site-packages", "dist-packages"}.isdisjoint(PACKAGE.parts)  # perhaps in the user's checkout

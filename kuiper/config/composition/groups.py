@@ -47,7 +47,7 @@ def compose_groups(draft: Draft, values: dict[str, Any]) -> Composed | None:
     algorithm = conf["algorithm"]
     if (update := made.get("local_update")) and update.is_inline and "server_update" in made:
         own_server.allow_for_uploads(algorithm, update.parameters, draft.spec)
-    used = _used(draft, algorithm, values)
+    used = _used(draft, algorithm, values, has_recipe="_sets_" in conf.get("recipe", ()))
     for group in (parameters.keys() & draft.known.groups) - used - {*EVERY_JOB}:
         del parameters[group]
         draft.good.discard(group)
@@ -89,12 +89,15 @@ def _declared_parameters(draft: Draft, conf: dict[str, Any], groups: Iterable[st
     return declared
 
 
-def _used(draft: Draft, algorithm: dict[str, Any], values: dict[str, Any]) -> set[str]:
+def _used(draft: Draft, algorithm: dict[str, Any], values: dict[str, Any], has_recipe: bool) -> set[str]:
     """Return the optional groups and values that the algorithm uses; report others that the spec sets."""
     name, optional = draft.choice("algorithm").name, uses.optional(draft.known.groups)
     file = str(draft.known.files["algorithm"][name])
     draft.problems += [Problem(file, *fault) for fault in uses.unknown(algorithm, optional)]
     used = set(algorithm["_uses_"])
+    if has_recipe:  # It has chosen the algorithm.
+        used.add("recipe")
+        optional.remove("recipe")
     for group in draft.known.groups:
         if group in used and group not in draft.chosen:
             draft.missing(group)

@@ -1,0 +1,13 @@
+job_name: fedntd
+allow: [fedntd]
+job_conf:
+  algorithm: {fedavg: {clients_per_round: 10, local_steps: 10}}
+  num_workers: 10
+  rounds: 20
+  eval_interval: 2
+  dataset: digits
+  partition: {dirichlet: {alpha: 0.1}}
+  model: mlp
+  task: classification
+  train_step: {_target_: fedntd.step, beta: 1.0, tau: 1.0}
+  optimizer: {sgd: {lr: 0.1}}

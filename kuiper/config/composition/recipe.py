@@ -1,0 +1,105 @@
+"""Apply a `recipe`: the functions and the base algorithm that its file lists under `_sets_`."""
+
+from contextlib import suppress
+from dataclasses import replace
+from functools import partial
+from typing import Any
+
+from kuiper import registry
+from kuiper.config import tree
+from kuiper.config.choices import Choice
+from kuiper.config.composition.draft import Draft
+from kuiper.config.metadata import MISSING
+from kuiper.errors import SpecError
+from kuiper.spec import schema
+from kuiper.spec.problems import Kind
+
+_PLAIN = "fedavg"
+"""Under this algorithm a spec gives the cohort and the local work of any recipe."""
+
+
+def apply_recipe(draft: Draft) -> None:
+    """Give the draft the choices of the spec's recipe. Its spec keeps only the keys that later steps read."""
+    job_conf = draft.spec.job_conf
+    if job_conf.get("recipe") is None:
+        for key in _take(draft, "recipe").keys() - {"recipe"}:
+            draft.report(key, "is set, and this job has no recipe", "add `recipe: NAME`", kind=Kind.UNUSED)
+        return
+    name, sets = _definition(draft, job_conf["recipe"])
+    location = draft.spec.location("job_conf", "recipe")
+    for key, value in sets.items():
+        if key == "algorithm":
+            _choose_algorithm(draft, name, *registry.split(value))
+        else:
+            _refuse_written(draft, name, key)
+            draft.choose(key, value, lambda *_: location)
+
+
+def check_classifier(draft: Draft, conf: dict[str, Any]) -> None:
+    """Refuse a task or a loss with which the other methods of a study would train, and the recipe would not."""
+    if not (draft.good >= {"recipe", "task", "loss"} and "recipe" not in conf["algorithm"].get("_uses_", ())):
+        return
+    reason = f"the recipe {conf['recipe']['_name_']} trains a classifier with the cross entropy"
+    remedy = f"to change its loss, edit a copy: `kuiper init --from {conf['recipe']['_name_']}`"
+    if conf["task"]["_targets_"] != "classes" or "cross_entropy" not in conf["task"]["_losses_"]:
+        draft.report("task", f"is {conf['task']['_name_']}, and {reason}", remedy)
+    elif conf["loss"] not in (None, "cross_entropy", "nll"):
+        draft.report("loss", f"is set, and {reason}", f"write `loss: null` beside the recipe; or, {remedy}")
+
+
+def _definition(draft: Draft, word: Any) -> tuple[str, dict[str, Any]]:
+    """Return the name of a recipe and the keys that it sets. The later steps report one that cannot be read."""
+    with suppress(SpecError):
+        name = registry.split(word)[0]
+        if name in draft.known.files["recipe"]:
+            return name, tree.choice("recipe", name, draft.known.folder).get("_sets_", {})
+    return "", {}
+
+
+def _take(draft: Draft, group: str) -> dict[str, Any]:
+    """Remove a key and its dotted keys from the draft's spec, and return them."""
+    job_conf = draft.spec.job_conf
+    taken = {key: value for key, value in job_conf.items() if key.partition(".")[0] == group}
+    if taken:
+        draft.spec = replace(draft.spec, job_conf={key: job_conf[key] for key in job_conf if key not in taken})
+    return taken
+
+
+def _refuse_written(draft: Draft, recipe: str, function: str) -> None:
+    """Report the spec's own value for a function of the recipe. In a study, a parameter may be for another method."""
+    for key, value in _take(draft, function).items():
+        if key != function:
+            remedy = f"write `recipe.NAME` for a parameter that `kuiper choices {recipe}` lists"
+            draft.report(key, f"is set, and {function} is that of the recipe {recipe}", remedy, kind=Kind.UNUSED)
+        elif value is not None:
+            remedy = f"write `{key}: null` beside the recipe, or combine both in a copy: `kuiper init --from {recipe}`"
+            draft.report(key, f"is set, and the recipe {recipe} has its own", remedy, f"{key}=null")
+
+
+def _choose_algorithm(draft: Draft, recipe: str, name: str, fixed: dict[str, Any]) -> None:
+    """Choose the recipe's algorithm, with the parameters that the spec has written for it or for FedAvg."""
+    for key, value in _take(draft, "algorithm").items():
+        draft.choose(key, value, partial(draft.spec.location, "job_conf", key))
+    choice = draft.chosen.setdefault("algorithm", Choice(_PLAIN, draft.spec.location("job_conf", "recipe")))
+    if choice is None:
+        return
+    if choice.name not in (name, _PLAIN, MISSING):
+        remedy = (
+            f"write `algorithm: {_PLAIN}` beside the recipe, or combine both in a copy: `kuiper init --from {recipe}`"
+        )
+        draft.report("algorithm", f"is {choice.name}, and the recipe {recipe} builds on {name}", remedy)
+        draft.chosen["algorithm"] = None
+        return
+    for parameter, value in fixed.items():
+        if choice.parameters.get(parameter) not in (None, value):
+            message = f"is set, and the recipe {recipe} needs {schema.shown(value)}"
+            draft.report(f"algorithm.{parameter}", message, "leave it out")
+    if name == "local_only" != choice.name:  # It averages nothing, and would train all clients by default.
+        choice.parameters.pop("weighting", None)
+        cohort, clients = (
+            registry.table("algorithm")[_PLAIN]["clients_per_round"],
+            draft.spec.job_conf.get("num_workers"),
+        )
+        choice.parameters.setdefault("clients_per_round", min(cohort, clients) if type(clients) is int else cohort)
+    choice.name = name
+    choice.parameters |= fixed
