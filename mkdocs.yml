@@ -63,6 +63,7 @@ nav:
       - Algorithms and features: features.md
       - robustness.md
       - federated.md
+      - recipes.md
       - gossip.md
       - privacy.md
       - communication.md

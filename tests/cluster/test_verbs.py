@@ -140,7 +140,7 @@ def test_clean_takes_what_is_dead_and_nothing_else(lab: Lab, tmp_path: Path) -> 
 
 
 def test_an_installed_package_does_the_same(lab: Lab, tmp_path: Path) -> None:
-    """`pip install .` elsewhere, beside the packages of this interpreter; its groups and its code travel."""
+    """`pip install .` elsewhere, beside the packages of this interpreter; its groups, its recipes and its code travel."""
     source, place = tmp_path / "source", tmp_path / "env"
     for name in ("kuiper", "configs", "examples", "evals/configs"):
         shutil.copytree(ROOT / name, source / name, ignore=shutil.ignore_patterns("__pycache__"))
@@ -160,7 +160,8 @@ def test_an_installed_package_does_the_same(lab: Lab, tmp_path: Path) -> None:
 
     assert run("init", "paper/mine.yml", "--from", "method").returncode == run("check", "paper/mine.yml").returncode == 0
     assert run("init", "paper/oort.yml", "--from", "openimage").returncode == 0
-    path = spec(few(lab, 2), tmp_path, "installed", SHORT)
+    conf = {"recipe": "moon", "algorithm": {"fedavg": {"local_steps": 2}}, "num_workers": 4, "rounds": 2, "dataset": "iris", "model": "mlp"}
+    path = spec(few(lab, 2), tmp_path, "installed", conf)
     done = run("submit", str(path), "--json")
     assert done.returncode == 0, done.stderr
     [job] = json.loads(done.stdout)

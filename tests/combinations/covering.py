@@ -18,7 +18,7 @@ from pathlib import Path
 from kuiper import registry
 from kuiper.config.uses import optional
 from kuiper.spec.job_conf import LENGTHS
-from tests.combinations.features import DESTRUCTIVE, LARGE, Choice, choices
+from tests.combinations.features import DESTRUCTIVE, LARGE, RECIPES, Choice, choices
 from tests.combinations.files import write_files
 from tests.combinations.jobs import job_of, refusal
 
@@ -40,6 +40,8 @@ def is_accepted(ids: Ids, root: Path) -> bool:
 
 def _fits(algorithm: registry.Conf, key: str) -> bool:
     """Return False if an algorithm declares that it does not use a key. This only saves calls of `check`."""
+    if key == "recipe":
+        return bool(algorithm.get("_cohort_"))
     if key in LENGTHS:
         return (key == "rounds") == (algorithm.get("_unit_") == "round")
     return key not in _OPTIONAL or registry.uses(algorithm, key)
@@ -63,7 +65,7 @@ class Covering:
         self.feature = {each.id: each.id if exhaustive else each.feature for each in choices().values()}
         self.members: dict[str, list[Choice]] = defaultdict(list)
         for each in choices().values():
-            if each.id not in LARGE and not each.is_default and (exhaustive or each.id not in DESTRUCTIVE):
+            if each.id not in LARGE and not each.is_default and (exhaustive or each.id not in DESTRUCTIVE | RECIPES):
                 self.members[self.feature[each.id]].append(each)
         self._by_key = defaultdict(list)
         for feature, [first, *_] in self.members.items():
@@ -179,6 +181,8 @@ class Covering:
 
     def _algorithms(self, ids: Ids, keys: list[str]) -> list[str]:
         """Return the algorithms that may accept these choices, or any one if none does."""
+        if "recipe" in keys:
+            return ["algorithm=fedavg"]
         table, every = registry.table("algorithm"), self._by_key["algorithm"]
         fitting = [
             feature

@@ -4,8 +4,10 @@ A job is run once as it is and once for each of a few sets of changes. If a set 
 is tried alone, to name the one that does.
 """
 
+import json
 import math
 import random
+import re
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass, field, replace
 from fnmatch import fnmatch
@@ -108,6 +110,19 @@ def _inline_parts(job: Job) -> Job | None:
     return job.changed(**written) if written else None
 
 
+def _copied_recipe(job: Job) -> Job | None:
+    """Write the keys of the job's recipe into its spec, with the functions of examples/."""
+    if not (recipe := job.declared("recipe")):
+        return None
+    name, text = recipe["_name_"], json.dumps(recipe["_sets_"])
+    text = re.sub(r'"\$\{recipe\.(\w+)\}"', lambda found: json.dumps(recipe[found[1]]), text)
+    keys = json.loads(text.replace(f"kuiper.recipes.{name}.", f"examples.{name}.{name}."))
+    base, fixed = registry.split(keys["algorithm"])
+    written = {key: value for key, value in registry.split(job.conf["algorithm"])[1].items() if key in job.base}
+    keys["algorithm"] = {base: written | fixed}
+    return job.changed(recipe=None, **keys, **({"loss": None} if "train_step" in keys else {}))
+
+
 def _with_checkpoints(job: Job) -> Job:
     return job.changed(checkpoint_interval=job.conf.get("checkpoint_interval", 4))
 
@@ -125,6 +140,7 @@ EXACT = {
     "more evaluations": lambda job: job.changed(eval_interval=1 if "eval_interval" in job.conf else 2),
     "idle server_update": lambda job: _with_server_update(job, "idle"),
     "pool": lambda job: job.changed(pool=2),
+    "copied recipe": _copied_recipe,
     "self-check": lambda job: job.changed(self_check=not job.conf["self_check"]),
 }
 """The changes after which a run is bitwise identical."""
@@ -226,7 +242,7 @@ def _sets_of_changes(job: Job) -> list[list[str]]:
     steps = ["train_step", "global_model", "model_loss", "lightning"]
     steps += [] if "local_update" in job.declared("algorithm").get("_refuses_", ()) else ["local_update"] * 4
     return [
-        [rng.choice(list(STOPS)), "checkpoints", "more evaluations", "idle server_update", "pool"],
+        [rng.choice(list(STOPS)), "checkpoints", "more evaluations", "idle server_update", "pool", "copied recipe"],
         [rng.choice(steps), "self-check", *objects[:2], *["pool"] * (rng.random() < 0.3)],
         ["built-in step", "own loss", "engine", *objects[2:], "mean in server_update", "inline parts", "own samples"],
     ]
@@ -238,7 +254,7 @@ def _faults_of_one_run(job: Job, root: Path, outcome: Outcome) -> Iterator[str]:
         digests = {value for (part, _, name), value in outcome.values.items() if (part, name) == ("evaluation", "digest")}
         shares = {outcome.values.get((part, step, "influence")) for part, step, _ in outcome.values if part == "step"}
         picks_zero = job.has("attack=zero") and shares == {1}  # Every step has used the attackers' zero update alone.
-        if len(digests) < 2 and not (job.has("algorithm=local_only") or picks_zero):
+        if len(digests) < 2 and not (job.base["_name_"] == "local_only" or picks_zero):
             yield "the model has not changed, so there is nothing to compare"
         if not all(each.isfinite().all() for each in weights.values()):
             yield "the model is not finite, so there is nothing to compare"

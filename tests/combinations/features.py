@@ -11,6 +11,7 @@ from typing import Any, NamedTuple
 from kuiper import registry
 from kuiper.config.metadata import CARRIED, METADATA
 from kuiper.spec.job_conf import SCORES, TRACKERS, VALUES
+from kuiper.spec.schema import FOLDERS
 from tests.combinations.files import WORKERS
 
 DERIVED = "derived"
@@ -61,6 +62,9 @@ LARGE = {f"model={name}" for name in ("bucketing_cnn", "cnn", "preact_resnet18",
 DESTRUCTIVE = {"attack=nan", "attack=inf"}
 """Most jobs with these have no finite result to compare, so they do not stand for their feature."""
 
+RECIPES = {f"recipe={name}" for name in registry.table("recipe") if name != "moon"}
+"""MOON stands for the key. The others consist of the user's functions, which are features of their own."""
+
 _SIZES = {"samples": 96, "test_samples": 32}
 _TEXTS = {"length": 8, "words": 20}
 PARAMETERS = {
@@ -94,6 +98,7 @@ PARAMETERS = {
                   "adamw": {"lr": 0.01, "eps": 1e-4}, "adagrad": {"eps": 1e-4}, "rmsprop": {"lr": 0.002, "eps": 1e-4}},
     "partition": {name: {"min_samples": 4} for name in ("class_ratios", "dirichlet", "long_tail", "zipf")},
     "pre_aggregator": {"clip": {"c": 0.1}},
+    "recipe": {"fedbabu": {"epochs": 1}, "fedrep": {"head_passes": 2}, "pfedme": {"inner_steps": 2, "personal_lr": 0.02}},
     "schedule": {"exponential": {"factor": 0.8, "step_every": 2}, "multistep": {"milestones": [1], "factor": 0.5}, "step": {"every": 2, "factor": 0.5}},
     "topology": {"social": {"name": "florentine_families"}},
 }
@@ -129,7 +134,7 @@ class Choice(NamedTuple):
 
 def declared() -> list[Choice]:
     """Return every choice of job_conf. A key that lists no values and has none in this file gets the value None."""
-    found = [each for group in sorted(path.name for path in registry.GROUPS.iterdir()) for each in _of_group(group)]
+    found = [each for group in FOLDERS for each in _of_group(group)]
     for key, declaration in VALUES.items():
         values = {name: name for name in declaration.choices} | {name: [name] for name in LISTS.get(key, ())}
         if declaration.kind == "bool":

@@ -80,6 +80,17 @@ class Job:
         name, parameters = registry.split(written)
         return registry.table(group)[name] | parameters
 
+    @property
+    def functions(self) -> set[str]:
+        """The keys of its job_conf, and those that its recipe sets."""
+        return {*self.conf, *self.declared("recipe").get("_sets_", ())}
+
+    @property
+    def base(self) -> dict[str, Any]:
+        """The metadata of the algorithm that runs, which a recipe chooses."""
+        of_recipe = self.declared("recipe").get("_sets_", {}).get("algorithm")
+        return registry.table("algorithm")[registry.split(of_recipe)[0]] if of_recipe else self.declared("algorithm")
+
     def has(self, *ids: str) -> bool:
         return not set(ids).isdisjoint(self.ids)
 
@@ -205,7 +216,8 @@ def _with_sizes(job: Job) -> Job:
         conf |= {"rounds": ROUNDS} if declared.get("_unit_") == "round" else {"steps": 2 if job.has(*LARGE) else STEPS}
     if job.has("schedule=multistep", "schedule=step"):
         conf["schedule"] = {name: given | _unit_of_schedule(job) for name, given in conf["schedule"].items()}
-    if declared.get("_personal_") or job.has("scores=client_models"):
+    is_personal = job.base.get("_personal_") or job.declared("recipe").get("_sets_", {}).keys() & {"personal_model", "evaluate"}
+    if is_personal or job.has("scores=client_models"):
         conf.setdefault("client_holdout", 0.25)
     if job.has("client_test=matched") and not job.has("client_holdout"):
         conf.pop("client_holdout", None)
@@ -342,7 +354,7 @@ AT_BUILD = {
     "a trigger of words needs a tokenizer": lambda job: job.has("attack=backdoor") and job.inputs == "tokens"
     and (job.dataset != "table" or "_target_" in job.conf.get("dataset", ()) or "client_dataset" in job.conf),
     "the targets are not classes": lambda job: job.declared("attack").get("_acts_on_") == "labels" and job.task == "regression",
-    "the model has one layer, which is private": lambda job: job.has("algorithm=fedper") and job.declared("model").get("_name_") in _ONE_LAYER,
+    "the model has one layer, which is private": lambda job: job.has("algorithm=fedper", "recipe=fedrep", "recipe=fedbabu") and job.declared("model").get("_name_") in _ONE_LAYER,
     "the graph changes": lambda job: job.has("topology=own") and "fixed" in job.declared("algorithm").get("_graph_", ()),
     "matched test sets need classes": lambda job: job.has("client_test=matched") and job.task not in ("classification", "binary"),
     "masked test samples cannot be pooled": lambda job: job.has("client_test=pooled") and job.dataset == "user_texts",
@@ -358,7 +370,7 @@ AT_BUILD = {
         "algorithm=ditto", "algorithm=learn", "algorithm=byzsgd", "aggregator=fltrust_root") or (job.has("algorithm=fedbuff") and job.has("clock=wall"))),
     "root data has no node to keep DiLoCo's optimizer": lambda job: "local_update" in job.conf and job.has("algorithm=diloco") and job.has("aggregator=fltrust_root"),
     "a vote on signs is no model": lambda job: job.has("aggregator=sign_majority") and job.has("algorithm=learn", "algorithm=robust_gossip"),
-    "local_update needs a torch optimizer": lambda job: "local_update" in job.conf and job.declared("optimizer").get("_name_") == "anytime",
+    "local_update needs a torch optimizer": lambda job: "local_update" in job.functions and job.declared("optimizer").get("_name_") == "anytime",
 }
 """The refusals that need the data or the model, so that only `check --build` gives them. Any other one fails its test."""
 
@@ -369,7 +381,7 @@ _TARGETS, _target_refusal = {}, targets.refusal
 
 @functools.cache
 def _empty_spec(root: Path) -> Spec:
-    return load({"job_name": "job", "log_path": str(root / "logs"), "allow": [__package__], "job_conf": {"seed": 1}}, simulate=True)
+    return load({"job_name": "job", "log_path": str(root / "logs"), "allow": [__package__, "examples"], "job_conf": {"seed": 1}}, simulate=True)
 
 
 def loaded(job: Job, root: Path) -> Spec:

@@ -9,6 +9,7 @@ from kuiper.config.compose import compose
 from kuiper.config.load import load
 from kuiper.errors import SpecError
 from kuiper.spec.job_conf import VALUES
+from kuiper.spec.schema import FOLDERS
 from tests.combinations import features
 from tests.combinations.covering import Covering, stored
 from tests.combinations.features import DESTRUCTIVE, LARGE, NOT_RUN, PARAMETERS, VALUES_OF, choices, declared
@@ -17,7 +18,7 @@ from tests.combinations.running import outcome_of
 
 
 def test_every_key_has_a_value_or_a_reason():
-    assert {each.key for each in declared()} == {*VALUES, *(path.name for path in registry.GROUPS.iterdir())}
+    assert {each.key for each in declared()} == {*VALUES, *FOLDERS}
     assert not [each.key for each in choices().values() if each.value is None], "add them to VALUES_OF in features.py"
 
 

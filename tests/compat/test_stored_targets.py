@@ -34,7 +34,7 @@ def test_every_stored_target_loads():
 
 def test_a_stored_choice_equals_todays():
     for target in TARGETS:
-        assert choices_of(target), target
+        assert choices_of(target) or target.startswith("kuiper.recipes."), target  # A recipe's functions are stored as inline objects.
         for group, today, stored in choices_of(target):
             assert comparable({group: stored}) == comparable({group: today}), target
 

@@ -173,17 +173,6 @@ class TwoHeads(nn.Module):
         return self.extra(self.main(x)) if extra else self.main(x)
 
 
-class WithRepresentation(nn.Sequential):
-    def __init__(self):
-        super().__init__(*net(norm=True))
-
-    def forward(self, x):
-        *body, head = self
-        for layer in body:
-            x = layer(x)
-        return head(x), x
-
-
 class Probed(nn.Sequential):
     def __init__(self, frozen=True, width=8):
         super().__init__(*mlp(width))

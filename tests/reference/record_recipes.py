@@ -229,7 +229,7 @@ def apfl(bench):
 
 
 def pfedme(bench):
-    """Its server does not average BatchNorm's statistics, so only parameters are compared, with kuiper's statistics in the scores."""
+    """Its server does not average BatchNorm's statistics. They are averaged here, as in kuiper."""
     theirs = bench.load(*(f"FLAlgorithms/{name}.py" for name in ("optimizers/fedoptimizer", "users/userbase", "users/userpFedMe")))
     personal = {}
 

@@ -14,8 +14,9 @@ from kuiper.errors import SpecError
 from kuiper.spec import schema
 from kuiper.spec.problems import Kind
 
-_PLAIN = "fedavg"
-"""Under this algorithm a spec gives the cohort and the local work of any recipe."""
+_LOSSES = ("cross_entropy", "nll")
+"""The cross entropy of log-probabilities is their nll."""
+_COMBINE = "combine both in a copy: `kuiper init --from {}`"
 
 
 def apply_recipe(draft: Draft) -> None:
@@ -27,6 +28,8 @@ def apply_recipe(draft: Draft) -> None:
         return
     name, sets = _definition(draft, job_conf["recipe"])
     location = draft.spec.location("job_conf", "recipe")
+    if "train_step" in sets and job_conf.get("loss") in _LOSSES:  # The step computes that loss itself.
+        _take(draft, "loss")
     for key, value in sets.items():
         if key == "algorithm":
             _choose_algorithm(draft, name, *registry.split(value))
@@ -37,14 +40,16 @@ def apply_recipe(draft: Draft) -> None:
 
 def check_classifier(draft: Draft, conf: dict[str, Any]) -> None:
     """Refuse a task or a loss with which the other methods of a study would train, and the recipe would not."""
-    if not (draft.good >= {"recipe", "task", "loss"} and "recipe" not in conf["algorithm"].get("_uses_", ())):
+    if not draft.good >= {"recipe", "task", "loss"} or "_target_" in conf["recipe"]:  # That is a user's own group.
         return
-    reason = f"the recipe {conf['recipe']['_name_']} trains a classifier with the cross entropy"
-    remedy = f"to change its loss, edit a copy: `kuiper init --from {conf['recipe']['_name_']}`"
-    if conf["task"]["_targets_"] != "classes" or "cross_entropy" not in conf["task"]["_losses_"]:
+    reason = f"the recipe {conf['recipe']['_name_']} trains with the cross entropy of a classifier's only output"
+    remedy = f"edit a copy of it: `kuiper init --from {conf['recipe']['_name_']}`"
+    if conf["task"]["_targets_"] != "classes" or _LOSSES[0] not in conf["task"]["_losses_"]:
         draft.report("task", f"is {conf['task']['_name_']}, and {reason}", remedy)
-    elif conf["loss"] not in (None, "cross_entropy", "nll"):
-        draft.report("loss", f"is set, and {reason}", f"write `loss: null` beside the recipe; or, {remedy}")
+    elif conf["loss"] not in (None, *_LOSSES):
+        draft.report("loss", f"is set, and {reason}", f"write `loss: null` beside the recipe, or {remedy}")
+    elif conf["predictions"] is not None:
+        draft.report("predictions", f"is set, and {reason}", f"let the model return only its logits, or {remedy}")
 
 
 def _definition(draft: Draft, word: Any) -> tuple[str, dict[str, Any]]:
@@ -72,21 +77,21 @@ def _refuse_written(draft: Draft, recipe: str, function: str) -> None:
             remedy = f"write `recipe.NAME` for a parameter that `kuiper choices {recipe}` lists"
             draft.report(key, f"is set, and {function} is that of the recipe {recipe}", remedy, kind=Kind.UNUSED)
         elif value is not None:
-            remedy = f"write `{key}: null` beside the recipe, or combine both in a copy: `kuiper init --from {recipe}`"
+            remedy = f"write `{key}: null` beside the recipe, or {_COMBINE.format(recipe)}"
             draft.report(key, f"is set, and the recipe {recipe} has its own", remedy, f"{key}=null")
 
 
 def _choose_algorithm(draft: Draft, recipe: str, name: str, fixed: dict[str, Any]) -> None:
-    """Choose the recipe's algorithm, with the parameters that the spec has written for it or for FedAvg."""
+    """Choose the recipe's algorithm, with the parameters that the spec has written for it or for plain averaging."""
+    table = registry.table("algorithm")
+    plain = next(each for each in table if table[each].get("_under_recipes_"))
     for key, value in _take(draft, "algorithm").items():
         draft.choose(key, value, partial(draft.spec.location, "job_conf", key))
-    choice = draft.chosen.setdefault("algorithm", Choice(_PLAIN, draft.spec.location("job_conf", "recipe")))
+    choice = draft.chosen.setdefault("algorithm", Choice(plain, draft.spec.location("job_conf", "recipe")))
     if choice is None:
         return
-    if choice.name not in (name, _PLAIN, MISSING):
-        remedy = (
-            f"write `algorithm: {_PLAIN}` beside the recipe, or combine both in a copy: `kuiper init --from {recipe}`"
-        )
+    if choice.name not in (name, plain, MISSING):
+        remedy = f"write `algorithm: {plain}` beside the recipe, or {_COMBINE.format(recipe)}"
         draft.report("algorithm", f"is {choice.name}, and the recipe {recipe} builds on {name}", remedy)
         draft.chosen["algorithm"] = None
         return
@@ -94,12 +99,9 @@ def _choose_algorithm(draft: Draft, recipe: str, name: str, fixed: dict[str, Any
         if choice.parameters.get(parameter) not in (None, value):
             message = f"is set, and the recipe {recipe} needs {schema.shown(value)}"
             draft.report(f"algorithm.{parameter}", message, "leave it out")
-    if name == "local_only" != choice.name:  # It averages nothing, and would train all clients by default.
-        choice.parameters.pop("weighting", None)
-        cohort, clients = (
-            registry.table("algorithm")[_PLAIN]["clients_per_round"],
-            draft.spec.job_conf.get("num_workers"),
-        )
+    if choice.name != name and table.get(name, {}).get("_all_clients_"):  # It averages nothing.
+        cohort, clients = table[plain]["clients_per_round"], draft.spec.job_conf.get("num_workers")
         choice.parameters.setdefault("clients_per_round", min(cohort, clients) if type(clients) is int else cohort)
+        choice.parameters.pop("weighting", None)
     choice.name = name
     choice.parameters |= fixed

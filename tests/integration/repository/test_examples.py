@@ -85,6 +85,10 @@ def mlp():
     return nn.Sequential(nn.Flatten(), nn.Linear(64, 200), nn.ReLU(), nn.Linear(200, 10))
 
 
+def normed_mlp():
+    return nn.Sequential(nn.Flatten(), nn.Linear(64, 64), nn.BatchNorm1d(64), nn.ReLU(), nn.Linear(64, 10))
+
+
 def mean_state(models, weights=None):
     weights = weights or [1] * len(models)
     states = [model.state_dict() for model in models]
@@ -113,13 +117,13 @@ def assert_classifier_scores(scores, logits, y):
 
 def test_moon(tmp_path):
     job = Job("moon", tmp_path, FEDERATED)
-    server, previous, recorded = initial(job.code.Net, **DIGITS), {}, []
+    server, previous, recorded = initial(mlp), {}, []
 
     def train(client, model, batches):
         optimizer = optim.SGD(model.parameters(), 0.05, momentum=0.9, weight_decay=1e-5)
         for x, y in batches:
-            logits, z = model(x)
-            positive, negative = (torch.exp(F.cosine_similarity(z, other(x)[1].detach()) / 0.5)
+            logits, z = model(x), model[:-1](x)
+            positive, negative = (torch.exp(F.cosine_similarity(z, other[:-1](x).detach()) / 0.5)
                                   for other in (server, previous.get(client, server)))
             contrastive = -torch.log(positive / (positive + negative)).mean()
             descend(optimizer, F.cross_entropy(logits, y) + contrastive)
@@ -129,25 +133,25 @@ def test_moon(tmp_path):
     fedavg(job, server, train)
     job.assert_saved(server.state_dict())
     x, y = job.test_set()
-    assert_classifier_scores(job.scores, server(x)[0], y)
+    assert_classifier_scores(job.scores, server(x), y)
     by_round = np.reshape(recorded, (len(COHORTS), -1)).mean(1)
     assert [line["train_contrastive"] for line in events(tmp_path, "step")] == pytest.approx(by_round, abs=1e-4)
 
 
 def test_fedrep(tmp_path):
     job = Job("fedrep", tmp_path, FEDERATED)
-    server = initial(job.code.Net, **DIGITS)
-    heads = [copy.deepcopy(server.head) for _ in range(4)]
+    server = initial(mlp)
+    heads = [copy.deepcopy(server[-1]) for _ in range(4)]
 
     def train(client, model, batches):
-        for part, passes in ((heads[client], 3), (model.body, 1)):
+        for part, passes in ((heads[client], 3), (model[:-1], 1)):
             optimizer = optim.SGD(part.parameters(), 0.05, momentum=0.5)
             for x, y in batches * passes:
-                descend(optimizer, F.cross_entropy(heads[client](model.body(x)), y))
+                descend(optimizer, F.cross_entropy(heads[client](model[:-1](x)), y))
 
     fedavg(job, server, train, weighted=False)
     job.assert_saved(server.state_dict())
-    private = {name: tensor for client, head in enumerate(heads) for name, tensor in head.state_dict(prefix=f"{client}/head.").items()}
+    private = {name: tensor for client, head in enumerate(heads) for name, tensor in head.state_dict(prefix=f"{client}/3.").items()}
     job.assert_saved(private, "private.safetensors")
 
 
@@ -214,6 +218,10 @@ def held_out(job, client):
     return data.train_x[data.held_out[client]], data.train_y[data.held_out[client]]
 
 
+def classes_of(job, client):
+    return job.batches.data.train_y[np.split(job.batches.samples, job.batches.starts[1:])[client]].unique().tolist()
+
+
 @pytest.mark.parametrize("attacked", [False, True])
 def test_fedproto(attacked, tmp_path):
     job = Job("fedproto", tmp_path, PERSONAL + ["num_byzantine=1", "byzantine=[1]", "attack=sign_flip", "f=0", "aggregator=median"] * attacked)
@@ -224,9 +232,9 @@ def test_fedproto(attacked, tmp_path):
             each.upload = {label: -one if attacked and each.id == 1 else one for label, one in each.upload.items()}
         code.server(model, clients, state, lambda each: torch.stack(each).quantile(0.5, 0) if attacked else torch.stack(each).mean(0))
 
-    models, state = exchange(job, initial(code.Net, **DIGITS), code.client, server, lambda model, _, state: code.message(model, state))
+    models, state = exchange(job, initial(normed_mlp), code.client, server, lambda model, _, state: code.message(model, state))
     assert_private(job, models)
-    scores = [code.evaluate(model.eval(), [held_out(job, client)], state)["top_1"].item() for client, model in enumerate(models) if not (attacked and client == 1)]
+    scores = [code.evaluate(model.eval(), [held_out(job, client)], state, SimpleNamespace(targets=classes_of(job, client)))["top_1"].item() for client, model in enumerate(models) if not (attacked and client == 1)]
     assert job.scores["nodes_mean"] == pytest.approx(np.mean(scores), abs=1e-3)
 
 
@@ -235,21 +243,22 @@ def test_fedproto_follows_the_rules_of_pfllib(tmp_path):
 
     A client's prototype is the mean of the representations that it computed while it trained. A sample whose class has no
     global prototype adds zero to the squared error. The server takes the unweighted mean over the round's clients that have
-    the class, and forgets other classes. A prediction is the class of the nearest global prototype.
+    the class, and forgets other classes. A prediction is the class of the nearest global prototype; as in the authors' code,
+    only the client's own classes count.
     """
     job = Job("fedproto", tmp_path, PERSONAL)
-    models, prototypes, without_prototype = [initial(job.code.Net, **DIGITS) for _ in range(4)], {}, 0
+    models, prototypes, without_prototype = [initial(normed_mlp) for _ in range(4)], {}, 0
     for number, cohort in enumerate(COHORTS):
         uploaded = {}
         for client in cohort:
             model, seen = models[client], {}
             for x, y in job.batches_of(client, number * LOCAL_STEPS + 1, LOCAL_STEPS):
-                z, error = model.body(x), 0
+                z, error = model[:-1](x), 0
                 for one, label in zip(z, y.tolist()):
                     seen.setdefault(label, []).append(one.detach())
                     error += (one - prototypes[label]).square().sum() if label in prototypes else 0
                     without_prototype += bool(prototypes) and label not in prototypes
-                descend(optim.SGD(model.parameters(), 0.1), F.cross_entropy(model.head(z), y) + error / z.numel())
+                descend(optim.SGD(model.parameters(), 0.1), F.cross_entropy(model[-1](z), y) + error / z.numel())
             for label, each in seen.items():
                 uploaded.setdefault(label, []).append(sum(each) / len(each))
         prototypes = {label: sum(each) / len(each) for label, each in uploaded.items()}
@@ -258,7 +267,7 @@ def test_fedproto_follows_the_rules_of_pfllib(tmp_path):
     accuracies = []
     for client, model in enumerate(models):
         x, y = held_out(job, client)
-        predicted = [min(prototypes, key=lambda label: F.mse_loss(one, prototypes[label])) for one in model.eval().body(x)]
+        predicted = [min(prototypes.keys() & classes_of(job, client), key=lambda label: F.mse_loss(one, prototypes[label])) for one in model.eval()[:-1](x)]
         accuracies.append(100 * np.mean(np.equal(predicted, y.tolist())))
     assert job.scores["nodes_mean"] == pytest.approx(np.mean(accuracies), abs=1e-3)
 
@@ -332,15 +341,13 @@ def test_heterofl(tmp_path):
     job.assert_saved(server.state_dict(prefix="state/"), "server.safetensors")
 
 
-def with_server_update(job, server, update, lr, attackers=()):
+def with_server_update(job, server, update, lr):
     """Run FedAvg on `server` in place, and call `update(model, clients, global_model)` after each round's average."""
     for number, cohort in enumerate(COHORTS):
         before, models = copy.deepcopy(server).requires_grad_(False), [copy.deepcopy(server).train() for _ in cohort]
         for client, model in zip(cohort, models):
             for x, y in job.batches_of(client, number * LOCAL_STEPS + 1, LOCAL_STEPS, job.code.load()[0].tensors):
                 descend(optim.SGD(model.parameters(), lr), F.cross_entropy(model(x), y))
-            if client in attackers:
-                model.load_state_dict({name: 2 * before.state_dict()[name] - each for name, each in model.state_dict().items()})
         server.load_state_dict(mean_state(models, job.batches.sizes[cohort].tolist()))
         seed_globals(int(random.keys(1, "server_update", 0, number + 1)))
         yield update(server, [SimpleNamespace(id=client, weights=model.state_dict()) for client, model in zip(cohort, models)], before)
@@ -358,11 +365,15 @@ def test_feddf(tmp_path):
 
 
 def test_zeno(tmp_path):
-    job = Job("zeno", tmp_path, [*FEDERATED, "num_byzantine=1", "byzantine=[1]", "server_update.drop=1"])
-    server = initial(mlp)
-    results = list(with_server_update(job, server, partial(job.code.server, data=job.code.server_data(), drop=1), 0.2, attackers=[1]))
+    """With the attacker left out, the server has the plain mean of the others."""
+    job, server = Job("zeno", tmp_path, [*FEDERATED, "num_byzantine=1", "byzantine=[1]"]), initial(mlp)
+    for number, cohort in enumerate(COHORTS):
+        models = {client: copy.deepcopy(server) for client in cohort if client != 1}
+        for client, model in models.items():
+            for x, y in job.batches_of(client, number * LOCAL_STEPS + 1, LOCAL_STEPS):
+                descend(optim.SGD(model.parameters(), 0.2), F.cross_entropy(model(x), y))
+        server.load_state_dict(mean_state(list(models.values())))
     job.assert_saved(server.state_dict())
-    assert results == [{"rejected": [1]}] * 3
     assert [(line["server_rejected"], line["attackers_rejected"], line["honest_rejected"]) for line in events(tmp_path, "step")] == [([1], 100, 0)] * 3
 
 
@@ -382,26 +393,26 @@ def test_fedasync(tmp_path):
 def test_fediir(tmp_path):
     """The loop follows the authors' round: the mean gradient of the classifier over all batches of the cohort comes first."""
     job = Job("fediir", tmp_path, [*FEDERATED, "algorithm.local_epochs=null", "local_update.penalty=0.5"])
-    server = initial(job.code.Net, **DIGITS)
-    average = [torch.zeros_like(each) for each in server.head.parameters()]
+    server = initial(mlp)
+    average = [torch.zeros_like(each) for each in server[-1].parameters()]
     for number, cohort in enumerate(COHORTS):
         loaders = [job.batches_of(client, number * LOCAL_STEPS + 1, LOCAL_STEPS) for client in cohort]
         server.zero_grad()
         for x, y in (batch for loader in loaders for batch in loader):
             (F.cross_entropy(server(x), y) / (len(cohort) * LOCAL_STEPS)).backward()
-        average = [0.95 * old + 0.05 * each.grad for old, each in zip(average, server.head.parameters())]
+        average = [0.95 * old + 0.05 * each.grad for old, each in zip(average, server[-1].parameters())]
         models = [copy.deepcopy(server) for _ in cohort]
         for model, loader in zip(models, loaders):
             optimizer = optim.SGD(model.parameters(), 0.05, momentum=0.9)
             for x, y in loader:
                 loss = F.cross_entropy(model(x), y)
-                own = torch.autograd.grad(loss, list(model.head.parameters()), create_graph=True)
+                own = torch.autograd.grad(loss, list(model[-1].parameters()), create_graph=True)
                 descend(optimizer, loss + 0.5 * sum(F.mse_loss(*pair, reduction="sum") for pair in zip(own, average)))
         server.load_state_dict(mean_state(models))
     job.assert_saved(server.state_dict())
     x, y = job.test_set()
     assert_classifier_scores(job.scores, server(x), y)
-    model, head, rounds = 4 * (64 * 64 + 64 + 650), 4 * 650, events(tmp_path, "step")
+    model, head, rounds = 4 * (64 * 200 + 200 + 2010), 4 * 2010, events(tmp_path, "step")
     assert len(rounds) == 3 and not caveats_in(tmp_path)
     assert all(0 < each[way] / 3 - model - head < 250 for each in rounds for way in ("bytes_in", "bytes_out"))  # The rest is headers.
 
@@ -527,19 +538,19 @@ def test_apfl(tmp_path):
     job, server = Job("apfl", tmp_path, FEDERATED), initial(mlp)
     own = {}
 
-    def mixed(client, model):
-        return {name: 0.5 * own[client].get_parameter(name) + 0.5 * each.detach() for name, each in model.named_parameters()}
+    def mixed(client, model, x):
+        return 0.5 * own[client](x) + 0.5 * model(x).detach()
 
     def train(client, model, batches):
         own.setdefault(client, copy.deepcopy(model))
         for x, y in batches:
-            descend(optim.SGD(own[client].parameters(), 0.1), F.cross_entropy(torch.func.functional_call(model, mixed(client, model), x), y))
             descend(optim.SGD(model.parameters(), 0.1), F.cross_entropy(model(x), y))
+            descend(optim.SGD(own[client].parameters(), 0.1), F.cross_entropy(mixed(client, model, x), y))
 
     fedavg(job, server, train, weighted=False)
     job.assert_saved(server.state_dict())
     tests = [held_out(job, client) for client in range(4)]
-    losses = [F.cross_entropy(torch.func.functional_call(server, mixed(client, server), x), y).item() for client, (x, y) in enumerate(tests)]
+    losses = [F.cross_entropy(mixed(client, server, x), y).item() for client, (x, y) in enumerate(tests)]
     assert job.scores["nodes_each"]["scores"]["loss"] == pytest.approx(losses, rel=1e-4)
 
 
@@ -571,7 +582,8 @@ def test_subgraphs(tmp_path):
 ELSEWHERE = {"script": ("tests/integration/cli/test_script_template.py", "test_the_template_gives_the_numbers_of_runs_by_hand"),
              "silos": ("tests/integration/data/test_client_dataset.py", "test_the_example_equals_a_plain_loop"),
              "flora": ("tests/pretrained/test_flora_example.py", "test_the_example_equals_a_plain_loop"),
-             "dispfl": ("tests/laws/algorithms/test_peer_rounds.py", "test_a_published_method_equals_a_plain_loop")}
+             "dispfl": ("tests/laws/algorithms/test_peer_rounds.py", "test_a_published_method_equals_a_plain_loop"),
+             **dict.fromkeys(("fedntd", "fedrod", "fedbabu", "pfedme", "fedala"), ("tests/reference/test_recipes.py", "test_a_recipe_equals_its_authors_code"))}
 
 
 @pytest.mark.parametrize("name", NAMES)
@@ -592,6 +604,12 @@ LEARNED = {
     "fedsam": ("top_1", 92, 100),
     "fedproto": ("nodes_mean", 82, 100),
     "fedamp": ("nodes_mean", 88, 100),
+    "apfl": ("nodes_mean", 88, 100),
+    "fedntd": ("top_1", 82, 100),
+    "fedrod": ("nodes_mean", 88, 100),
+    "fedbabu": ("nodes_mean", 88, 100),
+    "pfedme": ("nodes_mean", 88, 100),
+    "fedala": ("nodes_mean", 88, 100),
     "heterofl": ("nodes_mean", 85, 100),
     "dispfl": ("nodes_mean", 85, 100),
     "lg_fedavg": ("nodes_mean", 88, 100),

@@ -11,7 +11,7 @@ from omegaconf import OmegaConf
 from kuiper import registry
 from kuiper.config import metadata
 from kuiper.config.compose import compose
-from kuiper.config.composition import checks, defaults, groups, keys, resolve
+from kuiper.config.composition import checks, defaults, groups, keys, recipe, resolve
 from kuiper.config.composition.draft import Draft
 from kuiper.config.composition.steps import used_settings
 from kuiper.config.load import load
@@ -35,7 +35,7 @@ def spec(conf, **keys):
 def resolved(content, *options, **more):
     """Resolve a job without the checks across groups, which would refuse most generated jobs."""
     [job] = load(content, options, **more).each()
-    draft = Draft(job, True)
+    recipe.apply_recipe(draft := Draft(job, True))
     defaults.fill_in_defaults(draft, written := keys.sort_keys(draft))
     values = written.values
     if composed := groups.compose_groups(draft, values):
@@ -95,7 +95,7 @@ def test_every_legal_value(group, name, parameter, key):
         found = overridden(nested(earlier), dotted, value)
         found["inherited, nested"] = resolved({"defaults": ["base"], "job_conf": nested(value)})
         if group:
-            chosen = context | ({group: name} if group in BASE else {})
+            chosen = context | ({group: name} if group in (*BASE, "recipe") else {})
             found["dotted"] = resolved(spec(context | {group: name, dotted: value}))
             found["dotted with the choice"] = resolved(spec(chosen | {full: value}))
             found |= {f"{way}, over a dotted key": job for way, job in overridden(chosen | {full: earlier}, dotted, value).items()}

@@ -32,6 +32,7 @@ AGREEING = {
     },
     "model": {"dropout channel_dropout depth width embedding layers hidden name": [], "norm": ["cifar_resnet cifar_vgg"]},
     "optimizer": {"lr eps": ["adam adamw"], "momentum": [], "weight_decay": ["adagrad adam anytime rmsprop sgd"]},
+    "recipe": {"alpha proximal rho tau": []},
     "schedule": {"factor": ["multistep step"]},
     "server_optimizer": {"lr tau beta1 beta2": ["fedadagrad fedadam fedyogi"], "initial": []},
     "topology": {"directed": []},

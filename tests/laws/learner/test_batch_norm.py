@@ -101,7 +101,7 @@ def test_reestimating_beside_a_global_model_warns(tmp_path):
 @pytest.mark.parametrize("simulate", [True, False], ids=["simulated", "processes"])
 def test_moon_without_its_contrastive_loss_is_fedavg(simulate, tmp_path, monkeypatch):
     conf = ROUNDS | {"algorithm": {"fedavg": {"clients_per_round": 3, "overcommit": 1.0, "local_steps": 4}}, "num_workers": 4,
-                     "model": own("WithRepresentation"), "eval_interval": 1}
+                     "model": own("net", norm=True), "eval_interval": 1}
     expected = run(tmp_path, conf)
     monkeypatch.delitem(COMMON, "buffers")
     path = spec(tmp_path, conf | {"local_update": {"_target_": "moon.update", "mu": 0}}, 2, allow=["tests.laws", "moon"])

@@ -18,7 +18,7 @@ def printed(*arguments: str) -> str:
 
 def test_every_group_is_listed_with_its_choices_and_default() -> None:
     told = {one["group"]: one for one in json.loads(printed("--json"))}
-    assert set(told) == {path.name for path in registry.GROUPS.iterdir() if path.is_dir()}
+    assert set(told) == {"recipe", *(path.name for path in registry.GROUPS.iterdir() if path.is_dir())}
     assert told["optimizer"]["default"] == "sgd" and told["model"]["default"] is None
     assert "aggregator" in printed() and "average (default)" in printed()
 

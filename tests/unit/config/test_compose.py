@@ -333,7 +333,7 @@ def every_choice():
 @pytest.mark.parametrize(("group", "name"), every_choice())
 def test_every_choice_is_sound(group, name):
     """Its metadata are complete, its defaults within its bounds, its target takes its parameters."""
-    conf = source.load(choices.PACKAGE / group / f"{name}.yaml").data
+    conf = source.load(registry.files(group)[name]).data
     assert not list(metadata.faults(group, conf)) and conf["_doc_"]
     keys = metadata.keys(conf)
     assert not [wrong for key, one in keys.items() if conf[key] != metadata.MISSING and (wrong := schema.check(one, conf[key])[1])]
@@ -347,6 +347,9 @@ def test_every_choice_is_sound(group, name):
 
 def test_kuipers_own_groups_are_what_hydra_makes_of_them(tmp_path):
     folder = shutil.copytree(choices.PACKAGE, tmp_path / "groups")
+    (folder / "recipe").mkdir()
+    for name, file in registry.files("recipe").items():
+        shutil.copy(file, folder / "recipe" / f"{name}.yaml")
     values = {name: metadata.MISSING if key.required else key.default for name, key in schema.VALUES.items()}
     (folder / "config.yaml").write_text(yaml.safe_dump({"defaults": ["_self_"], **values}, sort_keys=False))
     files = choices.catalogue(choices.PACKAGE).files
@@ -357,9 +360,9 @@ def test_kuipers_own_groups_are_what_hydra_makes_of_them(tmp_path):
         assert repr(tree.composed(named, None)) == repr(OmegaConf.to_container(composed)), named
 
 
-def test_only_algorithm_model_and_dataset_have_no_default():
+def test_only_algorithm_model_dataset_and_recipe_have_no_default():
     defaults = choices.catalogue(choices.PACKAGE).defaults
-    assert set(schema.GROUPS) - set(defaults) == {"algorithm", "model", "dataset"}
+    assert set(schema.GROUPS) - set(defaults) == {"algorithm", "model", "dataset", "recipe"}
     assert defaults["aggregator"] == "average" and "pre_aggregator" not in defaults
 
 
