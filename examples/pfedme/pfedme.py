@@ -20,7 +20,7 @@ def client(model, batches, optimizer, state, proximal=15.0, inner_steps=5, perso
     def pull(moving, fixed):
         return proximal / 2 * sum((moving[name] - fixed[name].detach()).square().sum() for name in moving)
 
-    losses = []
+    losses, samples = [], 0
     for x, y in batches:
         for _ in range(inner_steps):
             loss = F.cross_entropy(functional_call(model, personal, x), y)
@@ -28,11 +28,12 @@ def client(model, batches, optimizer, state, proximal=15.0, inner_steps=5, perso
             (loss + pull(personal, shared)).backward()
             inner.step()
         losses.append(loss.detach())
+        samples += inner_steps * len(y)
         optimizer.zero_grad()
         pull(shared, personal).backward()
         optimizer.step()
     state.update({name: each.detach() for name, each in (*personal.items(), *model.named_buffers())})
-    return torch.stack(losses).mean()
+    return {"loss": torch.stack(losses).mean(), "trained_samples": samples}  # The virtual clock charges these.
 
 
 def personalize(model, state):

@@ -24,7 +24,8 @@ def apply_recipe(draft: Draft) -> None:
     job_conf = draft.spec.job_conf
     if job_conf.get("recipe") is None:
         for key in _take(draft, "recipe").keys() - {"recipe"}:
-            draft.report(key, "is set, and this job has no recipe", "add `recipe: NAME`", kind=Kind.UNUSED)
+            remedy = "write it beside `recipe: NAME`, in job_conf or in a method"
+            draft.report(key, "is set, and this job has no recipe", remedy, kind=Kind.UNUSED)
         return
     name, sets = _definition(draft, job_conf["recipe"])
     location = draft.spec.location("job_conf", "recipe")

@@ -12,6 +12,7 @@ from kuiper.cluster.prepare.compose import composed
 from kuiper.config.compose import problems
 from kuiper.config.load import load
 from kuiper.config.unused import unused_values
+from kuiper.spec.problems import InvalidSpec
 from tests.support.jobs import ROOT
 
 NAMES = list(registry.table("recipe"))
@@ -70,12 +71,18 @@ def test_a_searched_key_applies_to_the_methods_that_have_it():
     assert list(map(registry.target_parameters, functions)) == [{}, {"mu": 8}, {"mu": 7, "temperature": 0.5}, {"tau": 1}, {"beta": 1, "tau": 9}]
 
 
-@pytest.mark.parametrize("conf, overrides, grid", [({"recipe.moon.mu": 5}, [], {}), ({}, ["recipe.moon.mu=5"], {}), ({}, [], {"recipe.moon.mu": [5]}),
-                                                   ({"recipe.moon.mu": 2}, [], {"recipe.mu": [5]})])
+@pytest.mark.parametrize("conf, overrides, grid", [({}, ["recipe.moon.mu=5"], {}), ({}, [], {"recipe.moon.mu": [5]})])
 def test_a_parameter_of_one_method_gives_no_other_method_its_recipe(conf, overrides, grid):
     methods = {"FedProx": {"algorithm": "fedprox"}, "Plain": {}, "MOON": {"recipe": "moon"}}
     jobs = composed(spec(conf, overrides, study={"methods": methods, "grid": grid}), True)
     assert [(config["conf"]["local_update"] or {}).get("mu") for _, config in jobs] == [None, None, 5]
+
+
+@pytest.mark.parametrize("grid", [{}, {"recipe.mu": [5]}])
+def test_a_parameter_in_job_conf_is_refused_for_a_method_without_a_recipe(grid):
+    study = {"methods": {"FedProx": {"algorithm": "fedprox"}, "MOON": {"recipe": "moon"}}, "grid": grid}
+    with pytest.raises(InvalidSpec, match="has no recipe .in method=FedProx"):
+        composed(spec({"recipe.moon.mu": 2}, study=study), True)
 
 
 @pytest.mark.parametrize("conf, key, words", [
