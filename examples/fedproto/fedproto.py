@@ -9,8 +9,9 @@ from torch import nn
 from torch.nn import functional as F
 
 
-def client(model, batches, optimizer, received, upload, weight=1.0):
+def client(model, batches, optimizer, received, upload, state, label_counts, weight=1.0):
     """Pull each representation towards the global prototype of its class, and upload this client's prototypes."""
+    state["classes"] = label_counts.nonzero().flatten().tolist()
     seen, losses = [], []
     for x, y in batches:
         logits, _, z = forward(model, x)
@@ -37,9 +38,9 @@ def message(model, state):
     return state
 
 
-def evaluate(model, batches, received, local_data):
+def evaluate(model, batches, received, state):
     """Classify by the nearest global prototype of the client's own classes, or by the head if there is none."""
-    labels = sorted(received.keys() & set(map(int, local_data.targets)))
+    labels = sorted(received.keys() & state.get("classes", ()))
     correct = []
     for x, y in batches:
         logits, _, z = forward(model, x)

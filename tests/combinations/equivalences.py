@@ -214,6 +214,8 @@ INTENDED = [
              "peers and replicated servers count the bytes that leave their process"),
     Intended(("own dataset",), lambda job: job.has("local_update=loader") and job.has("attack=corrupt_inputs"), ALL,
              "this attack shuffles the samples of one read, and an attacker's local_data reads the user's Dataset one sample at a time"),
+    Intended(("own metric",), lambda job: "evaluate" in job.declared("recipe").get("_sets_", ()), ALL,
+             "these recipes predict in their `evaluate`, and a metric sees only the model's own output"),
     Intended(("inline parts",), lambda job: True, ("training_perf sample_mode",), "an inline object is named by its target"),
     Intended((*STEPS, *OBJECTS, "mean in server_update", "cpu"), lambda job: True, ("* digest", "* score"), "a digest shows rounding, and a metric of the user's has another label"),
 ]

@@ -36,7 +36,8 @@ def federation(rounds: Iterator[int], method: ModuleType) -> None:
         for client, model in zip(clients, models, strict=True):
             received = call(method.message, first, state=state, client=client.id)
             batches, optimizer = (batch() for _ in range(LOCAL_STEPS)), torch.optim.SGD(model.parameters(), lr=LR)
-            call(method.client, model, batches, optimizer, received, client.upload, step=step)
+            offered = {"step": step, "state": {}, "label_counts": torch.ones(10)}
+            call(method.client, model, batches, optimizer, received, client.upload, **offered)
         call(method.server, first, clients, state, step=step, aggregate=lambda each: torch.stack(each).mean(0))
 
 

@@ -232,9 +232,9 @@ def test_fedproto(attacked, tmp_path):
             each.upload = {label: -one if attacked and each.id == 1 else one for label, one in each.upload.items()}
         code.server(model, clients, state, lambda each: torch.stack(each).quantile(0.5, 0) if attacked else torch.stack(each).mean(0))
 
-    models, state = exchange(job, initial(normed_mlp), code.client, server, lambda model, _, state: code.message(model, state))
+    models, state = exchange(job, initial(normed_mlp), partial(code.client, state={}, label_counts=torch.ones(10)), server, lambda model, _, state: code.message(model, state))
     assert_private(job, models)
-    scores = [code.evaluate(model.eval(), [held_out(job, client)], state, SimpleNamespace(targets=classes_of(job, client)))["top_1"].item() for client, model in enumerate(models) if not (attacked and client == 1)]
+    scores = [code.evaluate(model.eval(), [held_out(job, client)], state, {"classes": classes_of(job, client)})["top_1"].item() for client, model in enumerate(models) if not (attacked and client == 1)]
     assert job.scores["nodes_mean"] == pytest.approx(np.mean(scores), abs=1e-3)
 
 

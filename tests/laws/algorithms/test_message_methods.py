@@ -54,7 +54,7 @@ def test_a_method_equals_its_plain_loop_and_its_bytes_are_those_of_its_tensors(m
         sent = [copy.deepcopy(call(method.message, first, state=state, client=node)) for node in range(CLIENTS)]
         for client, model, received in zip(clients, models, sent):
             data = [batches.data.train.take(batches.indices(np.array([client.id]), step)[0])]
-            call(method.client, model, data, torch.optim.SGD(model.parameters(), 0.05), received, client.upload, step=step)
+            call(method.client, model, data, torch.optim.SGD(model.parameters(), 0.05), received, client.upload, step=step, state={}, label_counts=torch.ones(10))
         call(method.server, first, clients, state, step=step, aggregate=lambda each: torch.stack(each).mean(0))
         by_hand = payload([each.upload for each in clients]), payload(sent)
         assert by_hand[0] <= line["bytes_in"] <= 1.05 * by_hand[0] and by_hand[1] <= line["bytes_out"] <= max(1.05 * by_hand[1], 40 * CLIENTS)
