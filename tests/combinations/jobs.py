@@ -357,6 +357,8 @@ AT_BUILD = {
     "the model has one layer, which is private": lambda job: job.has("algorithm=fedper", "recipe=fedrep", "recipe=fedbabu") and job.declared("model").get("_name_") in _ONE_LAYER,
     "the model has no linear layer": lambda job: job.declared("model").get("_name_") == "bag_of_words"
     and job.has(*(f"recipe={name}" for name in ("fedala", "fedbabu", "fediir", "fedproto", "fedrep", "fedrod", "moon"))),
+    "root data has no node to keep a recipe's `state`": lambda job: job.has("aggregator=fltrust_root")
+    and job.has(*(f"recipe={name}" for name in ("apfl", "fedala", "fedproto", "fedrod", "moon", "pfedme"))),
     "the graph changes": lambda job: job.has("topology=own") and "fixed" in job.declared("algorithm").get("_graph_", ()),
     "matched test sets need classes": lambda job: job.has("client_test=matched") and job.task not in ("classification", "binary"),
     "masked test samples cannot be pooled": lambda job: job.has("client_test=pooled") and job.dataset == "user_texts",
