@@ -114,7 +114,9 @@ def unset_parameters(choice: Mapping[str, Any], folder: Path, passed: int = 2, r
 
     They have no written value, and either no default or, unless `required` is set, a placeholder.
     """
-    found = Definition() if choice["_target_"].startswith("kuiper.") else _definition(choice["_target_"], folder)
+    target = choice["_target_"]
+    is_built_in = target.startswith("kuiper.") and not target.startswith("kuiper.recipes.")
+    found = Definition() if is_built_in else _definition(target, folder)
     later = named(found.call)[passed:] if found.call else []
     names = {each.name for each in later if each.default is each.empty or (each.default is None and not required)}
     return names.difference(() if found.is_class else choice)
