@@ -8,13 +8,15 @@ from kuiper.analysis.runs import FOREIGN, Run, X
 from kuiper.errors import UsageError
 from kuiper.registry import has_server
 from kuiper.results.corrections import MEASURED_WORK, StoredRun
+from kuiper.results.corrections.work_rule import counts_operations, ignores_operations
 from kuiper.results.disturbances import MOVE, STALL, affecting, disturbances_text
 from kuiper.results.notes import Note
 from kuiper.results.phases import PHASE_TIMES
 
 TIMES = (X.TIME, X.TRAIN, X.WALL)
 MARKS = {STALL: "stalled", MOVE: "moved"}
-SHARED_GPU = "shared GPU"
+SHARED_GPU, UNCOUNTED = UNRANKED = "shared GPU", "computation not counted"
+"""The marks of times that are not ranked."""
 MOST_RUNS = 3  # that a note names
 _SCRIPT_TIME = "script's time"
 _AGGREGATION = {"aggregator", "pre_aggregator", "server_update", "peer_update"}
@@ -78,9 +80,14 @@ def phase_times(run: Run) -> dict[str, float]:
 
 
 def time_marks(run: Run, step: float = math.inf, x: X = X.TIME) -> list[str]:
-    """Return the labels of what has lengthened the time of a run at a step. Nothing lengthens simulated time."""
+    """Return the labels of what has distorted the time of a run at a step."""
     is_shared = run.has_shared_gpu and (x is X.WALL or not run.virtual)
-    return _disturbance_marks(run, step) + [SHARED_GPU] * is_shared
+    return _disturbance_marks(run, step) + [SHARED_GPU] * is_shared + [UNCOUNTED] * (x != X.WALL and is_uncounted(run))
+
+
+def is_uncounted(run: Run) -> bool:
+    """Return True if a run has begun, and its virtual clock could not count the operations of its step."""
+    return counts_operations(run.config) and bool(run.conditions["split"]) and not run.conditions["compute_factor"]
 
 
 def _disturbance_marks(run: Run, step: float = math.inf) -> list[str]:
@@ -104,9 +111,15 @@ def disturbance_notes(runs: Iterable[Run]) -> list[Note]:
     return [Note("disturbed", text, (run.folder for run in runs))] if texts else []
 
 
-def one_pass_notes(runs: Sequence[Run]) -> list[Note]:
-    """Return a note on the runs whose virtual clock did not measure the work of their `local_update`."""
+def work_notes(runs: Sequence[Run]) -> list[Note]:
+    """Return notes on the runs whose virtual clock did not measure the work of their own step, or its operations."""
     older = [run.folder for run in runs if MEASURED_WORK.detect(StoredRun(run.folder, run.config))]
     text = f"In {len(older)} of {len(runs)} runs, {MEASURED_WORK.sentence}."
     advice = "If yours makes more or fewer passes, submit these runs again."
-    return [Note("one pass", text, older, advice=advice)] if older else []
+    notes = [Note("one pass", text, older, advice=advice)] if older else []
+    plain = [run for run in runs if is_uncounted(run) or (ignores_operations(run.config) and run.folder not in older)]
+    if plain:
+        text = f"In {len(plain)} of {len(runs)} runs, the virtual clock charged a method's own step like a plain one."
+        advice = "Compare by rounds." if any(map(is_uncounted, plain)) else "Submit them again to count its operations."
+        notes.append(Note(UNCOUNTED, text, (run.folder for run in plain), advice=advice))
+    return notes

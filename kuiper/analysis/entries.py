@@ -9,7 +9,7 @@ from typing import Any
 from kuiper._base.grouping import grouped
 from kuiper._base.score import REJECTED, Score
 from kuiper.analysis.cells import ATTACK, ATTACKERS, SEED
-from kuiper.analysis.clocks import SHARED_GPU, TIMES, clock_of, require_one_clock, time_axis, time_marks
+from kuiper.analysis.clocks import TIMES, UNRANKED, clock_of, require_one_clock, time_axis, time_marks
 from kuiper.analysis.curves import mean_and_half_width
 from kuiper.analysis.measures import describe
 from kuiper.analysis.notes import quantities
@@ -274,7 +274,7 @@ def _add_labels(entry: Entry, seed: int | None, runs: Sequence[Run], score: Scor
         elif x in TIMES and score.name in UNITS:
             marks.update(time_marks(run, x=x))
         elif x in TIMES:  # A score at a budget of time.
-            marks.update({SHARED_GPU}.intersection(time_marks(run, x=x)))
+            marks.update(set(UNRANKED).intersection(time_marks(run, x=x)))
     if caveats:
         entry.caveats[seed] = sorted(caveats)
     if marks:
@@ -332,9 +332,9 @@ def mark_best(column: Sequence[Entry], score: Score) -> None:
     Two entries are compared on the seeds that they share, by their means and by `paired_p`. If their seeds are not
     paired, all count, and the test is `welch_p`. The tests of a column get Holm's correction. A worst case that lacks
     a value of another is never best. Nothing is marked if an entry was not evaluated or was ended by `stop_at`,
-    because that entry might be the best, or if the entries have different clocks or a time from a shared GPU.
+    because that entry might be the best, or if the entries have different clocks or `unranked_marks`.
     """
-    if has_different_clocks(column) or any(map(is_from_shared_gpu, column)):
+    if has_different_clocks(column) or any(map(unranked_marks, column)):
         return
     most = len({value for entry in column for value in entry.met})
     able = [entry for entry in column if entry.may_win and len(entry.met) == most]
@@ -358,16 +358,16 @@ def has_different_clocks(entries: Iterable[Entry]) -> bool:
     return len({entry.clock for entry in entries} - {""}) > 1
 
 
-def is_from_shared_gpu(entry: Entry) -> bool:
-    """Return True if an entry depends on a time that other jobs on the same GPU have lengthened."""
-    return any(SHARED_GPU in marks for marks in entry.marks.values())
+def unranked_marks(entry: Entry) -> set[str]:
+    """Return the reasons why the time on which an entry depends cannot be compared."""
+    return set(UNRANKED).intersection(mark for marks in entry.marks.values() for mark in marks)
 
 
 def speedup_bound(cost: Entry, base: Entry) -> str | None:
     """Return "≥" or "≤" if the speed-up over a baseline is a bound, "" if it is exact, and None if there is none."""
     if cost is base:
         return ""
-    if cost.clock != base.clock or (cost.bound and base.bound) or any(map(is_from_shared_gpu, (cost, base))):
+    if cost.clock != base.clock or (cost.bound and base.bound) or any(map(unranked_marks, (cost, base))):
         return None
     return "≥" if cost.bound else base.bound
 

@@ -8,6 +8,7 @@ from typing import Any, NamedTuple
 from kuiper import registry
 from kuiper._base.grouping import grouped
 from kuiper.analysis.cells import SEED
+from kuiper.analysis.clocks import is_uncounted
 from kuiper.analysis.comparison.table import Table
 from kuiper.analysis.formats import Grid, markdown, side_by_side
 from kuiper.analysis.labels import show
@@ -40,7 +41,7 @@ _KEYS = {
 """The key that sets a condition, where that is not its heading with underscores."""
 _WRITTEN = ("dataset", "model", "partition", "nodes", "attackers", "selector", "fine-tuning steps", "gradient clipping")
 """Conditions that are copied from the spec. They need no column if their key is an axis of the table."""
-_REPORTS = "reports before training"
+_REPORTS, _FACTOR = "reports before training", "compute factor"
 _SAMPLED = ("samples", "steps", "epochs", "batch_size", "nodes", "bytes_in", "bytes_out")
 """Means that depend on the clients that were drawn."""
 _SAMPLING_ERROR = 0.05
@@ -169,6 +170,8 @@ def _split(columns: dict[str, list[str]]) -> tuple[dict[str, str], dict[str, lis
     """Return the conditions that all rows share, and the columns of the others."""
     different = {name: column for name, column in columns.items() if len(set(column)) > 1}
     shared = {name: column[0] for name, column in columns.items() if name not in different and column[0] != _NONE}
+    if shared.get(_FACTOR) == "1":
+        del shared[_FACTOR]
     return shared, different
 
 
@@ -296,6 +299,7 @@ def _texts(
         "weighting": with_function(text("weighting", str), "server_update", "then") if has_weights else _NONE,
         "utility": text("utility", str),
         **{f"local {name}": text(name) for name in ("samples", "steps", "epochs")},
+        _FACTOR: _UNKNOWN if any(map(is_uncounted, row)) else number(mean["compute_factor"] or 1),
         _REPORTS: show(registry.exchanges(conf) - 1 or None),
         "mean batch size": text("batch_size"),
         "server training steps": text("server_steps", zero=_NONE),
@@ -329,6 +333,8 @@ def _caption(shared: Mapping[str, str], different: Collection[str], unit: str, s
     if any(name in different for name in _DIGESTS.values()):
         yield "Equal letters mean identical samples or weights."
     yield f"Local work is per honest node and {unit}. Samples held: a node's median (range)."
+    if _FACTOR in (*shared, *different):
+        yield "Compute factor: the simulated time per sample, relative to a plain step."
     if _REPORTS in (*shared, *different):
         yield "The work of reports counts in the time, but not as local work."
 

@@ -17,6 +17,7 @@ from kuiper.config.artifact_manifest import SCRIPT, require_consent
 from kuiper.config.load import load
 from kuiper.errors import ConflictError
 from kuiper.results.corrections.rules import rules_of
+from kuiper.results.corrections.work_rule import ignores_operations
 from kuiper.spec.job import Spec
 
 
@@ -37,7 +38,8 @@ def as_they_ran(spec: Spec, jobs: Sequence[Job]) -> Spec:
     configs = [*filter(has_old_defaults, (config_of(job) for job in jobs if job.kind.has_settings))]
     if not configs:
         return spec
-    spec = replace(spec, is_of_stored_run=True, rules=min(map(rules_of, configs)))
+    counts = not any(map(ignores_operations, configs))
+    spec = replace(spec, is_of_stored_run=True, rules=min(map(rules_of, configs)), counts_operations=counts)
     if not spec.study:
         spec = replace(spec, stored_confs={"": configs[0]["conf"]})
         return replace(spec, job_conf=as_it_ran(spec, configs[0]))

@@ -26,6 +26,19 @@ class Work:
         return self.passes if self.samples is None else self.samples / samples_per_pass
 
 
+@dataclass
+class Operations:
+    """The floating-point operations of a call, and the number of batches that the virtual clock charges for it."""
+
+    forward: float = 0.0
+    backward: float = 0.0
+    batches: float = 1.0
+
+    @property
+    def total(self) -> float:
+        return self.forward + self.backward
+
+
 @dataclass(frozen=True)
 class StepFacts:
     """The behaviour of a training step. The defaults describe the task's own step.
@@ -43,6 +56,7 @@ class StepFacts:
         keeps_for_statistics: True if that attribute affects only buffers, such as BatchNorm statistics.
         unresumable: why a resumed job would fail, with the remedy; "" if it would not.
         work: of the last trial call; None if the job does not measure work.
+        compute_factor: by which the virtual clock multiplies that work; None if it could not be counted.
     """
 
     key: str = ""
@@ -57,6 +71,7 @@ class StepFacts:
     keeps_for_statistics: bool = False
     unresumable: str = ""
     short_lengths: tuple[int, ...] = ()
+    compute_factor: float | None = 1.0
 
     @property
     def gives_update(self) -> bool:

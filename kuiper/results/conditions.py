@@ -11,7 +11,7 @@ NAMES = (
     "scored", "scored_samples", "scored_on", "initial_model", "trained", "private", "frozen",
     "nodes", "weighting", "utility", "samples", "steps", "epochs", "batch_size", "server_steps",
     "optimizer", "momentum", "weight_decay", "lr", "last_lr", "bytes_in", "bytes_out", "rounds", "candidates",
-    "optimizer_state", "rounds_over_f",
+    "optimizer_state", "rounds_over_f", "compute_factor",
 )  # fmt: skip
 
 

@@ -52,6 +52,7 @@ KINDS = dict.fromkeys(LABELS, Kind(level=WARNING)) | {
     "attack share": Kind({SCORE}),
     WORK_ESTIMATED: Kind({TIME}, WARNING),
     "one pass": Kind({TIME}),
+    "computation not counted": Kind({TIME}),
     "free compression": Kind({TIME}),
     "unequal times": Kind({SCORE}),
     "sparse evaluations": Kind({SCORE}, ADVICE),

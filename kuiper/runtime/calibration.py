@@ -23,6 +23,7 @@ _NODE = np.arange(1)
 def forward_ms(learner: Learner, nodes: np.ndarray, repeat_slow: bool = True) -> float:
     """Return the milliseconds per sample of a forward pass, as device profiles count: a third of a training step."""
     seconds = _fastest(lambda step: learner.rehearse(learner.model.theta, nodes, step), repeat_slow)
+    seconds /= learner.model.step.facts.compute_factor or 1.0  # The clock multiplies by it.
     return 1000 * seconds / (3 * len(nodes) * learner.trial_batches * learner.batch_size)
 
 
@@ -34,7 +35,7 @@ def optimizer_ms(algorithm: Algorithm) -> float:
     theta, state = job.theta.clone(), job.optimizer.init(job.theta)
     gradient = job.learner.rehearse(theta, _NODE)[0]
     seconds = _fastest(lambda step: step_in_place(job.optimizer, job.theta, gradient, state, 1.0, out=theta))
-    return 1000 * seconds / (3 * job.learner.batch_size)
+    return 1000 * seconds / (3 * job.learner.batch_size * (job.learner.model.step.facts.compute_factor or 1.0))
 
 
 def coding_ns(algorithm: Algorithm) -> dict[str, float]:

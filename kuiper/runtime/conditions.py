@@ -43,6 +43,7 @@ def initial_conditions(algorithm: Algorithm, digests: Mapping[str, str], frozen:
         "private": model.parameters - learner.parameters,
         "frozen": sum(each.numel() for name, each in model.module.named_parameters() if name not in model.trainable),
         "utility": ("mean loss" if model.step.facts.key else "loss of each sample") if uses_utility else "none",
+        "compute_factor": model.step.facts.compute_factor,
         "round": algorithm.round_conditions.usual,
     }
 

@@ -99,7 +99,8 @@ class Joining:
     ) -> tuple[Link, Mesh]:
         """Build the link to the other processes, and its mesh, which is not connected yet."""
         conf, restarts = self._conf, registry.restarts(self._config)
-        clock, collective = settings.clock(), conf["transport"] == "collective"
+        clock = settings.clock(job.learner.model.step.facts.compute_factor)
+        collective = conf["transport"] == "collective"
         channels = network_channels(algorithm.channels, clock, algorithm.several_quorums)
         if collective:
             channels = announcements(channels)

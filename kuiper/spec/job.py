@@ -239,6 +239,7 @@ class Spec:
     smoke_test: bool = False
     parent: dict[str, Any] | None = None
     is_of_stored_run: bool = field(default=False, repr=False)
+    counts_operations: bool = field(default=True, repr=False)  # False to repeat a run with an earlier `work_rule`
     rules: tuple[int, ...] = field(
         default=KEEPS_PARAMETERS, repr=False
     )  # the release by whose rules a study makes its jobs

@@ -1,4 +1,4 @@
-"""A released run whose virtual clock charged its `local_update` one pass is kept apart from runs that measure work."""
+"""A released run whose virtual clock charged its own step by an earlier rule is kept apart from today's runs."""
 
 from pathlib import Path
 
@@ -16,8 +16,8 @@ OLD_VALUES = {"local_update": ["algorithm.overcommit=1.3"], "train_step": []}
 
 
 @pytest.mark.parametrize("version", ["0.6.0"])
-@pytest.mark.parametrize("name, is_affected", [("local_update", True), ("train_step", False)])
-def test_only_an_affected_run_is_neither_reused_nor_averaged(name: str, is_affected: bool, home: Path) -> None:
+@pytest.mark.parametrize("name", OLD_VALUES)
+def test_a_run_with_its_own_step_is_neither_reused_nor_averaged(name: str, home: Path) -> None:
     ledger.register(home / "logs")
     [job], [(spec, config)] = ledger.find(name), composed(load(home / "specs" / f"{name}.yml", OLD_VALUES[name]), simulate=True)
     stored = ledger.config_of(job)
@@ -26,9 +26,8 @@ def test_only_an_affected_run_is_neither_reused_nor_averaged(name: str, is_affec
     job.final = {"state": "SUCCEEDED", "reason": ""}
     job.save()
     [found] = search([(spec, config)], accept_code=True)
-    assert found.need is (Need.AGAIN if is_affected else Need.DONE)
-    assert ("virtual clock" in found.because) == is_affected
-    assert (configuration_key(stored) != configuration_key(config)) == is_affected
+    assert found.need is Need.AGAIN and "virtual clock" in found.because
+    assert configuration_key(stored) != configuration_key(config)
 
 
 @pytest.mark.parametrize("version", ["0.8.0"])

@@ -6,11 +6,12 @@ from kuiper._base.score import REJECTED
 from kuiper._base.score.names import has_direction
 from kuiper.analysis.budget import UNEQUAL_TIMES, Budget, largest_first
 from kuiper.analysis.cells import axis_names
+from kuiper.analysis.clocks import SHARED_GPU, UNCOUNTED
 from kuiper.analysis.comparison.arrange import Arrangement
 from kuiper.analysis.comparison.measure import Measurement
 from kuiper.analysis.comparison.rank import Ranking, column_entries
 from kuiper.analysis.comparison.request import Request
-from kuiper.analysis.entries import is_from_shared_gpu
+from kuiper.analysis.entries import unranked_marks
 from kuiper.analysis.notes import merged, quantities
 from kuiper.analysis.outcomes import TARGET_LOST, TOLERANCE
 from kuiper.analysis.readout import LAST, Readout
@@ -125,7 +126,10 @@ def _on_ranking(arrangement: Arrangement, ranking: Ranking) -> Iterator[str]:
     lacks_speedup = any(entry.mean is not None and entry.speedup is None for entry in ranking.entries.values())
     if arrangement.baseline and lacks_speedup:
         yield "There is no speed-up without a baseline value, at zero cost, across clocks, or between two bounds."
-    if any(map(is_from_shared_gpu, ranking.entries.values())):
+    marks = set[str]().union(*map(unranked_marks, ranking.entries.values()))
+    if UNCOUNTED in marks:
+        yield "Times are not ranked where a method's computation could not be counted."
+    if SHARED_GPU in marks:
         yield Note(
             "shared GPU", "Times from a shared GPU are not ranked.", advice="`study.parallel: 1` gives clean ones."
         )

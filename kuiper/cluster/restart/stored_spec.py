@@ -17,6 +17,7 @@ from kuiper.compat.spellings import respelled
 from kuiper.config.artifact_manifest import REMOTE_CODE
 from kuiper.config.load import load
 from kuiper.errors import SpecError
+from kuiper.results.corrections.work_rule import ignores_operations
 from kuiper.spec import reader, source
 from kuiper.spec.job import Spec
 from kuiper.spec.job_conf import LENGTHS
@@ -124,7 +125,8 @@ def whole_spec(
         _list_selected_files(document, setup, [*overrides, *arguments])
         path = Path(setup["path"])
         spec = load(path, overrides, simulate, arguments=arguments, multirun=True, document=document, allow=allow)
-        return replace(spec, is_of_stored_run=True, stored_confs={"": config["conf"]})
+        counts = not ignores_operations(config)
+        return replace(spec, is_of_stored_run=True, stored_confs={"": config["conf"]}, counts_operations=counts)
 
     written = source.parse(setup["job_conf"], name).data | lengths
     return loaded(as_it_ran(loaded(written), config) if has_old_defaults(config) else written, overrides, arguments)

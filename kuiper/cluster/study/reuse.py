@@ -37,7 +37,7 @@ from kuiper.identity.environment import drift, environment_of
 from kuiper.kinds import kind_of
 from kuiper.kinds.project import has_work_folder
 from kuiper.results.caveats import ATTRIBUTES_LOST, DATA_REWRITTEN, FILE_MISSED, STATE_LOST
-from kuiper.results.corrections import MEASURED_WORK, StoredRun, faults_of
+from kuiper.results.corrections import StoredRun, faults_of
 from kuiper.results.corrections.work_rule import WORK_RULE
 from kuiper.work.folder import data_sources
 
@@ -245,7 +245,10 @@ def _reasons(job: Job, spec: Spec, config: Mapping[str, Any]) -> list[str]:
         )  # without what the cell's algorithm inherits
         return [changed_default(key, stored, config["conf"], written) or key for key in keys]
     labels = {"mode": "mode", "tolerate": "on_failure.tolerate", "retry": "on_failure.retry", "parent": "its parent"}
-    labels |= {WORK_RULE: MEASURED_WORK.subject, "variables": "a variable of script.command"}
+    labels |= {
+        WORK_RULE: "the work that the virtual clock charges for your step",
+        "variables": "a variable of script.command",
+    }
     labels |= {"command_line": "the command line"}
     if keys := [label for key, label in labels.items() if stored["job"].get(key) != config["job"].get(key)]:
         return keys

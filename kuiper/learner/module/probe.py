@@ -1,6 +1,5 @@
 """A trial training step that finds out what a module does besides computing its output."""
 
-import inspect
 import logging
 import sys
 from collections.abc import Callable, Mapping
@@ -203,8 +202,7 @@ class _Observer(TorchFunctionMode):
                 elif isinstance(written, Tensor) and storage_of(written) and not sets_data:
                     self._copies[written.untyped_storage()] = origin
         elif called in _READS_VALUES or (called == "where" and len(args) == 1):
-            frame = inspect.currentframe()
-            caller = frame.f_back.f_globals.get("__name__", "") if frame and frame.f_back else ""
+            caller = sys._getframe(1).f_globals.get("__name__", "")  # A kept frame would keep a loader's loop alive.
             self.reads_values |= caller.partition(".")[0] not in _LIBRARIES
         result = function(*args, **(kwargs or {}))
         is_copy = called in _COPIES and self._follows_copies and args

@@ -13,7 +13,9 @@ _WORK, _FEWEST = 1 << 28, 4
 _Found = tuple[Tensor, StepFacts]
 
 
-def first_calls(train: Callable[[int], _Found], module: nn.Module, batches: int, fine_tune_batches: int) -> _Found:
+def first_calls(
+    train: Callable[[int], _Found], module: nn.Module, batches: int, fine_tune_batches: int, may_shorten: bool = True
+) -> _Found:
     """Train as a node does at first, and return the loss and the facts.
 
     The function gets as many batches as in a round. Only a very costly round is shortened, and only if the function
@@ -32,7 +34,7 @@ def first_calls(train: Callable[[int], _Found], module: nn.Module, batches: int,
 
     too_few = 0 < fine_tune_batches < batches and if_it_trains(fine_tune_batches) is None
     before, affordable = norms(module), max(_FEWEST, _WORK // sum(each.numel() for each in module.parameters()))
-    shortened = if_it_trains(affordable) if affordable < batches else None
+    shortened = if_it_trains(affordable) if may_shorten and affordable < batches else None
     loss, facts = shortened or train(batches)
     can_fine_tune = not too_few or norms(module) == before
     return loss, replace(facts, trial_batches=affordable if shortened else batches, can_fine_tune=can_fine_tune)

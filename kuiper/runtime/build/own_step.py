@@ -3,6 +3,7 @@
 import logging
 import math
 from collections.abc import Mapping, Sequence
+from dataclasses import replace
 from functools import partial
 from typing import Any
 
@@ -11,6 +12,7 @@ import torch
 
 from kuiper import random, registry
 from kuiper._base.score.names import NUMBERS
+from kuiper._base.user_code import trial_calls
 from kuiper.boundary.calling import UserFunction
 from kuiper.boundary.functions import EXCHANGING, LOCAL_UPDATE, ON_NODES, TRAIN_STEP
 from kuiper.compat.keys import with_defaults
@@ -18,11 +20,13 @@ from kuiper.config.bounds.peer_rounds import round_key
 from kuiper.data import Dataset
 from kuiper.data.masking import hide
 from kuiper.data.silos import ClientData
-from kuiper.data.source import Batch
+from kuiper.data.source import Batch, cloned, to_device
 from kuiper.errors import SpecError
 from kuiper.learner import FlatModel
+from kuiper.learner.module.probe import eager
 from kuiper.learner.user_code.calls import NodeCalls
-from kuiper.learner.user_code.steps import UserStep, UserUpdate
+from kuiper.learner.user_code.operations import compute_factor, plain_operations
+from kuiper.learner.user_code.steps import UserStep, UserUpdate, autocast
 from kuiper.learner.user_code.work import TRAINED_SAMPLES
 from kuiper.results.corrections.work_rule import WORK_RULE
 from kuiper.results.notes import first_few
@@ -92,7 +96,8 @@ def trial_decides_cohort(config: Mapping[str, Any], step: UserStep | None) -> bo
     """
     conf = with_defaults(config["conf"])
     algorithm = conf["algorithm"]
-    if not (step and (WORK_RULE in config["job"] or "upload" in step.facts.takes) and registry.has_server(algorithm)):
+    measures_work = isinstance(step, UserUpdate) and WORK_RULE in config["job"]
+    if not (step and (measures_work or "upload" in step.facts.takes) and registry.has_server(algorithm)):
         return False
     asks_more = registry.overcommit(conf) > 1 and algorithm.get("clients_per_round") != conf["num_workers"]
     is_asynchronous = algorithm.get("asynchronous") or "concurrency" in algorithm
@@ -113,6 +118,15 @@ def batches_per_call(conf: Mapping[str, Any], data: Dataset, most: int) -> int:
     if registry.is_federated(conf) or round_key(algorithm):
         return int(algorithm.get("local_steps", DEFAULT_LOCAL_STEPS))
     return int(min(algorithm.get("local_steps") or 1, conf["steps"] or math.inf))
+
+
+def set_compute_factor(step: UserStep, model: FlatModel, example: Batch) -> None:
+    """Compare the operations of the trial with those of a plain step. No trial reaches a round's later exchanges."""
+    device = model.theta.device
+    with trial_calls(), eager(), autocast(device, model.precision):
+        plain = plain_operations(model.module, cloned(to_device(example[0], device)))
+    factor = None if model.messages.exchanges > 1 else compute_factor(step.operations, plain)
+    step.facts = replace(step.facts, compute_factor=factor)
 
 
 def report_findings(model: FlatModel, values: JobConf) -> None:

@@ -141,13 +141,15 @@ class Settings:
                 with undoing_reseeds():
                     factory({"_target_": target}, self.allow)
 
-    def clock(self) -> Clock:
-        """Create a clock for the job: the wall clock, or a virtual one with the nodes' device profiles."""
+    def clock(self, compute_factor: float | None = None) -> Clock:
+        """Create the job's clock: the wall clock, or a virtual one with the nodes' device profiles, slowed by a factor."""
         if self.values.clock == "wall":
             return WallClock()
         clients = self.conf["partition"], self.n, self.seed
         availability = for_clients(self.factory("availability"), *clients) if "availability" in self.conf else None
-        clock = VirtualClock(for_clients(self.factory("devices"), *clients), max(1, len(self.servers)), availability)
+        profiles = for_clients(self.factory("devices"), *clients)
+        profiles = replace(profiles, ms_per_sample=profiles.ms_per_sample * (compute_factor or 1.0))
+        clock = VirtualClock(profiles, max(1, len(self.servers)), availability)
         if cost := registry.compression_cost(self.conf):
             clock._set_coding_cost(cost["encode"], cost["decode"])
         return clock

@@ -154,13 +154,15 @@ def recorded(run_dir, *names):
 
 
 @pytest.mark.parametrize("function, arguments, batches, is_estimate", [
-    ("train", {"passes": 5}, 20, False), ("half", {}, 2, False), ("without_gradients", {}, 4, False), ("two_optimizers", {}, 4, False),
+    ("train", {"passes": 5}, 20, False), ("half", {}, 2, False), ("without_gradients", {}, 4, False), ("two_optimizers", {}, 8, False),
     ("with_forward_pass", {"before": True}, 4 + 4 / 3, False), ("with_forward_pass", {"before": False}, 4 + 4 / 3, False),
-    ("beside", {"passes": 0}, 4, False), ("beside", {"passes": 1}, 4, True), ("zipped", {}, 8, False), ("full_gradient", {}, 8, False),
-    ("cached", {}, 4, True), ("own_loader", {}, 4, False), ("own_loader", {"declared": 100}, 12.5, False),
-    *(("epochs", {"way": way}, 12, False) for way in ("plain", "wrapped", "looks", "scores", "by hand", "kept")),
-    ("epochs", {"way": "mixed"}, 16, False), ("epochs", {"way": "list"}, 4, True), ("idle", {}, 2, False), ("idle", {"shift": 1}, 4, True),
-    *(("epochs", {"way": way}, 12, False) for way in ("partial look 10", "partial look 20", "three at once")),
+    ("beside", {"passes": 0}, 8, False), ("beside", {"passes": 1}, 4 * 12 / 8, True),  # The factor: 12 steps on 8 batches.
+    ("zipped", {}, 8, False), ("full_gradient", {}, 8, False),
+    ("cached", {}, 12, True), ("own_loader", {}, 4, False), ("own_loader", {"declared": 100}, 12.5, False),
+    *(("epochs", {"way": way}, 12, False) for way in ("plain", "wrapped", "looks", "by hand", "kept")),
+    ("epochs", {"way": "mixed"}, 16, False), ("epochs", {"way": "list"}, 12, True), ("idle", {}, 2, False), ("idle", {"shift": 1}, 4, True),
+    ("epochs", {"way": "three at once"}, 12, False),
+    *(("epochs", {"way": way}, 12 * round(1 + forward / 3 / 96, 2), False) for way, forward in (("scores", 32), ("partial look 10", 30), ("partial look 20", 20))),
 ])
 def test_each_way_of_training_is_charged_or_gets_a_caveat(tmp_path, function, arguments, batches, is_estimate):
     simulate(tmp_path, job("fedavg", function, **arguments), allow=ALLOW)
