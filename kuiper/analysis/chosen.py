@@ -22,7 +22,9 @@ def tuned_lines(study: Runs) -> list[str]:
     for method in tuning.methods:
         row = ", ".join(tuning.labels(method)[axis] for axis in axes)
         result = "; ".join(column[row] for column in columns if row in column)
-        chosen = tuning.chosen_text(method) + place_text(tuning, method, names)
+        chosen = tuning.chosen_text(method)
+        if place := place_text(tuning, method, names):  # The result is that of the whole grid.
+            chosen += f" (chosen{place.removeprefix(',')})"
         lines.append(": ".join(filter(None, [tuning.title(method, names), chosen, result])))
     on_test_set = [] if is_validated(tuning) else ["The test set decided, so these scores are optimistic."]
     return [*lines, *(f"warning: {note}" for note in (*on_test_set, *doubts(tuning, names)))]

@@ -15,7 +15,7 @@ from kuiper.analysis.measures import describe
 from kuiper.analysis.notes import quantities
 from kuiper.analysis.outcomes import COSTS, SETBACKS, Target, outcome
 from kuiper.analysis.runs import FOREIGN, Run, X
-from kuiper.analysis.statistics import LEVEL, holm, paired_p, welch_p
+from kuiper.analysis.statistics import LEVEL, holm, paired_p, welch_half_width, welch_p
 from kuiper.analysis.study import Cell, Runs, Untuned
 from kuiper.errors import UsageError
 from kuiper.results.caveats import counted_labels
@@ -36,8 +36,11 @@ from kuiper.results.seeds import (
 )
 
 LIKE_BEST = "†"
+TIE = 0.05
+"""The largest difference that counts as a tie, as a fraction of the best mean."""
 UNITS = {"clock": "s", "train_clock": "s", "wall": "s", "bytes": "B"} | dict.fromkeys(PHASE_TIMES, "s")
 """Of what a run spends."""
+_MOST_NAMED = 6
 _COUNTS = {
     DIVERGED: "diverged", FAILED: "failed", STOPPED: "stopped", DEGRADED: "degraded", MISSING: "missing",
     UNMEASURED: "unmeasured", UNREACHED: "not_reached", UNTUNED: "not_tuned",
@@ -76,7 +79,9 @@ class Entry:
         program: "kuiper", "script" or "foreign". Equal seeds give equal random draws only within the first two.
         has_welch_test: True if `p_value` is that of Welch's test.
         clock: the clock that the values were measured on; "" if they do not depend on time.
-        bound: "≤" if the mean is an upper bound, because a run reached the target at its first evaluation.
+        bound: "≤" if the mean is an upper bound, because a run may have reached the target between two evaluations.
+        is_reached_at_once: True if a run reached it at its first evaluation, so that its cost has no lower bound.
+        may_be_far: True if the confidence interval of its difference from the best reaches beyond a tie.
         speedup_bound: "≤" or "≥" if `speedup` is a bound.
     """
 
@@ -109,6 +114,8 @@ class Entry:
     clock: str = ""
     bound: str = ""
     speedup_bound: str = ""
+    is_reached_at_once: bool = field(default=False, repr=False)
+    may_be_far: bool = field(default=False, repr=False)
 
     @property
     def met(self) -> tuple[str, ...]:
@@ -117,7 +124,16 @@ class Entry:
 
     @property
     def like_best(self) -> bool:
-        """True if the entry is not the best, and a test found no significant difference from the best."""
+        """True if the entry is not significantly worse than the best, and its seeds show that it is close."""
+        return self._is_not_significant and not self.may_be_far
+
+    @property
+    def is_undecided(self) -> bool:
+        """True if the seeds are too few to tell whether the entry is close to the best or worse."""
+        return self._is_not_significant and self.may_be_far
+
+    @property
+    def _is_not_significant(self) -> bool:
         return not self.best and self.p_value is not None and self.p_value >= LEVEL
 
     @property
@@ -269,8 +285,9 @@ def _add_labels(entry: Entry, seed: int | None, runs: Sequence[Run], score: Scor
         caveats.update(label for label in run.caveats if kind_of(label).affects & quantities(score.name))
         if target:
             marks.update(target.marks(run, x))
-            if target.is_reached_at_once(run) and target.cost(run, x) == entry.values[seed]:
+            if target.is_reached_unseen(run) and target.cost(run, x) == entry.values[seed]:
                 entry.bound = "≤"
+                entry.is_reached_at_once |= target.is_reached_at_once(run)
         elif x in TIMES and score.name in UNITS:
             marks.update(time_marks(run, x=x))
         elif x in TIMES:  # A score at a budget of time.
@@ -288,7 +305,7 @@ def cost_entry(runs: Iterable[Run], target: Target, x: X) -> Entry:
     entry = _entry(outcomes, cost_named("steps_to_target", target, ""), is_cost=True)
     marks = {index: target.marks(run, x) for index, run in enumerate(runs) if index in entry.values}
     entry.marks = {index: labels for index, labels in marks.items() if labels}
-    entry.bound = "≤" * any(target.is_reached_at_once(run) for at, run in enumerate(runs) if at in entry.values)
+    entry.bound = "≤" * any(target.is_reached_unseen(run) for at, run in enumerate(runs) if at in entry.values)
     return entry
 
 
@@ -326,7 +343,7 @@ def _entry(seeds: Mapping[Any, Mapping[str | None, Outcome]], score: Score, is_c
     return Entry(mean, half, dict(result.values), worst_of=worst_of, worst=worst, **counts)
 
 
-def mark_best(column: Sequence[Entry], score: Score) -> None:
+def mark_best(column: Sequence[Entry], score: Score, are_logs: bool = False) -> None:
     """Set `best` of the entries that no other beats, and `p_value` of those that can be tested against the best.
 
     Two entries are compared on the seeds that they share, by their means and by `paired_p`. If their seeds are not
@@ -351,6 +368,17 @@ def mark_best(column: Sequence[Entry], score: Score) -> None:
     tested = [(entry, p_value) for entry in able if entry is not top and (p_value := _test(top, entry)) is not None]
     for (entry, _), p_value in zip(tested, holm([p_value for _, p_value in tested]), strict=True):
         entry.p_value, entry.has_welch_test = p_value, not is_paired(top, entry)
+        entry.may_be_far = _largest_gap(top, entry) > (math.log1p(TIE) if are_logs else TIE * abs(top.mean or 0.0))
+
+
+def _largest_gap(first: Entry, second: Entry) -> float:
+    """Return the far end of the 95% confidence interval of the difference between two entries that were tested."""
+    if shared := _shared_seeds(first, second):
+        mean, half_width = mean_and_half_width([first.values[seed] - second.values[seed] for seed in shared])
+    else:
+        ours, theirs = [*first.values.values()], [*second.values.values()]
+        mean, half_width = fmean(ours) - fmean(theirs), welch_half_width(ours, theirs)
+    return abs(mean) + (half_width or 0.0)
 
 
 def has_different_clocks(entries: Iterable[Entry]) -> bool:
@@ -367,9 +395,10 @@ def speedup_bound(cost: Entry, base: Entry) -> str | None:
     """Return "≥" or "≤" if the speed-up over a baseline is a bound, "" if it is exact, and None if there is none."""
     if cost is base:
         return ""
-    if cost.clock != base.clock or (cost.bound and base.bound) or any(map(unranked_marks, (cost, base))):
+    are_bounds = cost.is_reached_at_once and base.is_reached_at_once
+    if cost.clock != base.clock or are_bounds or any(map(unranked_marks, (cost, base))):
         return None
-    return "≥" if cost.bound else base.bound
+    return "≥" if cost.is_reached_at_once else "≤" * base.is_reached_at_once
 
 
 def is_paired(first: Entry, second: Entry) -> bool:
@@ -400,7 +429,13 @@ def like_best_legend(entries: Iterable[Entry]) -> str:
     """Return the meaning of `LIKE_BEST`, with the test that these entries have had."""
     is_welch = {entry.has_welch_test for entry in entries if entry.p_value is not None} == {True}
     test = "Welch's" if is_welch else "paired"
-    return f"{LIKE_BEST}: not significantly worse ({test} t-test, Holm, 5%)."
+    return f"{LIKE_BEST}: within {TIE:.0%} of the best, and not significantly worse ({test} t-test, Holm, 5%)."
+
+
+def undecided_legend(names: Sequence[str]) -> list[str]:
+    """Return the sentence on the entries that are `is_undecided`, given their names."""
+    which = "; ".join(names) if len(names) <= _MOST_NAMED else f"{len(names)} entries"
+    return [f"The seeds are too few to compare with the best: {which}."] if names else []
 
 
 def ranking_legend(columns: Iterable[Sequence[Entry]]) -> list[str]:

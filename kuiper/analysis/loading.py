@@ -11,6 +11,7 @@ from kuiper.analysis.labels import labels
 from kuiper.analysis.notes import merged
 from kuiper.analysis.runs import load_runs, recorded_names, with_shared_primary
 from kuiper.analysis.study import Runs, as_methods, compared, is_foreign_pickle, notes_on, selection_notes
+from kuiper.analysis.study_parts import names_any, selected, split_name
 from kuiper.analysis.tuning import at_chosen_values, choose
 from kuiper.cluster.commands.locate import FileKey, as_name, is_spec_file
 from kuiper.cluster.prepare.edits import unsubmitted_files
@@ -32,6 +33,7 @@ def load(*names_or_paths: str | Path, include_degraded: bool = False, axes: Coll
     Args:
         names_or_paths: names or specs of jobs or studies, run ids, run directories, or files like training_perf, also
             of Oort and FedScale. With `methods`, or results of different programs, all runs get the axis `method`.
+            `STUDY/method=FedAvg` and `STUDY/method=[A,B],seed=1` are parts of a study.
         include_degraded: let runs that lost nodes count in the means of tables. They are loaded and marked either way.
         axes: further columns of CSV files that tell their runs apart, as `report --rows` names them.
 
@@ -84,11 +86,13 @@ def load_one(word: str | Path, include_degraded: bool) -> Runs:
     if not is_spec and (path.is_file() or (path / "config.yaml").is_file()):
         return compared(load_runs([path.resolve()], without_evaluation=True, include_degraded=include_degraded))
 
-    key = as_name(str(word)) if is_spec else word
+    key, wanted = split_name(as_name(str(word)) if is_spec else word)
     name = ledger.name_of(str(key))
     jobs = ledger.find(name)
     statuses = observe(jobs)
     search = state_of(name, jobs, statuses)
+    if search and names_any(wanted, search.record.axes, search.plan.space):  # These need not be the chosen values.
+        search = None
     seen = search.results() if search else [*zip(jobs, statuses, strict=True)]
     old = update_copies(seen)
     for job, status in seen:
@@ -113,7 +117,8 @@ def load_one(word: str | Path, include_degraded: bool) -> Runs:
         runs = [replace(run, display_names=names) for run in runs]
     study = compared(runs, next(filter(None, map(studies.read, study_folders(name, jobs))), {}))
     study = study.having(study, study.gaps, notes)
-    return at_chosen_values(study, search) if search else study
+    study = at_chosen_values(study, search) if search else study
+    return selected(study, wanted) if wanted else study
 
 
 def _edit_notes(file: Path, name: str, jobs: Sequence[ledger.Job]) -> list[Note]:

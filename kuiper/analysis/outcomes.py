@@ -100,6 +100,10 @@ class Target:
         index = self._first(run)
         return index is not None and run.rounds[index] > 1 and not any(run.rounds[:index])
 
+    def is_reached_unseen(self, run: Run) -> bool:
+        """Return True if a run may have reached the target before the evaluation that shows it."""
+        return self.is_reached_at_once(run) or self._unobserved(run)[1] > 1
+
     def is_cut_short(self, run: Run) -> bool:
         """Return True if `stop_at` or `patience` ended a run before it reached the target."""
         return run.has_ended_early and self.cost(run, X.ROUND) == UNREACHED
@@ -109,8 +113,8 @@ class Target:
         notes: list[str] = []
         if any(self.of(run).is_default for run in runs):
             notes.append(Note("other", DEFAULT_TARGET, advice="Set another with --target."))
-        if any(map(self.is_reached_at_once, runs)):
-            notes.append("≤: reached at the first evaluation.")
+        if any(map(self.is_reached_unseen, runs)):
+            notes.append("≤: the target may have been reached between two evaluations.")
         if causes := [run.early_end["cause"] for run in runs if run.early_end and self.is_cut_short(run)]:
             keys = " or ".join(sorted(set(causes)))
             some = f"{len(causes)} of {len(runs)} runs"

@@ -13,14 +13,16 @@ from kuiper.analysis.comparison.table import Table
 from kuiper.analysis.formats import Grid, markdown, side_by_side
 from kuiper.analysis.labels import show
 from kuiper.analysis.loading import load_chosen
+from kuiper.analysis.notes import merged
+from kuiper.analysis.own_conditions import own_condition_notes
 from kuiper.analysis.runs import Run
 from kuiper.analysis.study import Runs, notes_on
 from kuiper.analysis.tuning import choose
 from kuiper.analysis.units import Unit, number
 from kuiper.compat.keys import with_defaults
 from kuiper.errors import KuiperError, UsageError
-from kuiper.results.conditions import NAMES, NOT_GIVEN
-from kuiper.results.display_names import METHOD, same_key, same_value
+from kuiper.results.conditions import NAMES
+from kuiper.results.display_names import same_key, same_value
 from kuiper.results.notes import ADVICE, Note
 
 SETUP, _UNKNOWN = "setup", "unknown"
@@ -53,7 +55,7 @@ class SetupTable(Table):
     """The conditions of each configuration. It has no `cells`; `records` has its values."""
 
     def __init__(self, runs: Runs) -> None:
-        lacks = {runs.axis(run, METHOD): names for run in runs if (names := run.config["job"].get(NOT_GIVEN))}
+        on_methods = own_condition_notes(runs, runs.cell, runs.display_names)
         has_scripts = not all(run.has_settings for run in runs)
         runs = _trainings(runs).without_chosen()
         axes = [axis for axis, values in runs.axes.items() if axis != SEED and len(values) > 1]
@@ -65,11 +67,12 @@ class SetupTable(Table):
         keys = [*map(runs.display_names.key, axes)] or [""]
         names = [[*map(runs.display_names.value, axes, row.key)] or ["all runs"] for row in rows]
         super().__init__(",".join(keys), "", [*map(", ".join, names)], [*different], SETUP, runs[0].score)
-        self.notes = [*_notes(shared), *(note for note in notes_on(runs) if note.level != ADVICE)]
-        scripts = [f"{method} is a script, and does not get {', '.join(names)}." for method, names in lacks.items()]
+        self.notes = [
+            *merged([*_notes(shared), *on_methods, *(note for note in notes_on(runs) if note.level != ADVICE)])
+        ]
         scope = "kuiper's own methods" if has_scripts else "all"
-        caption = " ".join([*_caption(shared, different, unit, scope), *[_NO_SCRIPTS] * has_scripts, *scripts])
-        self._grid = replace(_grid(keys, names, shared, different, scope), caption=caption, notes=[*self.notes])
+        caption = " ".join([*_caption(shared, different, unit, scope), *[_NO_SCRIPTS] * has_scripts])
+        self._grid = replace(_grid(keys, names, shared, different, scope), caption=caption)
         self._records = _records(axes, rows, means)
 
     @property
@@ -80,7 +83,7 @@ class SetupTable(Table):
         return self._records
 
     def grid(self) -> Grid:
-        return self._grid
+        return replace(self._grid, notes=self.notes)
 
 
 def _trainings(runs: Runs) -> Runs:

@@ -23,6 +23,7 @@ from kuiper.analysis.joining import Source, column_names, foreign_source, join, 
 from kuiper.analysis.labels import ENGINE, differing_keys, label_on, show
 from kuiper.analysis.mismatches import foreign_notes
 from kuiper.analysis.notes import collect, merged, narrowed
+from kuiper.analysis.own_conditions import own_condition_notes
 from kuiper.analysis.runs import Run, read_json, with_shared_primary
 from kuiper.errors import UsageError
 from kuiper.record.metrics import read_metrics
@@ -297,7 +298,8 @@ class Runs(Sequence[Run]):
 def notes_on(runs: Runs, shown: Set[str] = NUMBERS) -> list[Note]:
     """Return the notes for an output that shows these quantities of a comparison."""
     own = [*{run.folder: run for run in runs if not run.is_foreign}.values()]  # Studies may share runs.
-    return [*collect(own, shown, [*map(runs.cell, own)], runs._given_notes), *foreign_notes(runs)]
+    on_methods = own_condition_notes(own, runs.cell, runs.display_names) if METHOD in runs.axes else []
+    return [*collect(own, shown, [*map(runs.cell, own)], runs._given_notes), *on_methods, *foreign_notes(runs)]
 
 
 def selection_notes(runs: Runs) -> tuple[Note, ...]:

@@ -37,7 +37,7 @@ def compare(curves: Sequence[Curve], target: float | None = None) -> list[dict[s
         diverged is never its best, and reaches no target. What is not finite is None. train_clock (also in curve) and
         train_time_to_target are those times on the `train_clock`; None unless all runs of all rows have it.
         disturbances lists those of each run directory that has any. Without a common_clock, only rounds_to_target
-        compares. upper_bound is True if a run reached the target at its first evaluation.
+        compares. upper_bound is True if a run may have reached the target between two evaluations.
     """
     score = shared_score(curves)
     return rows_at(curves, default_target(curves) if target is None else Target(score, target))

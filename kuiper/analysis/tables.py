@@ -35,6 +35,7 @@ def table(
     baseline: Mapping[str, str | float] | None = None,
     std: bool = False,
     at: str | Budget = LAST,
+    decimals: int | None = None,
 ) -> Table:
     """Tabulate a score, or the cost of reaching a target, over seeds.
 
@@ -60,6 +61,7 @@ def table(
         at: the evaluation that gives each run's score: last, last:K for the mean of the last K, or the one with the
             best primary metric on the validation set (best_validation) or on the test set (best). time:T and bytes:B
             take the last one within a budget, such as time:2h or bytes:15MB.
+        decimals: of each mean and its spread, in texts. CSV files keep all digits.
 
     Raises:
         UsageError: there is no such axis or score, or the runs differ in an axis that the table does not have.
@@ -74,7 +76,7 @@ def table(
     goal, *more = dict.fromkeys(targets)
     request = Request(
         rows, columns, values[0], worst_over, goal, baseline or {}, std, at,
-        more_values=[*dict.fromkeys(values)][1:], more_targets=[*filter(None, more)],
+        more_values=[*dict.fromkeys(values)][1:], more_targets=[*filter(None, more)], decimals=decimals,
     )  # fmt: skip
     return requested_table(runs, request)
 

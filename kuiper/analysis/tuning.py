@@ -134,6 +134,10 @@ def _as_search(runs: Runs, tune: Mapping[str, Any]) -> Search:
     for_attacker = name not in COSTS and is_for_attacker([over], minimize, lower)
     if for_attacker and is_attack_key(worst_over):  # Otherwise the weakest attack would decide.
         worst_over = None
-    methods = [axis for axis in runs.axes if axis not in (over, worst_over, SEED)]
+    tune_on = {axis: labels for axis, labels in tune.get("tune_on", {}).items() if axis in runs.axes}
+    others = [axis for axis in runs.axes if axis not in (over, worst_over, SEED)]
+    averaged = [axis for axis in others if axis in tune_on or (runs.axes[axis][1:] and runs.is_bound(axis, tune_on))]
+    methods = [axis for axis in others if axis not in averaged]
     candidates = [{over: value} for value in runs.axes[over]]
-    return Search({over: runs.axes[over]}, candidates, 0, by, worst_over, methods, for_attacker=for_attacker)
+    search = Search({over: runs.axes[over]}, candidates, 0, by, worst_over, methods, for_attacker=for_attacker)
+    return replace(search, tune_on=tune_on, averaged=averaged)

@@ -15,7 +15,7 @@ from kuiper.analysis.notes import MethodsNote, Part, merged
 from kuiper.cluster.study.search.tuning import STEPS_TO_TARGET, Tuning
 from kuiper.errors import HostError, RecordError
 from kuiper.results.choice import Rule, without
-from kuiper.results.display_names import DisplayNames
+from kuiper.results.display_names import METHOD, DisplayNames
 from kuiper.results.notes import Note, first_few
 from kuiper.results.seeds import DIVERGED, FAILED
 from kuiper.spec.attack_search import is_for_attacker, weakest_attack_warnings
@@ -141,7 +141,8 @@ def _doubts_of(tuning: Tuning, method: str, names: DisplayNames, on_failure: str
     if choice.chosen is None:
         yield Note("tuning", "No values were chosen, because no candidate has a complete seed"), ""
     elif len(tuning.methods[method].tuning) == 1:
-        if len(tuning.plan.candidates) > 1 and not tuning.plan.for_attacker:
+        is_in_footnote = METHOD in tuning.plan.methods and any(len(one.cells) > 1 for one in tuning.methods.values())
+        if len(tuning.plan.candidates) > 1 and not (tuning.plan.for_attacker or is_in_footnote):
             yield Note("tuning", "Methods with only one candidate were not tuned"), ""
     elif not choice.tried[choice.chosen].won:
         yield from _on_target(tuning, method, choice.chosen, names)

@@ -23,9 +23,9 @@ class Unit:
         size, name = scale(min(filter(None, amounts), default=0.0), base)
         return cls(name, size)
 
-    def number(self, amount: float) -> str:
+    def number(self, amount: float, decimals: int | None = None) -> str:
         """Return an amount in this unit, without its name."""
-        return number(amount / self.size)
+        return number(amount / self.size) if decimals is None else f"{amount / self.size:,.{decimals}f}"
 
     def decimals(self, amounts: Iterable[float | None]) -> int:
         """Return the number of decimals that gives the smallest positive amount three digits."""

@@ -192,15 +192,16 @@ def _study(written: Mapping[str, Any], record: StudyRecord, known: Mapping[tuple
         rows = {row: None for row in zip(*(record.axes[key] for key in names), strict=False) if row in rows} | rows
         axes.append({key: [known.get((key, row[at]), row[at]) for row in rows] for at, key in enumerate(names)})
     wanted = [{key: known.get((key, cell[key]), cell[key]) for key in keys if key in cell} for cell in cells]
-    searched = some(search, ("space", "by", "worst_over"))
-    if tune_on := search.get("tune_on"):
-        searched["tune_on"] = {key: [known.get((key, text), text) for text in tune_on[key]] for key in tune_on}
+    searched, tune = some(search, ("space", "by", "worst_over")), dict(record.tune or {})
+    if tune_on := (search or tune).get("tune_on"):
+        values = {key: [known.get((key, text), text) for text in tune_on[key]] for key in tune_on}
+        (searched if search else tune)["tune_on"] = values
     options = {key: value for key, value in (written.get("search") or {}).items() if key != "tune_on"}
     study = {
         "together": [axis for axis in axes if len(axis) > 1],
         "grid": {key: axis[key] for axis in axes if len(axis) == 1 for key in axis},
         "exclude": _exclusions(axes, wanted, [some(rule, keys) for rule in written.get("exclude") or ()]),
-        "tune": record.tune,
+        "tune": tune,
         "search": search and options | {"trials": len(search["candidates"])} | searched,
     }
     return {key: value for key, value in {**written, **study}.items() if value}

@@ -37,7 +37,7 @@ _TEXT = frozenset([
 ])  # fmt: skip
 _JOB = (
     "series", "run_id", "mode", "task", "allow", "tolerate", "retry", "code", "extended", "pause_at",
-    "rules", "work_rule", "not_given",
+    "rules", "work_rule", "not_given", "split",
 )  # fmt: skip
 _PARENT = "job_name", "run_id", "step", "changed", "byzantine", "spent", "keeps_initial"
 _LEDGER = "series", "run_id", "mode", "created", "grace", "position", "seen", "smoke", "resumes"

@@ -49,8 +49,10 @@ def load_input(keys: Sequence[str], metrics: Sequence[str], include_degraded: bo
     """
     from kuiper.analysis.curves import average, shared_score
     from kuiper.analysis.loading import load_chosen
+    from kuiper.analysis.study_parts import split_name
 
-    found = {key: without_pruned(key, locate(key)) for key in keys if not Path(key).is_file()}
+    wholes = {key: split_name(key)[0] for key in keys if not Path(key).is_file()}
+    found = {key: without_pruned(whole, locate(whole)) for key, whole in wholes.items()}
     seen, old = _observe([job for jobs in found.values() for job in jobs])
     run_dirs, missing = _with_evaluation(found, seen, old)
     if not (readable := [key for key in keys if key not in missing]):
@@ -58,6 +60,8 @@ def load_input(keys: Sequence[str], metrics: Sequence[str], include_degraded: bo
     try:
         runs = load_chosen(readable, include_degraded)
     except RecordError:  # The results of some jobs cannot be fetched, and have had their note.
+        if any(key != whole for key, whole in wholes.items()):
+            raise
         runs = load_chosen([*run_dirs, *(key for key in keys if key not in found)], include_degraded)
     if not any(run.rounds for run in runs):
         raise RecordError(f"{readable[0]} has no evaluation yet", "wait for the first one")

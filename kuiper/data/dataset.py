@@ -59,6 +59,7 @@ class Dataset:
         _validation_owners: int64 (2, P), pairs of a validation sample and a client that it belongs to, numbered as in
             train_clients; None where that is not known.
         _train_as_test: see `train_as_test`; None where that is `train`.
+        _validation_indices: the positions in the training set of the samples that `hold_out` has taken from it.
 
     Raises:
         SpecError: a tensor has the wrong dtype, shape or length, holds a value that is not finite or
@@ -89,6 +90,7 @@ class Dataset:
     _train_order: np.ndarray | None = None
     _validation_owners: np.ndarray | None = None
     _train_as_test: Source | None = None
+    _validation_indices: Sequence[int] | np.ndarray = ()
 
     @classmethod
     def from_sources(

@@ -57,6 +57,7 @@ def hold_out(data: Dataset, fraction: float, seed: int, client_sizes: tuple[int,
         **{name: _select(each, stays) for name, each in training.items()},
         validation_x=x,
         validation_y=y,
+        _validation_indices=held,
         _validation_owners=_owners(data, held),
     )
 

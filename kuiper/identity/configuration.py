@@ -9,6 +9,7 @@ from typing import Any
 
 from kuiper import registry
 from kuiper.compat.keys import ALWAYS_STORED, OUTSIDE_SETTINGS, comparable, fixed_pool, own_groups
+from kuiper.results.conditions import SPLIT
 from kuiper.results.corrections.rules import KEEPS_FROZEN, RULES
 from kuiper.results.corrections.work_rule import WORK_RULE
 from kuiper.results.seed_references import SEED_REFERENCES, conf_of_all_seeds
@@ -108,6 +109,7 @@ def configuration_key(config: Mapping[str, Any], resolved: bool = False) -> str:
     parts = [conf, job.get("mode"), (weights or {}).get("digest"), placement(config), new_settings(config)]
     parts += [[parent["configuration"], parent["step"]]] if (parent := job.get("parent")) else []
     parts += [job[WORK_RULE]] if WORK_RULE in job else []
+    parts += [job[SPLIT]["settings"]] if SPLIT in job else []
     return json.dumps(json.loads(json.dumps(parts, default=str), parse_int=float), sort_keys=True)  # 1 equals 1.0
 
 

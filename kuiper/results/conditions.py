@@ -77,3 +77,8 @@ def _ratio(amount: float | None, per: float | None) -> float | None:
 
 NOT_GIVEN = "not_given"
 """The entry of a configuration's `job` that lists the shared settings which a method's script does not get."""
+SPLIT, SPLIT_FILE = "split", "split.json"
+"""The entry of `job` for a script that gets `${split}`, and that file's name in the run directory.
+
+The entry has digests of the `settings`, of the `samples` as in the condition `split`, and of the `file`.
+"""

@@ -40,6 +40,7 @@ KINDS = dict.fromkeys(LABELS, Kind(level=WARNING)) | {
     HIDDEN_DIFFERENCE: Kind(level=WARNING),
     "different samples": Kind(level=WARNING),
     "different rounds": Kind(level=WARNING),
+    "own conditions": Kind(),
     "different work": Kind({SCORE, TIME}),
     "different optimizers": Kind({SCORE}),
     "different weighting": Kind({SCORE}),

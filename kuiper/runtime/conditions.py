@@ -30,7 +30,7 @@ def initial_conditions(algorithm: Algorithm, digests: Mapping[str, str], frozen:
     if own_metrics is not None and own_metrics.evaluate is not None:
         scored["scored_samples"] = None  # The function may score a part of its batches, or other data.
     return {
-        "split": digest_of(digests.get("train"), batches.sizes, batches.samples.astype(np.int64, copy=False)),
+        "split": split_digest(digests, batches),
         "smallest": int(sizes.min()),
         "median": float(np.median(sizes)),
         "largest": int(sizes.max()),
@@ -46,6 +46,11 @@ def initial_conditions(algorithm: Algorithm, digests: Mapping[str, str], frozen:
         "compute_factor": model.step.facts.compute_factor,
         "round": algorithm.round_conditions.usual,
     }
+
+
+def split_digest(digests: Mapping[str, str], batches: Batches) -> str:
+    """Return a digest of each node's training samples."""
+    return digest_of(digests.get("train"), batches.sizes, batches.samples.astype(np.int64, copy=False))
 
 
 def _main_class(batches: Batches, nodes: np.ndarray) -> float | None:

@@ -18,6 +18,8 @@ if TYPE_CHECKING:
 
 IMPORT_LOG = ".imports"
 MASK = "CUDA_VISIBLE_DEVICES"
+SPLIT_PATH = "KUIPER_SPLIT"
+"""The variable that `${split}` stands for, since the path depends on the run and the host."""
 ALONE = {"RANK": "0", "WORLD_SIZE": "1", "LOCAL_RANK": "0", "LOCAL_WORLD_SIZE": "1", "MASTER_ADDR": "127.0.0.1"}
 """The values of torchrun's variables in the command of a single process. Its environment does not get them."""
 RANK_VARIABLES = (*ALONE, "MASTER_PORT", MASK)

@@ -14,6 +14,7 @@ from kuiper.agent.protocol import FOLLOWS, GPU, SCRIPT_STATE
 from kuiper.errors import JobFailed, KuiperError
 from kuiper.record.atomic import write_json
 from kuiper.results import caveats
+from kuiper.results.conditions import SPLIT_FILE
 from kuiper.script import command, provenance
 from kuiper.script.checkout import add_repository
 from kuiper.script.data_record import DataRecord
@@ -141,6 +142,7 @@ class ScriptProcess:
         if self.group:
             self.group.wait_until_ready()
         env = command.environment(self._config, self._rank, self._python, self._work, meeting)
+        env[command.SPLIT_PATH] = str(self.folder.with_name(SPLIT_FILE))
         words, env = command.resolved(self._config, env, self._python, added)
         self._python = command.project_python(words[0], self._work.original) or self._python
         if self._rank == 0:

@@ -32,7 +32,9 @@ STUDY: dict[str, Key] = {
     "grid": Key("mapping", "{KEY: [values]} for any keys of job_conf: one job per combination", default={}),
     "together": Key("list", "{KEY: [values], KEY: [values]}: lists that are zipped into one axis", default=[]),
     "exclude": Key("list", "{KEY: value, KEY: value}: combinations to leave out", default=[]),
-    "tune": Key("mapping", "select the best value of a hyperparameter per method: over, by, worst_over", default={}),
+    "tune": Key(
+        "mapping", "select the best value of a hyperparameter per method: over, by, worst_over, tune_on", default={}
+    ),
     "search": Key(
         "mapping",
         "tune several keys per method over ranges: space, trials, seed, race, by, worst_over",
@@ -66,6 +68,7 @@ TUNE: dict[str, Key] = {
         "a value under which no candidate learns is ignored",
         null=True,
     ),
+    "tune_on": Key("mapping", "{KEY: [values]} of the grid on which the values are ranked", null=True),
 }
 SEARCH: dict[str, Key] = {
     "space": Key(

@@ -12,7 +12,7 @@ from kuiper.spec.launcher_block import Reader
 from kuiper.spec.schema import STUDY, TUNE
 from kuiper.spec.source import OVERRIDES, KeyPath
 from kuiper.spec.study import MAX_CELLS, Axis, Study, matches
-from kuiper.spec.study_search import with_search
+from kuiper.spec.study_search import read_tune_on, with_search
 
 BLOCK = "study"
 
@@ -105,6 +105,12 @@ def _narrowed(reader: Reader, study: Study, known: Mapping[str, Any], fixed: Map
     if tune and tune["over"] == tune["worst_over"]:
         remedy = "name another key, such as attack, or leave worst_over out"
         reader.problem((BLOCK, "tune", "worst_over"), f"is {tune['over']!r}, as `over` is", remedy)
+    if tune and (given := tune.pop("tune_on")):
+        tune["tune_on"] = read_tune_on(reader, study, given, partial(_overridden, reader), (BLOCK, "tune"))
+        if tune["over"] in given:
+            reader.problem(
+                (BLOCK, "tune", "tune_on"), f"names {tune['over']}, as `over` does", "shorten its list instead"
+            )
     narrowed = replace(
         study, exclude=tuple(exclude), tune=tune, parallel=known["parallel"], on_workers=known["on_workers"]
     )

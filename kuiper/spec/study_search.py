@@ -10,6 +10,7 @@ from kuiper._base.score.names import TUNING_COSTS, named_metric
 from kuiper.spec import schema
 from kuiper.spec.job_conf import LENGTHS
 from kuiper.spec.launcher_block import Reader
+from kuiper.spec.source import KeyPath
 from kuiper.spec.study import MAX_CELLS, Axis, Search, Study, matches
 
 AT = ("study", "search")
@@ -43,8 +44,7 @@ def with_search(
     if worst_over and worst_over not in study.keys and is_fixed(worst_over):
         worst_over = None
     _check_ranking(reader, study, known["by"], worst_over)
-    chosen = {key: value for key, value in (known["tune_on"] or {}).items() if key in study.keys or not is_fixed(key)}
-    tune_on = {key: _tuning_labels(reader, study, key, values) for key, values in chosen.items()}
+    tune_on = read_tune_on(reader, study, known["tune_on"], is_fixed, AT)
     if (size := study.size * known["trials"]) > MAX_CELLS:
         message = f"makes a study of {size:,} jobs, and it may have {MAX_CELLS:,}"
         reader.problem((*AT, "trials"), message, "lower it, or make several studies")
@@ -69,9 +69,15 @@ def zipped_with(study: Study, *keys: str | None) -> list[str]:
     return [key for axis in study.axes if axis.values.keys() & set(keys) for key in axis.values]
 
 
-def _tuning_labels(reader: Reader, study: Study, key: str, wanted: Any) -> list[str]:
-    """Return the labels of the values that one key of `tune_on` selects. Values match as in `exclude`."""
-    at = (*AT, "tune_on", key)
+def read_tune_on(
+    reader: Reader, study: Study, given: Mapping[str, Any] | None, is_fixed: Callable[[str], bool], block: KeyPath
+) -> dict[str, list[str]]:
+    """Return the labels of the values that each key of a block's `tune_on` selects. Values match as in `exclude`."""
+    chosen = {key: value for key, value in (given or {}).items() if key in study.keys or not is_fixed(key)}
+    return {key: _tuning_labels(reader, study, key, each, (*block, "tune_on", key)) for key, each in chosen.items()}
+
+
+def _tuning_labels(reader: Reader, study: Study, key: str, wanted: Any, at: KeyPath) -> list[str]:
     if key not in study.keys:
         reader.problem(at, "is no key of the grid", schema.nearest(key, study.keys))
         return []

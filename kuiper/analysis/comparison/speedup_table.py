@@ -106,7 +106,7 @@ def _mean_column(table: Table, group: Sequence[Position]) -> Row:
 
 def _ranked(column: Iterable[Entry], score: Score) -> list[Entry]:
     copies = [replace(entry, best=False, p_value=None, speedup=None) for entry in column]
-    mark_best(copies, score)
+    mark_best(copies, score, are_logs=score is _SPEEDUP)
     return copies
 
 
@@ -116,4 +116,6 @@ def _legend(rows: Sequence[Row], ranked: Sequence[Sequence[Entry]]) -> Iterator[
         yield f"Bold: best{' of the rows with the same baseline' if ranked[1:] else ''}."
     if any(LIKE_BEST in text for text, _ in texts):
         yield like_best_legend(entry for column in ranked for entry in column)
+    if any(entry.is_undecided for column in ranked for entry in column):
+        yield "The seeds are too few to compare some entries with the best."
     yield from ranking_legend(ranked)

@@ -85,4 +85,4 @@ def speedups(steps: Entry, time: Entry, base_steps: Entry | None, base_time: Ent
 
 def _per_step(time: Entry, steps: Entry) -> Entry:
     values = {seed: spent / steps.values[seed] if steps.values[seed] else 0.0 for seed, spent in time.values.items()}
-    return replace(time, values=values, bound="")
+    return replace(time, values=values, bound="", is_reached_at_once=False)

@@ -7,7 +7,15 @@ from typing import TYPE_CHECKING, Any
 from kuiper._base.score import Score
 from kuiper.analysis.cells import axis_names
 from kuiper.analysis.comparison.arrange import Arrangement, Position
-from kuiper.analysis.entries import LIKE_BEST, UNITS, Entry, has_different_clocks, like_best_legend, ranking_legend
+from kuiper.analysis.entries import (
+    LIKE_BEST,
+    UNITS,
+    Entry,
+    has_different_clocks,
+    like_best_legend,
+    ranking_legend,
+    undecided_legend,
+)
 from kuiper.analysis.formats import SECOND_LINE, Grid, Row, markdown
 from kuiper.analysis.headline import capitalised
 from kuiper.analysis.outcomes import COSTS, Target
@@ -50,6 +58,7 @@ class Table:
     targets: Mapping[Position, str] = field(default_factory=dict)
     target: Target | None = None
     std: bool = False
+    decimals: int | None = None
     at: str = LAST
     readout_sentence: str = ""
     time_sentence: str = ""
@@ -156,7 +165,7 @@ class Table:
         keys = [*map(names.key, axis_names(self.rows))] or [""]
         column_axes = axis_names(self.columns)
         columns = [*map(self.arrangement.column_text, self.column_values)]
-        header = [values[-1] for values in columns] if column_axes else [self.score.label]
+        header = [values[-1] for values in columns] if column_axes else [self.score.label + self.in_unit]
         header = [*map(self.with_target, header, self.column_values)]
         above, across = [], ""
         if len(column_axes) == 1:
@@ -195,6 +204,8 @@ class Table:
         return targets.pop() if len(targets) == 1 else ""
 
     def _numbers(self, mean: float, spread: float | None) -> str:
+        if self.decimals is not None:
+            return " ± ".join(self.unit.number(each, self.decimals) for each in (mean, spread) if each is not None)
         if self._is_cost and spread is None:
             return self.unit.number(mean)
         if self._is_cost and spread is not None:
@@ -257,7 +268,8 @@ def _legend(tables: Sequence[Table]) -> list[str]:
             if column in ranked and entry.mean is not None and not entry.best:
                 others.append((table.arrangement.entry_name(row, column), entry))
     on_test = _test_legend(others, any(entry.count > 1 for entry in entries))
-    return ["Bold: best.", *on_test, *ranking_legend(columns)]
+    undecided = undecided_legend([*dict.fromkeys(name for name, entry in others if entry.is_undecided)])
+    return ["Bold: best.", *on_test, *undecided, *ranking_legend(columns)]
 
 
 def _test_legend(others: Sequence[tuple[str, Entry]], has_seeds: bool) -> list[str]:

@@ -16,13 +16,13 @@ from kuiper.analysis.tables import table
 ALIKE = 0.9  # of the most that a run has spent: where none has spent less, the last scores compare
 
 
-def budget_grids(runs: Runs, layout: Layout, std: bool = False) -> list[Grid]:
+def budget_grids(runs: Runs, layout: Layout, std: bool = False, decimals: int | None = None) -> list[Grid]:
     """Return a table of measured scores for each budget in the spec, or else for the cost of the cheapest run."""
     grids: list[Grid] = []
     for shared, part in layout.parts(runs):
         shown = []
         for budget, is_requested in _budgets(part):
-            made = grid_of(table(part, layout.rows, layout.columns, std=std, at=budget), shared)
+            made = grid_of(table(part, layout.rows, layout.columns, std=std, at=budget, decimals=decimals), shared)
             if is_requested or made.rows not in shown:  # Equal traffic often means equal steps.
                 shown.append(made.rows)
                 after = f"After {budget} in each run{',' if shared else '.'}"

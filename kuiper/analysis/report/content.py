@@ -57,7 +57,7 @@ def compose(
         value: the score to tabulate, a column of `Runs.summary`; None: the leading score.
         target: of the leading score, whose time is told; None: that of `stop_at`, or else nearly the best.
         commands: that made the report.
-        options: `baseline`, `std`, `at` and `more_values` of `Request`.
+        options: `baseline`, `std`, `at`, `decimals` and `more_values` of `Request`.
 
     Raises:
         UsageError: there is no such axis or score, or the runs have different leading scores.
@@ -66,7 +66,7 @@ def compose(
     runs, layout = arrange(whole, rows, columns)
     baseline = options.pop("baseline", None)
     more = options.pop("more_values", ())
-    goal = target_of(runs, target)
+    goal, decimals = target_of(runs, target), options.get("decimals")
     is_cost = value in (*COSTS, *UNITS) and not more
     metric = None if baseline and is_cost else value  # With a baseline, the table of a cost is that of the speed-ups.
     is_about_target = target is not None or bool(COSTS.keys() & {value, *more}) or runs.goal is not None
@@ -77,13 +77,13 @@ def compose(
         is_about_target |= value not in UNITS
     has_traffic = any(run.has_traffic for run in runs)
     spent, equal = ("Time and data", "steps, time and data") if has_traffic else ("Time", "rounds and time")
-    costs = Section(f"{spent} to a target", _cost_parts(whole, runs, layout, goal, target))
+    costs = Section(f"{spent} to a target", _cost_parts(whole, runs, layout, goal, target, decimals))
     scores = [
         Section("Breakdown", _breakdown_parts(runs, metric, **options)),
         Section("Scores", score_parts(runs, layout, metric, target=target, more_values=more, **options)),
         Section("Attack success", _attack_parts(runs, layout, metric, **options)),
         Section("Tuning", tuning_grids(runs.tuning, whole.display_names) if runs.tuning else []),
-        Section(f"Scores at equal {equal}", budget_grids(runs, layout, options.get("std", False))),
+        Section(f"Scores at equal {equal}", budget_grids(runs, layout, options.get("std", False), decimals)),
         Section("Progress", curve_parts(_begun(runs), layout, goal if is_about_target else None)),
     ]
     results = [costs, *scores] if runs.goal and not more else [*scores, costs]
@@ -129,11 +129,13 @@ def _warnings(whole: Runs, chosen: Runs) -> list[str]:
     return warnings
 
 
-def _cost_parts(whole: Runs, runs: Runs, layout: Layout, goal: Target, given: float | None) -> list[str | Grid]:
+def _cost_parts(
+    whole: Runs, runs: Runs, layout: Layout, goal: Target, given: float | None, decimals: int | None
+) -> list[str | Grid]:
     """Return the table of costs. Without a given target, it needs a run that has not diverged and is not excluded."""
     if given is None and not any(run.diverged is None and not run.is_excluded for run in _begun(runs)):
         return []
-    return _labelled(whole, target_grid(runs, layout, goal))
+    return _labelled(whole, target_grid(runs, layout, goal, decimals))
 
 
 def _record_sections(whole: Runs, chosen: Runs, commands: Sequence[str]) -> Iterator[Section]:

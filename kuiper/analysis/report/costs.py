@@ -21,7 +21,7 @@ from kuiper.results.display_names import with_samples
 from kuiper.results.notes import ADVICE
 
 
-def target_grid(runs: Runs, layout: Layout, target: Target) -> Grid:
+def target_grid(runs: Runs, layout: Layout, target: Target, decimals: int | None = None) -> Grid:
     """Return the steps, time and bytes that each configuration took to reach a score."""
     axes = [*layout.apart, *axis_names(layout.columns), *axis_names(layout.rows)]
     names = ",".join(axes)
@@ -45,11 +45,13 @@ def target_grid(runs: Runs, layout: Layout, target: Target) -> Grid:
         is_real = all(run.config["job"].get("mode") != "simulate" for run in runs)
         costs += [("wall time", X.WALL, "s")] * is_real + [("data moved", X.BYTES, "B")]
     costs = [cost for cost in costs if cost[1] not in TIMES or len(clocks_of(runs, cost[1])) == 1]
-    for _, x, unit in costs:
-        columns.append(_cost_texts([cost_entry(group, target, x) for group in groups], steps, unit))
+    header = [*axes, *["target"] * isinstance(target, OwnTargets), "reached by"]
+    for name, x, base in costs:
+        unit, texts = _cost_texts([cost_entry(group, target, x) for group in groups], steps, base, decimals)
+        header.append(f"{name} ({unit})" if unit else name)
+        columns.append(texts)
     rows = [[*values, *texts] for values, *texts in zip(keys.values(), *columns, strict=True)]
 
-    header = [*axes, *["target"] * isinstance(target, OwnTargets), "reached by", *(name for name, _, _ in costs)]
     notes = merged(note for note in notes_on(runs) if note.level != ADVICE and note.code != UNEQUAL_TIMES)
     grid = Grid.plain(header, rows, _caption(runs, target, time), keys=len(axes))
     return replace(grid, notes=[*notes, *target.notes(runs)])
@@ -62,15 +64,17 @@ def _reached_by(steps: Entry, group: Sequence[Run]) -> str:
     return f"{steps.count} of {len(group)}" + (f" ({remark})" if remark else "")
 
 
-def _cost_texts(costs: Sequence[Entry], steps: Sequence[Entry], base: str) -> list[str]:
-    """Return one column in one unit. `steps` also counts the seeds without a run, which may hide a mean."""
+def _cost_texts(
+    costs: Sequence[Entry], steps: Sequence[Entry], base: str, decimals: int | None
+) -> tuple[str, list[str]]:
+    """Return a column's unit and texts. `steps` also counts the seeds without a run, which may hide a mean."""
     means = [None if own.mean is None else cost.mean for cost, own in zip(costs, steps, strict=True)]
     unit, texts = Unit.of(means, base), []
     for mean, cost in zip(means, costs, strict=True):
         disturbed = ([mark for mark in marks if mark not in SETBACKS] for marks in cost.marks.values())
         remarks = "".join(f" ({mark})" for mark in counted_labels(disturbed, cost.count))
-        texts.append("–" if mean is None else cost.bound + unit.text(mean) + remarks)
-    return texts
+        texts.append("–" if mean is None else cost.bound + unit.number(mean, decimals) + remarks)
+    return unit.name, texts
 
 
 def _caption(runs: Runs, target: Target, time: X) -> str:

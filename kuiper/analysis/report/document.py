@@ -110,6 +110,15 @@ class Report:
             sections.insert(1, Section("Warnings", self.warnings))
         return sections
 
+    def split_notes(self) -> tuple[Report, list[str]]:
+        """Return the report without its warnings and notes, and those."""
+        notes, sections = [*self.warnings], []
+        for section in self.sections:
+            notes += [note for part in section.parts if isinstance(part, Grid | Picture) for note in part.notes]
+            parts = [replace(part, notes=()) if isinstance(part, Grid | Picture) else part for part in section.parts]
+            sections.append(Section(section.title, parts))
+        return replace(self, warnings=(), sections=sections), [*dict.fromkeys(notes)]
+
     @property
     def pictures(self) -> list[Picture]:
         """All figures, in order."""

@@ -84,6 +84,7 @@ def _short(made: Table, entry: Entry) -> str:
     if entry.mean is None:
         return {"diverged": "div.", "failed": "fail.", "degraded": "degr."}.get(entry.remark, "–")
     number = f"{entry.mean:.1f}" if made.score.unit == "%" else f"{entry.mean:.3g}"
+    number = number if made.decimals is None else f"{entry.mean:.{made.decimals}f}"
     return f"{number}*" if entry.remark else number
 
 

@@ -23,11 +23,13 @@ from kuiper.cluster.prepare.run_files import (
     server_endpoint,
     setup_file,
 )
+from kuiper.cluster.prepare.script_splits import split_file
 from kuiper.cluster.runs.description import describe
 from kuiper.cluster.runs.ledger import Job
 from kuiper.cluster.runs.relocation import recorded_spec
 from kuiper.kinds import kind_of
 from kuiper.kinds.base import JobKind
+from kuiper.results.conditions import SPLIT, SPLIT_FILE
 from kuiper.spec import source
 from kuiper.spec.address import Address
 from kuiper.spec.hostnames import LOCAL
@@ -108,6 +110,8 @@ def job_files(
     orders = agent_orders(spec, job, config, hosts, memory)
     written = {job.paths.spec: spec.document.with_options().encode()}
     written |= {job.paths.host_file(name): content for name, content in spec.host_files.items()}
+    if SPLIT in config["job"]:
+        written[job.run_dir / SPLIT_FILE] = split_file(config)
     about = {"parallel": (spec.document.data.get("study") or {}).get("parallel"), "experiment": experiment}
     about["memory"] = memory
     about["files"] = {os.path.relpath(path, spec.path.parent): each for path, each in spec.document.digests.items()}

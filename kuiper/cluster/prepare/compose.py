@@ -51,6 +51,7 @@ def composed(spec: Spec, simulate: bool = False, progress: Progress = silent) ->
         InvalidSpec: with every problem, and how many cells have it; or two cells are the same experiment.
     """
     from kuiper.cluster.prepare.differences import difference_warnings
+    from kuiper.cluster.prepare.script_splits import add_splits
     from kuiper.config.compose import compose
 
     use(spec)
@@ -75,6 +76,7 @@ def composed(spec: Spec, simulate: bool = False, progress: Progress = silent) ->
     if wrong:
         raise InvalidSpec([_of_cells(problem, having, cells) for problem, having in wrong.items()])
     both = list(zip(cells, configs, strict=True))
+    add_splits(both)
     for part, own in by_kind(spec, both):
         kind = kind_of(own[0][1])
         if problems := {(each.key, each.message): each for each in kind.complete(part, own)}:

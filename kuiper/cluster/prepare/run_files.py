@@ -21,11 +21,12 @@ from kuiper.cluster.prepare.gpus import gpu_orders
 from kuiper.cluster.prepare.hosts import PreparedHost
 from kuiper.cluster.prepare.survey import guarded
 from kuiper.cluster.progress import Progress
-from kuiper.cluster.runs.ledger import Job
+from kuiper.cluster.runs.ledger import Job, read_kept
 from kuiper.compat import formats
 from kuiper.errors import FINAL
 from kuiper.identity.code_digest import file_digest
 from kuiper.kinds import kind_of
+from kuiper.results.conditions import SPLIT, SPLIT_FILE
 from kuiper.spec.address import Address
 from kuiper.spec.hostnames import LOCAL
 from kuiper.spec.placement import PlacedProcess
@@ -165,6 +166,9 @@ def run_files(
             staged["parent"] = {**parent, "folder": str(code_there / parent_folder(parent))}
         own = dump({**first, "job": {**about, **staged}})
         made.append(File(address, path, (own + shared).encode()))
+        if SPLIT in about and host != LOCAL:
+            split = job.run_dir / SPLIT_FILE
+            made.append(File(address, path.with_name(SPLIT_FILE), written.get(split) or read_kept(split)))
     return made
 
 

@@ -268,5 +268,6 @@ def stale_notes(run_dirs: Iterable[Path]) -> list[Note]:
     stale = {
         run_dir: {name for name, version, path in UsedCode(run_dir).originals() if read(path) != version}
         for run_dir in run_dirs
+        if (run_dir / "ps" / "training_perf").exists()  # Of a run that has not begun, every file would count.
     }
     return changed_since("code changed", "Code", stale)

@@ -19,6 +19,7 @@ from kuiper.cluster.restart.stored_spec import setup_of
 from kuiper.cluster.runs.ledger import HostRun, Job, config_of, myself, read_kept
 from kuiper.cluster.runs.start import end_defunct, rollback_on_failure, start_all
 from kuiper.compat import formats
+from kuiper.results.conditions import SPLIT_FILE
 
 HOST_FILES = "servers", "workers"
 
@@ -63,7 +64,7 @@ def retry(jobs: Sequence[Job], progress: Progress = silent) -> list[Job]:
 
 def _written(job: Job, again: Job) -> dict[Path, bytes]:
     """Read the files that the user wrote, by their paths in the new run."""
-    kept = [job.paths.setup, *map(job.paths.host_file, HOST_FILES)]
+    kept = [job.paths.setup, job.run_dir / SPLIT_FILE, *map(job.paths.host_file, HOST_FILES)]
     names = [job.paths.spec, *filter(Path.exists, kept)]
     written = {again.run_dir / path.name: read_kept(path) for path in names}
     if job.origin and job.paths.setup in names:

@@ -249,7 +249,7 @@ def _reasons(job: Job, spec: Spec, config: Mapping[str, Any]) -> list[str]:
         WORK_RULE: "the work that the virtual clock charges for your step",
         "variables": "a variable of script.command",
     }
-    labels |= {"command_line": "the command line"}
+    labels |= {"command_line": "the command line", "split": "the split"}
     if keys := [label for key, label in labels.items() if stored["job"].get(key) != config["job"].get(key)]:
         return keys
     if placement(stored) != placement(config):

@@ -14,7 +14,7 @@ from typing import Any, TypedDict
 from kuiper.config.script.references import FLAGS, REFERENCE, References, as_text
 from kuiper.errors import SpecError
 from kuiper.results.script_options import option_of
-from kuiper.script.command import MASK, RANK_VARIABLES
+from kuiper.script.command import MASK, RANK_VARIABLES, SPLIT_PATH
 
 _VARIABLE = r"\$(?:[A-Za-z_]\w*|\{[A-Z_][A-Z0-9_]*\})"
 _TOKEN = re.compile(
@@ -34,7 +34,9 @@ _IN_DOUBLE_QUOTES = re.compile(
     rf'(?P<operator>`|\$\()|(?P<reference>{REFERENCE})|(?P<variable>{_VARIABLE})|(?:\\(?=[$"\\`]))?(?P<text>.)',
     re.DOTALL,
 )
-_IN_VALUE = re.compile(r"\$(?:({0})\b|\{{({0})\}}|\{{oc\.env:(?P<secret>\w+)\}})?".format("|".join(RANK_VARIABLES)))
+_IN_VALUE = re.compile(
+    r"\$(?:({0})\b|\{{({0})\}}|\{{oc\.env:(?P<secret>\w+)\}})?".format("|".join([*RANK_VARIABLES, SPLIT_PATH]))
+)
 _ASSIGNMENT = re.compile(r"([A-Za-z_]\w*)=(.*)", re.DOTALL)
 _SHELL_REMEDY = (
     "put the commands into a shell script, and write `command: bash run.sh`; quotes keep such a sign as text"
@@ -83,7 +85,7 @@ def variable_digests(line: CommandLine, environment: Mapping[str, str], exempt: 
     names = {
         name for word in (*line["words"], *line["variables"].values()) for name in Template(word).get_identifiers()
     }
-    names = (names & environment.keys()) - {"HOME", "USER", "PWD", MASK, *exempt}
+    names = (names & environment.keys()) - {"HOME", "USER", "PWD", MASK, SPLIT_PATH, *exempt}
     return {name: hashlib.sha256(os.fsencode(environment[name])).hexdigest()[:8] for name in sorted(names)}
 
 

@@ -21,12 +21,13 @@ from kuiper.config import trackers
 from kuiper.config.script.command_line import command_line, split_words, variable_digests
 from kuiper.config.script.references import FLAGS, References
 from kuiper.config.script.shared_keys import values_under
+from kuiper.config.script.split import SPLIT_KEYS, split_entry, values_of
 from kuiper.errors import SpecError
-from kuiper.results.conditions import NOT_GIVEN
+from kuiper.results.conditions import NOT_GIVEN, SPLIT
 from kuiper.results.script_scores import is_numbered
 from kuiper.results.seed_references import PLACEHOLDER, SEED_REFERENCES, find_references
 from kuiper.results.wandb_run import with_variables
-from kuiper.script.command import RANK_VARIABLES
+from kuiper.script.command import RANK_VARIABLES, SPLIT_PATH
 from kuiper.script.curve import is_accuracy
 from kuiper.script.patterns import FIELD, STEP, score_names
 from kuiper.spec import schema
@@ -217,7 +218,7 @@ def _resolve(made: ScriptComposition, script: Mapping[str, Any]) -> None:
         plain = {name: value for values in made.shared.values() for name, value in values.items()}
         plain |= {name: value for name, value in made.conf.items() if not isinstance(value, dict | list)}
         flags = {FLAGS + name: value for name, value in script["flags"].items()}
-        own = {"seed": seed, "job_name": made.spec.job_name.partition("/")[0]}
+        own = {"seed": seed, "job_name": made.spec.job_name.partition("/")[0], SPLIT: f"${{{SPLIT_PATH}}}"}
         asked.append(
             References(plain | flags | own, made.spec.secrets, made.spec.cell.labels if made.spec.cell else {})
         )
@@ -250,8 +251,13 @@ def _resolve(made: ScriptComposition, script: Mapping[str, Any]) -> None:
             made.report("script.resume", f"is {resume!r}, and no pattern reads the round", "add {step} to a pattern")
     if found := dict(find_references({"script": resolved(PLACEHOLDER)}, made.conf["seed"])):
         made.job[SEED_REFERENCES] = found
+    reached = set[str]().union(*(each.reached for each in asked))
+    if SPLIT in reached:
+        with made.reporting("script.flags"):
+            made.job[SPLIT] = split_entry(made.spec)
+        reached.update(*values_of(made.shared, SPLIT_KEYS).values())
     if made.spec.varied is not None and not made.problems:
-        _check_shared(made, set().union(*(each.reached for each in asked)))
+        _check_shared(made, reached)
     for pattern in made.conf["script"]["files"]:
         if pattern.startswith(("/", "~")):
             message = f"has {pattern!r}, which all jobs would share"

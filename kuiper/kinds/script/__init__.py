@@ -11,8 +11,6 @@ from typing import TYPE_CHECKING, Any
 
 from kuiper.errors import JobFailed
 from kuiper.kinds.base import JobKind, Rows
-from kuiper.results.conditions import NOT_GIVEN
-from kuiper.results.display_names import METHOD
 from kuiper.spec.hostnames import LOCAL
 
 if TYPE_CHECKING:
@@ -104,8 +102,6 @@ class ScriptJob(JobKind):
 
         reasons = [config["job"]["runs_alone"] for _, config in jobs if "runs_alone" in config["job"]]
         notes = [f"jobs run one at a time, since {each}; `study.parallel: N` overrides that" for each in reasons[:1]]
-        lacks = {each["job"]["cell"][METHOD]: names for _, each in jobs if (names := each["job"].get(NOT_GIVEN))}
-        notes += [f"{method} does not get {', '.join(names)}" for method, names in lacks.items()]
         return [f"note: {line}" for line in (*project_of(spec).notes, *notes)]
 
     @classmethod

@@ -142,7 +142,7 @@ class Settings:
                     factory({"_target_": target}, self.allow)
 
     def clock(self, compute_factor: float | None = None) -> Clock:
-        """Create the job's clock: the wall clock, or a virtual one with the nodes' device profiles, slowed by a factor."""
+        """Create the job's clock: the wall clock, or a virtual one on which the devices compute so much longer."""
         if self.values.clock == "wall":
             return WallClock()
         clients = self.conf["partition"], self.n, self.seed
