@@ -435,7 +435,7 @@ def like_best_legend(entries: Iterable[Entry]) -> str:
 def undecided_legend(names: Sequence[str]) -> list[str]:
     """Return the sentence on the entries that are `is_undecided`, given their names."""
     which = "; ".join(names) if len(names) <= _MOST_NAMED else f"{len(names)} entries"
-    return [f"The seeds are too few to compare with the best: {which}."] if names else []
+    return [f"Too few seeds to tell from the best: {which}."] if names else []
 
 
 def ranking_legend(columns: Iterable[Sequence[Entry]]) -> list[str]:

@@ -117,5 +117,5 @@ def _legend(rows: Sequence[Row], ranked: Sequence[Sequence[Entry]]) -> Iterator[
     if any(LIKE_BEST in text for text, _ in texts):
         yield like_best_legend(entry for column in ranked for entry in column)
     if any(entry.is_undecided for column in ranked for entry in column):
-        yield "The seeds are too few to compare some entries with the best."
+        yield "Some entries have too few seeds to tell from the best."
     yield from ranking_legend(ranked)

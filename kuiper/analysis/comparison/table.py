@@ -260,16 +260,16 @@ def _legend(tables: Sequence[Table]) -> list[str]:
     entries = [entry for table in tables for entry in table.cells.values()]
     if not any(entry.best for entry in entries):
         return []
-    others, columns = [], []
+    others, columns, undecided = [], [], []
     for table in tables:
         ranked = {column for (_, column), entry in table.cells.items() if entry.best}
         columns += [[entry for at, entry in table.cells.items() if at[1] == column] for column in ranked]
         for (row, column), entry in table.cells.items():
             if column in ranked and entry.mean is not None and not entry.best:
-                others.append((table.arrangement.entry_name(row, column), entry))
+                others.append((name := table.arrangement.entry_name(row, column), entry))
+                undecided += [f"{name} in {table.heading}" if tables[1:] else name] * entry.is_undecided
     on_test = _test_legend(others, any(entry.count > 1 for entry in entries))
-    undecided = undecided_legend([*dict.fromkeys(name for name, entry in others if entry.is_undecided)])
-    return ["Bold: best.", *on_test, *undecided, *ranking_legend(columns)]
+    return ["Bold: best.", *on_test, *undecided_legend(undecided), *ranking_legend(columns)]
 
 
 def _test_legend(others: Sequence[tuple[str, Entry]], has_seeds: bool) -> list[str]:
