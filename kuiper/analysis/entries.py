@@ -429,7 +429,7 @@ def like_best_legend(entries: Iterable[Entry]) -> str:
     """Return the meaning of `LIKE_BEST`, with the test that these entries have had."""
     is_welch = {entry.has_welch_test for entry in entries if entry.p_value is not None} == {True}
     test = "Welch's" if is_welch else "paired"
-    return f"{LIKE_BEST}: within {TIE:.0%} of the best, and not significantly worse ({test} t-test, Holm, 5%)."
+    return f"{LIKE_BEST}: close, and not significantly worse ({test} t-test, Holm, 5%)."
 
 
 def undecided_legend(names: Sequence[str]) -> list[str]:

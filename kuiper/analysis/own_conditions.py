@@ -11,6 +11,7 @@ from kuiper.results.conditions import SPLIT
 from kuiper.results.display_names import METHOD, DisplayNames
 from kuiper.results.notes import Note
 
+OWN_CONDITIONS = "own conditions"
 _OWN_SPLIT, _OWN_MODEL, _NOT_TUNED = _ORDER = "own split", "own model", "not tuned"
 
 
@@ -29,7 +30,8 @@ def own_condition_notes(runs: Sequence[Run], cell_of: Callable[[Run], Cell], nam
         for method, labels in found.items()
         if labels
     ]
-    return [MethodsNote.of("own conditions", "Not all methods had the same conditions", parts)] if parts else []
+    fact = MethodsNote.of(OWN_CONDITIONS, "Not all methods had the same conditions", parts).fact
+    return [Note(OWN_CONDITIONS, fact, (run.folder for run in runs if found[cell_of(run)[METHOD]]))] if parts else []
 
 
 def _of_scripts(runs: Sequence[Run]) -> Iterator[tuple[Run, str]]:

@@ -13,8 +13,7 @@ from kuiper.analysis.comparison.table import Table
 from kuiper.analysis.formats import Grid, markdown, side_by_side
 from kuiper.analysis.labels import show
 from kuiper.analysis.loading import load_chosen
-from kuiper.analysis.notes import merged
-from kuiper.analysis.own_conditions import own_condition_notes
+from kuiper.analysis.own_conditions import OWN_CONDITIONS, own_condition_notes
 from kuiper.analysis.runs import Run
 from kuiper.analysis.study import Runs, notes_on
 from kuiper.analysis.tuning import choose
@@ -67,9 +66,8 @@ class SetupTable(Table):
         keys = [*map(runs.display_names.key, axes)] or [""]
         names = [[*map(runs.display_names.value, axes, row.key)] or ["all runs"] for row in rows]
         super().__init__(",".join(keys), "", [*map(", ".join, names)], [*different], SETUP, runs[0].score)
-        self.notes = [
-            *merged([*_notes(shared), *on_methods, *(note for note in notes_on(runs) if note.level != ADVICE)])
-        ]
+        others = (note for note in notes_on(runs) if note.level != ADVICE and note.code != OWN_CONDITIONS)
+        self.notes = [*_notes(shared), *on_methods, *others]
         scope = "kuiper's own methods" if has_scripts else "all"
         caption = " ".join([*_caption(shared, different, unit, scope), *[_NO_SCRIPTS] * has_scripts])
         self._grid = replace(_grid(keys, names, shared, different, scope), caption=caption)

@@ -5,6 +5,7 @@ from pathlib import Path
 import pytest
 
 from kuiper.cluster.prepare.compose import composed, spec_hash
+from kuiper.cluster.restart.stored_spec import whole_spec
 from kuiper.cluster.runs import ledger
 from kuiper.cluster.study.finding import Need
 from kuiper.cluster.study.reuse import search
@@ -28,6 +29,16 @@ def test_a_run_with_its_own_step_is_neither_reused_nor_averaged(name: str, home:
     [found] = search([(spec, config)], accept_code=True)
     assert found.need is Need.AGAIN and "virtual clock" in found.because
     assert configuration_key(stored) != configuration_key(config)
+
+
+@pytest.mark.parametrize("version", ["0.12.0"])
+@pytest.mark.parametrize("name", OLD_VALUES)
+def test_a_fork_keeps_the_rule_of_its_parent(name: str, home: Path) -> None:
+    ledger.register(home / "logs")
+    [job] = ledger.find(name)
+    stored = ledger.config_of(job)
+    [(_, forked)] = composed(whole_spec(job, stored))
+    assert forked["job"].get("work_rule") == stored["job"].get("work_rule") != "counted"
 
 
 @pytest.mark.parametrize("version", ["0.8.0"])

@@ -48,7 +48,7 @@ def test_marks_of_several_comparisons(score: Score) -> None:
         p = stats.ttest_rel(np.delete(values, top, 0), np.tile(values[top], (4, 1)), axis=1).pvalue
         alike = np.array(closed_bonferroni(list(p))) >= 0.05
         assert [entry.best for entry in column] == [index == top for index in range(5)]
-        assert [entry.like_best for entry in column] == np.insert(alike, top, False).tolist()
+        assert [entry.like_best or entry.is_undecided for entry in column] == np.insert(alike, top, False).tolist()
         correction_mattered += (alike != (p >= 0.05)).any()
     assert correction_mattered
 
@@ -87,5 +87,9 @@ def test_marks_with_ties_constant_differences_and_unequal_seeds() -> None:
         adjusted = dict(zip(expected, closed_bonferroni([*expected.values()]), strict=True))
         for index, entry in enumerate(column):
             assert entry.p_value == pytest.approx(adjusted.get(index))
-            assert entry.like_best == (not entry.best and adjusted.get(index, 0) >= 0.05)
+            assert (entry.like_best or entry.is_undecided) == (not entry.best and adjusted.get(index, 0) >= 0.05)
+            if entry.like_best or entry.is_undecided:
+                gaps = [top.values[seed] - value for seed, value in entry.values.items() if seed in top.values]
+                ends = stats.ttest_1samp(gaps, 0).confidence_interval() if len({*gaps}) > 1 else gaps
+                assert entry.like_best == (np.abs(ends).max() <= 0.05 * top.mean)
     assert seen == {"top", "too few", "tie", "sign", "t"}

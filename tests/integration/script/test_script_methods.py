@@ -55,10 +55,10 @@ def test_a_script_shares_the_table_the_reuse_and_the_artifact_of_a_study(tmp_pat
     assert list(found) == [(method, attack) for method in ("Theirs", "Median", "Mine") for attack in ("none", "sign_flip")]
     assert [found["Theirs", "none"], found["Theirs", "sign_flip"]] == pytest.approx([accuracy(0.1, 1, 2), accuracy(0.1, 1, 2) - 5])
     setup = output("report", "s", "--setup")
-    assert "Theirs is a script, and does not get algorithm, dataset, model" in setup
+    assert "Theirs: own split, own model" in setup and "does not get" not in setup
     assert "shared by kuiper's own" in setup and "shared by all" not in setup and "within each seed:" not in setup
     output("report", "s", "-o", "r.md")
-    assert "does not get" in Path("r.md").read_text() and "different environments" not in Path("r.md").read_text()
+    assert Path("r.md").read_text().count("Theirs: own split") == 1 and "different environments" not in Path("r.md").read_text()
 
     write({}, scores=[SCORES[0], "final {top_1}"])
     output("submit", "s.yml", "--follow")

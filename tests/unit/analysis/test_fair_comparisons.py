@@ -75,7 +75,7 @@ def test_train_clock_is_used_if_all_runs_have_it(run, old: bool, times: list[int
     assert [entry.mean for entry in made.cells.values()] == times and f"Time {word} evaluations" in made.caption
     assert [line.get_xdata()[-1] for line in kuiper.plot(runs, width="column").axes[0].lines] == times
     assert f"time {word} evaluations" in texts(runs, x="time")
-    assert [row[3][0] for row in parts(runs, "Time and")[0].rows] == [f"{time} s" for time in times]
+    assert [row[3][0] for row in parts(runs, "Time and")[0].rows] == [f"{time}" for time in times]
     row = compare(average(runs), 80)[0]
     assert (row["time_to_target"], time_to_accuracy(runs[0], 80), runs[0].clock[-1]) == (12, 12, 12)
     assert row["train_time_to_target"] == (None if old else 2)
@@ -89,7 +89,7 @@ def test_only_times_after_a_disturbance_are_marked(run, event: dict, mark: str, 
     assert mark in column(runs, value="clock")[0][0] and compare(average(runs), 80)[0]["target_mark"] == mark
     assert mark not in f"{kuiper.table(runs)}{kuiper.table(runs, target=80)}{texts(runs, x='step')}"
     assert mark in texts(runs) and mark in texts(runs, width="column")
-    assert (f"{time} s ({mark})", False) in parts(runs, "Time and")[0].rows[0]
+    assert (f"{time} ({mark})", False) in parts(runs, "Time and")[0].rows[0]
 
 
 def test_a_legend_names_the_host_that_a_run_moved_to(run) -> None:
@@ -125,8 +125,8 @@ def test_a_target_for_the_loss_is_lost_when_the_loss_rises(run, last, is_lost):
 def test_a_caption_names_a_test_only_if_it_ran(run) -> None:
     two = [run(rule, [score], seed=seed) for rule, score in (("krum", 90), ("median", 80)) for seed in (1, 2)]
     runs = kuiper.load(*two, run("ctma", [85]))
-    assert column(runs) == [("90.00 ± 0.00", True), ("80.00 ± 0.00†", False), ("85.00 (1 of 2 seeds)", False)]
-    assert "Not tested: ctma." in kuiper.table(runs).caption
+    assert column(runs) == [("90.00 ± 0.00", True), ("80.00 ± 0.00", False), ("85.00 (1 of 2 seeds)", False)]
+    assert "Not tested: ctma. Too few seeds to tell from the best: median." in kuiper.table(runs).caption
     assert "No significance test was possible." in kuiper.table(runs[1:4]).caption
 
 

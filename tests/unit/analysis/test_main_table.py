@@ -99,7 +99,7 @@ def test_several_values_in_every_format(tmp_path, report, capsys):
     runs = study(tmp_path, {"method": METHODS[::3], "dataset": ["easy", "hard"]}, own_target)
     header, *rows = rows_of(report(runs, "t.md", "--table", *VALUES))
     assert header[1:4] == [f"easy (target 30%), {name}" for name in ("accuracy (%)", "steps", "traffic (MB)")]
-    assert rows == [["FedAvg", "31.00", "30", "3", "16.00", "20", "2"], ["FedCal (ours)", "**91.00**", "**≤10**", "**≤1**", "**46.00**", "**≤10**", "**≤1**"]]
+    assert rows == [["FedAvg", "31.00", "≤30", "≤3", "16.00", "≤20", "≤2"], ["FedCal (ours)", "**91.00**", "**≤10**", "**≤1**", "**46.00**", "**≤10**", "**≤1**"]]
     assert rows_of(capsys.readouterr().out) == [header, *rows]
     assert r"\multicolumn{3}{c}{hard (target 10\%)}" in report(runs, "t.tex", "--table", *VALUES)
     assert '<th colspan="3" scope="colgroup">hard (target 10%)</th>' in report(runs, "r.html", *VALUES)
@@ -129,7 +129,7 @@ def test_a_run_without_stop_at_has_the_target_of_its_dataset(tmp_path):
 def test_costs_of_different_targets_are_not_compared(tmp_path):
     runs = study(tmp_path, {"method": METHODS[::3]}, lambda cell: {"stop_at": {"top_1": 10 if cell["method"] == "FedAvg" else 90}})
     made = kuiper.table(runs, value="rounds_to_target", baseline={"method": "FedAvg"})
-    assert rows_of(text(made, "md"))[1:] == [["FedAvg", "≤10 (1.0×) (target 10%)"], ["FedCal (ours)", "30 (target 90%)"]]
+    assert rows_of(text(made, "md"))[1:] == [["FedAvg", "≤10 (1.0×) (target 10%)"], ["FedCal (ours)", "≤30 (target 90%)"]]
     assert any("different targets" in note for note in made.notes)
     assert kuiper.table(runs, baseline={"method": "FedAvg"}).records()[1]["steps_speedup"] is None
 

@@ -110,6 +110,14 @@ def tune(by: str, key: str = "lr", start: dict = EMPTY) -> None:
     Path("logs/b/study.json").write_text(json.dumps({"axes": {key: ["1", "2"]}, "cells": cells, "tune": {"over": key, "by": by}}))
 
 
+def methods() -> None:
+    run("a")
+    cells = {f"method={name}": {"method": name} for name in "AB"}
+    for (name, cell), model in zip(cells.items(), ("mlp", "softmax"), strict=True):
+        run(f"b/{name}", cell=cell, **measured(model=registry.table("model")[model]))
+    Path("logs/b/study.json").write_text(json.dumps({"axes": {"method": ["A", "B"]}, "cells": cells}))
+
+
 CASES: dict[str, Callable[[], object]] = {
     **{label: pair(files={"ps/caveats.json": {"caveats": {label: "the reason"}}}) for label in LABELS},
     "different data": pair(dataset={"_name_": "iris"}),
@@ -130,6 +138,8 @@ CASES: dict[str, Callable[[], object]] = {
     "fork": pair(job={"parent": {"job_name": "a", "run_id": "a-2", "step": 5, "configuration": ""}}),
     "attack share": pair(perf={"attack_shares": {"worker": {"accepted": 1000, "nominal": 0.2, "share": 0.5}}}),
     "one pass": pair(local_update={"_name_": "mine.update", "_target_": "mine.update", "_inline_": True}),
+    "computation not counted": pair(train_step=OWN),
+    "own conditions": methods,
     "free compression": pair(compressor={"_name_": "top_k", "_target_": "top_k"}),
     "disturbed": pair({"mode": "cluster"}, mode="cluster", job={"moves": 1}),
     "CPU fallback": pair(files={"ps/device.json": {"warning": "no GPU was found"}}),

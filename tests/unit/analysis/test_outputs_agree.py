@@ -46,6 +46,11 @@ def seconds(shown: str) -> float:
     return float(amount) * (60 if unit == "min" else 1)
 
 
+def seconds_in(grid: Grid, row: int, heading: str = "time") -> float:
+    [(column, unit)] = [(at, found[1]) for at, name in enumerate(grid.header) if (found := re.search(rf"{heading} \((\w+)\)", name))]
+    return seconds(f"{grid.rows[row][column][0]} {unit}")
+
+
 @pytest.mark.quick(rows=1)
 @pytest.mark.parametrize("draw", range(2))
 @pytest.mark.parametrize("name", STUDIES)
@@ -69,8 +74,7 @@ def test_scores_and_times_are_the_same_everywhere(name, draw, tmp_path, capsys):
         assert any(label.get_text().startswith(f"{score:.1f} ") for label in figure.texts)
         assert any(len(line) > 2 and line[-1] == pytest.approx([end / scale, score]) for line in drawn)
         assert any(len(line) == 1 and line[0] == pytest.approx([time / scale, 50]) for line in drawn)
-        shown = report["Time and data to a target"].rows[index][3][0]
-        assert seconds(terminal[1 + index]) == seconds(shown) == pytest.approx(time, rel=0.005)
+        assert seconds(terminal[1 + index]) == seconds_in(report["Time and data to a target"], index) == pytest.approx(time, rel=0.005)
         if study.tune:
             assert f"accuracy {score:.2f}%" in tuned_lines(study)[index]
     assert "±" in terminal[-1] and "confidence interval" in terminal[-1]
@@ -98,19 +102,19 @@ def test_a_study_that_was_tuned_by_time_reports_the_time_to_that_target(tmp_path
     report, runs = compose(study, "s"), choose(study)[0]
     assert report.sections[0].title == "Time and data to a target"
     [grid] = report.sections[0].parts
-    for row, line, method in zip(grid.rows, tuned_lines(study), AXES["aggregator"]):
+    for row, line, method in zip(range(len(grid.rows)), tuned_lines(study), AXES["aggregator"]):
         own = runs.where({"aggregator": method})
         time = fmean(evaluations(run)[-1]["clock"] for run in own)
-        assert seconds(row[3][0]) == seconds(line) == pytest.approx(time, rel=0.005)
+        assert seconds_in(grid, row) == seconds(line) == pytest.approx(time, rel=0.005)
         assert re.findall(r"optimizer.lr ([\d.]+)", line) == [f"{own[0].config['conf']['optimizer']['lr']:g}"]
 
 
 def test_each_column_of_costs_has_one_unit(tmp_path):
     runs = synthetic_study(tmp_path, AXES | {"aggregator": ["average", "median", "krum"]}, stop_at=60)
-    _, _, _, *columns = zip(*grids(compose(runs, "s"))["Time and data to a target"].rows)
-    times = [seconds(shown) for shown, _ in columns[0]]
+    grid = grids(compose(runs, "s"))["Time and data to a target"]
+    times = [seconds_in(grid, row) for row in range(3)]
     assert min(times) < 120 < max(times)
-    assert [len({shown.split()[1] for shown, _ in column}) for column in columns] == [1, 1]
+    assert grid.header[-1] == "data moved (kB)" and all(re.fullmatch(r"≤[\d.]+", shown) for row in grid.rows for shown, _ in row[3:])
 
 
 @pytest.mark.parametrize(("interval", "is_coarse"), [(1, False), (2, False), (20, True)])
@@ -173,12 +177,12 @@ def test_an_unset_key_is_named_by_what_takes_its_place():
 @pytest.mark.parametrize("options", [{"baseline": {"aggregator": "average"}}, {"value": "steps_to_target"}])
 def test_a_report_on_other_costs_has_the_wall_time_only_of_real_runs(options, tmp_path):
     runs = synthetic_study(tmp_path, AXES, stop_at=60)
-    assert "wall time" not in grids(compose(runs, "s", **options))["Time and data to a target"].header
+    assert "wall time" not in str(grids(compose(runs, "s", **options))["Time and data to a target"].header)
     for run in runs:
         run.config["job"]["mode"] = "cluster"
     grid = grids(compose(runs, "s", **options))["Time and data to a target"]
     wall = fmean(evaluations(run)[-1]["wall"] for run in runs.where({"aggregator": "average"}))
-    assert seconds(grid.rows[0][grid.header.index("wall time")][0]) == pytest.approx(wall, rel=0.005)
+    assert seconds_in(grid, 0, "wall time") == pytest.approx(wall, rel=0.005)
 
 
 @pytest.mark.parametrize(("baseline", "bases"), [

@@ -61,7 +61,8 @@ def test_tables_say_who_is_best_what_failed_and_what_it_took(runs: Runs) -> None
     assert ("1 of 2 diverged" in scores.rows[2][1][0], "1 of 2 failed" in scores.rows[2][2][0]) == (True, True)
     [target] = found["Time and data to a target"]
     costs = [text for text, _ in target.rows[0]]
-    assert (costs[:5], costs[-1]) == (["none_0", HOSTILE, "2 of 2", "20", "10 s"], "6 kB")
+    assert (costs[:5], costs[-1]) == (["none_0", HOSTILE, "2 of 2", "≤20", "≤10"], "≤6")
+    assert target.header[4].endswith("time (s)") and target.header[-1] == "data moved (kB)"
     [gaps] = found["Failures and gaps"]
     assert {row[3][0] for row in gaps.rows} == {"failed", "diverged"}
     assert "QuorumLost" in "".join(row[4][0] for row in gaps.rows)
@@ -120,7 +121,7 @@ def test_an_axis_that_the_rows_determine_gives_no_diagonal_table(tmp_path: Path)
     rates = {"rule_1": "0.1", "rule_2": "0.3"}
     zipped = Runs(made, [{**made.cell(run), "lr": rates[made.axis(run, "aggregator")]} for run in made])
     [scores] = grids(zipped)["Scores"]
-    assert Layout.of(zipped) == Layout("aggregator,lr", "") and scores.header == ["aggregator", "lr", "accuracy"]
+    assert Layout.of(zipped) == Layout("aggregator,lr", "") and scores.header == ["aggregator", "lr", "accuracy (%)"]
 
 
 def test_the_tuned_choice_is_told_with_what_the_others_gave(tmp_path: Path) -> None:

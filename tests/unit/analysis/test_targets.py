@@ -23,9 +23,9 @@ def runs(tmp_path, monkeypatch):
 
 def test_a_cost_at_the_first_evaluation_is_an_upper_bound(runs):
     made = kuiper.table(runs, target=80)
-    assert [made.entry_text(entry) for entry in made.cells.values()] == ["≤10", "≤10", "20"]
+    assert [made.entry_text(entry) for entry in made.cells.values()] == ["≤10", "≤10", "≤20"]
     assert text(made, "latex").count(r"$\leq$10") == 2
-    assert [row["bound"] for row in csv.DictReader(io.StringIO(text(made, "csv")))] == ["≤", "≤", ""]
+    assert [row["bound"] for row in csv.DictReader(io.StringIO(text(made, "csv")))] == ["≤", "≤", "≤"]
     assert command_output("plot --target 80", "t.csv").count("≤10") == 2
     assert command_output("report --target 80 -o out.md", "t.csv").count("≤10") == 2
 

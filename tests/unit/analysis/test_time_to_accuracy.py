@@ -158,7 +158,7 @@ def test_a_validation_target_decides_the_tables_and_the_figure(tmp_path) -> None
     assert [record["mean"] for record in kuiper.table(runs, baseline=BASELINE).records()] == rounds
     parts = {section.title: section.parts[0] for baseline in (None, BASELINE) for section in compose(runs, "s", baseline=baseline).sections}
     assert all("validation accuracy" in parts[title].caption for title in ("Speed-up", "Progress", "Time and data to a target"))
-    assert [float(row[2][0]) for row in parts["Time and data to a target"].rows] == rounds
+    assert [float(row[2][0].removeprefix("≤")) for row in parts["Time and data to a target"].rows] == rounds
     line = parts["Progress"].draw(None).axes[0].lines[0]
     assert line.get_ydata()[1] == pytest.approx(np.mean([pickled(folder)[1]["validation_top_1"] for folder in folders[0]]))
 

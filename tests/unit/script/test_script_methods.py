@@ -9,6 +9,7 @@ from kuiper.config.load import load
 from kuiper.spec import source
 from kuiper.spec.schema import InvalidSpec
 from tests.support.commands import called
+from tests.support.scored_scripts import output
 
 SHARED = {"algorithm": "fedavg", "num_workers": 10, "num_byzantine": 2, "dataset": "digits", "model": "mlp", "rounds": 3,
           "optimizer": {"sgd": {"lr": 0.1}}, "validation": 0.1}
@@ -46,7 +47,9 @@ def test_flags_take_the_values_and_the_labels_of_the_study(spec):
     assert arguments(study) == [f"--seed {seed} --lr 0.1 --f 2 --set D --attack {name}" for name in ("off", "little") for seed in (1, 2)]
     lines = []
     composed(study, progress=lambda line, host="": lines.append(line))
-    assert [line for line in lines if "Theirs" in line] == ["note: Theirs does not get algorithm, model, num_workers, optimizer, rounds, validation"]
+    assert not [line for line in lines if "Theirs" in line]
+    assert output("check", str(study.path)).count("Theirs does not get algorithm, model, num_workers, optimizer, rounds, validation") == 1
+    assert [job["job_name"] for job in plan(study)] == [job.job_name for job in study.each()]
     assert len({job["code"]["digest"] for job in plan(study)}) == 2 and len(plan(study)) == 8
 
 

@@ -81,7 +81,7 @@ def test_captions_say_once_where_each_method_was_tuned(tmp_path: Path) -> None:
     said = finish(tmp_path, CONF, {"grid": {"aggregator": ["median", "bulyan"], "num_byzantine": [1, 2]}, "search": search})
     runs = kuiper.load("s")
     for text in (said, Breakdown(runs, "num_byzantine").caption, " ".join(kuiper.table(runs).notes)):
-        assert re.findall(r"(median|bulyan)[^;\n]*, at [A-Za-z ]+ (\d)", text) == [("median", "2"), ("bulyan", "1")], text
+        assert re.findall(r"(median|bulyan)[^;\n]*(?:,|\(chosen) at [A-Za-z ]+ (\d)", text) == [("median", "2"), ("bulyan", "1")], text
     assert "%" not in said.partition("has ended")[2]
 
 
