@@ -1,6 +1,7 @@
 """A released run that may have sent frozen tensors is kept apart from newer runs. test_stored_objects.py forks and replays one."""
 
 import shutil
+from dataclasses import replace
 from pathlib import Path
 
 import pytest
@@ -22,7 +23,8 @@ OLD_VALUES = {"frozen_to_device": ["buffers=reestimate"], "train_step": [], "bat
 @pytest.mark.parametrize("name, is_affected", [("frozen_to_device", True), ("train_step", False), ("batchnorm_train_step", False)])
 def test_an_affected_run_is_neither_reused_nor_averaged(name: str, is_affected: bool, home: Path) -> None:
     ledger.register(home / "logs")
-    [job], [(spec, config)] = ledger.find(name), composed(load(home / "specs" / f"{name}.yml", OLD_VALUES[name]), simulate=True)
+    with_old_clock = replace(load(home / "specs" / f"{name}.yml", OLD_VALUES[name]), counts_operations=False)
+    [job], [(spec, config)] = ledger.find(name), composed(with_old_clock, simulate=True)
     job.spec_hash = spec_hash(spec, config)  # The stored one is that of another home folder.
     job.final = {"state": "SUCCEEDED", "reason": ""}
     job.save()

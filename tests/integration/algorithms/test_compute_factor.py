@@ -30,6 +30,10 @@ def teacher(model, batch, global_model, passes=1, inference=False):
     return F.cross_entropy(model(batch[0]), batch[1])
 
 
+def compiled(model, batch):
+    return F.cross_entropy(torch.compile(model, backend="eager")(batch[0]), batch[1])
+
+
 def sam(model, batch):
     F.cross_entropy(model(batch[0]), batch[1]).backward()
     model.zero_grad()
@@ -91,7 +95,7 @@ def clock(run_dir):
 @pytest.mark.parametrize("settings, factor", [
     (own("teacher", passes=9), 4), (own("teacher", passes=0), 1), (own("teacher"), 1.33), (own("teacher", inference=True), 1.33), (own("sam"), 2),
     (own("teacher") | model("attention"), 1.33), (own("teacher") | model("lstm"), 1.33), (own("sam") | {"grad_accumulation": 2, "batch_size": 4}, 2),
-    (own("previous", "local_update"), 1.33), (own("Previous"), 1.33),
+    (own("previous", "local_update"), 1.33), (own("Previous"), 1.33), (own("compiled"), 1),
 ])
 def test_a_step_is_charged_its_passes(tmp_path, settings, factor):
     simulate(tmp_path, JOB | settings, allow=ALLOW)

@@ -32,7 +32,7 @@ print("round 1: accuracy 50 squares", sum(i * i * (node + 1) for node, own in en
 """
 SCRIPT = {"command": "python theirs.py", "flags": {"split": "${split}"}, "scores": ["round {step}: accuracy {top_1} squares {squares}"]}
 CONF = {"algorithm": {"fedavg": {"local_steps": 1}}, "num_workers": 3, "dataset": {"_target_": "mine.data"}, "model": "softmax", "task": "classification",
-        "validation": 0.1, "client_holdout": 0.2, "rounds": 1, "batch_size": 4, "primary_metric": "top_1"}
+        "validation": 0.1, "client_holdout": 0.2, "rounds": 1, "batch_size": 4}
 
 
 @pytest.fixture(autouse=True)
@@ -59,7 +59,7 @@ def test_the_file_has_each_clients_samples_for_the_seed_and_the_partition():
         split = json.loads((run.folder / "split.json").read_text())
         assert len(split["validation"]) == 8 and all(split["held_out"])
         assert sorted(chain(*split["train"], *split["held_out"], split["validation"])) == [*range(80)]
-    assert "(Theirs: own model)" in output("report", "s", "--table", "-o", "t.md")
+    assert "(Theirs: own model)" in " ".join(kuiper.load("s").notes)
 
     output("retry", "s/method=Theirs,partition=iid,seed=2", "--follow")
     assert kuiper.load("s/method=Theirs,partition=iid,seed=2")[0].evaluations[-1]["squares"] == printed[1]
