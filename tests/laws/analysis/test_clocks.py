@@ -95,4 +95,4 @@ def test_figures_and_reports_have_a_time_axis_only_on_one_clock(pair, tmp_path):
     with captured() as drawn:
         write(compose(runs, "pair", target=80), tmp_path / "report.md", "md")
     report = (tmp_path / "report.md").read_text()
-    assert ("(seconds)" in drawn.getvalue()) == ("time (s)" in report) == ("within 12 s" in report) == is_one
+    assert ("(seconds)" in drawn.getvalue()) == ("| time (s)" in report.replace("simulated time", "time")) == ("within 12 s" in report) == is_one
