@@ -8,18 +8,20 @@ from typing import Any, NamedTuple
 from kuiper import registry
 from kuiper._base.grouping import grouped
 from kuiper.analysis.cells import SEED
+from kuiper.analysis.clocks import is_uncounted
 from kuiper.analysis.comparison.table import Table
 from kuiper.analysis.formats import Grid, markdown, side_by_side
 from kuiper.analysis.labels import show
 from kuiper.analysis.loading import load_chosen
+from kuiper.analysis.own_conditions import OWN_CONDITIONS, own_condition_notes
 from kuiper.analysis.runs import Run
 from kuiper.analysis.study import Runs, notes_on
 from kuiper.analysis.tuning import choose
 from kuiper.analysis.units import Unit, number
 from kuiper.compat.keys import with_defaults
 from kuiper.errors import KuiperError, UsageError
-from kuiper.results.conditions import NAMES, NOT_GIVEN
-from kuiper.results.display_names import METHOD, same_key, same_value
+from kuiper.results.conditions import NAMES
+from kuiper.results.display_names import same_key, same_value
 from kuiper.results.notes import ADVICE, Note
 
 SETUP, _UNKNOWN = "setup", "unknown"
@@ -40,7 +42,7 @@ _KEYS = {
 """The key that sets a condition, where that is not its heading with underscores."""
 _WRITTEN = ("dataset", "model", "partition", "nodes", "attackers", "selector", "fine-tuning steps", "gradient clipping")
 """Conditions that are copied from the spec. They need no column if their key is an axis of the table."""
-_REPORTS = "reports before training"
+_REPORTS, _FACTOR = "reports before training", "compute factor"
 _SAMPLED = ("samples", "steps", "epochs", "batch_size", "nodes", "bytes_in", "bytes_out")
 """Means that depend on the clients that were drawn."""
 _SAMPLING_ERROR = 0.05
@@ -52,7 +54,7 @@ class SetupTable(Table):
     """The conditions of each configuration. It has no `cells`; `records` has its values."""
 
     def __init__(self, runs: Runs) -> None:
-        lacks = {runs.axis(run, METHOD): names for run in runs if (names := run.config["job"].get(NOT_GIVEN))}
+        on_methods = own_condition_notes(runs, runs.cell, runs.display_names)
         has_scripts = not all(run.has_settings for run in runs)
         runs = _trainings(runs).without_chosen()
         axes = [axis for axis, values in runs.axes.items() if axis != SEED and len(values) > 1]
@@ -64,11 +66,11 @@ class SetupTable(Table):
         keys = [*map(runs.display_names.key, axes)] or [""]
         names = [[*map(runs.display_names.value, axes, row.key)] or ["all runs"] for row in rows]
         super().__init__(",".join(keys), "", [*map(", ".join, names)], [*different], SETUP, runs[0].score)
-        self.notes = [*_notes(shared), *(note for note in notes_on(runs) if note.level != ADVICE)]
-        scripts = [f"{method} is a script, and does not get {', '.join(names)}." for method, names in lacks.items()]
+        others = (note for note in notes_on(runs) if note.level != ADVICE and note.code != OWN_CONDITIONS)
+        self.notes = [*_notes(shared), *on_methods, *others]
         scope = "kuiper's own methods" if has_scripts else "all"
-        caption = " ".join([*_caption(shared, different, unit, scope), *[_NO_SCRIPTS] * has_scripts, *scripts])
-        self._grid = replace(_grid(keys, names, shared, different, scope), caption=caption, notes=[*self.notes])
+        caption = " ".join([*_caption(shared, different, unit, scope), *[_NO_SCRIPTS] * has_scripts])
+        self._grid = replace(_grid(keys, names, shared, different, scope), caption=caption)
         self._records = _records(axes, rows, means)
 
     @property
@@ -79,7 +81,7 @@ class SetupTable(Table):
         return self._records
 
     def grid(self) -> Grid:
-        return self._grid
+        return replace(self._grid, notes=self.notes)
 
 
 def _trainings(runs: Runs) -> Runs:
@@ -169,6 +171,8 @@ def _split(columns: dict[str, list[str]]) -> tuple[dict[str, str], dict[str, lis
     """Return the conditions that all rows share, and the columns of the others."""
     different = {name: column for name, column in columns.items() if len(set(column)) > 1}
     shared = {name: column[0] for name, column in columns.items() if name not in different and column[0] != _NONE}
+    if shared.get(_FACTOR) == "1":
+        del shared[_FACTOR]
     return shared, different
 
 
@@ -296,6 +300,7 @@ def _texts(
         "weighting": with_function(text("weighting", str), "server_update", "then") if has_weights else _NONE,
         "utility": text("utility", str),
         **{f"local {name}": text(name) for name in ("samples", "steps", "epochs")},
+        _FACTOR: _UNKNOWN if any(map(is_uncounted, row)) else number(mean["compute_factor"] or 1),
         _REPORTS: show(registry.exchanges(conf) - 1 or None),
         "mean batch size": text("batch_size"),
         "server training steps": text("server_steps", zero=_NONE),
@@ -329,6 +334,8 @@ def _caption(shared: Mapping[str, str], different: Collection[str], unit: str, s
     if any(name in different for name in _DIGESTS.values()):
         yield "Equal letters mean identical samples or weights."
     yield f"Local work is per honest node and {unit}. Samples held: a node's median (range)."
+    if _FACTOR in (*shared, *different):
+        yield "Compute factor: the simulated time per sample, relative to a plain step."
     if _REPORTS in (*shared, *different):
         yield "The work of reports counts in the time, but not as local work."
 

@@ -11,7 +11,7 @@ NAMES = (
     "scored", "scored_samples", "scored_on", "initial_model", "trained", "private", "frozen",
     "nodes", "weighting", "utility", "samples", "steps", "epochs", "batch_size", "server_steps",
     "optimizer", "momentum", "weight_decay", "lr", "last_lr", "bytes_in", "bytes_out", "rounds", "candidates",
-    "optimizer_state", "rounds_over_f",
+    "optimizer_state", "rounds_over_f", "compute_factor",
 )  # fmt: skip
 
 
@@ -77,3 +77,8 @@ def _ratio(amount: float | None, per: float | None) -> float | None:
 
 NOT_GIVEN = "not_given"
 """The entry of a configuration's `job` that lists the shared settings which a method's script does not get."""
+SPLIT, SPLIT_FILE = "split", "split.json"
+"""The entry of `job` for a script that gets `${split}`, and that file's name in the run directory.
+
+The entry has digests of the `settings`, of the `samples` as in the condition `split`, and of the `file`.
+"""

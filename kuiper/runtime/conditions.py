@@ -30,7 +30,7 @@ def initial_conditions(algorithm: Algorithm, digests: Mapping[str, str], frozen:
     if own_metrics is not None and own_metrics.evaluate is not None:
         scored["scored_samples"] = None  # The function may score a part of its batches, or other data.
     return {
-        "split": digest_of(digests.get("train"), batches.sizes, batches.samples.astype(np.int64, copy=False)),
+        "split": split_digest(digests, batches),
         "smallest": int(sizes.min()),
         "median": float(np.median(sizes)),
         "largest": int(sizes.max()),
@@ -43,8 +43,14 @@ def initial_conditions(algorithm: Algorithm, digests: Mapping[str, str], frozen:
         "private": model.parameters - learner.parameters,
         "frozen": sum(each.numel() for name, each in model.module.named_parameters() if name not in model.trainable),
         "utility": ("mean loss" if model.step.facts.key else "loss of each sample") if uses_utility else "none",
+        "compute_factor": model.step.facts.compute_factor,
         "round": algorithm.round_conditions.usual,
     }
+
+
+def split_digest(digests: Mapping[str, str], batches: Batches) -> str:
+    """Return a digest of each node's training samples."""
+    return digest_of(digests.get("train"), batches.sizes, batches.samples.astype(np.int64, copy=False))
 
 
 def _main_class(batches: Batches, nodes: np.ndarray) -> float | None:

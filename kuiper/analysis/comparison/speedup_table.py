@@ -106,7 +106,7 @@ def _mean_column(table: Table, group: Sequence[Position]) -> Row:
 
 def _ranked(column: Iterable[Entry], score: Score) -> list[Entry]:
     copies = [replace(entry, best=False, p_value=None, speedup=None) for entry in column]
-    mark_best(copies, score)
+    mark_best(copies, score, are_logs=score is _SPEEDUP)
     return copies
 
 
@@ -114,6 +114,9 @@ def _legend(rows: Sequence[Row], ranked: Sequence[Sequence[Entry]]) -> Iterator[
     texts = [text for row in rows for text in row]
     if any(is_best for _, is_best in texts):
         yield f"Bold: best{' of the rows with the same baseline' if ranked[1:] else ''}."
-    if any(LIKE_BEST in text for text, _ in texts):
+    is_undecided = any(entry.is_undecided for column in ranked for entry in column)
+    if is_undecided or any(LIKE_BEST in text for text, _ in texts):
         yield like_best_legend(entry for column in ranked for entry in column)
+    if is_undecided:
+        yield "Some entries have too few seeds to tell from the best."
     yield from ranking_legend(ranked)
