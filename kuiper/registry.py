@@ -17,6 +17,7 @@ from kuiper.errors import SpecError, TooManyByzantine
 from kuiper.files.yaml_text import parse
 
 GROUPS = Path(__file__).parent / "config" / "groups"
+_MOST_LISTED = 12
 ANY_RESTARTS = 2**31 - 1
 SERVERS = ("num_servers", "num_byzantine_servers", "f_servers", "byzantine_servers", "server_attack")
 """Values of an algorithm that can have several servers, which says `servers` in `_uses_`."""
@@ -160,14 +161,14 @@ def chosen(group: str, word: Any) -> dict[str, Any]:
     name, given = split(word)
     known = table(group)
     if name not in known:
-        raise SpecError(f"there is no {name!r}", elsewhere(group, name) or _nearest(name, known), key=group)
+        raise SpecError(f"there is no {name!r}", elsewhere(group, name) or nearest(name, known), key=group)
     conf = dict(known[name])
     for parameter, value in given.items():
         if parameter.startswith("_") or parameter not in conf:
             taken = [key for key in conf if not key.startswith("_")]
             raise SpecError(
                 f"{name} has no parameter {parameter!r}",
-                _nearest(parameter, taken) if taken else "it has none: leave it out",
+                nearest(parameter, taken) if taken else "it has none: leave it out",
                 key=group,
             )
         if parameter not in (conf.get("_rules_") or ()):
@@ -205,9 +206,25 @@ def plain(name: str) -> str:
     return "".join(filter(str.isalnum, name)).lower()
 
 
-def _nearest(word: str, known: Iterable[str]) -> str:
-    near = difflib.get_close_matches(word, known, 1)
-    return (f"did you mean {near[0]!r}? " if near else "") + f"known: {', '.join(known)}"
+def nearest(
+    word: str, known: Iterable[str], also: Mapping[str, str] | None = None, prefix: str = "", page: str = ""
+) -> str:
+    """Return advice for an unknown word: its name in `also`, the closest known word, or the known words.
+
+    Args:
+        page: the reference of the known words. With it, a long list of them is cut to the nearest.
+    """
+    if (here := (also or {}).get(plain(str(word)))) is not None:
+        return f"did you mean {here!r}?"
+    known = list(map(str, known))
+    other_case = [name for name in known if name.lower() == str(word).lower()]
+    close = other_case or difflib.get_close_matches(str(word).lower(), known, n=1, cutoff=0.6)
+    if close:
+        return f"did you mean {prefix + close[0]!r}?"
+    if page and len(known) > _MOST_LISTED:
+        near = difflib.get_close_matches(str(word).lower(), known, n=3, cutoff=0.45)
+        return (f"nearest: {', '.join(near)}; " if near else "") + f"{page} lists all"
+    return f"known: {', '.join(prefix + name for name in known)}" if known else "none is known here"
 
 
 def _require_value(group: str, conf: Conf, parameter: str, value: Any) -> None:
@@ -218,7 +235,7 @@ def _require_value(group: str, conf: Conf, parameter: str, value: Any) -> None:
         return
     choices = (conf.get("_choices_") or {}).get(parameter)
     if choices and value not in choices:
-        raise SpecError(f"{name}, and must be one of {', '.join(choices)}", _nearest(str(value), choices))
+        raise SpecError(f"{name}, and must be one of {', '.join(choices)}", nearest(str(value), choices))
     kind = stated or type(default).__name__
     types = {"int": numbers.Integral, "float": numbers.Real, "bool": bool}.get(kind)
     if types and (not isinstance(value, types) or (isinstance(value, bool) and kind != "bool") or value != value):

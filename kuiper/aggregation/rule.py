@@ -413,7 +413,7 @@ def _users_part(
             ):
                 inner[name] = _users_part(each, {}, key, seed)
         per_call = {**inner, **per_call}
-    own = UserFunction(key, made, _OFFERED, seed, always=per_call, overrides=True)
+    own = UserFunction(key, made, _OFFERED, seed, always=per_call)
     unset = own.unset_after(2).intersection(if_placeholder)  # The updates and f may have any name.
     own.takes |= unset
     return partial(own, **{**dict.fromkeys(unset, _FROM_CONTEXT), **per_call})

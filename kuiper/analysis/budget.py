@@ -5,11 +5,12 @@ from bisect import bisect_right
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass
 
+from kuiper._base.byte_sizes import size_text
 from kuiper._base.score.names import read_target, server_primary
 from kuiper.analysis.cells import SEED
 from kuiper.analysis.clocks import TIMES, time_axis
 from kuiper.analysis.runs import Run, X
-from kuiper.analysis.units import duration, number, size
+from kuiper.analysis.units import duration, number
 from kuiper.identity.configuration import forked_at
 from kuiper.results.notes import Note, first_few
 
@@ -31,7 +32,7 @@ class Budget:
         """Return an amount on this budget's axis, with its unit."""
         if self.x is X.ROUND:
             return f"{amount:.0f} {self.unit}s"
-        return duration(amount) if self.x in TIMES else size(amount)
+        return duration(amount) if self.x in TIMES else size_text(amount)
 
     def __str__(self) -> str:
         return self.text(self.amount) + (" moved" if self.x is X.BYTES else "")

@@ -7,7 +7,6 @@ from kuiper.analysis.labels import differing_keys
 from kuiper.analysis.runs import FOREIGN, Run, X
 from kuiper.errors import UsageError
 from kuiper.registry import has_server
-from kuiper.results.corrections import MEASURED_WORK, StoredRun
 from kuiper.results.disturbances import MOVE, STALL, affecting, disturbances_text
 from kuiper.results.notes import Note
 from kuiper.results.phases import PHASE_TIMES
@@ -102,11 +101,3 @@ def disturbance_notes(runs: Iterable[Run]) -> list[Note]:
     more = [f"{len(texts) - MOST_RUNS} more runs"] if len(texts) > MOST_RUNS else []
     text = f"Disturbed times: {'; '.join([*texts[:MOST_RUNS], *more])}."
     return [Note("disturbed", text, (run.folder for run in runs))] if texts else []
-
-
-def one_pass_notes(runs: Sequence[Run]) -> list[Note]:
-    """Return a note on the runs whose virtual clock did not measure the work of their `local_update`."""
-    older = [run.folder for run in runs if MEASURED_WORK.detect(StoredRun(run.folder, run.config))]
-    text = f"In {len(older)} of {len(runs)} runs, {MEASURED_WORK.sentence}."
-    advice = "If yours makes more or fewer passes, submit these runs again."
-    return [Note("one pass", text, older, advice=advice)] if older else []

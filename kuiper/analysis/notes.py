@@ -5,7 +5,7 @@ from typing import NamedTuple
 
 from kuiper.analysis.attack_shares import share_notes
 from kuiper.analysis.budget import overshoot_notes
-from kuiper.analysis.clocks import TIMES, disturbance_notes, one_pass_notes
+from kuiper.analysis.clocks import TIMES, disturbance_notes
 from kuiper.analysis.environments import environment_notes, fallback_notes
 from kuiper.analysis.fairness import Measured, condition_notes
 from kuiper.analysis.groups import (
@@ -49,7 +49,6 @@ FINDERS: tuple[Finder, ...] = (
     lambda runs: condition_notes([Measured(run.folder, run.config, run.conditions, run.inferred) for run in runs]),
     share_notes,
     disturbance_notes,
-    one_pass_notes,
     fallback_notes,
     caveat_notes,
     edit_notes,

@@ -27,7 +27,6 @@ from kuiper.models.pretrained.model import PRETRAINED
 from kuiper.models.state_file import load_state, restore
 from kuiper.record.metrics import read_metrics
 from kuiper.results.caveats import CaveatWarning, caveat_lines, caveats_in
-from kuiper.results.corrections import model_faults
 from kuiper.results.model_copy import replaced_at
 from kuiper.results.preprocessing import PREPROCESSING
 
@@ -58,7 +57,7 @@ def load(folder: str | Path, allow: Sequence[str] = ()) -> torch.nn.Module:
     about = read_about(folder / ABOUT)
     _check_age(folder, about)
     run_dir = folder.absolute().parent
-    for line in (*caveat_lines(caveats_in(run_dir)), *model_faults(run_dir)) if folder.name == "ps" else ():
+    for line in caveat_lines(caveats_in(run_dir)) if folder.name == "ps" else ():
         warnings.warn(f"{folder.parent}: {line}", CaveatWarning, stacklevel=2)
     try:
         group, shape = dict(about["model"]), tuple(int(side) for side in about["shape"])

@@ -4,9 +4,11 @@ import math
 from collections.abc import Iterable
 from dataclasses import dataclass
 
+from kuiper._base.byte_sizes import UNITS
+
 _LARGER = {
     "s": ((86400.0, "days"), (3600.0, "h"), (60.0, "min")),
-    "B": ((1e12, "TB"), (1e9, "GB"), (1e6, "MB"), (1e3, "kB")),
+    "B": UNITS,
 }
 
 
@@ -47,12 +49,6 @@ def duration(seconds: float) -> str:
     """Return a time as people say it: 5.2 s, 3.1 min, 12 h, 2.5 days."""
     length, unit = scale(seconds, "s")
     return f"{seconds / length:.3g} {unit}"
-
-
-def size(count: float) -> str:
-    """Return a number of bytes as people say it: 1.2 MB."""
-    length, unit = scale(count, "B")
-    return f"{count:.0f} B" if unit == "B" else f"{count / length:.3g} {unit}"
 
 
 def number(count: float) -> str:

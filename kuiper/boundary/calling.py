@@ -49,7 +49,6 @@ class UserFunction:
         passed: the number of arguments that it gets by position, whatever their names.
         always: names of the arguments that it gets in any case.
         shared: the remedy for an instance that changes, if several nodes call this one; "" if it has one owner.
-        overrides: True if kuiper's arguments replace those of the spec, as released for aggregators and attacks.
 
     Attributes:
         takes: the names of the arguments that it gets.
@@ -69,7 +68,6 @@ class UserFunction:
         passed: int = 0,
         always: Collection[str] = (),
         shared: str = "",
-        overrides: bool = False,
     ) -> None:
         self.key, self._shared, self._calls = key, shared, 0
         self.__name__ = getattr(target.func, "__name__", key)
@@ -86,9 +84,7 @@ class UserFunction:
         named = {each.name: each for each in self._parameters()} if offered or if_placeholder else {}
         self._written = set(given)
         unset = self.unset_after(passed).intersection(if_placeholder) if if_placeholder else ()
-        self.takes = frozenset(
-            name for name in (*offered, *unset) if name in named and (overrides or name not in given)
-        )
+        self.takes = frozenset(name for name in (*offered, *unset) if name in named and name not in given)
         self._overwritten = {name: named[name].default for name in self.takes if _is_setting(name, named[name].default)}
         self.takes |= frozenset(always)
         self.left_out = [name for name in if_placeholder if name in named and name not in self.takes]

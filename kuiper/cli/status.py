@@ -6,6 +6,7 @@ from typing import TYPE_CHECKING, Annotated, Any
 
 import typer
 
+from kuiper._base.byte_sizes import size_text
 from kuiper.cli.options import AsJson, Checkpoints, OptionalJobs, Quiet, Verbose
 from kuiper.display.notices import leave, tell_copies, tell_old_copies, unreached
 from kuiper.display.once import Told, once_each
@@ -254,11 +255,13 @@ def _reasons(seen: JobStatus) -> list[str]:
 
 def _clients(of: Mapping[str, float]) -> str:
     """Return how the clients of a round did: "10 updates within 35 s, stragglers: 3, dropped: 1, offline: 70"."""
-    from kuiper.analysis.units import duration, size
+    from kuiper.analysis.units import duration
 
     absent = "".join(f", {name}: {of[name]:,}" for name in ("dropped", "offline") if of[name])
     moved = (
-        f"; {size(of['bytes_out'])} sent, {size(of['bytes_in'])} received" if of["bytes_out"] + of["bytes_in"] else ""
+        f"; {size_text(of['bytes_out'])} sent, {size_text(of['bytes_in'])} received"
+        if of["bytes_out"] + of["bytes_in"]
+        else ""
     )
     stale = f", the oldest update {of['staleness']:g} rounds old" if of["staleness"] else ""
     taken_over = f", taken over from lost processes: {of['taken_over']}" if of["taken_over"] else ""

@@ -51,7 +51,6 @@ KINDS = dict.fromkeys(LABELS, Kind(level=WARNING)) | {
     "fork": Kind(),
     "attack share": Kind({SCORE}),
     WORK_ESTIMATED: Kind({TIME}, WARNING),
-    "one pass": Kind({TIME}),
     "free compression": Kind({TIME}),
     "unequal times": Kind({SCORE}),
     "sparse evaluations": Kind({SCORE}, ADVICE),

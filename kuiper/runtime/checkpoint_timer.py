@@ -21,6 +21,7 @@ from contextlib import contextmanager, suppress
 from pathlib import Path
 from typing import Any
 
+from kuiper._base.byte_sizes import size_text
 from kuiper._base.roles import SERVER, WORKER
 from kuiper.agent import files
 from kuiper.agent.protocol import CHECKPOINT_PLAN, SKIPPED, CheckpointPlan
@@ -252,20 +253,20 @@ class CheckpointTimer(Timer):
         free = shutil.disk_usage(self.folder).free
         memory = max(0, (memory_limit() or math.inf) - 1024 * resource.getrusage(resource.RUSAGE_SELF).ru_maxrss)
         if size > free:
-            return f"it needs {_megabytes(size)}, and {self.folder} has only {_megabytes(free)} free"
+            return f"it needs {size_text(size)}, and {self.folder} has only {size_text(free)} free"
         if copied > memory:
-            return f"it needs another {_megabytes(copied)} of memory, and only {_megabytes(memory)} are free"
+            return f"it needs another {size_text(copied)} of memory, and only {size_text(memory)} are free"
         if self.is_stopping:
             return ""
         if size > _DISK_SHARE * free:
-            return f"it needs {_megabytes(size)}, over {_DISK_SHARE:.0%} of the free disk ({_megabytes(free)})"
+            return f"it needs {size_text(size)}, over {_DISK_SHARE:.0%} of the free disk ({size_text(free)})"
         if 2 * spilled > free:  # The next states of these nodes must still fit.
-            return f"it keeps {_megabytes(spilled)} of states, over half of the free disk ({_megabytes(free)})"
+            return f"it keeps {size_text(spilled)} of states, over half of the free disk ({size_text(free)})"
         if copied > _MEMORY_SHARE * memory:
-            return f"it needs another {_megabytes(copied)} of memory, over {_MEMORY_SHARE:.0%} of what is free"
+            return f"it needs another {size_text(copied)} of memory, over {_MEMORY_SHARE:.0%} of what is free"
         # After an earlier checkpoint, the last one adds little, and takes its place.
         if self._wants_last and not (self._oldest() or self.policy.affords_last(size / BYTES_PER_SECOND)):
-            return f"writing its {_megabytes(size)} would take over {SHARE:.0%} of the job's time"
+            return f"writing its {size_text(size)} would take over {SHARE:.0%} of the job's time"
         return ""
 
     def skip(self, reason: str) -> None:
@@ -378,7 +379,3 @@ class CheckpointTimer(Timer):
         self.keeps_last = is_resumed_at_end or (self.wants_last() and self.reached in self._written.get(0, ()))
         if self.is_obsolete and self._mesh:
             self._mesh.send_timing(_SUCCEEDED, int(self.keeps_last))
-
-
-def _megabytes(size: float) -> str:
-    return f"{size / 1e6:,.1f} MB"

@@ -7,11 +7,12 @@ blocks that have a reader of their own: host entries, `study` and `launcher`.
 from dataclasses import replace
 
 from kuiper import registry
+from kuiper.registry import nearest
 from kuiper.spec.job import Spec
 from kuiper.spec.job_conf import LENGTHS, TRACKERS, VALUES
 from kuiper.spec.key import IDENTIFIER, PATH, WORD, Key, keys_of
 from kuiper.spec.problems import InvalidSpec, Problem
-from kuiper.spec.validation import check, expects, nearest, seconds, shown
+from kuiper.spec.validation import check, expects, seconds, shown
 
 __all__ = [
     "IDENTIFIER", "LENGTHS", "TRACKERS", "VALUES", "InvalidSpec", "Key", "Problem", "check", "expects", "nearest",

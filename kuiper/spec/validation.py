@@ -1,13 +1,10 @@
 """Check and convert a value against the declaration of its key, and word the message if it is invalid."""
 
-import difflib
 import math
 import re
-from collections.abc import Iterable, Mapping
 from dataclasses import replace
 from typing import Any
 
-from kuiper import registry
 from kuiper.files.messages import quote
 from kuiper.files.numerals import parse_bytes
 from kuiper.spec import slips
@@ -25,33 +22,11 @@ _NAMES = {
     "any": "a number, a text, or true or false",
     "choice": "a name or {name: {parameter: value}}",
 }
-MOST_LISTED = 12
 _MAX_SECONDS = 30 * 365 * 86400.0  # timers and certificates overflow on much longer times
 _TOO_LARGE = {"int": 2.0**63, "float": 3.4e38}
 """Exclusive limits on absolute values: the ranges of int64 and float32."""
 _TYPES: dict[str, Any] = {"bool": bool, "list": list, "mapping": dict, "choice": dict | str}
 _UNITS = {"": 1.0, "ms": 1e-3, "s": 1.0, "m": 60.0, "h": 3600.0, "d": 86400.0}
-
-
-def nearest(
-    word: str, known: Iterable[str], also: Mapping[str, str] | None = None, prefix: str = "", page: str = ""
-) -> str:
-    """Return advice for an unknown word: its name in `also`, the closest known word, or the known words.
-
-    Args:
-        page: the reference of the known words. With it, a long list of them is cut to the nearest.
-    """
-    if (here := (also or {}).get(registry.plain(str(word)))) is not None:
-        return f"did you mean {here!r}?"
-    known = list(map(str, known))
-    other_case = [name for name in known if name.lower() == str(word).lower()]
-    close = other_case or difflib.get_close_matches(str(word).lower(), known, n=1, cutoff=0.6)
-    if close:
-        return f"did you mean {prefix + close[0]!r}?"
-    if page and len(known) > MOST_LISTED:
-        near = difflib.get_close_matches(str(word).lower(), known, n=3, cutoff=0.45)
-        return (f"nearest: {', '.join(near)}; " if near else "") + f"{page} lists all"
-    return f"known: {', '.join(prefix + name for name in known)}" if known else "none is known here"
 
 
 def expects(key: Key) -> str:

@@ -27,7 +27,7 @@ def home(version: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Itera
 
 
 @pytest.fixture
-def command(home: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]) -> Callable[..., Any]:
+def command(home: Path, version: str, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]) -> Callable[..., Any]:
     """Run a command in this process and return its first JSON answer; `command.stderr` has its messages."""
 
     def call(line: str, fails: bool = False) -> Any:
@@ -37,7 +37,7 @@ def command(home: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureF
         out, call.stderr = capsys.readouterr()
         if "--from-step" in line and line.startswith("run ") and end.value.code == 100:
             replays = json.loads(out)  # Only another processor may round differently from the one that made the record.
-            corrected = {"clock"} if all("corrected the work that the virtual clock" in str(each["caveats"]) for each in replays) else set()
+            corrected = {"clock"} if version == "0.7.0" else set()  # Its clock charged `two_passes` for one pass.
             fails = bool(corrected) or all(may_round_differently(each["caveats"]) for each in replays)
             assert {key for each in replays for key, score in each["largest"].items() if score["difference"] >= 1e-5} == corrected
         assert bool(end.value.code) == fails, (line, out, call.stderr)

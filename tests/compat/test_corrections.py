@@ -1,13 +1,13 @@
-"""Runs of 0.9.0 that were right keep their results. Those that a correction affects say so wherever they are used."""
+"""Stored runs that were right keep their results. Those that a correction affects say so wherever they are used."""
 
 import pytest
 
+from kuiper._base.versions import release
 from kuiper.api.in_process.replay import replay
 from kuiper.cluster.prepare import run_files
 from kuiper.cluster.restart.fork import fork
 from kuiper.cluster.restart.resume import resume
 from kuiper.cluster.runs import ledger
-from kuiper.config.compose import dump
 from kuiper.errors import SpecError
 from kuiper.results import corrections
 from kuiper.results.caveats import caveats_in
@@ -15,12 +15,9 @@ from kuiper.results.corrections import (
     CURRENT_RULES,
     POSSIBLY_WRONG,
     TABLE,
-    Affected,
-    Correction,
     StoredRun,
     rules_of_fork,
 )
-from kuiper.results.corrections.rules import release
 from tests.compat.make_runs import CORRECTED
 from tests.support import fork_server
 from tests.support.releases import may_round_differently
@@ -37,7 +34,6 @@ def test_new_runs_have_every_correction():
 @pytest.mark.parametrize("name", ["fresh", "equal_steps", "ignored_by_task", "normalize", "peer_validation", "own_loader"])
 def test_a_run_that_was_right_is_repeated(name, home):
     result = replay(f"case_{name}", 0)
-    assert not any("corrected" in caveat for caveat in result.caveats)
     if result.difference and may_round_differently(result.caveats):
         assert all(each["difference"] < 1e-5 for each in result.largest.values())
     else:
@@ -45,28 +41,14 @@ def test_a_run_that_was_right_is_repeated(name, home):
 
 
 @stored_by_0_9
-@pytest.mark.parametrize("name, subject", [("stale", "fedbuff"), ("unequal_steps", "fednova"), ("sent_statistics", "`send`")])
-def test_the_replay_of_an_affected_run_names_the_correction(name, subject, home):
+@pytest.mark.parametrize("name", ["stale", "unequal_steps", "sent_statistics"])
+def test_the_replay_of_an_affected_run_names_the_correction(name, home):
     result = replay(f"case_{name}", 0)
-    assert result.difference and any("0.10.0" in caveat and subject in caveat for caveat in result.caveats)
-
-
-@pytest.mark.parametrize("arguments, label", [("model, batches", None), ("model, batches, state", POSSIBLY_WRONG)])
-def test_a_renamed_project_keeps_its_verdict(tmp_path, arguments, label):
-    run_dir, copy = tmp_path / "old/logs/job/run", tmp_path / "old/logs/.code/abc/spec"
-    run_dir.mkdir(parents=True), copy.mkdir(parents=True)
-    conf = {"algorithm": {"_target_": "kuiper.FedAvg", "_cohort_": True}, "partition": {"_by_client_": True}, "evaluate": {"_target_": "mine.test"}}
-    (run_dir / "config.yaml").write_text(dump({"job": {"keeps_frozen": True, "spec_folder": str(copy)}, "conf": conf}))
-    (run_dir / "code.json").write_text('{"digest": "abc"}')
-    (copy / "mine.py").write_text(f"def test({arguments}): ...")
-    before = caveats_in(run_dir)
-    (tmp_path / "old").rename(tmp_path / "new")
-    assert caveats_in(tmp_path / "new/logs/job/run") == before and list(before) == [label] * bool(label)
+    assert result.difference and any("0.11.0 corrected" in caveat for caveat in result.caveats)
 
 
 @pytest.mark.parametrize("version, name, expected", [
-    ("0.9.0", "case_stale", "0.9.0"), ("0.9.0", "case_fresh", CURRENT_RULES), ("0.9.0", "personalised", "0.9.0"),
-    ("0.8.0", "finished", "0.8.0"), ("0.4.0", "finished", "0.8.0")])
+    ("0.4.0", "finished", "0.4.0"), ("0.9.0", "personalised", "0.9.0"), ("0.11.0", "finished", CURRENT_RULES)])
 def test_a_fork_lacks_only_the_corrections_that_its_parent_needs_or_keeps(name, expected, home):
     [run_dir] = (home / "logs" / name).iterdir()
     assert rules_of_fork(StoredRun(run_dir)) == expected
@@ -74,10 +56,7 @@ def test_a_fork_lacks_only_the_corrections_that_its_parent_needs_or_keeps(name, 
 
 @stored_by_0_9
 def test_resume_and_fork_pass_on_a_possible_fault(home, command, monkeypatch):
-    """The stored runs with faults have ended without a checkpoint, so one more row gives a stopped run a fault."""
     [run_dir] = (home / "logs/federated").iterdir()
-    row = Correction("0.10.0", "a subject", "it went wrong", lambda run: Affected.POSSIBLY)
-    monkeypatch.setattr(corrections, "TABLE", (*TABLE, row))
     monkeypatch.setattr("sys.executable", str(fork_server.python()))
     monkeypatch.setattr(run_files, "WARM", None)  # Its jobs are forked from a warm process already.
     said = []
@@ -87,18 +66,10 @@ def test_resume_and_fork_pass_on_a_possible_fault(home, command, monkeypatch):
 
     [child] = fork(ledger.find("federated"), ["job_name=child"], progress=progress)
     command("wait child")
-    assert sum("it went wrong" in line for line in said) == 1 and POSSIBLY_WRONG in caveats_in(child.run_dir)
+    assert sum("kuiper 0.9.0" in line for line in said) == 1 and POSSIBLY_WRONG in caveats_in(child.run_dir)
     resume(ledger.find("federated"), progress)
     command("wait federated")
-    assert sum("it went wrong" in line for line in said) == 2 and POSSIBLY_WRONG in caveats_in(run_dir)
-
-
-@pytest.mark.parametrize("version, name, subject", [("0.6.0", "local_update", "virtual clock"), ("0.7.0", "local_update", "virtual clock")])
-def test_a_fork_across_a_corrected_rule_is_refused(name, subject, home):
-    ledger.register(home / "logs")
-    with pytest.raises(SpecError, match=f"0.8.0 corrected .*{subject}"):
-        fork(ledger.find(name))
-    assert not (home / "logs" / f"{name}-fork").exists()
+    assert sum("kuiper 0.9.0" in line for line in said) == 2 and POSSIBLY_WRONG in caveats_in(run_dir)
 
 
 @pytest.mark.parametrize("version", ["0.11.0"])

@@ -21,7 +21,7 @@ with open(releases.__file__, "a") as file:
     print(f"RELEASES[{len(releases.RELEASES)}] = {releases.package_digest(code.pack().record['files'])!r}", file=file)
 """
 CORRECTION = """
-TABLE += (Correction("99.0.0", "the median", "the median was wrong", lambda run: Affected.YES, is_marked=False, affects={!r}),)
+TABLE += (Correction("99.0.0", "the median", "the median was wrong", lambda run: Affected.YES, is_marked=False),)
 """
 
 
@@ -60,8 +60,6 @@ def test_a_new_release_reruns_only_what_it_corrects(tmp_path):
     assert "again kuiper/aggregation/median.py" in planned()
     python("-c", PIN)
     assert [job["run_id"] for job in json.loads(python("-m", "kuiper.cli", "submit", spec, "--json"))] == [first["run_id"]]
-    table = (clone / "kuiper/results/corrections/__init__.py").read_text()
-    for affects in ("scores", "model"):
-        (clone / "kuiper/results/corrections/__init__.py").write_text(table + CORRECTION.format(affects))
-        python("-c", PIN)
-        assert "the median was wrong" in planned()
+    append("results/corrections/__init__.py", CORRECTION)
+    python("-c", PIN)
+    assert "the median was wrong" in planned()

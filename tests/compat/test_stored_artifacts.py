@@ -24,4 +24,4 @@ def test_an_artifact_opens_and_replays(version, tmp_path, monkeypatch):
         differing = {name for name, each in result.largest.items() if not each["difference"] < 1e-5}  # Another processor may round differently.
         is_corrected = version == "0.7.0"  # Its clock charged `two_passes` for one pass.
         assert differing == ({"clock"} if is_corrected else set())
-        assert any("0.8.0" in caveat and "virtual clock" in caveat for caveat in result.caveats) == is_corrected
+        assert not is_corrected or any("0.11.0 corrected" in caveat for caveat in result.caveats)

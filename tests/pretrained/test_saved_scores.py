@@ -4,16 +4,13 @@ from itertools import product
 
 import pytest
 import torch
-from safetensors.torch import load_file, save_file
+from safetensors.torch import load_file
 from torch.nn import functional as F
 
 from kuiper.analysis.saved_model import load
-from kuiper.results.caveats import CaveatWarning, caveats_in
-from kuiper.results.corrections import model_faults
 from tests.pretrained.jobs import text_table, write_spec
 from tests.support.jobs import events
 from tests.support.pretrained import LABELS, TEXTS, model
-from tests.support.releases import as_made_by
 from tests.support.simulating import simulate
 
 LORA = {"lora": {"r": 2, "alpha": 8}}
@@ -91,14 +88,3 @@ def test_a_job_that_starts_from_folded_weights_saves_them_too(hf, models, tmp_pa
     start, *_, last = events(second, "evaluation")
     assert start["loss"] == pytest.approx(events(first, "evaluation")[-1]["loss"], rel=1e-5)
     assert loss_of(hf, load(second), second) == pytest.approx(last["loss"], rel=1e-4)
-
-
-def test_the_model_of_an_earlier_run_warns_if_it_lacks_folded_weights(models, tmp_path):
-    plain, folded = (run(tmp_path, models, "lora", server) for server in ("none", "fold"))
-    as_made_by("0.10.0", plain), as_made_by("0.10.0", folded)
-    assert not model_faults(plain) and not model_faults(folded)
-    file = folded / "ps/model.safetensors"
-    save_file({name: each.clone() for name, each in load_file(file).items() if "base_layer" not in name}, file)
-    with pytest.warns(CaveatWarning, match="running_buffers"):
-        load(folded)
-    assert not caveats_in(folded)

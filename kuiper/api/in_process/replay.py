@@ -9,6 +9,7 @@ from pathlib import Path
 from typing import Any
 
 from kuiper import registry
+from kuiper._base.versions import release
 from kuiper.agent import inputs
 from kuiper.agent.files import expanded
 from kuiper.api.in_process import interpreter
@@ -32,7 +33,6 @@ from kuiper.errors import KuiperError, SpecError, UsageError, ungrouped
 from kuiper.identity.environment import drift, environment
 from kuiper.kinds import kind_of
 from kuiper.results.corrections import StoredRun, faults_of
-from kuiper.results.corrections.rules import release
 from kuiper.results.corrections.tensor_rule import with_used_rule
 from kuiper.results.degraded import absences
 from kuiper.results.wandb_run import untracked
@@ -208,7 +208,7 @@ def _as_simulation(config: Mapping[str, Any], paths: RunPaths, on_gpu: bool) -> 
 
 def _corrections(run: StoredRun) -> list[str]:
     """Name the corrections that affect a run, and that only its replay will have."""
-    corrections = [fault.correction for fault in faults_of(run) if not fault.correction.is_kept]
+    corrections = [fault.correction for fault in faults_of(run)]
     newer = [each for each in corrections if release(each.release) > release(run.version)]
     return [f"kuiper {each.release} corrected {each.subject}" for each in newer]
 

@@ -5,9 +5,10 @@ scripts/install_torch.py imports this file before kuiper's dependencies exist, s
 
 import math
 import os
-import re
 import shlex
 from collections.abc import Iterable, Sequence
+
+from kuiper._base.versions import release
 
 INDEX = "https://download.pytorch.org/whl"
 OF_TORCH_BUILD = ("nvidia-", "cuda-", "triton", "pytorch-triton")
@@ -48,16 +49,12 @@ def cuda_builds(driver: str, capabilities: Sequence[float]) -> list[str]:
     ]
 
 
-def _release(text: str) -> tuple[int, ...]:
-    return tuple(map(int, re.findall(r"\d+", text)[:2]))
-
-
 def dropped_in(torch: str, builds: Sequence[str]) -> str:
     """Return the first release without any of these builds, if `torch` is that or a later one; else ""."""
     if not builds or not _DROPPED_IN.keys() >= set(builds):
         return ""
-    first = max((_DROPPED_IN[build] for build in builds), key=_release)
-    return first if _release(torch) >= _release(first) else ""
+    first = max((_DROPPED_IN[build] for build in builds), key=release)
+    return first if release(torch) >= release(first) else ""
 
 
 def why_no_wheel(torch: str, builds: Sequence[str], python: str, libc: str | None) -> tuple[str, str] | None:
@@ -69,7 +66,7 @@ def why_no_wheel(torch: str, builds: Sequence[str], python: str, libc: str | Non
         builds: the builds that suit the machine.
         libc: such as "glibc 2.36"; "" for another C library, and None outside Linux.
     """
-    if libc == "" or (libc and _release(libc) < (2, 28) and _release(torch) >= (2, 7)):
+    if libc == "" or (libc and release(libc) < (2, 28) and release(torch) >= (2, 7)):
         cause = f"torch {torch} needs glibc 2.28 or newer, and the system has {libc or 'another C library'}"
         return cause, "use a system or container with a newer glibc, or an environment with torch from conda-forge"
     if first := dropped_in(torch, builds):
@@ -78,8 +75,8 @@ def why_no_wheel(torch: str, builds: Sequence[str], python: str, libc: str | Non
             f"run `pip install 'torch<{first}' torchvision` on this machine, whose release the hosts get; "
             "with GPUs of compute capability 7.5 or higher, updating the driver to 580 also helps",
         )
-    known = [one for one, since in _PYTHON_SINCE.items() if _release(torch) >= _release(since)]
-    if known and _release(python) > _release(known[-1]):
+    known = [one for one, since in _PYTHON_SINCE.items() if release(torch) >= release(since)]
+    if known and release(python)[:2] > release(known[-1]):
         return f"Python {python} may be too new for torch {torch}", f"use Python {known[-1]}"
     return None
 

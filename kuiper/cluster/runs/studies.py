@@ -59,9 +59,7 @@ class StudyRecord:
             KuiperError: it cannot be written.
         """
         reused = {cell: os.path.relpath(run_dir, folder) for cell, run_dir in self.reused.items()}
-        newer = ("skipped", "merged", "experiment")  # Older releases cannot read a record with these keys.
-        content = {key: value for key, value in asdict(self).items() if value or key not in newer}
-        write_json(folder / FILE, content | {"reused": reused})
+        write_json(folder / FILE, asdict(self) | {"reused": reused})
 
 
 def experiments_of(specs: Iterable[Spec]) -> Iterator[str]:

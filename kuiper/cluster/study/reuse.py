@@ -37,7 +37,6 @@ from kuiper.identity.environment import drift, environment_of
 from kuiper.kinds import kind_of
 from kuiper.kinds.project import has_work_folder
 from kuiper.results.caveats import ATTRIBUTES_LOST, DATA_REWRITTEN, FILE_MISSED, STATE_LOST
-from kuiper.results.corrections import MEASURED_WORK, StoredRun, faults_of
 from kuiper.results.corrections.work_rule import WORK_RULE
 from kuiper.work.folder import data_sources
 
@@ -121,10 +120,9 @@ class _Judge:
         if DATA_REWRITTEN in caveats or shares_more:
             return Finding(job.spec, Need.AGAIN, run, inputs={"data": CHANGED})
         faults = sorted(self._index.faults(run), key=lambda each: (not each.correction.is_marked, not each.is_certain))
-        of_model = faults_of(StoredRun(run.run_dir), of_model=True)
         # For other code than a release's, its change is reason enough.
-        is_of_release = bool(faults or of_model) and UsedCode(run.run_dir).is_of_release
-        for fault in [*faults, *(of_model if is_of_release else ())]:
+        is_of_release = bool(faults) and UsedCode(run.run_dir).is_of_release
+        for fault in faults:
             if fault.correction.affects == "time":
                 return Finding(job.spec, Need.AGAIN, run, keys=[fault.correction.subject])
             if fault.correction.is_marked or self._accept_code or is_of_release:
@@ -245,7 +243,7 @@ def _reasons(job: Job, spec: Spec, config: Mapping[str, Any]) -> list[str]:
         )  # without what the cell's algorithm inherits
         return [changed_default(key, stored, config["conf"], written) or key for key in keys]
     labels = {"mode": "mode", "tolerate": "on_failure.tolerate", "retry": "on_failure.retry", "parent": "its parent"}
-    labels |= {WORK_RULE: MEASURED_WORK.subject, "variables": "a variable of script.command"}
+    labels |= {WORK_RULE: "the work that the virtual clock charges", "variables": "a variable of script.command"}
     labels |= {"command_line": "the command line"}
     if keys := [label for key, label in labels.items() if stored["job"].get(key) != config["job"].get(key)]:
         return keys

@@ -9,6 +9,7 @@ from pathlib import Path
 from typing import Any, NamedTuple
 from urllib.parse import quote
 
+from kuiper._base.versions import release
 from kuiper.cluster.credentials import BASE_URL, CLOUD, Login, has_login, login_secrets, own_server, stored_login
 from kuiper.cluster.files import read_json
 from kuiper.cluster.launchers.choice import request_of
@@ -156,8 +157,8 @@ def _is_beyond_sync(folder: Path) -> bool:
     if len(logs) > 1:  # Old versions of wandb write the log of a resumed job over the earlier steps.
         from importlib.metadata import PackageNotFoundError, version
 
-        with suppress(PackageNotFoundError, ValueError):
-            if [int(part) for part in version("wandb").split(".")[:2]] < [0, 31]:
+        with suppress(PackageNotFoundError):
+            if release(version("wandb")) < (0, 31):
                 return True
     return any(is_partly_synced(log) or (folder / UPLOADED).exists() for log in logs)
 

@@ -7,6 +7,7 @@ import math
 from itertools import pairwise
 
 from kuiper import registry
+from kuiper._base.byte_sizes import size_text
 from kuiper.config.bounds.rows import arrival
 from kuiper.config.sizes import Conf, Report, declared, shape
 from kuiper.spec.job import Spec
@@ -84,7 +85,7 @@ def pairs(conf: Conf, spec: Spec, simulate: bool, report: Report) -> None:
         report(
             "num_workers",
             f"is {nodes}, and {first['_name_']} compares {inputs:,} inputs in pairs, which needs at least "
-            f"{_gigabytes(inputs**2)}; the limit is {MAX_COMPARED:,} inputs",
+            f"{size_text(4 * inputs**2)}; the limit is {MAX_COMPARED:,} inputs",
             "use fewer nodes, or a coordinate-wise aggregator such as median",
         )
 
@@ -99,10 +100,6 @@ def _classes(dataset: Conf) -> int:
     return dataset.get(declared, declared) or 1
 
 
-def _gigabytes(floats: int) -> str:
-    return f"{4 * floats // 10**9:,} GB"
-
-
 def _excess(count: int, noun: str, limit: int) -> str:
     count = min(count, 10**30)  # Python refuses to print very long integers
-    return f"at least {count:,} {noun}, which need {_gigabytes(count)}; the limit is {limit:,} {noun}"
+    return f"at least {count:,} {noun}, which need {size_text(4 * count)}; the limit is {limit:,} {noun}"

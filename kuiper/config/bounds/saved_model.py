@@ -3,7 +3,7 @@
 from collections.abc import Mapping
 from typing import Any
 
-from kuiper.config.bounds.state_size import size_text
+from kuiper._base.byte_sizes import size_text
 
 
 def kept_model(config: Mapping[str, Any]) -> str:

@@ -5,6 +5,7 @@ from collections.abc import Mapping
 from typing import Any, NamedTuple
 
 from kuiper import registry
+from kuiper._base.byte_sizes import size_text
 
 _KEPT_CHECKPOINTS = 3
 
@@ -40,9 +41,3 @@ def state_size(config: Mapping[str, Any], hosted: int, per_node: int) -> StateSi
         calls = per_round * (conf["rounds"] or math.inf)
         disk = round(per_node * min(calls, nodes * (1 + _KEPT_CHECKPOINTS * changed)))
     return StateSize(nodes, per_node, total, memory, disk)
-
-
-def size_text(count: float) -> str:
-    """Return bytes as text, such as 44.7 MB."""
-    scale, unit = (1e9, "GB") if count >= 1e9 else (1e6, "MB") if count >= 1e6 else (1e3, "kB")
-    return f"{count / scale:,.1f} {unit}"

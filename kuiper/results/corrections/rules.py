@@ -3,22 +3,22 @@
 `job.rules` in config.yaml names the newest release whose corrections the run has. It is not part of a run's identity.
 """
 
-import re
 from collections.abc import Container, Mapping
-from functools import cache
 from typing import Any
+
+from kuiper._base.versions import release
 
 RULES = "rules"
 KEEPS_FROZEN = "keeps_frozen"
 """An entry of the `job` section; see `tensor_rule`."""
 
 Release = tuple[int, ...]
+FROZEN_TENSORS, PRIVATE_HEAD, PRIVATE_STATISTICS = (0, 9, 0), (0, 9, 0), (0, 10, 0)
+"""The releases that changed the layout of checkpoints. Forks and replays of earlier runs keep the earlier layout.
 
-
-@cache  # Each row of the table is compared with each run.
-def release(version: str) -> Release:
-    """Return the numbers of a version, so that 0.10.0 compares as newer than 0.9.0."""
-    return tuple(map(int, re.findall(r"\d+", version)[:3]))
+Before, nodes could send frozen tensors, `fedper` took the layer that was called last for the head, and it averaged
+the BatchNorm statistics of private layers.
+"""
 
 
 def version_text(numbers: Release) -> str:

@@ -11,7 +11,8 @@ from functools import cached_property
 from pathlib import Path
 from typing import Any
 
-from kuiper.results.corrections.rules import RULES, Release, derived_rules, release, rules_of
+from kuiper._base.versions import release
+from kuiper.results.corrections.rules import RULES, Release, derived_rules, rules_of
 
 
 class StoredRun:
@@ -119,21 +120,6 @@ class StoredRun:
         with suppress(OSError, ValueError), open(self.folder / "ps" / "metrics.jsonl", "rb") as file:
             events = (json.loads(line) for line in file if wanted in line)
             yield from (event for event in events if event.get("event") == kind)
-
-    def saved_tensors(self, suffix: str) -> dict[str, bytes] | None:
-        """Return the bytes of its saved model's tensors whose names end so; None if there is no readable model."""
-        path, found = self.folder / "ps" / "model.safetensors", {}
-        try:
-            with open(path, "rb") as file:
-                length = min(int.from_bytes(file.read(8), "little"), path.stat().st_size)
-                for name, entry in json.loads(file.read(length)).items():
-                    if name.endswith(suffix):
-                        begin, end = entry["data_offsets"]
-                        file.seek(8 + length + begin)
-                        found[name] = file.read(end - begin)
-        except OSError, ValueError, KeyError:
-            return None
-        return found
 
 
 def _text(path: Path) -> str:

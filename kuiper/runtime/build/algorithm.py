@@ -17,7 +17,7 @@ from kuiper.learner import FlatModel, Learner
 from kuiper.learner.module.call_order import in_forward_order
 from kuiper.learner.personal import ALL, PersonalLearner
 from kuiper.optim.local_dp import Forked
-from kuiper.results.corrections import PRIVATE_HEAD, PRIVATE_STATISTICS
+from kuiper.results.corrections.rules import PRIVATE_HEAD, PRIVATE_STATISTICS, rules_of
 from kuiper.runtime.build import own_parts, torch_objects
 from kuiper.runtime.build.adversary import reveal_graph, reveal_updates
 from kuiper.runtime.build.settings import Settings
@@ -44,10 +44,10 @@ def private_tensors(settings: Settings, model: FlatModel) -> list[str]:
         return []
     if not issubclass(method, FedAvg):
         raise SpecError("only federated algorithms can have private tensors", "derive it from FedAvg", key="algorithm")
-    by_last_call = PRIVATE_HEAD.is_missing_from(settings.config)
+    by_last_call = rules_of(settings.config) < PRIVATE_HEAD
     calls = model.calls if by_last_call else in_forward_order(model.calls, model.forward_calls)
     options = algorithm.keywords | {"_calls_": calls, "_running_": list(model.statistics)}
-    options["_shares_statistics_"] = PRIVATE_STATISTICS.is_missing_from(settings.config)
+    options["_shares_statistics_"] = rules_of(settings.config) < PRIVATE_STATISTICS
     counts_layers = options.get("private_layers") and not options.get("head")
     if counts_layers and registry.exchanges(settings.conf) > 1 and not model.forward_calls:
         raise SpecError(

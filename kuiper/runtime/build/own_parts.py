@@ -43,7 +43,7 @@ def attack(key: str, job_conf: Conf, allow: Sequence[str]) -> Callable[..., Any]
             target, trigger=own_trigger(UserFunction("attack.trigger", make, seed=seed, shared=remedy), seed)
         )
     remedy = "only an attack on `gather` keeps attributes or a `state`"
-    own = UserFunction(key, target, OFFERED, seed, shared=remedy, overrides=True)
+    own = UserFunction(key, target, OFFERED, seed, shared=remedy)
     call = signatures.call_of("attack", conf)
     own.takes |= {*own.unset_after(len(call.positional)), *(call.per_call or ())} & {"model", "step"}
     for message, remedy in attackers.unavailable(job_conf, key, own.takes):

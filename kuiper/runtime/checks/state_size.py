@@ -9,10 +9,11 @@ from typing import Any
 
 import torch
 
+from kuiper._base.byte_sizes import size_text
 from kuiper.agent.survey import memory_limit
 from kuiper.algorithms.base import Algorithm
 from kuiper.algorithms.federated.clients import Clients
-from kuiper.config.bounds.state_size import StateSize, size_text, state_size
+from kuiper.config.bounds.state_size import StateSize, state_size
 
 _NOTABLE_BYTES = 100e6
 """A smaller total is assumed to fit."""

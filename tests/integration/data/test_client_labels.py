@@ -9,9 +9,7 @@ from torch import nn
 from torch.nn import functional as F
 from torch.utils.data import TensorDataset
 
-from kuiper.results.corrections import release_faults
 from tests.support.jobs import events
-from tests.support.releases import as_made_by
 from tests.support.simulating import simulate
 
 TOKENS = 7
@@ -56,9 +54,3 @@ def test_the_scores_are_those_of_the_next_token(tmp_path, self_check):
     trained.load_state_dict(load_file(run / "ps" / "model.safetensors"))
     assert scores["perplexity"] == pytest.approx(math.exp(step(trained, (ids, ids)).item()), rel=1e-5)
     assert scores["top_1"] == pytest.approx(100 * (trained(ids)[:, :-1].argmax(2) == ids[:, 1:]).float().mean().item())
-
-    as_made_by("0.9.0", run)
-    assert not any("its own token" in each for each in release_faults(run).values())
-    record = run / "ps" / "metrics.jsonl"
-    record.write_text(record.read_text().replace('"perplexity":', '"perplexity": 50.0, "was":'))
-    assert "its own token" in release_faults(run)["possibly wrong scores"]

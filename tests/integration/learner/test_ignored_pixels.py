@@ -7,11 +7,9 @@ from torch.nn import functional as F
 from torch.utils.data import DataLoader, TensorDataset
 
 from kuiper.errors import KuiperError
-from kuiper.results.corrections import POSSIBLY_WRONG, WRONG, release_faults
 from kuiper.tasks.custom import Custom
 from kuiper.tasks.segmentation import Segmentation
 from tests.support.jobs import events
-from tests.support.releases import as_made_by
 from tests.support.simulating import simulate
 
 
@@ -197,25 +195,6 @@ def test_a_predicted_ignored_class_is_no_term_of_the_mean():
 def test_the_tasks_own_index_takes_precedence(tmp_path):
     run_dir = run(tmp_path, 3, cross_entropy(3) | {"task": {"segmentation": {"ignore_index": 255}}})
     assert events(run_dir, "evaluation")[-1]["top_1"] == 75
-
-
-@pytest.mark.parametrize("void, conf, code, label", [
-    (3, cross_entropy(3), "", WRONG), (0, cross_entropy(255), "", None), (0, {}, "", None),
-    (3, cross_entropy(3) | {"task": {"segmentation": {"ignore_index": 3}}}, "", None),
-    (0, LOSSES["function"](255), "pd.concat(tables, ignore_index=True)", None),
-    (3, LOSSES["function"](3), "F.cross_entropy(x, y, ignore_index=void)", POSSIBLY_WRONG), (3, LOSSES["train_step"](3), "", POSSIBLY_WRONG),
-    (3, LOSSES["local_update"](3), "", POSSIBLY_WRONG),
-    (0, LOSSES["function"](255), "F.cross_entropy(x, y, ignore_index=255)", None), (0, LOSSES["train_step"](-100), "F.cross_entropy(x, y)", None),
-])
-def test_an_earlier_run_is_marked_only_if_it_may_have_counted_ignored_pixels(tmp_path, void, conf, code, label):
-    run_dir = run(tmp_path / "run", void, conf | {"self_check": False})
-    assert not release_faults(run_dir)
-    as_made_by("0.9.0", run_dir)
-    if code:
-        (run_dir / "code.json").write_text('{"digest": "abc"}')
-        (copy := tmp_path / ".code" / "abc" / "spec").mkdir(parents=True)
-        (copy / "mine.py").write_text(code)
-    assert list(release_faults(run_dir)) == [label] * bool(label)
 
 
 def test_a_target_beyond_the_classes_names_ignore_index(tmp_path):

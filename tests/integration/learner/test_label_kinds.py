@@ -1,6 +1,5 @@
 """Masks for one output channel, and tags that are integers. A plain loop scores the saved model."""
 
-import json
 
 import pytest
 import torch
@@ -10,9 +9,7 @@ from torch.utils.data import DataLoader, TensorDataset
 
 from kuiper.analysis.saved_model import load
 from kuiper.errors import KuiperError
-from kuiper.results.corrections import WRONG, release_faults
 from tests.support.jobs import events
-from tests.support.releases import as_made_by
 from tests.support.simulating import simulate
 
 
@@ -93,16 +90,6 @@ def test_one_channel_is_scored_by_a_threshold(tmp_path, conf):
 def test_settings_that_leave_one_class_are_refused(tmp_path, conf, message):
     with pytest.raises(KuiperError, match=message):
         run(tmp_path, MASKS | conf)
-
-
-def test_an_earlier_run_that_scored_only_the_background_is_marked(tmp_path):
-    as_made_by("0.10.0", run_dir := run(tmp_path, MASKS))
-    assert not release_faults(run_dir)
-    (config := run_dir / "config.yaml").write_text(config.read_text().replace("ignore_index: -100", "ignore_index: 1"))
-    assert not release_faults(run_dir)
-    perfect = [json.dumps(each | {"mean_iou": 100.0}) + "\n" for each in events(run_dir, "evaluation")]
-    (run_dir / "ps" / "metrics.jsonl").write_text("".join(perfect))
-    assert "one output channel" in release_faults(run_dir)[WRONG]
 
 
 def tags(dtype):

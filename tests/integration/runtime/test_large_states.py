@@ -81,7 +81,7 @@ def test_a_state_that_appears_later_is_reported_with_a_warning_if_it_will_not_fi
     monkeypatch.setattr(state_size, "shutil", SimpleNamespace(disk_usage=lambda _: SimpleNamespace(free=free)))
     monkeypatch.setattr(state_size, "memory_limit", lambda: memory)
     run(tmp_path, job(in_state, 100, 100, values=1_500_000, first=3) | {"client_state_memory": "50MB"}, pause_at=3)
-    assert ("100 nodes" in caplog.text and "50.0 MB in memory" in caplog.text) == bool(word)
+    assert ("100 nodes" in caplog.text and "50 MB in memory" in caplog.text) == bool(word)
     assert [word in each for each in warnings(caplog)] == [True] * bool(word)
 
 

@@ -121,6 +121,6 @@ def test_the_reason_for_a_skip_ends_with_its_attempt(tmp_path, monkeypatch):
     first.start(0, 1)
     assert not first.admits(1, 16_600_000, 0)
     reason = (tmp_path / "skipped_checkpoint.json").read_text()
-    assert all(part in reason for part in ("16.6 MB", "10%", "139.7 MB"))
+    assert all(part in reason for part in ("16.6 MB", "10%", "140 MB"))
     second.start(0, 1)
     assert not (tmp_path / "skipped_checkpoint.json").exists()

@@ -17,11 +17,9 @@ from kuiper.analysis.tables import text
 from kuiper.display.output import evaluation_text
 from kuiper.errors import KuiperError, UsageError
 from kuiper.results.caveats import OTHER_MODEL, PERSONAL_DROPPED
-from kuiper.results.corrections import StoredRun, faults_of
 from tests.laws import personalised as sites
 from tests.support import forked
 from tests.support.jobs import events, write_spec
-from tests.support.releases import as_made_by
 from tests.support.simulating import simulate, ungrouped
 
 ROUNDS, IDS, METRICS = 3, [0, 1, 2], ("top_1", "loss", "brier")
@@ -303,26 +301,3 @@ def test_a_run_that_leads_with_the_servers_model_is_marked_beside_others(tmp_pat
     table = kuiper.table(load(*(run(tmp_path / kind, kind) for kind in ("evaluate loads acc", "fedper"))), columns="")
     assert sorted(each["caveats"] for each in table.records()) == ["", OTHER_MODEL]
     assert any("different kinds of model" in note for note in table.notes)
-
-
-@pytest.mark.parametrize("kind, changes, plan, subject", [
-    ("fedper", {}, {}, None),
-    ("evaluate loads top_1", {}, {}, None),
-    ("evaluate loads top_1", {}, {"validation": "matched"}, "the first validation"),
-    ("evaluate adapts top_1", {}, {"validation": "common"}, "adapts to each client"),
-    ("evaluate loads top_1", {"primary_metric": {"brier": "min"}}, {}, "does not return"),
-    ("evaluate with state=None", {}, {}, "state=None"),
-    ("send", {"primary_metric": {"brier": "min"}}, {"reason": "without `primary_metric`, the clients' own models lead"}, "under `send`"),
-])
-def test_runs_of_the_last_release_have_the_corrections_that_affect_them(tmp_path, monkeypatch, kind, changes, plan, subject):
-    run_dir = run(tmp_path, kind, **changes)
-    assert not faults_of(StoredRun(run_dir))
-    source = open(sites.__file__).read()
-    (tmp_path / "tests" / "laws").mkdir(parents=True)
-    (tmp_path / "tests" / "laws" / "personalised.py").write_text(source)  # as the copy of its code
-    monkeypatch.setattr(StoredRun, "own_sources", lambda run: [source])
-    record = run_dir / "ps" / "metrics.jsonl"
-    lines = [json.loads(line) for line in record.read_text().splitlines()]
-    record.write_text("".join(json.dumps(line | {"scoring": line["scoring"] | plan} if "scoring" in line else line) + "\n" for line in lines))
-    as_made_by("0.10.0", run_dir)
-    assert [subject in fault.correction.subject for fault in faults_of(StoredRun(run_dir))] == [True] * bool(subject)

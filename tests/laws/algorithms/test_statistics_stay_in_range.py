@@ -9,11 +9,9 @@ from torch.utils.data import TensorDataset
 
 from kuiper import registry
 from kuiper.results.caveats import NEGATIVE_VARIANCE, caveats_in
-from kuiper.results.corrections import POSSIBLY_WRONG, WRONG, release_faults
 from kuiper.results.corrections.statistics import aggregated_in_second_call
 from kuiper.results.corrections.stored_run import StoredRun
 from tests.support.jobs import answered, events
-from tests.support.releases import as_made_by
 from tests.support.simulating import simulate
 
 SIZES = [8, 24, 48, 32]
@@ -198,30 +196,3 @@ def test_fedbuff_at_equal_speeds_is_fedavg(tmp_path):
 def test_a_run_says_that_an_attack_has_made_a_variance_negative(algorithm, tmp_path):
     attacked = {"num_byzantine": 1, "attack": "gaussian", "model": mine("Network", momentum=0.1, checks=False)}
     assert "norm.running_var" in caveats_in(run(tmp_path, JOBS[algorithm] | attacked))[NEGATIVE_VARIANCE]
-
-
-@pytest.mark.parametrize("job, expected", [
-    ({"algorithm": FEDBUFF}, [WRONG]),
-    ({"algorithm": FEDBUFF, "server_update": mine("check_clients")}, [POSSIBLY_WRONG]),
-    ({"algorithm": FEDBUFF, "buffers": "reestimate"}, []),
-    ({"algorithm": FEDBUFF, "model": "softmax"}, []),
-    ({"algorithm": {"fedbuff": {"buffer": 4, "concurrency": 4}}, "devices": "uniform"}, []),
-    (JOBS["fedper"], []),
-    (JOBS["fedper"] | {"algorithm": {"fedper": EVERYONE | {"head": ["norm"]}}}, [WRONG]),
-    (JOBS["fedper"] | {"algorithm": {"fedper": EVERYONE | {"head": ["*.bias"]}}}, []),
-    (JOBS["fedper"] | {"algorithm": {"fedper": EVERYONE | {"private_layers": 2}}, "model": {"mlp": {"hidden": [6], "norm": "batch"}}}, [POSSIBLY_WRONG]),
-    (JOBS["fednova"], [WRONG]),
-    ({"algorithm": {"fednova": {"clients_per_round": 4, "local_steps": 2}}}, []),
-    (JOBS["fednova"] | {"batch_size": 48}, []),
-    (JOBS["elastic_gossip"], [POSSIBLY_WRONG]),
-    ({"algorithm": {"elastic_gossip": {"scaled": True}}}, []),
-    (JOBS["elastic_gossip"] | {"buffers": "local"}, []),
-    (JOBS["aggregator fltrust"], [POSSIBLY_WRONG]),
-    (JOBS["aggregator fltrust_root"], []),
-    (SEND, [POSSIBLY_WRONG]),
-    (FEDAVG, []),
-])
-def test_only_affected_runs_of_earlier_releases_are_marked(job, expected, tmp_path):
-    assert not release_faults(run(tmp_path, job))
-    as_made_by("0.9.0", tmp_path)
-    assert list(release_faults(tmp_path)) == expected

@@ -3,7 +3,6 @@
 import copy
 import json
 import re
-import shutil
 from statistics import fmean
 
 import numpy as np
@@ -17,14 +16,13 @@ from kuiper.config.load import load
 from kuiper.display.output import evaluation_text
 from kuiper.errors import KuiperError
 from kuiper.learner.evaluation.local_samples import matched_validation_samples
-from kuiper.results.corrections import POSSIBLY_WRONG, StoredRun, faults_of, release_faults
+from kuiper.results.corrections import StoredRun, faults_of
 from kuiper.run import read_config
 from tests.laws import sites
 from tests.laws.sites import SITES, train
 from tests.support import forked
 from tests.support.building import PartBuilder
 from tests.support.jobs import events, trajectory, write_spec
-from tests.support.releases import as_made_by
 from tests.support.simulating import simulate, ungrouped
 from tests.support.summary import summary
 
@@ -310,35 +308,6 @@ def test_selecting_by_validation_samples_without_owners_says_so_once(tmp_path, c
     run_dir = run(tmp_path, "ditto", "validation sets", dataset=fn(dataset), patience=3, eval_interval=1)
     assert caplog.text.count("belong to no client") == warnings
     assert sum("belong to no client" in note for note in kuiper.table(kuiper.load(run_dir), at="best_validation").notes) == warnings
-
-
-LED, VALIDATED = "the server's model", "the samples of all clients"
-
-
-@pytest.mark.parametrize("way, source, fault", [
-    ("send with client", "natural", LED), ("subclass", "natural", LED), ("message", "natural", LED),
-    ("ditto", "natural", VALIDATED), ("state", "table", VALIDATED), ("peers", "groups", VALIDATED),
-    ("server", "groups", None), ("send without client", "natural", None), ("ditto", "matched", None), ("ditto", "client_holdout", None),
-])
-def test_runs_of_earlier_releases_are_marked_if_they_may_be_affected(tmp_path, way, source, fault):
-    run_dir = run(tmp_path, way, source)
-    assert not release_faults(run_dir)
-    (tmp_path / "tests" / "laws").mkdir(parents=True)
-    shutil.copy(sites.__file__, tmp_path / "tests" / "laws")  # as the copy of its code
-    if fault == LED:
-        record = run_dir / "ps" / "metrics.jsonl"
-        record.write_text(record.read_text().replace('"nodes_mean",', '"top_1",').replace('"nodes_set"', '"unrecorded"'))
-    as_made_by("0.9.0", run_dir)
-    faults = release_faults(run_dir)
-    assert list(faults) == ([POSSIBLY_WRONG] if fault else [])
-    assert [each for each in (LED, VALIDATED) if each in str(faults)] == ([fault] if fault else [])
-
-
-def test_earlier_runs_that_were_scored_without_attributes_are_marked(tmp_path):
-    as_made_by("0.9.0", run_dir := run(tmp_path, "attribute", "client_holdout"))
-    assert not release_faults(run_dir)
-    (run_dir / "ps" / "log").write_text("clients are scored with the server's model, without their model.own_head")
-    assert "attributes" in str(release_faults(run_dir)[POSSIBLY_WRONG])
 
 
 def test_validation_and_test_scores_use_the_same_batch_norm_statistics(tmp_path):

@@ -15,10 +15,8 @@ from torch.nn import functional as F
 from torch.utils.data import DataLoader, TensorDataset
 
 from kuiper.analysis.saved_model import load
-from kuiper.results.caveats import CaveatWarning, caveats_in
-from kuiper.results.corrections import model_faults
+from kuiper.results.caveats import CaveatWarning
 from tests.support.jobs import events
-from tests.support.releases import as_made_by
 from tests.support.simulating import simulate
 
 WIDTH, CLASSES, SITES = 8, 3, 3
@@ -191,15 +189,3 @@ def best_step(run_dir, name):
 def test_the_best_model_is_that_of_the_best_primary_metric(tmp_path, conf, primary, other):
     run_dir = simulate(tmp_path, UNEVEN | conf)
     assert about(run_dir)["step"] == best_step(run_dir, primary) != best_step(run_dir, other)
-
-
-def test_an_earlier_best_model_warns_if_another_metric_chose_it(tmp_path):
-    as_made_by("0.10.0", run_dir := simulate(tmp_path, UNEVEN | SAMPLED))
-    right = about(run_dir) | {"by": "top_1"}
-    (run_dir / "ps" / "model.json").write_text(json.dumps(right))
-    assert not model_faults(run_dir)
-    (run_dir / "ps" / "model.json").write_text(json.dumps(right | {"step": best_step(run_dir, "top_1")}))
-    (record := run_dir / "ps" / "metrics.jsonl").write_text(record.read_text().replace('"model_step"', '"unrecorded"'))
-    with pytest.warns(CaveatWarning, match="best mean over clients"):
-        load(run_dir)
-    assert not caveats_in(run_dir)

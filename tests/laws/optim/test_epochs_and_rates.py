@@ -14,7 +14,6 @@ from kuiper.config.load import load
 from kuiper.config.warnings import warnings
 from kuiper.errors import SpecError
 from kuiper.identity.configuration import configuration_key
-from kuiper.results.caveats import caveats_in
 from kuiper.runtime.trial import trial
 from tests.reference.federated import train
 from tests.reference.simulation import BASE, LR, N, Simulation
@@ -51,18 +50,6 @@ def test_repeated_samples_take_no_virtual_time(tmp_path):
     common = {"batch_size": 50, "partition": "iid", "devices": devices}  # 5 epochs of 20 samples fill 2 batches
     epochs, steps = (Simulation(tmp_path / key, fedavg(**{key: count}) | common) for key, count in (("local_epochs", 5), ("local_steps", 2)))
     assert epochs.events("evaluation")[-1]["clock"] == steps.events("evaluation")[-1]["clock"] > 0
-
-
-@pytest.mark.parametrize("release, epochs, conf, expected", [
-    ("0.5.0", 5, {"batch_size": 25}, ["wrong scores"]),
-    ("0.5.0", 5, {"batch_size": 5, "grad_accumulation": 5}, ["wrong scores"]),
-    ("0.5.0", 5, {"batch_size": 24}, []), ("0.5.0", 1, {"batch_size": 25}, []), ("0.6.0", 5, {"batch_size": 25}, []),
-    ("0.5.0", 5, {"batch_size": 2, "num_workers": 60, "partition": {"zipf": {"min_samples": 2}}}, ["possibly wrong scores"]),
-])
-def test_older_runs_with_too_few_steps_are_marked(release, epochs, conf, expected, tmp_path):
-    Simulation(tmp_path, fedavg(local_epochs=epochs) | {"partition": "iid"} | conf)
-    as_made_by(release, tmp_path)
-    assert list(caveats_in(tmp_path)) == expected
 
 
 @pytest.mark.quick

@@ -129,7 +129,6 @@ CASES: dict[str, Callable[[], object]] = {
     "privacy": pair(central_dp={"_name_": "gaussian", "noise": 1.0, "randomness": "seed"}, step={"epsilon": 1.0, "noise_multiplier": 1.0}),
     "fork": pair(job={"parent": {"job_name": "a", "run_id": "a-2", "step": 5, "configuration": ""}}),
     "attack share": pair(perf={"attack_shares": {"worker": {"accepted": 1000, "nominal": 0.2, "share": 0.5}}}),
-    "one pass": pair(local_update={"_name_": "mine.update", "_target_": "mine.update", "_inline_": True}),
     "free compression": pair(compressor={"_name_": "top_k", "_target_": "top_k"}),
     "disturbed": pair({"mode": "cluster"}, mode="cluster", job={"moves": 1}),
     "CPU fallback": pair(files={"ps/device.json": {"warning": "no GPU was found"}}),
@@ -165,8 +164,8 @@ def codes(*names: str | Path) -> list[str]:
 
 
 # The notes on budgets depend on `at`, see test_time_to_accuracy.py. Only scripts have different rounds, see test_script_runs.py.
-# Those on the scored model depend on the metric, see test_client_metrics.py.
-@pytest.mark.parametrize("code", [code for code in KINDS if code not in ("other", "unequal times", "sparse evaluations", "different rounds", "scored model")])
+# Those on the scored model depend on the metric, see test_client_metrics.py. Only tables rank times, see test_sharing.py.
+@pytest.mark.parametrize("code", [code for code in KINDS if code not in ("other", "unequal times", "sparse evaluations", "different rounds", "scored model", "shared GPU")])
 def test_every_output_has_the_notes_on_what_it_shows(code: str, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture) -> None:
     def command(*words: str) -> Any:
         assert called(monkeypatch, *words, *names) == 0, capsys.readouterr().err

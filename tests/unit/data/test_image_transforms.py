@@ -8,13 +8,11 @@ import torch
 
 from kuiper import random
 from kuiper.boundary.seeding import seeded
-from kuiper.config.compose import dump
 from kuiper.data import Dataset
 from kuiper.data.augment import cutout
 from kuiper.data.image_transforms import with_transforms
 from kuiper.errors import SpecError
 from kuiper.models._torchvision import import_torchvision
-from kuiper.results.corrections import release_faults
 from tests.laws.own_jobs import configure
 from tests.support.building import PartBuilder
 
@@ -141,9 +139,3 @@ def test_normalize_replaces_the_normalization_of_both_sets(white, storage, tmp_p
     for source in (data.train, data.test):
         assert_close(source.take(np.arange(16))[0], list(PLAIN_END[1](PIXELS / 255)))
     assert not data.augment and data._preprocessing["std"] == pytest.approx([white * each for each in STATISTICS["std"]])
-    (tmp_path / "config.yaml").write_text(dump(config))
-    assert not release_faults(tmp_path)
-    del config["job"]["rules"], config["job"]["keeps_frozen"]  # as in a run of 0.8.0
-    (tmp_path / "config.yaml").write_text(dump(config))
-    assert "Normalize" in str(release_faults(tmp_path))
-    assert_close(PartBuilder(config).dataset().test.take(np.arange(16))[0], list(PLAIN_END[1](PIXELS / 255)))  # The fault is not repeated.
