@@ -7,7 +7,6 @@ from kuiper.analysis.labels import differing_keys
 from kuiper.analysis.runs import FOREIGN, Run, X
 from kuiper.errors import UsageError
 from kuiper.registry import has_server
-from kuiper.results.corrections import MEASURED_WORK, StoredRun
 from kuiper.results.corrections.work_rule import counts_operations, ignores_operations
 from kuiper.results.disturbances import MOVE, STALL, affecting, disturbances_text
 from kuiper.results.notes import Note
@@ -112,14 +111,8 @@ def disturbance_notes(runs: Iterable[Run]) -> list[Note]:
 
 
 def work_notes(runs: Sequence[Run]) -> list[Note]:
-    """Return notes on the runs whose virtual clock did not measure the work of their own step, or its operations."""
-    older = [run.folder for run in runs if MEASURED_WORK.detect(StoredRun(run.folder, run.config))]
-    text = f"In {len(older)} of {len(runs)} runs, {MEASURED_WORK.sentence}."
-    advice = "If yours makes more or fewer passes, submit these runs again."
-    notes = [Note("one pass", text, older, advice=advice)] if older else []
-    plain = [run for run in runs if is_uncounted(run) or (ignores_operations(run.config) and run.folder not in older)]
-    if plain:
-        text = f"In {len(plain)} of {len(runs)} runs, the virtual clock charged a method's own step like a plain one."
-        advice = "Compare by rounds." if any(map(is_uncounted, plain)) else "Submit them again to count its operations."
-        notes.append(Note(UNCOUNTED, text, (run.folder for run in plain), advice=advice))
-    return notes
+    """Return a note on the runs whose virtual clock did not count the operations of their own step."""
+    plain = [run for run in runs if is_uncounted(run) or ignores_operations(run.config)]
+    text = f"In {len(plain)} of {len(runs)} runs, the virtual clock charged a method's own step like a plain one."
+    advice = "Compare by rounds." if any(map(is_uncounted, plain)) else "Submit them again to count its operations."
+    return [Note(UNCOUNTED, text, (run.folder for run in plain), advice=advice)] if plain else []

@@ -12,15 +12,14 @@ from kuiper.cluster.study.reuse import search
 from kuiper.config.load import load
 from kuiper.identity.configuration import configuration_key
 
-OLD_VALUES = {"local_update": ["algorithm.overcommit=1.3"], "train_step": []}
-"""The defaults that each stored run had, so that only the rule sets it apart."""
+OWN_STEPS = ["local_update", "train_step"]
 
 
-@pytest.mark.parametrize("version", ["0.6.0"])
-@pytest.mark.parametrize("name", OLD_VALUES)
+@pytest.mark.parametrize("version", ["0.12.0"])
+@pytest.mark.parametrize("name", OWN_STEPS)
 def test_a_run_with_its_own_step_is_neither_reused_nor_averaged(name: str, home: Path) -> None:
     ledger.register(home / "logs")
-    [job], [(spec, config)] = ledger.find(name), composed(load(home / "specs" / f"{name}.yml", OLD_VALUES[name]), simulate=True)
+    [job], [(spec, config)] = ledger.find(name), composed(load(home / "specs" / f"{name}.yml"), simulate=True)
     stored = ledger.config_of(job)
     as_released = {key: value for key, value in config["job"].items() if key in stored["job"]}
     job.spec_hash = spec_hash(spec, config | {"job": as_released})  # The stored one is that of another home folder.
@@ -32,22 +31,10 @@ def test_a_run_with_its_own_step_is_neither_reused_nor_averaged(name: str, home:
 
 
 @pytest.mark.parametrize("version", ["0.12.0"])
-@pytest.mark.parametrize("name", OLD_VALUES)
+@pytest.mark.parametrize("name", OWN_STEPS)
 def test_a_fork_keeps_the_rule_of_its_parent(name: str, home: Path) -> None:
     ledger.register(home / "logs")
     [job] = ledger.find(name)
     stored = ledger.config_of(job)
     [(_, forked)] = composed(whole_spec(job, stored))
     assert forked["job"].get("work_rule") == stored["job"].get("work_rule") != "counted"
-
-
-@pytest.mark.parametrize("version", ["0.8.0"])
-@pytest.mark.parametrize("caveats", [{}, {"work estimated": "it drew no batch"}])
-def test_a_run_of_0_8_is_reused_unless_it_estimated_its_work(caveats: dict, home: Path) -> None:
-    ledger.register(home / "logs")
-    [job], [(spec, config)] = ledger.find("local_update"), composed(load(home / "specs/local_update.yml", OLD_VALUES["local_update"]), simulate=True)
-    job.spec_hash, job.final = spec_hash(spec, config), {"state": "SUCCEEDED", "reason": "", "caveats": caveats}
-    job.save()
-    [found] = search([(spec, config)], accept_code=True)
-    assert found.need is (Need.AGAIN if caveats else Need.DONE)
-    assert ("virtual clock" in found.because) == bool(caveats)
