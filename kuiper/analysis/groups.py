@@ -1,5 +1,6 @@
 """Groups of runs that are seeds of one configuration, and names for groups whose settings look alike."""
 
+import math
 from collections import Counter, defaultdict
 from collections.abc import Hashable, Iterable, Mapping, Sequence
 from dataclasses import replace
@@ -132,27 +133,38 @@ def fork_notes(runs: Iterable[Run]) -> list[Note]:
     return [Note("fork", text, (run.folder for run in forks))] if forks else []
 
 
-def _short_seeds(runs: Iterable[Run]) -> list[tuple[Run, Run]]:
-    """Return each script that has exited with 0 after fewer rounds than another of its seeds, and the longest seed."""
+def _seeds_of_scripts(runs: Iterable[Run]) -> list[list[Run]]:
+    """Group the scripts that have run to their own ends, unless all have the same length."""
     scripts = (run for run in runs if run.prints_scores and run.rounds and not run.early_end)
-    whole = [run for run in scripts if run.state == "SUCCEEDED" or run._crashes]
-    groups = by_configuration(whole) if len({run.rounds[-1] for run in whole}) > 1 else []
-    pairs = ((run, max(seeds, key=lambda run: (run.rounds[-1], -run._crashes))) for seeds in groups for run in seeds)
-    return [(run, longest) for run, longest in pairs if run.rounds[-1] < longest.rounds[-1]]
+    whole = [run for run in scripts if run.state == "SUCCEEDED"]
+    return by_configuration(whole) if len({run.rounds[-1] for run in whole}) > 1 else []
 
 
-def with_crashes_failed(runs: Sequence[Run]) -> list[Run]:
-    """Mark the short seeds that ended with a crash as failed. A crash that the longest has too explains nothing."""
-    failed = {run.key for run, longest in _short_seeds(runs) if run._crashes > longest._crashes}
-    return [replace(run, state="FAILED") if run.key in failed else run for run in runs]
+def without_longer_continuations(runs: Sequence[Run]) -> list[Run]:
+    """Treat a continued script as still stopped if it has gone beyond the last round of its unbroken seeds."""
+    longer = set()
+    for seeds in _seeds_of_scripts(runs):
+        last = max((run.rounds[-1] for run in seeds if not run._is_continued), default=math.inf)
+        longer |= {run.key for run in seeds if run.rounds[-1] > last}
+    return [replace(run, state="STOPPED") if run.key in longer else run for run in runs]
 
 
-def length_notes(runs: Iterable[Run]) -> list[Note]:
-    """Return a sentence that names the scripts which have ended after fewer rounds than another of their seeds."""
-    short = {run.folder: f"{run.name} at round {run.rounds[-1]} of {to.rounds[-1]}" for run, to in _short_seeds(runs)}
+def length_notes(runs: Sequence[Run]) -> list[Note]:
+    """Return sentences that name the scripts which have ended after another round than their other seeds."""
+    short = {}
+    for seeds in _seeds_of_scripts(runs):
+        last = max(run.rounds[-1] for run in seeds)
+        short |= {
+            run.folder: f"{run.name} at round {run.rounds[-1]} of {last}" for run in seeds if run.rounds[-1] < last
+        }
     fact = f"Some scripts ended before their other seeds: {first_few(list(short.values()))}."
     advice = "See their `logs`; a shell script hides a failure unless it has `set -eo pipefail`."
-    return [Note("different rounds", fact, short, advice=advice)] if short else []
+    notes = [Note("different rounds", fact, short, advice=advice)] if short else []
+    longer = [run for run in runs if run._is_continued and run.state == "STOPPED" and run.rounds]
+    names = first_few([f"{run.name} to round {run.rounds[-1]}" for run in longer])
+    fact = f"Some scripts continued beyond the last round of their unbroken seeds, and are left out: {names}."
+    left_out = Note("different rounds", fact, (run.folder for run in longer), advice="`retry` starts them afresh.")
+    return [*notes, left_out] if longer else notes
 
 
 def compression_notes(runs: Iterable[Run]) -> list[Note]:

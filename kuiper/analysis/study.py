@@ -17,7 +17,7 @@ from kuiper.analysis.choice_names import with_choices
 from kuiper.analysis.clocks import phase_times, time_marks
 from kuiper.analysis.curves import one_score_remedy
 from kuiper.analysis.foreign import pickle_runs, table_runs
-from kuiper.analysis.groups import by_configuration, distinctions, length_axes, with_crashes_failed
+from kuiper.analysis.groups import by_configuration, distinctions, length_axes, without_longer_continuations
 from kuiper.analysis.inputs import input_axes
 from kuiper.analysis.joining import Source, column_names, foreign_source, join, placed_runs
 from kuiper.analysis.labels import ENGINE, differing_keys, label_on, show
@@ -348,7 +348,7 @@ def compared(
         study: the record of the study that all of them belong to.
         tuned: the keys whose values were chosen, by run directory, for runs of several studies.
     """
-    runs, recorded = with_crashes_failed(runs), _recorded(runs, study)
+    runs, recorded = without_longer_continuations(runs), _recorded(runs, study)
     if not (recorded and study):  # else the submit has checked that each run is what its cell says
         if tuned or not recorded or _told_apart(runs, recorded) != recorded or any(length_axes(runs, recorded[0])):
             return _by_settings(runs, tuned)

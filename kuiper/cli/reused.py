@@ -47,7 +47,7 @@ def remaining_work(spec: Spec, accept_code: bool, as_json: bool, quiet: bool, tr
     found = search(composed(spec, spec.mode == "simulate"), accept_code)
     if (read_again := apply_new_scores(found)) and not quiet:
         runs = "one run" if read_again == 1 else f"{read_again} runs"
-        note(f"script.scores has changed: the lines of {runs} were read again")
+        note(f"script.scores or script.rounds has changed: the lines of {runs} were read again")
     jobs = [one.job for one in found if one.need is Need.DONE and one.job]
     statuses = observe(jobs)
     note(*_success_lines(jobs, statuses, len(found), quiet), *_rerun_lines(found))

@@ -43,7 +43,11 @@ def _computed(conf: Mapping[str, Any]) -> dict[str, Any]:
     """Leave out how a script continues, and how its lines are read unless its scores can end the run."""
     if not registry.is_script(conf):
         return dict(conf)
-    ignored = ("resume",) if conf.get("stop_at") or conf.get("patience") else ("resume", "scores", "primary_metric")
+    ignored = {
+        "resume",
+        "rounds",
+        *(() if conf.get("stop_at") or conf.get("patience") else ("scores", "primary_metric")),
+    }
     script = {key: value for key, value in conf["script"].items() if key not in ignored}
     return {key: value for key, value in conf.items() if key not in ignored} | {"script": script}
 

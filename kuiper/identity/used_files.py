@@ -3,7 +3,7 @@
 `snapshot` lists files of the code snapshot by name. It also has a few files that the job has looked for in its work
 folder, and the folders that it has listed there, with a final slash. `outside` has the path and the digests of every
 other module that is not part of an installed release, of the small files that were read from its package, and of the
-settings files that the user's code has read.
+settings files that the user's code has read. A script's `stamps` have the size and time of its other outside files.
 """
 
 import os

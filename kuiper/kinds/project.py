@@ -29,6 +29,8 @@ _RECORDS = ("study.json", "*/job.json", "*/*/job.json")
 _IMPORTED = (".py", ".yaml", ".yml")
 """Files that other files name without their suffix, in imports and in Hydra's defaults."""
 _SOURCES = (*_IMPORTED, ".sh", ".json", ".toml", ".ini", ".cfg")
+_NO_LEFTOVER = re.compile(r"(^|/)\.|\.(egg|dist)-info/|\.(ya?ml|toml|ini|cfg|pyx|c|cc|cpp|cuh?|h|hpp|jl|R|lua|js)$")
+"""Hidden files, the metadata of packages, configuration files, and sources in other languages."""
 _PROSE = re.compile(r'(?ms)\A(?:\s*#[^\n]*)*+\s*""".*?"""|^[ \t]*#[^\n]*')
 """A module's docstring, or a comment line."""
 
@@ -46,7 +48,7 @@ class ProjectFiles:
         shared: the paths of `data` and of the dataset. A job gets links to them.
         environments: the virtual and conda environments. A job gets links to them too.
         left_out: the files and folders that this job does not get, although the spec does not ignore them.
-        untracked: a script's files, apart from programs, that git does not track. A run by hand may have left them.
+        untracked: the files that a script may not read, since a run by hand may have left them.
         partly_listed: the folders with too many files to list.
         notes: lines for the user about what a job will not find.
     """
@@ -82,7 +84,7 @@ class ProjectFiles:
             "on_path": dict(sorted(_within(self.on_path, self.root))),
             "datasets": [name for name, is_path in dataset_paths(spec).items() if is_path],
             "environments": self.environments,
-            "untracked": [name for name in self.untracked if name in paths and not _is_spec(paths[name])],
+            "untracked": [name for name in self.untracked if name in paths],
         }
 
     def named_by(self, spec: Spec) -> list[str]:
@@ -127,7 +129,7 @@ def project_of(spec: Spec, on_path: Mapping[str, Path] | None = None) -> Project
     project = _Listing(privacy.top if is_whole_checkout else _folder(spec), spec, on_path or {}, privacy).project()
     if spec.is_script:
         _refuse_too_large(project, spec)
-        project.untracked = sorted(name for name in project.sizes if not privacy.is_input(project.root / name, set()))
+        project.untracked = _leftovers(project, spec, privacy)
     else:
         _limit_training_files(project, spec, privacy)
     private = _private_files(project, spec, privacy)
@@ -229,6 +231,26 @@ def _refuse_too_large(project: ProjectFiles, spec: Spec) -> None:
     amounts = ", ".join(f"{_from_spec(project.root / name, spec)} has {amount}" for name, amount in largest.items())
     remedy = f"{amounts}: {_data_or_ignore([project.root / name for name in largest], spec)}"
     raise InvalidSpec([Problem(spec.location("job_conf"), "job_conf.script", message, remedy)])
+
+
+def _leftovers(project: ProjectFiles, spec: Spec, privacy: Privacy) -> list[str]:
+    """Return the files that are neither part of a script's project nor named as its inputs."""
+    without_resume = re.sub(r"""resume': ('.*?'|".*?")""", "", _settings(spec))
+    named = spelled_paths(without_resume, _folder(spec))
+    names = [name for name in project.sizes if not _NO_LEFTOVER.search(name)]
+    paths = {project.root / name for name in names if not privacy.is_input(project.root / name, named)}
+    if any(path.suffix == ".json" for path in paths):
+        for source in (project.root / name for name in project.named_by(spec)):
+            text = source.read_text(errors="replace")
+            spelled = spelled_paths(text, _folder(spec)) | spelled_paths(text, source.parent)
+            paths -= {path for path in spelled if path.suffix == ".json"}
+    return sorted(str(path.relative_to(project.root)) for path in paths if not _is_program(path))
+
+
+def _is_program(path: Path) -> bool:
+    with suppress(OSError), open(path, "rb") as file:  # Some file systems call every file executable.
+        return os.access(path, os.X_OK) and file.read(4).startswith((b"#!", b"\x7fELF", b"\xcf\xfa\xed\xfe"))
+    return False
 
 
 def _limit_training_files(project: ProjectFiles, spec: Spec, privacy: Privacy) -> None:

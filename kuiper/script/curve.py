@@ -11,6 +11,7 @@ from kuiper.record.ending import Ending
 from kuiper.results.caveats import DOUBTFUL_SCORES, NO_SCORES, THINNED
 from kuiper.results.script_scores import is_numbered
 from kuiper.script.patterns import STEP, Pattern, candidate_lines, score_names
+from kuiper.work.startup.sitecustomize import CRASH
 
 MAX_VALUES = 10_000
 """A score with more values keeps every second one, as often as needed, and always its latest."""
@@ -48,19 +49,31 @@ def shortened(line: str) -> str:
     return text if len(text) <= QUOTED else f"{text[: QUOTED - 3]}..."
 
 
+def _quoted(lines: Sequence[str]) -> str:
+    return " and ".join(repr(shortened(line)) for line in lines)
+
+
 class _Series:
     """The values of one name.
 
     Attributes:
         points: the value and the seconds of its line, by round.
         stride: only every so-manyth value is kept.
+        conflicts: the rounds that have had different values.
+        quote: the lines of the first of these.
     """
 
     def __init__(self) -> None:
         self.points: dict[int, tuple[float, float]] = {}
         self.stride = 1
-        self.last_line = ""
+        self.last_line = self.quote = ""
+        self.conflicts: set[int] = set()
         self._count = 0
+
+    @property
+    def is_ambiguous(self) -> bool:
+        """True if most rounds have had different values. There is no such score then."""
+        return 2 * len(self.conflicts) > self._count
 
     def add(self, step: int, value: float, seconds: float) -> None:
         if (self._count - 1) % self.stride:  # The previous value was kept only because it was the latest.
@@ -74,6 +87,7 @@ class _Series:
     def cut(self, first: int) -> None:
         """Drop the values from a round on."""
         self.points = {step: point for step, point in self.points.items() if step < first}
+        self.conflicts = {step for step in self.conflicts if step < first}
         self._count = max(0, (len(self.points) - 1) * self.stride + 1)
 
 
@@ -98,7 +112,7 @@ class _Position:
 
     def __init__(self) -> None:
         self.step = 0  # A score before the first round belongs to round 0.
-        self.step_line = ""
+        self.step_line = self.previous_line = ""
         self.counts: dict[str, int] = {}
         self.leads: dict[int, tuple[str, str]] = {}
 
@@ -114,6 +128,8 @@ class Curve:
         matched: the first line that each pattern has matched.
         early_end: why the run ends, see `kuiper.results.early_end`; None while it goes on.
         is_over: True once the round of `early_end` has all its scores.
+        is_continued: True if it has the lines of several attempts.
+        has_crashes: True if the script has had a crash at any time.
     """
 
     def __init__(self, conf: Mapping[str, Any]) -> None:
@@ -132,7 +148,20 @@ class Curve:
         self.current = 0
         self.matched: dict[str, str] = {}
         self.early_end: dict[str, Any] | None = None
-        self.is_over = False
+        self.is_over = self.is_continued = self.has_crashes = False
+        self._crashes: dict[str, str] = {}  # the descriptions of those since the last score, by process id
+        self._scored = -1  # the round of the latest value of the primary metric
+
+    @property
+    def crash(self) -> str:
+        """The description of a crash after the last score, unless the script has reached its end; else ""."""
+        is_finished = self.early_end or self._scored >= (self._conf["script"].get("rounds") or math.inf)
+        return "" if is_finished else next(filter(None, self._crashes.values()), "")
+
+    @property
+    def has_conflicts(self) -> bool:
+        """True if a score has had different values in a round."""
+        return any(series.quote for series in self._series.values())
 
     def _new_endings(self) -> list[Ending]:
         targets, patience = (self._conf["stop_at"] or {}).items(), self._conf["patience"]
@@ -145,35 +174,53 @@ class Curve:
 
     def read(self, text: str, seconds: float, source: str) -> None:
         """Read whole lines, which a source has written so many seconds after the command began."""
+        if source == CRASH:
+            pid, _, self._crashes[pid] = text.partition(" ")
+            self.has_crashes = True
+            return
         if source == CONTINUES:
             self.settle()
+            self.is_continued = True
             self._awaits_round = self._is_numbered
             if not self._is_numbered:
                 self._doubt("repeated", "the script has continued from a checkpoint, so rounds may repeat; read {step}")
             return
         position = self._positions.setdefault(source, _Position())
-        for line in self.candidates(text):
-            bar_end = bar.end() if (bar := _BAR_END.search(line)) else 0
-            found = [
-                (start, index, values)
-                for index, pattern in enumerate(self._patterns)
-                if pattern.anchor in line
-                for start, values in pattern.matches(line)
-            ]
-            for start, index, values in sorted(found, key=lambda match: match[:2]):
-                if self.is_over:
-                    return
-                if self._patterns[index].text not in self.matched:
-                    self.matched[self._patterns[index].text] = shortened(line)
-                if not self._is_numbered:
-                    self._compare_kinds(position, index, line, start)
-                    if values.keys() != {TRAINING_LOSS} and start < bar_end:
-                        self._doubt("bar", "each line of a progress bar counts as a round; read {step} too:", line)
-                if STEP not in values or self._begin_round(position, values.pop(STEP), line, seconds):
-                    title = _NOT_TITLE.sub("", line) if self._is_numbered and start < bar_end else None
-                    for name, number in values.items():
-                        value = _Value(position.step, number, seconds, line, line.endswith("\r"), title)
-                        self._take(position, name, value)
+        for line in filter(str.strip, self.candidates(text)):
+            self._read_line(position, line, seconds)
+            position.previous_line = line
+
+    def _read_line(self, position: _Position, line: str, seconds: float) -> None:
+        bar_end = bar.end() if (bar := _BAR_END.search(line)) else 0
+        found = [
+            (start, index, values)
+            for index, pattern in enumerate(self._patterns)
+            if pattern.anchor in line
+            for start, values in pattern.matches(line, position.previous_line)
+        ]
+        found.sort(key=lambda match: match[:2])
+        has_one_round = len({values[STEP] for _, _, values in found if STEP in values}) == 1
+        if has_one_round:
+            found.sort(key=lambda match: STEP not in match[2])
+        has_scores, is_in_round = any(values.keys() != {STEP} for _, _, values in found), True
+        for start, index, values in found:
+            if self.is_over:
+                return
+            if self._patterns[index].text not in self.matched:
+                self.matched[self._patterns[index].text] = shortened(line)
+            if not self._is_numbered:
+                self._compare_kinds(position, index, line, start)
+                if values.keys() != {TRAINING_LOSS} and start < bar_end:
+                    self._doubt("bar", "each line of a progress bar counts as a round; read {step} too:", line)
+            if STEP in values:
+                number = values.pop(STEP)
+                is_whole = number.is_integer() and 0 <= number <= MAX_ROUND
+                if has_scores and not is_whole:
+                    self._doubt("fraction", "the round is not a whole number from 0 in", line)
+                is_in_round = is_whole and self._begin_round(position, number, line, seconds)
+            title = _NOT_TITLE.sub("", line) if self._is_numbered and start < bar_end else None
+            for name, number in values.items() if is_in_round else ():
+                self._take(position, name, _Value(position.step, number, seconds, line, line.endswith("\r"), title))
 
     def _compare_kinds(self, position: _Position, index: int, line: str, start: int) -> None:
         """Notice a pattern that matches after different words. Counted rounds never collide, so nothing else would."""
@@ -184,10 +231,7 @@ class Curve:
             self._doubt("kinds", f"{self._patterns[index].text!r} matches both", first_line, line)
 
     def _begin_round(self, position: _Position, number: float, line: str, seconds: float) -> bool:
-        """Set the round of the following scores. Return False if the number is not that of a round."""
-        if not (number.is_integer() and 0 <= number <= MAX_ROUND):
-            self._doubt("fraction", "the round is not a whole number from 0 in", line)
-            return False
+        """Set the round of the following scores. Return False if those of this line do not count."""
         if self._awaits_round and not number:  # It evaluates the model that it has loaded.
             return False
         self.first_round = self.first_round or int(number) or None
@@ -203,12 +247,13 @@ class Curve:
             return False
         if position.step > self.current:
             self.current = position.step
+            self._crashes.clear()
             self._series[STEP].add(position.step, number, seconds)
         return True
 
     def _continue_at(self, step: int) -> None:
         """Drop the rounds that the script repeats. It may only mention the first, so that one's values are held."""
-        self._awaits_round = False
+        self._awaits_round, self._scored = False, min(self._scored, step - 1)
         self._held = {
             name: _Value(step, *self._series[name].points[step], "", is_overwritten=True)
             for name in self.scores_at(step)
@@ -224,19 +269,25 @@ class Curve:
     def _take(self, position: _Position, name: str, value: _Value) -> None:
         if self._awaits_round:  # This is the end of the last round, unless a round follows.
             if value.step not in self._series[name].points:
-                self._held.setdefault(name, value)
+                self._note_progress(name, self._held.setdefault(name, value).step)
             return
         held = self._held.pop(name, None)
         is_redrawn = held and (held.is_overwritten or (held.bar is not None and held.bar == value.bar))
         position.counts[name] = position.counts.get(name, 0) + (not is_redrawn)
         if not self._is_numbered:
             value = value._replace(step=position.counts[name])
+        self._note_progress(name, value.step)
         if held and not (is_redrawn and held.step == value.step):
             self._add(name, held)
         if value.is_overwritten or value.bar is not None:
             self._held[name] = value
         else:
             self._add(name, value)
+
+    def _note_progress(self, name: str, step: int) -> None:
+        if name == self.score.name and step != self._scored:
+            self._scored = step
+            self._crashes.clear()
 
     def settle(self, before: float = math.inf) -> None:
         """Let the held values of some rounds count as they were last shown."""
@@ -249,10 +300,10 @@ class Curve:
             self.is_over |= name == self.score.name or name.startswith(VALIDATION)
         elif step in series.points:  # The first value stays, since scripts repeat their best score at the end.
             first = series.points[step][0]
-            is_of_batch = name.startswith(TRAINING) and name != self.score.name
-            if first != value.number and not (is_of_batch or (math.isnan(first) and math.isnan(value.number))):
+            if first != value.number and not (math.isnan(first) and math.isnan(value.number)):
                 lines = [series.last_line, value.line] if step == next(reversed(series.points)) else [value.line]
-                self._doubt("twice", f"{name} has two values in round {step}, and {first:g} counts:", *lines)
+                series.quote = series.quote if series.conflicts else _quoted(lines)
+                series.conflicts.add(step)
         else:
             series.add(step, value.number, value.seconds)
             series.last_line = value.line
@@ -275,7 +326,7 @@ class Curve:
 
     def _doubt(self, kind: str, text: str, *lines: str) -> None:
         if kind not in self._doubts:
-            self._doubts[kind] = f"{text} {' and '.join(repr(shortened(line)) for line in lines)}"
+            self._doubts[kind] = f"{text} {_quoted(lines)}"
 
     def rounds(self, first: int = 0) -> list[int]:
         """Return the rounds from `first` on that have begun or have a score, in order."""
@@ -283,7 +334,10 @@ class Curve:
 
     def scores_at(self, step: int) -> dict[str, float]:
         """Return the scores of a round by name."""
-        return {name: self._series[name].points[step][0] for name in self.names if step in self._series[name].points}
+        return {name: self._points(name)[step][0] for name in self.names if step in self._points(name)}
+
+    def _points(self, name: str) -> Mapping[int, tuple[float, float]]:
+        return {} if self._series[name].is_ambiguous else self._series[name].points
 
     def seconds_at(self, step: int) -> float:
         """Return the time of a round's primary metric, or else of its last line."""
@@ -292,15 +346,27 @@ class Curve:
 
     def rounds_with(self, name: str) -> list[int]:
         """Return the rounds that have a score, in the order of their lines."""
-        return list(self._series[name].points)
+        return list(self._points(name))
 
     def _values(self, name: str) -> list[float]:
-        points = self._series[name].points.values() if name in self._series else ()
+        points = self._points(name).values() if name in self._series else ()
         return [value for value, _ in points if not math.isnan(value)]
+
+    def _conflict(self, name: str) -> str:
+        series = self._series[name]
+        if not series.is_ambiguous:
+            return f"{name} has two values in round {min(series.conflicts)}, and the first counts: {series.quote}"
+        return (
+            f"{name} is left out, since it has different values in most rounds, as in {series.quote}; add words "
+            "that only one of the lines has to its pattern, or begin that with the line before it and \\n"
+        )
 
     def caveats(self, is_complete: bool) -> dict[str, str]:
         """Return the reasons to doubt the scores, by label. Some show only once the script has finished."""
-        doubts = list(self._doubts.values())
+        doubts = [
+            *self._doubts.values(),
+            *(self._conflict(name) for name in self.names if self._series[name].conflicts),
+        ]
         for name in filter(is_accuracy, self.names):
             highest = max(self._values(name), default=math.nan)
             if highest > 100:
@@ -314,7 +380,7 @@ class Curve:
             doubts.append(f"no round was read from the {unnumbered[0]}, so the scores there count as round 0")
         idle = [pattern.text for pattern in self._patterns if pattern.text not in self.matched]
         found = {}
-        if is_complete and self.names and not any(self._series[name].points for name in self.names):
+        if is_complete and self.names and not any(map(self._points, self.names)):
             found[NO_SCORES] = "no line gave a score; correct script.scores and submit again, which reruns nothing"
         elif is_complete and idle and not self.early_end:
             doubts.append(f"{idle[0]!r} matched no line")

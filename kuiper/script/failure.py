@@ -8,24 +8,25 @@ from typing import Any
 from kuiper.agent import files
 from kuiper.errors import Cause, JobFailed
 from kuiper.results.notes import first_few
-from kuiper.script.curve import shortened
+from kuiper.script.curve import Curve, shortened
 
 SHOWN_LINES = 6
 _LAST_FAILURE = "last_failure.json"
 
 
 class ScriptFailed(JobFailed):
-    """A script has ended with an exit code other than 0, or by a signal.
+    """A script has ended with an exit code other than 0, by a signal, or after a crash.
 
     Attributes:
         code: the exit code, as a shell would report it.
         output: its last lines.
         is_final: True if another attempt would fail in the same way.
+        is_crash: True if only a crash has failed the job, which `script.rounds` may excuse later.
     """
 
     code = 1
     output: Sequence[str] = ()
-    is_final = False
+    is_final = is_crash = False
 
 
 def last_lines(output: bytes, count: int) -> list[str]:
@@ -35,13 +36,13 @@ def last_lines(output: bytes, count: int) -> list[str]:
 
 
 def script_failure(
-    code: int, tail: bytes, step: int | None, folder: Path, config: Mapping[str, Any], left_out: Sequence[str]
+    code: int, tail: bytes, step: int, folder: Path, config: Mapping[str, Any], left_out: Sequence[str]
 ) -> ScriptFailed:
     """Describe how a script has ended. Under `recover`, the same failure in the same round twice is final.
 
     Args:
         code, tail: its exit code or minus its signal, and the end of its output.
-        step: its round. None if it may have failed only because of an earlier attempt's files.
+        step: its round.
         left_out: files of the project that this host did not get.
     """
     lines = last_lines(tail, SHOWN_LINES)
@@ -51,11 +52,20 @@ def script_failure(
     error.code, error.output = 128 - code if code < 0 else code, lines
     if code < 0:
         return error.because(Cause.KILLED)
-    if config["job"].get("recover") and step is not None:
+    if config["job"].get("recover"):
         failure = {"code": code, "step": step}
         error.is_final = files.read(str(folder), _LAST_FAILURE) == failure
         files.write(str(folder / _LAST_FAILURE), {} if error.is_final else failure)
     return error.because(Cause.REPEATED if error.is_final else Cause.ERROR)
+
+
+def crash_failure(error: ScriptFailed, curve: Curve, is_alone: bool) -> ScriptFailed:
+    """Make an error describe a script that has exited with 0 after a crash. Other ranks have ended for good by then."""
+    error.message = f"{shortened(curve.crash)} (after the last score, although the exit code is 0)"
+    if last := max(curve.rounds_with(curve.score.name) if curve.names else (), default=0):
+        error.message += f"; if round {last} is the last one, add `script.rounds: {last}`"
+    error.is_crash, error.is_final = True, error.is_final or not is_alone
+    return error
 
 
 def _signal_name(number: int) -> str:

@@ -1,16 +1,14 @@
-"""Find the files whose content a script has taken from another job, or from a run by hand.
+"""Find the files whose content a script has taken from another job.
 
 Each Python of a job logs the versions that it reads and destroys, see `VersionLog`. That log lies beside the folders
 of the jobs, and all of them share it.
 """
 
-import filecmp
 import os
 import re
 import time
 from collections.abc import Mapping, Sequence
 from contextlib import suppress
-from pathlib import Path
 from typing import Any, NamedTuple
 
 from kuiper._base.grouping import grouped
@@ -27,8 +25,6 @@ _SECONDS = 1.0
 """Data that takes longer to list is not listed again."""
 _AT_REST = 0.1
 """A listed file that has changed within so many seconds may be half written."""
-_CHECKPOINT = re.compile(r"(?i)\.(pth?|pth?\.tar|safetensors|keras|weights\.h5)$|ch?kpt|checkpoint|\bck\b")
-_NO_CHECKPOINT = re.compile(r"(?i)cache|(result|metric|history|counter|log\b)[^/]*$|\.(txt|csv|jsonl)$")
 
 
 class _Version(NamedTuple):
@@ -51,31 +47,25 @@ class FileVersions:
     """
 
     def __init__(self, work: WorkFolder, job: Mapping[str, Any]) -> None:
-        self._work, self._run, self._due = work, job["run_id"], 0.0
+        self._run, self._due = job["run_id"], 0.0
         self._log = work.top.parents[job["job_name"].count("/") + 2] / f".file-versions-{os.getuid()}"
         self._listed = [
             os.path.realpath(work.links[os.path.normpath(work.start / name)]) for name in job["work"]["data"]
         ]
-        names = filter(_CHECKPOINT.search, work.layout.get("untracked", ()))
-        copies = (str(work.root / name) for name in names if not _NO_CHECKPOINT.search(name))
-        copies = (path for path in copies if path in work.copies and os.path.isfile(path) and work.is_unchanged(path))
-        self._untracked = {os.path.realpath(path): path for path in copies}
         self._offset = self._log.stat().st_size if self._log.exists() else 0
-        scope = [str(time.time()), *(os.path.join(path, "") for path in (work.top.resolve(), *self._listed))]
+        scope = [str(time.time()), *(os.path.join(path, "") for path in self._listed)]
         self._observer = VersionLog(str(self._log), _OBSERVER, *scope)
-        self.setting = "\n".join([str(self._log), self._run, *scope]) if self._listed or self._untracked else ""
+        self.setting = "\n".join([str(self._log), self._run, *scope]) if self._listed else ""
 
     def update(self) -> None:
-        """Log new shared files and read checkpoints from time to time. Not every program uses Python's `open`."""
+        """Log new shared files from time to time. Not every program uses Python's `open`."""
         if (began := time.monotonic()) < self._due:
             return
         try:
             files = [file for path in self._listed for file in input_files(path, "", began + _SECONDS)]
         except Late:
             self._listed, files = [], []
-        paths = [file.path for file in files if file.status.st_mtime < time.time() - _AT_REST]
-        read = (self._untracked and self._work.files_read()) or {}
-        for path in (*paths, *(path for path, copy in self._untracked.items() if copy in read)):
+        for path in (file.path for file in files if file.status.st_mtime < time.time() - _AT_REST):
             with suppress(OSError):
                 self._observer.note_read(path)
         self._due = began + (time.monotonic() - began) / _SHARE
@@ -83,12 +73,6 @@ class FileVersions:
     def failure(self) -> JobFailed | None:
         """Return the reason why the result of the script must not count, once it has ended."""
         for path, versions in grouped(self._logged(), lambda version: version.path).items():
-            if path in self._untracked and self._has_continued(copy := Path(self._untracked[path])):
-                name = os.path.relpath(copy, self._work.start)
-                return JobFailed(
-                    f"the script has continued from {name}; if a run by hand left it, add `ignore: [{name}]`",
-                    "ignore the folder of numbered checkpoints; if every job should begin with it, add it to git",
-                )
             if self._was_rewritten(versions):
                 return JobFailed(
                     f"{'/'.join(path.split('/')[-2:])} was rewritten while another job used it; "
@@ -101,13 +85,6 @@ class FileVersions:
         text = os.fsdecode(self._log.read_bytes()[self._offset :]) if self._log.exists() else ""
         lines = re.findall(r"(?m)^(\S+) ([rw]) (\d+) (\d+) (/.*)\n", text)
         return [_Version(run, kind == "w", int(size), int(crc), path) for run, kind, size, crc, path in lines]
-
-    def _has_continued(self, read: Path) -> bool:
-        """Return True if a checkpoint, or one whose name differs only in digits, is new or has other content."""
-        series = re.sub(r"\d+", r"\\d+", re.escape(read.name))
-        paths = (str(path) for path in read.parent.glob("*") if re.fullmatch(series, path.name))
-        given, names = self._work.snapshot, self._work.copies
-        return not all(path in names and filecmp.cmp(path, given / names[path], shallow=False) for path in paths)
 
     def _was_rewritten(self, versions: Sequence[_Version]) -> bool:
         """Return True if this job and another have used a file that has had several contents since this one's write."""

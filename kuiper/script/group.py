@@ -81,6 +81,7 @@ class Group:
     Attributes:
         cut_off_at: the monotonic time at which this process must end its script, once that of rank 0 has finished.
         is_cut_short: True if kuiper ends the script of rank 0 at a target, so that the other scripts may fail.
+        has_continued: True once the script of rank 0 has continued an earlier attempt.
     """
 
     def __init__(self, config: Mapping[str, Any], run_dir: Path, rank: int) -> None:
@@ -90,7 +91,7 @@ class Group:
         self._patience: float = config["conf"]["join_timeout"]
         self._peers: dict[int, _Connection] = {}
         self._ended: dict[int, dict[str, Any]] = {}
-        self.cut_off_at, self.is_cut_short = math.inf, False
+        self.cut_off_at, self.is_cut_short, self.has_continued = math.inf, False, False
         self._listener = int(os.environ.pop(LISTENER, -1))
         self._hello = {
             "run_id": config["job"]["run_id"],
@@ -186,6 +187,8 @@ class Group:
                 if "cut_short" in message:
                     self.cut_off_at = min(self.cut_off_at, time.monotonic() + timeouts.script_follows())
                     self.is_cut_short |= message["cut_short"]
+                elif "continued" in message:
+                    self.has_continued = True
                 else:
                     self._ended[rank] = message
 
@@ -201,20 +204,25 @@ class Group:
                 raise self._failure(rank, "is gone" if "gone" in message else "has failed", message.get("final"))
         return len(self._ended) == len(self._peers)
 
+    def announce_continuation(self) -> None:
+        """Tell the others that the script of rank 0 has continued an earlier attempt."""
+        for peer in self._peers.values():
+            peer.send(continued=True)
+
     def announce_finish(self, is_cut_short: bool) -> None:
         """Tell the others that the script of rank 0 has finished, or is about to be ended at a target."""
         for peer in self._peers.values():
             peer.send(cut_short=is_cut_short)
 
-    def announce_end(self, has_succeeded: bool, is_final: bool, was_killed: bool = False) -> None:
+    def announce_end(self, has_succeeded: bool, is_final: bool) -> None:
         """Tell the others how this process's script has ended. `is_final` rules out another attempt."""
         for peer in self._peers.values():
-            peer.send(succeeded=has_succeeded, final=is_final, killed=was_killed)
+            peer.send(succeeded=has_succeeded, final=is_final)
 
     def leave(self, begins_again: bool) -> bool:
         """Wait until all scripts have ended, or have had the time to. Return True if all begin again.
 
-        They do if rank 0 asks for it, unless a process was killed. Its script may have failed for that reason.
+        They do if rank 0 asks for it, unless a process is gone.
         """
         deadline = time.monotonic() + timeouts.script_follows() + _END_SECONDS
         last = {} if self._rank else dict(self._ended)
@@ -223,7 +231,7 @@ class Group:
                 message = peer.receive(max(0.0, deadline - time.monotonic())) or {"gone": True}
                 if "gone" in message or ("again" if self._rank else "succeeded") in message:
                     last[rank] = message
-        begins_again &= not any("gone" in each or each.get("killed") for each in last.values())
+        begins_again &= not any("gone" in each for each in last.values())
         for peer in self._peers.values():
             peer.send(again=begins_again)
             peer.socket.close()

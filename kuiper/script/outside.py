@@ -19,12 +19,16 @@ _NEW_PYTHONPATH = re.compile(r"(?m)^[^#\n]*\bPYTHONPATH\W*=(?!.*PYTHONPATH).*")
 
 
 def outside_files(
-    work: WorkFolder, words: Sequence[str], read: Iterable[str], python: str, began: float
-) -> list[dict[str, Any]]:
-    """Describe the modules that a script has imported, the settings in their packages, and the files that it names.
+    work: WorkFolder, words: Sequence[str], read: Iterable[str], opened: Iterable[str], python: str, began: float
+) -> tuple[list[dict[str, Any]], dict[str, list[int]]]:
+    """Describe the outside files on which a script depends, apart from those that it has written.
 
-    It names files by their full paths, in its command or in quotes in the sources that were `read`. Only the small
-    settings and named files that it has not written count. This removes the log of the imports.
+    It names files by their full paths, in its command or in quotes in the sources that were `read`. This removes the
+    log of the imports.
+
+    Returns:
+        The contents of the modules that it has imported, of the settings in their packages and of the small files that
+        it names; and by path the size and time of the other files that it names or has `opened`.
     """
     text = "\n".join([" ".join(words), *(_text(path) for path in read if path.endswith((".py", ".sh", *_SETTINGS)))])
     named = [Path(value) for word in words[1:] if os.path.isabs(value := word.rpartition("=")[2])]
@@ -38,12 +42,21 @@ def outside_files(
     named += map(Path, _QUOTED_PATH.findall(text))
     for package in (path.parent for path in modules if path.name == "__init__.py"):
         named += (path for path in islice(package.rglob("*"), MAX_FILES) if path.suffix in _SETTINGS)
-    used = dict.fromkeys((path for path in named if _is_small_input(path, began)), began) | modules
-    return [_entry(path, used[path]) for path in sorted(used) if os.path.isfile(path) and os.access(path, os.R_OK)]
+    small = (path for path in named if _is_input(path, began) and 0 < path.stat().st_size < LARGE_BYTES)
+    used = dict.fromkeys(small, began) | modules
+    entries = [_entry(path, used[path]) for path in sorted(used) if os.path.isfile(path) and os.access(path, os.R_OK)]
+    known = [*work.links.values(), *used]  # `data` is compared as a whole.
+    shared = tuple(os.path.join(os.path.realpath(path), "") for path in known)
+    paths = [
+        path
+        for path in {*named, *map(Path, opened)}
+        if _is_input(path, began) and not f"{path.resolve()}/".startswith(shared)
+    ]
+    return entries, {str(path): [path.stat().st_size, path.stat().st_mtime_ns] for path in sorted(paths)[:MAX_FILES]}
 
 
-def _is_small_input(path: Path, began: float) -> bool:
-    return os.path.isfile(path) and 0 < path.stat().st_size < LARGE_BYTES and path.stat().st_mtime < began
+def _is_input(path: Path, began: float) -> bool:
+    return os.path.isfile(path) and path.stat().st_mtime < began
 
 
 def _entry(path: Path, used: float) -> dict[str, Any]:

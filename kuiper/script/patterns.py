@@ -15,29 +15,31 @@ _WRAPPER = r"(?:(?:tensor|np\.float\d+)\()?"
 
 
 class Pattern:
-    """One entry of `script.scores`.
+    """One entry of `script.scores`. A part before a line break describes the last line before it that is not blank.
 
     Attributes:
-        names: those of its numbers, in order.
         anchor: its longest word, which every matching line contains; "" if it has none.
     """
 
     def __init__(self, text: str) -> None:
         self.text = text
+        *before, text = lines_of(text)
+        self.before = Pattern(before[-1]) if before else None
         fields = FIELD.findall(text)
-        self.names = [name for name, _, _ in fields]
+        self._names = [name for name, _, _ in fields]
         self._conversions = [(operator, float(operand or 0)) for _, operator, operand in fields]
         self._pieces = [_compile(piece, is_first=not index) for index, piece in enumerate(text.split("{}"))]
         self.anchor = max(FIELD.sub(" ", text).replace("{}", " ").split(), key=len, default="")
 
-    def matches(self, line: str) -> Iterator[tuple[int, dict[str, float]]]:
+    def matches(self, line: str, previous: str = "") -> Iterator[tuple[int, dict[str, float]]]:
         """Yield the start and the numbers of each match in a line.
 
         The pieces are searched one after the other. A single expression with `.*?` for each `{}` would backtrack for
         minutes on a long line that nearly matches.
         """
+        earlier = next(self.before.matches(previous), None) if self.before else (0, {})
         position = 0
-        while True:
+        while earlier:
             found: list[re.Match[str]] = []
             for piece in self._pieces:
                 match = piece.search(line, found[-1].end() if found else position)
@@ -45,10 +47,18 @@ class Pattern:
                     return
                 found.append(match)
             texts = [text for match in found for text in match.groups()]
-            yield found[0].start(), dict(zip(self.names, map(_convert, texts, self._conversions), strict=True))
+            yield (
+                found[0].start(),
+                dict(zip(self._names, map(_convert, texts, self._conversions), strict=True)) | earlier[1],
+            )
             if found[-1].end() == position:
                 return
             position = found[-1].end()
+
+
+def lines_of(pattern: str) -> list[str]:
+    """Split a pattern at its line breaks. Within YAML's single quotes, these stay a backslash and an n."""
+    return re.split(r"\n|\\n", pattern.strip("\n"))
 
 
 def score_names(patterns: Sequence[str]) -> list[str]:
@@ -59,7 +69,7 @@ def score_names(patterns: Sequence[str]) -> list[str]:
 
 def candidate_lines(text: str, patterns: Sequence[Pattern]) -> list[str]:
     """Return the lines of a text that contain the anchor of a pattern. This is much faster than matching each line."""
-    if not all(pattern.anchor for pattern in patterns):
+    if not all(pattern.anchor and not pattern.before for pattern in patterns):
         return text.split("\n")
     ends: dict[int, int] = {}
     for anchor in {pattern.anchor for pattern in patterns}:

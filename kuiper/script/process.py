@@ -1,6 +1,7 @@
 """One process of a script job: it makes the work folder, runs the command, and records what that writes."""
 
 import os
+import shutil
 import signal
 import sys
 import time
@@ -17,14 +18,16 @@ from kuiper.results import caveats
 from kuiper.script import command, provenance
 from kuiper.script.checkout import add_repository
 from kuiper.script.data_record import DataRecord
-from kuiper.script.failure import ScriptFailed, script_failure
+from kuiper.script.events import Events
+from kuiper.script.failure import ScriptFailed, crash_failure, script_failure
 from kuiper.script.file_versions import FileVersions
+from kuiper.script.leftovers import LIST, Leftovers, list_leftovers, refuse_after_leftover
 from kuiper.script.record import LINES
 from kuiper.script.running import RunningScript
 from kuiper.script.scoring import EarlierAttempts, Scoring
 from kuiper.script.sources import matching_files
 from kuiper.work.folder import WorkFolder
-from kuiper.work.startup.sitecustomize import SIGNALS, VERSIONS
+from kuiper.work.startup.sitecustomize import EVENTS, LEFTOVERS, SIGNALS, VERSIONS
 
 if TYPE_CHECKING:
     from kuiper.script.group import Group
@@ -36,7 +39,6 @@ LEFTOVER_SECONDS = 2.0
 END_SECONDS = 5.0
 """The time between asking a script to end and killing it, if kuiper itself has decided to end it."""
 STOPPED = 128 + signal.SIGTERM
-_KILLED = STOPPED, 128 + signal.SIGKILL
 
 
 class _Stopped(Exception):
@@ -52,7 +54,7 @@ class ScriptProcess:
 
     def __init__(self, run_dir: Path, rank: int, python: str) -> None:
         order = files.read(str(run_dir), f"worker_{rank}" if rank else "ps", "agent.json")
-        self._config, self._rank = order["config"], rank
+        self._config, self._rank, self._series = order["config"], rank, order.get("series")
         self._python = (order["choose_python"] and command.active_python()) or python
         self.folder = run_dir / self._config["processes"][rank]["name"]
         self._snapshot, self._signals = Path(order["cwd"]), self.folder / f".signals-{os.urandom(4).hex()}"
@@ -91,20 +93,20 @@ class ScriptProcess:
 
     def _try(self, may_continue: bool) -> None:
         self._work = WorkFolder(self.folder.parent, self._snapshot, self._config["job"]["work"])
+        self._events = Events(self._work)
         self._scoring: Scoring | None = None
         self._data: DataRecord | None = None
         self._caveats: dict[str, str] = {}
+        self._older: Path | None = None
         self._must_continue = self._begins_again = False
-        has_succeeded, was_killed, words, began = False, False, list[str](), time.time()
+        has_succeeded, words, began = False, list[str](), time.time()
         try:
             words = self._start(may_continue)
             self._supervise()
             has_succeeded = True
         except BaseException as error:
-            was_killed = error.code in _KILLED if isinstance(error, ScriptFailed) else not isinstance(error, JobFailed)
             if self.group:
-                is_final = getattr(error, "is_final", isinstance(error, JobFailed))
-                self.group.announce_end(False, is_final, was_killed)
+                self.group.announce_end(False, getattr(error, "is_final", isinstance(error, JobFailed)))
             raise
         finally:
             self._is_closing = True
@@ -113,17 +115,18 @@ class ScriptProcess:
                 self._script.end(0.0)
             if self._scoring:
                 self._scoring.close(has_succeeded, self._caveats)
-                self._begins_again = self._must_continue and not (
-                    has_succeeded or was_killed or self._scoring.has_rounds
-                )
+                self._begins_again = self._scoring.is_rejected
             if self.group:
                 self._begins_again = self.group.leave(self._begins_again)
             if self._data:
                 self._data.close()
-            provenance.record(self.folder, self._config, self._rank, self._work, words, self._python, began)
+            provenance.record(
+                self.folder, self._config, self._rank, self._work, self._events, words, self._python, began
+            )
 
     def _start(self, may_continue: bool) -> list[str]:
         """Make the work folder and start the script, together with the other processes. Return its words."""
+        refuse_after_leftover(self._series)
         earlier = EarlierAttempts.of(self.folder, self._config["conf"])
         if meeting := self.group.meet(earlier) if self.group else None:
             earlier = EarlierAttempts(*meeting.earlier)
@@ -132,21 +135,28 @@ class ScriptProcess:
         continues = may_continue and earlier.first_round is not None
         self._data = DataRecord(self.folder, self._config, self._rank, continues)
         self._work.create(meeting.attempt if meeting else os.urandom(8).hex(), earlier.number, continues)
+        self._older = self._work.kept(earlier.number)
         added = self._config["job"].get("resume_words", []) if continues else []
-        self._must_continue = continues and bool(added or self.group or self._work.kept(earlier.number).exists())
+        self._must_continue = continues and bool(added or self.group or self._older.exists())
         if self._work.is_owner:
             # The job would otherwise read an earlier run's scores.
             self._work.leave_out(matching_files(self._work.start, self._config["conf"]["script"]["files"]))
             add_repository(self._work)
+            list_leftovers(self._work)
+            self._events.path.write_bytes(b"")
         if self.group:
             self.group.wait_until_ready()
         env = command.environment(self._config, self._rank, self._python, self._work, meeting)
         words, env = command.resolved(self._config, env, self._python, added)
         self._python = command.project_python(words[0], self._work.original) or self._python
         if self._rank == 0:
-            self._scoring = Scoring(self.folder, self._config, self._work.start, earlier, self._must_continue)
+            self._scoring = Scoring(
+                self.folder, self._config, self._work.start, self._events, earlier, self._must_continue
+            )
         self._versions = FileVersions(self._work, self._config["job"])
+        self._leftovers = Leftovers(self._work, self._events, self._series)
         env |= {SIGNALS: str(self._signals), VERSIONS: self._versions.setting}
+        env |= {EVENTS: str(self._events.path), LEFTOVERS: str(self._work.top / LIST)}
         if GPU in os.environ:
             from kuiper.agent.cards import announce_context  # Sockets are slow to import.
 
@@ -163,32 +173,49 @@ class ScriptProcess:
         self._drain(script)
         handled = self._signals.read_bytes() if self._signals.exists() else b""
         code = -signal.SIGTERM if signal.SIGTERM in handled else script.code or 0  # Its handler may exit with 0.
+        mixed = self._leftovers.failure() or self._versions.failure()
         if self._scoring:
-            self._scoring.finish(script, was_cut_off=was_ended or code < 0, has_failed=code != 0)
-        if mixed := self._versions.failure():
-            (self.folder.with_name("ps") / LINES).unlink(missing_ok=True)  # No later attempt may continue from this.
+            self._scoring.finish(script, was_cut_off=was_ended or code < 0, has_failed=bool(code or mixed))
+        self._drop_older_folder()
+        if mixed and self._scoring and self._scoring.record:  # No later attempt may continue from this.
+            (self.folder / LINES).unlink(missing_ok=True)
+            self._scoring.record.can_continue = False
         if self._is_stopped and was_ended:
             raise _Stopped
-        if interruption:
-            raise interruption
+        if error := mixed or interruption:
+            raise error
         if self._scoring and self._scoring.is_rejected:
             raise ScriptFailed("the script has not continued from a checkpoint", "resume the job")
-        if mixed:
-            raise mixed
         if self.group:
             self.group.read_messages()  # Its script may have failed because that of rank 0 has ended.
         has_reached_target = (self._scoring and self._scoring.curve.early_end) or (
             self.group and self.group.is_cut_short
         )
         if code and not (was_ended or has_reached_target):
-            step = self._scoring.curve.current if self._scoring else 0
-            known, left_out = None if self._must_continue and not step else step, self._work.layout["left_out"]
-            raise script_failure(code, script.tail, known, self.folder, self._config, left_out)
+            raise self._failure(script, code)
         if self._rank and was_ended and not has_reached_target:
             text = f"{self.folder.name} was cut off {timeouts.script_follows():g} s after rank 0 had ended"
             write_json(self.folder / caveats.FILE, {"caveats": {caveats.PROCESSES_LEFT: text}})
         if self.group:
             self._await_others(self.group)
+            self._drop_older_folder()
+        if self._scoring and self._scoring.curve.crash:
+            raise crash_failure(self._failure(script, 1), self._scoring.curve, is_alone=not self.group)
+
+    def _failure(self, script: RunningScript, code: int) -> ScriptFailed:
+        step = self._scoring.curve.current if self._scoring else 0
+        error = script_failure(code, script.tail, step, self.folder, self._config, self._work.layout["left_out"])
+        if self._must_continue and self._older and self._older.exists():
+            error.message += " (before its first new round; `retry` starts afresh)"
+        return error
+
+    def _drop_older_folder(self) -> None:
+        """Remove the folder of the earlier attempt once this one counts as its continuation."""
+        if self._older and (self._scoring.has_continued if self._scoring else self.group and self.group.has_continued):
+            shutil.rmtree(self._older, ignore_errors=True)
+            self._older = None
+            if self.group and self._rank == 0:
+                self.group.announce_continuation()
 
     def _await_others(self, group: Group) -> None:
         """Wait until all scripts have succeeded. Rank 0 hears that from the others, and then tells them."""
@@ -212,6 +239,7 @@ class ScriptProcess:
                 if self.group and self._scoring.curve.is_over and not script.is_ending:
                     self.group.announce_finish(is_cut_short=True)
                 script.end(END_SECONDS)
+            self._drop_older_folder()
             if time.monotonic() < due:
                 continue
             due = time.monotonic() + TICK
@@ -223,7 +251,7 @@ class ScriptProcess:
                     self.group.have_succeeded()
             except KuiperError as error:
                 interruption = error
-            if interruption or (self.group and time.monotonic() > self.group.cut_off_at):
+            if interruption or self._leftovers.failure() or (self.group and time.monotonic() > self.group.cut_off_at):
                 script.end(END_SECONDS)
         return interruption
 
@@ -240,7 +268,7 @@ class ScriptProcess:
 
     def _read(self, script: RunningScript, seconds: float) -> None:
         if (data := script.read(seconds)) and self._scoring:
-            self._scoring.add_output(data, script.seconds)
+            self._scoring.add_output(data, script)
 
 
 def main(arguments: list[str], python: str) -> int:
@@ -274,7 +302,7 @@ def _report(error: KuiperError, process: ScriptProcess) -> int:
         write_json(process.folder / "error.json", report)
         if isinstance(error, ScriptFailed):
             state = files.read(str(process.folder), SCRIPT_STATE) or {}
-            write_json(process.folder / SCRIPT_STATE, {**state, "output": error.output})
+            write_json(process.folder / SCRIPT_STATE, {**state, "output": error.output, "has_crashed": error.is_crash})
     if getattr(error, "is_final", True):
         return JobFailed.exit_code
     return error.code if isinstance(error, ScriptFailed) else FOLLOWS if process.folder.name != "ps" else 1

@@ -10,8 +10,11 @@ from kuiper.agent import files
 from kuiper.identity.environment import environment_of
 from kuiper.script.checkout import remove_repository
 from kuiper.script.command import project_python
+from kuiper.script.events import Events
+from kuiper.script.leftovers import LIST
 from kuiper.script.outside import outside_files
 from kuiper.work.folder import DOCUMENTS, IN_SNAPSHOT, WorkFolder
+from kuiper.work.startup.sitecustomize import READ
 
 _UNKNOWN: dict[str, Any] = {"python": None, "executable": None, "packages": {}}
 
@@ -21,6 +24,7 @@ def record(
     config: Mapping[str, Any],
     rank: int,
     work: WorkFolder,
+    events: Events,
     words: Sequence[str],
     python: str,
     began: float,
@@ -34,11 +38,17 @@ def record(
             }
         # It may have looked for those that its host did not get.
         absent = [f"{IN_SNAPSHOT}/{name}" for name in work.layout["left_out"] if not name.endswith(DOCUMENTS)]
-        outside = outside_files(work, words, read, python, began)
-        before = (files.read(str(folder), "used.json") or {}).get("snapshot", ())  # A checkpoint depends on these.
-        used = {"snapshot": sorted({*read.values(), *absent, *before}), "outside": outside, "is_exact": True}
+        outside, stamps = outside_files(work, words, read, events.take(READ), python, began)
+        before = files.read(str(folder), "used.json") or {}  # A checkpoint depends on these.
+        used: dict[str, Any] = {
+            "snapshot": sorted({*read.values(), *absent, *before.get("snapshot", ())}),
+            "outside": outside,
+        }
+        used |= {"stamps": stamps | before.get("stamps", {}), "machine": os.uname().nodename, "is_exact": True}
         files.write(str(folder / "used.json"), used, sync=False)
         remove_repository(work)
+        events.path.unlink(missing_ok=True)
+        (work.top / LIST).unlink(missing_ok=True)
         work.keep_written(folder)
     if rank == 0:
         program = words[0] if words else ""  # Another program, such as a shell script, may choose any interpreter.

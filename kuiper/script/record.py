@@ -20,6 +20,7 @@ from kuiper.results import caveats
 from kuiper.results.identical import CURVE_DIGEST
 from kuiper.results.seed_references import SEED_REFERENCES
 from kuiper.script.curve import CONTINUES, Curve
+from kuiper.work.startup.sitecustomize import CRASH
 
 LINES = "lines.jsonl"
 """The lines that a script has written, in blocks: [seconds in all attempts so far, source, text]."""
@@ -32,7 +33,8 @@ _PERF_SHARE = 0.02
 
 def reading_of(conf: Mapping[str, Any]) -> dict[str, Any]:
     """Return the settings that decide how a script's lines are read."""
-    return {"scores": conf["script"]["scores"], "primary_metric": conf["primary_metric"]}
+    script = conf["script"]
+    return {"scores": script["scores"], "primary_metric": conf["primary_metric"], "rounds": script.get("rounds")}
 
 
 class ScoreRecord:
@@ -45,17 +47,19 @@ class ScoreRecord:
 
     Attributes:
         state: the content of script.json, which `status` shows.
+        can_continue: False if no later attempt may build on these scores.
     """
 
-    def __init__(self, folder: Path, config: Mapping[str, Any]) -> None:
+    def __init__(self, folder: Path, config: Mapping[str, Any], curve: Curve | None = None) -> None:
         self._folder, self._config = folder, config
-        self.curve = Curve(config["conf"])
+        self.curve = curve or Curve(config["conf"])
         for name in FILES:
             (folder / name).unlink(missing_ok=True)
         self._metrics = MetricsLog(folder / "metrics.jsonl")
         self._metrics.event("start", steps=None, unit="round", script=config["job"]["command_line"]["shown"])
         self.state: dict[str, Any] = reading_of(config["conf"]) | {"matched": {}, "last_line": "", "has_lines": True}
         self.state["began"] = time.time()
+        self.can_continue = True
         self._written: dict[str, Any] = {}
         self._next_step = 0
         self._newest: dict[str, int] = {}  # the last round of each score at the previous update
@@ -84,7 +88,7 @@ class ScoreRecord:
         self._write_perf()
         self._write_state()
         if has_succeeded:
-            marks = {"early_end": self.curve.early_end, "crashes": self.state.get("crashes")}
+            marks = {"early_end": self.curve.early_end, "continued": self.curve.is_continued}
             self._metrics.event(
                 "end", step=max(self._next_step - 1, 0), **{key: marks[key] for key in marks if marks[key]}
             )
@@ -130,8 +134,10 @@ class ScoreRecord:
             write_json(self._folder / caveats.FILE, {"caveats": found})
 
     def _write_state(self) -> None:
-        self.state["matched"] = dict(self.curve.matched)
-        if self.curve.first_round is not None:
+        self.state |= {"matched": dict(self.curve.matched), "has_crashes": self.curve.has_crashes}
+        if not self.can_continue:
+            self.state.pop("reached", None)
+        elif self.curve.first_round is not None:
             self.state["reached"] = max(self.state.get("reached", 0), self.curve.current)
         if self.state != self._written:
             self._written = dict(self.state)
@@ -177,7 +183,7 @@ class KeptLines:
         self.is_complete = self._size <= MAX_KEPT_BYTES
 
     def add(self, text: str, seconds: float, source: str) -> None:
-        if self._size > MAX_KEPT_BYTES:
+        if self._size > MAX_KEPT_BYTES and source != CRASH:
             self.is_complete, text = False, "\n".join(self._curve.candidates(text))
         if self._size > 4 * MAX_KEPT_BYTES:
             self._file.truncate(0)
@@ -195,6 +201,14 @@ def kept_blocks(folder: Path) -> Iterator[tuple[float, str, str]]:
         yield from map(json.loads, file)
 
 
+def curve_of(lines: bytes, conf: Mapping[str, Any]) -> Curve:
+    """Return the curve that the patterns of a job_conf read from the content of lines.jsonl."""
+    curve = Curve(conf)
+    for seconds, source, text in map(json.loads, lines.splitlines()):
+        curve.read(text, seconds, source)
+    return curve
+
+
 def read_again(
     lines: bytes, config: Mapping[str, Any], state: Mapping[str, Any], earlier: Mapping[str, str], folder: Path
 ) -> None:
@@ -203,10 +217,7 @@ def read_again(
     Args:
         state, earlier: the run's script.json and its caveats.
     """
-    record = ScoreRecord(folder, config)
-    record.state |= {"last_line": state["last_line"], "began": state["began"], "crashes": state.get("crashes", 0)}
-    for block in lines.splitlines():
-        seconds, source, text = json.loads(block)
-        record.curve.read(text, seconds, source)
+    record = ScoreRecord(folder, config, curve_of(lines, config["conf"]))
+    record.state |= {"last_line": state["last_line"], "began": state["began"]}
     of_scores = (caveats.NO_SCORES, caveats.DOUBTFUL_SCORES, caveats.THINNED)
     record.close(True, {label: text for label, text in earlier.items() if label not in of_scores})

@@ -11,8 +11,7 @@ from contextlib import suppress
 from pathlib import Path
 
 from kuiper.errors import Cause, JobFailed
-from kuiper.script.sources import BLOCK
-from kuiper.work.startup.sitecustomize import CRASHED
+from kuiper.script.sources import BLOCK, CRASH_MARKS
 
 _TAIL_BYTES = 1 << 13
 _PAUSE = 0.005
@@ -77,7 +76,7 @@ class RunningScript:
         self._is_busy = not 0 < len(data) < _BUSY_BYTES
         self.tail = (self.tail + data[-_TAIL_BYTES:])[-_TAIL_BYTES:]
         with suppress(OSError):  # A full disk is reported with a file that matters.
-            os.write(1, data.replace(CRASHED, b""))
+            os.write(1, CRASH_MARKS.sub(b"", data))
         return data
 
     @property

@@ -4,18 +4,19 @@ import os
 import sys
 from collections.abc import Mapping
 from contextlib import suppress
-from itertools import pairwise
+from itertools import batched, pairwise
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, NamedTuple
 
 from kuiper.agent import files
 from kuiper.agent.protocol import PULSE, SCRIPT_STATE
 from kuiper.script.curve import CONTINUES, Curve
+from kuiper.script.events import Events
 from kuiper.script.failure import last_lines
 from kuiper.script.record import KeptLines, ScoreRecord, kept_blocks
 from kuiper.script.running import RunningScript
-from kuiper.script.sources import FILES, OUTPUT, LineSplitter, WrittenFiles
-from kuiper.work.startup.sitecustomize import CRASHED
+from kuiper.script.sources import CRASH_MARKS, FILES, OUTPUT, LineSplitter, WrittenFiles
+from kuiper.work.startup.sitecustomize import CRASH
 
 if TYPE_CHECKING:
     from kuiper.record.trackers import Trackers
@@ -60,21 +61,27 @@ class Scoring:
 
     Attributes:
         record: None until it is known which curve the lines belong to.
-        has_rounds: True once this attempt has continued an earlier one's curve with a round, or has replaced it.
+        has_continued: True once this attempt counts as the continuation of an earlier one.
     """
 
     def __init__(
-        self, folder: Path, config: Mapping[str, Any], start: Path, earlier: EarlierAttempts, must_continue: bool
+        self,
+        folder: Path,
+        config: Mapping[str, Any],
+        start: Path,
+        events: Events,
+        earlier: EarlierAttempts,
+        must_continue: bool,
     ) -> None:
         self._folder, self._config, self._earlier, self._must_continue = folder, config, earlier, must_continue
         self._output, self._files = LineSplitter(), WrittenFiles(start, config["conf"]["script"]["files"])
         self.curve = Curve(config["conf"])
         self.record: ScoreRecord | None = None
-        self.has_rounds = False
+        self.has_continued = False
         self._trackers: Trackers | None = None
         self._waiting: list[tuple[str, float, str]] = []
         self._seconds_before = 0.0
-        self._crashed_at: list[tuple[int, list[int]]] = []
+        self._events, self._crashes = events, dict[str, str]()
         if earlier.first_round is None:
             self._open(continues=False)
         _beat()
@@ -83,9 +90,6 @@ class Scoring:
     def is_rejected(self) -> bool:
         """True if the script had to continue, and has begun with the first round or one that it cannot reach."""
         return self.record is None and self.curve.first_round is not None
-
-    def _progress(self) -> tuple[int, list[int]]:
-        return self.curve.current, self.curve.rounds_with(self.curve.score.name)[-1:] if self.curve.names else []
 
     def _open(self, continues: bool) -> None:
         """Begin the record, and give it the lines so far."""
@@ -100,19 +104,30 @@ class Scoring:
         for block in [("\n", 0.0, CONTINUES)] * continues + self._waiting:
             self._read(*block)
         files.write(str(self._folder / _ATTEMPTS), {"number": self._earlier.number + 1}, sync=self._earlier.number > 0)
+        self.has_continued = continues
         self._trackers = _start_trackers(self._folder, {**self._config, "score": self.curve.score.as_dict()})
 
-    def add_output(self, data: bytes, seconds: float) -> None:
-        *before_crashes, after = data.split(CRASHED)
-        for before in before_crashes:
-            self._read(self._output.add(before), seconds, OUTPUT)
-            self._read("\n".join(self._files.new()), seconds, FILES)
-            self._crashed_at.append(self._progress())
-        self._read(self._output.add(after), seconds, OUTPUT)
+    def add_output(self, data: bytes, script: RunningScript) -> None:
+        """Read a block of the output. The mark of a crash gives that its place among the scores."""
+        *before_marks, rest = CRASH_MARKS.split(data)
+        for before, pid in batched(before_marks, 2, strict=True):
+            self._read(self._output.add(before), script.seconds, OUTPUT)
+            self._read_files(script)
+            if description := self._crashes.get(pid.decode()):
+                self._read(f"{pid.decode()} {description}", script.seconds, CRASH)
+        self._read(self._output.add(rest), script.seconds, OUTPUT)
+
+    def _read_files(self, script: RunningScript, is_last: bool = False) -> None:
+        """Read `script.files`, and then the new crashes. Those whose marks are redirected keep this place."""
+        crashes = self._events.take(CRASH)
+        for text in self._files.new(is_last):
+            self._read(text, script.seconds, FILES)
+        for text in () if script.is_ending else crashes:
+            pid, _, self._crashes[pid] = text.partition(" ")
+            self._read(text, script.seconds, CRASH)
 
     def update(self, script: RunningScript) -> None:
-        for text in self._files.new():
-            self._read(text, script.seconds, FILES)
+        self._read_files(script)
         if self.record:
             if not self.curve.matched:
                 self.record.state["last_line"] = "".join(last_lines(script.tail, 1))
@@ -121,13 +136,11 @@ class Scoring:
     def finish(self, script: RunningScript, was_cut_off: bool, has_failed: bool) -> None:
         """Read the rest. A last line without an end counts only if the script was not cut off while it wrote."""
         self._read("" if was_cut_off else self._output.finish(), script.seconds, OUTPUT)
-        for text in self._files.new(is_last=not was_cut_off):
-            self._read(text, script.seconds, FILES)
-        if not (self.record or self.is_rejected or was_cut_off or has_failed):
+        self._read_files(script, is_last=not was_cut_off)
+        if not (self.record or self.is_rejected or was_cut_off or has_failed or self.curve.crash):
             self._open(continues=True)  # It had finished its last round before.
         if self.record:
             self.record.state["last_line"] = "".join(last_lines(script.tail, 1))
-            self.record.state["crashes"] = self._crashed_at.count(self._progress())
             self.record.state["has_lines"] = self._kept.is_complete
 
     def close(self, has_succeeded: bool, caveats: Mapping[str, str]) -> None:
@@ -136,6 +149,10 @@ class Scoring:
             self.record.close(has_succeeded, caveats)
         if self._trackers:
             self._trackers.close(failed=not has_succeeded)
+        if self.record and self.curve.has_conflicts:  # The record has values from before the conflicts were known.
+            final = ScoreRecord(self._folder, self._config, self.curve)
+            final.state, final.can_continue = self.record.state, self.record.can_continue
+            final.close(has_succeeded, caveats)
 
     def _read(self, text: str, seconds: float, source: str) -> None:
         if not text:
@@ -152,7 +169,6 @@ class Scoring:
             is_foreign = source == OUTPUT and self.curve.first_round > self._earlier.furthest  # A file may lose lines.
             if (continues and not is_foreign) or not self._must_continue:
                 self._open(continues)
-                self.has_rounds = True
 
 
 def _start_trackers(folder: Path, config: Mapping[str, Any]) -> Trackers | None:

@@ -7,7 +7,10 @@ from collections.abc import Iterator, Sequence
 from contextlib import suppress
 from pathlib import Path
 
+from kuiper.work.startup.sitecustomize import CRASH_MARK
+
 OUTPUT, FILES = "output", "files"
+CRASH_MARKS = re.compile(re.escape(CRASH_MARK).replace(b"%d", rb"(\d+)"))
 MAX_LINE = 1 << 16
 """A line of more bytes is not read for scores."""
 BLOCK = 1 << 20

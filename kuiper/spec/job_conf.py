@@ -31,6 +31,7 @@ class Script:
     flags: dict[str, Any] = declare("values to append to the command as --name value", default={})
     scores: list[str] = declare('patterns of the lines with scores, such as "Test accuracy: {top_1}"', default=[])
     resume: str | None = declare("words to append to the command when it is to continue from its own checkpoint")
+    rounds: int | None = declare("last round; a crash after its score does not fail the job", low=1)
     gpus: int | None = declare("GPUs of each job; empty: one in a study, else all that your shell sees", low=1, high=64)
     files: list[str] = declare("globs of files that the script writes, which are read like its output", default=[])
 

@@ -40,6 +40,7 @@ FEATURES = {
     "scores": [[LINE], ["round {step+1} " + LINE], ["round {step+1}", *re.findall(r"\w+ \S+", LINE)]],
     "files": ["stdout", "stderr", "scores.log"],
     "resume": [None, "--start 2"],
+    "rounds": [None, 6],
     "gpus": [None, 1],
     "seed": [1, 3],
     "threads": [None, 2],

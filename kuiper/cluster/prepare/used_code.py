@@ -4,6 +4,7 @@ import json
 import os
 import re
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from contextlib import suppress
 from dataclasses import dataclass
 from functools import cache, cached_property, lru_cache
 from pathlib import Path, PurePosixPath
@@ -83,6 +84,7 @@ class UsedCode:
         self.read = {name for record in watched for name in record["snapshot"]}
         self.read |= {name for name in self._imported if not name.startswith(NOT_THE_USERS)}
         self._outside = [entry for record in watched for entry in record["outside"]]
+        self._watched = watched
         self._is_watched = bool(watched)
         self._is_exact = any(record.get("is_exact") for record in watched)  # A script depends on nothing else.
         self._is_complete = bool(self._imported or (ends and watched))
@@ -171,7 +173,22 @@ class UsedCode:
             candidates = [_read(each) for each in (path, importable, as_package) if each]
             if any(current != _recorded(entry) for current in candidates if current):
                 found[name] = "changed"
-        return found if self._record else {}
+        return found | dict.fromkeys(self._changed_stamps(), "changed") if self._record else {}
+
+    def _changed_stamps(self) -> Iterator[str]:
+        """Yield the files outside the project that a script has read, and that now have another size or time.
+
+        Another machine may have its own copy, so the file here then counts only if it has changed since the submit.
+        """
+        relocation = Relocation.of(self._run.folder)
+        for record in self._watched:
+            for path, stamp in record.get("stamps", {}).items():
+                with suppress(OSError):
+                    status = os.stat(relocation.path(path))
+                    is_same_file = record["machine"] == os.uname().nodename and relocation.path(path) == path
+                    is_comparable = is_same_file or status.st_mtime > os.path.getmtime(self._run.config)
+                    if is_comparable and [status.st_size, status.st_mtime_ns] != stamp:
+                        yield path
 
     def reachable_changes(self, now: Snapshot, changed: Mapping[str, str]) -> list[str]:
         """Return those of its `changes` that an unfinished run has used or may still use.

@@ -56,7 +56,8 @@ class CodeChanges:
             command = mentions_in_text(" ".join(config["job"]["command_line"]["words"]))
             found |= self._named(used, others, sources | {str(self._start / "command"): command}, is_finished)
         for variable in changed_variables(run.run_dir, self._variables, self._secrets):
-            if any(variable in source.words for source in sources.values()):
+            is_import_path = variable == "PYTHONPATH" and not run.kind.records_lookups
+            if is_import_path or any(variable in source.words for source in sources.values()):
                 found[f"${variable}"] = "changed"
         return found
 

@@ -27,7 +27,7 @@ from kuiper.cluster.runs.submits import Reader, readers
 from kuiper.cluster.study.code_changes import CodeChanges
 from kuiper.cluster.study.finding import Finding, Need
 from kuiper.cluster.study.input_files import CHANGED, InputFiles
-from kuiper.cluster.study.new_scores import apply_scores, can_read_again, has_other_scores
+from kuiper.cluster.study.new_scores import apply_scores, can_read_again, has_crash, has_only_crashed, has_other_scores
 from kuiper.cluster.study.run_index import RunIndex, WantedJob, hashes_today
 from kuiper.compat.changed_defaults import changed_default
 from kuiper.compat.keys import comparable
@@ -98,7 +98,8 @@ class _Judge:
             return Finding(job.spec, Need.AGAIN, run, files=files, inputs=inputs, seconds=_seconds(run))
         has_new_scores = has_other_scores(run, job.config)
         reader = Reader(job.name.partition("/")[0], job.spec.path.resolve())
-        if has_new_scores and not can_read_again(run, reader, self._readers(run.paths.log_path).get(run.run_dir, ())):
+        sharing = self._readers(run.paths.log_path).get(run.run_dir, ()) if has_new_scores else ()
+        if has_new_scores and (not can_read_again(run, reader, sharing) or has_crash(run, job.config)):
             return Finding(job.spec, Need.AGAIN, run, keys=["script.scores"], seconds=_seconds(run))
         return Finding(
             job.spec,
@@ -166,6 +167,10 @@ def _find_result(job: WantedJob, index: RunIndex, judge: _Judge) -> Finding:
     earlier = [judge.reuse(job, run) for run in index.results(job)]
     if reusable := [each for each in earlier if each.need is not Need.AGAIN]:
         return judge.best(reusable)
+    failed = index.failed(job)
+    is_judged_again = failed and has_only_crashed(failed) and has_other_scores(failed, job.config)
+    if failed and is_judged_again and (excused := judge.reuse(job, failed)).need is Need.DONE:
+        return excused
     if running := index.running(job):
         files = judge.edits_since(job, running) if job.spec.launcher else {}  # Elsewhere, a submit is refused anyway.
         return Finding(job.spec, Need.RUNNING, running, files=files, superseded=not index.is_newest(running))
@@ -224,6 +229,8 @@ def _other_settings(job: Job, spec: Spec, config: Mapping[str, Any]) -> list[str
     before = {**(read_json(job.paths.setup) or {}).get("spec", {}), **comparable(stored["conf"])}
     before["study.search"] = stored["job"].get("pause_at")
     before, now = json.loads(json.dumps([before, {**setup_keys(spec), **comparable(config["conf"])}], default=str))
+    for script in (keys["script"] for keys in (before, now) if "script" in keys):
+        script |= {"resume": None, "rounds": None}  # A resume takes the first from the spec, a later submit the second.
     if "slurm" in spec.launcher and "slurm" in stored["job"].get("launcher", {}):
         old, new = request_of(stored["job"]["launcher"]), request_of(spec.launcher)
         is_built_for_gpus = new.may_have_gpus and (now.get("environment", "none") != "none" or now.get("requirements"))

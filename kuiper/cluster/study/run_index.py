@@ -95,6 +95,12 @@ class RunIndex:
         """Return the successful runs with a job's configuration, the newest first, and then a paused one."""
         return self._results.get(job.hash, [])
 
+    def failed(self, job: WantedJob) -> Job | None:
+        """Return the newest run with a job's name, if it has the job's configuration and has failed."""
+        run = self._newest.get(job.name)
+        is_over = run and self.status(run).state is State.FAILED and job.name not in self._busy
+        return run if run and is_over and run.spec_hash == job.hash else None
+
     def running(self, job: WantedJob) -> Job | None:
         """Return an active run with a job's configuration."""
         return self._running.get(job.hash)

@@ -9,7 +9,6 @@ from typing import Any
 
 from kuiper._base.score.names import (
     TRAINING,
-    TRAINING_LOSS,
     VALIDATION,
     is_maximized,
     is_minimized,
@@ -28,7 +27,7 @@ from kuiper.results.seed_references import PLACEHOLDER, SEED_REFERENCES, find_re
 from kuiper.results.wandb_run import with_variables
 from kuiper.script.command import RANK_VARIABLES
 from kuiper.script.curve import is_accuracy
-from kuiper.script.patterns import FIELD, STEP, score_names
+from kuiper.script.patterns import FIELD, STEP, lines_of, score_names
 from kuiper.spec import schema
 from kuiper.spec.job import Spec
 from kuiper.spec.job_conf import SCRIPT, SCRIPT_VALUES
@@ -118,7 +117,7 @@ def _read_values(made: ScriptComposition) -> None:
 def _read_other_key(made: ScriptComposition, key: str) -> None:
     name = key.partition(".")[0]
     as_flag = f"to pass it to the script, write it as script.flags.{key.removeprefix('flags.')}"
-    if name in SCRIPT:
+    if name in SCRIPT and name not in VALUES:  # `rounds` is a key of both.
         made.report(key, "belongs to the script", f"write it as script.{key}")
     elif name in schema.SPEC:
         made.report(key, "is a key of the top level", f"move it out of job_conf: `{key}: ...`")
@@ -284,6 +283,10 @@ def _check_scores(made: ScriptComposition) -> None:
         if not names:
             remedy = "write {top_1} or another name where the number stands; a conversion is {top_1*100} or {step+1}"
             made.report("script.scores", f"{said}, which names no number", remedy)
+        elif len(lines_of(pattern)) > 2:
+            made.report(
+                "script.scores", f"{said}, which has more than two lines", "name only the line before the score"
+            )
         elif len(set(names)) < len(names):
             made.report(
                 "script.scores", f"{said}, which has one name twice", "write {} for a number that is not needed"
@@ -298,8 +301,12 @@ def _check_metrics(made: ScriptComposition) -> None:
     """Settle the primary metric, and check that a pattern reads every metric that decides something."""
     conf, names = made.conf, score_names(made.conf["script"]["scores"])
     if conf["primary_metric"] is None and names:
-        first = "loss" if names[0] == TRAINING_LOSS and "loss" in names else names[0]
-        conf["primary_metric"] = "top_1" if "top_1" in names else first
+        if names[1:] and "top_1" not in names:
+            message = f"is missing, and script.scores reads {', '.join(names)}"
+            return made.report("primary_metric", message, "write `primary_metric: NAME` for the one that ranks runs")
+        conf["primary_metric"] = "top_1" if "top_1" in names else names[0]
+    if conf["script"].get("rounds") and not names:
+        made.report("script.rounds", "is set, and no pattern reads a score", "add a pattern to script.scores")
     primary, lower = named_metric(conf["primary_metric"]) or (conf["primary_metric"], None)
     watched = [("primary_metric", primary)] if primary is not None else []
     watched += [("stop_at", name) for name in conf["stop_at"] or ()]

@@ -1,10 +1,13 @@
-"""Detectors for the runs before 0.12.0 whose scores described other samples or other models than they should."""
+"""Detectors for the runs whose scores described other samples or other models than they should."""
 
+import json
 import re
+from contextlib import suppress
 
 from kuiper.results.corrections.detectors import NO, POSSIBLY, Affected, has_own_data, own_step, yes_if
 from kuiper.results.corrections.stored_run import StoredRun
 from kuiper.results.scoring_plan import OWN, ScoringPlan
+from kuiper.results.script_scores import is_numbered
 
 _IGNORES = re.compile(r"ignore_index|-100\b")
 _SUMS = re.compile(r"""reduction\s*=\s*["']sum|size_average\s*=\s*False""")
@@ -34,6 +37,23 @@ def advanced_by_search(run: StoredRun) -> Affected:
 
 def first_redraw(run: StoredRun) -> Affected:
     return POSSIBLY if re.search(r"has two values.*%\||each redraw", run.text("ps/caveats.json")) else NO
+
+
+def succeeded_after_crash(run: StoredRun) -> Affected:
+    return POSSIBLY if re.search(r'"crashes": ?[1-9]', run.text("ps/script.json")) else NO
+
+
+def first_of_several_values(run: StoredRun) -> Affected:
+    return POSSIBLY if "has two values in round" in run.text("ps/caveats.json") else NO
+
+
+def round_after_score(run: StoredRun) -> Affected:
+    lines = []
+    with suppress(ValueError, KeyError):
+        lines = list(json.loads(run.text("ps/script.json"))["matched"].items())
+    of_rounds = {line for pattern, line in lines if is_numbered([pattern])}
+    is_shared = any(line in of_rounds for pattern, line in lines if not is_numbered([pattern]))
+    return POSSIBLY if is_shared and next(run.events("evaluation"), {}).get("step") == 0 else NO
 
 
 def peers_on_pooled_tests(run: StoredRun) -> Affected:

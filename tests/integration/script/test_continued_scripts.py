@@ -39,7 +39,7 @@ def assert_whole(job):
 
 
 @pytest.mark.parametrize("keys", [{}, TWO], ids=["one", "two"])
-@pytest.mark.parametrize("kind", ["resumes", "weights", "mkdir", "plain", "flag"])
+@pytest.mark.parametrize("kind", ["resumes", "weights", "plain", "flag"])
 def test_a_stopped_script_ends_with_the_curve_of_an_unbroken_run(tmp_path, gates, kind, keys):
     script = SCRIPT | {"flags": {"kind": kind}} | ({"resume": "--resume ${script.flags.kind}"} if kind == "flag" else {})
     stopped_in(gates, project(tmp_path, SOURCE, script, **keys), 7)
@@ -48,8 +48,40 @@ def test_a_stopped_script_ends_with_the_curve_of_an_unbroken_run(tmp_path, gates
     assert_whole(job)
     assert (log_of(job).count("Round 3 ") == 1) == (kind in ("resumes", "flag"))
     for rank in range(1 + bool(keys)):
-        assert Path(job["run_dir"], f"work.1/project/saved/1-{rank}").read_text() == "6"
         assert Path(job["run_dir"], f"work/project/saved/1-{rank}").read_text() == "12"
+    assert Path(job["run_dir"], "work.1").exists() == (kind in ("weights", "plain"))
+
+
+@pytest.mark.parametrize("keys", [{}, TWO], ids=["one", "two"])
+def test_a_script_that_fails_in_its_used_folder_keeps_its_rounds_until_a_retry(tmp_path, gates, keys):
+    stopped_in(gates, project(tmp_path, SOURCE, SCRIPT | {"flags": {"kind": "mkdir"}}, **keys), 7)
+    gates.close(1)  # Rank 0 does not begin again before the other one has failed.
+    shown = output("resume", "job", "--follow", code=100)
+    assert "FileExistsError" in shown and "`retry`" in shown and wait_over("job") == 100
+    assert curve(status()) == {step: ROUNDS[step] for step in range(1, 7)}
+    (gates.folder / "1").unlink()
+    output("retry", "job", "--follow")
+    assert_whole(status())
+
+
+@pytest.mark.quick(rows=1)
+@pytest.mark.parametrize("command", ["submit", "resume"])
+def test_a_corrected_script_resume_continues_after_a_failed_continuation(tmp_path, gates, command):
+    source, script = SOURCE.replace("os.makedirs(", "assert args.resume != 'wrong'\nos.makedirs("), SCRIPT | {"flags": {"kind": "flag"}}
+    stopped_in(gates, project(tmp_path, source, script | {"resume": "--resume wrong"}, study=STUDY), 7)
+    assert "AssertionError" in output("resume", "job", "--follow", code=100)
+    first = status()
+    output(command, project(tmp_path, source, script | {"resume": "--resume flag"}, study=STUDY), "--follow")
+    assert_whole(job := status())
+    assert job["run_id"] == first["run_id"] and log_of(job).count("Round 3 ") == 1
+
+
+def test_a_continued_seed_that_trains_longer_than_the_others_is_left_out(tmp_path, gates):
+    source = SOURCE.replace("range(first, 13)", "range(first, first + 12)").replace("    gate(step)", "    args.seed < 3 or gate(step)")
+    stopped_in(gates, project(tmp_path, source, SCRIPT | {"flags": {"seed": "${seed}"}}, study={"grid": {"seed": [1, 2, 3]}, "parallel": 1}), 7)
+    output("resume", "job", "--follow")
+    table = output("report", "job", "--table")
+    assert "62.00" in table and "seed=3 to round 18" in table and "before their other seeds" not in table
 
 
 @pytest.mark.parametrize("keys", [{}, TWO], ids=["one", "two"])
@@ -102,7 +134,7 @@ def test_submit_continues_a_stopped_script_of_a_study(tmp_path, gates):
     assert job["run_id"] == first["run_id"] and log_of(job).count("Round 3 ") == 1
 
 
-@pytest.mark.parametrize(("name", "value"), [("last.txt", "open('last.txt').read()[4:]"), ("last.py", "__import__('last').x")])
+@pytest.mark.parametrize(("name", "value"), [("last.toml", "open('last.toml').read()[4:]"), ("last.py", "__import__('last').x")])
 def test_submit_starts_afresh_after_an_edit_of_a_file_that_the_script_has_yet_to_read(tmp_path, gates, name, value):
     write_files(tmp_path, {name: "x = 70"})
     spec = project(tmp_path, SOURCE + f"print('Round 13 accuracy', {value})", SCRIPT, study=STUDY)
@@ -195,8 +227,8 @@ def test_a_script_that_had_finished_its_last_round_keeps_its_curve(tmp_path, gat
 
 
 def test_a_continued_run_is_read_again_with_other_patterns_and_depends_on_all_that_it_read(tmp_path, gates):
-    source = "import os\nos.path.exists('saved') or open('first.txt').read()\n" + SOURCE
-    write_files(tmp_path, {"first.txt": "1"})
+    source = "import os\nos.path.exists('saved') or open('first.toml').read()\n" + SOURCE
+    write_files(tmp_path, {"first.toml": "1"})
     script, study = SCRIPT | {"flags": {"every": 4}}, {"grid": {"seed": [1]}}
     stopped_in(gates, project(tmp_path, source, script, study=study), 7)
     output("resume", "job", "--follow")
@@ -204,7 +236,7 @@ def test_a_continued_run_is_read_again_with_other_patterns_and_depends_on_all_th
     assert log_of(first).count("Round 5 ") == 2
     [job] = submitted(project(tmp_path, source, script | {"scores": ["Round {step} accuracy {top_1-50}"], "resume": "-"}, study=study))
     assert job["run_id"] == first["run_id"] and curve(job) == {step: step for step in ROUNDS} and not job["caveats"]
-    write_files(tmp_path, {"first.txt": "2"})
+    write_files(tmp_path, {"first.toml": "2"})
     assert submitted(tmp_path / "conf.yml")[0]["run_id"] != first["run_id"]
 
 
@@ -275,7 +307,8 @@ print("Round 1 accuracy 50")
 
 
 @pytest.mark.full_run
-def test_lightnings_progress_bar_counts_as_last_shown(tmp_path):
+@pytest.mark.parametrize(("bars", "words"), [("[L.pytorch.callbacks.TQDMProgressBar()]", "val_acc="), ("None", "val_acc: ")], ids=["tqdm", "default"])
+def test_lightnings_progress_bar_counts_as_last_shown(tmp_path, bars, words):
     source = """
         from kuiper.models._torchvision import import_torchvision
         import_torchvision()
@@ -288,14 +321,15 @@ def test_lightnings_progress_bar_counts_as_last_shown(tmp_path):
             def training_step(self, x, _):
                 return self.layer(x).pow(2).mean()
             def validation_step(self, x, _):
+                self.log_dict(dict.fromkeys(["a_long_name", "another_long_name", "yet_another_long_name"], 1.0), prog_bar=True)
                 self.log("val_acc", 0.5 + self.current_epoch / 10, prog_bar=True)
             def configure_optimizers(self):
                 return torch.optim.SGD(self.parameters(), 0.1)
 
-        data, bar = torch.utils.data.DataLoader(torch.ones(8, 1), 2), L.pytorch.callbacks.TQDMProgressBar()
-        L.Trainer(max_epochs=4, logger=False, enable_checkpointing=False, callbacks=[bar]).fit(Net(), data, data)
-    """
-    [job] = submitted(project(tmp_path, source, {"command": f"{sys.executable} main.py", "scores": ["Epoch {step+1}{} val_acc={top_1*100}"]}))
+        data = torch.utils.data.DataLoader(torch.ones(8, 1), 2)
+        L.Trainer(max_epochs=4, logger=False, enable_checkpointing=False, callbacks=BARS).fit(Net(), data, data)
+    """.replace("BARS", bars)
+    [job] = submitted(project(tmp_path, source, {"command": f"{sys.executable} main.py", "scores": ["Epoch {step+1}{} " + words + "{top_1*100}"]}))
     assert curve(job) == {1: 50, 2: 60, 3: 70, 4: 80} and not job["caveats"]
 
 
@@ -319,6 +353,5 @@ def test_script_resume_may_be_added_after_a_stop(tmp_path, gates, command):
 
 def test_script_resume_does_not_continue_from_the_checkpoint_of_a_run_by_hand(tmp_path, gates):
     write_files(tmp_path, {"saved/1-0": "9"})
-    stopped_in(gates, project(tmp_path, SOURCE, SCRIPT | {"flags": {"kind": "flag", "every": 9}, "resume": "--resume flag"}), 2)
-    output("resume", "job", "--follow")
-    assert_whole(status())
+    stopped_in(gates, project(tmp_path, SOURCE, SCRIPT | {"flags": {"kind": "flag", "every": 9}, "resume": "--resume flag saved/1-0"}), 2)
+    assert "ignore: [saved]" in output("resume", "job", "--follow", code=100) and curve(status()) == {1: 51}

@@ -1,11 +1,15 @@
 """Scripts that exit with 0 although their numbers are wrong: they used another run's files, or a child has crashed."""
 
+import json
 import shutil
+import sys
+from pathlib import Path
 
 import pytest
 
 import kuiper
-from tests.support.scripts import WAITS, curve, git, output, project, submitted, write_files
+from kuiper.work import folder as work_folder
+from tests.support.scripts import WAITS, curve, git, log_of, output, project, submitted, write_files
 
 SCRIPT = {"scores": ["Round {step} acc {top_1}"], "flags": {"seed": "${seed}"}}
 PAIR = {"grid": {"seed": [20, 80]}}
@@ -91,22 +95,90 @@ if __name__ == "__main__":
 
 
 @pytest.mark.quick(rows=1)
-@pytest.mark.parametrize(("method", "crash", "helper"), [
-    ("fork", "raise MemoryError", ""),
-    ("spawn", "raise MemoryError", ""),
-    ("shell", "raise MemoryError", ""),
+@pytest.mark.parametrize(("method", "crash", "ending"), [
+    ("fork", "raise MemoryError", "2>&1 | cat"),
+    ("spawn", "raise MemoryError", "2>&1 | cat"),
+    ("shell", "raise MemoryError", "2>&1 | cat"),
+    ("shell", "raise MemoryError", "> out.log 2> /dev/null; true"),
     ("fork", "os.kill(os.getpid(), 9)", ""),
-    ("fork", "raise MemoryError", "python -c 'import absent'; true"),
     ("thread", "raise MemoryError", ""),
-], ids=["fork", "spawn", "shell", "killed", "late helper", "thread"])
-def test_only_a_seed_that_a_crash_has_cut_short_is_left_out(tmp_path, method, crash, helper):
-    write_files(tmp_path, {"run.sh": f'python main.py "$@" 2>&1 | cat\n{helper}'})
+], ids=["fork", "spawn", "shell", "redirected", "killed", "thread"])
+def test_only_a_seed_that_a_crash_has_cut_short_fails(tmp_path, method, crash, ending):
+    write_files(tmp_path, {"run.sh": f'python main.py "$@" {ending}'})
     source = CRASHES.replace("METHOD", repr(method)).replace("CRASH", crash)
-    jobs = submitted(project(tmp_path, source, SCRIPT | {"command": "bash run.sh"}, study={"grid": {"seed": [20, 40, 80]}}))
-    assert not any(job["caveats"] for job in jobs)
+    if "/dev/null" in ending:  # Without its mark, a crash may count for a score that follows it at once.
+        source = source.replace("subprocess.run", "str")
+    script = SCRIPT | {"command": "bash run.sh", "files": ["out.log"]}
+    jobs = submitted(project(tmp_path, source, script, study={"grid": {"seed": [20, 40, 80]}}), code=100)
+    assert [job["state"] for job in jobs] == ["SUCCEEDED", "SUCCEEDED", "FAILED"] and not any(job["caveats"] for job in jobs)
+    assert ("signal 9" if "kill" in crash else "MemoryError") in jobs[-1]["reason"]
     assert "\x1b" not in output("logs", jobs[-1]["run_id"])
     shown = output("report", "job", "--table")
-    assert "37.00" in shown and "1 of 3 failed" in shown and "round 2 of 10" in shown  # The mean of 24 and 50.
+    assert "37.00" in shown and "1 of 3 failed" in shown  # The mean of 24 and 50.
+
+
+ENDS = """
+import atexit, logging, multiprocessing, subprocess, sys, threading, time, traceback, weakref
+def fail(*_):
+    raise MemoryError
+def caught(report):
+    try:
+        fail()
+    except Exception:
+        report()
+def ended(child):
+    child.start(), child.join()
+    return child
+Process, broken = multiprocessing.get_context("fork").Process, [sys.executable, "-c", "raise MemoryError"]
+print("Round 1 acc 10")
+"""
+
+
+@pytest.mark.parametrize("ending", [
+    "caught(traceback.print_exc)",
+    "caught(lambda: print(traceback.format_exc()))",
+    "caught(lambda: logging.exception('failed'))",
+    "subprocess.run(broken, capture_output=True)",
+    "threading.Thread(target=lambda: threading.main_thread().join() or fail()).start()",
+])
+def test_an_exception_after_the_last_score_fails_the_job(tmp_path, ending):
+    [job] = submitted(project(tmp_path, ENDS + ending, SCRIPT), code=100)
+    assert "MemoryError" in job["reason"] and "script.rounds: 1" in job["reason"] and curve(job) == {1: 10}
+
+
+@pytest.mark.parametrize("ending", [
+    "print('Traceback (most recent call last):\\nMemoryError')",
+    "caught(traceback.print_exc), print('Round 1 acc 10\\nRound 2 acc 20')",
+    "atexit.register(fail), atexit.register(caught, traceback.print_exc), weakref.finalize(Process(), fail)",
+    "atexit.register(ended, threading.Thread(target=fail, daemon=True))",
+    "assert subprocess.run(broken).returncode == 1 and ended(Process(target=fail)).exitcode",
+    "try:\n    subprocess.check_output(broken)\nexcept subprocess.CalledProcessError:\n    pass",
+    "helper = Process(target=time.sleep, args=[1000]); helper.start(), helper.kill(), helper.join()",
+    "with multiprocessing.get_context('fork').Pool(1) as pool:\n    pool.apply_async(fail).wait()",
+], ids=["text", "scores follow", "exit handlers", "thread at exit", "status", "check", "killed helper", "pool"])
+def test_other_exceptions_are_no_crashes(tmp_path, ending):
+    [job] = submitted(project(tmp_path, ENDS + ending, SCRIPT))
+    assert curve(job)[1] == 10 and not job["caveats"]
+
+
+@pytest.mark.parametrize("keys", [{}, {"study": {"grid": {"seed": [1]}}}, {"ps_ip": "localhost", "worker_ips": ["localhost"]}], ids=["job", "study", "two"])
+def test_script_rounds_excuses_a_crash_after_that_round_and_reruns_nothing(tmp_path, keys):
+    source = ENDS + "print('Round 2 acc 20'), caught(traceback.print_exc)"
+    [first] = submitted(project(tmp_path, source, SCRIPT, **keys), code=100)
+    [job] = submitted(project(tmp_path, source, SCRIPT | {"rounds": 2}, **keys))
+    assert job["run_id"] == first["run_id"] and job["state"] == "SUCCEEDED" and "FAILED" not in output("status", job["run_id"])
+    assert [run.values for run in kuiper.load("job")] == [(10, 20)] and "20.00" in output("report", "job", "--table")
+    submitted(project(tmp_path, source, SCRIPT | {"rounds": 3}, **keys), code=100)
+
+
+def test_the_next_submit_runs_a_crashed_seed_again(tmp_path):
+    source = ENDS + f"if sys.argv[2] == '80' and not os.path.exists({str(tmp_path / '.enough')!r}):\n    ended(Process(target=fail))\nelse:\n    print('Round 2 acc', sys.argv[2])"
+    spec = project(tmp_path, "import os" + source, SCRIPT, study=PAIR)
+    first = submitted(spec, code=100)
+    (tmp_path / ".enough").touch()
+    submitted(spec)
+    assert [run.values for run in kuiper.load("job")] == [(10, 20), (10, 80)]
+    assert json.loads(output("status", "job", "--json"))[0]["run_id"] == first[0]["run_id"]
 
 
 CONTINUES = """
@@ -119,7 +191,7 @@ for step in range(done + 1, 4):
 """
 
 
-@pytest.mark.parametrize(("name", "ignored"), [("last.pt", "last.pt"), ("ck/epoch_{step}.json", "ck")])
+@pytest.mark.parametrize(("name", "ignored"), [("last.pt", "last.pt"), ("ck/epoch_{step}", "ck")])
 def test_a_checkpoint_of_a_run_by_hand_fails_the_job_until_it_is_ignored(tmp_path, name, ignored):
     write_files(tmp_path, {name.format(step=step): str(step) for step in (1, 2)})
     source, study = CONTINUES.replace("NAME", name), {"grid": {"seed": [1]}}
@@ -129,52 +201,80 @@ def test_a_checkpoint_of_a_run_by_hand_fails_the_job_until_it_is_ignored(tmp_pat
     assert curve(job) == {1: 10, 2: 20, 3: 30}
 
 
-def test_a_checkpoint_that_is_read_without_open_is_noticed(tmp_path, monkeypatch):
-    source = """
-        import glob, os, time
-        done = int(os.read(os.open("model.safetensors", os.O_RDONLY), 9))
-        while not any("model.safetensors" in open(log).read() for log in glob.glob(os.environ["LOG"])):
-            time.sleep(0.02)
-        os.system(f"echo {done + 10} > model.safetensors")
-        print("Round 1 acc", done + 10)
-    """
-    monkeypatch.setenv("LOG", str(tmp_path / "logs/.file-versions-*"))
-    write_files(tmp_path, {"model.safetensors": "30"})
-    [job] = submitted(project(tmp_path, source, SCRIPT, study={"grid": {"seed": [1]}}), code=100)
-    assert "ignore: [model.safetensors]" in job["reason"]
-
-
-@pytest.mark.parametrize(("name", "is_replaced"), [("pretrained.pt", True), ("results.json", False)])
-def test_open_is_replaced_only_where_needed_and_behaves_like_the_built_in(tmp_path, name, is_replaced):
-    source = """
-        import inspect, io, os, pickle
-        class Reader:
-            opener = open
-        assert Reader().opener("main.py").read()
-        assert pickle.loads(pickle.dumps([open, os.waitpid])) == [io.open, os.waitpid]
-        print("Round 1 acc", 10 if inspect.isbuiltin(open) else 20)
-    """
-    write_files(tmp_path, {name: "7"})
-    [job] = submitted(project(tmp_path, source, SCRIPT))
-    assert curve(job) == {1: 20 if is_replaced else 10}
+@pytest.mark.quick(rows=1)
+@pytest.mark.parametrize("reading", [
+    "try:\n    open('out/7/score').read()\nexcept BaseException:\n    pass\nopen(MARK, 'w')",
+    "open('out/7/score', 'a').write('0'), __import__('pathlib').Path('out/7/score').read_text(), open(MARK, 'w')",
+    "os.read(os.open('out/7/score', os.O_RDONLY), 9), open('out/7/score', 'w'), open(MARK, 'w')",
+    "os.system('cat out/7/score'), wait_for('never')",
+], ids=["open", "append", "os.open", "other program"])
+def test_a_leftover_stops_the_job_and_the_waiting_ones_until_data_lists_it(tmp_path, reading):
+    if "os." in reading and not work_folder._records_access(tmp_path / ".probe", Path(__file__)):
+        pytest.skip("needs access times")
+    write_files(tmp_path, {"out/7/score": "7"})
+    source = WAITS + f"print('Round 1 acc 10')\nif not os.path.islink('out'):\n    exec({reading.replace('MARK', repr(str(tmp_path / '.went on')))!r})"
+    jobs = submitted(project(tmp_path, source, SCRIPT, study=PAIR | {"parallel": 1}), code=100)
+    assert all(words in job["reason"] for job in jobs for words in ("out/7/score", "data: [out]", "ignore: [out]"))
+    assert "Round" not in log_of(jobs[1]) and not (tmp_path / ".went on").exists()
+    assert [curve(job) for job in submitted(project(tmp_path, source, SCRIPT, study=PAIR, data=["out"]))] == [{1: 10}] * 2
 
 
 @pytest.mark.skipif(not shutil.which("git"), reason="needs git")
-def test_other_uses_of_old_files_are_harmless(tmp_path):
+def test_the_message_names_no_folder_that_holds_the_project_and_git_settles_it_too(tmp_path):
+    write_files(tmp_path, {"src/helper.py": "", "src/train.csv": "30", "src/test.csv": "40"})
+    spec = project(tmp_path, "print('Round 1 acc 10')\nprint('Round 2 acc', open('src/train.csv').read())", SCRIPT, study={"grid": {"seed": [1]}})
+    assert "ignore: [src/test.csv, src/train.csv]" in submitted(spec, code=100)[0]["reason"]
+    git(tmp_path, "src")
+    assert curve(*submitted(spec)) == {1: 10, 2: 30}
+
+
+def test_the_stand_ins_behave_like_the_built_ins(tmp_path):
     source = """
-        for name in UPDATED:
-            old = int(open(name).read())
-            open(name, "w").write(str(old + 1))
-        open("resnet18.pt").read(), open("same.pt").read(), open("ckpt/notes.txt").read()
-        open("same.pt", "w").write("7"), open("ckpt/notes.txt", "a").write("more")
-        for _ in range(2):
-            open("best.pt", "w").write("50")
-            best = open("best.pt").read()
-        print("Round 1 acc", best)
+        import io, os, pickle, subprocess
+        class Reader:
+            opener = open
+        assert Reader().opener(file="main.py", mode="rb").read()
+        assert pickle.loads(pickle.dumps([open, os.waitpid, os.kill])) == [io.open, os.waitpid, os.kill]
+        print("Round 1 acc", pickle.loads(pickle.dumps(subprocess.call("exit 20", shell=True))))
     """
-    updated = ["results.json", "runs.txt", "cache/features.pt", "ckpt/results.json", "tracked.pt"]
-    source = source.replace("UPDATED", repr(updated))
-    write_files(tmp_path, dict.fromkeys([*updated, "resnet18.pt", "resnet50.pt", "same.pt", "ckpt/notes.txt", "best.pt"], "7"))
+    assert curve(*submitted(project(tmp_path, source, SCRIPT))) == {1: 20}
+
+
+@pytest.mark.skipif(not shutil.which("git"), reason="needs git")
+def test_a_script_may_read_its_inputs_and_what_it_has_written(tmp_path):
+    inputs = ["tracked.pt", ".env", "a/b.yaml", "c.toml", "d.ini", "e.sh", "own.egg-info/PKG-INFO", "named.npy", "data/x", "made.txt"]
+    source = f"""
+        import os, subprocess
+        total = sum(int(open(name).read()) for name in [*{inputs}, "conf/spelled.json"])
+        subprocess.run("./tool", check=True), open("old.log", "a").write("more"), os.listdir("out"), os.remove("out/gone.pt")
+        for _ in range(3):
+            open("out/best.pt", "w").write("5")
+            best = int(open("out/best.pt").read())
+        os.system("echo 20 > out/other.pt")
+        print("Round 1 acc", total + best + int(open("out/other.pt").read()))
+    """
+    write_files(tmp_path, dict.fromkeys([*inputs, "conf/spelled.json", "old.log", "out/best.pt", "out/other.pt", "out/gone.pt"], "1") | {"tool": "#!/bin/sh\n"})
+    (tmp_path / "tool").chmod(0o755)
     git(tmp_path, "tracked.pt")
-    [job] = submitted(project(tmp_path, source, SCRIPT))
-    assert curve(job) == {1: 50} and not job["caveats"]
+    script = SCRIPT | {"command": "python main.py --split named.npy"}
+    [job] = submitted(project(tmp_path, source, script, data=["data"], setup_commands=["echo 3 > made.txt"]))
+    assert curve(job) == {1: 38} and not job["caveats"]
+
+
+@pytest.mark.parametrize(("reading", "size"), [("open(os.path.join(os.environ['HOME'], 'set'))", 2), ("os.fdopen(os.open('TOP/set', 0))", 2 << 20)], ids=["computed", "named"])
+def test_a_run_depends_on_the_files_that_it_reads_outside_the_project(tmp_path, monkeypatch, reading, size):
+    monkeypatch.setenv("HOME", str(tmp_path))
+    source = f"import os\nprint('Round 1 acc', {reading.replace('TOP', str(tmp_path))}.read(2))"
+    spec = project(tmp_path / "project", source, SCRIPT | {"command": f"{sys.executable} main.py"}, study={"grid": {"seed": [1]}})
+    for score in (50, 70):
+        write_files(tmp_path, {"set": str(score).ljust(size)})
+        [job] = submitted(spec)
+        assert curve(job) == {1: score} and submitted(spec)[0]["run_id"] == job["run_id"]
+
+
+def test_a_run_depends_on_the_entries_of_pythonpath(tmp_path, monkeypatch):
+    spec = project(tmp_path / "project", "import lib; print('Round 1 acc', lib.SCORE)", SCRIPT, study={"grid": {"seed": [1]}})
+    write_files(tmp_path, {f"{score}/lib.py": f"SCORE = {score}" for score in (50, 70)})
+    for score in (50, 70):
+        monkeypatch.setenv("PYTHONPATH", str(tmp_path / str(score)))
+        assert curve(*submitted(spec)) == {1: score}

@@ -76,6 +76,21 @@ def test_an_edit_of_the_scores_reruns_nothing(tmp_path):
         assert run_ids(folder) == before
 
 
+def test_a_score_with_two_values_per_round_is_left_out_until_the_pattern_names_its_title(tmp_path):
+    source = WAITS + f"""
+print("Round 0\\nShared\\nTest accuracy: 0.3")
+wait_for({str(tmp_path / ".go")!r})
+print("Personal\\nTest accuracy: 0.6\\nRound 1\\nShared\\nTest accuracy: 0.4\\nPersonal\\nTest accuracy: 0.7")
+"""
+    output("submit", project(tmp_path, source))
+    wait_for(lambda: status()["evaluation"])
+    (tmp_path / ".go").touch()
+    assert wait_over("job") == 0 and not (first := status())["evaluation"] and "no scores" in first["caveats"]
+    assert not Path(first["run_dir"], "ps/training_perf").exists()
+    [job] = submitted(project(tmp_path, source, {"scores": ["Round {step+1}", "Personal\nTest accuracy: {top_1*100}"]}))
+    assert job["run_id"] == first["run_id"] and curve(job) == {1: 60, 2: 70} and not job["caveats"]
+
+
 def test_another_study_with_other_patterns_leaves_the_scores_of_the_first_alone(tmp_path):
     spec = project(tmp_path, study=PAIR)
     first = submitted(spec)
@@ -87,12 +102,12 @@ def test_another_study_with_other_patterns_leaves_the_scores_of_the_first_alone(
     ({"plot.py": "x = 2", "new.txt": ""}, False),
     ({"helper.py": "x = 1  # a comment"}, False),
     ({"helper.py": "x = 2"}, True),
-    ({"split_3.txt": "2"}, True),
+    ({"split_3.toml": "2"}, True),
     ({"data/samples.txt": "2"}, True),
 ])
 def test_a_run_depends_on_the_files_that_it_read(tmp_path, edit, reruns):
-    source = "import helper, subprocess\nsubprocess.run(['cat', f'split_{1 + 2}.txt'])\n" + TRAIN
-    write_files(tmp_path, {"helper.py": "x = 1", "plot.py": "x = 1", "split_3.txt": "1", "data/samples.txt": "1"})
+    source = "import helper, subprocess\nsubprocess.run(['cat', f'split_{1 + 2}.toml'])\n" + TRAIN
+    write_files(tmp_path, {"helper.py": "x = 1", "plot.py": "x = 1", "split_3.toml": "1", "data/samples.txt": "1"})
     if not work_folder._records_access(tmp_path / ".probe", tmp_path / "plot.py") and "plot.py" in edit:
         reruns = True  # This file system records no reads, so every file counts.
     spec = project(tmp_path, source, study=PAIR, data=["data"])
@@ -379,7 +394,7 @@ FINDS_ROOT = """
 import pathlib, sys
 root = next(each for each in pathlib.Path(__file__).resolve().parents if (each / sys.argv[1]).exists())
 (root / "out.txt").write_text("")
-print("acc", (root / "score.txt").read_text())
+print("acc", (root / "score.toml").read_text())
 """
 
 
@@ -388,7 +403,7 @@ def test_a_search_for_the_root_of_the_project_ends_in_the_copy(tmp_path, marker)
     spec = project(tmp_path, FINDS_ROOT, {"command": f"python main.py {marker}", "scores": ["acc {top_1}"]}, study={"grid": {"seed": [1]}})
     git(tmp_path, "main.py") if marker == ".git" else write_files(tmp_path, {marker: ""})
     for score in (50, 80):
-        write_files(tmp_path, {"score.txt": str(score)})
+        write_files(tmp_path, {"score.toml": str(score)})
         [job] = submitted(spec)
         assert curve(job) == {1: score} and not (tmp_path / "out.txt").exists()
     assert [path.name for path in Path(job["run_dir"], "work", "project").iterdir()] == ["out.txt"] and (tmp_path / marker).exists()
@@ -412,7 +427,7 @@ def test_a_script_sees_all_of_its_data_and_the_order_in_which_files_were_written
         print("newest", max(glob.glob("saved/*/model"), key=os.path.getmtime).split("/")[1])
         assert max(glob.glob("saved/*"), key=os.path.getmtime) == "saved/17"
     """
-    spec = project(tmp_path, source, {"scores": ["files {files}", "newest {newest}"]}, data=["data"])
+    spec = project(tmp_path, source, {"scores": ["files {files}", "newest {newest}"]}, {"primary_metric": "files"}, data=["data"])
     write_files(tmp_path, {"data/prepare.py": "", "data/a/x": "", "data/b/x": ""} | {f"saved/{number}/model": "" for number in range(30)})
     os.utime(tmp_path / "saved" / "17" / "model", (2e9, 2e9))
     [job] = submitted(spec)

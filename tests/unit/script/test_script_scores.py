@@ -199,9 +199,9 @@ BAR = "100%|##| 2/2 [00:01<00:00, 2it/s, acc {}]"
     (["acc {top_1}"], "\racc 10\racc 11\n\racc 20\racc 21\n", [11, 21], False),
     (["acc {top_1}"], "acc 10\r\nacc 20\r\n", [10, 20], False),
     (["Round {step} acc {top_1}"], "Round 1 acc 10\rRound 2 acc 20\r", [10, 20], False),
-    (["Round {step}", "acc {top_1}"], "Round 1\n\r   \racc 10\n\r   \rbest acc 20\n", [10], True),
-    (["Round {step}", "acc {top_1}"], f"Round 1\n\rtrain: {BAR.format(10)}\n\rtest: {BAR.format(20)}\n", [10], True),
-    (["Round {step}", "acc {top_1}"], f"Round 1\n\r{BAR.format(10)}\nbest acc 20\n", [10], True),
+    (["Round {step}", "acc {top_1}"], "Round 0\nacc 5\nRound 1\n\r   \racc 10\n\r   \rbest acc 20\n", [5, 10], True),
+    (["Round {step}", "acc {top_1}"], f"Round 1\n\rtrain: {BAR.format(10)}\n\rtest: {BAR.format(20)}\n", [], True),
+    (["Round {step}", "acc {top_1}"], f"Round 0\nacc 5\nRound 1\n\r{BAR.format(10)}\nbest acc 20\n", [5, 10], True),
 ])
 def test_only_a_redraw_replaces_a_value(scores, output, expected, is_doubtful):
     curve = read(scores, output)
@@ -264,6 +264,26 @@ def test_a_validation_score_ends_a_script_that_tests_only_at_its_end(pattern, co
     assert curve.is_over and curve.early_end["step"] == last == curve.rounds()[-1]
 
 
-def test_the_training_losses_of_batches_cast_no_doubt_on_the_accuracy():
+def test_the_training_losses_of_batches_are_left_out_and_the_accuracy_stays():
     curve = read(["Round {step}", "loss {training_loss}", "acc {top_1}"], "Round 1\nloss 3\nloss 2\nacc 50\n")
-    assert curve.scores_at(1)["top_1"] == 50 and not curve.caveats(is_complete=True)
+    assert scores_of(curve) == {1: {"top_1": 50}} and "training_loss is left out" in curve.caveats(is_complete=True)["doubtful scores"]
+
+
+@pytest.mark.parametrize(("repeated", "expected"), [([4], [10, 20, 30, 40]), ([1], [10, 20, 30, 40]), ([1, 3, 4], [])])
+def test_there_is_no_score_only_if_most_rounds_have_different_values(repeated, expected):
+    curve = read(["Round {step}", "acc {top_1}"], "".join(f"Round {step}\nacc {step}0\n" + "acc 99\n" * (step in repeated) for step in (1, 2, 3, 4)))
+    assert [each["top_1"] for each in scores_of(curve).values()] == expected
+
+
+def test_a_round_applies_to_its_whole_line():
+    lines = [{"eval_accuracy": 0.5, "epoch": 1.0}, {"loss": 0.7, "epoch": 1.5}, {"eval_accuracy": 0.6, "epoch": 2.0}]
+    curve = read(["'epoch': {step}", "'eval_accuracy': {top_1*100}"], "\n".join(map(str, lines)))
+    assert scores_of(curve) == {1: {"top_1": 50}, 2: {"top_1": 60}} and not curve.caveats(is_complete=True)
+
+
+@pytest.mark.parametrize("block", [1, 10**9])
+@pytest.mark.parametrize("scores", [["Round {step}", "Personal\nacc {top_1}"], ["Round {step}", r"Personal\nacc {top_1}"], ["Personal models of {step}\nacc {top_1}"]])
+def test_a_pattern_may_name_the_line_before_it(scores, block):
+    output = "".join(f"Round {step}\r\nShared model\nacc {step}\n\x1b[1mPersonal models of {step}\x1b[0m\n\nacc {step}0\nacc 99\n" for step in (1, 2))
+    curve = read(scores, output, block)
+    assert scores_of(curve) == {1: {"top_1": 10}, 2: {"top_1": 20}} and not curve.caveats(is_complete=True)

@@ -91,6 +91,9 @@ def test_a_flag_that_the_command_refers_to_is_written_as_hydra_reads_it(tmp_path
     ({}, {"stop_at": {"top_1": 0.9}}, "stop_at", "percent"),
     ({}, {"patience": 2}, "patience", "{validation_top_1}"),
     ({}, {"primary_metric": "f1"}, "primary_metric", "{f1}"),
+    ({"scores": ["train {train_loss} test {test_acc}"]}, {}, "primary_metric", "train_loss, test_acc"),
+    ({"scores": ["a\nb\nacc {top_1}"]}, {}, "script.scores", "two lines"),
+    ({"scores": [], "rounds": 3}, {}, "script.rounds", "script.scores"),
 ])
 def test_a_wrong_script_is_refused_with_its_key_and_remedy(tmp_path, script, job_conf, key, said):
     [problem] = problems_of(project(tmp_path, script=script, job_conf=job_conf))
@@ -142,7 +145,7 @@ def test_seeds_are_one_configuration_and_only_a_stop_ties_a_run_to_its_patterns(
         return spec_hash(one, config), configuration_key(config)
 
     other_scores = "script.scores=['acc {top_1}', 'loss {loss}']"
-    assert identity() == identity(other_scores, "primary_metric=loss")
+    assert identity() == identity(other_scores, "primary_metric=loss") == identity("script.rounds=3")
     assert identity("stop_at={top_1: 90}")[0] != identity("stop_at={top_1: 90}", other_scores)[0]
     assert identity("seed=2")[0] != identity()[0] and identity("seed=2")[1] == identity()[1]
     assert identity("script.flags.lr=1")[1] != identity()[1]
