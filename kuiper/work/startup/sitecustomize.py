@@ -27,7 +27,7 @@ PATIENCE = 60.0
 """The seconds for which a job waits until another has written a shared file."""
 _COMPARED, _MOST_READS = 64 << 20, 2000
 _INSTALLED = {"site-packages", "dist-packages"}
-_SYSTEM = ("/proc/", "/sys/", "/dev/", "/etc/", "/usr/", "/run/", os.path.dirname(os.__file__) + "/")
+_SYSTEM = ("/proc/", "/sys/", "/dev/", "/etc/", "/usr/", "/run/", sys.base_prefix + "/")
 _MOST_EVENT_BYTES = 1 << 20
 
 

@@ -198,7 +198,7 @@ def test_a_checkpoint_under_data_is_no_edit_after_power_cuts_and_the_watcher_say
     assert "own checkpoint" in said and "from the beginning" not in said
 
 
-def test_ranks_that_continue_from_different_rounds_fail_and_then_begin_again(tmp_path, gates):
+def test_ranks_that_continue_from_different_rounds_fail_until_a_retry(tmp_path, gates):
     """Only rank 0 has a checkpoint, as on hosts without a shared disk. The other outlasts it."""
     source = SOURCE + """
 import pathlib
@@ -214,10 +214,9 @@ else:
     spec = project(tmp_path, source, SCRIPT, study=STUDY, **TWO)
     stopped_in(gates, spec, 7)
     assert "out of step" in output("resume", "job", "--follow", code=100) and wait_over("job") == 100
-    first = status()
-    [job] = submitted(spec)
-    assert_whole(job)
-    assert job["run_id"] == first["run_id"]
+    assert "`retry`" in submitted(spec, code=100)[0]["reason"] and wait_over("job") == 100
+    output("retry", "job", "--follow")
+    assert_whole(status())
 
 
 def test_a_script_that_had_finished_its_last_round_keeps_its_curve(tmp_path, gates):

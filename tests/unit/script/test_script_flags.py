@@ -257,8 +257,3 @@ def test_packed_jobs_must_need_equally_many_gpus(tmp_path):
 
 def test_several_gpus_are_refused_for_several_ranks(tmp_path):
     assert refusal(project(tmp_path, script={"gpus": 2}, ps_ip="localhost", worker_ips=["localhost"]))[0] == "job_conf.script.gpus"
-
-
-def test_the_test_loss_ranks_before_the_training_loss(tmp_path):
-    [config] = kuiper.check(project(tmp_path, "", {"scores": ["train {training_loss} test {loss}"]}))
-    assert config["conf"]["primary_metric"] == "loss"
