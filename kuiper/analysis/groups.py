@@ -6,6 +6,7 @@ from collections.abc import Hashable, Iterable, Mapping, Sequence
 from dataclasses import replace
 from functools import cached_property
 from itertools import combinations
+from pathlib import Path
 from typing import Any
 
 from kuiper import registry
@@ -151,7 +152,7 @@ def without_longer_continuations(runs: Sequence[Run]) -> list[Run]:
 
 def length_notes(runs: Sequence[Run]) -> list[Note]:
     """Return sentences that name the scripts which have ended after another round than their other seeds."""
-    short = {}
+    short: dict[Path, str] = {}
     for seeds in _seeds_of_scripts(runs):
         last = max(run.rounds[-1] for run in seeds)
         short |= {

@@ -74,9 +74,7 @@ class Leftovers:
         inputs = {*map(Path, work.copies), *map(Path, work.links), work.start / LIST} - leftovers
         hold_inputs = {folder for each in inputs for folder in each.parents}
         folders = [folder for folder in path.parents if folder not in hold_inputs]
-        alike = sorted(each for each in leftovers if each.parent == path.parent)
-        if work.start.is_relative_to(path.parent):  # Inputs and outputs lie side by side there.
-            alike = [each for each in alike if each.suffix == path.suffix]
+        alike = sorted(each for each in leftovers if (each.parent, each.suffix) == (path.parent, path.suffix))
         names = [os.path.relpath(each, work.start) for each in folders[-1:] or alike]
         line = ", ".join(name if re.fullmatch(r"[\w./-]+", name) else repr(name) for name in names)
         return (

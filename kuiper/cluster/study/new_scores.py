@@ -100,7 +100,7 @@ def apply_scores(run: Job, config: Mapping[str, Any]) -> None:
     for name, data in contents.items():
         write_bytes(here / name, data)
     evaluation = watch.copied_evaluation(run)
-    scores = {
+    scores: dict[str, Any] = {
         "state": State.SUCCEEDED.value,
         "reason": "",
         "causes": [],

@@ -98,7 +98,11 @@ class _StandIn:
         self.__module__, self.__name__, self.__qualname__, self._call = module, name, name, call
 
     def __call__(self, *args: "Any", **options: "Any") -> "Any":
-        return self._call(*args, **options)
+        try:
+            return self._call(*args, **options)
+        except OSError as error:
+            error.__traceback__ = None  # As for the built-in, the traceback ends in the caller.
+            raise
 
     def __reduce__(self) -> str:
         return self.__name__

@@ -214,7 +214,7 @@ else:
     spec = project(tmp_path, source, SCRIPT, study=STUDY, **TWO)
     stopped_in(gates, spec, 7)
     assert "out of step" in output("resume", "job", "--follow", code=100) and wait_over("job") == 100
-    assert "`retry`" in submitted(spec, code=100)[0]["reason"] and wait_over("job") == 100
+    assert "out of step" in submitted(spec, code=100)[0]["reason"] and wait_over("job") == 100
     output("retry", "job", "--follow")
     assert_whole(status())
 
