@@ -155,7 +155,7 @@ def test_stop_ends_the_scripts_on_all_hosts_and_resume_begins_again(lab, tmp_pat
     assert curve(job) == {1: 50, 2: 60}
 
 
-@pytest.mark.parametrize("kind", ["resumes", "mkdir"])
+@pytest.mark.parametrize("kind", ["resumes", "weights"])
 def test_the_scripts_on_two_hosts_continue_or_begin_again_together(lab, tmp_path, gates, kind):
     script = continuing_script.SCRIPT | {"flags": {"kind": kind, "gates": str(gates.folder)}}
     gates.close(7)

@@ -52,5 +52,5 @@ open({str(tmp_path)!r} + "/.card" + os.environ["CUDA_VISIBLE_DEVICES"], "x")
 wait_for({str(tmp_path / ".card0")!r}), wait_for({str(tmp_path / ".card1")!r})
 print("cards", torch.cuda.device_count(), "sum", torch.ones(3, device="cuda").sum().item())
 """
-    jobs = submitted(project(tmp_path, source, {"command": f"{sys.executable} main.py", "scores": ["cards {cards} sum {total}"]}, study={"grid": {"seed": [1, 2]}}))
+    jobs = submitted(project(tmp_path, source, {"command": f"{sys.executable} main.py", "scores": ["cards {cards} sum {total}"]}, {"primary_metric": "cards"}, study={"grid": {"seed": [1, 2]}}))
     assert [(curve(job, "cards"), curve(job, "total")) for job in jobs] == [({1: 1}, {1: 3})] * 2

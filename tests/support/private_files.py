@@ -23,7 +23,12 @@ import os
 NAMES = {names}
 for folder, _, names in os.walk("files", followlinks=True):
     for name in names:
-        print("found", open(os.path.join(folder, name)).read())
+        is_tracked = os.path.exists(".git") and "_untracked_" not in name and "_ignored_" not in name
+        is_input = is_tracked or name[0] == "." or name.endswith(".py") or "_spec." in name or "_data_" in name
+        if is_input or __name__ != "__main__":
+            print("found", open(os.path.join(folder, name)).read())
+        else:  # A script may not read it.
+            print("found content of", name)
 
 
 def check(*values):

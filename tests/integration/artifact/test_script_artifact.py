@@ -119,8 +119,8 @@ def test_edited_scores_are_published_without_the_lines_of_a_caveat(author, tmp_p
     assert traces(tmp_path / "one.zip", ["marker", str(tmp_path)[:12], "Round 1"]) == []
     top = opened(tmp_path / "one.zip", tmp_path, monkeypatch)
     with pytest.warns(CaveatWarning):
-        [doubts] = kuiper.load("one")[0].caveats.values()
-    assert "two values in round" in doubts and "never {loss}" in doubts
+        doubts = kuiper.load("one")[0].caveats["doubtful scores"]
+    assert "different values in most rounds" in doubts and "never {loss}" in doubts
     assert by_name(follow_readme(top)) == by_name(theirs)
 
 

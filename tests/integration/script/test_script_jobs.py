@@ -209,7 +209,7 @@ wait_for("never")
     assert not processes.marked(KUIPER_RUN=job["run_id"])
 
 
-def test_a_failure_shows_the_end_of_the_output_and_resume_begins_in_a_fresh_folder(tmp_path):
+def test_a_failure_shows_the_end_of_the_output_and_only_retry_begins_in_a_fresh_folder(tmp_path):
     source = f"""
         import os
         assert not os.path.exists("left.txt")
@@ -221,7 +221,7 @@ def test_a_failure_shows_the_end_of_the_output_and_resume_begins_in_a_fresh_fold
     assert "reading the split" in shown and "exit code 1: ScriptFailed: FileNotFoundError" in shown
     assert "reading the split" in output("status", "job") and curve(status()) == {1: 25}
     (tmp_path / "later").touch()
-    assert "SUCCEEDED" in output("resume", "job", "--follow")
+    assert "`retry`" in output("resume", "job", "--follow", code=100) and curve(status()) == {1: 25}
     assert Path(status()["run_dir"], "work.1/project/left.txt").exists()
     assert "SUCCEEDED" in output("retry", "job", "--follow")
     for command in (["fork", "job"], ["run", "job", "--from-step", "0"], ["check", tmp_path / "conf.yml", "--build"]):
