@@ -112,7 +112,7 @@ def test_private_files_and_data_are_named_and_left_out(author, tmp_path, monkeyp
 
 def test_edited_scores_are_published_without_the_lines_of_a_caveat(author, tmp_path, monkeypatch):
     curves("submit", write_script_spec("one"))
-    scores = ["acc {top_1}", "{step} acc", "loss {top_1} in", "never {loss}"]
+    scores = ["acc {top_1}", "{step} acc", "acc {own}", "loss {own} in", "never {loss}"]
     theirs = curves("submit", write_script_spec("one", {"scores": scores}))
     assert str(tmp_path)[:12] in says("status", "one", "--json").stdout.partition("doubtful scores")[2].partition("\n")[0]
     assert written("one", tmp_path / "one.zip")["warnings"] == []

@@ -115,6 +115,8 @@ def test_after_an_edit_the_study_shows_a_fresh_result_and_names_the_cause(spec, 
     edit, cause = EDITS[name]
     _, before = result(spec)
     edit(monkeypatch)
+    if (spec.parent / "local.txt").exists():  # A script may not read it otherwise.
+        git(spec.parent, "local.txt")
     assert cause in output("submit", spec)
     [job] = json.loads(output("wait", "job", "--json"))
     assert events(job["run_dir"], "evaluation")[-1]["value"] == by_hand() != before
