@@ -168,14 +168,6 @@ def majorities(rows_nd: Tensor, left_out: Sequence[int], margin: int = 1) -> Ten
     return result_d
 
 
-def signs(rows_nd: Tensor) -> np.ndarray:
-    """Compute `kernels.signs`."""
-    total_n2 = rows_nd.new_zeros((len(rows_nd), 2), dtype=torch.int64)
-    for columns in blocks(*rows_nd.shape):
-        total_n2 += torch.stack([(rows_nd[:, columns] > 0).sum(1), (rows_nd[:, columns] < 0).sum(1)], dim=1)
-    return total_n2.cpu().numpy()
-
-
 def moments(rows_nd: Tensor, count: int = 2) -> Tensor:
     """Compute `kernels.moments`."""
     n, d = rows_nd.shape

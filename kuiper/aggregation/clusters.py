@@ -1,6 +1,7 @@
 """Rules that cluster rows or weigh them by angles, as in the benchmark Blades."""
 
 import math
+import warnings
 
 import numpy as np
 import torch
@@ -45,17 +46,17 @@ def fltrust(view: GramView, f: int, *, reference: int = 0) -> Weights:
 
 
 @in_n_space
-def signguard(view: GramView, f: int) -> Weights:
+def signguard(view: GramView, f: int, *, generator: np.random.Generator | None = None) -> Weights:
     """Mean of the rows with a usual norm and usual signs, clipped to the median norm (Xu et al. 2022).
 
-    Usual norms are within [0.1, 3] of their median; usual signs are the larger of two clusters (2-means) of
-    the fractions of positive, negative and zero entries of all rows. Of two clusters of one size, that of
-    the lowest row; where no row is both, the rows of usual norm. The authors cluster a random part of the
-    entries by mean shift, which may find one cluster and keep more rows. Blades clips first, so no norm is too large.
+    Usual norms are within [0.1, 3] of their median. Usual signs are the largest cluster that mean shift finds in the
+    rows' fractions of positive, zero and negative entries, within a random contiguous tenth of the coordinates.
+    Where the authors' code fails, because no row is both or the bandwidth is 0, the rows of usual norm count.
 
     Args:
         view: rows (n, d), any float dtype.
         f: declared Byzantine rows, 2f < n; it only sets how many may be infinitely far.
+        generator: of the coordinates; None for one that is always the same.
 
     Returns:
         (d,), the input's dtype and device.
@@ -64,7 +65,7 @@ def signguard(view: GramView, f: int) -> Weights:
         TooManyByzantine: 2f >= n.
         JobFailed: more than f rows are infinitely far.
 
-    Laws: permutation (where the clusters differ in size), scale, identical rows.
+    Laws: permutation (up to 50 rows), scale, identical rows.
     """
     majority("signguard", len(view), f)
     norms = np.sqrt(view.squared_norms())
@@ -72,9 +73,9 @@ def signguard(view: GramView, f: int) -> Weights:
     median = float(np.median(norms[finite]))
     usual = (norms >= 0.1 * median) & (norms <= 3 * median)
     both = usual.copy()
-    both[finite] &= _larger_of_two(_sign_fractions(view)[finite])
+    both[finite] &= _largest_mode(_sign_fractions(view, generator or np.random.default_rng(0))[finite])
     chosen = np.flatnonzero(both if both.any() else usual)
-    return mean_of_clipped(norms, median, chosen)
+    return mean_of_clipped(norms, float(np.quantile(norms[finite], 0.5, method="lower")), chosen)
 
 
 @of_view
@@ -127,8 +128,8 @@ def sign_majority(view: GramView, f: int, *, magnitude: float | None = 1.0) -> A
     Args:
         view: rows (n, d), any float dtype. Non-finite rows do not vote.
         f: declared Byzantine rows, 2f < n; it only sets how many non-finite rows are accepted.
-        magnitude: of each coordinate. 1 suits gradients, which a learning rate scales. None suits model updates:
-            it is the median norm / sqrt(d), so that a vote without ties has the median norm.
+        magnitude: of each coordinate. 1 is the paper's, for a learning rate that is tuned for it. None, the default of
+            specs and `make`, is the median norm / sqrt(d), so that a vote without ties has the median norm.
 
     Returns:
         (d,), the input's dtype and device.
@@ -160,37 +161,27 @@ def mean_of_clipped(norms: np.ndarray, most: float, chosen: np.ndarray) -> Weigh
     return weights
 
 
-def _sign_fractions(view: GramView) -> np.ndarray:
-    """Fractions of positive, negative and zero entries of every vector, (m, 3)."""
-    counts = sum(map(_signs, view.blocks()), np.zeros((len(view), 2), np.int64))
-    fractions = counts / max(view.rows_nd.shape[1], 1)
-    return np.column_stack([fractions, 1 - fractions.sum(1)])
+def _sign_fractions(view: GramView, generator: np.random.Generator) -> np.ndarray:
+    """Return the fractions (m, 3) of positive, zero and negative entries in a random tenth of the coordinates."""
+    d = view.rows_nd.shape[1]
+    width = max(d // 10, 1)
+    start = int(generator.integers(max(d - width, 1)))
+    signs_mw = view.vectors(slice(start, start + width)).sign()
+    counts_m3 = torch.stack([(signs_mw == sign).sum(1) for sign in (1, 0, -1)], dim=1)
+    return counts_m3.cpu().numpy().astype(np.float32) / width
 
 
-def _signs(vectors_mw: Tensor) -> np.ndarray:
-    return (kernels if vectors_mw.is_cpu else batched).signs(vectors_mw)
+def _largest_mode(fractions_m3: np.ndarray) -> np.ndarray:
+    """Return the mask (m,) of the largest cluster of mean shift, with the settings of SignGuard's authors."""
+    from sklearn.cluster import MeanShift, estimate_bandwidth
 
-
-def _larger_of_two(features: np.ndarray) -> np.ndarray:
-    """The larger cluster of 2-means, started from the two points that are farthest apart.
-
-    Points are taken in the order of their values, so that the order of rows decides nothing but which of
-    two clusters of one size is taken.
-    """
-    order = np.lexsort(features.T)
-    points = features[order]
-    squared = ((points[:, None] - points) ** 2).sum(2)
-    first, second = np.unravel_index(squared.argmax(), squared.shape)
-    if first == second:
-        return np.ones(len(points), bool)
-    centres, labels = points[[first, second]], np.full(len(points), -1)
-    for _ in range(100):
-        nearer = ((points[:, None] - centres) ** 2).sum(2).argmin(1)
-        if (nearer == labels).all():
-            break
-        labels = nearer
-        centres = np.stack([points[labels == label].mean(0) for label in (0, 1)])
-    return _larger(labels[np.argsort(order)])
+    points_m3 = fractions_m3 / (fractions_m3.max(0) + 1e-8)
+    bandwidth = estimate_bandwidth(points_m3, quantile=0.5, n_samples=50)
+    if bandwidth < 1e-6:  # zero, up to rounding
+        return np.ones(len(points_m3), bool)
+    with warnings.catch_warnings(action="ignore", category=UserWarning):  # It warns if each point has its own bin.
+        labels = MeanShift(bandwidth=bandwidth, bin_seeding=True, cluster_all=False).fit(points_m3).labels_
+    return labels == np.bincount(labels[labels >= 0]).argmax()
 
 
 def _larger(labels: np.ndarray) -> np.ndarray:

@@ -125,8 +125,8 @@ def auto_gm(view: GramView, f: int, *, lamb: float | None = None, iterations: in
     Args:
         view: rows (n, d), any float dtype. Rows that are infinitely far are left out.
         f: declared Byzantine rows, 2f < n; it only sets how many may be infinitely far.
-        lamb: regularisation, in the unit of distances; larger makes the weights more even. None is n, as Blades once
-            had.
+        lamb: regularisation, in the unit of distances; larger makes the weights more even. None is n times the median
+            distance from the geometric median, which drops the rows beyond about twice that distance.
         iterations: alternations at most.
 
     Returns:
@@ -136,12 +136,11 @@ def auto_gm(view: GramView, f: int, *, lamb: float | None = None, iterations: in
         TooManyByzantine: 2f >= n.
         JobFailed: more than f rows are infinitely far.
 
-    Laws: permutation, translation, orthogonal, identical rows, hull; not scale.
+    Laws: permutation, translation, orthogonal, identical rows, hull; scale without lamb.
     """
     n = len(view)
     majority("auto_gm", n, f)
-    lamb = float(n) if lamb is None else lamb
-    view = view.about_median()
+    given, view = view, view.about_median()
     near_m = (~view.far).astype(float)
     alpha_m, squared_m, before = near_m / near_m.sum(), view.squared_from_centre(), np.inf
     floor = 1e-6 * _median_distance(squared_m[view.near])
@@ -149,8 +148,10 @@ def auto_gm(view: GramView, f: int, *, lamb: float | None = None, iterations: in
         weights_m = weiszfeld(view, squared_m, alpha_m, floor)
         squared_m = view.squared_from(weights_m / weights_m.sum())
         distance_m = np.sqrt(squared_m)
+        if lamb is None:
+            lamb = n * given.derive_radius(squared_m)
         loss = float(alpha_m[alpha_m > 0] @ distance_m[alpha_m > 0]) + lamb / 2 * float(alpha_m @ alpha_m)
-        if before - loss <= 1e-10 * loss:
+        if not lamb or before - loss <= 1e-10 * loss:
             break
         before = loss
         alpha_m = _even(distance_m, lamb)

@@ -22,8 +22,8 @@ def min_max(honest_hd: Tensor, count: int, *, direction: str = "unit", parameter
     Args:
         honest_hd: (h, d), h >= 1; not changed.
         count: attackers.
-        direction: p: `unit`, mu / ||mu||, as in the authors' code; `std`, the deviation per coordinate;
-            `sign`, the sign of mu.
+        direction: p: `unit`, mu / ||mu||; `std`, the deviation per coordinate; `sign`, the sign of mu. The paper has
+            all three, and the authors' notebooks run the last two.
         parameters: the number of leading columns that are parameters; None for all. The others, such as BatchNorm's
             statistics, are attacked separately, because they are aggregated separately and would dominate mu.
 
@@ -47,7 +47,8 @@ def min_max(honest_hd: Tensor, count: int, *, direction: str = "unit", parameter
 
 def min_sum(honest_hd: Tensor, count: int, *, direction: str = "unit", parameters: int | None = None) -> Tensor:
     """mu - gamma p with the largest gamma for which its squared distances to the honest rows sum to no more
-    than an honest row's do (section IV-C).
+    than an honest row's do (section IV-C). This is the paper's bound, the largest sum; the authors' code takes the
+    smallest, which gives a smaller perturbation.
 
     Args, Returns, Raises: as `min_max`.
     """

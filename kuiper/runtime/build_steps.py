@@ -92,5 +92,5 @@ def build_job(settings: Settings, site: Site, local: LocalParts, outputs: Output
     learner = with_private_tensors(settings, local.learner)
     plan = plan_scores(settings, local.code, learner, local.changed_attribute)
     job = assemble(settings, site, local.code, learner, plan, outputs)
-    components = build_components(settings, local.adversary)
+    components = build_components(settings, local.adversary, job)
     return Build(settings, local, job, components)

@@ -17,9 +17,14 @@ class PowerOfChoice(Selector):
 
     Args:
         candidates: d as a multiple of the clients to select, at least 1, where it is weighted random selection.
+
+    Attributes:
+        sizes: (n,) the samples that each client holds, which the job sets. None takes those of `register`, which
+            are only the samples of one round.
     """
 
     _state_arrays = ("samples", "loss")
+    sizes: np.ndarray | None = None
 
     def __init__(self, candidates: float = 2.0) -> None:
         self.candidates = candidates
@@ -33,7 +38,8 @@ class PowerOfChoice(Selector):
     def select(self, round: int, count: int, available: np.ndarray, seed: int) -> np.ndarray:
         available = registered(available, len(self.samples))
         most = math.ceil(self.candidates * count)
-        drawn = sample(available, self.samples[available], most, seed, "candidates", round)
+        sizes = self.samples if self.sizes is None else self.sizes
+        drawn = sample(available, sizes[available], most, seed, "candidates", round)
         ties = uniforms(seed, "equal losses", round, drawn)
         return np.sort(drawn[np.lexsort((ties, -self.loss[drawn]))[:count]])
 

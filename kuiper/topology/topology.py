@@ -98,6 +98,23 @@ class Topology:
         attacked = edges.receivers[np.isin(edges.senders, byzantine) & ~np.isin(edges.receivers, byzantine)]
         return int(np.bincount(attacked, minlength=1).max())
 
+    def poorly_connected(self, byzantine: Sequence[int], least: int, heaviest: int) -> list[int]:
+        """Return the honest nodes that have an honest neighbour, and never enough neighbours.
+
+        Enough are at least `least`, of which the `heaviest` have at most half of the weight.
+        """
+        is_honest = ~np.isin(np.arange(self.nodes), byzantine)
+        has_honest, has_enough = np.zeros((2, self.nodes), bool)
+        for step in self.steps_of_union():
+            edges, weights = self.exchange(step), self.mixing(step).weights
+            order = np.lexsort((-weights, edges.receivers))
+            receivers = edges.receivers[order]
+            is_heavy = np.arange(len(order)) - np.searchsorted(receivers, receivers) < heaviest
+            surplus = np.bincount(receivers, np.where(is_heavy, -1, 1) * weights[order], self.nodes)
+            has_enough |= (edges.degrees(self.nodes)[0] >= least) & (surplus > -1e-9)
+            has_honest[edges.receivers[is_honest[edges.senders]]] = True
+        return np.flatnonzero(is_honest & has_honest & ~has_enough).tolist()
+
     def steps_of_union(self) -> Sequence[int]:
         """Return the steps whose edges together must connect the nodes: one, or many of a changing graph."""
         return range(1, 2 + 8 * self.nodes.bit_length() if self.changes else 2)

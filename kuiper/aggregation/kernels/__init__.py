@@ -101,18 +101,6 @@ def majorities(rows_nd: Tensor, left_out: Sequence[int], margin: int = 1) -> Ten
     return result
 
 
-def signs(rows_nd: Tensor) -> np.ndarray:
-    """Count the entries of each row above 0, and those below, (n, 2) int64."""
-    from kuiper.aggregation.kernels import compiled
-
-    total = np.zeros((len(rows_nd), 2), np.int64)
-    for part in parts(rows_nd):
-        counts = np.empty((part.chunks, len(rows_nd), 2), np.int64)
-        part.share(compiled.signs, part.values, counts)
-        total += counts.sum(0)
-    return total
-
-
 def squared_norms(rows_nd: Tensor, centre_d: Tensor | None = None) -> np.ndarray:
     """Squared norms of every row less a centre, (n,) float64; not finite where a row is not, or overflows."""
     from kuiper.aggregation.kernels import compiled

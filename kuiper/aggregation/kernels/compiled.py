@@ -15,7 +15,7 @@ from kuiper.aggregation.kernels.emit import fetch
 from kuiper.aggregation.kernels.memory import zeros
 from kuiper.aggregation.kernels.multiply import PANEL, TILE, panel
 from kuiper.aggregation.kernels.openmp import ALLOCATES, INNER, OPTIONS, share
-from kuiper.aggregation.kernels.stream import ON_GRID, SQUARED, WEIGHTED, WIDE, add_rows, count_signs, dot, squares
+from kuiper.aggregation.kernels.stream import ON_GRID, SQUARED, WEIGHTED, WIDE, add_rows, dot, squares
 
 BLOCK = 512
 """Columns that are worked on at a time, in the cache."""
@@ -186,27 +186,6 @@ def _dots(chunk, start, stop, rows, vector, products):
             for k in range(wide, last):
                 total += np.float64(rows[i, k]) * np.float64(vector[k])
             products[chunk, i] += total
-
-
-@njit(**OPTIONS)
-def signs(threads, done, cut, *arguments):
-    share(_signs, arguments, threads, done, cut)
-
-
-@njit(**INNER)
-def _signs(chunk, start, stop, rows, counts):
-    """counts[chunk, i] = the numbers of values of rows[i] above 0, and below; counts: (q, n, 2) int64."""
-    counts[chunk] = 0
-    for column in range(start, stop, LONG):
-        last = min(column + LONG, stop)
-        wide = last - (last - column) % WIDE
-        for i in range(rows.shape[0]):
-            above, below = count_signs(rows, i, column, wide - column)
-            for k in range(wide, last):
-                above += rows[i, k] > 0
-                below += rows[i, k] < 0
-            counts[chunk, i, 0] += above
-            counts[chunk, i, 1] += below
 
 
 @njit(**OPTIONS)

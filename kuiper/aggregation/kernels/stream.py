@@ -1,4 +1,4 @@
-"""LLVM code for rows that are read once: weighted sums of rows, squared distances, signs.
+"""LLVM code for rows that are read once: weighted sums of rows, and squared distances.
 
 Left to itself LLVM takes vectors of half the width that AVX-512 has, and keeps sums in memory.
 
@@ -24,7 +24,7 @@ STREAMS = 8
 AHEAD = 512
 """Columns ahead of the current one that are prefetched."""
 WEIGHTED, ON_GRID, SQUARED = range(3)
-_I64, _F64 = ir.IntType(64), ir.DoubleType()
+_F64 = ir.DoubleType()
 
 
 @intrinsic(prefer_literal=True)
@@ -121,33 +121,6 @@ def _row_sum(of_squares: bool) -> Any:
         return total(builder, whole[0])
 
     return generate
-
-
-@intrinsic
-def count_signs(typing: Any, rows: Any, row: Any, column: Any, width: Any) -> Any:
-    """Count the rows[row, column : column + width] above 0, and those below; width a multiple of WIDE."""
-    signature = types.UniTuple(types.int64, 2)(rows, row, column, width)
-
-    def generate(context: Any, builder: Any, signature: Any, arguments: Any) -> Any:
-        source = Array(context, builder, signature.args[0], arguments[0])
-        mask = ir.IntType(WIDE)
-        kind = ir.FunctionType(mask, [mask])
-        population = cgutils.get_or_insert_function(builder.module, kind, f"llvm.ctpop.i{WIDE}")
-        counts = {sign: cgutils.alloca_once_value(builder, index(0)) for sign in "><"}
-        with steps(builder, arguments[3], WIDE) as k:
-            here = builder.add(arguments[2], k)
-            prefetch(builder, source.address(arguments[1], builder.add(here, index(AHEAD))))
-            values = source.load(arguments[1], here, WIDE)
-            zero = ir.Constant(values.type, [0.0] * WIDE)
-            for sign, pointer in counts.items():
-                found = builder.bitcast(builder.fcmp_ordered(sign, values, zero), mask)
-                count = builder.zext(builder.call(population, [found]), _I64)
-                builder.store(builder.add(builder.load(pointer), count), pointer)
-        return context.make_tuple(
-            builder, signature.return_type, [builder.load(pointer) for pointer in counts.values()]
-        )
-
-    return signature, generate
 
 
 @intrinsic

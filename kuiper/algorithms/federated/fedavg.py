@@ -260,9 +260,13 @@ class FedAvg(Clients):
 
     def _apply(self, server: Server, clients: int) -> None:
         """Step the server's model along the aggregate of so many clients."""
-        change, corrected = self.correct(server.step, server.aggregate, clients, server.state)
+        change, corrected = self.correct(server.step, self._change(server), clients, server.state)
         server.theta, moved = self.server_step(server.theta, change, server.state)
         server.state = {**server.state, **corrected, **moved}
+
+    def _change(self, server: Server) -> torch.Tensor:
+        """Return the change (d,) that the aggregate of a round asks for."""
+        return server.aggregate
 
     @summable
     def weights(self, step: int, updates: Gathered) -> np.ndarray:

@@ -28,8 +28,8 @@ class FedBuff(FedAvg):
     times its samples with `weighting: samples`. A client that ends is followed by another at once, which begins from
     the newest model. Where all clients are equally fast, and as many work as the buffer holds, it is `FedAvg`.
 
-    The weights are normalised to sum to 1 within each buffer. Staleness therefore changes the share of an update, not
-    the size of the step: a buffer of equally stale updates is not damped, as it would be if the sum were divided by K.
+    `average` divides the weighted sum by the undiscounted weights, which is K by default, so a stale buffer takes a
+    shorter step. Other aggregators are not damped; one that takes `samples` gets the discounted weights.
 
     Running statistics are not stale changes added to newer values: they become the mean of the clients' own values.
 
@@ -123,6 +123,14 @@ class FedBuff(FedAvg):
     def weights(self, step: int, updates: Gathered) -> np.ndarray:
         weights, is_weighted = super().weights(step, updates), self.job.averages or self._takes_samples
         return weights / np.sqrt(1 + self.staleness(step, updates)) if is_weighted else weights
+
+    def _change(self, server: Server) -> torch.Tensor:
+        if not self.job.averages:
+            return super()._change(server)
+        undiscounted = server.weights * np.sqrt(1 + self.staleness(server.step, server.usable))
+        change = super()._change(server).clone()
+        change[: self.job.learner.parameters] *= float(np.sum(server.weights) / undiscounted.sum())
+        return change
 
     def staleness(self, step: int, updates: Gathered) -> np.ndarray:
         """Return by how many rounds the model of each update (m,) is older than this one's."""

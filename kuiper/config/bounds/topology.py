@@ -39,7 +39,7 @@ def graph(conf: dict[str, Any], spec: Spec, simulate: bool, report: Report) -> N
 
     name, algorithm = conf["topology"]["_name_"], conf["algorithm"]
     try:
-        made = _topology(conf)
+        made = built_in_topology(conf)
         if made is None:
             return
         if made.is_complete and (not algorithm.get("_draws_peers_") or algorithm.get("distance_penalty")):
@@ -62,12 +62,12 @@ def f_follows_graph(conf: dict[str, Any]) -> bool:
 
 def neighbourhood_f(conf: dict[str, Any]) -> int:
     """Return the f of a job's aggregator. For the user's own graph, which only the job builds, it is an upper bound."""
-    if not f_follows_graph(conf) or (made := _topology(conf)) is None:
+    if not f_follows_graph(conf) or (made := built_in_topology(conf)) is None:
         return declared(conf)
     return made.most_attackers(byzantine_nodes(conf))
 
 
-def _topology(conf: dict[str, Any]) -> Topology | None:
+def built_in_topology(conf: dict[str, Any]) -> Topology | None:
     """Return the graph; None of a function of the user's own, which is checked when the job is built."""
     group = conf["topology"]
     if group.get("_inline_") or not group["_target_"].startswith("kuiper."):

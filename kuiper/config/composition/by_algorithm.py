@@ -4,12 +4,16 @@ from collections.abc import Collection
 from typing import Any
 
 from kuiper import registry
+from kuiper.compat.keys import with_defaults
 from kuiper.config import inline
+from kuiper.config.bounds import default_f
+from kuiper.config.bounds.attack_share import default_selector
+from kuiper.config.bounds.rows import byzantine_nodes
+from kuiper.config.bounds.topology import built_in_topology, f_follows_graph
 from kuiper.config.composition.draft import Draft
 from kuiper.files.yaml_text import parse
 
 _ALIE = "kuiper.attacks.alie.alie"
-_SIGN_MAJORITY = "kuiper.aggregation.clusters.sign_majority"
 _SCHEDULES = ("kuiper.optim.schedules.", "torch.optim.lr_scheduler.", "timm.scheduler.")
 _COMPRESSION = {"bfloat16": 2, "float16": 2, "qsgd": 4, "random_k": 9.5, "sign_norm": 32, "top_k": 50}
 """The ratio that each compressor is sure to reach with its defaults."""
@@ -33,9 +37,6 @@ def adapt_defaults(draft: Draft, conf: dict[str, Any], server_attack: Any) -> No
         attack = conf["server_attack"]
         if attack.get("_target_") == _ALIE and attack.get("z") and _is_left_open(draft, "attack", name, written, "z"):
             attack["z"] *= -1
-    applies_updates = algorithm.get("_cohort_") or "outer_lr" in algorithm
-    if applies_updates and has_default(draft, conf, "aggregator", _SIGN_MAJORITY, "magnitude"):
-        conf["aggregator"]["magnitude"] = None
     is_private = "central_dp" in draft.good and conf.get("central_dp", {}).get("_name_", "none") != "none"
     if is_private and has_default(draft, conf, "algorithm", algorithm["_target_"], "weighting"):
         algorithm["weighting"] = "uniform"
@@ -80,6 +81,19 @@ def ask_for_values(draft: Draft, conf: dict[str, Any]) -> None:
     is_bare = "compressor" in draft.good and not draft.choice("compressor").parameters
     if algorithm.get("_reduces_") and is_bare and not draft.spec.is_of_stored_run:
         _ask_for_less_traffic(draft, conf)
+    if conf["f"] is None and conf["num_byzantine"] and not (draft.problems or draft.spec.is_of_stored_run):
+        _ask_for_f(draft, with_defaults(conf))
+
+
+def _ask_for_f(draft: Draft, conf: dict[str, Any]) -> None:
+    question = None
+    if conf["algorithm"].get("_cohort_") and registry.uses(conf["algorithm"], "aggregator"):
+        selector = default_selector(conf) if "selector" in draft.unset else conf.get("selector", {}).get("_name_")
+        question = default_f.ask_in_rounds(conf, selector)
+    elif f_follows_graph(conf) and (graph := built_in_topology(conf)):  # The build asks about the user's graph.
+        question = default_f.ask_in_gossip(conf, graph, byzantine_nodes(conf))
+    if question:
+        draft.report("f", *question)
 
 
 def _ask_for_schedule_unit(draft: Draft, conf: dict[str, Any]) -> None:

@@ -22,6 +22,7 @@ from kuiper.runtime.build import own_parts, torch_objects
 from kuiper.runtime.build.adversary import reveal_graph, reveal_updates
 from kuiper.runtime.build.settings import Settings
 from kuiper.selection.forced import Forced
+from kuiper.selection.power_of_choice import PowerOfChoice
 from kuiper.selection.stratified import Stratified
 
 log = logging.getLogger(__name__)
@@ -59,7 +60,7 @@ def private_tensors(settings: Settings, model: FlatModel) -> list[str]:
     return list(model.slices) if ALL in names else names
 
 
-def build_components(settings: Settings, adversary: Adversary) -> dict[str, Any]:
+def build_components(settings: Settings, adversary: Adversary, job: JobParts) -> dict[str, Any]:
     """Build the objects that the algorithm takes as keyword arguments, by group."""
     groups = registry.groups_passed(settings.conf["algorithm"])
     components = {group: build_component(settings, group) for group in groups}
@@ -68,6 +69,8 @@ def build_components(settings: Settings, adversary: Adversary) -> dict[str, Any]
         components["local_dp"] = Forked(components["local_dp"], spent.get("local_dp"), spent["later"], parent["step"])
     if isinstance(selector := components.get("selector"), Stratified):
         selector.attackers = settings.byzantine
+    if isinstance(selector, PowerOfChoice):
+        selector.sizes = job.learner.samples(job.nodes)
     attack = settings.conf["attack"]
     if "selection" in registry.also_acts_on(attack).values():
         rounds = window(attack.get("start"), attack.get("end"), attack.get("every"))

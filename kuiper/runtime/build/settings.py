@@ -12,13 +12,16 @@ import torch
 
 from kuiper import random, registry
 from kuiper.boundary.seeding import undoing_reseeds
+from kuiper.compat.changed_defaults import has_old_defaults
 from kuiper.compat.keys import as_stored, data_seed, with_defaults
-from kuiper.config.bounds.topology import f_follows_graph
+from kuiper.config.bounds.default_f import ask_in_gossip
+from kuiper.config.bounds.topology import built_in_topology, f_follows_graph
 from kuiper.config.instantiate import factory
 from kuiper.config.targets import mentioned
 from kuiper.data import Dataset
 from kuiper.data.silos import Report
 from kuiper.devices.matching import for_clients
+from kuiper.errors import SpecError
 from kuiper.learner.device import configure_kernels
 from kuiper.link.clock import Clock, VirtualClock, WallClock
 from kuiper.models.pretrained.model import PRETRAINED
@@ -89,9 +92,13 @@ class Settings:
     @cached_property
     def f(self) -> int:
         """The number of Byzantine workers that aggregators expect; in gossip, among a node's neighbours."""
-        if f_follows_graph(self.conf):
-            return self.topology().most_attackers(self.byzantine)
-        return self.values.num_byzantine if self.values.f is None else self.values.f
+        if not f_follows_graph(self.conf):
+            return self.values.num_byzantine if self.values.f is None else self.values.f
+        graph = self.topology()
+        is_unchecked = built_in_topology(self.conf) is None and not has_old_defaults(self.config)
+        if is_unchecked and (question := ask_in_gossip(self.conf, graph, self.byzantine.tolist())):
+            raise SpecError(*question, key="f")
+        return graph.most_attackers(self.byzantine)
 
     @property
     def servers(self) -> np.ndarray:

@@ -1,5 +1,5 @@
 _target_: kuiper.aggregation.krum.multi_krum
-_doc_: mean of the m updates with the best Krum scores (m defaults to n - f - 2; n - f with variant byzfl)
+_doc_: mean of the m updates with the best Krum scores (m defaults to n - f - 2, as in the authors' AggregaThor; the paper's experiments keep n - f, as does variant byzfl, which scores by one more neighbour)
 _needs_: {f: 2, plus: 3}
 _breakdown_: f < (n-2)/2
 _cost_: n^2 d

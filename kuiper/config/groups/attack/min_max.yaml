@@ -1,5 +1,5 @@
 _target_: kuiper.attacks.distance.min_max
-_doc_: the largest perturbation within the maximum distance between honest messages
+_doc_: the largest perturbation within the maximum distance between honest messages. The authors' code runs the direction std or sign
 _acts_on_: gather
 _beside_: [knowledge, batches]
 _source_: Shejwalkar & Houmansadr 2021
